@@ -1,121 +1,151 @@
-//! The edge's stream to a control node: tonic's `Subscribe` call as a [`Link`].
+//! Opens the edge's stream to a relay or a control node.
 //!
-//! Each dial opens a new connection to the next address. So a renewed certificate is used at once, and a broken connection is never used
-//! again. Both directions are bounded. Outgoing messages wait in a channel of [`OUT_MAX`], and incoming ones in HTTP/2's window.
+//! Each dial opens a new connection. So a renewed certificate is used at once, and a broken connection is never used again. The TLS
+//! handshake chooses the transport: frames, or gRPC if the server is an older control node (`dial/grpc.rs`).
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
+mod grpc;
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering},
+    },
+    time::Duration,
 };
 
 use futures::future::BoxFuture;
-use runtime::{config::HostPort, tls::ClientTls};
-use seams::{Dial, DialError, Link, LinkClosed, RecvHalf, SendHalf};
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Response, Status, Streaming};
-use wire::{
-    ErrorKind, FEED_MESSAGE_BYTES_MAX, PublicError,
-    internal::{Refused, RefusedKind, SubscribeDown, SubscribeUp, feed_client::FeedClient, subscribe_down::Message},
+use runtime::{
+    RealClock,
+    config::HostPort,
+    tls::{ALPN_FEED, ClientTls, ClientTlsStream, ConnectError, PeerCertificate},
 };
+use seams::{Dial, DialError, Link, LinkClosed, RecvHalf};
+use types::NodeId;
+use wire::internal::{RefusedKind, SubscribeDown, SubscribeUp, subscribe_down::Message};
 
-/// This many outgoing messages can wait: a hello and some acknowledgements. Only the last acknowledgement matters.
-const OUT_MAX: usize = 16;
+/// Connecting and the handshake take two round trips, so this is enough for the other side of the earth. It doubles whenever a server has
+/// missed it, because many edges that come at once may keep a healthy server busy for longer.
+const CONNECT_WITHIN: Duration = Duration::from_millis(1500);
+/// The doubled time ends here. An edge with only one upstream waits this long from the start.
+const CONNECT_WITHIN_MAX: Duration = Duration::from_secs(5);
 
-/// The edge does not call a control node again for this long, if that node said that the edge is revoked.
-const REVOKED_RETRY_MS: u64 = 60_000;
+/// The addresses at which an edge reaches the control plane. Clones share what the feed has learned about them.
+#[derive(Clone)]
+pub struct Upstreams(Arc<UpstreamList>);
 
-/// Dials the control nodes in turn.
-pub(crate) struct ControlDial {
-    endpoints: Vec<HostPort>,
-    tls: ClientTls,
-    /// Set to true when a control node does not accept this edge's certificate.
+struct UpstreamList {
+    /// The relays, and then the control nodes.
+    addresses: Vec<HostPort>,
+    relays: usize,
+    /// The number of the upstream that sent the last checkpoint.
+    working: AtomicUsize,
+    /// Set to true when an upstream does not accept this edge's certificate.
     doubted: Arc<AtomicBool>,
 }
 
-impl ControlDial {
-    pub(crate) fn new(endpoints: Vec<HostPort>, tls: ClientTls, doubted: Arc<AtomicBool>) -> Self {
-        Self { endpoints, tls, doubted }
+impl Upstreams {
+    /// Takes relays in order of preference, and control nodes.
+    pub fn new(relays: Vec<HostPort>, endpoints: Vec<HostPort>) -> Self {
+        let (count, addresses) = (relays.len(), [relays, endpoints].concat());
+        Self(Arc::new(UpstreamList { addresses, relays: count, working: AtomicUsize::new(0), doubted: Arc::default() }))
     }
 
-    fn open(&self, peer: usize) -> Result<Link<SubscribeUp, SubscribeDown>, DialError> {
-        // The check of the configuration makes sure that there is at least one endpoint.
-        let Some(to) = self.endpoints.get(peer) else {
-            return Err(DialError { peer: "nobody".to_owned(), source: "control.endpoints is empty".into() });
-        };
-        let mut client = FeedClient::new(self.tls.channel(to)).max_decoding_message_size(FEED_MESSAGE_BYTES_MAX);
-        let (sender, outgoing) = mpsc::channel(OUT_MAX);
-        // The server may answer only after the first message, and the caller sends that after this function has returned. So the first
-        // receive waits for the connection, the call and the answer.
-        let doubted = Arc::clone(&self.doubted);
-        let opening = async move {
-            let opened = client.subscribe(ReceiverStream::new(outgoing)).await.map(Response::into_inner);
-            if opened.as_ref().is_err_and(|status| PublicError::from_status(status).kind == ErrorKind::Unauthenticated) {
-                doubted.store(true, Ordering::Relaxed);
-            }
-            opened
-        };
-        Ok(Link { sender: Box::new(Up(sender)), receiver: Box::new(Down::Opening(Box::pin(opening))), peer: to.to_string() })
+    /// Lists the addresses for a call to a control node. The upstream whose feed works comes first. A relay passes the call on.
+    pub(crate) fn list_for_calls(&self) -> Vec<HostPort> {
+        let mut addresses = self.0.addresses.clone();
+        if let Some(until_working) = addresses.get_mut(..=self.0.working.load(Ordering::Relaxed)) {
+            until_working.rotate_right(1);
+        }
+        addresses
+    }
+
+    pub(crate) fn doubted(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.0.doubted)
     }
 }
 
-impl Dial<SubscribeUp, SubscribeDown> for ControlDial {
+/// Dials the feed. The peers are the relays, and then the control nodes.
+pub struct FeedDial {
+    upstreams: Upstreams,
+    control_tls: ClientTls,
+    relay_tls: ClientTls,
+    /// For each upstream, the number of attempts in a row that took too long.
+    timeouts: Vec<AtomicU32>,
+}
+
+impl FeedDial {
+    /// `control_tls` decides which servers count as control nodes, and `relay_tls` which count as relays.
+    pub fn new(upstreams: Upstreams, control_tls: ClientTls, relay_tls: ClientTls) -> Self {
+        let timeouts = upstreams.0.addresses.iter().map(|_| AtomicU32::new(0)).collect();
+        Self { upstreams, control_tls, relay_tls, timeouts }
+    }
+
+    async fn open(&self, peer: usize) -> Result<Link<SubscribeUp, SubscribeDown>, DialError> {
+        let Some(to) = self.upstreams.0.addresses.get(peer) else {
+            return Err(DialError { peer: "nobody".to_owned(), source: "no such upstream is configured".into() });
+        };
+        let stream = self.connect(peer, to).await.map_err(|error| DialError { peer: to.to_string(), source: error.into() })?;
+        let session = stream.get_ref().1;
+        let server = session.peer_certificates().and_then(|chain| PeerCertificate::read(chain.first()?).ok()?.identity.node());
+        let link = if session.alpn_protocol() == Some(ALPN_FEED) {
+            feed::subscribe_in_frames(stream, to.to_string(), Arc::new(RealClock::new()))
+        } else {
+            grpc::subscribe(stream, to)
+        };
+        Ok(Link { receiver: Box::new(Watched { receiver: link.receiver, upstreams: self.upstreams.clone(), peer, server }), ..link })
+    }
+
+    async fn connect(&self, peer: usize, to: &HostPort) -> Result<ClientTlsStream, ConnectError> {
+        let tls = if peer < self.relays() { &self.relay_tls } else { &self.control_tls };
+        let timeouts = self.timeouts[peer].load(Ordering::Relaxed).min(2);
+        let limit = if self.peers() == 1 { CONNECT_WITHIN_MAX } else { (CONNECT_WITHIN * (1 << timeouts)).min(CONNECT_WITHIN_MAX) };
+        let connected = tls.connect_for_feed(to, limit).await;
+        self.timeouts[peer].store(if matches!(connected, Err(ConnectError::Timeout { .. })) { timeouts + 1 } else { 0 }, Ordering::Relaxed);
+        connected
+    }
+}
+
+impl Dial<SubscribeUp, SubscribeDown> for FeedDial {
     fn dial(&self, peer: usize) -> BoxFuture<'_, Result<Link<SubscribeUp, SubscribeDown>, DialError>> {
-        Box::pin(std::future::ready(self.open(peer)))
+        Box::pin(self.open(peer))
     }
 
     fn peers(&self) -> usize {
-        self.endpoints.len()
+        self.upstreams.0.addresses.len()
+    }
+
+    fn relays(&self) -> usize {
+        self.upstreams.0.relays
     }
 }
 
-struct Up(mpsc::Sender<SubscribeUp>);
-
-impl SendHalf<SubscribeUp> for Up {
-    fn send(&mut self, message: SubscribeUp) -> BoxFuture<'_, Result<(), LinkClosed>> {
-        Box::pin(async move { self.0.send(message).await.map_err(|_| LinkClosed { reason: "the call has ended".to_owned() }) })
-    }
+/// Notes what the messages of a stream say about its upstream.
+struct Watched {
+    receiver: Box<dyn RecvHalf<SubscribeDown>>,
+    upstreams: Upstreams,
+    peer: usize,
+    /// The node that the server's certificate names.
+    server: Option<NodeId>,
 }
 
-/// The receiving half. It first waits for the answer to the call. Cancelling a receive loses nothing, because the progress is kept here.
-enum Down {
-    Opening(BoxFuture<'static, Result<Streaming<SubscribeDown>, Status>>),
-    Open(Box<Streaming<SubscribeDown>>),
-    Ended,
-}
-
-impl Down {
-    /// Ends the stream after a gRPC status. A control node of the first release reports a revocation by status, without a proof. The
-    /// follower then asks another control node.
-    fn end(&mut self, status: &Status) -> Result<SubscribeDown, LinkClosed> {
-        *self = Self::Ended;
-        let error = PublicError::from_status(status);
-        if error.kind != ErrorKind::Revoked {
-            return Err(LinkClosed { reason: types::and_causes(error.to_string(), status) });
-        }
-        let refused =
-            Refused { kind: RefusedKind::Revoked.into(), message: error.message, retry_after_ms: REVOKED_RETRY_MS, ..Refused::default() };
-        Ok(SubscribeDown { message: Some(Message::Refused(refused)) })
-    }
-}
-
-impl RecvHalf<SubscribeDown> for Down {
+impl RecvHalf<SubscribeDown> for Watched {
     fn recv(&mut self) -> BoxFuture<'_, Result<SubscribeDown, LinkClosed>> {
         Box::pin(async move {
-            loop {
-                match self {
-                    Self::Opening(opening) => match opening.await {
-                        Ok(stream) => *self = Self::Open(Box::new(stream)),
-                        Err(status) => return self.end(&status),
-                    },
-                    Self::Open(stream) => match stream.message().await {
-                        Ok(Some(message)) => return Ok(message),
-                        Ok(None) => *self = Self::Ended,
-                        Err(status) => return self.end(&status),
-                    },
-                    Self::Ended => return Err(LinkClosed { reason: "the server ended the stream".to_owned() }),
+            let received = self.receiver.recv().await?;
+            match &received.message {
+                // The edge signs this number as its place in the tree.
+                Some(Message::Welcome(welcome)) if self.server != Some(NodeId::new(welcome.node)) => {
+                    return Err(LinkClosed {
+                        reason: format!("the server says that it is node {}, but its certificate does not", welcome.node),
+                    });
                 }
+                Some(Message::Checkpoint(_)) => self.upstreams.0.working.store(self.peer, Ordering::Relaxed),
+                Some(Message::Refused(refused)) if refused.kind() == RefusedKind::Expired => {
+                    self.upstreams.0.doubted.store(true, Ordering::Relaxed);
+                }
+                _ => {}
             }
+            Ok(received)
         })
     }
 }

@@ -1,15 +1,9 @@
 //! Builds an edge from its parts, starts it and shuts it down.
 
-use std::{
-    net::SocketAddr,
-    os::unix::fs::MetadataExt,
-    path::PathBuf,
-    sync::{Arc, atomic::AtomicBool},
-    time::Duration,
-};
+use std::{net::SocketAddr, os::unix::fs::MetadataExt, path::PathBuf, sync::Arc, time::Duration};
 
 use doors::{DoorAddresses, Doors, LookupLimits, Offer, Rules, bind_tcp};
-use enrol::{KeyUpkeep, Layout, Peers, Remote, Renewal, Trust, UpkeepParts};
+use enrol::{KeyUpkeep, Layout, Peers, Reload, Remote, Renewal, Trust, UpkeepParts};
 use feed::{CoreOptions, FollowerOptions};
 use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 use keeper::{KeyName, KeyStore};
@@ -18,7 +12,8 @@ use runtime::{
     TokioSpawn, Undrained,
     config::EdgeConfig,
     health::{self, Readiness},
-    tls::{ClientCertificates, ClientTls, Expect, PeerIdentity, ServerTls, TlsIdentity},
+    listen::AcceptLimits,
+    tls::{CertifiedRole, ClientCertificates, ClientTls, Expect, PeerIdentity, ServerTls, TlsIdentity},
 };
 use seal::{KeyRing, NodeKeyPair};
 use seams::Spawn;
@@ -30,14 +25,14 @@ use types::{ClusterId, NodeId};
 use wire::{internal::KeeperReport, v1::status_server::StatusServer};
 
 use crate::{
-    EdgeError, EdgeOptions, EdgeStatus,
+    EdgeError, EdgeOptions, EdgeStatus, FeedDial, Upstreams,
     anchor::load_anchor,
     condition::ConditionWatch,
-    dial::ControlDial,
     follow::FollowerTask,
     glue::Glue,
     keys::EdgeKeys,
     reads::{self, Reporter},
+    relay::{self, RelayPort},
     revoked::RevocationFlag,
     runners::RunnerReports,
     status::{self, Checks, StatusService, StatusSource},
@@ -56,6 +51,8 @@ pub struct Addresses {
     pub grpc: SocketAddr,
     /// Health and metrics over HTTP.
     pub health: SocketAddr,
+    /// The port for other edges, if this node relays.
+    pub relay: Option<SocketAddr>,
 }
 
 /// A running edge. If it is dropped, its tasks go on until the runtime ends. [`Edge::shutdown`] ends them in order.
@@ -95,6 +92,7 @@ impl Edge {
         let identity = node_keys.tls_identity(&config.tls)?;
         let server_tls = ServerTls::load(&identity, ClientCertificates::Optional)?;
         let (cluster, node) = own_identity(&config, &server_tls)?;
+        check_role(&config, &server_tls)?;
         let peers = Peers::read(&Layout::edge(&config).peers)?;
         let anchor = load_anchor(&config.keys.signers, cluster)?;
         let pair = NodeKeyPair::from_file_bytes(node_keys.get(KeyName::Envelope)?.expose())
@@ -104,16 +102,29 @@ impl Edge {
         let (rules, callers_wait) = (Rules::new(&config.peer, &config.unit), !passed.is_empty());
         let doors = Doors::bind(list_doors(&config), passed, rules.clone()).await?;
         let (health_listener, health) = bind_tcp("listen.health", listen.health).await?;
-        let addresses = Addresses { unix: listen.unix.path.clone(), grpc: doors.address().unwrap_or(listen.grpc), health };
+        let (relay_listener, relay_address) = match &config.relay {
+            Some(wanted) => Some(bind_tcp("relay.listen", wanted.listen).await?),
+            None => None,
+        }
+        .unzip();
+        let addresses =
+            Addresses { unix: listen.unix.path.clone(), grpc: doors.address().unwrap_or(listen.grpc), health, relay: relay_address };
 
         let ring = Arc::new(KeyRing::with_cache(cluster, config.limits.deks_cached_max));
-        let serving = Arc::new(Serving::new(Arc::clone(&clock), Arc::clone(&ring)).for_edge(node));
-        let renewing = Upstream::renewal(cluster, Arc::clone(&serving), peers.clone());
-        let renewing_tls = ClientTls::load(&identity, Expect::AcceptedBy(Arc::new(renewing)))?;
-        let judge = Upstream::feed(cluster, Arc::clone(&serving), peers);
-        let client_tls = ClientTls::load(&identity, Expect::AcceptedBy(Arc::new(judge)))?;
+        let serving = Arc::new(Serving::new(Arc::clone(&clock), Arc::clone(&ring)).for_edge(node).only_relaying(config.only_relays()));
+        let load_client = |judge: fn(ClusterId, Arc<Serving>, Peers) -> Upstream| {
+            ClientTls::load(&identity, Expect::AcceptedBy(Arc::new(judge(cluster, Arc::clone(&serving), peers.clone()))))
+        };
+        let (client_tls, relay_tls, renewing_tls) =
+            (load_client(Upstream::control)?, load_client(Upstream::relay)?, load_client(Upstream::renewal)?);
+        let port_tls = config.relay.as_ref().map(|_| ServerTls::load(&identity, ClientCertificates::Required)).transpose()?;
+        let upstreams = Upstreams::new(config.control.relays.clone(), config.control.endpoints.clone());
+        let relay = config.relay.as_ref().map(|wanted| relay::open(wanted, (cluster, node), data.join("feed"), &clock, &disk));
         let lookup = Arc::new(Lookup::new(Arc::clone(&serving), Arc::new(ReaderTable::new(reads::ROWS_MAX)), &config.node.name));
         let keys = Arc::new(EdgeKeys::open(node, pair, ring, Arc::clone(&disk), data.join("keks"))?);
+        if config.only_relays() {
+            keys.forget();
+        }
         let revocation_flag = Arc::new(RevocationFlag::new(Arc::clone(&disk), data));
         let glue = Glue { node, serving, keys: Arc::clone(&keys), revocation_flag: Arc::clone(&revocation_flag), observer };
         if revocation_flag.is_set()? {
@@ -121,7 +132,7 @@ impl Edge {
         }
         let tasks = TokioSpawn::new(Handle::current(), CancellationToken::new());
         let readiness = Readiness::new();
-        let checks = Arc::new(Checks::new(&readiness));
+        let checks = Arc::new(Checks::new(&readiness, config.only_relays()));
         let follower_health = watch::Sender::default();
         let source = Arc::new(StatusSource {
             cluster,
@@ -133,12 +144,13 @@ impl Edge {
             revocation_flag,
             follower: follower_health.subscribe(),
             entrance: doors.entrance(),
+            relay: relay.clone(),
+            only_relays: config.only_relays(),
         });
 
-        let users = (server_tls.clone(), client_tls.clone(), renewing_tls);
-        let doubted = Arc::new(AtomicBool::new(false));
-        let shared = (Arc::clone(lookup.serving()), Arc::clone(&doubted), readiness.clone());
-        let renewal = renewal(&config, identity, users, shared, Arc::clone(&clock), Arc::clone(&entropy));
+        let users = list_certificate_users([Some(&server_tls), port_tls.as_ref()], [&client_tls, &relay_tls, &renewing_tls]);
+        let shared = (Arc::clone(lookup.serving()), upstreams.clone(), readiness.clone());
+        let renewal = renewal(&config, identity, (users, renewing_tls), shared, Arc::clone(&clock), Arc::clone(&entropy));
         tasks.spawn("renew", Box::pin(renewal.run(tasks.token().child_token())));
         let (reports, keepers) = watch::channel(KeeperReport::default());
         let serving = Arc::clone(lookup.serving());
@@ -163,7 +175,8 @@ impl Edge {
             clock: Arc::clone(&clock),
             entropy,
             disk,
-            dial: Arc::new(ControlDial::new(config.control.endpoints.clone(), client_tls.clone(), doubted)),
+            dial: Arc::new(FeedDial::new(upstreams.clone(), client_tls.clone(), relay_tls)),
+            relay: relay.clone(),
             glue: Arc::new(glue),
             data: data.clone(),
             table_cache_bytes: config.limits.table_cache_bytes.bytes(),
@@ -172,22 +185,28 @@ impl Edge {
             health: follower_health,
         };
         if let Some(every) = config.control.reads_every.duration() {
-            let (served, endpoints) = (Arc::clone(lookup.served()), config.control.endpoints.clone());
-            let reporter = Reporter { served, endpoints, tls: client_tls.clone(), every, clock: Arc::clone(&clock) };
+            let (served, upstreams) = (Arc::clone(lookup.served()), upstreams.clone());
+            let reporter = Reporter { served, upstreams, tls: client_tls.clone(), every, clock: Arc::clone(&clock) };
             tasks.spawn("report reads", Box::pin(reporter.run(tasks.token().child_token())));
         }
         let follower = following.open().await?;
+        if let (Some(wanted), Some(listener), Some(tls), Some(relay)) = (&config.relay, relay_listener, port_tls, relay) {
+            let limits = AcceptLimits { entrance: doors.entrance(), ..AcceptLimits::from(&config.connections) };
+            let (serving, upstreams) = (Arc::clone(lookup.serving()), upstreams.clone());
+            let port = RelayPort { listener, tls: tls.with_feed(), limits, tunnels_max: wanted.tunnels_max, relay, serving, upstreams };
+            tasks.spawn("relay", Box::pin(port.serve(tasks.token().child_token())));
+        }
         tasks.spawn("follow", Box::pin(following.run(follower, tasks.token().child_token())));
 
         let reports = Arc::new(RunnerReports::default());
-        let sending = Arc::clone(&reports).send_all(config.control.endpoints.clone(), client_tls.clone(), Arc::clone(&clock));
+        let sending = Arc::clone(&reports).send_all(config.control.upstreams(), client_tls.clone(), Arc::clone(&clock));
         tasks.spawn("report runners", Box::pin(tasks.token().child_token().run_until_cancelled_owned(sending).map(drop)));
         let workers = Workers {
             reports,
             serving: Arc::clone(lookup.serving()),
             authenticator: rules.authenticator(),
             files: script_files,
-            endpoints: config.control.endpoints.clone(),
+            upstreams,
             tls: client_tls,
             stop: tasks.token().child_token(),
         };
@@ -240,17 +259,24 @@ impl Edge {
     }
 }
 
-/// Makes the task that renews the certificate. The doors, the feed and the renewal itself load each new one.
+/// Lists everything that must load a renewed certificate.
+fn list_certificate_users(servers: [Option<&ServerTls>; 2], clients: [&ClientTls; 3]) -> Vec<Reload> {
+    let servers = servers.into_iter().flatten().cloned().map(|tls| -> Reload { Box::new(move |identity| tls.reload(identity)) });
+    let clients = clients.into_iter().cloned().map(|tls| -> Reload { Box::new(move |identity| tls.reload(identity)) });
+    servers.chain(clients).collect()
+}
+
+/// Makes the task that renews the certificate.
 fn renewal(
     config: &EdgeConfig,
     identity: TlsIdentity,
-    (server, feed, own): (ServerTls, ClientTls, ClientTls),
-    (serving, doubted, readiness): (Arc<Serving>, Arc<AtomicBool>, Readiness),
+    (users, tls): (Vec<Reload>, ClientTls),
+    (serving, upstreams, readiness): (Arc<Serving>, Upstreams, Readiness),
     clock: Arc<dyn seams::Clock>,
     entropy: Arc<dyn seams::Entropy>,
 ) -> Renewal {
-    let endpoints = config.control.endpoints.clone();
-    let source = Remote::new(move || endpoints.clone(), own.clone(), Arc::clone(&clock));
+    let doubted = upstreams.doubted();
+    let source = Remote::new(move || upstreams.list_for_calls(), tls, Arc::clone(&clock));
     Renewal {
         layout: Layout::edge(config),
         identity,
@@ -260,11 +286,7 @@ fn renewal(
         clock,
         entropy,
         source: Arc::new(source),
-        users: vec![
-            Box::new(move |identity| server.reload(identity)),
-            Box::new(move |identity| feed.reload(identity)),
-            Box::new(move |identity| own.reload(identity)),
-        ],
+        users,
         trust: Some(Box::new(move || {
             let trust = serving.served_state()?.state.trust().ok().flatten()?;
             Some(Trust::from_record(&trust, serving.clock().wall()))
@@ -306,6 +328,15 @@ fn own_identity(config: &EdgeConfig, tls: &ServerTls) -> Result<(ClusterId, Node
     match config.node.cluster {
         Some(configured) if configured != cluster => Err(EdgeError::OtherCluster { configured, certified: cluster }),
         _ => Ok((cluster, wanted)),
+    }
+}
+
+/// A node that is meant to have no keys must not run with the identity of an edge, for which the control plane seals keys.
+fn check_role(config: &EdgeConfig, tls: &ServerTls) -> Result<(), EdgeError> {
+    match (tls.own_certificate().role, config.only_relays()) {
+        (Some(CertifiedRole::Relay), false) => Err(EdgeError::JoinedAsRelay),
+        (Some(CertifiedRole::Edge), true) => Err(EdgeError::JoinedAsEdge),
+        _ => Ok(()),
     }
 }
 

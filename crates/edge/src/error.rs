@@ -25,6 +25,12 @@ pub enum EdgeError {
         "edge: node.cluster is {configured}, but the certificate is for cluster {certified}: correct node.cluster, or use the right certificate"
     )]
     OtherCluster { configured: ClusterId, certified: ClusterId },
+    #[error("edge: this node has joined as a relay, so it gets no keys: give it [relay] with `listen` and `only = true`")]
+    JoinedAsRelay,
+    #[error(
+        "edge: relay.only is true, but this node has joined as an edge, which gets keys: remove relay.only, or revoke the node, empty its data folder, and let it join with a token for a relay"
+    )]
+    JoinedAsEdge,
     #[error("edge: this node's keys cannot be used")]
     Keeper(#[from] keeper::KeeperError),
     /// The file was read, but has no valid key.

@@ -28,6 +28,8 @@ pub(crate) struct FollowerTask {
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dial: Arc<dyn Dial<SubscribeUp, SubscribeDown>>,
+    /// Gets everything that the follower has verified, if this node relays.
+    pub(crate) relay: Option<Arc<feed::Relay>>,
     pub(crate) glue: Arc<Glue>,
     /// The folder that contains the table.
     pub(crate) data: std::path::PathBuf,
@@ -52,7 +54,10 @@ impl FollowerTask {
             keys: Arc::clone(&self.glue.keys) as _,
         };
         let opened = tokio::task::spawn_blocking(move || FollowerCore::open(options, parts)).await;
-        let core = opened.map_err(|_| FeedError::Lost)??;
+        let mut core = opened.map_err(|_| FeedError::Lost)??;
+        if let Some(relay) = &self.relay {
+            core.feed_relay(Arc::clone(relay));
+        }
         let parts = FollowerParts {
             dial: Arc::clone(&self.dial),
             clock: Arc::clone(&self.clock),
@@ -60,7 +65,10 @@ impl FollowerTask {
             offload: Arc::new(Handle::current()),
             keys: Arc::clone(&self.glue.keys) as _,
         };
-        let follower = Follower::new(core, self.options.clone(), parts).reporting(self.keepers.clone(), self.condition.clone());
+        let mut follower = Follower::new(core, self.options.clone(), parts).reporting(self.keepers.clone(), self.condition.clone());
+        if let Some(relay) = &self.relay {
+            follower = follower.with_rider(relay.rider());
+        }
         self.health.send_replace(FollowerHealth::Running(follower.status()));
         Ok(follower)
     }
@@ -146,6 +154,12 @@ pub(crate) enum FollowerHealth {
 }
 
 impl FollowerHealth {
+    /// Describes how far the snapshot has come for which the edge waits, if it waits for one.
+    pub(crate) fn progress(&self) -> Option<String> {
+        let Self::Running(status) = self else { return None };
+        status.borrow().progress.as_ref().map(ToString::to_string)
+    }
+
     /// Describes why no changes arrive, if that is so.
     pub(crate) fn problem(&self) -> Option<String> {
         match self {

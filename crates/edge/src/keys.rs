@@ -72,7 +72,7 @@ struct Inner {
     has_destroyed: bool,
     /// Destroyed epochs whose files may still exist.
     unremoved: BTreeSet<EpochName>,
-    /// This is true after the node was revoked. It then accepts no envelopes.
+    /// This is true if the node was revoked, or only relays. It then accepts no envelopes.
     forgotten: bool,
 }
 
@@ -151,7 +151,7 @@ impl EdgeKeys {
         }
     }
 
-    /// Drops all keys and envelopes for ever, because this node is revoked.
+    /// Drops all keys and envelopes for ever, because this node is revoked or only relays.
     pub(crate) fn forget(&self) {
         let mut inner = self.lock();
         *inner = Inner {
@@ -283,8 +283,11 @@ impl KeyReceiver for EdgeKeys {
                 continue;
             }
             if inner.waiting.len() >= WAITING_MAX && !inner.waiting.contains_key(&epoch) {
-                tracing::warn!(max = WAITING_MAX, "received too many key envelopes; the rest are ignored until this edge connects again");
-                break;
+                // A relay may have sent envelopes for epochs that will never exist. They must not keep real ones out.
+                let is_announced = |name: &EpochName| inner.announced.iter().any(|record| record.domain == name.0 && record.n == name.1);
+                let Some(unknown) = inner.waiting.keys().rfind(|name| !is_announced(name)).cloned() else { break };
+                tracing::debug!(domain = %unknown.0, epoch = %unknown.1, "too many key envelopes wait for their epoch, so one was dropped");
+                inner.waiting.remove(&unknown);
             }
             // This envelope may replace one that did not open, so its file must be written again.
             inner.filed.remove(&epoch);

@@ -5,6 +5,8 @@
 //! (`keys.rs`). Services ask on a UNIX socket or over TLS (crate `doors`). Health and metrics are plain HTTP. There is no global
 //! state, so several edges can share a process in `cinnabar dev` and in tests.
 //!
+//! With `[relay]`, an edge also feeds others (`relay.rs`). A node with the role `relay` does only that: it has no keys, and refuses lookups.
+//!
 //! An edge learns from the chain or from a control node that it was revoked. It then drops its keys, deletes their envelopes, and marks its
 //! data folder (`revoked.rs`). From then on it answers only status and health, also after a restart.
 //!
@@ -16,7 +18,7 @@
 //! **Failure**: [`Edge::start`] fails only if the edge could never serve, for example without its folder, with a port that is taken, or
 //! with a wrong key file.
 //!
-//! **Not built**: relaying the chain to other edges. gRPC reflection exists only on control nodes.
+//! **Not built**: gRPC reflection exists only on control nodes.
 
 mod anchor;
 mod condition;
@@ -28,6 +30,7 @@ mod glue;
 mod keys;
 mod options;
 mod reads;
+mod relay;
 mod revoked;
 mod runners;
 mod status;
@@ -35,6 +38,7 @@ mod table;
 mod upstream;
 mod workers;
 
+pub use dial::{FeedDial, Upstreams};
 pub use edge::{Addresses, Edge};
 pub use error::EdgeError;
 pub use options::{EdgeObserver, EdgeOptions};

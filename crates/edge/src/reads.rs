@@ -14,6 +14,8 @@ use wire::{
     internal::{ReadsReport, SecretRead, reads_client::ReadsClient},
 };
 
+use crate::Upstreams;
+
 /// At most this many rows wait to be sent.
 pub(crate) const ROWS_MAX: usize = 10_000;
 /// One call has at most this many rows.
@@ -21,7 +23,7 @@ const REPORTED_MAX: usize = 1000;
 
 pub(crate) struct Reporter {
     pub(crate) served: Arc<ReaderTable>,
-    pub(crate) endpoints: Vec<HostPort>,
+    pub(crate) upstreams: Upstreams,
     pub(crate) tls: ClientTls,
     pub(crate) every: Duration,
     pub(crate) clock: Arc<dyn Clock>,
@@ -30,7 +32,6 @@ pub(crate) struct Reporter {
 impl Reporter {
     pub(crate) async fn run(self, cancel: CancellationToken) {
         let mut waiting = Vec::new();
-        let mut endpoints = self.endpoints.iter().cycle();
         loop {
             tokio::select! {
                 biased;
@@ -38,9 +39,13 @@ impl Reporter {
                 () = self.clock.sleep(self.every) => {}
             }
             add_rows(&mut waiting, self.served.take());
-            let Some(endpoint) = endpoints.next().filter(|_| !waiting.is_empty()) else { continue };
-            if let Err(error) = cancel.run_until_cancelled(self.report(endpoint, &mut waiting)).await.unwrap_or(Ok(())) {
-                tracing::debug!(to = %endpoint, reason = error.message, "the report of who read which secrets could not be sent; this edge will try again");
+            for endpoint in self.upstreams.list_for_calls() {
+                if waiting.is_empty() {
+                    break;
+                }
+                if let Some(Err(error)) = cancel.run_until_cancelled(self.report(&endpoint, &mut waiting)).await {
+                    tracing::debug!(to = %endpoint, reason = error.message, "the report of who read which secrets could not be sent; this edge will try again");
+                }
             }
         }
     }

@@ -48,8 +48,10 @@ pub struct EdgeStatus {
     pub keeping: bool,
     /// The wall clock is this far behind a time that has surely passed.
     pub clock_behind: Duration,
-    /// This is true if the edge has the keys of all KEK epochs in use.
+    /// This is true if the edge has the keys of all KEK epochs in use. A node that only relays needs none.
     pub unlocked: bool,
+    /// The place in the queue for a snapshot, or the part of it that has come.
+    pub progress: Option<String>,
     /// The reason why callers were turned away within the last minute, if any were.
     pub crowded: Option<&'static str>,
     /// This is true if nobody can reach the UNIX socket.
@@ -70,6 +72,8 @@ pub(crate) struct StatusSource {
     pub(crate) revocation_flag: Arc<RevocationFlag>,
     pub(crate) follower: tokio::sync::watch::Receiver<FollowerHealth>,
     pub(crate) entrance: Entrance,
+    pub(crate) relay: Option<Arc<feed::Relay>>,
+    pub(crate) only_relays: bool,
 }
 
 impl StatusSource {
@@ -103,7 +107,8 @@ impl StatusSource {
             clock_behind,
             crowded,
             lost: self.entrance.is_lost(),
-            unlocked: synced && missing.is_empty() && !serving.keys().is_locked(),
+            unlocked: self.only_relays || synced && missing.is_empty() && !serving.keys().is_locked(),
+            progress: follower.progress(),
             problems,
         }
     }
@@ -114,21 +119,22 @@ pub(crate) struct Checks {
     synced: Check,
     fresh: Check,
     following: Check,
-    unlocked: Check,
+    /// A node that only relays has no such check.
+    unlocked: Option<Check>,
     accepting: Check,
     /// This is true once the edge is shutting down.
     draining: AtomicBool,
 }
 
 impl Checks {
-    pub(crate) fn new(readiness: &Readiness) -> Self {
+    pub(crate) fn new(readiness: &Readiness, only_relays: bool) -> Self {
         let accepting = readiness.check("accepting");
         accepting.ready();
         Self {
             synced: readiness.check("synced"),
             fresh: readiness.check("fresh"),
             following: readiness.check("following"),
-            unlocked: readiness.check("unlocked"),
+            unlocked: (!only_relays).then(|| readiness.check("unlocked")),
             accepting,
             draining: AtomicBool::new(false),
         }
@@ -142,7 +148,8 @@ impl Checks {
 
     fn update(&self, status: &EdgeStatus) {
         let set = |check: &Check, good: bool, reason: &str| if good { check.ready() } else { check.not_ready(reason) };
-        set(&self.synced, status.position.is_some(), "no complete copy yet");
+        let progress = status.progress.as_ref().map(|progress| format!(": {progress}")).unwrap_or_default();
+        set(&self.synced, status.position.is_some(), &format!("no complete copy yet{progress}"));
         if status.serving && status.clock_behind > CLOCK_BEHIND_MAX {
             let behind = roughly(status.clock_behind);
             self.fresh.ready_with_limits(format!(
@@ -157,7 +164,9 @@ impl Checks {
             Some(why) => self.accepting.ready_with_limits(why),
             None => self.accepting.ready(),
         }
-        set(&self.unlocked, status.unlocked, "a key epoch in use is missing");
+        if let Some(unlocked) = &self.unlocked {
+            set(unlocked, status.unlocked, "a key epoch in use is missing");
+        }
         // An edge that cannot follow, or cannot store anything, still serves its copy. So it stays ready while the copy is young enough.
         match (status.keeping, status.connected) {
             (false, _) => self.following.ready_with_limits("new changes cannot be stored on this edge's disk: the log says why"),
@@ -177,6 +186,9 @@ pub(crate) async fn watch(source: Arc<StatusSource>, checks: Arc<Checks>, cancel
         let status = source.read_status();
         checks.update(&status);
         set_gauges(&source.name, &status);
+        if let Some(relay) = &source.relay {
+            metrics::gauge!("cinnabar_relay_subscribers", "node" => source.name.to_string()).set(relay.subscribers() as f64);
+        }
         let lasting: Vec<String> = status.problems.iter().filter(|problem| before.contains(*problem)).cloned().collect();
         for problem in lasting.iter().filter(|problem| !logged.contains(*problem)) {
             tracing::warn!(node = %source.name, problem, "problem");
@@ -250,10 +262,10 @@ impl v1::status_server::Status for StatusService {
             cluster_id: self.source.cluster.to_string(),
             node_id: self.source.node.get(),
             node_name: self.source.name.to_string(),
-            role: v1::NodeRole::Edge.into(),
+            role: if self.source.only_relays { v1::NodeRole::Relay } else { v1::NodeRole::Edge }.into(),
             position: status.position.map(Into::into),
             chain_hash: served.map(|served| served.state.chain_hash().to_string()).unwrap_or_default(),
-            unlocked: status.unlocked,
+            unlocked: status.unlocked && !self.source.only_relays,
             feature_level: settings.map_or(FEATURE_LEVEL_MAX, |settings| settings.feature_level).get(),
             age_ms: status.age_ms,
             connected: status.connected,

@@ -1,10 +1,11 @@
-//! Decides which servers may feed this edge: only control nodes, as listed in the edge's own copy of the node registry.
+//! Decides which servers this edge believes, by its own copy of the node registry. Any node may relay the feed, because the feed is signed.
+//! All other calls go only to control nodes.
 //!
 //! Before the first sync, the edge has no copy. It then accepts the control nodes that it was told about when it joined. Later it ignores
 //! that list, because a single malicious control node could have put servers on it that no registry knows.
 //!
 //! If the registry does not have a server, the server may be newer than the edge's copy. The edge accepts it if the CA has certified it as
-//! a control node. Otherwise an edge that was off while all control nodes were replaced could never follow again. The risk is small,
+//! a control node, or for a relay as any node. Otherwise an edge that was off while all control nodes were replaced could never follow again. The risk is small,
 //! because the edge believes only data that the signer set has signed.
 
 use std::sync::Arc;
@@ -15,6 +16,8 @@ use runtime::tls::{PeerCertificate, ServerCheck};
 use state::record::{NodeRecord, NodeRole};
 use types::{ClusterId, NodeId};
 
+const RELAY_ADVICE: &str = "If it is a relay, name its `relay.listen` in `control.relays`";
+
 /// Judges a server by the newest copy of the registry.
 pub(crate) struct Upstream {
     cluster: ClusterId,
@@ -23,17 +26,24 @@ pub(crate) struct Upstream {
     /// If this is true, a known control node may have an expired certificate. The edge needs that to renew its own certificate after the
     /// whole cluster was off for long.
     expired: bool,
+    /// If this is true, the server may have any role.
+    relaying: bool,
 }
 
 impl Upstream {
-    /// Judges the servers that may send the feed.
-    pub(crate) fn feed(cluster: ClusterId, serving: Arc<Serving>, peers: Peers) -> Self {
-        Self { cluster, serving, peers, expired: false }
+    /// Judges the servers that the edge takes for control nodes.
+    pub(crate) fn control(cluster: ClusterId, serving: Arc<Serving>, peers: Peers) -> Self {
+        Self { cluster, serving, peers, expired: false, relaying: false }
+    }
+
+    /// Judges the servers that may relay the feed.
+    pub(crate) fn relay(cluster: ClusterId, serving: Arc<Serving>, peers: Peers) -> Self {
+        Self { relaying: true, ..Self::control(cluster, serving, peers) }
     }
 
     /// Judges the servers that may renew this edge's certificate.
     pub(crate) fn renewal(cluster: ClusterId, serving: Arc<Serving>, peers: Peers) -> Self {
-        Self { expired: true, ..Self::feed(cluster, serving, peers) }
+        Self { expired: true, ..Self::control(cluster, serving, peers) }
     }
 }
 
@@ -65,16 +75,16 @@ impl Upstream {
         expired: bool,
     ) -> Result<(), String> {
         let known_key = match (record, told) {
-            (Some(record), _) if record.role != NodeRole::Control => {
-                return Err(format!("the server is node {node}, which is not a control node"));
+            (Some(record), _) if record.role != NodeRole::Control && !self.relaying => {
+                return Err(format!("the server is node {node}, which is not a control node. {RELAY_ADVICE}"));
             }
             (Some(record), _) if record.revoked.is_some() => return Err(format!("the server is node {node}, which was revoked")),
             (Some(record), _) => Some(&record.public_key),
             (None, Some(peer)) => Some(&peer.public_key),
             (None, None) => None,
         };
-        if !server.may_control() {
-            return Err(format!("the server is node {node}, but its certificate is not for a control node"));
+        if !server.may_control() && !self.relaying {
+            return Err(format!("the server is node {node}, but its certificate is not for a control node. {RELAY_ADVICE}"));
         }
         match known_key {
             Some(key) if *key != server.public_key => Err(format!(
@@ -109,7 +119,7 @@ mod tests {
         let serving = Arc::new(Serving::new(Arc::new(ManualClock::default()), Arc::new(KeyRing::with_cache(CLUSTER, 1))));
         let peer = |(node, key): &(u64, &[u8])| Peer { node: NodeId::new(*node), address: "c:1".into(), public_key: key.to_vec() };
         let peers = Peers(told.iter().map(peer).collect());
-        if expired { Upstream::renewal(CLUSTER, serving, peers) } else { Upstream::feed(CLUSTER, serving, peers) }
+        if expired { Upstream::renewal(CLUSTER, serving, peers) } else { Upstream::control(CLUSTER, serving, peers) }
     }
 
     fn certificate(identity: PeerIdentity) -> PeerCertificate {
@@ -141,6 +151,15 @@ mod tests {
             let (upstream, server) = (upstream(told, renewing), node(CLUSTER, 7));
             upstream.check_certificate(NodeId::new(7), &server, record.as_ref(), upstream.peers.find(NodeId::new(7)), expired)
         };
+        let relayed = |record: Option<NodeRecord>| {
+            Upstream { relaying: true, ..upstream(&[], false) }.check_certificate(
+                NodeId::new(7),
+                &node(CLUSTER, 7),
+                record.as_ref(),
+                None,
+                false,
+            )
+        };
         let control = || Some(record(NodeRole::Control, KEY, false));
         let cases = [
             ("a control node", judged(control(), &[], false, false), ""),
@@ -154,6 +173,9 @@ mod tests {
             ("another key", judged(Some(record(NodeRole::Control, b"other", false)), &[(7, KEY)], false, false), "not the one registered"),
             ("expired, for the feed", judged(control(), &[], true, false), "has expired"),
             ("expired, for renewing", judged(control(), &[], true, true), ""),
+            ("an edge that relays", relayed(Some(record(NodeRole::Edge, KEY, false))), ""),
+            ("a revoked relay", relayed(Some(record(NodeRole::Relay, KEY, true))), "revoked"),
+            ("a relay with another key", relayed(Some(record(NodeRole::Relay, b"other", false))), "not the one registered"),
             ("told of", judged(None, &[(7, KEY)], false, false), ""),
             ("told of, expired, for renewing", judged(None, &[(7, KEY)], true, true), ""),
             ("told of with another key", judged(None, &[(7, b"other")], false, true), "not the one registered"),

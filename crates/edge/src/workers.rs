@@ -51,7 +51,7 @@ pub(crate) struct Workers {
     pub(crate) reports: Arc<RunnerReports>,
     pub(crate) authenticator: Authenticator,
     pub(crate) files: ScriptFiles,
-    pub(crate) endpoints: Vec<HostPort>,
+    pub(crate) upstreams: crate::Upstreams,
     pub(crate) tls: ClientTls,
     pub(crate) stop: CancellationToken,
 }
@@ -105,7 +105,7 @@ impl Workers {
             return Ok(content.into());
         }
         let mut reason = "no control node is configured".to_owned();
-        for endpoint in &self.endpoints {
+        for endpoint in &self.upstreams.list_for_calls() {
             match self.fetch(endpoint, hash).await {
                 Ok(content) => {
                     // A new file is the moment to remove those that no version names any more.

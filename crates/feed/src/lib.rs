@@ -39,6 +39,7 @@ mod chain_points;
 mod changes;
 mod error;
 mod follower;
+mod frames;
 mod head;
 mod messages;
 mod outlet;
@@ -61,6 +62,7 @@ pub use follower::{
 };
 #[cfg(feature = "fuzz")]
 pub use follower::{FORMS, Form};
+pub use frames::{ByteStream, FrameServer, subscribe_in_frames};
 pub use messages::Frame;
 pub use publisher::{Handover, NoHandover, Publisher, PublisherOptions, PublisherParts};
 pub use relay::{Relay, RelayOptions, RelayParts};

@@ -155,7 +155,7 @@ fn check_access(core: &Core, access: Access, head: &mut Parts) -> Result<(), Pub
     Ok(())
 }
 
-fn check_open(core: &Core) -> Result<(), PublicError> {
+pub(crate) fn check_open(core: &Core) -> Result<(), PublicError> {
     if core.is_open() {
         return Ok(());
     }

@@ -1,4 +1,4 @@
-//! Serves every gRPC service and REST on one port, all behind the door.
+//! Serves every gRPC service and REST on one port, all behind the door. The feed in frames shares that port.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -28,7 +28,7 @@ use crate::{
     api::{
         door::{Access, guard_routes},
         rest,
-        services::Services,
+        services::{Services, serve_in_frames},
     },
     cluster::{peers::RaftService, scripts, watermarks::PeersService},
     core::Core,
@@ -143,7 +143,14 @@ pub(crate) async fn serve(
     let cancelled = core.tasks.token().clone();
     let cut = CancellationToken::new();
     let cutting = cut.clone();
-    let connections = connections.map(move |connection| connection.map(|connection| connection.cut_by(cutting.clone())));
+    let feeding = core.clone();
+    let connections = connections.filter_map(move |connection| match connection {
+        Ok(connection) if connection.is_feed() => {
+            serve_in_frames(&feeding, connection);
+            None
+        }
+        other => Some(other.map(|connection| connection.cut_by(cutting.clone()))),
+    });
     let server = tonic::transport::Server::builder()
         .accept_http1(true)
         .http2_keepalive_interval(Some(KEEPALIVE))

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status, async_trait};
 use wire::v1;
 
+pub(crate) use self::feed::serve_in_frames;
 use crate::{
     api::{call::Call, operation::Operation},
     core::Core,

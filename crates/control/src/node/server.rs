@@ -250,7 +250,7 @@ impl Control {
         let limits = AcceptLimits::from(&config.connections);
         let entrance = limits.entrance.clone();
         doctor::start(&core, data.clone(), tls.clone(), entrance.clone());
-        let connections = accept_tls(listener, tls.with_http1(), limits, &core.tasks);
+        let connections = accept_tls(listener, tls.with_http1().with_feed(), limits, &core.tasks);
         let server = serve(core.clone(), raft, PeersService { core: core.clone(), exchange }, connections, config.connections.clone());
         core.spawn("grpc", async move { log_end("gRPC", server.await) });
         let serving = readiness.check("serving");

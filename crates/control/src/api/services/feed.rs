@@ -1,25 +1,62 @@
-//! `Feed`: an edge subscribes to changes. This file connects its gRPC stream with the crate `feed`.
+//! `Feed`: an edge subscribes to changes. This file connects its stream with the crate `feed`. The stream is a connection in frames, or for
+//! an older edge a gRPC call. Both have the same checks and the same end.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
+use feed::{FrameServer, ServeEnd, Session, serve_subscriber};
 use futures::future::BoxFuture;
-use runtime::{listen::Peer, sleep_until};
+use runtime::{
+    RealClock,
+    listen::{Peer, TlsConnection},
+    sleep_until,
+};
 use seams::{Link, LinkClosed, RecvHalf, SendHalf};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
-use wire::internal::{SubscribeDown, SubscribeUp, feed_server::Feed};
+use types::{NodeId, UnixMillis};
+use wire::{
+    ErrorKind, PublicError,
+    internal::{RefusedKind, SubscribeDown, SubscribeUp, feed_server::Feed},
+};
 
 use super::Services;
-use crate::cluster::subscribers::identify_subscriber;
+use crate::{api::door::check_open, cluster::subscribers::identify_subscriber, core::Core};
 
 /// A subscriber must send its first message within this time.
 const HELLO_WITHIN: Duration = Duration::from_secs(10);
 /// A subscriber that leaves a frame unread for this long loses its stream. It can resume from where it was.
 const SEND_WITHIN: Duration = Duration::from_secs(30);
-/// This many frames wait for the socket of one subscriber. When the queue is full the sender waits, so a slow edge falls behind but takes
-/// no more memory.
-const FRAMES_MAX: usize = 4;
+/// This many messages wait for the gRPC call of one subscriber. When the queue is full the sender waits, so a slow edge falls behind but
+/// takes no more memory.
+const MESSAGES_MAX: usize = 4;
+
+/// Serves a connection whose handshake has chosen frames, in a task of its own.
+pub(crate) fn serve_in_frames(core: &Arc<Core>, connection: TlsConnection) {
+    let (stop, serving) = (core.tasks.token().child_token(), serve_connection(core.clone(), connection));
+    core.spawn("feed subscriber", async move { stop.run_until_cancelled(serving).await.unwrap_or_default() });
+}
+
+async fn serve_connection(core: Arc<Core>, connection: TlsConnection) {
+    let peer = connection.peer().clone();
+    let server = FrameServer::new(connection, Arc::new(RealClock::new()));
+    match Box::pin(admit(&core, Some(&peer))).await {
+        Ok((node, ends)) => {
+            peer.keep_slot();
+            let stream = serve_subscriber(server.link(peer.to_string()), core.publisher.clone(), make_session(node));
+            serve_until_expiry(&core, node, ends, stream).await;
+            server.close().await;
+        }
+        Err(error) => {
+            let kind = match error.kind {
+                ErrorKind::Unauthenticated => RefusedKind::Expired,
+                ErrorKind::Denied => RefusedKind::NotRegistered,
+                _ => RefusedKind::Unavailable,
+            };
+            server.refuse(kind, error.message).await;
+        }
+    }
+}
 
 #[async_trait]
 impl Feed for Services {
@@ -28,36 +65,60 @@ impl Feed for Services {
     async fn subscribe(&self, request: Request<Streaming<SubscribeUp>>) -> Result<Response<Self::SubscribeStream>, Status> {
         let core = self.0.clone();
         let peer = request.extensions().get::<Peer>().cloned();
-        let (node, ends) = identify_subscriber(&core, peer.as_ref()).await?;
-        core.standings.record_certificate(node, Some(ends));
-        let (sender, frames) = mpsc::channel(FRAMES_MAX);
+        let (node, ends) = admit(&core, peer.as_ref()).await?;
+        let (sender, messages) = mpsc::channel(MESSAGES_MAX);
         let peer = peer.map_or_else(String::new, |peer| peer.to_string());
-        let link = Link { sender: Box::new(FrameSender(sender)), receiver: Box::new(FrameReceiver(request.into_inner())), peer };
-        let session = feed::Session { hello_within: HELLO_WITHIN, send_within: SEND_WITHIN, ..feed::Session::new(node) };
+        let link: Link<SubscribeDown, SubscribeUp> =
+            Link { sender: Box::new(GrpcSender(sender)), receiver: Box::new(GrpcReceiver(request.into_inner())), peer };
         self.0.spawn("feed subscriber", async move {
-            tokio::select! {
-                biased;
-                () = core.tasks.token().cancelled() => {}
-                // A subscriber that has renewed its certificate goes on with a new stream.
-                () = sleep_until(&*core.clock, || core.now(), ends) => tracing::info!(%node, "a subscriber's certificate has expired, so its stream was closed"),
-                end = feed::serve_subscriber(link, core.publisher.clone(), session) => tracing::info!(%node, ?end, "a subscriber's stream ended"),
-            }
+            let stream = serve_subscriber(link, core.publisher.clone(), make_session(node));
+            core.tasks.token().run_until_cancelled(serve_until_expiry(&core, node, ends, stream)).await;
         });
-        Ok(Response::new(ReceiverStream::new(frames)))
+        Ok(Response::new(ReceiverStream::new(messages)))
     }
 }
 
-struct FrameSender(mpsc::Sender<Result<SubscribeDown, Status>>);
+/// Returns the node that subscribes, and the end of its certificate.
+async fn admit(core: &Core, peer: Option<&Peer>) -> Result<(NodeId, UnixMillis), PublicError> {
+    check_open(core)?;
+    let (node, ends) = identify_subscriber(core, peer).await?;
+    core.standings.record_certificate(node, Some(ends));
+    Ok((node, ends))
+}
 
-impl SendHalf<SubscribeDown> for FrameSender {
+fn make_session(node: NodeId) -> Session {
+    Session { hello_within: HELLO_WITHIN, send_within: SEND_WITHIN, ..Session::new(node) }
+}
+
+/// A subscriber that has renewed its certificate goes on with a new stream.
+fn serve_until_expiry<'a>(
+    core: &'a Core,
+    node: NodeId,
+    ends: UnixMillis,
+    stream: impl Future<Output = ServeEnd> + Send + 'a,
+) -> impl Future<Output = ()> + Send + 'a {
+    // The stream's future is large, and each `async` layer around it would hold a copy.
+    let stream = Box::pin(stream);
+    async move {
+        tokio::select! {
+            biased;
+            () = sleep_until(&*core.clock, || core.now(), ends) => tracing::info!(%node, "a subscriber's certificate has expired, so its stream was closed"),
+            _ = stream => {}
+        }
+    }
+}
+
+struct GrpcSender(mpsc::Sender<Result<SubscribeDown, Status>>);
+
+impl SendHalf<SubscribeDown> for GrpcSender {
     fn send(&mut self, message: SubscribeDown) -> BoxFuture<'_, Result<(), LinkClosed>> {
         Box::pin(async { self.0.send(Ok(message)).await.map_err(|_| LinkClosed { reason: "the edge went away".into() }) })
     }
 }
 
-struct FrameReceiver(Streaming<SubscribeUp>);
+struct GrpcReceiver(Streaming<SubscribeUp>);
 
-impl RecvHalf<SubscribeUp> for FrameReceiver {
+impl RecvHalf<SubscribeUp> for GrpcReceiver {
     fn recv(&mut self) -> BoxFuture<'_, Result<SubscribeUp, LinkClosed>> {
         Box::pin(async {
             match self.0.message().await {
@@ -73,7 +134,6 @@ impl RecvHalf<SubscribeUp> for FrameReceiver {
 mod tests {
     use futures::FutureExt;
     use seams::{Clock, sim::ManualClock};
-    use types::UnixMillis;
 
     use super::*;
 

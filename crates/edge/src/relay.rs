@@ -1,0 +1,119 @@
+//! The relay's port: it passes the feed on to other nodes, and their calls on to the control plane.
+//!
+//! `runtime` sorts the connections and runs the tunnels. This file checks the certificate of each subscriber, and gives its stream to
+//! [`feed::Relay`], which asks the registry. A stream ends with its certificate, as it does at a control node.
+
+use std::{path::PathBuf, sync::Arc, time::Duration};
+
+use feed::{FrameServer, Relay, RelayOptions, RelayParts, Session};
+use futures::StreamExt;
+use lookup::Serving;
+use runtime::{
+    RealClock, TokioSpawn,
+    config::RelayConfig,
+    listen::{AcceptLimits, TlsConnection, Tunnels, accept_at_relay},
+    sleep_until,
+    tls::{PeerCertificate, Registered, ServerTls},
+};
+use seams::{Clock, Disk, Spawn};
+use tokio::{net::TcpListener, runtime::Handle};
+use tokio_util::sync::CancellationToken;
+use types::{ClusterId, NodeId};
+use wire::internal::RefusedKind;
+
+use crate::Upstreams;
+
+/// The port looks this often whether this node was revoked.
+const REVOCATION_LOOK_EVERY: Duration = Duration::from_millis(500);
+/// When the port closes, its streams and tunnels end at once, and a handshake within a second.
+const CLOSED_WITHIN: Duration = Duration::from_secs(2);
+
+/// Makes the part that keeps the feed for subscribers. `folder` is the follower's.
+pub(crate) fn open(
+    config: &RelayConfig,
+    (cluster, node): (ClusterId, NodeId),
+    folder: PathBuf,
+    clock: &Arc<dyn Clock>,
+    disk: &Arc<dyn Disk>,
+) -> Arc<Relay> {
+    let mut options = RelayOptions::new(cluster, node, folder);
+    options.stream.subscribers_max = config.subscribers_max;
+    options.stream.window.bytes_max = usize::try_from(config.window_bytes.bytes()).unwrap_or(usize::MAX);
+    Relay::open(options, RelayParts { clock: Arc::clone(clock), offload: Arc::new(Handle::current()), disk: Arc::clone(disk) })
+}
+
+pub(crate) struct RelayPort {
+    pub(crate) listener: TcpListener,
+    pub(crate) tls: ServerTls,
+    pub(crate) limits: AcceptLimits,
+    pub(crate) tunnels_max: usize,
+    pub(crate) relay: Arc<Relay>,
+    pub(crate) serving: Arc<Serving>,
+    pub(crate) upstreams: Upstreams,
+}
+
+impl RelayPort {
+    /// Serves until `stop` is cancelled, or this node is revoked. It cancels `stop` itself then.
+    pub(crate) async fn serve(self, stop: CancellationToken) {
+        let tasks = TokioSpawn::new(Handle::current(), stop);
+        let Self { listener, tls, limits, tunnels_max, relay, serving, upstreams } = self;
+        tls.set_registry(Arc::new(Registry(Arc::clone(&serving))));
+        let tunnels = Tunnels { max: tunnels_max, list_upstreams: Box::new(move || upstreams.list_for_calls()) };
+        let mut subscribers = accept_at_relay(listener, tls, limits, tunnels, &tasks);
+        let accepting = async {
+            while let Some(connection) = subscribers.next().await {
+                let (stop, stream) = (tasks.token().child_token(), serve_connection(connection, Arc::clone(&relay), Arc::clone(&serving)));
+                tasks.spawn("feed subscriber", Box::pin(async move { stop.run_until_cancelled(stream).await.unwrap_or_default() }));
+            }
+        };
+        tokio::select! {
+            biased;
+            () = tasks.token().cancelled() => {}
+            () = wait_for_revocation(&serving) => tracing::warn!("this relay is revoked, so it closes its port"),
+            () = accepting => {}
+        }
+        drop(subscribers);
+        if let Err(error) = tasks.drain(CLOSED_WITHIN).await {
+            tracing::warn!(%error, "the relay's port did not close in time");
+        }
+    }
+}
+
+async fn wait_for_revocation(serving: &Serving) {
+    while !serving.is_revoked() {
+        serving.clock().sleep(REVOCATION_LOOK_EVERY).await;
+    }
+}
+
+async fn serve_connection(connection: TlsConnection, relay: Arc<Relay>, serving: Arc<Serving>) {
+    let (peer, clock) = (connection.peer().clone(), serving.clock());
+    let server = FrameServer::new(connection, Arc::new(RealClock::new()));
+    let Some((node, certificate)) = peer.certificate().and_then(|certificate| Some((certificate.identity.node()?, certificate))) else {
+        return server.refuse(RefusedKind::NotRegistered, "the feed is for nodes: connect with a node's certificate".to_owned()).await;
+    };
+    if certificate.is_expired(clock.wall()) {
+        let message = "this node's certificate has expired. It renews it by itself: its log says why that failed. Check the clocks, too";
+        return server.refuse(RefusedKind::Expired, message.to_owned()).await;
+    }
+    peer.keep_slot();
+    let session = Session { public_key: Some(certificate.public_key.clone()), ..Session::new(node) };
+    tokio::select! {
+        biased;
+        // A subscriber that has renewed its certificate goes on with a new stream.
+        () = sleep_until(&**clock, || clock.wall(), certificate.not_after) => {
+            tracing::info!(%node, "a subscriber's certificate has expired, so its stream was closed");
+        }
+        _ = Box::pin(feed::serve_subscriber(server.link(peer.to_string()), relay, session)) => {}
+    }
+    server.close().await;
+}
+
+/// Lets a registered node through the handshake after its CA was dropped, so that it learns that it must renew its certificate.
+struct Registry(Arc<Serving>);
+
+impl Registered for Registry {
+    fn is_registered(&self, certificate: &PeerCertificate) -> bool {
+        let record = certificate.identity.node().and_then(|node| self.0.served_state()?.state.node(node).ok()?);
+        record.is_some_and(|record| record.revoked.is_none() && record.public_key == certificate.public_key)
+    }
+}

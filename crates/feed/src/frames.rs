@@ -1,0 +1,300 @@
+//! The feed's cheap transport: the messages of `Feed.Subscribe` as frames on a byte stream, without HTTP/2.
+//!
+//! | bytes | content |
+//! |---|---|
+//! | 4 | the length of the body, big-endian |
+//! | that many | one encoded `SubscribeUp` or `SubscribeDown` |
+//!
+//! A frame without a body is a heartbeat. A subscriber sends one every few seconds, so that the server notices when it is frozen or cut off.
+//! In the other direction, checkpoints show that.
+//!
+//! **Invariants**
+//! 1. A send writes straight to the stream, and does not copy the body. So all streams share the bytes of a batch.
+//! 2. No buffer stays between two messages. A received message has an allocation of its own size, so keeping its bytes pins nothing else.
+//! 3. Cancelling a send or a receive never tears a frame. The next call finishes it.
+//!
+//! **Concurrency**: no task is spawned. One task must drive both halves of a link, because heartbeats are sent and awaited while it receives.
+
+use std::{
+    future::poll_fn,
+    io::{self, IoSlice},
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, Waker, ready},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use prost::Message;
+use seams::{BoxFuture, Clock, Link, LinkClosed, RecvHalf, SendHalf, timeout};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use wire::{
+    FEED_MESSAGE_BYTES_MAX,
+    frames::{FrameError, LENGTH_BYTES, decode_shared},
+    internal::{Refused, RefusedKind, SubscribeDown, SubscribeUp, subscribe_down},
+};
+
+use crate::Frame;
+
+const HEARTBEAT_EVERY: Duration = Duration::from_secs(3);
+/// The server ends a stream after this many periods in a row without a byte from the subscriber.
+const SILENT_PERIODS_MAX: u32 = 3;
+/// The largest message from a subscriber. A relay's hello lists the nodes below it.
+const UP_BYTES_MAX: usize = 2 << 20;
+/// The server waits this long for the subscriber to read the last message and hang up.
+const CLOSE_WITHIN: Duration = Duration::from_secs(1);
+
+/// A connection that can carry frames, such as TLS on TCP.
+pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> ByteStream for S {}
+
+/// Returns the subscriber's end of a connection. `peer` names the server.
+pub fn subscribe_in_frames(stream: impl ByteStream, peer: String, clock: Arc<dyn Clock>) -> Link<SubscribeUp, SubscribeDown> {
+    let socket = Socket::share(stream);
+    let receiver = FrameReader::new(socket.clone(), FEED_MESSAGE_BYTES_MAX, Heartbeats::Send { is_due: false }, clock);
+    Link { sender: Box::new(FrameWriter(socket)), receiver: Box::new(receiver), peer }
+}
+
+/// The server's end of a connection.
+pub struct FrameServer<S> {
+    socket: Shared<S>,
+    clock: Arc<dyn Clock>,
+}
+
+impl<S: ByteStream> FrameServer<S> {
+    pub fn new(stream: S, clock: Arc<dyn Clock>) -> Self {
+        Self { socket: Socket::share(stream), clock }
+    }
+
+    /// Returns the link to the subscriber, whom `peer` names. Call this only once, and [close](Self::close) the connection afterwards.
+    pub fn link(&self, peer: String) -> Link<Frame, SubscribeUp> {
+        let receiver = FrameReader::new(self.socket.clone(), UP_BYTES_MAX, Heartbeats::Expect { silent: 0 }, self.clock.clone());
+        Link { sender: Box::new(FrameWriter(self.socket.clone())), receiver: Box::new(receiver), peer }
+    }
+
+    /// Turns away a client that may not subscribe.
+    pub async fn refuse(self, kind: RefusedKind, message: String) {
+        metrics::counter!("cinnabar_feed_subscribers_refused_total", "kind" => kind.as_str_name()).increment(1);
+        let refused = subscribe_down::Message::Refused(Refused { kind: kind.into(), message, ..Refused::default() });
+        self.socket.lock().begin_frame(SubscribeDown { message: Some(refused) }.encode_to_vec().into());
+        self.close().await;
+    }
+
+    /// Waits a moment for the subscriber to hang up. Closing a socket with unread bytes resets the connection, and the subscriber could then
+    /// lose the last message, which says why the stream has ended.
+    pub async fn close(self) {
+        let closing = async {
+            poll_fn(|cx| self.socket.lock().poll_close(cx)).await?;
+            let mut unread = [0; 1024];
+            loop {
+                poll_fn(|cx| self.socket.lock().poll_read(cx, &mut unread)).await?;
+            }
+        };
+        let _: Option<io::Result<()>> = timeout(&*self.clock, CLOSE_WITHIN, closing).await;
+    }
+}
+
+/// Both halves of a link use the socket. They are in one task, so the lock is always free.
+type Shared<S> = Arc<Mutex<Socket<S>>>;
+
+/// The byte stream, and the rest of the frame that is being written to it.
+struct Socket<S> {
+    stream: S,
+    length: [u8; LENGTH_BYTES],
+    /// This many bytes of `length` are written.
+    length_written: usize,
+    body: Bytes,
+}
+
+impl<S: ByteStream> Socket<S> {
+    fn share(stream: S) -> Shared<S> {
+        Arc::new(Mutex::new(Self { stream, length: [0; LENGTH_BYTES], length_written: LENGTH_BYTES, body: Bytes::new() }))
+    }
+
+    fn is_writing(&self) -> bool {
+        self.length_written < LENGTH_BYTES || !self.body.is_empty()
+    }
+
+    /// The frame before must be written.
+    fn begin_frame(&mut self, body: Bytes) {
+        // A body of 4 GiB cannot exist, and the other side would refuse this length.
+        (self.length, self.length_written) = (u32::try_from(body.len()).unwrap_or(u32::MAX).to_be_bytes(), 0);
+        self.body = body;
+    }
+
+    /// Writes the rest of the frame, and flushes.
+    fn poll_finish_frame(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while self.is_writing() {
+            let length = &self.length[self.length_written..];
+            let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(cx, &[IoSlice::new(length), IoSlice::new(&self.body)]))?;
+            if written == 0 {
+                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
+            }
+            let of_length = written.min(length.len());
+            self.length_written += of_length;
+            // An empty slice lets go of the body.
+            self.body = self.body.slice(written - of_length..);
+        }
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    /// Tells the other side that nothing more will come. Reading goes on.
+    fn poll_close(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.is_writing() {
+            ready!(self.poll_finish_frame(cx))?;
+        }
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+
+    /// Reads at least one byte. The end of the stream is an error.
+    fn poll_read(&mut self, cx: &mut Context<'_>, into: &mut [u8]) -> Poll<io::Result<usize>> {
+        let mut buffer = ReadBuf::new(into);
+        ready!(Pin::new(&mut self.stream).poll_read(cx, &mut buffer))?;
+        Poll::Ready(if buffer.filled().is_empty() { Err(io::ErrorKind::UnexpectedEof.into()) } else { Ok(buffer.filled().len()) })
+    }
+}
+
+struct FrameWriter<S: ByteStream>(Shared<S>);
+
+impl<S: ByteStream> FrameWriter<S> {
+    fn send_body(&self, body: Bytes) -> BoxFuture<'_, Result<(), LinkClosed>> {
+        let mut body = Some(body);
+        Box::pin(poll_fn(move |cx| {
+            let mut socket = self.0.lock();
+            // A heartbeat, or a send that was cancelled, may have left a part of its frame.
+            if body.is_some() && socket.is_writing() {
+                ready!(socket.poll_finish_frame(cx)).map_err(describe_end)?;
+            }
+            if let Some(body) = body.take() {
+                socket.begin_frame(body);
+            }
+            socket.poll_finish_frame(cx).map_err(describe_end)
+        }))
+    }
+}
+
+impl<S: ByteStream> SendHalf<SubscribeUp> for FrameWriter<S> {
+    fn send(&mut self, message: SubscribeUp) -> BoxFuture<'_, Result<(), LinkClosed>> {
+        self.send_body(message.encode_to_vec().into())
+    }
+}
+
+impl<S: ByteStream> SendHalf<Frame> for FrameWriter<S> {
+    fn send(&mut self, frame: Frame) -> BoxFuture<'_, Result<(), LinkClosed>> {
+        self.send_body(frame.encoded().clone())
+    }
+}
+
+impl<S: ByteStream> Drop for FrameWriter<S> {
+    fn drop(&mut self) {
+        // This works at once, unless the other side has stopped reading. It then learns of the end when the socket is closed.
+        let _ = self.0.lock().poll_close(&mut Context::from_waker(Waker::noop()));
+    }
+}
+
+enum Heartbeats {
+    Send {
+        is_due: bool,
+    },
+    /// `silent` counts the periods that have ended since the last byte came.
+    Expect {
+        silent: u32,
+    },
+}
+
+struct FrameReader<S> {
+    socket: Shared<S>,
+    bytes_max: usize,
+    length: [u8; LENGTH_BYTES],
+    /// This has the size of the whole body, once the length is read.
+    body: Vec<u8>,
+    /// This many bytes of the frame are read, counting its length.
+    read: usize,
+    heartbeats: Heartbeats,
+    period: BoxFuture<'static, ()>,
+    clock: Arc<dyn Clock>,
+}
+
+impl<S: ByteStream> FrameReader<S> {
+    fn new(socket: Shared<S>, bytes_max: usize, heartbeats: Heartbeats, clock: Arc<dyn Clock>) -> Self {
+        let period = clock.sleep(HEARTBEAT_EVERY);
+        Self { socket, bytes_max, length: [0; LENGTH_BYTES], body: Vec::new(), read: 0, heartbeats, period, clock }
+    }
+
+    /// Returns the next body that is not empty.
+    fn poll_body(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Bytes>> {
+        self.keep_time(cx);
+        let mut socket = self.socket.lock();
+        loop {
+            let rest = match self.read.checked_sub(LENGTH_BYTES) {
+                None => &mut self.length[self.read..],
+                Some(of_body) => &mut self.body[of_body..],
+            };
+            let Poll::Ready(read) = socket.poll_read(cx, rest)? else {
+                return match self.heartbeats {
+                    Heartbeats::Expect { silent } if silent > SILENT_PERIODS_MAX => {
+                        Poll::Ready(Err(io::Error::other("the subscriber has sent no heartbeat")))
+                    }
+                    _ => Poll::Pending,
+                };
+            };
+            self.read += read;
+            if let Heartbeats::Expect { silent } = &mut self.heartbeats {
+                *silent = 0;
+            }
+            if self.read == LENGTH_BYTES {
+                let bytes = usize::try_from(u32::from_be_bytes(self.length)).unwrap_or(usize::MAX);
+                if bytes > self.bytes_max {
+                    return Poll::Ready(Err(io::Error::other(FrameError::TooLong { bytes, max: self.bytes_max })));
+                }
+                self.body = vec![0; bytes];
+            }
+            if self.read == LENGTH_BYTES + self.body.len() {
+                self.read = 0;
+                if !self.body.is_empty() {
+                    return Poll::Ready(Ok(std::mem::take(&mut self.body).into()));
+                }
+            }
+        }
+    }
+
+    /// Counts the end of a period, and sends a heartbeat that is due.
+    fn keep_time(&mut self, cx: &mut Context<'_>) {
+        while self.period.as_mut().poll(cx).is_ready() {
+            self.period = self.clock.sleep(HEARTBEAT_EVERY);
+            match &mut self.heartbeats {
+                Heartbeats::Expect { silent } => *silent += 1,
+                Heartbeats::Send { is_due } => {
+                    let mut socket = self.socket.lock();
+                    if !socket.is_writing() {
+                        socket.begin_frame(Bytes::new());
+                    }
+                    *is_due = true;
+                }
+            }
+        }
+        // If writing fails, reading will too, but only after the messages that have arrived.
+        if let Heartbeats::Send { is_due: is_due @ true } = &mut self.heartbeats {
+            *is_due = self.socket.lock().poll_finish_frame(cx).is_pending();
+        }
+    }
+}
+
+impl<S: ByteStream, M: Message + Default + 'static> RecvHalf<M> for FrameReader<S> {
+    fn recv(&mut self) -> BoxFuture<'_, Result<M, LinkClosed>> {
+        Box::pin(poll_fn(move |cx| {
+            let body = ready!(self.poll_body(cx)).map_err(describe_end)?;
+            Poll::Ready(decode_shared(body).map_err(|error| LinkClosed { reason: error.to_string() }))
+        }))
+    }
+}
+
+fn describe_end(error: io::Error) -> LinkClosed {
+    let is_closed = error.kind() == io::ErrorKind::UnexpectedEof;
+    LinkClosed { reason: if is_closed { "the other side closed the connection".to_owned() } else { error.to_string() } }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,58 @@
+use futures::FutureExt;
+use seams::sim::ManualClock;
+use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
+use wire::internal::{Hello, subscribe_up};
+
+use super::*;
+
+/// Frames are larger than this, so they are written in parts.
+const PIPE_BYTES: usize = 7;
+
+fn connect(clock: &Arc<ManualClock>) -> (Link<SubscribeUp, SubscribeDown>, FrameServer<DuplexStream>) {
+    let (near, far) = duplex(PIPE_BYTES);
+    (subscribe_in_frames(near, "server".into(), clock.clone()), FrameServer::new(far, clock.clone()))
+}
+
+fn hello(software: &str) -> SubscribeUp {
+    SubscribeUp { message: Some(subscribe_up::Message::Hello(Hello { software: software.into(), ..Hello::default() })) }
+}
+
+#[tokio::test]
+async fn frames_whose_send_and_receive_are_cancelled_halfway_arrive_whole_and_then_the_end() {
+    let (mut edge, server) = connect(&Arc::default());
+    let mut link = server.link("edge".into());
+    assert!(edge.sender.send(hello("the first message")).now_or_never().is_none());
+    assert!(link.receiver.recv().now_or_never().is_none());
+    let mut sender = edge.sender;
+    let sending = async move { sender.send(hello("the second message")).await.unwrap() };
+    let receiving = async { [link.receiver.recv().await.unwrap(), link.receiver.recv().await.unwrap()] };
+    assert_eq!(tokio::join!(sending, receiving).1, [hello("the first message"), hello("the second message")]);
+    assert_eq!(link.receiver.recv().await.unwrap_err().reason, "the other side closed the connection");
+}
+
+#[tokio::test]
+async fn subscriber_keeps_its_stream_only_while_it_listens() {
+    let clock = Arc::<ManualClock>::default();
+    let (mut edge, server) = connect(&clock);
+    let mut link = server.link("edge".into());
+    for _ in 0..2 * SILENT_PERIODS_MAX {
+        clock.advance(HEARTBEAT_EVERY);
+        assert!(edge.receiver.recv().now_or_never().is_none() && link.receiver.recv().now_or_never().is_none());
+    }
+    let ended = (0..=SILENT_PERIODS_MAX).find_map(|_| {
+        clock.advance(HEARTBEAT_EVERY);
+        link.receiver.recv().now_or_never()
+    });
+    assert_eq!(ended.unwrap().unwrap_err().reason, "the subscriber has sent no heartbeat");
+}
+
+#[tokio::test]
+async fn frame_that_is_too_long_or_no_message_ends_the_stream() {
+    for (bytes, expected) in [(&b"\xff\xff\xff\xff"[..], "but at most"), (b"\0\0\0\x01\xff", "no valid message")] {
+        let (mut near, far) = duplex(PIPE_BYTES);
+        let mut link = FrameServer::new(far, Arc::<ManualClock>::default()).link("edge".into());
+        near.write_all(bytes).await.unwrap();
+        let reason = link.receiver.recv().await.unwrap_err().reason;
+        assert!(reason.contains(expected), "{reason}");
+    }
+}
