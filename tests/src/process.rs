@@ -47,7 +47,7 @@ pub use clients::{CONSUMER, Operator, Reader, STORE, consumer_ref};
 pub use clock::WallClock;
 pub use cluster::Cluster;
 pub use command::{Cli, Run, run, run_within};
-pub use fleet::{Disks, Extra, Fleet, Role};
+pub use fleet::{Disks, Extra, Fleet, Role, Tier};
 pub use net::{Net, Weather};
 pub use port::Ports;
 pub use power::{Lost, Power};

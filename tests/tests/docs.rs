@@ -226,9 +226,18 @@ fn typed(page: &str) -> impl Iterator<Item = &str> {
 #[test]
 fn pages_show_only_commands_that_are_understood() {
     let mut seen = 0;
-    for name in
-        ["audit.md", "cli.md", "installing.md", "keys.md", "lookups.md", "nodes.md", "operating.md", "setup.md", "troubleshooting.md"]
-    {
+    for name in [
+        "audit.md",
+        "cli.md",
+        "installing.md",
+        "keys.md",
+        "lookups.md",
+        "nodes.md",
+        "operating.md",
+        "relays.md",
+        "setup.md",
+        "troubleshooting.md",
+    ] {
         for line in typed(&page(name)) {
             let words = std::iter::once("cinnabar").chain(line.split_whitespace());
             let parsed = cli::Cli::try_parse_from(words);

@@ -5,6 +5,8 @@
 //!
 //! Every server tells the others the address of its relay ([`Net`]), so that a test can cut the connections between any two of them.
 
+mod tree;
+
 use std::{
     collections::BTreeMap,
     fs,
@@ -19,6 +21,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use wire::v1;
 
+pub use self::tree::Tier;
 use super::{Cli, Lost, Net, Operator, Ports, Power, Reader, Server, Wires, clients::CONTEXT, disk::SmallDisk, preload, until};
 use crate::canary::Canary;
 

@@ -19,13 +19,13 @@ use super::gateway::{PROVIDER, until_answers};
 use crate::first_minutes::Dev;
 
 /// A bash that ends at the first command that fails. When it is dropped, it is killed together with its jobs.
-struct Shell {
+pub(super) struct Shell {
     child: Child,
     folder: PathBuf,
 }
 
 impl Shell {
-    fn open(user: &Programs) -> Self {
+    pub(super) fn open(user: &Programs) -> Self {
         let errors = File::create(user.home().join("stderr")).unwrap();
         let mut command = user.command(Path::new("bash"));
         let child = command.arg("-eu").stdin(Stdio::piped()).stdout(Stdio::null()).stderr(errors).process_group(0).spawn().unwrap();
@@ -33,7 +33,7 @@ impl Shell {
     }
 
     /// Runs commands, and returns their standard output.
-    async fn run(&mut self, commands: &str) -> String {
+    pub(super) async fn run(&mut self, commands: &str) -> String {
         let [output, done, errors] = ["stdout", "done", "stderr"].map(|name| self.folder.join(name));
         writeln!(self.child.stdin.as_ref().unwrap(), "{{\n{commands}\n}} >{output:?} </dev/null\n: >{done:?}").unwrap();
         // Importing the library takes seconds of processor time, which the other tests compete for.

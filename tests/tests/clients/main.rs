@@ -13,6 +13,7 @@ mod load;
 mod matrix;
 mod openapi;
 mod recipes;
+mod relays_page;
 mod runner;
 mod runtime;
 mod sdks;

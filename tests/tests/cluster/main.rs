@@ -16,6 +16,7 @@ mod keepers;
 mod manual;
 mod network;
 mod power;
+mod relays;
 mod replaced;
 mod restore;
 mod revocation;

@@ -16,7 +16,7 @@ mod life;
 mod old_tls;
 mod packages;
 mod pipes;
-mod released;
+pub(crate) mod released;
 mod reloading;
 mod rendering;
 mod restarts;

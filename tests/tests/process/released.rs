@@ -6,7 +6,7 @@
 mod answers;
 mod cluster;
 mod surface;
-mod workers;
+pub(crate) mod workers;
 
 use std::{
     fs,

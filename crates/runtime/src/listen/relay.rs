@@ -234,3 +234,6 @@ impl RecentHellos {
         true
     }
 }
+
+#[cfg(test)]
+mod tests;

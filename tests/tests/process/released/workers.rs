@@ -60,7 +60,7 @@ fn elements(list: &Value) -> impl Iterator<Item = &Value> {
 }
 
 /// Returns the body of the edge's answer, which must be a success.
-fn fetch(socket: &Path, path: &str) -> Result<String, String> {
+pub(crate) fn fetch(socket: &Path, path: &str) -> Result<String, String> {
     let exchange = || -> io::Result<String> {
         let (mut stream, mut answer) = (UnixStream::connect(socket)?, String::new());
         stream.set_read_timeout(Some(PATIENCE))?;

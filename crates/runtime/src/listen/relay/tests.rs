@@ -1,0 +1,47 @@
+use tokio::runtime::Handle;
+use tokio_util::sync::CancellationToken;
+use types::{ClusterId, NodeId};
+
+use super::*;
+use crate::{
+    RealClock,
+    config::ConnectionLimits,
+    listen::accept_tls,
+    test_pki::TestPki,
+    tls::{ClientCertificates, ClientTls, ClientTlsStream, Expect, PeerCertificate},
+};
+
+fn name_server(stream: &ClientTlsStream) -> u64 {
+    PeerCertificate::read(&stream.get_ref().1.peer_certificates().unwrap()[0]).unwrap().identity.node().unwrap().get()
+}
+
+#[tokio::test]
+async fn relays_that_name_each_other_pass_a_call_on_once_and_end_tls_only_for_the_feed() {
+    let folder = tempfile::tempdir().unwrap();
+    let pki = TestPki::ensure(folder.path(), ClusterId::from_bytes([1; 16]), seams::Clock::wall(&RealClock::new())).unwrap();
+    let files = |node| pki.node(NodeId::new(node)).unwrap();
+    let tls = |node| ServerTls::load(&files(node), ClientCertificates::Required).unwrap().with_feed();
+    let (tasks, limits) = (TokioSpawn::new(Handle::current(), CancellationToken::new()), AcceptLimits::from(&ConnectionLimits::default()));
+    let bind = async || {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        (HostPort::from(listener.local_addr().unwrap()), listener)
+    };
+    let ((control, at_control), (first, at_first), (second, at_second)) = (bind().await, bind().await, bind().await);
+    let mut calls = accept_tls(at_control, tls(1), limits.clone(), &tasks);
+    let tunnels = |upstreams: Vec<HostPort>| Tunnels { max: 1, list_upstreams: Box::new(move || upstreams.clone()) };
+    let mut subscribers = accept_at_relay(at_first, tls(2), limits.clone(), tunnels(vec![second.clone(), control]), &tasks);
+    let _second = accept_at_relay(at_second, tls(3), limits, tunnels(vec![second, first.clone()]), &tasks);
+
+    let edge = ClientTls::load(&files(4), Expect::Host { cluster: None }).unwrap();
+    let mut call = edge.connect(&first).await.unwrap();
+    let served = calls.next().await.unwrap().unwrap();
+    assert_eq!((name_server(&call), served.peer().identity().unwrap().node()), (1, Some(NodeId::new(4))));
+
+    let feed = edge.connect_for_feed(&first, LAST_ANSWER_WITHIN).await.unwrap();
+    assert_eq!((name_server(&feed), subscribers.next().await.unwrap().is_feed()), (2, true));
+
+    // There is room for one tunnel, so the next call ends the first.
+    let _next = edge.connect(&first).await.unwrap();
+    assert!(call.read_u8().await.is_err());
+    tasks.drain(LAST_ANSWER_WITHIN).await.unwrap();
+}
