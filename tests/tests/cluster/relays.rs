@@ -48,7 +48,7 @@ async fn deploy(fleet: &Fleet, content: &'static str) -> String {
     let upload = v1::UploadWorkerRequest { worker, script: Some(script), deploy: true, ..Default::default() };
     let receipt = fleet.operator().client.upload_worker(upload).await.unwrap().receipt.unwrap();
     fleet.operator().live(receipt.position.unwrap().into()).await;
-    state::hash_of_script(content.as_bytes()).to_string()
+    storage::scripts::hash_of_script(content.as_bytes()).to_string()
 }
 
 #[tokio::test(flavor = "multi_thread")]
