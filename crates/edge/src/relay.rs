@@ -103,7 +103,7 @@ async fn serve_connection(connection: TlsConnection, relay: Arc<Relay>, serving:
         () = sleep_until(&**clock, || clock.wall(), certificate.not_after) => {
             tracing::info!(%node, "a subscriber's certificate has expired, so its stream was closed");
         }
-        _ = Box::pin(feed::serve_subscriber(server.link(peer.to_string()), relay, session)) => {}
+        _ = feed::serve_subscriber(server.link(peer.to_string()), relay, session) => {}
     }
     server.close().await;
 }

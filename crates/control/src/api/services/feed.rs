@@ -91,20 +91,11 @@ fn make_session(node: NodeId) -> Session {
 }
 
 /// A subscriber that has renewed its certificate goes on with a new stream.
-fn serve_until_expiry<'a>(
-    core: &'a Core,
-    node: NodeId,
-    ends: UnixMillis,
-    stream: impl Future<Output = ServeEnd> + Send + 'a,
-) -> impl Future<Output = ()> + Send + 'a {
-    // The stream's future is large, and each `async` layer around it would hold a copy.
-    let stream = Box::pin(stream);
-    async move {
-        tokio::select! {
-            biased;
-            () = sleep_until(&*core.clock, || core.now(), ends) => tracing::info!(%node, "a subscriber's certificate has expired, so its stream was closed"),
-            _ = stream => {}
-        }
+async fn serve_until_expiry(core: &Core, node: NodeId, ends: UnixMillis, stream: impl Future<Output = ServeEnd>) {
+    tokio::select! {
+        biased;
+        () = sleep_until(&*core.clock, || core.now(), ends) => tracing::info!(%node, "a subscriber's certificate has expired, so its stream was closed"),
+        _ = stream => {}
     }
 }
 
