@@ -3,7 +3,8 @@
 //! There is one row per node. It tells which position the node has on its disk, when the node was last seen, and which of its streams
 //! counts. A receipt such as "version 7 is live on 2 of 2 edges" is a count over the rows. A caller that waits for a receipt is woken by
 //! each acknowledgement. Control nodes tell each other about their own subscribers ([`Acks::own_reports`], [`Acks::merge`]), so each of
-//! them comes to the same count.
+//! them comes to the same count. A node behind a relay fills its row by signed reports (`relayed.rs`), and only when it is asked
+//! (`demand.rs`).
 //!
 //! **Invariants**
 //! 1. A row has the position that the node's newest stream reported, at whichever control node that stream is. So an edge that lost its
@@ -17,6 +18,8 @@
 //!
 //! **Concurrency**: one short lock, never held across an await.
 
+mod demand;
+mod relayed;
 mod row;
 
 use std::{
@@ -26,20 +29,20 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard};
-use seams::Clock;
+use seams::{Clock, Entropy};
 use tokio::sync::Notify;
 use types::{FeatureLevel, NodeId, Position};
-use wire::internal::{KeeperReport, NodeCondition};
+use wire::internal::{BehindRelay, KeeperReport, NodeCondition, StreamIds};
 
-use self::row::{LocalStream, Moment, NodeReports, StreamReport, ago, since, to_moment};
-use crate::changes::{Changes, Changing};
-
-/// The bounds of a report about keepers. With them, a message of 1,000 rows stays below 1 MiB.
-const KEEPERS_MAX: usize = 8;
-const KEEPER_NAME_BYTES_MAX: usize = 64;
-const KEEPER_PROBLEM_BYTES_MAX: usize = 300;
-const VERSION_BYTES_MAX: usize = 32;
-const UNREADY_BYTES_MAX: usize = 128;
+pub(crate) use self::relayed::{Carrier, RelayedReport};
+use self::{
+    demand::Demand,
+    row::{LocalStream, Moment, NodeReports, StreamReport, ago, since, to_moment},
+};
+use crate::{
+    changes::{Changes, Changing},
+    reports::{Collector, ReportRole, VerifyReport, shorten_condition, shorten_keepers},
+};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AcksOptions {
@@ -72,7 +75,7 @@ impl Liveness {
     }
 }
 
-/// The place where a node's stream is open.
+/// The control node at which a node's stream, or that of its topmost relay, is open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Via {
     /// The stream is open at this process.
@@ -90,6 +93,8 @@ pub struct AckRow {
     /// The position that the node has on its disk, or none if it holds nothing yet.
     pub durable: Option<Position>,
     pub via: Via,
+    /// The relay that the node follows, or followed when it was last heard. Its position is then as old as its last report.
+    pub relay: Option<NodeId>,
     /// This is true if the node has an open stream anywhere.
     pub connected: bool,
     /// This is true if receipts wait for this node, provided that the registry lists it as an edge that is not revoked.
@@ -112,6 +117,8 @@ pub struct Report {
     pub heard_ago: Duration,
     /// The time since that stream began.
     pub claimed_ago: Duration,
+    /// None if the subscriber follows the control node itself.
+    pub behind_relay: Option<BehindRelay>,
     /// The highest feature level that the subscriber knows.
     pub level: FeatureLevel,
     /// The subscriber's last report about its keepers on that stream.
@@ -136,6 +143,13 @@ struct Inner {
     version: u64,
     /// This node's own subscribers, by the version of their last change.
     changes: BTreeMap<u64, NodeId>,
+    /// The number of open streams behind the relays of this process.
+    relayed_here: usize,
+    /// This is true once a node behind a relay was heard of, at any control node.
+    has_relays: bool,
+    demand: Demand,
+    /// The node that [`Acks::find_behind`] found last.
+    last_behind: NodeId,
 }
 
 impl Inner {
@@ -157,18 +171,17 @@ impl Inner {
 
     fn remove(&mut self, node: NodeId) -> Option<NodeReports> {
         let row = self.rows.remove(&node)?;
-        if let Some(own) = &row.own {
-            self.changes.remove(&own.version);
-        }
+        self.changes.remove(&row.version);
+        self.relayed_here -= usize::from(row.is_relayed_here());
         Some(row)
     }
 
     /// Gives a node a new version after its own part has changed, so that other control nodes are told.
     fn touch(&mut self, node: NodeId) {
         self.version += 1;
-        if let Some(own) = self.rows.get_mut(&node).and_then(|row| row.own.as_mut()) {
-            self.changes.remove(&own.version);
-            own.version = self.version;
+        if let Some(row) = self.rows.get_mut(&node) {
+            self.changes.remove(&row.version);
+            row.version = self.version;
             self.changes.insert(self.version, node);
         }
     }
@@ -182,7 +195,9 @@ pub struct Acks {
     changed: Changing<u64>,
     /// Changes only with this process's own subscribers, so that reports from other control nodes are not sent on.
     own_changed: Changing<u64>,
+    demand_changed: Changing<()>,
     observer: OnceLock<Box<AckObserver>>,
+    report_role: OnceLock<ReportRole>,
 }
 
 type AckObserver = dyn Fn(NodeId, Position) + Send + Sync;
@@ -197,8 +212,38 @@ pub struct StreamClaim {
 
 impl Acks {
     pub fn new(options: AcksOptions, clock: Arc<dyn Clock>) -> Arc<Self> {
-        let (changed, own_changed) = (Changing::new(0), Changing::new(0));
-        Arc::new(Self { options, clock, inner: Mutex::default(), changed, own_changed, observer: OnceLock::new() })
+        Arc::new(Self {
+            options,
+            clock,
+            inner: Mutex::default(),
+            changed: Changing::new(0),
+            own_changed: Changing::new(0),
+            demand_changed: Changing::new(()),
+            observer: OnceLock::new(),
+            report_role: OnceLock::new(),
+        })
+    }
+
+    /// Makes this the table of a control node: it asks the nodes behind its relays for signed reports, and records them. Call it once,
+    /// before the first stream.
+    pub fn accept_reports(&self, entropy: Arc<dyn Entropy>, verify: VerifyReport) {
+        metrics::counter!("cinnabar_feed_reports_refused_total").increment(0);
+        self.report_role.get_or_init(|| ReportRole::Control { entropy, verify });
+    }
+
+    /// Makes this the table of a relay: it gathers the signed reports of its subscribers for [`Reporter::passing`](crate::Reporter::passing).
+    /// Call it once, before the first stream.
+    pub fn pass_reports(&self, verify: VerifyReport) {
+        metrics::counter!("cinnabar_feed_reports_refused_total").increment(0);
+        self.report_role.get_or_init(|| ReportRole::Relay(Collector::new(verify)));
+    }
+
+    pub(crate) fn report_role(&self) -> Option<&ReportRole> {
+        self.report_role.get()
+    }
+
+    pub(crate) fn clock(&self) -> &dyn Clock {
+        &*self.clock
     }
 
     /// Counts the nodes that have `position` on their disk. `counts` picks the nodes that matter, such as edges that are not revoked.
@@ -256,37 +301,51 @@ impl Acks {
         self.wake_waiters();
     }
 
-    /// Waits until at least one node counts and all that count have `position`. The caller sets the deadline. Safe to cancel.
+    /// Waits until at least one node counts and all that count have `position`. It asks the nodes behind relays for that. The caller sets
+    /// the deadline. Safe to cancel.
     pub async fn wait_live(&self, position: Position, counts: impl Fn(NodeId) -> bool) -> Liveness {
         let mut changed = self.changed.changes();
         loop {
-            let now = self.count_live(position, &counts);
-            if now.is_complete() {
-                return now;
+            changed.read_latest();
+            let live = self.count_live(position, &counts);
+            if live.is_complete() {
+                return live;
             }
-            // Do not count again while this one node is behind. Otherwise each of a thousand acknowledgements would look at a thousand
-            // rows, for every caller that waits. The lowest node that is behind changes only a handful of times among a thousand, in
-            // whatever order they acknowledge.
-            let behind = self.first_behind(position, &counts);
-            changed.changed().await;
-            while behind.is_some_and(|node| self.is_behind(node, position) && counts(node)) {
+            self.want(position);
+            if live.of == 0 {
                 changed.changed().await;
             }
+            self.wait_for_rows(|node, row, now| self.is_behind(row, position, now) && counts(node)).await;
         }
     }
 
-    /// Returns the node with the lowest id that counts and does not have `position` on its disk. It stops at the first such node, so it is
-    /// cheap while most nodes are behind.
-    pub fn first_behind(&self, position: Position, counts: impl Fn(NodeId) -> bool) -> Option<NodeId> {
-        let now = self.now();
-        let inner = self.lock();
-        let mut behind = inner.rows.iter().filter(|(_, row)| self.is_active(row, now) && row.durable() < Some(position));
-        behind.find(|(node, _)| counts(**node)).map(|(node, _)| *node)
+    /// Goes through the table once, and waits at each row for as long as it is `awaited`. So a thousand acknowledgements cost a thousand
+    /// steps, in whatever order they come.
+    async fn wait_for_rows(&self, awaited: impl Fn(NodeId, &NodeReports, Moment) -> bool) {
+        let find_from = |first: NodeId| {
+            let now = self.now();
+            self.lock().rows.range(first..).find(|(node, row)| awaited(**node, row, now)).map(|(node, _)| *node)
+        };
+        let (mut changed, mut first) = (self.changed.changes(), NodeId::new(0));
+        while let Some(node) = find_from(first) {
+            first = node;
+            changed.changed().await;
+        }
     }
 
-    fn is_behind(&self, node: NodeId, position: Position) -> bool {
+    /// Returns a node that counts and does not have `position` on its disk. It begins at the node that it found last, so right after a
+    /// change it looks at a single row.
+    pub fn find_behind(&self, position: Position, counts: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let now = self.now();
-        self.lock().rows.get(&node).is_some_and(|row| self.is_active(row, now) && row.durable() < Some(position))
+        let mut inner = self.lock();
+        let mut rows = inner.rows.range(inner.last_behind..).chain(inner.rows.range(..inner.last_behind));
+        let node = rows.find(|(node, row)| self.is_behind(row, position, now) && counts(**node)).map(|(node, _)| *node)?;
+        inner.last_behind = node;
+        Some(node)
+    }
+
+    fn is_behind(&self, row: &NodeReports, position: Position, now: Moment) -> bool {
+        row.durable() < Some(position) && self.is_active(row, now)
     }
 
     /// Sets a function that is called for each acknowledgement, to measure propagation. It runs on the stream's own task, so it must return
@@ -324,6 +383,7 @@ impl Acks {
             node,
             durable: row.durable(),
             via,
+            relay: row.newest().and_then(|(_, last)| last.signed).map(|signed| signed.relay),
             connected: via != Via::Nowhere,
             active: self.is_active(row, now),
             unseen_for: unseen_for(row, now),
@@ -348,17 +408,7 @@ impl Acks {
         let (mut reports, mut version) = (Vec::new(), after);
         for (changed, node) in changed {
             version = *changed;
-            let Some(own) = inner.rows.get(node).and_then(|row| row.own.as_ref()) else { continue };
-            reports.push(Report {
-                node: *node,
-                durable: own.last.durable,
-                connected: own.last.connected,
-                heard_ago: since(now, own.last.heard),
-                claimed_ago: since(now, own.last.claimed),
-                level: own.last.level,
-                keepers: own.last.keepers.clone(),
-                condition: own.last.condition_at(now),
-            });
+            reports.extend(inner.rows.get(node).and_then(|row| row.report_own(*node, now)));
         }
         (reports, version)
     }
@@ -375,15 +425,13 @@ impl Acks {
         let mut inner = self.lock();
         let mut doubled = Vec::new();
         for report in reports {
+            inner.has_relays |= report.behind_relay.is_some();
             if inner.row(report.node, self.options.nodes_max).merge(reporter, report, now) {
                 doubled.push(report.node);
             }
         }
         drop(inner);
-        for node in doubled {
-            metrics::counter!("cinnabar_feed_duplicate_streams_total").increment(1);
-            tracing::error!(%node, at = %reporter, "one node id is connected here and at another control node, so two machines use the same identity. Shut it out with `cinnabar node revoke`, and let both machines join again under new names");
-        }
+        doubled.into_iter().for_each(raise_duplicate_alarm);
         if !reports.is_empty() {
             self.wake_waiters();
         }
@@ -401,18 +449,23 @@ impl Acks {
     /// Registers a new stream of a node. Its position counts only after `StreamClaim::present`, once the node's history was compared with
     /// ours. Returns true if the node had another stream here. That one is cut, and the caller raises an alarm.
     pub fn claim(self: &Arc<Self>, node: NodeId, level: FeatureLevel) -> (StreamClaim, bool) {
+        self.claim_with_ids(node, level, None)
+    }
+
+    /// Does the same as [`Acks::claim`], but a stream that the node names as one of its earlier ones is no reason for an alarm. The node
+    /// has left it, and this process has not noticed that yet.
+    pub(crate) fn claim_with_ids(self: &Arc<Self>, node: NodeId, level: FeatureLevel, ids: Option<&StreamIds>) -> (StreamClaim, bool) {
         let now = self.now();
         let mut inner = self.lock();
         inner.streams += 1;
         let stream = inner.streams;
         let superseded = Arc::new(Notify::new());
-        let last = StreamReport { durable: None, connected: true, heard: now, claimed: now, level, keepers: None, condition: None };
+        let last = StreamReport { connected: true, heard: now, claimed: now, level, ..StreamReport::default() };
         let row = inner.row(node, self.options.nodes_max);
         row.supersede();
-        let before = row.own.take();
-        let duplicate = before.as_ref().is_some_and(|own| own.last.connected);
-        // Keep the old version, so that `touch` can remove it from the index.
-        row.own = Some(LocalStream { last, number: stream, superseded: superseded.clone(), version: before.map_or(0, |own| own.version) });
+        let was_left = |own: &LocalStream| own.id.zip(ids).is_some_and(|(id, ids)| ids.earlier.contains(&id));
+        let duplicate = row.own.as_ref().is_some_and(|own| own.last.connected && !was_left(own));
+        row.own = Some(LocalStream { last, number: stream, id: ids.map(|ids| ids.id), superseded: superseded.clone() });
         inner.touch(node);
         drop(inner);
         self.wake_reporters();
@@ -477,21 +530,14 @@ impl StreamClaim {
     }
 
     /// Records the node's report about its keepers. It is cut short, because other control nodes get it with each acknowledgement.
-    pub fn report_keepers(&self, mut report: KeeperReport) {
-        let shorten = |text: &mut String, max: usize| *text = text[..text.floor_char_boundary(max)].to_owned();
-        shorten(&mut report.problem, KEEPER_PROBLEM_BYTES_MAX);
-        report.keepers.truncate(KEEPERS_MAX);
-        report.keepers.shrink_to_fit();
-        report.keepers.iter_mut().for_each(|name| shorten(name, KEEPER_NAME_BYTES_MAX));
-        self.change_report(|last| last.keepers = Some(Arc::new(report)));
+    pub fn report_keepers(&self, report: KeeperReport) {
+        self.change_report(|last| last.keepers = Some(Arc::new(shorten_keepers(report))));
     }
 
     /// Records the condition of the node's machine.
-    pub fn report_condition(&self, mut condition: NodeCondition) {
-        condition.version = condition.version[..condition.version.floor_char_boundary(VERSION_BYTES_MAX)].to_owned();
-        condition.unready = condition.unready[..condition.unready.floor_char_boundary(UNREADY_BYTES_MAX)].to_owned();
+    pub fn report_condition(&self, condition: NodeCondition) {
         let now = self.acks.now();
-        self.change_report(|last| last.condition = Some((condition, now)));
+        self.change_report(|last| last.condition = Some((shorten_condition(condition), now)));
     }
 
     fn change_report(&self, change: impl FnOnce(&mut StreamReport)) {
@@ -527,6 +573,17 @@ impl Drop for StreamClaim {
         drop(inner);
         self.acks.wake_reporters();
     }
+}
+
+fn raise_duplicate_alarm(node: NodeId) {
+    metrics::counter!("cinnabar_feed_duplicate_streams_total").increment(1);
+    tracing::error!(%node, "one node id is connected at two places, so two machines use the same identity. Shut it out with `cinnabar node revoke`, and let both machines join again under new names");
+}
+
+pub(crate) fn raise_went_back_alarm(node: NodeId, acknowledged: Position, held: Option<Position>) {
+    metrics::counter!("cinnabar_feed_went_back_total").increment(1);
+    tracing::error!(%node, %acknowledged, presents = ?held.map(|position| position.to_string()),
+        "an edge presents less than it once acknowledged, so its disk was lost or restored from an old copy");
 }
 
 /// Returns the time since a node was last seen, which is zero while it has a stream.

@@ -1,5 +1,5 @@
-//! The row of one node. It combines the reports of the node's own stream here with those from other control nodes, and picks the one that
-//! counts.
+//! The row of one node. It combines the reports of the node's streams here, direct or behind a relay, with those from other control
+//! nodes, and picks the one that counts.
 //!
 //! An open stream counts before a closed one, and a newer one before an older one. Times are milliseconds on this process's monotonic
 //! clock, and negative before the process started. A report says how long ago something happened, so no two clocks are ever compared.
@@ -8,9 +8,9 @@ use std::{sync::Arc, time::Duration};
 
 use tokio::sync::Notify;
 use types::{FeatureLevel, NodeId, Position, to_millis};
-use wire::internal::{KeeperReport, NodeCondition};
+use wire::internal::{BehindRelay, KeeperReport, NodeCondition};
 
-use super::{Report, Via};
+use super::{Report, Via, relayed::RelayedStream};
 
 /// Milliseconds on the monotonic clock, negative before this process started.
 pub(super) type Moment = i64;
@@ -18,6 +18,8 @@ pub(super) type Moment = i64;
 /// Two streams of a node are both alive if the older one was heard this much later than the newer one began. The margin covers the time
 /// that a report takes.
 const BOTH_LIVE_MS: i64 = 1000;
+/// The alarm for two live streams of a node is repeated after this time.
+const ALARM_EVERY: Duration = Duration::from_secs(600);
 
 pub(super) fn to_moment(now: Duration) -> Moment {
     i64::try_from(now.as_millis()).unwrap_or(i64::MAX)
@@ -32,19 +34,55 @@ pub(super) fn since(now: Moment, then: Moment) -> Duration {
 }
 
 /// The last report of one stream of the node.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct StreamReport {
     pub(super) durable: Option<Position>,
     pub(super) connected: bool,
     pub(super) heard: Moment,
     pub(super) claimed: Moment,
+    /// This is set if the node follows a relay.
+    pub(super) signed: Option<SignedAt>,
     pub(super) level: FeatureLevel,
     pub(super) keepers: Option<Arc<KeeperReport>>,
     /// The condition of the node's machine, and the time at which it arrived.
     pub(super) condition: Option<(NodeCondition, Moment)>,
 }
 
+/// The place and the time at which a node behind a relay signed its last report.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SignedAt {
+    pub(super) relay: NodeId,
+    /// The number that the node gave its stream. The stream outlasts a relay's change to another control node.
+    pub(super) stream: u64,
+    /// The time of the report's challenge. A relay that delays the report cannot make this later.
+    pub(super) after: Moment,
+}
+
 impl StreamReport {
+    /// Returns a time at which this was surely the node's newest stream.
+    pub(super) fn newest_at(&self) -> Moment {
+        self.signed.map_or(self.claimed, |signed| signed.after)
+    }
+
+    fn rank(&self) -> (bool, Moment, Option<Position>) {
+        (self.connected, self.newest_at(), self.durable)
+    }
+
+    pub(super) fn is_same_relayed_stream(&self, other: &Self) -> bool {
+        self.signed.zip(other.signed).is_some_and(|(one, other)| one.stream == other.stream)
+    }
+
+    /// Tells if two streams were alive at once: the older one was heard after the newer one began. A relay can make a stream seem to begin
+    /// later, so with a relay this must hold both ways.
+    pub(super) fn overlaps(&self, other: &Self) -> bool {
+        let outlives_start = |one: &Self, other: &Self| {
+            one.signed.map_or(one.heard, |signed| signed.after) > other.claimed.saturating_add(BOTH_LIVE_MS)
+        };
+        let (older, newer) = if other.claimed < self.claimed { (other, self) } else { (self, other) };
+        let is_direct = older.signed.is_none() && newer.signed.is_none();
+        outlives_start(older, newer) && (is_direct || outlives_start(newer, older)) && !self.is_same_relayed_stream(other)
+    }
+
     /// Returns the condition, with the time that the node's wall clock shows by now.
     pub(super) fn condition_at(&self, now: Moment) -> Option<NodeCondition> {
         let (mut condition, arrived) = self.condition.clone()?;
@@ -59,15 +97,18 @@ impl StreamReport {
 pub(super) struct LocalStream {
     pub(super) last: StreamReport,
     pub(super) number: u64,
+    /// The number that the node gave the stream. Older nodes give none.
+    pub(super) id: Option<u64>,
     /// Each stream has its own `Notify`, so that an acknowledgement from one node does not wake the streams of others.
     pub(super) superseded: Arc<Notify>,
-    /// Increases with each change in any row, so that other control nodes can ask for what is new.
-    pub(super) version: u64,
 }
 
 #[derive(Default)]
 pub(super) struct NodeReports {
     pub(super) own: Option<LocalStream>,
+    pub(super) relayed: Option<RelayedStream>,
+    /// The table's version at the last change of these two, so that other control nodes can ask for what is new.
+    pub(super) version: u64,
     /// At most one report from each control node.
     remote: Vec<(NodeId, StreamReport)>,
     /// The highest position that the node ever acknowledged to any control node.
@@ -76,8 +117,8 @@ pub(super) struct NodeReports {
     pub(super) expected: Option<Moment>,
     /// The time at which the node was last seen, as older processes have told.
     pub(super) recalled: Option<Moment>,
-    /// This is true after two live streams of the node were noticed, so that the alarm is raised only once.
-    doubled: bool,
+    /// The time of the last alarm for two live streams.
+    alarmed: Option<Moment>,
 }
 
 impl NodeReports {
@@ -88,18 +129,51 @@ impl NodeReports {
         }
     }
 
+    fn reports_here(&self) -> impl Iterator<Item = &StreamReport> {
+        self.own.iter().map(|own| &own.last).chain(self.relayed.iter().map(|relayed| &relayed.last))
+    }
+
     fn reports(&self) -> impl Iterator<Item = (Via, &StreamReport)> {
         let remote = self.remote.iter().map(|(reporter, last)| (Via::Node(*reporter), last));
-        self.own.iter().map(|own| (Via::Here, &own.last)).chain(remote)
+        self.reports_here().map(|last| (Via::Here, last)).chain(remote)
     }
 
     /// Returns the report of the stream that counts, and the place of that stream.
     pub(super) fn newest(&self) -> Option<(Via, &StreamReport)> {
-        self.reports().max_by_key(|(_, last)| (last.connected, last.claimed, last.durable))
+        self.reports().max_by_key(|(_, last)| last.rank())
+    }
+
+    /// Returns what other control nodes are told about the node's streams at this process.
+    pub(super) fn report_own(&self, node: NodeId, now: Moment) -> Option<Report> {
+        let last = self.reports_here().max_by_key(|last| last.rank())?;
+        let heard = if last.connected { last.heard } else { self.reports_here().map(|last| last.heard).max()? };
+        let describe = |signed: SignedAt| BehindRelay {
+            relay: signed.relay.get(),
+            stream: signed.stream,
+            signed_ms_ago: to_millis(since(now, signed.after)),
+        };
+        Some(Report {
+            node,
+            durable: last.durable,
+            connected: last.connected,
+            heard_ago: since(now, heard),
+            claimed_ago: since(now, last.claimed),
+            behind_relay: last.signed.map(describe),
+            level: last.level,
+            keepers: last.keepers.clone(),
+            condition: last.condition_at(now),
+        })
+    }
+
+    /// Tells if the stream that counts is open, and behind a relay.
+    pub(super) fn is_behind_relay(&self) -> bool {
+        self.newest().is_some_and(|(_, last)| last.connected && last.signed.is_some())
     }
 
     pub(super) fn durable(&self) -> Option<Position> {
-        self.newest().and_then(|(_, last)| last.durable)
+        let (_, newest) = self.newest()?;
+        let same_stream = self.reports().filter(|(_, last)| last.is_same_relayed_stream(newest));
+        same_stream.map(|(_, last)| last.durable).fold(newest.durable, Ord::max)
     }
 
     pub(super) fn level(&self) -> FeatureLevel {
@@ -142,6 +216,11 @@ impl NodeReports {
             connected: report.connected,
             heard: ago(now, report.heard_ago),
             claimed: ago(now, report.claimed_ago),
+            signed: report.behind_relay.map(|behind| SignedAt {
+                relay: NodeId::new(behind.relay),
+                stream: behind.stream,
+                after: ago(now, Duration::from_millis(behind.signed_ms_ago)),
+            }),
             level: report.level,
             keepers: report.keepers.clone(),
             condition: report.condition.clone().map(|condition| (condition, now)),
@@ -158,19 +237,22 @@ impl NodeReports {
         let counts = self.newest().map(|(via, _)| via);
         let heard = self.last_heard();
         self.remote.retain(|(node, last)| last.connected || Some(last.heard) == heard || counts == Some(Via::Node(*node)));
-        let doubled = self.has_two_live_streams();
-        let first = doubled && !self.doubled;
-        self.doubled = doubled;
-        first
+        self.has_two_live_streams() && self.is_duplicate_news(now)
     }
 
-    /// Tells if the stream here and one elsewhere are both alive: the older one was heard after the newer one began.
-    fn has_two_live_streams(&self) -> bool {
-        let Some(own) = self.own.as_ref().map(|own| &own.last).filter(|own| own.connected) else { return false };
-        self.remote.iter().filter(|(_, last)| last.connected).any(|(_, last)| {
-            let (older, newer) = if last.claimed < own.claimed { (last, own) } else { (own, last) };
-            older.heard > newer.claimed.saturating_add(BOTH_LIVE_MS)
-        })
+    /// Tells if a stream here and another one are both alive.
+    pub(super) fn has_two_live_streams(&self) -> bool {
+        let is_rival = |here: &StreamReport, other: &StreamReport| other.connected && !std::ptr::eq(here, other) && here.overlaps(other);
+        self.reports_here().any(|here| here.connected && self.reports().any(|(_, other)| is_rival(here, other)))
+    }
+
+    /// Returns true if the alarm for two live streams is due, and notes that it was raised.
+    pub(super) fn is_duplicate_news(&mut self, now: Moment) -> bool {
+        let is_news = self.alarmed.is_none_or(|alarmed| since(now, alarmed) >= ALARM_EVERY);
+        if is_news {
+            self.alarmed = Some(now);
+        }
+        is_news
     }
 
     /// Marks the stream at `reporter` as closed, because that control node is lost. The rest of its report stays. Returns true if this

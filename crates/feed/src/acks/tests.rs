@@ -5,6 +5,7 @@ use seams::sim::ManualClock;
 use types::{Generation, Revision, UnixMillis};
 
 use super::*;
+use crate::reports::{KEEPER_NAME_BYTES_MAX, KEEPER_PROBLEM_BYTES_MAX, KEEPERS_MAX};
 
 fn at(revision: u64) -> Position {
     Position::new(Generation::new(1), Revision::new(revision))

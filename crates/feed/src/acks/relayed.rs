@@ -1,0 +1,184 @@
+//! Puts the verified reports of nodes behind relays into the table, and ends their streams.
+//!
+//! A relay may delay a report, so the time at which it arrives proves little. A report was signed after its challenge was made, and
+//! before it arrived. Each rule here uses the one of these two bounds that a delay cannot turn against the node.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use seams::mutation::{self, Mutation};
+use types::{FeatureLevel, NodeId, Position};
+use wire::internal::{EndedStream, NodeReport};
+
+use super::{
+    Acks, raise_duplicate_alarm, raise_went_back_alarm,
+    row::{Moment, NodeReports, SignedAt, StreamReport, ago, to_moment},
+};
+use crate::reports::{shorten_condition, shorten_keepers};
+
+/// Names the stream of a relay at this process. A relay can end only the streams whose reports it has carried.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Carrier(u64);
+
+/// A report whose signature and challenge were verified.
+pub(crate) struct RelayedReport {
+    pub(crate) report: NodeReport,
+    /// The position that counts for receipts.
+    pub(crate) durable: Option<Position>,
+    /// The time at which its challenge was made.
+    pub(crate) signed_after: Duration,
+}
+
+/// The newest stream of a node behind the relays of this process.
+pub(super) struct RelayedStream {
+    pub(super) last: StreamReport,
+    carrier: Carrier,
+    sequence: u64,
+    /// The time at which the last report arrived.
+    arrived: Moment,
+}
+
+impl RelayedStream {
+    fn new(carrier: Carrier, relayed: RelayedReport, now: Moment) -> Self {
+        let (report, after) = (relayed.report, to_moment(relayed.signed_after));
+        let last = StreamReport {
+            durable: relayed.durable,
+            connected: true,
+            heard: now,
+            claimed: ago(now, Duration::from_millis(report.stream_age_ms)),
+            signed: Some(SignedAt { relay: NodeId::new(report.upstream), stream: report.stream, after }),
+            level: FeatureLevel::new(report.feature_level),
+            keepers: report.keepers.map(|keepers| Arc::new(shorten_keepers(keepers))),
+            condition: report.condition.map(|condition| (shorten_condition(condition), now)),
+        };
+        Self { last, carrier, sequence: report.sequence, arrived: now }
+    }
+
+    /// Tells if this report was signed after `other`. The second test helps a node whose clock was set back across a restart.
+    fn follows(&self, other: &Self) -> bool {
+        self.sequence > other.sequence || self.last.newest_at() > other.arrived || mutation::is_on(Mutation::ReportRepeated)
+    }
+}
+
+impl Acks {
+    pub(crate) fn open_carrier(&self) -> Carrier {
+        let mut inner = self.lock();
+        inner.streams += 1;
+        Carrier(inner.streams)
+    }
+
+    /// Counts the nodes that have a stream behind the relays of this process.
+    pub(crate) fn count_relayed_here(&self) -> usize {
+        self.lock().relayed_here
+    }
+
+    /// Tells if this report, or a later one of the same stream, is in the table.
+    pub(crate) fn has_report(&self, node: NodeId, stream: u64, sequence: u64) -> bool {
+        let inner = self.lock();
+        let known = inner.rows.get(&node).and_then(|row| row.relayed.as_ref());
+        let is_known = known.is_some_and(|known| known.sequence >= sequence && known.last.signed.is_some_and(|signed| signed.stream == stream));
+        is_known && !mutation::is_on(Mutation::ReportRepeated)
+    }
+
+    pub(crate) fn record_relayed(&self, carrier: Carrier, reports: Vec<RelayedReport>) {
+        if reports.is_empty() {
+            return;
+        }
+        let now = self.now();
+        for relayed in reports {
+            let (node, held) = (NodeId::new(relayed.report.node), relayed.report.position.map(Position::from));
+            if let Some((observer, durable)) = self.observer.get().zip(relayed.durable) {
+                observer(node, durable);
+            }
+            let mut inner = self.lock();
+            let row = inner.row(node, self.options.nodes_max);
+            let was_open = row.is_relayed_here();
+            let (is_doubled, went_back_from) = row.take_relayed(RelayedStream::new(carrier, relayed, now), held, now);
+            let has_opened = !was_open && row.is_relayed_here();
+            inner.relayed_here += usize::from(has_opened);
+            inner.has_relays = true;
+            inner.touch(node);
+            drop(inner);
+            if is_doubled {
+                raise_duplicate_alarm(node);
+            }
+            if let Some(from) = went_back_from {
+                raise_went_back_alarm(node, from, held);
+            }
+        }
+        self.wake_reporters();
+    }
+
+    /// Ends the streams that a relay has reported as ended, and returns their nodes.
+    pub(crate) fn end_named(&self, carrier: Carrier, ended: &[EndedStream]) -> BTreeSet<NodeId> {
+        let named: BTreeSet<(NodeId, u64)> = ended.iter().map(|ended| (NodeId::new(ended.node), ended.stream)).collect();
+        self.end_relayed(carrier, named.iter().map(|(node, _)| *node), |node, signed| named.contains(&(node, signed.stream)))
+    }
+
+    /// Ends the streams of those `nodes` that follow one of `relays`, and returns these nodes.
+    pub(crate) fn end_behind(&self, carrier: Carrier, nodes: impl Iterator<Item = NodeId>, relays: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        self.end_relayed(carrier, nodes, |_, signed| relays.contains(&signed.relay))
+    }
+
+    /// Ends the streams of those `nodes` that have answered no challenge of the last `within`.
+    pub(crate) fn end_unanswered(&self, carrier: Carrier, nodes: impl Iterator<Item = NodeId>, within: Duration) {
+        let oldest = ago(self.now(), within);
+        self.end_relayed(carrier, nodes, |_, signed| signed.after < oldest);
+    }
+
+    pub(crate) fn end_all(&self, carrier: Carrier, nodes: impl Iterator<Item = NodeId>) {
+        self.end_relayed(carrier, nodes, |_, _| true);
+    }
+
+    fn end_relayed(
+        &self,
+        carrier: Carrier,
+        nodes: impl Iterator<Item = NodeId>,
+        has_ended: impl Fn(NodeId, SignedAt) -> bool,
+    ) -> BTreeSet<NodeId> {
+        let (now, mut ended) = (self.now(), BTreeSet::new());
+        let mut inner = self.lock();
+        for node in nodes {
+            let stream = inner.rows.get_mut(&node).and_then(|row| row.relayed.as_mut());
+            let stream = stream.filter(|stream| stream.carrier == carrier && stream.last.connected);
+            if let Some(stream) = stream.filter(|stream| stream.last.signed.is_some_and(|signed| has_ended(node, signed))) {
+                // The node counts as seen until now, so that a relay cannot shorten the time for which receipts wait for it.
+                (stream.last.connected, stream.last.heard) = (false, now);
+                inner.relayed_here -= 1;
+                inner.touch(node);
+                ended.insert(node);
+            }
+        }
+        drop(inner);
+        if !ended.is_empty() {
+            self.wake_reporters();
+        }
+        ended
+    }
+}
+
+impl NodeReports {
+    pub(super) fn is_relayed_here(&self) -> bool {
+        self.relayed.as_ref().is_some_and(|relayed| relayed.last.connected)
+    }
+
+    /// Takes a report unless it is older than the last one. Returns true if the alarm for a duplicated identity is due, and the position
+    /// that the node once acknowledged, if a new stream presents less.
+    fn take_relayed(&mut self, mut new: RelayedStream, held: Option<Position>, now: Moment) -> (bool, Option<Position>) {
+        let before = self.relayed.as_ref();
+        let (overlaps, mut went_back_from) = (before.is_some_and(|before| new.last.overlaps(&before.last)), None);
+        if before.is_none_or(|before| new.follows(before)) {
+            if let Some(before) = before.filter(|before| before.last.is_same_relayed_stream(&new.last)) {
+                new.last.durable = new.last.durable.max(before.last.durable);
+                new.last.claimed = new.last.claimed.min(before.last.claimed);
+            } else {
+                // A report may have been delayed until the node had moved on. It then rightly holds less.
+                let is_earlier = |last: &StreamReport| last.newest_at() <= new.last.newest_at() && !last.is_same_relayed_stream(&new.last);
+                let is_latest = !overlaps && self.newest().is_none_or(|(_, last)| is_earlier(last));
+                went_back_from = self.highest.filter(|highest| is_latest && held < Some(*highest));
+            }
+            self.highest = self.highest.max(new.last.durable);
+            self.relayed = Some(new);
+        }
+        ((overlaps || self.has_two_live_streams()) && self.is_duplicate_news(now), went_back_from)
+    }
+}
