@@ -4,13 +4,14 @@
 //! [`rules`] turns that into findings.
 //!
 //! **Invariants**
-//! 1. A diagnosis asks no other node. It uses the reports that nodes send anyway, so it works without a majority and never waits.
+//! 1. A diagnosis uses the reports that nodes have sent, so it works without a majority and never waits.
 //! 2. Nothing in the cluster acts on a finding.
 
 mod kinds;
 pub(crate) mod memory;
 mod rules;
 mod survey;
+mod tree;
 
 use std::{
     fs,
@@ -35,7 +36,10 @@ use crate::{cluster::bootstrap::FIRST_OPERATOR, core::Core, error::damaged, keys
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// A node whose voter has stopped stays this long, so that its last report reaches the others.
 const LAST_REPORT_WITHIN: Duration = Duration::from_millis(500);
-const PUBLISH_EVERY: Duration = Duration::from_secs(3);
+/// A diagnosis looks at every node, so a large fleet gets one less often.
+const PUBLISH_EVERY_MIN: Duration = Duration::from_secs(3);
+const PUBLISH_EVERY_MAX: Duration = Duration::from_secs(15);
+const PUBLISH_PAUSE_PER_EDGE: Duration = Duration::from_millis(15);
 /// Taking stock reads all secrets. The pause after it is this many times as long as the work, and at least [`STOCK_EVERY`].
 const STOCK_PAUSE_FACTOR: u32 = 100;
 const STOCK_EVERY: Duration = Duration::from_secs(10);
@@ -106,7 +110,8 @@ async fn report_condition(core: Arc<Core>, data_dir: PathBuf, tls: ServerTls, en
             return core.standings.notify_change();
         }
         let index = members.iter().filter_map(|node| core.standings.condition(*node)).map(|condition| condition.applied_index).max();
-        let progress = Progress { index: index.unwrap_or(0), position: core.consensus.local_state().position() };
+        let position = core.consensus.local_state().position();
+        let progress = Progress { index: index.unwrap_or(0), position, wanted: core.publisher.acks().wanted().min(position) };
         core.doctor.record_progress(core.clock.monotonic(), progress);
         tokio::select! {
             biased;
@@ -139,8 +144,8 @@ async fn keep_stock(core: Arc<Core>) {
 }
 
 async fn publish_findings(core: Arc<Core>) {
-    let mut lagging = Vec::new();
-    while core.pause(PUBLISH_EVERY).await {
+    let (mut lagging, mut pause) = (Vec::new(), PUBLISH_EVERY_MIN);
+    while core.pause(pause).await {
         // A node that does not serve yet knows too little.
         if !core.is_open() {
             continue;
@@ -150,6 +155,8 @@ async fn publish_findings(core: Arc<Core>) {
         let Ok(diagnosis) = diagnose(&core, &core.consensus.local_state(), leader) else { continue };
         let leads = leader == Some(core.node);
         set_gauges(&diagnosis, leads);
+        let edges = diagnosis.summary.as_ref().map_or(0, |summary| summary.edges);
+        pause = (PUBLISH_PAUSE_PER_EDGE * edges).clamp(PUBLISH_EVERY_MIN, PUBLISH_EVERY_MAX);
         lagging = if leads { log_lagging(&diagnosis.findings, &lagging) } else { Vec::new() };
     }
 }

@@ -2,20 +2,29 @@
 //!
 //! For a change in one store, only the edges of its key domain count. The functions here take that domain, or none for all edges.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
-use feed::Liveness;
+use feed::{AckRow, Liveness};
 use seams::timeout;
 use state::{State, record::NodeRole};
 use types::{KeyDomain, NodeId, Position, StoreId};
+use wire::v1;
 
 use super::watermarks::PeerCalls;
 use crate::core::Core;
 
 /// Check this often whether a silent control node is still a member.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// A walk up the tree ends after this many relays. Reports of different ages can form a circle.
+pub(crate) const DEPTH_MAX: usize = 64;
 
 impl Core {
+    /// Call this before showing a status that depends on who holds `position`, because nodes behind relays report only when they are
+    /// asked. The answer to a write must not call it: a change would then cost something for each of these nodes.
+    pub(crate) async fn refresh_receipts(&self, position: Position) {
+        self.publisher.acks().refresh(position).await;
+    }
+
     /// Waits until `position` is live on every edge that counts. The wait also goes on while another running control node is silent here,
     /// because its edges are unknown then. It is safe to cancel this.
     pub(crate) async fn wait_live(&self, position: Position, domain: Option<&KeyDomain>) -> Liveness {
@@ -65,20 +74,34 @@ impl Core {
     /// Does the same as [`Core::live_everywhere`], but returns none as soon as it finds an edge that lacks the change at `changed`. Right
     /// after a write, nearly every edge is behind. So the cost of a write does not grow with the number of edges.
     pub(crate) fn live_since(&self, state: &State, changed: Position, domain: Option<&KeyDomain>) -> Option<Position> {
-        match self.publisher.acks().first_behind(changed, |node| counts_for_receipts(state, node, domain)) {
+        match self.publisher.acks().find_behind(changed, |node| counts_for_receipts(state, node, domain)) {
             Some(_) => None,
             None => self.live_everywhere(state, domain),
         }
     }
 
-    /// Names up to `most` edges that do not hold `position` yet.
-    pub(crate) fn name_edges_behind(&self, position: Position, domain: Option<&KeyDomain>, most: usize) -> Vec<String> {
+    /// Names up to `most` edges that do not hold `position` yet, and up to `most` relays behind which such edges are.
+    pub(crate) fn name_missing(
+        &self,
+        position: Position,
+        domain: Option<&KeyDomain>,
+        most: usize,
+    ) -> (Vec<String>, Vec<v1::MissingBehindRelay>) {
         let state = self.consensus.local_state();
-        let rows = self.publisher.acks().rows().into_iter();
-        let behind = rows.filter(|row| {
-            row.active && counts_for_receipts(&state, row.node, domain) && row.durable.is_none_or(|durable| durable < position)
-        });
-        self.name_nodes(behind.map(|row| row.node).take(most))
+        let rows: BTreeMap<NodeId, AckRow> = self.publisher.acks().rows().into_iter().map(|row| (row.node, row)).collect();
+        let is_missing = |row: &&AckRow| row.active && row.durable < Some(position) && counts_for_receipts(&state, row.node, domain);
+        let missing: Vec<&AckRow> = rows.values().filter(is_missing).collect();
+        let is_silent = |relay: &NodeId| rows.get(relay).is_none_or(|row| !row.connected);
+        let mut counts = BTreeMap::<NodeId, u32>::new();
+        for relay in missing.iter().filter_map(|row| row.relay) {
+            let above = std::iter::successors(Some(relay), |relay| rows.get(relay)?.relay).take(DEPTH_MAX);
+            *counts.entry(above.take_while(is_silent).last().unwrap_or(relay)).or_default() += 1;
+        }
+        let mut counts = Vec::from_iter(counts);
+        counts.sort_by_key(|(_, edges)| std::cmp::Reverse(*edges));
+        let describe =
+            |(relay, edges)| v1::MissingBehindRelay { relay: self.name_nodes([relay]).concat(), edges, silent: is_silent(&relay) };
+        (self.name_nodes(missing.iter().map(|row| row.node).take(most)), counts.into_iter().take(most).map(describe).collect())
     }
 
     pub(crate) fn name_nodes(&self, nodes: impl IntoIterator<Item = NodeId>) -> Vec<String> {

@@ -5,6 +5,9 @@
 //! 100 ms. It merges the reports of the others into [`feed::Acks`] ([`mod@listen`]). Receipts, the status of a secret, `status` and `fleet`
 //! are computed from that table, so they are the same at every node, apart from these 100 ms and the time on the network.
 //!
+//! Nodes behind relays report only on demand. So each message also says which position its sender wants, and while such a demand is
+//! answered, messages follow each other within milliseconds.
+//!
 //! **Invariants**
 //! 1. A node reports only what its own subscribers told it. It passes no reports on, so they cannot circulate.
 //! 2. A node that is silent for [`SILENCE_MAX`] counts as gone. Its subscribers keep their last reported positions and age from then on. A
@@ -52,6 +55,8 @@ use crate::core::Core;
 const ROWS_MAX: usize = 1000;
 /// Two messages with changes are at least this far apart.
 const EVERY: Duration = Duration::from_millis(100);
+/// The same while a receipt waits for nodes behind relays.
+const EVERY_IN_DEMAND: Duration = Duration::from_millis(3);
 /// A message is sent this often even if nothing has changed.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 /// A control node that is silent for this long counts as gone.
@@ -113,8 +118,7 @@ impl Exchange {
             certificate_ends_ms: self.standings.certificate_ends(report.node).map_or(0, UnixMillis::get),
             keepers: report.keepers.as_deref().cloned(),
             condition: report.condition.clone(),
-            relay: 0,
-            claimed_doubt_ms: 0,
+            behind_relay: report.behind_relay,
         });
         let standing = internal::ControlStanding {
             applied: Some(own.applied.into()),
@@ -124,7 +128,7 @@ impl Exchange {
             hears: self.standings.hears().into_iter().map(NodeId::get).collect(),
             keepers: self.standings.keepers(self.node).as_deref().cloned(),
             condition: self.standings.condition(self.node),
-            wanted: None,
+            wanted: Some(self.acks.wanted_here().into()),
         };
         (internal::WatermarksReply { rows: rows.collect(), standing: Some(standing) }, version)
     }
@@ -141,6 +145,11 @@ impl Exchange {
                 unlocked: told.unlocked,
                 certificate_ends: parse_expiry(told.certificate_ends_ms),
             };
+            match told.wanted {
+                Some(wanted) => self.acks.want_for_other(wanted.into()),
+                // An older control node cannot say which receipts it waits for, so it may be any.
+                None => self.acks.want_sparingly(standing.applied),
+            }
             self.standings.record_keepers(from, told.keepers);
             self.standings.record_condition(from, told.condition);
             self.standings.record_report(from, standing, told.hears.into_iter().map(NodeId::new), self.clock.monotonic());
@@ -161,6 +170,7 @@ fn parse_report(row: &internal::Watermark) -> Report {
         connected: row.connected,
         heard_ago: Duration::from_millis(row.heard_ms_ago),
         claimed_ago: Duration::from_millis(row.claimed_ms_ago),
+        behind_relay: row.behind_relay,
         level: FeatureLevel::new(row.feature_level),
         keepers: row.keepers.clone().map(Arc::new),
         condition: row.condition.clone(),

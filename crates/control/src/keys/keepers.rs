@@ -39,17 +39,18 @@ pub(crate) fn start_upkeep(core: &Arc<Core>, readiness: Readiness, root_key: Pat
     core.spawn("look after keepers", upkeep.run(core.tasks.token().child_token()));
 }
 
-/// Lists the control nodes and edges that are not revoked, by rising id.
+/// Lists the nodes that are not revoked, by rising id.
 pub(crate) fn list_nodes(core: &Core, state: &State) -> Result<Vec<v1::NodeKeepers>, PublicError> {
     let rotation = state.root_rotation().map_err(damaged)?.map_or(0, |rotation| rotation.began.get());
     let (acks, mut nodes) = (core.publisher.acks(), Vec::new());
+    let is_connected = |node| acks.row(node).is_some_and(|AckRow { connected, .. }| connected);
     for node in state.each_node() {
         let (node, record) = node.map_err(damaged)?;
         let (role, connected, report) = match record.role {
             _ if record.revoked.is_some() => continue,
-            NodeRole::Relay => continue,
             NodeRole::Control => (v1::NodeRole::Control, node == core.node || core.standings.is_heard(node), core.standings.keepers(node)),
-            NodeRole::Edge => (v1::NodeRole::Edge, acks.row(node).is_some_and(|AckRow { connected, .. }| connected), acks.keepers(node)),
+            NodeRole::Edge => (v1::NodeRole::Edge, is_connected(node), acks.keepers(node)),
+            NodeRole::Relay => (v1::NodeRole::Relay, is_connected(node), acks.keepers(node)),
         };
         let named =
             v1::NodeKeepers { node_id: node.get(), node_name: record.name.to_string(), role: role.into(), connected, ..Default::default() };

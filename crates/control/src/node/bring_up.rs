@@ -9,13 +9,15 @@ use std::{sync::Arc, time::Duration};
 use consensus::ReadError;
 use runtime::{config::ControlConfig, health::Check, listen::Entrance};
 use seal::{FileRoot, NodePublicKey, RootProvider};
-use state::{NewNode, State, record::SettingsRecord};
+use state::{
+    NewNode, State,
+    record::{NodeRole, SettingsRecord},
+};
 use types::NodeId;
 
 use crate::{
     cluster::{
         bootstrap::{self, FoundingOptions},
-        live::counts_for_receipts,
         majority, membership,
     },
     core::Core,
@@ -110,7 +112,7 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
         core.clock.sleep(LOOK_EVERY).await;
     }
     housekeeping::report_address_and_level(core).await;
-    core.publisher.acks().expect_nodes(list_edges(&core.consensus.local_state())?);
+    core.publisher.acks().expect_nodes(list_subscribers(&core.consensus.local_state())?);
     let file = config.node.data_dir.join("marks");
     chain_points::restore(&core.publisher, &file);
     core.spawn("keep marks", chain_points::save_periodically(core.clone(), file));
@@ -153,8 +155,8 @@ async fn watch_trouble(core: Arc<Core>, (accepting, entrance): (Check, Entrance)
     }
 }
 
-/// Lists the edges in the registry that are not revoked.
-fn list_edges(state: &State) -> Result<Vec<NodeId>, state::RecordError> {
+/// Lists the edges and relays in the registry that are not revoked.
+fn list_subscribers(state: &State) -> Result<Vec<NodeId>, state::RecordError> {
     let nodes: Vec<_> = state.each_node().collect::<Result<_, _>>()?;
-    Ok(nodes.into_iter().map(|(node, _)| node).filter(|node| counts_for_receipts(state, *node, None)).collect())
+    Ok(nodes.into_iter().filter(|(_, record)| record.revoked.is_none() && record.role != NodeRole::Control).map(|(node, _)| node).collect())
 }

@@ -89,6 +89,7 @@ async fn browse(core: Arc<Core>, call: Call, mut message: v1::BrowseSecretsReque
     let (window, deleted) = (parse_window(message.skip, message.take)?, message.deleted);
     let (state, store) = core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
     let conditions = Conditions::parse(&core, &state, message)?;
+    core.refresh_receipts(state.position()).await;
     let readers_since_ms = state.readers_since().map_err(damaged)?.map_or(0, UnixMillis::get);
     let page = if deleted {
         lists::run_aside(move || select_deleted(&state, store, &conditions, &window)).await?

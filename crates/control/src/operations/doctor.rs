@@ -21,6 +21,7 @@ async fn diagnose(core: Arc<Core>, call: Call, _: v1::DiagnoseRequest) -> Result
     // Use this node's own view: the command is needed most when there is no majority.
     let (caller, state) = core.identify_here(&call).await?;
     caller.require(GrantScope::Cluster)?;
+    core.refresh_receipts(state.position()).await;
     let leader = core.leader().await;
     let diagnosis = tokio::task::spawn_blocking(move || {
         doctor::refresh_stock_if_quick(&core, &state)?;

@@ -31,6 +31,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListFleetRequest) -> Res
     // Use this node's own view, which works without a majority, too. The command is needed most then.
     let (caller, state) = core.identify_here(&call).await?;
     caller.require(GrantScope::Cluster)?;
+    core.refresh_receipts(state.position()).await;
     let leader = core.leader().await;
     let found = state.nodes(after.as_ref(), size).map_err(damaged)?;
     let there = found.items.iter().filter(|(_, record)| record.revoked.is_none());
@@ -88,11 +89,15 @@ fn describe_subscriber(core: &Core, state: &State, node: NodeId, shown: &mut v1:
     let Some(row) = core.publisher.acks().row(node) else { return Ok(None) };
     shown.seen_ms = last_seen_ms(core, &row);
     shown.feature_level = row.level.get();
-    shown.connected_to = match row.via {
-        Via::Here => core.name.to_string(),
-        Via::Node(at) => state.node(at).map_err(damaged)?.map_or_else(|| at.to_string(), |record| record.name.to_string()),
-        Via::Nowhere => String::new(),
-    };
+    let upstream = row.relay.or(match row.via {
+        Via::Here => Some(core.node),
+        Via::Node(at) => Some(at),
+        Via::Nowhere => None,
+    });
+    shown.upstream_id = upstream.map_or(0, NodeId::get);
+    if let Some(upstream) = upstream.filter(|_| row.connected) {
+        shown.connected_to = state.node(upstream).map_err(damaged)?.map_or_else(|| upstream.to_string(), |record| record.name.to_string());
+    }
     Ok(row.durable)
 }
 

@@ -58,7 +58,11 @@ fn list_blockers(core: &Core, nodes: &[v1::NodeFeatureLevel], to: FeatureLevel) 
     }
     let behind: Vec<_> = nodes.iter().filter(|node| node.counts && node.feature_level < to.get()).collect();
     for node in behind.iter().take(NAMED_MAX) {
-        let what = if node.role() == v1::NodeRole::Control { "control node" } else { "edge" };
+        let what = match node.role() {
+            v1::NodeRole::Control => "control node",
+            v1::NodeRole::Relay => "relay",
+            _ => "edge",
+        };
         blockers.push(format!("{what} {} supports feature levels up to {}, not {to}: update it first", node.node_name, node.feature_level));
     }
     if behind.len() > NAMED_MAX {

@@ -177,6 +177,7 @@ pub(super) async fn secrets(core: Arc<Core>, call: Call, wanted: SecretsQuery) -
     let filter = Filter { search: Search::new(&wanted.search), scopes };
     let window = wanted.window;
     let (state, store) = core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
+    core.refresh_receipts(state.position()).await;
     if order == Order::Name && filter.matches_all() {
         return select_by_name(&core, &state, store, &window);
     }

@@ -45,19 +45,23 @@ async fn wait_live(core: Arc<Core>, call: Call, message: v1::WaitLiveRequest) ->
         return Err(FieldError::new("position", format_args!("is {position}, which does not exist yet; the newest is {head}")).into());
     }
     let wait = Duration::from_millis(message.deadline_ms).min(core.request_timeout.saturating_sub(ANSWER_WITHIN));
+    if wait.is_zero() {
+        core.refresh_receipts(position).await;
+    }
     let (live, unheard) = tokio::select! {
         biased;
         live = core.wait_live(position, domain) => (live, Vec::new()),
         () = core.clock.sleep(wait) => (core.count_live(position, domain), core.heard_elsewhere()),
         () = core.tasks.token().cancelled() => return Err(PublicError::new(ErrorKind::Unavailable, "the node is shutting down: ask another")),
     };
-    let behind = if names { core.name_edges_behind(position, domain, NAMES_MAX) } else { Vec::new() };
+    let (behind, behind_relays) =
+        if names && !live.is_complete() { core.name_missing(position, domain, NAMES_MAX) } else { Default::default() };
     Ok(v1::WaitLiveReply {
         position: Some(position.into()),
         edges_live: u32::try_from(live.live).unwrap_or(u32::MAX),
         edges_known: u32::try_from(live.of).unwrap_or(u32::MAX),
         behind,
-        behind_relays: Vec::new(),
+        behind_relays,
         controls_unheard: u32::try_from(unheard.len()).unwrap_or(u32::MAX),
         unheard: if names { core.name_nodes(unheard.into_iter().take(NAMES_MAX)) } else { Vec::new() },
     })

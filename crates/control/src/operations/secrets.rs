@@ -260,6 +260,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListSecretsRequest) -> R
     let v1::SecretFilter { search, unused_for_ms } = message.filter.clone().unwrap_or_default();
     let (state, store) = core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
     let (search, unused) = (Search::new(&search), unused_for_ms.map(|ms| UnusedSince::new(&state, core.now(), ms)).transpose()?);
+    core.refresh_receipts(state.position()).await;
     let reads_one_page = search.matches_all() && unused.is_none();
     let list = move || {
         let keep =
@@ -283,6 +284,7 @@ async fn show(core: Arc<Core>, call: Call, message: v1::ShowSecretRequest) -> Re
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let secret = resolve::secret(state, caller, &target)?;
+    core.refresh_receipts(core.recent.changed_at(secret.id)).await;
     show::secret_now(&core, state, secret.id, &secret.record)
 }
 

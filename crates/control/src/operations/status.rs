@@ -64,7 +64,12 @@ pub(crate) static SHOW: Operation<v1::ShowStatusRequest, v1::NodeStatus> = Opera
 async fn show(core: Arc<Core>, call: Call, _: v1::ShowStatusRequest) -> Result<v1::NodeStatus, PublicError> {
     // Use this node's own view, which works without a majority, too.
     let (caller, state) = core.identify_here(&call).await?;
-    let edges = if caller.may(Right::ReadMetadata, GrantScope::Cluster) { list_edges(&core)? } else { Vec::new() };
+    let edges = if caller.may(Right::ReadMetadata, GrantScope::Cluster) {
+        core.refresh_receipts(state.position()).await;
+        list_edges(&core)?
+    } else {
+        Vec::new()
+    };
     let nodes = caller.may(Right::ReadCluster, GrantScope::Cluster).then(|| keepers::list_nodes(&core, &state)).transpose()?;
     let raft = core.consensus.status();
     let leader = core.leader().await.and_then(|leader| state.node(leader).ok().flatten()).map(|record| record.name.to_string());

@@ -21,7 +21,7 @@ use super::{
     turns::{PeerTurns, StreamRecord},
     upward::Upward,
 };
-use crate::{FeedError, Offload, blocking::run_blocking};
+use crate::{Acks, FeedError, Offload, SignReport, blocking::run_blocking};
 
 /// The follower sleeps for at most this long before it checks the mark.
 const PAUSE: Duration = Duration::from_secs(30);
@@ -120,7 +120,21 @@ impl Follower {
     /// Makes the follower tell each upstream about the node's keepers and condition, and about every change of them.
     #[must_use]
     pub fn reporting(mut self, keepers: watch::Receiver<proto::KeeperReport>, condition: watch::Receiver<proto::NodeCondition>) -> Self {
-        (self.upward.keepers, self.upward.condition) = (Some(keepers), Some(condition));
+        self.upward.reporter = self.upward.reporter.reporting(keepers, condition);
+        self
+    }
+
+    /// See [`Reporter::signing`](crate::Reporter::signing).
+    #[must_use]
+    pub fn signing(mut self, sign: SignReport) -> Self {
+        self.upward.reporter = self.upward.reporter.signing(sign);
+        self
+    }
+
+    /// See [`Reporter::passing`](crate::Reporter::passing).
+    #[must_use]
+    pub fn passing(mut self, acks: &Acks) -> Self {
+        self.upward.reporter = self.upward.reporter.passing(acks);
         self
     }
 

@@ -22,12 +22,16 @@ use crate::FeedError;
 const LAST_REPORT_WITHIN: Duration = Duration::from_secs(3);
 /// Messages that wait are handled together, up to this many bytes.
 const MERGE_BYTES_MAX: usize = 4 << 20;
+/// One turn sends at most this many messages with acknowledgements and reports.
+const REPORT_MESSAGES_MAX: usize = 8;
 
 type UpstreamLink = Link<SubscribeUp, SubscribeDown>;
 
 enum Event {
     Message(Result<SubscribeDown, LinkClosed>),
     Outgoing(Up),
+    /// Reports of the nodes below this relay wait to be passed on.
+    Reports,
     Answer(Answer),
     Snapshot(Result<Position, FeedError>),
     Alarm,
@@ -45,6 +49,7 @@ impl Follower {
         if matches!(&end, StreamEnd::Failed(error) if error.is_of_disk()) {
             self.report_failed_disk(link).await;
         }
+        self.upward.reporter.end();
         let lasted = self.parts.clock.monotonic().saturating_sub(began);
         (end, StreamRecord { lasted, was_fresh: lookout.pace.was_fresh, was_current: lookout.pace.was_current })
     }
@@ -77,10 +82,12 @@ impl Follower {
                 message = next_outgoing(&mut self.riders) => Event::Outgoing(message),
                 message = link.receiver.recv() => Event::Message(message),
                 () = &mut alarm => Event::Alarm,
+                () = self.upward.reporter.until_due() => Event::Reports,
             };
             match event {
                 Event::Message(first) => self.handle_waiting(link, first, lookout).await?,
                 Event::Outgoing(message) => self.send(link, message, lookout.patience).await?,
+                Event::Reports => self.send_reports(link, lookout.patience).await?,
                 Event::Answer(mut answer) => {
                     answer.welcome.take_if(|welcome| !self.riders.iter().all(|rider| rider.accepts(welcome)));
                     let now = self.parts.clock.monotonic();
@@ -118,9 +125,8 @@ impl Follower {
             let progress = self.read_progress();
             lookout.pace.record_news(&mut self.offset, progress, bytes, now.saturating_sub(began), now);
         }
-        if let Some(message) = self.upward.after_work(&self.core, &handled) {
-            self.send(link, message, lookout.patience).await?;
-        }
+        self.upward.after_work(&handled);
+        self.send_reports(link, lookout.patience).await?;
         self.status.send_modify(|status| status.record_progress(&self.core, SyncState::Following));
         self.start_snapshot_if_due();
         ended
@@ -139,6 +145,7 @@ impl Follower {
             let message = received.map_err(|closed| FeedError::Closed { peer: link.peer.clone(), reason: closed.reason })?;
             let observed = self.riders.iter_mut().try_for_each(|rider| rider.observe(&message));
             observed.map_err(|error| name_peer(error, &link.peer, self.options.node))?;
+            self.upward.reporter.observe(&message);
             *bytes += message_bytes(&message);
             messages.push(message);
             next = if *bytes < MERGE_BYTES_MAX { link.receiver.recv().now_or_never() } else { None };
@@ -146,10 +153,19 @@ impl Follower {
         Ok(())
     }
 
+    /// Sends a few messages at most, so that a flood of reports from below cannot keep a relay from following.
+    async fn send_reports(&mut self, link: &mut UpstreamLink, within: Duration) -> Result<(), FeedError> {
+        for _ in 0..REPORT_MESSAGES_MAX {
+            let Some(message) = self.upward.reporter.take_message() else { break };
+            self.send(link, message, within).await?;
+        }
+        Ok(())
+    }
+
     /// Tells the upstream that the disk has failed. This is the last chance, because a follower that cannot open its files opens no further
     /// stream.
     async fn report_failed_disk(&mut self, mut link: UpstreamLink) {
-        let Some(report) = self.upward.report_failed_disk() else { return };
+        let Some(report) = self.upward.reporter.report_failed_disk() else { return };
         if self.send(&mut link, report, LAST_REPORT_WITHIN).await.is_ok() {
             // Dropping both halves at once could discard the report. The other side ends the stream when it has read everything.
             let Link { sender, mut receiver, .. } = link;

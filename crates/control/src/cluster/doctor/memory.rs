@@ -10,10 +10,12 @@ use types::{NodeId, Position};
 
 /// A node is behind if it lacks something that is this old. A number of entries would not do, because it depends on the load.
 pub(super) const BEHIND_AFTER: Duration = Duration::from_secs(10);
+/// A node behind a relay reports a change that nobody has asked for only at the next roll call.
+const BEHIND_RELAY_AFTER: Duration = feed::ROLL_CALL_EVERY.saturating_add(Duration::from_secs(15));
 
 #[derive(Default)]
 pub(crate) struct Memory {
-    /// The oldest comes first. At most one is older than [`BEHIND_AFTER`].
+    /// The oldest comes first. At most one is older than [`BEHIND_RELAY_AFTER`].
     progress: Mutex<VecDeque<(Duration, Progress)>>,
     stock: Mutex<Stock>,
 }
@@ -23,6 +25,8 @@ pub(crate) struct Memory {
 pub(super) struct Progress {
     pub(super) index: u64,
     pub(super) position: Position,
+    /// The highest position that nodes behind relays were asked to report.
+    pub(super) wanted: Position,
 }
 
 /// The results of reading all tokens and secrets.
@@ -39,14 +43,17 @@ impl Memory {
     pub(super) fn record_progress(&self, now: Duration, progress: Progress) {
         let mut history = self.progress.lock();
         history.push_back((now, progress));
-        while history.get(1).is_some_and(|(at, _)| *at + BEHIND_AFTER <= now) {
+        while history.get(1).is_some_and(|(at, _)| *at + BEHIND_RELAY_AFTER <= now) {
             history.pop_front();
         }
     }
 
     /// Returns the progress that every node should have by now, or none if this process has only just started.
     pub(super) fn due_progress(&self, now: Duration) -> Option<Progress> {
-        self.progress.lock().front().filter(|(at, _)| *at + BEHIND_AFTER <= now).map(|(_, progress)| *progress)
+        let history = self.progress.lock();
+        let find = |age: Duration| history.iter().rev().find(|(at, _)| *at + age <= now).map(|(_, progress)| *progress);
+        let due = find(BEHIND_AFTER)?;
+        Some(Progress { wanted: due.wanted.max(find(BEHIND_RELAY_AFTER).map(|old| old.position).unwrap_or_default()), ..due })
     }
 
     pub(super) fn record_stock(&self, stock: Stock) {

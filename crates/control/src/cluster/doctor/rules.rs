@@ -10,6 +10,7 @@ use super::{
     kinds::KINDS,
     memory::BEHIND_AFTER,
     survey::{Contact, Node, Place, Survey},
+    tree::assign_blame,
 };
 
 /// A finding lists this many cases, and counts the rest.
@@ -44,8 +45,11 @@ pub(super) fn judge(survey: &Survey) -> Vec<v1::Finding> {
         cases.add(FindingKind::Removed, &survey.own, "is no member of the cluster");
     } else {
         judge_majority(survey, &mut cases);
+        let blame = assign_blame(&survey.nodes);
         for node in &survey.nodes {
-            judge_contact(survey, node, &mut cases);
+            if !blame.excused.contains(&node.id) {
+                judge_contact(survey, node, blame.affected.get(&node.id).copied().unwrap_or(0), &mut cases);
+            }
             judge_machine(survey, node, &mut cases);
         }
         judge_versions(survey, &mut cases);
@@ -114,8 +118,14 @@ fn judge_majority(survey: &Survey, cases: &mut Cases) {
     }
 }
 
-fn judge_contact(survey: &Survey, node: &Node, cases: &mut Cases) {
+/// `affected` is the number of nodes behind this one that share its trouble.
+fn judge_contact(survey: &Survey, node: &Node, affected: usize, cases: &mut Cases) {
     let (name, is_edge) = (&node.name, node.place == Place::Edge);
+    let add_affected = |seen: String| match affected {
+        0 => seen,
+        1 => format!("{seen}, together with 1 node that follows it"),
+        _ => format!("{seen}, together with {affected} nodes that follow it"),
+    };
     match node.place {
         Place::Outside => return cases.add(FindingKind::NotVoting, name, "is registered, but is no member"),
         Place::Learner => cases.add(FindingKind::NotVoting, name, "is a learner"),
@@ -129,7 +139,12 @@ fn judge_contact(survey: &Survey, node: &Node, cases: &mut Cases) {
             None => format!("has not been heard since {} started", survey.own),
         };
         let seen = node.stop_reason.iter().fold(seen, |seen, reason| format!("{seen}, after it stopped itself: {reason}"));
-        cases.add(if is_edge { FindingKind::EdgeSilent } else { FindingKind::ControlSilent }, name, seen);
+        let kind = match node.place {
+            Place::Edge if node.has_relay_role || affected > 0 => FindingKind::RelaySilent,
+            Place::Edge => FindingKind::EdgeSilent,
+            _ => FindingKind::ControlSilent,
+        };
+        cases.add(kind, name, add_affected(seen));
     }
     if node.is_rolled_back && !node.went_back {
         cases.add(FindingKind::ControlWentBack, name, "started with less of the log than it had on its disk before");
@@ -138,7 +153,7 @@ fn judge_contact(survey: &Survey, node: &Node, cases: &mut Cases) {
         cases.add(FindingKind::ControlWentBack, name, "holds less of the log than it has acknowledged");
     } else if let Some(lag) = &node.lag {
         let kind = if is_edge { FindingKind::EdgeBehind } else { FindingKind::ControlBehind };
-        cases.add(kind, name, format!("{lag}, and is more than {} behind", roughly(BEHIND_AFTER)));
+        cases.add(kind, name, add_affected(format!("{lag}, and is more than {} behind", roughly(BEHIND_AFTER))));
     } else if node.is_locked {
         // A node that lags may just not have got its keys yet.
         cases.add(FindingKind::ControlLocked, name, "cannot open or seal values");
@@ -248,7 +263,7 @@ fn judge_secrets(survey: &Survey, cases: &mut Cases) {
 mod tests {
     use std::sync::Arc;
 
-    use types::FeatureLevel;
+    use types::{FeatureLevel, NodeId};
     use wire::internal::{KeeperReport, NodeCondition};
 
     use super::*;
@@ -262,7 +277,8 @@ mod tests {
 
     /// Makes a healthy cluster. The voters are n0 to n2, and the edges follow.
     fn make_survey(edges: usize) -> Survey {
-        let nodes = (0..3 + edges).map(|n| make_node(format!("n{n}"), if n < 3 { Place::Voter } else { Place::Edge })).collect();
+        let place = |n| if n < 3 { Place::Voter } else { Place::Edge };
+        let nodes = (0..3 + edges).map(|n| Node { id: NodeId::new(n as u64), ..make_node(format!("n{n}"), place(n)) }).collect();
         Survey { own: "n0".into(), leader: Some("n0".into()), nodes, certificate_lifetime: 24 * HOUR, ..Survey::default() }
     }
 
@@ -316,6 +332,26 @@ mod tests {
             let found: Vec<_> = judge(&survey).iter().map(|finding| format!("{}:{}", finding.name, name_nodes(finding))).collect();
             assert_eq!(found.join(" "), *expected);
         }
+    }
+
+    #[test]
+    fn dead_relay_is_the_one_case_for_all_nodes_that_fell_silent_with_it() {
+        // n3 feeds n4, and n4 feeds the rest. n9 was gone long before.
+        let mut survey = make_survey(7);
+        for (number, node) in survey.nodes.iter_mut().enumerate().skip(3) {
+            node.contact = Contact::Silent(Some(if number == 9 { HOUR } else { Duration::from_secs(20) }));
+            node.relay = (number > 3).then(|| NodeId::new(if number == 4 { 3 } else { 4 }));
+        }
+        let list_cases = |survey: &Survey| {
+            let describe =
+                |finding: v1::Finding| finding.cases.into_iter().map(move |case| format!("{} {} {}", finding.name, case.node, case.seen));
+            judge(survey).into_iter().flat_map(describe).collect::<Vec<_>>()
+        };
+        let cases = list_cases(&survey);
+        assert_eq!(cases[0], "relay_silent n3 has been silent for 20 s, together with 5 nodes that follow it");
+        assert!(cases.len() == 2 && cases[1].starts_with("edge_silent n9"), "{cases:?}");
+        survey.nodes[3].relay = Some(NodeId::new(4));
+        assert_eq!(list_cases(&survey).len(), 7, "a circle excuses nobody");
     }
 
     #[test]

@@ -60,8 +60,12 @@ pub(super) enum Contact {
 
 #[derive(Default)]
 pub(super) struct Node {
+    pub(super) id: NodeId,
     pub(super) name: String,
     pub(super) place: Place,
+    pub(super) has_relay_role: bool,
+    /// The relay that it follows, or followed when it was last heard.
+    pub(super) relay: Option<NodeId>,
     pub(super) contact: Contact,
     /// If the node is behind, this says what it holds and what it should.
     pub(super) lag: Option<String>,
@@ -109,7 +113,8 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
             continue;
         }
         let machine = core.find_condition(id, record.role).unwrap_or_default();
-        let mut node = Node { name: record.name.to_string(), level: record.feature_level, machine, ..Node::default() };
+        let mut node = Node { id, name: record.name.to_string(), level: record.feature_level, machine, ..Node::default() };
+        node.has_relay_role = record.role == NodeRole::Relay;
         node.certificate_ends_in = surveyor.measure_time_until(node.machine.certificate_ends_ms);
         match record.role {
             NodeRole::Control => surveyor.describe_control(id, &mut node),
@@ -177,7 +182,7 @@ impl Surveyor<'_> {
             }
             (Some(_), _) => None,
             // An older program tells only its position.
-            (None, _) => report.and_then(|report| self.describe_lag(Some(report.standing.applied))),
+            (None, _) => report.and_then(|report| describe_lag(Some(report.standing.applied), self.due?.position)),
         };
         let hears = if id == core.node { Some(standings.hears().into_iter().collect()) } else { standings.heard_by(id) };
         if let Some(hears) = hears {
@@ -190,12 +195,13 @@ impl Surveyor<'_> {
     fn describe_edge(&self, id: NodeId, joined: UnixMillis, node: &mut Node) {
         let acks = self.core.publisher.acks();
         let row = acks.row(id);
-        node.keepers = acks.keepers(id);
+        (node.keepers, node.relay) = (acks.keepers(id), row.and_then(|row| row.relay));
         let is_new = self.now.since(joined) < JOINS_WITHIN;
         match row {
             Some(row) if row.connected => {
                 node.level = row.level;
-                node.lag = self.describe_lag(row.durable).filter(|_| !is_new);
+                let due = self.due.filter(|_| !is_new).map(|due| if row.relay.is_some() { due.wanted } else { due.position });
+                node.lag = due.and_then(|due| describe_lag(row.durable, due));
                 let wall_ms = Some(node.machine.wall_ms).filter(|wall_ms| *wall_ms != 0);
                 node.clock_ahead_ms =
                     wall_ms.map(|wall_ms| i64::try_from(wall_ms).unwrap_or(i64::MAX).saturating_sub_unsigned(self.now.get()));
@@ -208,15 +214,14 @@ impl Surveyor<'_> {
         }
     }
 
-    fn describe_lag(&self, held: Option<Position>) -> Option<String> {
-        let due = self.due?.position;
-        match held {
-            None => Some("has acknowledged nothing".to_owned()),
-            Some(held) => (held < due).then(|| format!("holds position {held} of at least {due}")),
-        }
-    }
-
     fn measure_time_until(&self, ms: u64) -> Option<Duration> {
         (ms != 0).then(|| UnixMillis::new(ms).since(self.now))
+    }
+}
+
+fn describe_lag(held: Option<Position>, due: Position) -> Option<String> {
+    match held {
+        None => Some("has acknowledged nothing".to_owned()),
+        Some(held) => (held < due).then(|| format!("holds position {held} of at least {due}")),
     }
 }

@@ -3,9 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use feed::Changes;
+use seams::timeout;
 use wire::internal::WatermarksReply;
 
-use super::{EVERY, Exchange, HEARTBEAT, ROWS_MAX};
+use super::{EVERY, EVERY_IN_DEMAND, Exchange, HEARTBEAT, ROWS_MAX};
 
 /// The reports for one listener: first all rows, then those that have changed.
 pub(crate) struct Reporter {
@@ -35,7 +36,7 @@ impl Reporter {
     }
 
     /// Returns the next message. The first one comes at once, and so does one that follows a full message. Any other waits for a change. It
-    /// comes at least [`EVERY`] and at most [`HEARTBEAT`] after the previous one. It is safe to cancel this.
+    /// comes at most [`HEARTBEAT`] after the previous one. It is safe to cancel this.
     pub(crate) async fn next(&mut self) -> WatermarksReply {
         let clock = self.exchange.clock.clone();
         if let Some(last) = self.last.filter(|_| !self.more) {
@@ -45,10 +46,7 @@ impl Reporter {
                 () = self.hears.changed() => {}
                 () = clock.sleep(HEARTBEAT) => {}
             }
-            let passed = clock.monotonic().saturating_sub(last);
-            if let Some(rest) = EVERY.checked_sub(passed).filter(|rest| !rest.is_zero()) {
-                clock.sleep(rest).await;
-            }
+            self.pause_after(last).await;
         }
         // Mark the changes as seen before reading the rows. A change in between then comes with the next message.
         self.changes.read_latest();
@@ -58,5 +56,18 @@ impl Reporter {
         self.sent_version = sent_version;
         self.last = Some(clock.monotonic());
         reply
+    }
+
+    /// Waits until the next message may follow the one that was sent at `last`. A demand for receipts cuts the pause short.
+    async fn pause_after(&self, last: Duration) {
+        let (acks, clock) = (&self.exchange.acks, &self.exchange.clock);
+        let mut demand = acks.subscribe_demand();
+        loop {
+            let pause = if acks.is_in_demand() { EVERY_IN_DEMAND } else { EVERY };
+            let rest = (last + pause).saturating_sub(clock.monotonic());
+            if rest.is_zero() || timeout(&**clock, rest, demand.changed()).await.is_none() {
+                return;
+            }
+        }
     }
 }
