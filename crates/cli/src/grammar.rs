@@ -198,7 +198,14 @@ pub enum Command {
     /// Show each node's connection, its progress, and when its certificate expires.
     ///
     /// The node that you ask answers from its own view. This still works for 60 s (the lease) after the node has lost its majority.
-    Fleet,
+    Fleet {
+        /// Show who follows whom, from the control nodes down through the relays
+        #[arg(long)]
+        tree: bool,
+        /// Give each edge of the tree a line of its own, also where many are alike
+        #[arg(long, requires = "tree")]
+        all: bool,
+    },
     /// Say whether the cluster is safe right now, and how to mend what is not.
     ///
     /// It exits with 1 if it finds a fault, and with 0 if it finds only warnings. It also works without a majority.

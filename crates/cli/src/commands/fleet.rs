@@ -1,5 +1,7 @@
 //! Runs `fleet`.
 
+mod tree;
+
 use serde::Serialize;
 use wire::v1;
 use words::{format_position, format_time, non_empty, role_name, some_or_dash, time_or_none};
@@ -13,6 +15,7 @@ struct FleetRow {
     node_id: u64,
     role: &'static str,
     connected_to: Option<String>,
+    upstream_id: Option<u64>,
     leader: bool,
     durable: String,
     lag_revisions: Option<u64>,
@@ -32,6 +35,7 @@ impl From<v1::FleetNode> for FleetRow {
             role: role_name(node.role()),
             leader: control && !node.connected_to.is_empty(),
             connected_to: (!control && !node.connected_to.is_empty()).then_some(node.connected_to),
+            upstream_id: (node.upstream_id != 0).then_some(node.upstream_id),
             node: node.node_name,
             node_id: node.node_id,
             durable: format_position(node.durable),
@@ -53,16 +57,44 @@ impl From<v1::UnregisteredNode> for FleetRow {
     }
 }
 
-pub(super) async fn run(session: &Session) -> Result<(), Failure> {
+/// A row of `fleet --tree` for programs.
+#[derive(Serialize)]
+struct TreeRow {
+    #[serde(flatten)]
+    row: FleetRow,
+    depth: usize,
+    nodes_below: u64,
+}
+
+/// Fetches all nodes, and warns of those that are not registered.
+async fn fetch_nodes(session: &Session) -> Result<(Vec<v1::FleetNode>, Vec<v1::UnregisteredNode>), Failure> {
     let client = session.control()?;
-    let nodes = fetch::all_pages(|page| async {
+    let pages = fetch::all_pages(|page| async {
         let reply = client.list_fleet(v1::ListFleetRequest { page: Some(page) }).await?;
-        reply.unregistered.iter().for_each(|node| warn_of_unregistered(session, node));
-        // People get the warning, and programs get a row.
-        let unregistered = reply.unregistered.into_iter().filter(|_| session.out.is_json()).map(FleetRow::from);
-        Ok((reply.nodes.into_iter().map(FleetRow::from).chain(unregistered).collect(), reply.next_page))
+        Ok((vec![(reply.nodes, reply.unregistered)], reply.next_page))
     });
-    let rows: Vec<FleetRow> = nodes.await?;
+    let (nodes, unregistered): (Vec<_>, Vec<_>) = pages.await?.into_iter().unzip();
+    let unregistered = unregistered.concat();
+    unregistered.iter().for_each(|node| warn_of_unregistered(session, node));
+    Ok((nodes.into_iter().flatten().collect(), unregistered))
+}
+
+pub(super) async fn run_tree(session: &Session, all: bool) -> Result<(), Failure> {
+    let (nodes, _) = fetch_nodes(session).await?;
+    let branches = words::tree::arrange(&nodes);
+    if session.out.is_json() {
+        let rows =
+            branches.iter().map(|branch| TreeRow { row: branch.node.clone().into(), depth: branch.depth, nodes_below: branch.below.nodes });
+        return session.out.json(&rows.collect::<Vec<_>>());
+    }
+    session.out.rows(&tree::HEADERS, &tree::draw(&branches, all), |line| line.to_vec())
+}
+
+pub(super) async fn run(session: &Session) -> Result<(), Failure> {
+    let (nodes, unregistered) = fetch_nodes(session).await?;
+    // People get only the warning, and programs also get a row.
+    let unregistered = unregistered.into_iter().filter(|_| session.out.is_json()).map(FleetRow::from);
+    let rows: Vec<FleetRow> = nodes.into_iter().map(FleetRow::from).chain(unregistered).collect();
     let headers = ["node", "id", "role", "connected to", "holds", "behind", "seen", "version", "level", "certificate ends"];
     domains::print_rows(session, ("domains", |row: &FleetRow| &row.domains), &headers, &rows, |row| {
         vec![

@@ -9,13 +9,14 @@ use std::{
 };
 
 use client::{Client, Config, ConfigError, Retries, Tls, Token};
-use types::{Position, join_first};
+use types::Position;
 use wire::{ErrorKind, reason, v1};
 
 use crate::{Context, Contexts, Failure, Global, Output, arguments::refuse_value};
 
 /// When a wait times out, name at most this many edges that are behind.
 const LAGGARDS_SHOWN: usize = 8;
+const RELAYS_SHOWN: usize = 3;
 /// A control node that does not answer in this time counts as down, if the context knows another one.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 
@@ -235,11 +236,7 @@ impl Session {
         if reply.edges_live >= reply.edges_known {
             return Err(Failure::deadline(describe_unheard(position, &reply)));
         }
-        let names = join_first(&reply.behind, LAGGARDS_SHOWN);
-        Err(Failure::deadline(format!(
-            "written at {position}, but live on {} of {} edges when the time was up; behind: {names}. Look at `cinnabar status`",
-            reply.edges_live, reply.edges_known
-        )))
+        Err(Failure::deadline(describe_missing(position, &reply)))
     }
 
     /// Asks for confirmation before something that cannot be undone. Without a terminal, `--yes` is needed.
@@ -268,6 +265,29 @@ impl Session {
 /// Makes the failure for a context whose address, certificate or token cannot be used.
 fn explain_bad_context(error: ConfigError) -> Failure {
     Failure::usage(format!("the context cannot be used: {}", types::with_causes(&error)))
+}
+
+/// Describes a wait that ended while some edges lacked the position.
+fn describe_missing(position: Position, reply: &v1::WaitLiveReply) -> String {
+    let (live, known) = (reply.edges_live, reply.edges_known);
+    let missing = known.saturating_sub(live) as usize;
+    // The reply names only the first edges, and only to callers who may see names.
+    let shown = &reply.behind[..reply.behind.len().min(LAGGARDS_SHOWN)];
+    let names = match missing.saturating_sub(shown.len()) {
+        _ if shown.is_empty() => String::new(),
+        0 => format!("; behind: {}", shown.join(", ")),
+        more => format!("; behind: {} and {more} more", shown.join(", ")),
+    };
+    let advice = match &reply.behind_relays[..] {
+        [] => "Look at `cinnabar status`".to_owned(),
+        [only] if only.edges as usize >= missing => {
+            let (who, silent) =
+                (if missing == 1 { "It is" } else { "All of them are" }, if only.silent { ", which is silent" } else { "" });
+            format!("{who} fed by {}{silent}. Look at `cinnabar fleet --tree`", only.relay)
+        }
+        relays => format!("By relay: {}. Look at `cinnabar fleet --tree`", words::tree::describe_missing(relays, RELAYS_SHOWN)),
+    };
+    format!("written at {position}, but live on {live} of {known} edges when the time was up{names}. {advice}")
 }
 
 /// Describes an incomplete wait. Every edge that the asked control node knows holds the position. But it does not hear some other nodes,

@@ -1,9 +1,14 @@
-//! The fleet: how far each node is, what the doctor finds, and the state of the keys. The page renews itself while it is visible.
+//! The fleet: who follows whom, how far each node is, what the doctor finds, and the state of the keys. The page renews itself while it is visible.
+
+use std::collections::BTreeMap;
 
 use maud::{Markup, html};
 use runtime::RealClock;
 use wire::v1::{self, NodeRole};
-use words::remedies::find_remedy;
+use words::{
+    remedies::find_remedy,
+    tree::{self, Branch},
+};
 
 use crate::{
     problem::Problem,
@@ -18,6 +23,9 @@ use crate::{
 const TILES_MAX: usize = 1000;
 /// Up to this many edges, the tiles have room for their names.
 const NAMED_MAX: usize = 30;
+/// The tree has a row for at most this many nodes that feed others, and indents at most this far.
+const FEEDERS_MAX: usize = 200;
+const INDENT_MAX: usize = 8;
 const CASES_SHOWN: usize = 5;
 /// Control nodes hear each other several times a second.
 const SILENT_AFTER_MS: u64 = 10_000;
@@ -64,14 +72,24 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
     nodes.sort_by_cached_key(|node| {
         (node.role() != NodeRole::Control, judge(node).0 != Tone::Bad, node.node_name.len(), node.node_name.clone())
     });
-    let matching: Vec<_> = nodes.iter().filter(|node| node.node_name.contains(&search)).collect();
+    let branches = tree::arrange(&nodes);
+    let upstreams: BTreeMap<u64, &str> =
+        branches.iter().filter_map(|branch| Some((branch.node.node_id, branches[branch.parent?].node.node_name.as_str()))).collect();
+    let follows = visit.query.text("follows");
+    let is_below = |node: &v1::FleetNode| follows.is_empty() || upstreams.get(&node.node_id) == Some(&follows.as_str());
+    let matching: Vec<_> = nodes.iter().filter(|node| node.node_name.contains(&search) && is_below(node)).collect();
     let rows = html! {
         @for node in matching.iter().skip(visit.count_skipped() as usize).take(ROWS as usize) {
             @let (tone, state) = judge(node);
             tr {
                 td { span.name { (node.node_name) } }
                 td.wide { (words::role_name(node.role())) @if node.role() == NodeRole::Control && !node.connected_to.is_empty() { ", leads" } }
-                td.wide { @if node.role() != NodeRole::Control { (node.connected_to) } }
+                td.wide {
+                    @match upstreams.get(&node.node_id) {
+                        Some(last) if node.connected_to.is_empty() => { span.faint { "last: " (last) } }
+                        _ => { @if node.role() != NodeRole::Control { (node.connected_to) } }
+                    }
+                }
                 td.wide { (words::format_position(node.durable)) }
                 td { (words::some_or_dash(node.lag_revisions.map(ui::number))) }
                 td.wide { (ui::user_text(&words::or_dash(&node.version))) }
@@ -82,6 +100,7 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
     };
     let (page, tabs) = frame(visit, false);
     let find = html! {
+        @if !follows.is_empty() { a href=(visit.url_with(&[("follows", ""), ("page", "")])) { "Not only those that follow " (follows) } }
         form.search role="search" action=(visit.path) { input type="search" name="search" value=(search) placeholder="Search nodes" aria-label="Search nodes"; }
     };
     let list = html! {
@@ -104,6 +123,7 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
             (render_wall(&nodes, newest))
         }
         @if let Some(diagnosis) = &diagnosis { div #findings data-renewed { (render_findings(diagnosis)) } }
+        div #tree data-renewed { (render_tree(visit, &branches)) }
         (ui::card("Nodes", find, list))
     })
 }
@@ -135,6 +155,8 @@ fn render_wall(nodes: &[v1::FleetNode], newest: Option<v1::Position>) -> Markup 
         return html! { div.card { (ui::empty("No edges yet", advice, html! {})) } };
     }
     let (live, all) = (edges.iter().filter(|edge| judge(edge).0 == Tone::Good).count() as u64, edges.len() as u64);
+    let relays: Vec<_> = nodes.iter().filter(|node| node.role() == NodeRole::Relay).collect();
+    let live_relays = relays.iter().filter(|relay| judge(relay).0 == Tone::Good).count() as u64;
     let silent = edges.iter().filter(|edge| judge(edge).0 == Tone::Bad).count() as u64;
     html! {
         div.card {
@@ -145,6 +167,7 @@ fn render_wall(nodes: &[v1::FleetNode], newest: Option<v1::Position>) -> Markup 
                     span {
                         (ui::number(live)) " of " (ui::count(all, "edge")) " up to date"
                         @if silent > 0 { "; " strong { (ui::number(silent)) " silent" } }
+                        @if !relays.is_empty() { "; " (ui::number(live_relays)) " of " (ui::count(relays.len() as u64, "relay")) " up to date" }
                     }
                 }
             }
@@ -156,6 +179,36 @@ fn render_wall(nodes: &[v1::FleetNode], newest: Option<v1::Position>) -> Markup 
             }
         }
     }
+}
+
+/// Shows the nodes that feed others. Each links to the list of those that follow it. A fleet without relays needs no tree.
+fn render_tree(visit: &Visit, branches: &[Branch<'_>]) -> Markup {
+    let feeders: Vec<_> = branches.iter().filter(|branch| branch.feeds()).collect();
+    if feeders.iter().all(|branch| branch.node.role() == NodeRole::Control) {
+        return html! {};
+    }
+    let rows = html! {
+        @for Branch { node, depth, below, .. } in feeders.iter().take(FEEDERS_MAX).copied() {
+            @let (tone, state) = judge(node);
+            tr {
+                td {
+                    @if *depth > 0 { span.indent aria-hidden="true" { ("   ".repeat((*depth - 1).min(INDENT_MAX))) "└─ " } }
+                    a.name href=(visit.url_with(&[("follows", &node.node_name), ("search", ""), ("page", "")])) { (node.node_name) }
+                }
+                td.wide { (words::role_name(node.role())) }
+                td.wide { (words::some_or_dash(node.lag_revisions.map(ui::number))) }
+                td { (tree::describe_below(*below)) }
+                td.wide { (words::some_or_dash(below.lag_revisions_max.map(ui::number))) }
+                td { (ui::badge(tone, state)) }
+            }
+        }
+    };
+    let rest = feeders.len().saturating_sub(FEEDERS_MAX) as u64;
+    let table = html! {
+        (ui::table(&["Node", "~Role", "~Lag", "Below it", "~Largest lag below", "Status"], rows))
+        @if rest > 0 { p.pager { "and " (ui::count(rest, "more relay")) } }
+    };
+    ui::card("Tree", html! { span.faint { code { "cinnabar fleet --tree" } } }, table)
 }
 
 fn render_findings(diagnosis: &v1::DiagnoseReply) -> Markup {

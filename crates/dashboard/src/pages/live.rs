@@ -43,6 +43,7 @@ pub(crate) async fn describe(visit: &Visit, position: Position, store: Option<v1
                 } @else {
                     "Live on " (ui::number(edges_live.into())) " of " (ui::count(edges_known.into(), "edge"))
                     @if !names.is_empty() { "; " strong { (names) } @if lagging == 1 { " is behind" } @else { " are behind" } }
+                    @if !reply.behind_relays.is_empty() { ": " (words::tree::describe_missing(&reply.behind_relays, NAMES_SHOWN)) }
                     @if controls_unheard > 0 { "; the edges of " (ui::count(controls_unheard.into(), "control node")) " are not known here" }
                 }
             }

@@ -1,0 +1,112 @@
+//! Arranges the fleet as a tree: who follows whom, and how the nodes below each one are doing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use wire::v1::{FleetNode, MissingBehindRelay, NodeRole};
+
+/// How far an edge or relay is, the worst first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Pace {
+    /// No control node hears it. Its position and its upstream are those of its last report.
+    Silent,
+    Behind,
+    UpToDate,
+}
+
+impl Pace {
+    pub fn of(node: &FleetNode) -> Self {
+        match node.lag_revisions {
+            _ if node.role() != NodeRole::Control && node.connected_to.is_empty() => Self::Silent,
+            Some(0) => Self::UpToDate,
+            _ => Self::Behind,
+        }
+    }
+}
+
+/// Counts all nodes below one node, at any depth.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Below {
+    pub nodes: u64,
+    pub behind: u64,
+    pub silent: u64,
+    /// The largest lag among those that are heard.
+    pub lag_revisions_max: Option<u64>,
+}
+
+/// A node at its place in the tree.
+#[derive(Clone, Copy, Debug)]
+pub struct Branch<'a> {
+    pub node: &'a FleetNode,
+    /// The index of its upstream in the same list. Control nodes have none, and neither has a node whose upstream is not known.
+    pub parent: Option<usize>,
+    pub depth: usize,
+    pub below: Below,
+}
+
+impl Branch<'_> {
+    /// Tells if the node is there to feed others, or does so.
+    pub fn feeds(&self) -> bool {
+        self.node.role() != NodeRole::Edge || self.below.nodes > 0
+    }
+}
+
+/// Lists every node once, each one before the nodes that follow it. Control nodes come first, and then those without a known upstream.
+pub fn arrange(nodes: &[FleetNode]) -> Vec<Branch<'_>> {
+    let mut sorted: Vec<&FleetNode> = nodes.iter().collect();
+    sorted.sort_by_key(|&node| (node.role() != NodeRole::Control, node.role() == NodeRole::Edge, node.node_name.len(), &node.node_name));
+    let ids: BTreeMap<&str, u64> = nodes.iter().map(|node| (node.node_name.as_str(), node.node_id)).collect();
+    let known: BTreeSet<u64> = nodes.iter().map(|node| node.node_id).collect();
+    let find_upstream = |node: &FleetNode| match node.upstream_id {
+        _ if node.role() == NodeRole::Control => None,
+        // An older control node gives only the name.
+        0 => ids.get(node.connected_to.as_str()).copied(),
+        id => known.get(&id).copied(),
+    };
+    let mut followers = BTreeMap::<Option<u64>, Vec<&FleetNode>>::new();
+    for &node in &sorted {
+        followers.entry(find_upstream(node)).or_default().push(node);
+    }
+    let (mut tree, mut placed) = (Vec::<Branch<'_>>::new(), BTreeSet::new());
+    // Reports of different ages can form a circle. It has no root, so any of its nodes becomes one.
+    for root in followers.remove(&None).unwrap_or_default().into_iter().chain(sorted) {
+        let mut waiting = vec![(root, None)];
+        while let Some((node, parent)) = waiting.pop() {
+            if placed.insert(node.node_id) {
+                let own = Some(tree.len());
+                waiting.extend(followers.get(&Some(node.node_id)).into_iter().flatten().rev().map(|&follower| (follower, own)));
+                let depth = parent.map_or(0, |parent: usize| tree[parent].depth + 1);
+                tree.push(Branch { node, parent, depth, below: Below::default() });
+            }
+        }
+    }
+    count_below(&mut tree);
+    tree
+}
+
+fn count_below(tree: &mut [Branch<'_>]) {
+    for index in (0..tree.len()).rev() {
+        let Branch { node, parent: Some(parent), below, .. } = tree[index] else { continue };
+        let (sum, pace) = (&mut tree[parent].below, Pace::of(node));
+        sum.nodes += below.nodes + 1;
+        sum.behind += below.behind + u64::from(pace == Pace::Behind);
+        sum.silent += below.silent + u64::from(pace == Pace::Silent);
+        sum.lag_revisions_max = sum.lag_revisions_max.max(below.lag_revisions_max).max(node.lag_revisions.filter(|_| pace != Pace::Silent));
+    }
+}
+
+/// Describes the nodes below one node, such as `100 nodes, 2 behind, 1 silent`.
+pub fn describe_below(below: Below) -> String {
+    let mut text = format!("{} {}", below.nodes, if below.nodes == 1 { "node" } else { "nodes" });
+    for (count, what) in [(below.behind, "behind"), (below.silent, "silent")].into_iter().filter(|(count, _)| *count > 0) {
+        text.push_str(&format!(", {count} {what}"));
+    }
+    text
+}
+
+/// Says behind which relays edges lack a change, such as `100 behind relay-2 (silent)`. It names at most `most` relays.
+pub fn describe_missing(relays: &[MissingBehindRelay], most: usize) -> String {
+    let describe =
+        |relay: &MissingBehindRelay| format!("{} behind {}{}", relay.edges, relay.relay, if relay.silent { " (silent)" } else { "" });
+    let named = relays.iter().take(most).map(describe).collect::<Vec<_>>().join(", ");
+    if relays.len() > most { format!("{named}, and more behind other relays") } else { named }
+}
