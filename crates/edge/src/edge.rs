@@ -13,7 +13,7 @@ use runtime::{
     config::EdgeConfig,
     health::{self, Readiness},
     listen::AcceptLimits,
-    tls::{CertifiedRole, ClientCertificates, ClientTls, Expect, PeerIdentity, ServerTls, TlsIdentity},
+    tls::{CertifiedRole, ClientCertificates, ClientTls, Expect, NodeSigner, PeerIdentity, ServerTls, TlsIdentity},
 };
 use seal::{KeyRing, NodeKeyPair};
 use seams::Spawn;
@@ -92,6 +92,7 @@ impl Edge {
         let identity = node_keys.tls_identity(&config.tls)?;
         let server_tls = ServerTls::load(&identity, ClientCertificates::Optional)?;
         let (cluster, node) = own_identity(&config, &server_tls)?;
+        let signer = NodeSigner::load(&identity)?;
         check_role(&config, &server_tls)?;
         let peers = Peers::read(&Layout::edge(&config).peers)?;
         let anchor = load_anchor(&config.keys.signers, cluster)?;
@@ -182,6 +183,7 @@ impl Edge {
             table_cache_bytes: config.limits.table_cache_bytes.bytes(),
             keepers,
             condition,
+            sign: Arc::new(move |bytes: &[u8]| signer.sign(bytes)),
             health: follower_health,
         };
         if let Some(every) = config.control.reads_every.duration() {

@@ -36,6 +36,8 @@ pub(crate) struct FollowerTask {
     pub(crate) table_cache_bytes: u64,
     pub(crate) keepers: watch::Receiver<KeeperReport>,
     pub(crate) condition: watch::Receiver<NodeCondition>,
+    /// Signs this node's reports while it follows a relay.
+    pub(crate) sign: feed::SignReport,
     pub(crate) health: watch::Sender<FollowerHealth>,
 }
 
@@ -65,9 +67,10 @@ impl FollowerTask {
             offload: Arc::new(Handle::current()),
             keys: Arc::clone(&self.glue.keys) as _,
         };
-        let mut follower = Follower::new(core, self.options.clone(), parts).reporting(self.keepers.clone(), self.condition.clone());
+        let follower = Follower::new(core, self.options.clone(), parts).reporting(self.keepers.clone(), self.condition.clone());
+        let mut follower = follower.signing(Arc::clone(&self.sign));
         if let Some(relay) = &self.relay {
-            follower = follower.with_rider(relay.rider());
+            follower = follower.with_rider(relay.rider()).passing(relay.acks());
         }
         self.health.send_replace(FollowerHealth::Running(follower.status()));
         Ok(follower)

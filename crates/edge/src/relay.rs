@@ -39,7 +39,9 @@ pub(crate) fn open(
     let mut options = RelayOptions::new(cluster, node, folder);
     options.stream.subscribers_max = config.subscribers_max;
     options.stream.window.bytes_max = usize::try_from(config.window_bytes.bytes()).unwrap_or(usize::MAX);
-    Relay::open(options, RelayParts { clock: Arc::clone(clock), offload: Arc::new(Handle::current()), disk: Arc::clone(disk) })
+    let relay = Relay::open(options, RelayParts { clock: Arc::clone(clock), offload: Arc::new(Handle::current()), disk: Arc::clone(disk) });
+    relay.acks().pass_reports(runtime::tls::is_signed_by_node);
+    relay
 }
 
 pub(crate) struct RelayPort {

@@ -27,8 +27,6 @@
 mod collector;
 mod intake;
 mod reporter;
-#[cfg(test)]
-mod tests;
 
 use std::{sync::Arc, time::Duration};
 

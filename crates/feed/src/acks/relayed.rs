@@ -75,7 +75,8 @@ impl Acks {
     pub(crate) fn has_report(&self, node: NodeId, stream: u64, sequence: u64) -> bool {
         let inner = self.lock();
         let known = inner.rows.get(&node).and_then(|row| row.relayed.as_ref());
-        let is_known = known.is_some_and(|known| known.sequence >= sequence && known.last.signed.is_some_and(|signed| signed.stream == stream));
+        let is_known =
+            known.is_some_and(|known| known.sequence >= sequence && known.last.signed.is_some_and(|signed| signed.stream == stream));
         is_known && !mutation::is_on(Mutation::ReportRepeated)
     }
 

@@ -75,9 +75,8 @@ impl StreamReport {
     /// Tells if two streams were alive at once: the older one was heard after the newer one began. A relay can make a stream seem to begin
     /// later, so with a relay this must hold both ways.
     pub(super) fn overlaps(&self, other: &Self) -> bool {
-        let outlives_start = |one: &Self, other: &Self| {
-            one.signed.map_or(one.heard, |signed| signed.after) > other.claimed.saturating_add(BOTH_LIVE_MS)
-        };
+        let outlives_start =
+            |one: &Self, other: &Self| one.signed.map_or(one.heard, |signed| signed.after) > other.claimed.saturating_add(BOTH_LIVE_MS);
         let (older, newer) = if other.claimed < self.claimed { (other, self) } else { (self, other) };
         let is_direct = older.signed.is_none() && newer.signed.is_none();
         outlives_start(older, newer) && (is_direct || outlives_start(newer, older)) && !self.is_same_relayed_stream(other)

@@ -103,6 +103,7 @@ impl<'a> Downward<'a> {
                     biased;
                     () = wake.changed() => {}
                     () = wanted.grown(), if self.greeting.is_relay => {}
+                    () = self.upward.until_due() => {}
                 }
             }
         }
@@ -159,7 +160,7 @@ impl<'a> Downward<'a> {
     }
 
     async fn send_due_message(&mut self) -> Result<(), ServeEnd> {
-        match self.upward.due_message(self.position()) {
+        match self.upward.due_message() {
             Some(frame) => self.sender.send(frame).await,
             None => Ok(()),
         }
@@ -198,7 +199,7 @@ impl<'a> Downward<'a> {
             };
             metrics::counter!("cinnabar_feed_snapshot_sent_bytes_total").increment(chunk.records.len() as u64);
             self.sender.send_holding(Message::SnapshotChunk(chunk).into(), &mut turn).await?;
-            if let Some(frame) = self.upward.due_message(self.position()) {
+            if let Some(frame) = self.upward.due_message() {
                 self.sender.send_holding(frame, &mut turn).await?;
             }
             turn.take_if(|_| outlet.clock.monotonic() >= ends);
@@ -223,7 +224,7 @@ impl<'a> Downward<'a> {
             }
             let queued = Message::Queued(proto::Queued { place: u32::try_from(place).unwrap_or(u32::MAX) });
             self.sender.send_holding(queued.into(), &mut ticket).await?;
-            if let Some(frame) = self.upward.due_message(self.position()) {
+            if let Some(frame) = self.upward.due_message() {
                 self.sender.send_holding(frame, &mut ticket).await?;
             }
             if let Some(ticket) = &ticket {
