@@ -333,7 +333,8 @@ fn make_node(plan: &Plan<'_>, opened: &OpenedArchive, withdrawals: &mut Withdraw
 /// Returns a number for the new node. It is far above all numbers in the archive, because nodes may have joined after the archive was
 /// saved, and no number is ever given twice.
 fn next_id(registry: &[(NodeId, NodeRecord)]) -> Result<NodeId> {
-    const SPARED: u64 = 1000;
+    // An autoscaler can use up thousands in a day, and edges refuse a control node whose number they know as that of an edge.
+    const SPARED: u64 = 1_000_000;
     let highest = registry.iter().map(|(node, _)| node.get()).max().unwrap_or_default();
     highest.checked_add(SPARED).map(NodeId::new).context("there are no node numbers left")
 }
