@@ -206,7 +206,7 @@ pub(crate) async fn register(core: &Core, nodes: &[NewNode]) -> Result<(), Boots
     let own = Principal::Node { node: core.node };
     let call = own_call(core);
     for node in nodes {
-        let known = core.consensus.local_state().node(node.id).map_err(damaged).map_err(refused_to("register a node"))?;
+        let known = core.consensus.local_state().node_even_former(node.id).map_err(damaged).map_err(refused_to("register a node"))?;
         match known {
             None => {
                 core.propose(&call, own, CommandBody::RegisterNode { node: node.clone() }).await.map_err(refused_to("register a node"))?;

@@ -220,7 +220,9 @@ pub(crate) fn versions(record: &SecretRecord) -> Vec<v1::SecretVersion> {
 
 /// Shows a consumer that read a secret lately.
 pub(crate) fn reader(state: &State, reader: &ReaderRecord) -> Result<v1::SecretReader, PublicError> {
-    let name = |node: &NodeId| Ok(state.node(*node).map_err(damaged)?.map_or_else(|| node.to_string(), |record| record.name.to_string()));
+    let name = |node: &NodeId| {
+        Ok(state.node_even_former(*node).map_err(damaged)?.map_or_else(|| node.to_string(), |record| record.name.to_string()))
+    };
     // An edge that has joined again has a new number, but may have the same name.
     let mut nodes: Vec<String> = reader.nodes.iter().map(name).collect::<Result<_, PublicError>>()?;
     let mut named = std::collections::BTreeSet::new();

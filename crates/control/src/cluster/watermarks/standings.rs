@@ -141,6 +141,11 @@ impl Standings {
         }
     }
 
+    /// Makes room for other nodes, after this one has left.
+    pub(crate) fn forget_certificate(&self, node: NodeId) {
+        self.lock().certificates.remove(&node);
+    }
+
     /// Returns when the last known certificate of a node expires.
     pub(crate) fn certificate_ends(&self, node: NodeId) -> Option<UnixMillis> {
         let inner = self.lock();
