@@ -1,12 +1,26 @@
-//! An edge leaves by itself, as in the shutdown hook of a machine that an autoscaler removes.
+//! An edge leaves by itself, as in the shutdown hook of a machine that an autoscaler removes. It reaches only a relay.
 
-use tests::process::{Fleet, PATIENCE, Role};
+use std::fs;
+
+use tests::process::{Extra, Fleet, PATIENCE, Ports, Role};
 
 use super::{ground::text, revocation::until_refused};
 
+/// Restarts both edges, so that `edge-2` is the only upstream of `edge-1`.
+async fn put_behind_relay(fleet: &mut Fleet, ports: &mut Ports) {
+    let relay = ports.claim();
+    let (relaying, behind) = (format!("[relay]\nlisten = '{relay}'\n[control]\n"), format!("[control]\nrelays = ['{relay}']\n# "));
+    for (edge, section) in [("edge-2", relaying), ("edge-1", behind)] {
+        fleet.stop(edge).await;
+        fs::write(fleet.config(edge), fs::read_to_string(fleet.config(edge)).unwrap().replace("[control]\n", &section)).unwrap();
+        fleet.start_node(edge).await;
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn edge_leaves_with_its_own_identity_frees_its_name_and_can_still_be_revoked() {
-    let mut fleet = Fleet::start(1, 2).await;
+    let (mut fleet, mut ports) = (Fleet::start_with(1, 2, Extra { direct: true, ..Extra::default() }).await, Ports::default());
+    put_behind_relay(&mut fleet, &mut ports).await;
     let operator = fleet.operator();
     operator.live(operator.create_bound("A", b"before").await).await;
     let leave = ["node", "leave", "--config", &text(&fleet.config("edge-1"))];
@@ -25,7 +39,7 @@ async fn edge_leaves_with_its_own_identity_frees_its_name_and_can_still_be_revok
 
     fleet.kill("edge-1");
     fleet.lose_disk("edge-1");
-    std::fs::remove_file(fleet.folder().join("edge-1.token")).unwrap();
+    fs::remove_file(fleet.folder().join("edge-1.token")).unwrap();
     fleet.token("edge-1", Role::Edge).await;
     fleet.start_node("edge-1").await;
     let (_, after) = operator.set("A", b"after").await;

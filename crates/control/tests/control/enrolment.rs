@@ -15,7 +15,7 @@ use wire::{
     v1::{self, nodes_client::NodesClient},
 };
 
-use crate::harness::{CLUSTER, CONTROL, Ground, Node, create, delete, item, refused, secret, set, until, with_store};
+use crate::harness::{CLUSTER, CONTROL, Cluster, Ground, Node, create, delete, item, refused, secret, set, until, with_store};
 
 /// The keys of a new node.
 struct Newcomer {
@@ -426,5 +426,31 @@ async fn holder_of_the_recovery_key_gets_in_when_no_token_does_and_nobody_else()
     refused(stranger.recover_access(request(&statement, &recovery)).await, ErrorKind::AlreadyExists);
     let entries = stranger.list_audit(v1::ListAuditRequest::default()).await.unwrap().entries;
     assert!(entries.iter().any(|entry| entry.action == "recover-access"), "{entries:?}");
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn new_edge_takes_the_name_of_a_silent_one_only_if_it_asks_and_is_alike() {
+    const LATER: Duration = Duration::from_secs(11 * 60);
+    let cluster = Cluster::new(1).await;
+    cluster.register_edges(&[2]).await;
+    let node = cluster.start(1).await;
+    node.ready().await;
+    let (operator, newcomer) = (Operator(&node), Newcomer::new());
+    let labels = [("zone".to_owned(), "other".to_owned())].into();
+    let (_, unlike) = operator.token(v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), labels, ..Default::default() }).await;
+    let token = operator.edge_token().await;
+    let try_join = async |token: &JoinToken, replace| {
+        let joined = join(&node, internal::JoinRequest { replace, ..newcomer.request(token, "edge-2") }).await;
+        joined.map(|reply| reply.node).map_err(|error| error.kind)
+    };
+
+    assert_eq!(try_join(&token, true).await, Err(ErrorKind::Busy));
+    cluster.set_clock(1, LATER.as_millis() as i64);
+    cluster.let_pass(1, LATER);
+    assert_eq!(try_join(&token, false).await, Err(ErrorKind::AlreadyExists));
+    assert_eq!(try_join(&unlike, true).await, Err(ErrorKind::AlreadyExists));
+    assert_eq!(try_join(&token, true).await, Ok(3));
+    assert_eq!(operator.nodes().await.iter().map(|node| node.left).collect::<Vec<_>>(), [false, true, false]);
     node.stop().await;
 }
