@@ -5,7 +5,6 @@ pub mod clients;
 pub mod fuzz;
 pub mod imports;
 pub mod linear;
-pub mod peers;
 pub mod process;
 
 /// Returns the number that an environment variable of `scripts/drill` sets, or `otherwise` in the usual suite.

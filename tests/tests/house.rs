@@ -102,6 +102,7 @@ const PLAN: &[(&str, &[&str])] = &[
             "state",
             "wire",
             "runtime",
+            "enrol",
             "feed",
             "lookup",
             "consensus",
@@ -112,6 +113,8 @@ const PLAN: &[(&str, &[&str])] = &[
             "launch",
         ],
     ),
+    // Compares the product with other systems. It is apart from `tests`, so that it can reuse the product's optimised build.
+    ("peers", &["types", "seams", "wire", "runtime", "enrol", "edge", "client", "bench"]),
     ("cinnabar", EVERYTHING),
     ("simulation", EVERYTHING),
     ("tests", EVERYTHING),
@@ -136,7 +139,7 @@ const SERVER: &[&str] = &[
     "archive",
 ];
 
-/// All crates but the binary, the simulation and the tests.
+/// All crates but the binaries, the simulation and the tests.
 const EVERYTHING: &[&str] = &[
     "types",
     "seams",

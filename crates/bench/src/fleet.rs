@@ -1,37 +1,41 @@
 //! A cluster of separate processes, built as an operator builds one: `cluster init` founds it, and the other nodes join with tokens. Each
-//! node has its own data folder below the bench's. All of them share this machine and one disk.
+//! node has its own data folder below the fleet's. All of them share this machine and one disk. The nodes may be of another version than this
+//! program.
 //!
 //! **Invariants**
 //! 1. No node outlives the fleet. When the fleet is dropped, it kills every process, also after an interruption.
-//! 2. The user's own files stay untouched. Even the context file and the recovery key are in the bench's folder.
+//! 2. The user's own files stay untouched. Even the context file and the recovery key are in the fleet's folder.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     fs,
-    net::{Ipv4Addr, SocketAddr, TcpListener},
+    net::{Ipv4Addr, SocketAddr},
     path::{Path, PathBuf},
     time::Duration,
 };
 
 use anyhow::{Context, Result, bail};
 use client::{Client, Config, Tls, Token};
+use futures::future::try_join_all;
+use indicatif::ProgressBar;
 use runtime::{OsEntropy, RealClock};
-use seams::Clock;
+use seams::{Clock, Entropy};
+use tempfile::TempDir;
+use types::AccountId;
 use wire::v1;
 
 use crate::{
-    ground::Ground,
+    entrance::Entrance,
     node::{self, Process},
+    ports::Ports,
 };
 
-/// These ports are below those that the system uses for outgoing connections, which begin at 32768 on Linux.
-const PORTS: std::ops::Range<u16> = 10_000..30_000;
-/// Try at most this many ports.
-const PORT_TRIES: u32 = 1000;
 /// `cluster init` writes this context.
 const CONTEXT: &str = "bench";
 /// Start this many edges at the same time.
 const EDGES_AT_ONCE: usize = 8;
+/// Ask each node this seldom whether it is ready, if many start together. Otherwise the questions would slow them down.
+const CROWD_POLL: Duration = Duration::from_millis(200);
 /// With this many edges or more, their logs get small segments. Otherwise the preallocated segments would fill the disk.
 const MANY_EDGES: usize = 10;
 /// Retry a change of members for this long, with this pause between attempts.
@@ -51,39 +55,61 @@ struct Node {
     process: Option<Process>,
 }
 
-pub(crate) struct Fleet {
+/// The place of an edge in a tree.
+#[derive(Clone, Default)]
+pub(crate) struct Place {
+    /// The edge follows these relays, and prefers the first one.
+    pub(crate) relays: Vec<SocketAddr>,
+    /// It follows these control nodes if it has no relay.
+    pub(crate) controls: Vec<SocketAddr>,
+    /// It has the role `relay`, and feeds others at this address.
+    pub(crate) listen: Option<SocketAddr>,
+}
+
+pub struct Fleet {
+    /// The nodes come first, so that they are killed before their folder is removed.
     nodes: BTreeMap<String, Node>,
-    folder: PathBuf,
-    taken: BTreeSet<u16>,
+    folder: TempDir,
+    program: PathBuf,
+    ports: Ports,
     clock: RealClock,
+    account: String,
     operator: Option<(String, Token)>,
 }
 
 impl Fleet {
-    /// Starts this many voters, and waits until they are ready.
-    pub(crate) async fn start(ground: &Ground, voters: u8) -> Result<Self> {
-        let bar = ground.bar("starting voters", u64::from(voters));
-        let folder = ground.folder().join("fleet");
-        fs::create_dir(&folder)?;
-        let mut fleet = Self { nodes: BTreeMap::new(), folder, taken: BTreeSet::new(), clock: ground.clock, operator: None };
+    /// Starts this many voters of `program` in a temporary folder below `within`, and waits until they are ready.
+    pub async fn start(program: &Path, within: &Path, voters: u8) -> Result<Self> {
+        let mut fleet = Self {
+            nodes: BTreeMap::new(),
+            // The name is short, because the path of a UNIX socket has room for only 107 bytes.
+            folder: tempfile::Builder::new().prefix("").rand_bytes(5).tempdir_in(within)?,
+            program: program.to_owned(),
+            ports: Ports::default(),
+            clock: RealClock::new(),
+            account: AccountId::from_bytes(OsEntropy.id()).to_string(),
+            operator: None,
+        };
         fleet.found_cluster().await?;
-        bar.inc(1);
         for number in 2..=voters {
             fleet.add_voter(format!("control-{number}")).await?;
-            bar.inc(1);
         }
-        bar.finish_and_clear();
         Ok(fleet)
+    }
+
+    /// Returns the id of an account that does not exist yet. This user may read as its consumers at every edge.
+    pub fn account(&self) -> &str {
+        &self.account
     }
 
     async fn found_cluster(&mut self) -> Result<()> {
         let name = self.assign_ports("control-1".to_owned(), Role::Control)?;
-        self.configure(&name, None, 0)?;
-        let (config, recovery) = (self.path(&name, "toml"), self.folder.join("recovery.key"));
+        self.configure_voter(&name, None)?;
+        let (config, recovery) = (self.path(&name, "toml"), self.folder.path().join("recovery.key"));
         let (config, recovery) = (config.display().to_string(), recovery.display().to_string());
-        let contexts = self.folder.join("contexts.toml");
+        let contexts = self.folder.path().join("contexts.toml");
         let init = ["--context", CONTEXT, "cluster", "init", "--config", &config, "--recovery-key-file", &recovery];
-        node::run(&init, &contexts).await?;
+        node::run(&self.program, &init, &contexts).await?;
         let contexts = cli::Contexts::load(&contexts)?;
         let context = contexts.contexts.get(CONTEXT).context("`cluster init` left no context")?;
         self.operator = Some((context.ca.clone(), Token::new(context.token.clone())?));
@@ -91,9 +117,9 @@ impl Fleet {
     }
 
     async fn add_voter(&mut self, name: String) -> Result<()> {
+        let entrance = self.open_entrance(v1::NodeRole::Control, 1).await?;
         let name = self.assign_ports(name, Role::Control)?;
-        let token = self.join_token(&name, v1::NodeRole::Control, 1).await?;
-        self.configure(&name, Some(&token), 0)?;
+        self.configure_voter(&name, Some(entrance.token_file()))?;
         let mut process = self.launch(&name)?;
         process.wait_for_ok("/livez").await?;
         let operator = self.client(&self.leader_first().await?, 1)?;
@@ -106,34 +132,51 @@ impl Fleet {
         Ok(())
     }
 
-    /// Adds edges until there are `edges` of them, and waits until all are ready.
-    pub(crate) async fn grow_edges(&mut self, ground: &Ground, edges: u16) -> Result<()> {
+    /// Adds edges that follow the voters until there are `edges` of them, and waits until all are ready. They are named `edge-1` and so on.
+    pub async fn grow_edges(&mut self, edges: u16, bar: &ProgressBar) -> Result<()> {
         let (there, wanted) = (self.names(Role::Edge).len(), usize::from(edges));
         if wanted <= there {
             return Ok(());
         }
-        let bar = ground.bar("starting edges", (wanted - there) as u64);
-        let token = self.join_token("edges", v1::NodeRole::Edge, u32::from(edges)).await?;
-        let names =
-            (there + 1..=wanted).map(|number| self.assign_ports(format!("edge-{number}"), Role::Edge)).collect::<Result<Vec<_>>>()?;
-        for names in names.chunks(EDGES_AT_ONCE) {
-            let mut started = Vec::new();
-            for name in names {
-                self.configure(name, Some(&token), wanted)?;
-                started.push((name, self.launch(name)?));
+        let place = Place { controls: self.voter_addresses(), ..Place::default() };
+        bar.set_position(there as u64);
+        self.add_edges((there + 1..=wanted).map(|number| (format!("edge-{number}"), place.clone())).collect(), bar).await
+    }
+
+    /// Starts either new edges or new relays, lets them join, and waits until all are ready.
+    pub(crate) async fn add_edges(&mut self, edges: Vec<(String, Place)>, bar: &ProgressBar) -> Result<()> {
+        let role = if edges.iter().any(|(_, place)| place.listen.is_some()) { v1::NodeRole::Relay } else { v1::NodeRole::Edge };
+        let entrance = self.open_entrance(role, edges.len() as u32).await?;
+        let all = self.names(Role::Edge).len() + edges.len();
+        for edges in edges.chunks(EDGES_AT_ONCE) {
+            for (name, place) in edges {
+                self.configure_edge(name, place, Some(&entrance), all)?;
             }
-            for (name, mut process) in started {
-                process.wait_for_ok("/readyz").await?;
-                self.node(name)?.process = Some(process);
-                bar.inc(1);
-            }
+            self.start_nodes(&edges.iter().map(|(name, _)| name.clone()).collect::<Vec<_>>()).await?;
+            bar.inc(edges.len() as u64);
         }
-        bar.finish_and_clear();
         Ok(())
     }
 
+    /// Creates a join token for this many nodes.
+    pub async fn open_entrance(&self, role: v1::NodeRole, uses: u32) -> Result<Entrance> {
+        let voters = self.leader_first().await?;
+        let leader = self.address(voters.first().context("there is no voter")?)?;
+        let token = self.path(&format!("join-{}", self.clock.monotonic().as_nanos()), "token");
+        Entrance::open(&self.client(&voters, 1)?, leader, role, uses, token).await
+    }
+
+    /// Returns the addresses of all voters, in the order of their names.
+    pub fn voter_addresses(&self) -> Vec<SocketAddr> {
+        self.nodes.values().filter(|node| node.role == Role::Control).map(|node| node.grpc).collect()
+    }
+
+    pub(crate) fn claim_port(&mut self) -> Result<SocketAddr> {
+        self.ports.claim()
+    }
+
     /// Makes a client of these control nodes. It prefers the first one.
-    pub(crate) fn client(&self, names: &[String], connections: usize) -> Result<Client> {
+    pub fn client(&self, names: &[String], connections: usize) -> Result<Client> {
         let (ca_pem, token) = self.operator.clone().context("the cluster was not founded")?;
         let addresses = names.iter().filter_map(|name| self.nodes.get(name)).map(|node| node.grpc.to_string());
         let config = Config::tls(addresses, Tls { ca_pem, ..Tls::default() }).token(token).connections(connections);
@@ -141,7 +184,7 @@ impl Fleet {
     }
 
     /// Returns the names of the running voters, with the leader first.
-    pub(crate) async fn leader_first(&self) -> Result<Vec<String>> {
+    pub async fn leader_first(&self) -> Result<Vec<String>> {
         let mut names = self.names(Role::Control);
         names.retain(|name| self.process(name).is_ok());
         let operator = self.client(&names, 1)?;
@@ -165,9 +208,19 @@ impl Fleet {
         self.nodes.get(name).and_then(|node| node.process.as_ref()).with_context(|| format!("{name} is not running"))
     }
 
+    /// Returns the process ids of running nodes.
+    pub fn pids(&self, names: &[String]) -> Result<Vec<u32>> {
+        names.iter().map(|name| self.process(name).map(Process::pid)).collect()
+    }
+
+    /// Returns the UNIX socket of an edge.
+    pub fn socket(&self, name: &str) -> PathBuf {
+        self.path(name, "sock")
+    }
+
     /// Returns a node's data folder.
-    pub(crate) fn data(&self, name: &str) -> PathBuf {
-        self.folder.join(name)
+    pub fn data(&self, name: &str) -> PathBuf {
+        self.folder.path().join(name)
     }
 
     /// Starts a node. Returns how long it took to be ready.
@@ -176,6 +229,32 @@ impl Fleet {
         let took = process.wait_for_ok("/readyz").await?;
         self.node(name)?.process = Some(process);
         Ok(took)
+    }
+
+    /// Starts nodes at the same time, and returns how long each took to be ready. A crowd gets a low priority, or it would starve the
+    /// nodes that it waits for.
+    pub async fn start_nodes(&mut self, names: &[String]) -> Result<Vec<Duration>> {
+        let is_crowd = names.len() > EDGES_AT_ONCE;
+        let mut started = Vec::new();
+        for name in names {
+            let process = self.launch(name)?;
+            if is_crowd {
+                process.lower_priority()?;
+            }
+            started.push(process);
+        }
+        let pause = if is_crowd { CROWD_POLL } else { node::POLL };
+        let took = try_join_all(started.iter_mut().map(|process| process.poll_for_ok("/readyz", pause))).await?;
+        for (name, process) in names.iter().zip(started) {
+            self.node(name)?.process = Some(process);
+        }
+        Ok(took)
+    }
+
+    /// Ends a node with SIGKILL.
+    pub fn kill_node(&mut self, name: &str) -> Result<()> {
+        self.node(name)?.process = None;
+        Ok(())
     }
 
     /// Stops a node as an operator does, with SIGTERM.
@@ -207,71 +286,71 @@ impl Fleet {
         self.nodes.get_mut(name).with_context(|| format!("there is no {name}"))
     }
 
+    fn address(&self, name: &str) -> Result<SocketAddr> {
+        self.nodes.get(name).map(|node| node.grpc).with_context(|| format!("there is no {name}"))
+    }
+
     fn path(&self, name: &str, extension: &str) -> PathBuf {
-        self.folder.join(format!("{name}.{extension}"))
+        self.folder.path().join(format!("{name}.{extension}"))
     }
 
     fn launch(&self, name: &str) -> Result<Process> {
         let node = self.nodes.get(name).with_context(|| format!("there is no {name}"))?;
         let role = if node.role == Role::Control { "control" } else { "edge" };
         let config = self.path(name, "toml").display().to_string();
-        Process::start(&[role, "--config", &config], &self.path(name, "log"), node.health, self.clock)
+        Process::start(&self.program, &[role, "--config", &config], &self.path(name, "log"), node.health, self.clock)
     }
 
     /// Chooses ports for a new node. Nobody calls an edge's gRPC port, so the system may choose any.
     fn assign_ports(&mut self, name: String, role: Role) -> Result<String> {
-        let grpc = if role == Role::Control { self.port()? } else { (Ipv4Addr::LOCALHOST, 0).into() };
-        let health = self.port()?;
+        let grpc = if role == Role::Control { self.ports.claim()? } else { (Ipv4Addr::LOCALHOST, 0).into() };
+        let health = self.ports.claim()?;
         self.nodes.insert(name.clone(), Node { role, grpc, health, process: None });
         Ok(name)
     }
 
-    fn port(&mut self) -> Result<SocketAddr> {
-        for _ in 0..PORT_TRIES {
-            let port = PORTS.start + u16::from_be_bytes(OsEntropy::bytes()) % (PORTS.end - PORTS.start);
-            let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-            if TcpListener::bind(address).is_ok() && self.taken.insert(port) {
-                return Ok(address);
-            }
+    fn configure_voter(&self, name: &str, token: Option<&Path>) -> Result<()> {
+        // Switch off the limit for a single token, because the bench measures the whole cluster.
+        let mut text = "\n[rates]\nwrites_per_second = 0\n".to_owned();
+        if let Some(token) = token {
+            let (own, mut others) = (self.address(name)?, self.voter_addresses());
+            others.retain(|address| *address != own);
+            text += &format!("\n[join]\ntoken_file = {token:?}\nendpoints = {}\n", list_addresses(&others));
         }
-        bail!("no free loopback port from {} to {}", PORTS.start, PORTS.end)
+        self.write_configuration(name, &text).map(drop)
     }
 
-    /// Writes a node's configuration file. `edges` is the number of edges that there will be.
-    fn configure(&self, name: &str, token: Option<&Path>, edges: usize) -> Result<()> {
-        let node = self.nodes.get(name).with_context(|| format!("there is no {name}"))?;
-        let others = self.nodes.iter().filter(|(other, node)| node.role == Role::Control && *other != name);
-        let endpoints = others.map(|(_, node)| format!("{:?}", node.grpc.to_string())).collect::<Vec<_>>().join(", ");
-        let mut text = format!(
-            "[node]\nname = {name:?}\ndata_dir = {:?}\n\n[log]\nfilter = \"warn\"\n\n[listen]\ngrpc = \"{}\"\nhealth = \"{}\"\n",
-            self.data(name),
-            node.grpc,
-            node.health
-        );
-        if node.role == Role::Edge {
-            text +=
-                &format!("unix = {{ path = {:?}, mode = \"0600\" }}\n\n[control]\nendpoints = [{endpoints}]\n", self.path(name, "sock"));
+    /// Makes a new edge known, and returns its configuration file. `edges` is the number of edges that there will be.
+    pub(crate) fn configure_edge(&mut self, name: &str, place: &Place, entrance: Option<&Entrance>, edges: usize) -> Result<PathBuf> {
+        self.assign_ports(name.to_owned(), Role::Edge)?;
+        let mut text = format!("unix = {{ path = {:?}, mode = \"0600\" }}\n", self.socket(name));
+        let uid = rustix::process::getuid().as_raw();
+        text += &format!("\n[[peer]]\nuid = {uid}\naccount = {:?}\nconsumers = [\"*\"]\n", self.account);
+        text += &format!("\n[control]\nendpoints = {}\n", list_addresses(&place.controls));
+        // Older programs do not know the keys for relays.
+        if !place.relays.is_empty() {
+            text += &format!("relays = {}\n", list_addresses(&place.relays));
         }
-        if node.role == Role::Control {
-            // Switch off the limit for a single token, because the bench measures the whole cluster.
-            text += "\n[rates]\nwrites_per_second = 0\n";
+        if let Some(listen) = place.listen {
+            text += &format!("\n[relay]\nlisten = \"{listen}\"\nonly = true\n");
         }
         if edges >= MANY_EDGES {
             text += "\n[limits]\nlog_segment_bytes = \"4MiB\"\n";
         }
-        if let Some(token) = token {
-            text += &format!("\n[join]\ntoken_file = {token:?}\nendpoints = [{endpoints}]\n");
+        if let Some(entrance) = entrance {
+            text += &format!("\n[join]\ntoken_file = {:?}\nendpoints = [\"{}\"]\n", entrance.token_file(), entrance.address());
         }
-        fs::write(self.path(name, "toml"), text).with_context(|| format!("cannot write the configuration of {name}"))
+        self.write_configuration(name, &text)
     }
 
-    /// Creates a join token for this many nodes, and writes it to a file.
-    async fn join_token(&self, name: &str, role: v1::NodeRole, uses: u32) -> Result<PathBuf> {
-        let operator = self.client(&self.leader_first().await?, 1)?;
-        let request = v1::CreateJoinTokenRequest { role: role.into(), uses, ..Default::default() };
-        let reply = operator.create_join_token(request).await.context("cannot make a join token")?;
-        let (file, token) = (self.path(name, "token"), zeroize::Zeroizing::new(reply.token));
-        runtime::write_secret_file(&file, token.as_bytes())?;
+    /// Writes a node's configuration file. `rest` continues the section `[listen]`.
+    fn write_configuration(&self, name: &str, rest: &str) -> Result<PathBuf> {
+        let Node { grpc, health, .. } = self.nodes.get(name).with_context(|| format!("there is no {name}"))?;
+        let (data, file) = (self.data(name), self.path(name, "toml"));
+        let text = format!(
+            "[node]\nname = {name:?}\ndata_dir = {data:?}\n\n[log]\nfilter = \"warn\"\n\n[listen]\ngrpc = \"{grpc}\"\nhealth = \"{health}\"\n{rest}"
+        );
+        fs::write(&file, text).with_context(|| format!("cannot write the configuration of {name}"))?;
         Ok(file)
     }
 
@@ -289,4 +368,9 @@ impl Fleet {
             }
         }
     }
+}
+
+/// Writes addresses as a list in TOML.
+fn list_addresses(addresses: &[SocketAddr]) -> String {
+    format!("{:?}", addresses.iter().map(SocketAddr::to_string).collect::<Vec<_>>())
 }

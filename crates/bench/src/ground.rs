@@ -6,7 +6,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 use anyhow::{Context, Result};
 use cli::{BenchCommon, Global};
 use client::Client;
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use launch::{
     cluster::{Cluster, Watchers},
     prepare::{self, Admission, Ports},
@@ -17,6 +17,7 @@ use tempfile::TempDir;
 
 use crate::{
     disk::{self, CountingDisk},
+    fleet::Fleet,
     machine,
     report::{Latencies, Report},
 };
@@ -81,6 +82,14 @@ impl Ground {
         cluster
     }
 
+    /// Starts voters of this binary as processes.
+    pub(crate) async fn fleet(&self, voters: u8) -> Result<Fleet> {
+        let bar = self.bar("starting voters", u64::from(voters));
+        let fleet = Fleet::start(&machine::own_program()?, self.folder.path(), voters).await;
+        bar.finish_and_clear();
+        fleet
+    }
+
     /// Ends a cluster and removes its files.
     pub(crate) async fn end(&self, cluster: Cluster) -> Result<()> {
         let folder = cluster.prepared().control.parent().map(Path::to_owned);
@@ -108,7 +117,7 @@ impl Ground {
         if let Ok(style) = ProgressStyle::with_template("{msg:40} {bar:32} {pos}/{len} {elapsed}") {
             bar.set_style(style);
         }
-        bar.with_message(what.into())
+        bar.with_message(what.into()).with_finish(ProgressFinish::AndClear)
     }
 
     pub(crate) fn callers(&self) -> &Callers {

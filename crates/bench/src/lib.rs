@@ -9,16 +9,21 @@
 
 mod bare;
 mod disk;
+mod entrance;
 mod fleet;
 mod ground;
 mod lookup;
 mod machine;
 mod milestones;
 mod node;
+mod ports;
 mod propagate;
+mod proxy;
 mod records;
 mod report;
 mod scale;
+mod tree;
+mod usage;
 mod voters;
 mod write;
 
@@ -28,7 +33,14 @@ use runtime::{
     process, telemetry,
 };
 
+pub use entrance::Entrance;
+pub use fleet::Fleet;
+pub use machine::{file_system, processor_time};
+pub use node::disk_bytes;
+pub use ports::Ports;
+pub use records::Records;
 pub use report::human_us;
+pub use usage::{coarse_processor_time, memory};
 
 use ground::Ground;
 
@@ -54,7 +66,8 @@ pub async fn run(global: &Global, command: BenchCommand) -> Result<(), Failure> 
                 Some(voters) => voters::run(&ground, arguments, voters).await,
                 None => write::run(&ground, arguments).await,
             },
-            BenchCommand::Propagate(arguments) => propagate::run(&ground, arguments).await,
+            BenchCommand::Propagate(arguments) if arguments.rows.is_empty() => propagate::run(&ground, arguments).await,
+            BenchCommand::Propagate(arguments) => Box::pin(tree::run(&ground, arguments)).await,
             BenchCommand::Scale(arguments) => scale::run(&ground, arguments).await,
         }
     };

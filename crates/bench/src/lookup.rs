@@ -120,14 +120,10 @@ async fn wait_for_first_answer(ground: &Ground, client: &Client, records: &Recor
     let (client, records) = (client.clone(), records.clone());
     let freshness = v1::Freshness { min_position: Some(position.into()), max_age_ms: None };
     let ask = move |_| {
-        let (client, request) = (client.clone(), v1::GetRequest { freshness: Some(freshness), ..request(&records, 0) });
+        let (client, request) = (client.clone(), v1::GetRequest { freshness: Some(freshness), ..records.request(0) });
         async move { client.get(request).await.map(drop).context("the first lookup failed") }
     };
     ground.callers().run(64, ask).await.map(drop)
-}
-
-fn request(records: &Records, number: u32) -> v1::GetRequest {
-    v1::GetRequest { consumer: Some(records.reader(number)), wanted: Some(records.wanted(number)), freshness: None }
 }
 
 /// Runs all callers for one span.
@@ -138,7 +134,7 @@ async fn measure_transport(
     records: &Records,
     (transport, callers): (Transport, u32),
 ) -> Result<Measurement> {
-    let requests: Arc<[v1::GetRequest]> = (0..arguments.secrets).map(|number| request(records, number)).collect();
+    let requests: Arc<[v1::GetRequest]> = (0..arguments.secrets).map(|number| records.request(number)).collect();
     let span = Span::starting(ground.clock.monotonic(), arguments.duration);
     let asking = |number: u32| SocketCaller {
         client: client.clone(),

@@ -1,8 +1,16 @@
 //! Asks Linux about the machine and about this process.
 
-use std::{path::Path, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
+use anyhow::{Context, Result};
 use rustix::time::{ClockId, clock_gettime};
+
+pub(crate) fn own_program() -> Result<PathBuf> {
+    std::env::current_exe().context("cannot find the path of this binary")
+}
 
 /// Returns the processor's name.
 pub(crate) fn processor() -> String {
@@ -12,7 +20,7 @@ pub(crate) fn processor() -> String {
 }
 
 /// Returns the type of the file system that holds a folder, and its device.
-pub(crate) fn file_system(folder: &Path) -> String {
+pub fn file_system(folder: &Path) -> String {
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     let mount = |line: &str| {
         let mut parts = line.split(' ');
@@ -31,7 +39,7 @@ pub(crate) fn resident_bytes() -> u64 {
 }
 
 /// Returns the time that all cores have spent in this process.
-pub(crate) fn processor_time() -> Duration {
+pub fn processor_time() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     Duration::new(time.tv_sec.unsigned_abs(), time.tv_nsec.unsigned_abs() as u32)
 }

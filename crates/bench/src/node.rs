@@ -1,4 +1,4 @@
-//! Runs a node as a separate process of this binary, and reads its readiness, its metrics and what it uses of the machine.
+//! Runs a node as a separate process, and reads its readiness and its metrics.
 
 use std::{
     fs::{self, OpenOptions},
@@ -12,7 +12,7 @@ use std::{
 
 use anyhow::{Context, Result, bail, ensure};
 use runtime::RealClock;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process, setpriority_process};
 use seams::Clock;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -22,13 +22,14 @@ use tokio::{
 /// All metrics begin with this.
 const PREFIX: &str = "cinnabar";
 /// Ask a node this often whether it is ready. Start-up times are no more exact than this.
-const POLL: Duration = Duration::from_millis(5);
+pub(crate) const POLL: Duration = Duration::from_millis(5);
 /// A health port on this machine must answer within this time.
 const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
 /// A node must be ready within this time, and must end within it.
 const PATIENCE: Duration = Duration::from_secs(300);
 /// Read at most this many bytes of an answer.
 const ANSWER_BYTES_MAX: u64 = 4 << 20;
+const LOWEST_PRIORITY: i32 = 19;
 /// Show this many lines of a node's log if the node fails.
 const TAIL_LINES: usize = 8;
 
@@ -42,16 +43,21 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    /// Starts `cinnabar ARGUMENTS`, and appends what it prints to `log`.
-    pub(crate) fn start(arguments: &[&str], log: &Path, health: SocketAddr, clock: RealClock) -> Result<Self> {
+    /// Starts `PROGRAM ARGUMENTS`, and appends what it prints to `log`.
+    pub(crate) fn start(program: &Path, arguments: &[&str], log: &Path, health: SocketAddr, clock: RealClock) -> Result<Self> {
         let output = OpenOptions::new().create(true).append(true).open(log)?;
         let started = clock.monotonic();
-        let child = command(arguments)?.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).spawn();
+        let child = command(program, arguments).stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).spawn();
         Ok(Self { child: child.context("cannot start a node")?, log: log.to_owned(), health, clock, started })
     }
 
     /// Waits until a path of the node's health port answers 200. Returns how long that was after the start.
     pub(crate) async fn wait_for_ok(&mut self, path: &str) -> Result<Duration> {
+        self.poll_for_ok(path, POLL).await
+    }
+
+    /// Waits like [`Process::wait_for_ok`], with this pause between two questions.
+    pub(crate) async fn poll_for_ok(&mut self, path: &str, pause: Duration) -> Result<Duration> {
         let deadline = self.clock.monotonic() + PATIENCE;
         loop {
             let answer = self.health(path).await;
@@ -63,7 +69,7 @@ impl Process {
                 Ok((200, _)) => return Ok(now - self.started),
                 Ok((_, body)) if now > deadline => bail!("a node did not become ready:\n{body}\n{}", self.tail()),
                 Err(error) if now > deadline => bail!("a node does not answer: {error}\n{}", self.tail()),
-                _ => self.clock.sleep(POLL).await,
+                _ => self.clock.sleep(pause).await,
             }
         }
     }
@@ -85,19 +91,13 @@ impl Process {
         Ok(Metrics(text))
     }
 
-    /// Returns the node's resident memory in bytes, now and at its peak.
-    pub(crate) fn memory(&self) -> (u64, u64) {
-        let text = fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap_or_default();
-        let kib = |name: &str| text.lines().find_map(|line| line.strip_prefix(name)?.trim_end_matches("kB").trim().parse::<u64>().ok());
-        (kib("VmRSS:").unwrap_or_default() << 10, kib("VmHWM:").unwrap_or_default() << 10)
+    /// Call this right after the start, because it reaches only the first thread and those that begin later.
+    pub(crate) fn lower_priority(&self) -> Result<()> {
+        setpriority_process(Some(Pid::from_child(&self.child)), LOWEST_PRIORITY).context("cannot lower the priority of a node")
     }
 
-    /// Returns the time that all cores have spent in the node.
-    pub(crate) fn processor_time(&self) -> Duration {
-        let text = fs::read_to_string(format!("/proc/{}/stat", self.child.id())).unwrap_or_default();
-        // The 2nd field is the name, in parentheses, and may hold anything. User time and system time are the 14th and 15th fields.
-        let ticks = text.rsplit_once(") ").map_or(0, |(_, rest)| rest.split(' ').skip(11).take(2).flat_map(str::parse::<u64>).sum());
-        Duration::from_secs_f64(ticks as f64 / rustix::param::clock_ticks_per_second().max(1) as f64)
+    pub(crate) fn pid(&self) -> u32 {
+        self.child.id()
     }
 
     async fn health(&self, path: &str) -> io::Result<(u16, String)> {
@@ -133,22 +133,22 @@ impl Metrics {
     }
 }
 
-/// Runs `cinnabar ARGUMENTS` with `contexts` as its context file, and waits until it ends.
-pub(crate) async fn run(arguments: &[&str], contexts: &Path) -> Result<()> {
-    let mut command = command(arguments)?;
+/// Runs `PROGRAM ARGUMENTS` with `contexts` as its context file, and waits until it ends.
+pub(crate) async fn run(program: &Path, arguments: &[&str], contexts: &Path) -> Result<()> {
+    let mut command = command(program, arguments);
     command.env("CINNABAR_CONFIG", contexts).stdin(Stdio::null());
     let what = arguments.iter().take(2).copied().collect::<Vec<_>>().join(" ");
     let ended = tokio::task::spawn_blocking(move || command.output()).await?;
-    let Output { status, stderr, .. } = ended.with_context(|| format!("cannot run `cinnabar {what}`"))?;
+    let Output { status, stderr, .. } = ended.with_context(|| format!("cannot run {}", program.display()))?;
     ensure!(status.success(), "`cinnabar {what}` ended with {status}: {}", String::from_utf8_lossy(&stderr).trim());
     Ok(())
 }
 
-/// Makes a command that runs this binary with an empty environment, so that the user's settings have no effect.
-fn command(arguments: &[&str]) -> Result<Command> {
-    let mut command = Command::new(std::env::current_exe().context("cannot find the path of this binary")?);
+/// Makes a command with an empty environment, so that the user's settings have no effect.
+fn command(program: &Path, arguments: &[&str]) -> Command {
+    let mut command = Command::new(program);
     command.args(arguments).env_clear();
-    Ok(command)
+    command
 }
 
 async fn http(address: SocketAddr, path: &str) -> io::Result<(u16, String)> {
@@ -162,7 +162,7 @@ async fn http(address: SocketAddr, path: &str) -> io::Result<(u16, String)> {
 }
 
 /// Returns how many bytes are allocated for a folder on its disk. Files that vanish meanwhile do not count.
-pub(crate) fn disk_bytes(folder: &Path) -> u64 {
+pub fn disk_bytes(folder: &Path) -> u64 {
     /// `st_blocks` has this unit on every file system.
     const BLOCK: u64 = 512;
     let Ok(entries) = fs::read_dir(folder) else { return 0 };

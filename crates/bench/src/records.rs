@@ -24,10 +24,11 @@ const LIVE_WITHIN: Duration = Duration::from_secs(300);
 
 /// The records, and a client that can change them.
 #[derive(Clone)]
-pub(crate) struct Records {
+pub struct Records {
     operator: Client,
     account: Arc<str>,
     value_bytes: u32,
+    comment: &'static str,
     /// The secrets are bound to so many consumers, in turn.
     consumers: u32,
 }
@@ -37,16 +38,19 @@ impl Records {
     pub(crate) async fn make(cluster: &Cluster, secrets: u32, value_bytes: u32, bar: &ProgressBar) -> Result<Self> {
         let account = cluster.prepared().account.to_string();
         let records = Self::begin(cluster.operator(CONNECTIONS)?, account, secrets, value_bytes).await?;
-        for numbers in parts(secrets) {
-            bar.inc(u64::from(numbers.end - numbers.start));
-            records.create(&records.operator, numbers).await?;
-        }
+        records.fill(secrets, bar).await?;
         Ok(records)
     }
 
     /// Creates an account with room for `secrets` secrets, and a store. The client's token needs the role Super Administrator.
-    pub(crate) async fn begin(operator: Client, account: String, secrets: u32, value_bytes: u32) -> Result<Self> {
-        let records = Self { operator: operator.timeout(LIVE_WITHIN), account: account.into(), value_bytes, consumers: 1 };
+    pub async fn begin(operator: Client, account: String, secrets: u32, value_bytes: u32) -> Result<Self> {
+        let records = Self {
+            operator: operator.timeout(LIVE_WITHIN),
+            account: account.into(),
+            value_bytes,
+            comment: "made by cinnabar bench",
+            consumers: 1,
+        };
         let operator = &records.operator;
         let account = &records.account;
         let request = v1::CreateAccountRequest { name: "bench".into(), id: account.to_string(), ..Default::default() };
@@ -58,13 +62,28 @@ impl Records {
         Ok(records)
     }
 
+    /// Leaves out the comment of new secrets, for a comparison with systems that store none.
+    #[must_use]
+    pub fn without_comments(self) -> Self {
+        Self { comment: "", ..self }
+    }
+
+    /// Creates the first `secrets` secrets, one call after the other.
+    pub async fn fill(&self, secrets: u32, bar: &ProgressBar) -> Result<()> {
+        for numbers in parts(secrets) {
+            bar.inc(u64::from(numbers.end - numbers.start));
+            self.create(&self.operator, numbers).await?;
+        }
+        Ok(())
+    }
+
     /// Creates secrets with one call. Returns the position of the change.
     pub(crate) async fn create(&self, client: &Client, numbers: Range<u32>) -> Result<Position> {
         let created = numbers.map(|number| v1::NewSecret {
             name: name(number),
             value: random_bytes(self.value_bytes as usize),
             scopes: vec!["workers".into()],
-            comment: "made by cinnabar bench".into(),
+            comment: self.comment.into(),
         });
         let store = Some(v1::StoreRef { account: self.account.to_string(), store: STORE.into() });
         let request = v1::CreateSecretsRequest { store, secrets: created.collect(), ..Default::default() };
@@ -78,7 +97,7 @@ impl Records {
     }
 
     /// Binds the first `secrets` secrets to `consumers` consumers in turn, each under its own name. Returns the first consumer's token.
-    pub(crate) async fn bind(&mut self, secrets: u32, consumers: u32, bar: &ProgressBar) -> Result<zeroize::Zeroizing<String>> {
+    pub async fn bind(&mut self, secrets: u32, consumers: u32, bar: &ProgressBar) -> Result<zeroize::Zeroizing<String>> {
         self.consumers = consumers;
         self.run_for_each(consumers, &ProgressBar::hidden(), |records, number| async move {
             let request = v1::CreateConsumerRequest { consumer: Some(records.reader(number)), ..Default::default() };
@@ -96,24 +115,29 @@ impl Records {
         Ok(zeroize::Zeroizing::new(token))
     }
 
-    /// Waits until every edge holds `position`.
-    pub(crate) async fn wait_live(&self, position: Position) -> Result<()> {
+    /// Waits until every edge holds `position`. Returns the number of edges.
+    pub async fn wait_live(&self, position: Position) -> Result<u32> {
         let live = self.operator.wait_live(position, LIVE_WITHIN).await.context("waiting for the edges failed")?;
         ensure!(live.edges_live == live.edges_known, "only {} of {} edges hold the records", live.edges_live, live.edges_known);
-        Ok(())
+        Ok(live.edges_live)
     }
 
     /// Gives a secret a new value. Returns the position of the change.
-    pub(crate) async fn set(&self, number: u32) -> Result<Position> {
+    pub async fn set(&self, number: u32) -> Result<Position> {
         self.set_through(&self.operator, number).await
     }
 
     /// Gives a secret a new value as [`Records::set`] does, but through another client.
-    pub(crate) async fn set_through(&self, client: &Client, number: u32) -> Result<Position> {
+    pub async fn set_through(&self, client: &Client, number: u32) -> Result<Position> {
         let request =
             v1::SetValueRequest { secret: Some(self.secret(number)), value: random_bytes(self.value_bytes as usize), ..Default::default() };
         let reply = client.set_value(request).await.context("a write failed")?;
         reply.receipt.and_then(|receipt| receipt.position).map(Position::from).context("the reply names no position")
+    }
+
+    /// Returns the lookup of a secret that is bound.
+    pub fn request(&self, number: u32) -> v1::GetRequest {
+        v1::GetRequest { consumer: Some(self.reader(number)), wanted: Some(self.wanted(number)), freshness: None }
     }
 
     /// Returns the part of a request that asks for a secret by its binding.

@@ -126,7 +126,7 @@ impl Measurement {
 }
 
 /// Returns the median. For an even number of figures, this is the mean of the two in the middle.
-fn median(mut figures: Vec<f64>) -> f64 {
+pub(crate) fn median(mut figures: Vec<f64>) -> f64 {
     figures.sort_by(f64::total_cmp);
     let at = figures.len() / 2;
     match (figures.get(at.wrapping_sub(1)), figures.get(at)) {
@@ -211,13 +211,22 @@ impl Report {
             let also = row
                 .also
                 .iter()
-                .map(|(name, value)| format!("{name} {value:.*}", if *value < 1.0 { 3 } else { 1 }))
+                .map(|(name, value)| format!("{name} {value:.*}", count_decimals(name, *value)))
                 .collect::<Vec<_>>()
                 .join("  ");
             let what = if row.part { format!("  {}", row.what) } else { row.what.clone() };
             let facts = [what, row.concurrency.to_string(), row.count.to_string(), rate];
             facts.into_iter().chain(times).chain([also]).collect()
         })
+    }
+}
+
+/// Returns how many digits a figure gets after its point. A ratio needs two to be compared with a goal.
+fn count_decimals(name: &str, value: f64) -> usize {
+    match value {
+        _ if name.starts_with("ratio") => 2,
+        ..1.0 => 3,
+        _ => 1,
     }
 }
 

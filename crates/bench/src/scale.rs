@@ -8,9 +8,8 @@ use std::{collections::BTreeMap, fs, path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result};
 use cli::BenchScale;
-use runtime::OsEntropy;
-use seams::{Clock, Entropy};
-use types::{AccountId, Position};
+use seams::Clock;
+use types::Position;
 
 use crate::{
     fleet::Fleet,
@@ -18,6 +17,7 @@ use crate::{
     node::disk_bytes,
     records::{self, Records, SECRETS_A_CALL},
     report::{Latencies, Measurement, Report},
+    usage,
 };
 
 /// Make this many calls at the same time while filling.
@@ -43,8 +43,8 @@ pub(crate) async fn run(ground: &Ground, arguments: &BenchScale) -> Result<Repor
                 .to_owned(),
         ),
     ])?;
-    let mut fleet = Fleet::start(ground, voters).await?;
-    fleet.grow_edges(ground, 1).await?;
+    let mut fleet = ground.fleet(voters).await?;
+    fleet.grow_edges(1, &ground.bar("starting edges", 1)).await?;
     let control = find_follower(&fleet).await?;
     let empty = [&control, EDGE].map(|name| Footprint::measure(&fleet, name));
 
@@ -98,8 +98,7 @@ async fn find_follower(fleet: &Fleet) -> Result<String> {
 async fn fill(ground: &Ground, fleet: &Fleet, arguments: &BenchScale) -> Result<(Measurement, Records, Position)> {
     let names = fleet.leader_first().await?;
     let client = ground.callers().client(|| fleet.client(&names, FILLERS as usize))?;
-    let account = AccountId::from_bytes(OsEntropy.id()).to_string();
-    let records = Records::begin(client.clone(), account, arguments.secrets, arguments.value_bytes).await?;
+    let records = Records::begin(client.clone(), fleet.account().to_owned(), arguments.secrets, arguments.value_bytes).await?;
     let parts: Arc<Vec<_>> = Arc::new(records::parts(arguments.secrets).collect());
     let bar = ground.bar("filling", u64::from(arguments.secrets));
     let (clock, began) = (ground.clock, ground.clock.monotonic());
@@ -153,7 +152,7 @@ struct Footprint {
 
 impl Footprint {
     fn measure(fleet: &Fleet, name: &str) -> Result<Self> {
-        let (resident, peak) = fleet.process(name)?.memory();
+        let (resident, peak) = usage::memory(fleet.process(name)?.pid());
         Ok(Self { resident, peak, disk: disk_bytes(&fleet.data(name)) })
     }
 

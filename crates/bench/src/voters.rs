@@ -7,15 +7,14 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use cli::BenchWrite;
-use runtime::OsEntropy;
-use seams::{Clock, Entropy};
-use types::AccountId;
+use seams::Clock;
 
 use crate::{
     fleet::Fleet,
     ground::{Ground, Span},
     records::{self, Records},
     report::{Measurement, Report},
+    usage::coarse_processor_time,
     write::{run_rounds, with_edges, write_over_tls},
 };
 
@@ -37,10 +36,9 @@ pub(crate) async fn run(ground: &Ground, arguments: &BenchWrite, voters: u8) -> 
         ("connections", format!("{} to each node that is written to, or as many as there are writers", arguments.connections)),
         ("duration", format!("{:?} per measurement and round, after a warm-up", arguments.duration)),
     ])?;
-    let mut fleet = Fleet::start(ground, voters).await?;
+    let mut fleet = ground.fleet(voters).await?;
     let operator = fleet.client(&fleet.leader_first().await?, CONNECTIONS)?;
-    let account = AccountId::from_bytes(OsEntropy.id()).to_string();
-    let records = Records::begin(operator.clone(), account, most, arguments.value_bytes).await?;
+    let records = Records::begin(operator.clone(), fleet.account().to_owned(), most, arguments.value_bytes).await?;
     for numbers in records::parts(most) {
         records.create(&operator, numbers).await?;
     }
@@ -49,7 +47,7 @@ pub(crate) async fn run(ground: &Ground, arguments: &BenchWrite, voters: u8) -> 
     edges.sort_unstable();
     edges.dedup();
     for edges in edges {
-        fleet.grow_edges(ground, edges).await?;
+        fleet.grow_edges(edges, &ground.bar("starting edges", u64::from(edges))).await?;
         let what = with_edges("write", edges);
         let measure = async |writers| Ok(vec![measure_span(ground, &fleet, &records, arguments, (&what, writers)).await?]);
         report.rounds(&run_rounds(ground, arguments, &format!("writing, {edges} edges"), measure).await?);
@@ -120,7 +118,7 @@ impl Counts {
                 syncs: metrics.value("disk_syncs_total"),
                 commits: metrics.value("consensus_commit_seconds_count"),
                 commit_seconds: metrics.value("consensus_commit_seconds_sum"),
-                processor: process.processor_time(),
+                processor: coarse_processor_time(&[process.pid()]),
             });
         }
         Ok(counts)

@@ -24,7 +24,7 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 use crate::arguments::parse_duration;
 
 pub use audit::{AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify};
-pub use bench::{BenchCommand, BenchCommon, BenchLookup, BenchPropagate, BenchScale, BenchWrite};
+pub use bench::{BenchCommand, BenchCommon, BenchLookup, BenchPropagate, BenchRow, BenchScale, BenchWrite};
 pub use cluster::{CaCommand, ClusterCommand, ClusterInit};
 pub use exec::{ExecArgs, OnChange, RenderArgs};
 pub use gateway::GatewayCommand;

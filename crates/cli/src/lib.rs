@@ -31,12 +31,13 @@ pub use destination::{Destination, OpenDestination};
 pub use failure::{Failure, failed, misused};
 pub use grammar::{
     AccountCommand, AliasSecretCommand, AliasStoreCommand, AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify, BenchCommand,
-    BenchCommon, BenchLookup, BenchPropagate, BenchScale, BenchWrite, BindingCommand, CaCommand, Cli, ClusterCommand, ClusterInit, Command,
-    ConfigCommand, ConsumerCommand, ConsumerTokenCommand, ContextCommand, ControlArgs, DevArgs, DomainCommand, ExecArgs, FileForm, Format,
-    FromData, GatewayCommand, Global, ImportArgs, JoinTokenCommand, KeeperCommand, KeeperPkcs11, KeyCommand, KeySettings, LevelArgs,
-    LevelCommand, LookupArgs, NodeCommand, NodeKind, OnChange, PageArgs, Permission, QuotaCommand, RemoteArgs, RenderArgs, RoleCommand,
-    RotateCommand, RotateKek, RotateRoot, SecretArgs, SecretCommand, SecretsStoreCommand, ServerArgs, SnapshotCommand, SnapshotRestore,
-    SnapshotSave, SnapshotVerify, SourceArgs, StoreCommand, TokenCommand, ValueArgs, WorkerCommand, WorkerRelease, WorkerRun,
+    BenchCommon, BenchLookup, BenchPropagate, BenchRow, BenchScale, BenchWrite, BindingCommand, CaCommand, Cli, ClusterCommand,
+    ClusterInit, Command, ConfigCommand, ConsumerCommand, ConsumerTokenCommand, ContextCommand, ControlArgs, DevArgs, DomainCommand,
+    ExecArgs, FileForm, Format, FromData, GatewayCommand, Global, ImportArgs, JoinTokenCommand, KeeperCommand, KeeperPkcs11, KeyCommand,
+    KeySettings, LevelArgs, LevelCommand, LookupArgs, NodeCommand, NodeKind, OnChange, PageArgs, Permission, QuotaCommand, RemoteArgs,
+    RenderArgs, RoleCommand, RotateCommand, RotateKek, RotateRoot, SecretArgs, SecretCommand, SecretsStoreCommand, ServerArgs,
+    SnapshotCommand, SnapshotRestore, SnapshotSave, SnapshotVerify, SourceArgs, StoreCommand, TokenCommand, ValueArgs, WorkerCommand,
+    WorkerRelease, WorkerRun,
 };
 pub use keyboard::Keyboard;
 pub use output::Output;

@@ -3,6 +3,7 @@
 mod applications;
 mod at_rest;
 mod bad_input;
+mod benches;
 mod canary;
 mod command_line;
 mod doors;

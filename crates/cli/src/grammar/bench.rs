@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 
 use crate::arguments::parse_duration;
 
@@ -14,7 +14,9 @@ pub enum BenchCommand {
     ///
     /// By default they go to one control node in this process. With --voters they go to a cluster of separate processes.
     Write(BenchWrite),
-    /// Measure the time from a commit until the change is readable at every edge
+    /// Measure the time from a commit until the change is readable at every edge.
+    ///
+    /// With --rows it measures trees of relays instead: what a change costs each node, distant regions, failures, and a storm of new edges.
     Propagate(BenchPropagate),
     /// Measure what many secrets cost.
     ///
@@ -115,6 +117,33 @@ pub struct BenchPropagate {
     /// Send this many writes a second, without waiting. By default each write waits until the one before is at every edge
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub rate: Option<u32>,
+    /// Measure these rows, with each node as a separate process. All of them take some minutes, and 6 GiB of disk
+    #[arg(long, value_delimiter = ',', value_name = "ROW", conflicts_with_all = ["edges", "writes", "rate"])]
+    pub rows: Vec<BenchRow>,
+    /// Measure the rows with the nodes of this other `cinnabar` too, and show the ratios. It needs no relays
+    #[arg(long, value_name = "PROGRAM", requires = "rows")]
+    pub beside: Option<PathBuf>,
+    /// Measure the rows briefly and with few nodes. This only shows that they work
+    #[arg(long, requires = "rows")]
+    pub tiny: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum BenchRow {
+    /// Every row
+    All,
+    /// The control plane's processor time for a change and for a receipt, with 1,000 edges behind 10 relays
+    Control,
+    /// The processor time and the memory that a control node or a relay needs for each edge
+    Feeder,
+    /// An edge's processor time for a lone change
+    Edge,
+    /// The time from an empty edge's start until it is ready with 100,000 secrets
+    Bootstrap,
+    /// The time until a change is readable at 25 edges in five regions, also while relays and leaders are killed
+    Regions,
+    /// The start of 200 empty edges at once
+    Storm,
 }
 
 #[derive(Debug, Args)]

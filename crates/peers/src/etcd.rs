@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use bench::Ports;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject};
 use tokio::net::TcpStream;
@@ -17,19 +18,18 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-use super::{
+use crate::{
     etcdserverpb::{
         PutRequest, RangeRequest, StatusRequest, WatchCreateRequest, WatchRequest, WatchResponse, kv_client::KvClient,
         maintenance_client::MaintenanceClient, watch_client::WatchClient, watch_request::RequestUnion,
     },
-    process::Peer,
+    process::{Peer, until},
 };
-use crate::process::{Ports, until};
 
 /// Cinnabar runs with three voters, so etcd gets as many members.
 const MEMBERS: usize = 3;
 
-pub(super) struct Etcd {
+pub(crate) struct Etcd {
     members: Vec<Peer>,
     programs: PathBuf,
     /// The arguments and the log file of each member.
@@ -41,10 +41,10 @@ pub(super) struct Etcd {
 
 impl Etcd {
     /// Starts the members on loopback with their data below `folder`, and waits for a leader. With `tls`, clients and members speak TLS.
-    pub(super) async fn start(programs: &Path, folder: &Path, tls: bool) -> Self {
+    pub(crate) async fn start(programs: &Path, folder: &Path, tls: bool) -> Self {
         let mut ports = Ports::default();
-        let peers: Vec<_> = (0..MEMBERS).map(|_| ports.claim()).collect();
-        let clients: Vec<_> = (0..MEMBERS).map(|_| ports.claim()).collect();
+        let peers: Vec<_> = (0..MEMBERS).map(|_| ports.claim().expect("a port")).collect();
+        let clients: Vec<_> = (0..MEMBERS).map(|_| ports.claim().expect("a port")).collect();
         let scheme = if tls { "https" } else { "http" };
         let (trust, files) = if tls { certificates(folder) } else { (None, Vec::new()) };
         let all = peers.iter().enumerate().map(|(number, peer)| format!("m{number}={scheme}://{peer}")).collect::<Vec<_>>().join(",");
@@ -72,7 +72,7 @@ impl Etcd {
     }
 
     /// Kills all members, starts them again, and waits for a leader.
-    pub(super) async fn restart(&mut self) {
+    pub(crate) async fn restart(&mut self) {
         self.members.clear();
         self.members = self.starts.iter().map(|(arguments, log)| Peer::start(&self.programs, "etcd", arguments, log)).collect();
         self.elected().await;
@@ -98,12 +98,12 @@ impl Etcd {
     }
 
     /// Returns the process ids, with the leader's first.
-    pub(super) fn pids(&self) -> Vec<u32> {
+    pub(crate) fn pids(&self) -> Vec<u32> {
         self.members.iter().map(Peer::pid).collect()
     }
 
     /// Makes a client of the leader. Its callers share the connections in turn.
-    pub(super) fn client(&self, connections: u32) -> Client {
+    pub(crate) fn client(&self, connections: u32) -> Client {
         Client { channels: (0..connections.max(1)).map(|_| self.channel(self.clients[0])).collect() }
     }
 
@@ -165,7 +165,7 @@ fn certificates(folder: &Path) -> (Option<TlsConnector>, Vec<String>) {
 
 /// Clones share the connections.
 #[derive(Clone)]
-pub(super) struct Client {
+pub(crate) struct Client {
     channels: Vec<Channel>,
 }
 
@@ -175,19 +175,19 @@ impl Client {
     }
 
     /// `number` is that of the caller, and chooses the connection.
-    pub(super) async fn put(&self, number: u32, key: String, value: Vec<u8>) {
+    pub(crate) async fn put(&self, number: u32, key: String, value: Vec<u8>) {
         KvClient::new(self.channel(number)).put(PutRequest { key: key.into(), value }).await.expect("a put of etcd");
     }
 
     /// Reads from the member's own state, without asking the others. Returns the length of the value.
-    pub(super) async fn get(&self, number: u32, key: String) -> usize {
+    pub(crate) async fn get(&self, number: u32, key: String) -> usize {
         let request = RangeRequest { key: key.into(), serializable: true };
         let reply = KvClient::new(self.channel(number)).range(request).await.expect("a read of etcd").into_inner();
         reply.kvs.first().map_or(0, |found| found.value.len())
     }
 
     /// Watches one key. Returns when etcd has confirmed the watch.
-    pub(super) async fn watch(&self, number: u32, key: String) -> Streaming<WatchResponse> {
+    pub(crate) async fn watch(&self, number: u32, key: String) -> Streaming<WatchResponse> {
         let create = WatchCreateRequest { key: key.into(), ..Default::default() };
         let first = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         // The watch ends with the stream of requests, so the stream must stay open.

@@ -6,24 +6,23 @@ use std::{
     time::Duration,
 };
 
+use bench::Entrance;
 use edge::{Edge, EdgeObserver, EdgeOptions};
-use enrol::{JoinOptions, Layout};
-use runtime::{OsEntropy, RealClock, RealDisk, config::EdgeConfig, telemetry};
-use seams::{Clock, Disk};
-use state::record::NodeRole;
+use enrol::Layout;
+use runtime::{RealClock, config::EdgeConfig, telemetry};
+use seams::Clock;
 use tokio::sync::Notify;
 use types::Position;
 use wire::v1;
 
-use super::ours::Ours;
-use crate::process::PATIENCE;
+use crate::{ours::Ours, process::PATIENCE};
 
 /// This many edges join at the same time.
-const AT_ONCE: usize = 8;
+const AT_ONCE: usize = 4;
 
 /// The steps of a change at an edge.
 #[derive(Clone, Copy)]
-pub(super) enum Moment {
+pub(crate) enum Moment {
     Verified,
     Readable,
 }
@@ -66,7 +65,7 @@ impl EdgeObserver for Watcher {
 }
 
 /// Dropping them removes their data.
-pub(super) struct Edges {
+pub(crate) struct Edges {
     edges: Vec<Edge>,
     seen: Vec<Arc<Seen>>,
     moved: Arc<Notify>,
@@ -76,53 +75,30 @@ pub(super) struct Edges {
 
 impl Edges {
     /// Starts `count` edges with their data below `data`, and waits until all have the newest state of the cluster.
-    pub(super) async fn start(ours: &Ours, count: u32, data: &Path) -> Self {
+    pub(crate) async fn start(ours: &Ours, count: u32, data: &Path) -> Self {
         let folder = tempfile::Builder::new().prefix(".edges-").tempdir_in(data).expect("a temporary folder");
-        let operator = ours.operator(1).await;
-        let request = v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), uses: count, ..Default::default() };
-        let token = operator.client.create_join_token(request).await.expect("a join token").token;
+        let entrance = ours.fleet.open_entrance(v1::NodeRole::Edge, count).await.expect("a join token");
         let mut edges = Self { edges: Vec::new(), seen: Vec::new(), moved: Arc::default(), clock: RealClock::new(), folder };
         let numbers: Vec<u32> = (1..=count).collect();
         for numbers in numbers.chunks(AT_ONCE) {
-            let starting = numbers.iter().map(|number| edges.one(ours, *number, &token));
+            let starting = numbers.iter().map(|number| edges.start_edge(ours, *number, &entrance));
             let started: Vec<_> = futures::future::join_all(starting).await;
             for (edge, seen) in started {
                 edges.edges.push(edge);
                 edges.seen.push(seen);
             }
         }
-        let (_, position) = operator.set(&super::run::key(0), b"first").await;
+        let position = ours.records.set(0).await.expect("a write");
         edges.all_readable(position).await;
         edges
     }
 
-    async fn one(&self, ours: &Ours, number: u32, token: &str) -> (Edge, Arc<Seen>) {
+    async fn start_edge(&self, ours: &Ours, number: u32, entrance: &Entrance) -> (Edge, Arc<Seen>) {
         /// A process can have only one recorder, so all edges share it.
         static METRICS: OnceLock<telemetry::Metrics> = OnceLock::new();
         let metrics = METRICS.get_or_init(|| telemetry::init_metrics().expect("a recorder of metrics")).clone();
         let config = self.config(ours, number);
-        let layout = Layout::edge(&config);
-        RealDisk.create_dir_all(&config.node.data_dir).expect("a folder");
-        layout.make_folders(&RealDisk).expect("the folders");
-        let file = config.node.data_dir.join("token");
-        runtime::write_secret_file(&file, token.as_bytes()).expect("a file");
-        let options = JoinOptions {
-            layout: &layout,
-            token: &enrol::read_token(&file).expect("a token"),
-            endpoints: &config.control.endpoints,
-            role: NodeRole::Edge,
-            name: &config.node.name,
-            names: &config.certificate_names(),
-            replace: false,
-            address: None,
-            key: &enrol::NodeKey::read_or_create(&layout.tls.key).expect("a key"),
-            envelope_key: &enrol::envelope_key(&layout.envelope_key, &OsEntropy).expect("a key").public().clone(),
-            signing_key: None,
-            clock: &self.clock,
-            entropy: &OsEntropy,
-            disk: &RealDisk,
-        };
-        Box::pin(enrol::join(&options)).await.expect("the edge joins");
+        entrance.enrol_edge(&Layout::edge(&config), &config.node.name, &config.certificate_names()).await.expect("the edge joins");
         let seen = Arc::new(Seen::default());
         let watcher = Watcher { clock: self.clock, seen: seen.clone(), moved: self.moved.clone() };
         let options = EdgeOptions { observer: Some(Arc::new(watcher)), ..EdgeOptions::new(config, metrics) };
@@ -132,7 +108,7 @@ impl Edges {
     fn config(&self, ours: &Ours, number: u32) -> EdgeConfig {
         let folder: PathBuf = self.folder.path().join(number.to_string());
         std::fs::create_dir(&folder).expect("a folder");
-        let endpoints = ours.fleet.endpoints().iter().map(|address| format!("{address:?}")).collect::<Vec<_>>().join(", ");
+        let endpoints = ours.fleet.voter_addresses().iter().map(|address| format!("\"{address}\"")).collect::<Vec<_>>().join(", ");
         let text = format!(
             "[node]\nname = \"bench-{number}\"\ndata_dir = {:?}\n\n[listen]\ngrpc = \"127.0.0.1:1\"\nhealth = \"127.0.0.1:2\"\nunix = {{ path = {:?}, mode = \"0600\" }}\n\n\
              [control]\nendpoints = [{endpoints}]\n\n[limits]\nlog_segment_bytes = \"4MiB\"\n",
@@ -148,11 +124,11 @@ impl Edges {
         config
     }
 
-    pub(super) fn now(&self) -> Duration {
+    pub(crate) fn now(&self) -> Duration {
         self.clock.monotonic()
     }
 
-    pub(super) async fn all_readable(&self, position: Position) {
+    pub(crate) async fn all_readable(&self, position: Position) {
         let all = async {
             for seen in &self.seen {
                 while seen.at(Moment::Readable, position).is_none() {
@@ -164,11 +140,11 @@ impl Edges {
     }
 
     /// Returns the time at which each edge reached `position`.
-    pub(super) fn moments(&self, moment: Moment, position: Position) -> impl Iterator<Item = Duration> {
+    pub(crate) fn moments(&self, moment: Moment, position: Position) -> impl Iterator<Item = Duration> {
         self.seen.iter().filter_map(move |seen| seen.at(moment, position))
     }
 
-    pub(super) async fn stop(self) {
+    pub(crate) async fn stop(self) {
         let stopping = self.edges.into_iter().map(|edge| edge.shutdown(PATIENCE));
         futures::future::join_all(stopping).await.into_iter().for_each(|ended| ended.expect("the edge drains"));
     }

@@ -1,13 +1,41 @@
-//! `scripts/bench-peers`: compares Cinnabar with etcd and Redis, as described in `tests::peers`.
-#![allow(clippy::print_stdout, clippy::print_stderr, clippy::expect_used, reason = "this is a program on a terminal")]
+//! Compares Cinnabar with etcd and Redis. The systems run one after another on this machine, with the same data. The callers are the same
+//! too, and run in this process. `scripts/bench-peers` starts the comparison, and `docs/bench.md` explains it.
+//!
+//! **Invariants**
+//! 1. No server outlives its handle: dropping the handle kills the process by its id.
+//! 2. A caller does the same with every system: it sends a request, waits for the reply, checks the value's length, and takes the time.
+//! 3. The figures of a system stand beside what it promises when it answers.
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "this is a program on a terminal")]
+#![allow(clippy::expect_used, clippy::panic, reason = "this is a measurement: what fails ends it where it stands, and says so")]
+
+mod callers;
+mod edges;
+mod etcd;
+mod footprint;
+mod ours;
+mod plan;
+mod process;
+mod propagation;
+mod reads;
+mod redis;
+mod report;
+mod run;
+mod writes;
+
+/// The part of etcd's protocol that the comparison needs.
+#[allow(dead_code, unreachable_pub, clippy::all, clippy::wildcard_imports, reason = "generated from proto")]
+mod etcdserverpb {
+    tonic::include_proto!("etcdserverpb");
+}
 
 use std::{path::PathBuf, process::ExitCode, time::Duration};
 
 use clap::{Parser, builder::PossibleValuesParser};
 use runtime::RealClock;
 use seams::Clock;
-use tests::peers::{Plan, run};
 use tokio::signal::unix::{SignalKind, signal};
+
+use crate::{plan::Plan, run::run};
 
 /// A shell reports this code for a program that was interrupted.
 const INTERRUPTED: u8 = 130;
@@ -18,6 +46,12 @@ struct Arguments {
     /// The folder with the programs `etcd` and `redis-server`.
     #[arg(long)]
     programs: PathBuf,
+    /// The folder with another version of `etcd`. Its writes and its footprint are measured too.
+    #[arg(long)]
+    other_etcd: Option<PathBuf>,
+    /// The program `cinnabar`.
+    #[arg(long)]
+    cinnabar: PathBuf,
     /// Writes peers.md and peers.json into this folder. Data lies in the system's temporary folder: `TMPDIR`.
     #[arg(long, default_value = ".")]
     out: PathBuf,
@@ -45,9 +79,9 @@ struct Arguments {
     /// Writes in each round that are timed on their way to all watchers or edges.
     #[arg(long, default_value_t = 100)]
     puts: u32,
-    /// Secrets that are stored to measure memory and disk.
-    #[arg(long, default_value_t = 100_000)]
-    stored: u32,
+    /// Secrets that are stored to measure memory, disk, a start and writes. With several numbers, each is measured.
+    #[arg(long, value_delimiter = ',', default_value = "100000", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    stored: Vec<u32>,
     /// Measures only these sections.
     #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(["writes", "reads", "propagation", "footprint"]))]
     only: Vec<String>,
@@ -68,6 +102,8 @@ fn main() -> ExitCode {
     }
     let mut plan = Plan {
         programs: arguments.programs,
+        other_etcd: arguments.other_etcd,
+        cinnabar: arguments.cinnabar,
         data: std::env::temp_dir(),
         duration: Duration::from_secs_f64(arguments.seconds.clamp(0.05, 600.0)),
         rounds: arguments.rounds,
@@ -89,7 +125,7 @@ fn main() -> ExitCode {
             rounds: 1,
             keys: 64,
             puts: 10,
-            stored: 1000,
+            stored: vec![500, 1000],
             writers,
             readers,
             watchers,

@@ -1,20 +1,24 @@
-//! Measures how much memory and disk stored secrets take, and how long a restart with them takes.
+//! Measures how much memory and disk stored secrets take, how long a restart with them takes, and how they slow down writes.
 
+use std::path::Path;
+
+use bench::disk_bytes;
 use runtime::RealClock;
 use seams::Clock;
 
-use super::{
+use crate::{
     etcd::Etcd,
     ours::Ours,
-    process::{disk_bytes, resident_bytes},
+    plan::{OTHER_ETCD, Plan, key},
     redis::Redis,
     report::{By, Row, Section},
-    run::{Plan, key},
+    writes,
 };
-use crate::process::Role;
 
 /// This many callers fill etcd at the same time.
 const AT_ONCE: u32 = 64;
+/// Writes to a filled cluster are measured with these numbers of writers.
+const WRITERS: [u32; 2] = [1, 64];
 
 /// The measured figures of one system. Memory and disk are for each node.
 struct Footprint {
@@ -26,19 +30,40 @@ struct Footprint {
     memory_after: f64,
 }
 
-/// Measures one round only. It takes long, and the figures vary little.
-pub(super) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> [Section; 2] {
-    said("footprint: etcd");
-    let etcd = etcd(plan).await;
-    said("footprint: Redis");
-    let redis = redis(plan).await;
-    said("footprint: cinnabar");
-    let all = [etcd, redis, ours(plan).await];
+/// Measures each footprint once. It takes long, and the figures vary little.
+pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> Vec<Section> {
+    let (mut sections, mut rounds) = (Vec::new(), Vec::new());
+    let name_size = |stored: u32| format!("{stored} secrets");
+    for &stored in &plan.stored {
+        let mut all = Vec::new();
+        for (system, programs) in [("etcd", Some(&plan.programs)), (OTHER_ETCD, plan.other_etcd.as_ref())] {
+            let Some(programs) = programs else { continue };
+            said(&format!("footprint of {stored}: {system}"));
+            all.push(etcd(plan, stored, system, programs).await);
+        }
+        said(&format!("footprint of {stored}: Redis"));
+        all.push(redis(plan, stored).await);
+        said(&format!("footprint of {stored}: cinnabar"));
+        let mut cluster = Ours::start(plan, stored).await;
+        all.push(ours(&mut cluster).await);
+        sections.extend(summarise(plan, stored, &all).map(|section| section.with_ratios_to(OTHER_ETCD)));
+        for _ in 0..plan.rounds {
+            rounds.push(writes::measure_ours(plan, &cluster, &name_size(stored), &WRITERS, Some(stored)).await);
+        }
+    }
+    let note =
+        "Cinnabar alone, after that restart. Each write goes to a secret that is chosen at random. Server cpu is that of all three nodes.";
+    let smallest = name_size(plan.stored.iter().copied().min().unwrap_or_default());
+    sections.push(Section::of("Durable writes to a filled cluster", note, By::Rate, &smallest, &rounds));
+    sections
+}
+
+fn summarise(plan: &Plan, stored: u32, all: &[Footprint]) -> [Section; 2] {
     let bytes = |case: &str, footprint: &Footprint, bytes: f64| Row {
         case: case.to_owned(),
         system: footprint.system.to_owned(),
         promise: footprint.promise.to_owned(),
-        count: u64::from(plan.stored),
+        count: u64::from(stored),
         bytes: Some(bytes),
         ..Row::default()
     };
@@ -49,7 +74,7 @@ pub(super) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> [Section; 2] {
             bytes("disk", footprint, footprint.disk),
         ]
     });
-    let title = format!("{} secrets of {} bytes, for each node", plan.stored, plan.value_bytes);
+    let title = format!("{} secrets of {} bytes, for each node", stored, plan.value_bytes);
     let note = "Resident memory of the process, and what is allocated on the disk for all of its files, empty space that was preallocated included. One round.";
     let room = Section::of(&title, note, By::Bytes, "etcd", &[rows.collect()]);
     let rows = all.iter().map(|footprint| Row {
@@ -61,18 +86,18 @@ pub(super) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> [Section; 2] {
         ..Row::default()
     });
     let note = "From starting the killed processes, all at once, to a leader that answers; files come from the system's cache. One round.";
-    (room, Section::of("Restart with these secrets", note, By::Median, "etcd", &[rows.collect()])).into()
+    (room, Section::of(&format!("Restart with {stored} secrets"), note, By::Median, "etcd", &[rows.collect()])).into()
 }
 
-async fn etcd(plan: &Plan) -> Footprint {
+async fn etcd(plan: &Plan, stored: u32, system: &'static str, programs: &Path) -> Footprint {
     let folder = plan.folder();
-    let mut etcd = Etcd::start(&plan.programs, folder.path(), false).await;
+    let mut etcd = Etcd::start(programs, folder.path(), false).await;
     let client = etcd.client(4);
     let mut filling = tokio::task::JoinSet::new();
     for caller in 0..AT_ONCE {
         let (client, plan) = (client.clone(), plan.clone());
         filling.spawn(async move {
-            for number in (caller..plan.stored).step_by(AT_ONCE as usize) {
+            for number in (caller..stored).step_by(AT_ONCE as usize) {
                 client.put(caller, key(number), plan.value()).await;
             }
         });
@@ -85,14 +110,14 @@ async fn etcd(plan: &Plan) -> Footprint {
     etcd.restart().await;
     let restart_us = (clock.monotonic() - began).as_secs_f64() * 1e6;
     let memory_after = resident_bytes(&etcd.pids()) as f64 / nodes;
-    Footprint { system: "etcd", promise: "three nodes, plain text", memory, disk, restart_us, memory_after }
+    Footprint { system, promise: "three nodes, plain text", memory, disk, restart_us, memory_after }
 }
 
-async fn redis(plan: &Plan) -> Footprint {
+async fn redis(plan: &Plan, stored: u32) -> Footprint {
     let folder = plan.folder();
     let mut redis = Redis::start(&plan.programs, folder.path(), true).await;
     let mut connection = redis.connection().await;
-    for number in 0..plan.stored {
+    for number in 0..stored {
         connection.set(key(number), plan.value()).await;
     }
     let (memory, disk) = (resident_bytes(&redis.pids()) as f64, disk_bytes(folder.path()) as f64);
@@ -104,21 +129,20 @@ async fn redis(plan: &Plan) -> Footprint {
     Footprint { system: "Redis", promise: "one node, plain text, a log synced once a second", memory, disk, restart_us, memory_after }
 }
 
-async fn ours(plan: &Plan) -> Footprint {
-    let mut ours = Ours::start(0, u64::from(plan.stored)).await;
-    ours.create(0..plan.stored, || plan.value()).await;
-    let (pids, names) = (ours.voters().await, ours.fleet.names(Role::Control));
-    let nodes = pids.len() as f64;
+async fn ours(ours: &mut Ours) -> Footprint {
+    let names = ours.fleet.leader_first().await.expect("a leader");
+    let nodes = names.len() as f64;
     let disk = names.iter().map(|name| disk_bytes(&ours.fleet.data(name))).sum::<u64>() as f64 / nodes;
-    let memory = resident_bytes(&pids) as f64 / nodes;
-    names.iter().for_each(|name| ours.fleet.kill(name));
+    let memory = resident_bytes(&ours.voters().await) as f64 / nodes;
+    names.iter().for_each(|name| ours.fleet.kill_node(name).expect("a voter"));
     let clock = RealClock::new();
     let began = clock.monotonic();
-    names.iter().for_each(|name| ours.fleet.launch(name));
-    for name in &names {
-        ours.fleet.until_health(name, "/readyz", 200).await;
-    }
+    ours.fleet.start_nodes(&names).await.expect("the voters start");
     let restart_us = (clock.monotonic() - began).as_secs_f64() * 1e6;
     let memory_after = resident_bytes(&ours.voters().await) as f64 / nodes;
     Footprint { system: "cinnabar", promise: "three nodes, encrypted, with audit log", memory, disk, restart_us, memory_after }
+}
+
+fn resident_bytes(pids: &[u32]) -> u64 {
+    pids.iter().map(|pid| bench::memory(*pid).0).sum()
 }

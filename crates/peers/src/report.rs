@@ -1,20 +1,23 @@
 //! The results of the comparison. A report has sections, and a section has rows. Each row has its ratio to the section's reference system.
 
-use std::fmt::Write as _;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write as _,
+};
 
 use serde::Serialize;
 
 /// A fact about the machine or the set-up.
 #[derive(Clone, Debug, Serialize)]
-pub struct Fact {
-    pub name: String,
-    pub fact: String,
+pub(crate) struct Fact {
+    pub(crate) name: String,
+    pub(crate) fact: String,
 }
 
 /// The figure from which a section computes its ratios.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
-pub enum By {
+pub(crate) enum By {
     /// Operations in a second. More is better.
     Rate,
     /// The median time. Less is better.
@@ -23,58 +26,71 @@ pub enum By {
     Bytes,
 }
 
+impl By {
+    fn figure(self, row: &Row) -> Option<f64> {
+        match self {
+            Self::Rate => row.per_second,
+            Self::Median => row.p50_us,
+            Self::Bytes => row.bytes,
+        }
+    }
+}
+
 /// The figures of one system in one case.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Row {
+pub(crate) struct Row {
     /// The name of the case, such as `64 writers`. It is the same for all systems.
-    pub case: String,
+    pub(crate) case: String,
     /// The name of the system, such as `etcd`.
-    pub system: String,
+    pub(crate) system: String,
     /// Says what the system has done when it answers, and which protections were on.
-    pub promise: String,
+    pub(crate) promise: String,
     /// This many operations were timed.
-    pub count: u64,
+    pub(crate) count: u64,
     /// None if the benchmark set the pace.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub per_second: Option<f64>,
+    pub(crate) per_second: Option<f64>,
     /// The median time.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub p50_us: Option<f64>,
+    pub(crate) p50_us: Option<f64>,
     /// One in a hundred operations took longer than this.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub p99_us: Option<f64>,
+    pub(crate) p99_us: Option<f64>,
     /// The servers' processor time for one operation.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub server_cpu_us: Option<f64>,
+    pub(crate) server_cpu_us: Option<f64>,
     /// The callers' processor time for one operation.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub caller_cpu_us: Option<f64>,
+    pub(crate) caller_cpu_us: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub bytes: Option<f64>,
+    pub(crate) bytes: Option<f64>,
     /// This row's figure divided by that of the reference system in the same case.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub ratio: Option<f64>,
+    pub(crate) ratio: Option<f64>,
     /// The same ratio for `p99_us`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub p99_ratio: Option<f64>,
+    pub(crate) p99_ratio: Option<f64>,
+    /// The ratios to further systems, by their names.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) other_ratios: BTreeMap<String, f64>,
 }
 
 /// One comparison of several systems.
 #[derive(Clone, Debug, Serialize)]
-pub struct Section {
-    pub title: String,
+pub(crate) struct Section {
+    pub(crate) title: String,
     /// The facts that a reader needs to judge the figures.
-    pub note: String,
-    pub by: By,
+    pub(crate) note: String,
+    pub(crate) by: By,
     /// The system by whose figures the others are divided.
-    pub reference: String,
+    pub(crate) reference: String,
     /// The rows of one case stand together.
-    pub rows: Vec<Row>,
+    pub(crate) rows: Vec<Row>,
 }
 
 impl Section {
     /// Computes the medians over the rounds for each case and system, and their ratios. A row may be missing in some rounds.
-    pub fn of(title: &str, note: &str, by: By, reference: &str, rounds: &[Vec<Row>]) -> Self {
+    pub(crate) fn of(title: &str, note: &str, by: By, reference: &str, rounds: &[Vec<Row>]) -> Self {
         let mut groups: Vec<Vec<Row>> = Vec::new();
         for row in rounds.iter().flatten() {
             match groups.iter_mut().find(|group| (&group[0].case, &group[0].system) == (&row.case, &row.system)) {
@@ -83,11 +99,7 @@ impl Section {
             }
         }
         let mut rows: Vec<Row> = groups.iter().map(|group| median(group)).collect();
-        let figure = |row: &Row| match by {
-            By::Rate => row.per_second,
-            By::Median => row.p50_us,
-            By::Bytes => row.bytes,
-        };
+        let figure = |row: &Row| by.figure(row);
         let references: Vec<Row> = rows.iter().filter(|row| row.system == reference).cloned().collect();
         for row in &mut rows {
             let compared = references.iter().find(|other| other.case == row.case);
@@ -106,6 +118,18 @@ impl Section {
         });
         rows.sort_by_key(|row| cases.iter().position(|case| *case == row.case));
         Self { title: title.to_owned(), note: note.to_owned(), by, reference: reference.to_owned(), rows }
+    }
+
+    /// Adds the ratios to a further system, if it was measured.
+    pub(crate) fn with_ratios_to(mut self, system: &str) -> Self {
+        let references: Vec<Row> = self.rows.iter().filter(|row| row.system == system).cloned().collect();
+        for row in &mut self.rows {
+            let compared = references.iter().find(|other| other.case == row.case).and_then(|other| self.by.figure(other));
+            if let Some((own, compared)) = self.by.figure(row).zip(compared).filter(|(_, compared)| *compared > 0.0) {
+                row.other_ratios.insert(system.to_owned(), own / compared);
+            }
+        }
+        self
     }
 }
 
@@ -136,22 +160,22 @@ fn middle(mut figures: Vec<f64>) -> Option<f64> {
 
 /// The results of one run.
 #[derive(Clone, Debug, Default, Serialize)]
-pub struct Report {
-    pub setup: Vec<Fact>,
-    pub sections: Vec<Section>,
+pub(crate) struct Report {
+    pub(crate) setup: Vec<Fact>,
+    pub(crate) sections: Vec<Section>,
 }
 
 impl Report {
-    pub fn fact(&mut self, name: &str, fact: impl Into<String>) {
+    pub(crate) fn fact(&mut self, name: &str, fact: impl Into<String>) {
         self.setup.push(Fact { name: name.to_owned(), fact: fact.into() });
     }
 
-    pub fn json(&self) -> String {
+    pub(crate) fn json(&self) -> String {
         serde_json::to_string_pretty(self).expect("text and numbers")
     }
 
     /// Writes Markdown with a list of the facts and a table for each section. Columns that are empty in all rows are left out.
-    pub fn markdown(&self) -> String {
+    pub(crate) fn markdown(&self) -> String {
         let mut text = String::from("# Cinnabar beside etcd and Redis\n\n");
         for Fact { name, fact } in &self.setup {
             let _ = writeln!(text, "- {name}: {fact}");
@@ -181,11 +205,13 @@ fn table(section: &Section) -> String {
         ("at p99".into(), |row| row.p99_ratio.map(|ratio| format!("{ratio:.2}"))),
     ];
     let used: Vec<_> = columns.iter().filter(|(_, cell)| section.rows.iter().any(|row| cell(row).is_some())).collect();
+    let others: BTreeSet<&String> = section.rows.iter().flat_map(|row| row.other_ratios.keys()).collect();
     let line = |cells: Vec<String>| format!("| {} |\n", cells.join(" | "));
-    let mut text = line(used.iter().map(|(name, _)| name.clone()).collect());
-    text += &line(used.iter().map(|_| "---".to_owned()).collect());
+    let mut text = line(used.iter().map(|(name, _)| name.clone()).chain(others.iter().map(|system| format!("to {system}"))).collect());
+    text += &line(vec!["---".to_owned(); used.len() + others.len()]);
     for row in &section.rows {
-        text += &line(used.iter().map(|(_, cell)| cell(row).unwrap_or_default()).collect());
+        let ratios = others.iter().map(|system| row.other_ratios.get(*system).map(|ratio| format!("{ratio:.2}")));
+        text += &line(used.iter().map(|(_, cell)| cell(row)).chain(ratios).map(Option::unwrap_or_default).collect());
     }
     text
 }
@@ -267,6 +293,8 @@ mod tests {
         assert!((by_time.rows[1].ratio.unwrap() - 1.0 / 3.0).abs() < 1e-9);
         assert!((by_time.rows[1].p99_ratio.unwrap() - 1.0 / 3.0).abs() < 1e-9);
         assert!(section.rows.iter().all(|row| row.p99_ratio.is_none()));
+        let both = section.with_ratios_to("cinnabar").with_ratios_to("absent");
+        assert_eq!(both.rows[0].other_ratios, BTreeMap::from([("cinnabar".to_owned(), 1.0 / 3.0)]));
     }
 
     #[test]

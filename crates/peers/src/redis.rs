@@ -4,10 +4,9 @@ use std::path::{Path, PathBuf};
 
 use redis::aio::MultiplexedConnection;
 
-use super::process::Peer;
-use crate::process::until;
+use crate::process::{Peer, until};
 
-pub(super) struct Redis {
+pub(crate) struct Redis {
     server: Option<Peer>,
     programs: PathBuf,
     arguments: Vec<String>,
@@ -17,7 +16,7 @@ pub(super) struct Redis {
 impl Redis {
     /// Starts Redis with its socket in `folder`. With `durable` it keeps a log and syncs it once a second, as is usual. Otherwise it keeps
     /// nothing on disk.
-    pub(super) async fn start(programs: &Path, folder: &Path, durable: bool) -> Self {
+    pub(crate) async fn start(programs: &Path, folder: &Path, durable: bool) -> Self {
         let socket = folder.join("redis.sock");
         let arguments = [
             ("port", "0".to_owned()),
@@ -34,7 +33,7 @@ impl Redis {
     }
 
     /// Kills the server if it runs, starts it, and waits until it answers.
-    pub(super) async fn restart(&mut self) {
+    pub(crate) async fn restart(&mut self) {
         self.server = None;
         let log = self.socket.with_extension("log");
         let server = self.server.insert(Peer::start(&self.programs, "redis-server", &self.arguments, &log));
@@ -46,12 +45,12 @@ impl Redis {
         .await;
     }
 
-    pub(super) fn pids(&self) -> Vec<u32> {
+    pub(crate) fn pids(&self) -> Vec<u32> {
         self.server.iter().map(Peer::pid).collect()
     }
 
     /// Opens a connection for one caller.
-    pub(super) async fn connection(&self) -> Connection {
+    pub(crate) async fn connection(&self) -> Connection {
         Connection(connect(&self.socket).await.expect("Redis takes connections"))
     }
 }
@@ -61,20 +60,20 @@ async fn connect(socket: &Path) -> redis::RedisResult<MultiplexedConnection> {
 }
 
 #[derive(Clone)]
-pub(super) struct Connection(MultiplexedConnection);
+pub(crate) struct Connection(MultiplexedConnection);
 
 impl Connection {
-    pub(super) async fn set(&mut self, key: String, value: Vec<u8>) {
+    pub(crate) async fn set(&mut self, key: String, value: Vec<u8>) {
         redis::cmd("SET").arg(key).arg(value).query_async::<()>(&mut self.0).await.expect("a SET of Redis");
     }
 
     /// Reads one key and returns the length of its value.
-    pub(super) async fn get(&mut self, key: String) -> usize {
+    pub(crate) async fn get(&mut self, key: String) -> usize {
         redis::cmd("GET").arg(key).query_async::<Vec<u8>>(&mut self.0).await.expect("a GET of Redis").len()
     }
 
     /// Reads several keys in one pipeline, and returns the sum of the lengths of their values.
-    pub(super) async fn get_all(&mut self, keys: Vec<String>) -> usize {
+    pub(crate) async fn get_all(&mut self, keys: Vec<String>) -> usize {
         let mut pipe = redis::pipe();
         keys.into_iter().for_each(|key| _ = pipe.get(key));
         pipe.query_async::<Vec<Vec<u8>>>(&mut self.0).await.expect("GETs of Redis").iter().map(Vec::len).sum()

@@ -10,18 +10,19 @@ use std::{
     time::Duration,
 };
 
+use bench::{coarse_processor_time, processor_time};
 use runtime::RealClock;
 use seams::Clock;
 use tokio::sync::Semaphore;
 
-use super::{
+use crate::{
     callers::Times,
     edges::{Edges, Moment},
     etcd::Etcd,
     ours::Ours,
-    process::processor_time,
+    plan::{Plan, key, people},
+    process::PATIENCE,
     report::{By, Row, Section},
-    run::{Plan, key, own_time, people},
 };
 
 /// This folder is in memory. Real edges would each have a disk of their own, but here a hundred of them would have to share one.
@@ -29,7 +30,7 @@ const MEMORY: &str = "/dev/shm";
 /// This many puts come before those that are timed.
 const WARM_UP: u32 = 10;
 
-pub(super) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> Section {
+pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> Section {
     let mut rounds = Vec::new();
     for round in 1..=plan.rounds {
         let mut rows = Vec::new();
@@ -84,13 +85,13 @@ struct Spent {
 
 impl Spent {
     fn until_now(pids: Vec<u32>) -> Self {
-        Self { servers: processor_time(&pids), own: own_time(), pids }
+        Self { servers: coarse_processor_time(&pids), own: processor_time(), pids }
     }
 
     /// Returns the time used since then, divided by the number of puts.
     fn by_each(self, puts: u32) -> Cost {
         let each = |now: Duration, then: Duration| now.saturating_sub(then).as_secs_f64() * 1e6 / f64::from(puts.max(1));
-        Cost { servers: each(processor_time(&self.pids), self.servers), own: each(own_time(), self.own) }
+        Cost { servers: each(coarse_processor_time(&self.pids), self.servers), own: each(processor_time(), self.own) }
     }
 }
 
@@ -120,7 +121,7 @@ async fn watched(plan: &Plan, watchers: u32) -> Row {
         }
         sent.store(u64::try_from(clock.monotonic().as_nanos()).expect("an uptime"), Ordering::Release);
         writer.put(0, key(0), plan.value()).await;
-        let all = tokio::time::timeout(crate::process::PATIENCE, seen.acquire_many(watchers)).await.expect("every watcher sees every put");
+        let all = tokio::time::timeout(PATIENCE, seen.acquire_many(watchers)).await.expect("every watcher sees every put");
         all.expect("an open semaphore").forget();
     }
     let cost = spent.by_each(plan.puts);
@@ -130,10 +131,8 @@ async fn watched(plan: &Plan, watchers: u32) -> Row {
 }
 
 async fn followed(plan: &Plan, count: u32, data: &Path, where_to: &str) -> [Row; 2] {
-    let mut ours = Ours::start(0, 16).await;
-    ours.create(0..1, || plan.value()).await;
+    let ours = Ours::start(plan, 1).await;
     let edges = Edges::start(&ours, count, data).await;
-    let operator = ours.operator(1).await;
     let (mut verified, mut readable) = (Times::new(), Times::new());
     let pids = ours.voters().await;
     let mut spent = Spent::until_now(pids.clone());
@@ -142,7 +141,7 @@ async fn followed(plan: &Plan, count: u32, data: &Path, where_to: &str) -> [Row;
             spent = Spent::until_now(pids.clone());
         }
         let sent = edges.now();
-        let (_, position) = operator.set(&key(0), &plan.value()).await;
+        let position = ours.records.set(0).await.expect("a write");
         edges.all_readable(position).await;
         if number >= WARM_UP {
             edges.moments(Moment::Verified, position).for_each(|at| verified.record(at.saturating_sub(sent)));

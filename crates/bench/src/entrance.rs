@@ -1,0 +1,64 @@
+//! Lets many nodes join a cluster in a short time. They share one token, and come through a [`Proxy`], each from an address of its own.
+
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use anyhow::{Context, Result};
+use client::Client;
+use enrol::{JoinOptions, Joined, Layout, NodeKey};
+use runtime::{OsEntropy, RealClock, RealDisk};
+use state::record::NodeRole;
+use types::NodeName;
+use wire::v1;
+
+use crate::proxy::Proxy;
+
+/// A join token, and the way to a control node.
+pub struct Entrance {
+    token: PathBuf,
+    proxy: Proxy,
+}
+
+impl Entrance {
+    /// Creates a join token for this many nodes, and writes it to the file `token`.
+    pub(crate) async fn open(operator: &Client, control: SocketAddr, role: v1::NodeRole, uses: u32, token: PathBuf) -> Result<Self> {
+        let request = v1::CreateJoinTokenRequest { role: role.into(), uses, ..Default::default() };
+        let text = zeroize::Zeroizing::new(operator.create_join_token(request).await.context("cannot make a join token")?.token);
+        runtime::write_secret_file(&token, text.as_bytes())?;
+        Ok(Self { token, proxy: Proxy::open(control, Duration::ZERO).await? })
+    }
+
+    pub(crate) fn token_file(&self) -> &Path {
+        &self.token
+    }
+
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.proxy.address()
+    }
+
+    /// Makes the keys of an edge, and gets its certificate for `names`. The edge itself does not run for this.
+    pub async fn enrol_edge(&self, layout: &Layout, name: &NodeName, names: &[String]) -> Result<Joined> {
+        layout.make_folders(&RealDisk)?;
+        let (key, envelope_key) = (NodeKey::read_or_create(&layout.tls.key)?, enrol::envelope_key(&layout.envelope_key, &OsEntropy)?);
+        let options = JoinOptions {
+            layout,
+            token: &enrol::read_token(&self.token)?,
+            endpoints: &[self.address().to_string().parse()?],
+            role: NodeRole::Edge,
+            name,
+            names,
+            address: None,
+            key: &key,
+            envelope_key: envelope_key.public(),
+            signing_key: None,
+            replace: false,
+            clock: &RealClock::new(),
+            entropy: &OsEntropy,
+            disk: &RealDisk,
+        };
+        Box::pin(enrol::join(&options)).await.with_context(|| format!("{name} could not join"))
+    }
+}

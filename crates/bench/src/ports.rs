@@ -1,0 +1,34 @@
+//! Chooses loopback ports for servers that are stopped and started again.
+
+use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+
+use anyhow::{Result, bail};
+use runtime::OsEntropy;
+use seams::Entropy;
+
+/// These ports are below those that the system uses for outgoing connections, which begin at 32768 on Linux.
+const PORTS: std::ops::Range<u16> = 10_000..30_000;
+/// Try at most this many ports.
+const TRIES: u32 = 1000;
+/// A port is claimed by listening on it at this other address. So no other bench or test takes it while its server is down.
+const CLAIMS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
+
+/// Ports of 127.0.0.1, which stay claimed as long as this lives.
+#[derive(Default)]
+pub struct Ports(Vec<TcpListener>);
+
+impl Ports {
+    pub fn claim(&mut self) -> Result<SocketAddr> {
+        for _ in 0..TRIES {
+            let port = PORTS.start + u16::from_be_bytes(OsEntropy::bytes()) % (PORTS.end - PORTS.start);
+            let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+            if let Ok(claim) = TcpListener::bind((CLAIMS, port))
+                && TcpListener::bind(address).is_ok()
+            {
+                self.0.push(claim);
+                return Ok(address);
+            }
+        }
+        bail!("no free loopback port from {} to {}", PORTS.start, PORTS.end)
+    }
+}

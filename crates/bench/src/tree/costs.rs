@@ -1,0 +1,194 @@
+//! Measures the processor time that a change costs the control plane, a node that feeds others, and an edge.
+
+use std::{path::Path, time::Duration};
+
+use anyhow::Result;
+use seams::Clock;
+
+use super::{
+    light::{Followers, Identities, Upstream},
+    stage::{Run, Stage, compare, edge_name, relay_name, rotate, to_us},
+};
+use crate::{
+    report::{Latencies, Measurement, Report},
+    usage::{self, Usage},
+};
+
+/// The row `control` makes this many changes a second. More would fill two cores with the 1,000 followers and their relays.
+const CONTROL_RATE: u32 = 10;
+/// The other rows make this many. Each change is then alone, and no node can batch it with the next.
+const LONE_RATE: u32 = 20;
+/// A node gets this long to return memory after its streams have caught up.
+const MEMORY_SETTLES: Duration = Duration::from_secs(1);
+
+/// The costs at the control plane, in microseconds of all voters together.
+struct ControlCost {
+    change: f64,
+    change_with_receipt: f64,
+    receipts: Latencies,
+}
+
+pub(super) async fn measure_control(run: &Run<'_>, report: &mut Report) -> Result<()> {
+    let (relays, edges) = (run.sizes.relays, run.sizes.edges_behind_relays);
+    let beside = match run.beside {
+        Some(program) => Some(measure_direct_edges(run, program).await?.2),
+        None => None,
+    };
+    let (mut stage, mut identities, direct) = measure_direct_edges(run, run.own).await?;
+    identities.grow(run, &stage.fleet, edges).await?;
+    let voters = stage.fleet.voter_addresses();
+    let addresses = run.add_relays(&mut stage.fleet, (0..relays).map(|number| rotate(&voters, number)).collect()).await?;
+    // Only the first follower fetches the state. The others begin where it stands, because 1,000 copies would take long and show nothing.
+    let mut followers = Followers::new(run.ground.clock);
+    for (number, identity) in identities.iter().enumerate() {
+        followers.add(identity, Upstream::Relay(addresses[number % relays]), followers.first_position())?;
+        if number == 0 {
+            followers.wait_for(stage.change_secret().await?).await?;
+        }
+    }
+    let tree = measure_voters(run, &mut stage, &followers, run.sizes.report_period).await?;
+
+    let (few, many) = (format!("{relays} direct edges"), format!("{edges} edges behind {relays} relays"));
+    let receipt = |what: &str, cost: &ControlCost| {
+        Measurement::new(format!("control: a change with its receipt, {what}"), 1, &cost.receipts, None)
+            .with_figure("cpu us", cost.change_with_receipt)
+    };
+    report.rows.extend([
+        compare(format!("control: a change, {few}"), "cpu us", direct.change, beside.as_ref().map(|cost| cost.change))?,
+        compare(format!("control: a change, {many}"), "cpu us", tree.change, None)?
+            .with_figure("ratio to direct", tree.change / direct.change),
+        receipt(&few, &direct),
+        receipt(&many, &tree),
+    ]);
+    report.fact(
+        "control",
+        format!(
+            "all that {} voters spend at {CONTROL_RATE} changes a second; behind relays for {:?}, so with a report of each edge. Voters and \
+             relays are whole. The edges are light followers in this process: real identities, sockets, TLS and signed reports, but no \
+             checks and no disk",
+            run.sizes.voters, run.sizes.report_period
+        ),
+    );
+    Ok(())
+}
+
+async fn measure_direct_edges(run: &Run<'_>, program: &Path) -> Result<(Stage, Identities, ControlCost)> {
+    let mut stage = run.start_stage(program, run.sizes.voters, run.secrets).await?;
+    let mut identities = Identities::default();
+    identities.grow(run, &stage.fleet, run.sizes.relays).await?;
+    let (voters, mut followers) = (stage.fleet.voter_addresses(), Followers::new(run.ground.clock));
+    for (identity, voter) in identities.iter().zip(voters.iter().cycle()) {
+        followers.add(identity, Upstream::Control(*voter), None)?;
+    }
+    let cost = measure_voters(run, &mut stage, &followers, run.sizes.report_period / 3).await?;
+    Ok((stage, identities, cost))
+}
+
+async fn measure_voters(run: &Run<'_>, stage: &mut Stage, followers: &Followers, length: Duration) -> Result<ControlCost> {
+    let (clock, bar) = (run.ground.clock, run.ground.bar("writing", 2));
+    let first = stage.change_secret().await?;
+    followers.wait_for(first).await?;
+    followers.wait_for_receipt(&stage.records, first).await?;
+    let (pids, streams) = (stage.voter_pids().await?, followers.streams());
+    let change = stage.measure_change(&pids, CONTROL_RATE, length).await?;
+    bar.inc(1);
+    let (usage, mut receipts) = (Usage::read(&pids), Latencies::new()?);
+    for _ in 0..run.sizes.receipts {
+        let sent = clock.monotonic();
+        let position = stage.change_secret().await?;
+        followers.wait_for_receipt(&stage.records, position).await?;
+        receipts.record(clock.monotonic() - sent);
+    }
+    let change_with_receipt = to_us(usage.spent_since()) / f64::from(run.sizes.receipts);
+    followers.check_unbroken(streams)?;
+    Ok(ControlCost { change, change_with_receipt, receipts })
+}
+
+/// The costs of one stream at the node that feeds it.
+struct StreamCost {
+    change_us: f64,
+    /// The node spends this on a change if it has no streams.
+    alone_us: f64,
+    memory_kib: f64,
+}
+
+pub(super) async fn measure_feeders(run: &Run<'_>, report: &mut Report) -> Result<()> {
+    let beside = match run.beside {
+        Some(program) => Some(measure_control_feeder(run, program).await?.2),
+        None => None,
+    };
+    let (mut stage, identities, control) = measure_control_feeder(run, run.own).await?;
+    let voters = stage.fleet.voter_addresses();
+    let address = run.add_relays(&mut stage.fleet, vec![voters]).await?[0];
+    let pid = stage.fleet.process(&relay_name(0))?.pid();
+    let relay = measure_streams(run, &mut stage, &identities, Upstream::Relay(address), pid).await?;
+    for (node, cost) in [("control node", control), ("relay", relay)] {
+        let (time, memory) = (beside.as_ref().map(|cost| cost.change_us), beside.as_ref().map(|cost| cost.memory_kib));
+        let row = compare(format!("feeder: {node}, for each edge and change"), "cpu us", cost.change_us, time)?;
+        report.rows.push(row.with_figure("cpu us without edges", cost.alone_us));
+        report.rows.push(compare(format!("feeder: {node}, memory of a stream"), "KiB", cost.memory_kib, memory)?);
+    }
+    report.fact(
+        "feeder",
+        format!(
+            "the node with {} streams minus the node with none, at {LONE_RATE} changes a second; memory after each has caught up {} secrets. \
+             The node is whole, and the edges are light followers. Beside both stands the other program's control node",
+            run.sizes.streams, run.sizes.caught_up_secrets
+        ),
+    );
+    Ok(())
+}
+
+async fn measure_control_feeder(run: &Run<'_>, program: &Path) -> Result<(Stage, Identities, StreamCost)> {
+    let mut stage = run.start_stage(program, 1, run.sizes.caught_up_secrets).await?;
+    let mut identities = Identities::default();
+    identities.grow(run, &stage.fleet, run.sizes.streams).await?;
+    let (address, pid) = (stage.fleet.voter_addresses()[0], stage.voter_pids().await?[0]);
+    let cost = measure_streams(run, &mut stage, &identities, Upstream::Control(address), pid).await?;
+    Ok((stage, identities, cost))
+}
+
+async fn measure_streams(run: &Run<'_>, stage: &mut Stage, identities: &Identities, feeder: Upstream, pid: u32) -> Result<StreamCost> {
+    let alone_us = run.measure_rounds(stage, &[pid], LONE_RATE).await?;
+    let (before, _) = usage::memory(pid);
+    let mut followers = Followers::new(run.ground.clock);
+    identities.iter().try_for_each(|identity| followers.add(identity, feeder, None))?;
+    followers.wait_for(stage.change_secret().await?).await?;
+    run.ground.clock.sleep(MEMORY_SETTLES.min(run.sizes.round)).await;
+    let (after, _) = usage::memory(pid);
+    let streams = followers.streams();
+    let feeding_us = run.measure_rounds(stage, &[pid], LONE_RATE).await?;
+    followers.wait_for(stage.change_secret().await?).await?;
+    followers.check_unbroken(streams)?;
+    let edges = run.sizes.streams as f64;
+    Ok(StreamCost { change_us: (feeding_us - alone_us) / edges, alone_us, memory_kib: (after as f64 - before as f64) / 1024.0 / edges })
+}
+
+pub(super) async fn measure_edge(run: &Run<'_>, report: &mut Report) -> Result<()> {
+    let beside = match run.beside {
+        Some(program) => Some(measure_lone_change(run, program).await?),
+        None => None,
+    };
+    let (change, idle) = measure_lone_change(run, run.own).await?;
+    report.rows.push(compare("edge: a lone change", "cpu us", change, beside.map(|(change, _)| change))?);
+    report.rows.push(compare("edge: a second without changes", "cpu us", idle, beside.map(|(_, idle)| idle))?);
+    report.fact(
+        "edge",
+        format!("one whole edge with {} secrets at one voter, {LONE_RATE} changes a second; its idle time is subtracted", run.secrets),
+    );
+    Ok(())
+}
+
+/// Returns the microseconds that an edge spends on a change, and on an idle second.
+async fn measure_lone_change(run: &Run<'_>, program: &Path) -> Result<(f64, f64)> {
+    let mut stage = run.start_stage(program, 1, run.secrets).await?;
+    stage.fleet.grow_edges(1, &run.ground.bar("starting an edge", 1)).await?;
+    let pids = stage.fleet.pids(&[edge_name(0)])?;
+    // The edge may still be filling its table.
+    run.ground.clock.sleep(run.sizes.round).await;
+    let idle = stage.measure_idle(&pids, run.sizes.round).await;
+    let busy = run.measure_rounds(&mut stage, &pids, LONE_RATE).await?;
+    let last = stage.change_secret().await?;
+    stage.records.wait_live(last).await?;
+    Ok((busy - idle / f64::from(LONE_RATE), idle))
+}

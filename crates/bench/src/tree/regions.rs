@@ -1,0 +1,255 @@
+//! Measures the time from a commit until the change is readable at the last edge of several distant regions.
+//!
+//! Each region has two relays, which reach the voters through delaying proxies. Its edges reach only these relays, without a delay. The
+//! edges of the other program follow the voters through the proxies themselves. At each edge, a watch takes the time when a change is
+//! readable, and a reader checks that the positions of its answers never go back.
+
+use std::{convert::Infallible, path::Path, sync::Arc, time::Duration};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use client::Client;
+use indicatif::ProgressBar;
+use parking_lot::Mutex;
+use runtime::RealClock;
+use seams::Clock;
+use tokio::task::JoinSet;
+use types::Position;
+use wire::v1;
+
+use super::stage::{Run, Stage, edge_name, relay_name, rotate};
+use crate::{
+    fleet::{Fleet, Place},
+    proxy::Proxy,
+    records::Records,
+    report::{Latencies, Measurement, Report},
+};
+
+const RELAYS_IN_REGION: usize = 2;
+/// A write is sent this often, or when the one before was answered.
+const WRITE_EVERY: Duration = Duration::from_millis(50);
+/// Each edge's reader asks this often.
+const READ_EVERY: Duration = Duration::from_millis(100);
+/// The last change must be readable everywhere within this time.
+const PATIENCE: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Trouble {
+    None,
+    Relays,
+    Leaders,
+}
+
+impl Trouble {
+    const fn describe(self) -> &'static str {
+        match self {
+            Self::None => "calm",
+            Self::Relays => "a relay is killed every 3 s",
+            Self::Leaders => "the leader is killed every 5 s",
+        }
+    }
+}
+
+/// The times until changes were readable at the last edge.
+struct Delays {
+    from_commit: Latencies,
+    from_sent: Latencies,
+    failed_writes: u32,
+}
+
+pub(super) async fn measure(run: &Run<'_>, report: &mut Report) -> Result<()> {
+    let beside = match run.beside {
+        Some(program) => measure_program(run, program, &[Trouble::None, Trouble::Leaders]).await?,
+        None => Vec::new(),
+    };
+    let (delays, edges) = (run.sizes.delays_ms, run.sizes.delays_ms.len() * run.sizes.edges_in_region);
+    let slowest_us = delays.iter().copied().max().unwrap_or(1) as f64 * 1000.0;
+    let summarise = |what: String, latencies: &Latencies| Measurement::new(what, edges as u32, latencies, None);
+    for (trouble, own) in measure_program(run, run.own, &[Trouble::None, Trouble::Relays, Trouble::Leaders]).await? {
+        let row = summarise(format!("regions: {}", trouble.describe()), &own.from_commit);
+        let (p99_us, failed) = (row.p99_us, f64::from(own.failed_writes));
+        let row = row.with_figure("ratio of p99 to the path", p99_us / slowest_us);
+        report.rows.push(if failed > 0.0 { row.with_figure("failed writes", failed) } else { row });
+        report.rows.push(summarise("from sending the write".to_owned(), &own.from_sent).part_of(edges as u32));
+        if let Some((_, beside)) = beside.iter().find(|(other, _)| *other == trouble) {
+            let row = summarise("beside, without relays".to_owned(), &beside.from_commit).part_of(edges as u32);
+            let ratio = p99_us / row.p99_us;
+            report.rows.push(row.with_figure("ratio of p99", ratio));
+        }
+    }
+    report.fact(
+        "regions",
+        format!(
+            "from the answer to a write until a watch at the last of {edges} edges has the value; no reader went back. All nodes are whole: \
+             {} voters, and {RELAYS_IN_REGION} relays in each region. Proxies delay each direction by {delays:?} ms, and lose nothing",
+            run.sizes.voters
+        ),
+    );
+    Ok(())
+}
+
+/// Builds the regions, and measures them in each trouble. They get relays if relays are to be killed.
+async fn measure_program(run: &Run<'_>, program: &Path, troubles: &[Trouble]) -> Result<Vec<(Trouble, Delays)>> {
+    let Stage { mut fleet, mut records, .. } = run.start_stage(program, run.sizes.voters, 1).await?;
+    records.bind(1, 1, &ProgressBar::hidden()).await?;
+    let (mut proxies, mut regions) = (Vec::new(), Vec::new());
+    for &delay in run.sizes.delays_ms {
+        let first = proxies.len();
+        for voter in fleet.voter_addresses() {
+            proxies.push(Proxy::open(voter, Duration::from_millis(delay)).await?);
+        }
+        regions.push(proxies[first..].iter().map(Proxy::address).collect::<Vec<_>>());
+    }
+    let has_relays = troubles.contains(&Trouble::Relays);
+    if has_relays {
+        let upstreams = (0..regions.len() * RELAYS_IN_REGION).map(|number| rotate(&regions[number / RELAYS_IN_REGION], number));
+        let relays = run.add_relays(&mut fleet, upstreams.collect()).await?;
+        regions = relays.chunks(RELAYS_IN_REGION).map(<[_]>::to_vec).collect();
+    }
+    let edges = regions.len() * run.sizes.edges_in_region;
+    let places = (0..edges).map(|number| {
+        let upstreams = rotate(&regions[number / run.sizes.edges_in_region], number);
+        let place =
+            if has_relays { Place { relays: upstreams, ..Place::default() } } else { Place { controls: upstreams, ..Place::default() } };
+        (edge_name(number), place)
+    });
+    fleet.add_edges(places.collect(), &run.ground.bar("starting edges", edges as u64)).await?;
+
+    let mut readers = Readers::start(&fleet, &records, edges, run.ground.clock)?;
+    let (bar, mut measured) = (run.ground.bar("writing to regions", troubles.len() as u64), Vec::new());
+    for &trouble in troubles {
+        readers.wait_for(records.set(0).await?).await?;
+        let end = run.ground.clock.monotonic() + run.sizes.phase;
+        let (written, troubled) = tokio::join!(write_until(run.ground.clock, &records, end), make_trouble(run, &mut fleet, trouble, end));
+        troubled?;
+        measured.push((trouble, readers.measure(written).await?));
+        bar.inc(1);
+    }
+    Ok(measured)
+}
+
+struct Write {
+    sent: Duration,
+    /// The commit came just before this, by the way of the answer over loopback.
+    answered: Duration,
+    position: Position,
+}
+
+async fn write_until(clock: RealClock, records: &Records, end: Duration) -> Vec<Result<Write>> {
+    let mut writes = Vec::new();
+    while writes.is_empty() || clock.monotonic() < end {
+        let sent = clock.monotonic();
+        writes.push(records.set(0).await.map(|position| Write { sent, answered: clock.monotonic(), position }));
+        clock.sleep((sent + WRITE_EVERY).saturating_sub(clock.monotonic())).await;
+    }
+    writes
+}
+
+/// Kills a node at regular times until `end`, and starts it again soon after.
+async fn make_trouble(run: &Run<'_>, fleet: &mut Fleet, trouble: Trouble, end: Duration) -> Result<()> {
+    let every = match trouble {
+        Trouble::None => return Ok(()),
+        Trouble::Relays => Duration::from_secs(3),
+        Trouble::Leaders => Duration::from_secs(5),
+    };
+    let (clock, every, regions) = (run.ground.clock, every.min(run.sizes.phase), run.sizes.delays_ms.len());
+    let mut due = clock.monotonic() + every / 5;
+    for turn in 0.. {
+        if due >= end {
+            break;
+        }
+        clock.sleep(due.saturating_sub(clock.monotonic())).await;
+        let victim = match trouble {
+            Trouble::Leaders => fleet.leader_first().await?.swap_remove(0),
+            _ => relay_name(turn % regions * RELAYS_IN_REGION),
+        };
+        fleet.kill_node(&victim)?;
+        clock.sleep(every / 2).await;
+        fleet.start_node(&victim).await?;
+        due += every;
+    }
+    Ok(())
+}
+
+/// The positions that a watch has seen, each with its time.
+type Seen = Arc<Mutex<Vec<(Position, Duration)>>>;
+
+/// A watch and a reader at each edge. They end only if something is wrong.
+struct Readers {
+    clock: RealClock,
+    seen: Vec<Seen>,
+    running: JoinSet<Result<Infallible>>,
+}
+
+impl Readers {
+    fn start(fleet: &Fleet, records: &Records, edges: usize, clock: RealClock) -> Result<Self> {
+        let mut readers = Self { clock, seen: Vec::new(), running: JoinSet::new() };
+        for number in 0..edges {
+            let (client, seen) = (launch::cluster::consumer(&fleet.socket(&edge_name(number)), 1)?, Seen::default());
+            readers.running.spawn(watch_edge(client.clone(), records.request(0), clock, seen.clone()));
+            readers.running.spawn(read_edge(client, records.request(0), clock));
+            readers.seen.push(seen);
+        }
+        Ok(readers)
+    }
+
+    /// Waits until every watch has seen `position`. Returns when the last one saw it.
+    async fn wait_for(&mut self, position: Position) -> Result<Duration> {
+        let deadline = self.clock.monotonic() + PATIENCE;
+        loop {
+            if let Some(ended) = self.running.try_join_next() {
+                let Err(error) = ended?;
+                return Err(error);
+            }
+            let times = self.seen.iter().map(|seen| {
+                let seen = seen.lock();
+                seen.get(seen.partition_point(|(seen, _)| *seen < position)).map(|(_, time)| *time)
+            });
+            if let Some(times) = times.collect::<Option<Vec<_>>>() {
+                return times.into_iter().max().context("there is no edge");
+            }
+            ensure!(self.clock.monotonic() < deadline, "{position} did not become readable at every edge");
+            self.clock.sleep(READ_EVERY).await;
+        }
+    }
+
+    async fn measure(&mut self, writes: Vec<Result<Write>>) -> Result<Delays> {
+        let mut delays = Delays { from_commit: Latencies::new()?, from_sent: Latencies::new()?, failed_writes: 0 };
+        for write in writes {
+            let Ok(Write { sent, answered, position }) = write else {
+                delays.failed_writes += 1;
+                continue;
+            };
+            let readable = self.wait_for(position).await?;
+            delays.from_commit.record(readable.saturating_sub(answered));
+            delays.from_sent.record(readable.saturating_sub(sent));
+        }
+        ensure!(delays.from_commit.count() > 0, "every write failed");
+        Ok(delays)
+    }
+}
+
+async fn watch_edge(client: Client, request: v1::GetRequest, clock: RealClock, seen: Seen) -> Result<Infallible> {
+    let (mut watch, mut last) = (client.watch(request), Position::default());
+    loop {
+        let found = watch.next().await?.map_err(|error| anyhow!("an edge refused a watch: {error}"))?;
+        last = check_order(last, &found)?;
+        seen.lock().push((last, clock.monotonic()));
+    }
+}
+
+async fn read_edge(client: Client, request: v1::GetRequest, clock: RealClock) -> Result<Infallible> {
+    let mut last = Position::default();
+    loop {
+        last = check_order(last, &client.get(request.clone()).await.context("an edge refused a lookup")?)?;
+        clock.sleep(READ_EVERY).await;
+    }
+}
+
+/// Returns the position of an answer, unless it is before the last one.
+fn check_order(last: Position, found: &v1::Found) -> Result<Position> {
+    match found.position.map(Position::from) {
+        Some(position) if position >= last => Ok(position),
+        Some(position) => bail!("a reader at {} went back from {last} to {position}", found.edge),
+        None => bail!("an answer names no position"),
+    }
+}

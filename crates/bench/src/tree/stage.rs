@@ -1,0 +1,190 @@
+//! The parts that all rows share: their sizes, and a filled cluster that takes changes at a steady pace.
+
+use std::{net::SocketAddr, path::Path, time::Duration};
+
+use anyhow::Result;
+use runtime::RealClock;
+use seams::Clock;
+use types::Position;
+
+use crate::{
+    fleet::{Fleet, Place},
+    ground::Ground,
+    records::Records,
+    report::{Measurement, median},
+    usage::Usage,
+};
+
+/// Nodes get this long to finish what came before a measurement.
+const SETTLE: Duration = Duration::from_millis(300);
+
+#[derive(Clone, Copy)]
+pub(super) struct Sizes {
+    pub(super) voters: u8,
+    /// The row `control` has this many relays, and compares them with as many direct edges.
+    pub(super) relays: usize,
+    pub(super) edges_behind_relays: usize,
+    /// Each edge behind a relay reports once in this time. A shorter measurement could miss all reports.
+    pub(super) report_period: Duration,
+    pub(super) receipts: u32,
+    /// The row `feeder` has this many streams, and each catches up this many secrets.
+    pub(super) streams: usize,
+    pub(super) caught_up_secrets: u32,
+    /// The length of one round of a measurement of processor time.
+    pub(super) round: Duration,
+    pub(super) bootstrap_secrets: u32,
+    /// The time in milliseconds from the control plane to each region.
+    pub(super) delays_ms: &'static [u64],
+    pub(super) edges_in_region: usize,
+    /// The length of each measurement of the regions.
+    pub(super) phase: Duration,
+    pub(super) storm_relays: usize,
+    pub(super) storm_edges: usize,
+}
+
+impl Sizes {
+    pub(super) const FULL: Self = Self {
+        voters: 3,
+        relays: 10,
+        edges_behind_relays: 1000,
+        report_period: Duration::from_secs(30),
+        receipts: 10,
+        streams: 100,
+        caught_up_secrets: 3000,
+        round: Duration::from_secs(2),
+        bootstrap_secrets: 100_000,
+        delays_ms: &[170, 130, 90, 50, 20],
+        edges_in_region: 5,
+        phase: Duration::from_secs(15),
+        storm_relays: 4,
+        storm_edges: 200,
+    };
+    pub(super) const TINY: Self = Self {
+        voters: 1,
+        relays: 2,
+        edges_behind_relays: 4,
+        report_period: Duration::from_millis(300),
+        receipts: 1,
+        streams: 2,
+        caught_up_secrets: 20,
+        round: Duration::from_millis(200),
+        bootstrap_secrets: 20,
+        delays_ms: &[20],
+        edges_in_region: 2,
+        phase: Duration::from_secs(1),
+        storm_relays: 1,
+        storm_edges: 3,
+    };
+}
+
+/// The settings of one run.
+pub(super) struct Run<'a> {
+    pub(super) ground: &'a Ground,
+    pub(super) own: &'a Path,
+    pub(super) beside: Option<&'a Path>,
+    pub(super) sizes: Sizes,
+    pub(super) secrets: u32,
+    pub(super) value_bytes: u32,
+}
+
+impl Run<'_> {
+    /// Starts voters of `program`, and creates this many secrets.
+    pub(super) async fn start_stage(&self, program: &Path, voters: u8, secrets: u32) -> Result<Stage> {
+        self.fill(Fleet::start(program, self.ground.folder(), voters).await?, secrets).await
+    }
+
+    pub(super) async fn fill(&self, fleet: Fleet, secrets: u32) -> Result<Stage> {
+        let bar = self.ground.bar("filling a cluster", u64::from(secrets));
+        let operator = fleet.client(&fleet.leader_first().await?, 1)?;
+        let records = Records::begin(operator, fleet.account().to_owned(), secrets, self.value_bytes).await?;
+        records.fill(secrets, &bar).await?;
+        Ok(Stage { fleet, records, clock: self.ground.clock, secrets, changes: 0 })
+    }
+
+    /// Starts a relay for each list of control nodes. They are named by [`relay_name`]. Returns their addresses.
+    pub(super) async fn add_relays(&self, fleet: &mut Fleet, upstreams: Vec<Vec<SocketAddr>>) -> Result<Vec<SocketAddr>> {
+        let addresses = upstreams.iter().map(|_| fleet.claim_port()).collect::<Result<Vec<_>>>()?;
+        let places = upstreams.into_iter().zip(&addresses).map(|(controls, at)| Place { controls, listen: Some(*at), relays: Vec::new() });
+        let relays = places.enumerate().map(|(number, place)| (relay_name(number), place)).collect();
+        fleet.add_edges(relays, &self.ground.bar("starting relays", addresses.len() as u64)).await?;
+        Ok(addresses)
+    }
+
+    /// Returns the median over the rounds of the microseconds that these processes spend on a change.
+    pub(super) async fn measure_rounds(&self, stage: &mut Stage, pids: &[u32], rate: u32) -> Result<f64> {
+        let (bar, mut rounds) = (self.ground.bar("writing", u64::from(self.ground.rounds)), Vec::new());
+        for _ in 0..self.ground.rounds {
+            rounds.push(stage.measure_change(pids, rate, self.sizes.round).await?);
+            bar.inc(1);
+        }
+        Ok(median(rounds))
+    }
+}
+
+/// A cluster with secrets.
+pub(super) struct Stage {
+    pub(super) fleet: Fleet,
+    pub(super) records: Records,
+    clock: RealClock,
+    secrets: u32,
+    changes: u32,
+}
+
+impl Stage {
+    /// Changes the next secret. They take turns, so that none collects many versions.
+    pub(super) async fn change_secret(&mut self) -> Result<Position> {
+        self.changes += 1;
+        self.records.set(self.changes % self.secrets).await
+    }
+
+    /// Makes `rate` changes a second for a time. Returns the microseconds that these processes spent meanwhile, for each change.
+    pub(super) async fn measure_change(&mut self, pids: &[u32], rate: u32, length: Duration) -> Result<f64> {
+        let pause = Duration::from_secs(1) / rate;
+        let changes = (length.div_duration_f64(pause).round() as u32).max(1);
+        self.clock.sleep(SETTLE).await;
+        let (usage, began) = (Usage::read(pids), self.clock.monotonic());
+        for number in 1..=changes {
+            self.change_secret().await?;
+            self.clock.sleep((began + pause * number).saturating_sub(self.clock.monotonic())).await;
+        }
+        Ok(to_us(usage.spent_since()) / f64::from(changes))
+    }
+
+    /// Makes no change for a time. Returns the microseconds that these processes spent in each second.
+    pub(super) async fn measure_idle(&self, pids: &[u32], length: Duration) -> f64 {
+        self.clock.sleep(SETTLE).await;
+        let (usage, began) = (Usage::read(pids), self.clock.monotonic());
+        self.clock.sleep(length).await;
+        to_us(usage.spent_since()) / (self.clock.monotonic() - began).as_secs_f64()
+    }
+
+    pub(super) async fn voter_pids(&self) -> Result<Vec<u32>> {
+        self.fleet.pids(&self.fleet.leader_first().await?)
+    }
+}
+
+pub(super) fn relay_name(number: usize) -> String {
+    format!("relay-{}", number + 1)
+}
+
+pub(super) fn edge_name(number: usize) -> String {
+    format!("edge-{}", number + 1)
+}
+
+/// Returns the list with the entry at `first` in front, so that nodes with different numbers prefer different upstreams.
+pub(super) fn rotate(addresses: &[SocketAddr], first: usize) -> Vec<SocketAddr> {
+    addresses.iter().cycle().skip(first % addresses.len().max(1)).take(addresses.len()).copied().collect()
+}
+
+pub(super) fn to_us(time: Duration) -> f64 {
+    time.as_secs_f64() * 1e6
+}
+
+/// Makes a row with one figure. If the other program has that figure too, the row also gets it, and the ratio.
+pub(super) fn compare(what: impl Into<String>, unit: &'static str, own: f64, beside: Option<f64>) -> Result<Measurement> {
+    let row = Measurement::state(what)?.with_figure(unit, own);
+    Ok(match beside {
+        Some(beside) => row.with_figure("beside", beside).with_figure("ratio", own / beside),
+        None => row,
+    })
+}

@@ -1,0 +1,156 @@
+//! Runs a cluster of Cinnabar with three voters and perhaps an edge, each in a process of its own, and has callers for the edge.
+
+use bench::{Fleet, Records};
+use bytes::Bytes;
+use client::{Client, Config, Frames, Replies, Requests};
+use http_body_util::{BodyExt, Empty};
+use hyper::{Request, client::conn::http1, header::HOST};
+use hyper_util::rt::TokioIo;
+use indicatif::ProgressBar;
+use tokio::net::UnixStream;
+use wire::v1;
+
+use crate::{
+    plan::{Plan, key},
+    process::PATIENCE,
+};
+
+/// All lookups go to this edge.
+const EDGE: &str = "edge-1";
+
+pub(crate) struct Ours {
+    pub(crate) fleet: Fleet,
+    pub(crate) records: Records,
+}
+
+impl Ours {
+    /// Starts three voters, and creates this many secrets.
+    pub(crate) async fn start(plan: &Plan, secrets: u32) -> Self {
+        let fleet = Fleet::start(&plan.cinnabar, &plan.data, 3).await.expect("three voters");
+        let operator = fleet.client(&fleet.leader_first().await.expect("a leader"), 1).expect("a client");
+        let records = Records::begin(operator, fleet.account().to_owned(), secrets, plan.value_bytes).await.expect("a store");
+        let records = records.without_comments();
+        records.fill(secrets, &ProgressBar::hidden()).await.expect("secrets");
+        Self { fleet, records }
+    }
+
+    /// Makes an operator's client that talks to the leader.
+    pub(crate) async fn leader(&self, connections: u32) -> Client {
+        let names = self.fleet.leader_first().await.expect("a leader");
+        self.fleet.client(&names[..1], connections as usize).expect("a client")
+    }
+
+    /// Returns the process ids of the voters, with the leader's first.
+    pub(crate) async fn voters(&self) -> Vec<u32> {
+        self.fleet.pids(&self.fleet.leader_first().await.expect("a leader")).expect("the voters run")
+    }
+
+    /// Binds the first `keys` secrets, and starts an edge that has them. Returns its process id.
+    pub(crate) async fn add_edge(&mut self, keys: u32) -> u32 {
+        self.records.bind(keys, 1, &ProgressBar::hidden()).await.expect("bindings");
+        self.fleet.grow_edges(1, &ProgressBar::hidden()).await.expect("an edge");
+        self.records.wait_live(self.records.set(0).await.expect("a write")).await.expect("a receipt");
+        self.fleet.pids(&[EDGE.to_owned()]).expect("the edge runs")[0]
+    }
+
+    /// Makes a reader that speaks gRPC at the edge's socket.
+    pub(crate) fn reader(&self, connections: u32) -> Reader {
+        let client = Client::new(Config::unix(self.fleet.socket(EDGE)).connections(connections as usize)).expect("a client");
+        Reader { client, records: self.records.clone() }
+    }
+}
+
+/// Clones share the connections.
+#[derive(Clone)]
+pub(crate) struct Reader {
+    client: Client,
+    records: Records,
+}
+
+impl Reader {
+    /// Looks up one key and returns the length of its value.
+    pub(crate) async fn get(&self, number: u32) -> usize {
+        self.client.get(self.records.request(number)).await.expect("a lookup").value.len()
+    }
+}
+
+/// One caller's connection to the edge's socket, which speaks HTTP/1.1. The client is hyper, on which most Rust programs build.
+pub(crate) struct PlainHttp {
+    sender: http1::SendRequest<Empty<Bytes>>,
+    /// The path of a lookup, up to the name of the binding.
+    prefix: String,
+}
+
+impl PlainHttp {
+    pub(crate) async fn open(ours: &Ours) -> Self {
+        let stream = UnixStream::connect(ours.fleet.socket(EDGE)).await.expect("a connection");
+        let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.expect("a connection in HTTP");
+        tokio::spawn(connection);
+        let v1::ConsumerRef { name, .. } = ours.records.request(0).consumer.unwrap_or_default();
+        Self { sender, prefix: format!("/v1/consumers/worker/{name}/secrets/") }
+    }
+
+    /// Looks up one key and returns the length of its value.
+    pub(crate) async fn get(&mut self, number: u32) -> usize {
+        let request = Request::get(format!("{}{}", self.prefix, key(number))).header(HOST, "edge").body(Empty::new()).expect("a request");
+        self.sender.ready().await.expect("the connection is open");
+        let answer = self.sender.send_request(request).await.expect("an answer");
+        assert!(answer.status().is_success(), "a lookup was answered with {}", answer.status());
+        answer.into_body().collect().await.expect("a value").to_bytes().len()
+    }
+}
+
+/// One caller's connection to the edge's socket, which speaks in frames.
+pub(crate) struct Framed {
+    records: Records,
+    frames: Frames,
+}
+
+impl Framed {
+    pub(crate) async fn open(ours: &Ours) -> Self {
+        let frames = Frames::open(&ours.fleet.socket(EDGE), None, PATIENCE).await.expect("a connection in frames");
+        Self { records: ours.records.clone(), frames }
+    }
+
+    /// Looks up one key and returns the length of its value.
+    pub(crate) async fn get(&mut self, number: u32) -> usize {
+        self.frames.get(self.records.request(number)).await.expect("a lookup").value.len()
+    }
+
+    /// Sends all lookups at once, and returns the sum of the lengths of their values.
+    pub(crate) async fn get_all(&mut self, numbers: Vec<u32>) -> usize {
+        let requests = numbers.into_iter().map(|number| self.records.request(number)).collect();
+        let outcomes = self.frames.get_each(requests).await.expect("an answer");
+        outcomes.into_iter().map(|outcome| outcome.expect("a value").value.len()).sum()
+    }
+}
+
+/// One caller's gRPC stream with several lookups on their way.
+pub(crate) struct Pipelined {
+    records: Records,
+    requests: Requests,
+    replies: Replies,
+    tag: u64,
+}
+
+impl Pipelined {
+    pub(crate) async fn open(reader: &Reader, depth: u32) -> Self {
+        let (requests, replies) = reader.client.stream(depth as usize).await.expect("a stream");
+        Self { records: reader.records.clone(), requests, replies, tag: 0 }
+    }
+
+    /// Sends all lookups at once, and returns the sum of the lengths of their values.
+    pub(crate) async fn get_all(&mut self, numbers: Vec<u32>) -> usize {
+        let asked = numbers.len();
+        for number in numbers {
+            self.tag += 1;
+            self.requests.send(self.tag, self.records.request(number)).await.expect("the stream takes requests");
+        }
+        let mut bytes = 0;
+        for _ in 0..asked {
+            let (_, outcome) = self.replies.next().await.expect("the stream answers").expect("the stream goes on");
+            bytes += outcome.expect("a value").value.len();
+        }
+        bytes
+    }
+}

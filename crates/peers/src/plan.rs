@@ -1,0 +1,70 @@
+//! The settings of a comparison, and the names that all systems share.
+
+use std::{path::PathBuf, time::Duration};
+
+use runtime::OsEntropy;
+use seams::Entropy;
+
+/// Callers over HTTP/2 share this many connections. If there are fewer callers, each has its own.
+pub(crate) const CONNECTIONS: u32 = 4;
+/// The report's name for the second version of etcd.
+pub(crate) const OTHER_ETCD: &str = "other etcd";
+
+#[derive(Clone, Debug)]
+pub(crate) struct Plan {
+    /// The folder with the unpacked programs of the other systems.
+    pub(crate) programs: PathBuf,
+    /// The folder with another version of etcd.
+    pub(crate) other_etcd: Option<PathBuf>,
+    pub(crate) cinnabar: PathBuf,
+    /// All systems keep their data below this folder.
+    pub(crate) data: PathBuf,
+    /// The length of each measurement.
+    pub(crate) duration: Duration,
+    /// Every measurement is repeated this many times.
+    pub(crate) rounds: u32,
+    pub(crate) value_bytes: u32,
+    /// Readers read this many different keys.
+    pub(crate) keys: u32,
+    /// Writes are measured with each of these numbers of writers.
+    pub(crate) writers: Vec<u32>,
+    /// Reads are measured with each of these numbers of readers.
+    pub(crate) readers: Vec<u32>,
+    /// Propagation in etcd is measured with each of these numbers of watchers.
+    pub(crate) watchers: Vec<u32>,
+    /// Propagation in Cinnabar is measured with each of these numbers of edges.
+    pub(crate) edges: Vec<u32>,
+    /// Each round of the propagation times this many writes.
+    pub(crate) puts: u32,
+    /// The footprint is measured with each of these numbers of secrets.
+    pub(crate) stored: Vec<u32>,
+    /// The limit for the whole run. A section that is not done by then is left out.
+    pub(crate) at_most: Duration,
+    /// Measure only these sections, or all if this is empty.
+    pub(crate) only: Vec<String>,
+}
+
+impl Plan {
+    pub(crate) fn wants(&self, section: &str) -> bool {
+        self.only.is_empty() || self.only.iter().any(|only| only == section)
+    }
+
+    pub(crate) fn value(&self) -> Vec<u8> {
+        let mut value = vec![0; self.value_bytes as usize];
+        OsEntropy.fill(&mut value);
+        value
+    }
+
+    pub(crate) fn folder(&self) -> tempfile::TempDir {
+        tempfile::Builder::new().prefix(".peers-").tempdir_in(&self.data).expect("a temporary folder")
+    }
+}
+
+/// Returns the name of a key. It is the same in every system.
+pub(crate) fn key(number: u32) -> String {
+    format!("SECRET_{number}")
+}
+
+pub(crate) fn people(count: u32, one: &str) -> String {
+    if count == 1 { format!("1 {one}") } else { format!("{count} {one}s") }
+}

@@ -1,0 +1,78 @@
+//! Runs the servers of other systems.
+
+use std::{
+    fs::{self, File},
+    path::{Path, PathBuf},
+    process::{Child, Command, Stdio},
+    time::Duration,
+};
+
+use runtime::RealClock;
+use seams::Clock;
+
+/// Every wait ends after this time.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(300);
+/// Ask a server this often whether it is ready. Start-up times are no more exact than this.
+const POLL: Duration = Duration::from_millis(5);
+
+/// Dropping it kills the server.
+pub(crate) struct Peer {
+    child: Child,
+    log: PathBuf,
+}
+
+impl Peer {
+    /// Starts a program from the folder `programs`. Its output goes to `log`.
+    pub(crate) fn start(programs: &Path, program: &str, arguments: &[String], log: &Path) -> Self {
+        let output = File::create(log).expect("a log");
+        let mut command = command(&programs.join(program));
+        command.args(arguments).stdout(output.try_clone().expect("a second handle")).stderr(output);
+        let child = command.spawn().unwrap_or_else(|error| panic!("cannot start {program}: {error}"));
+        Self { child, log: log.to_owned() }
+    }
+
+    pub(crate) fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    /// Panics with the server's output if it has ended.
+    pub(crate) fn must_run(&mut self) {
+        if let Some(status) = self.child.try_wait().expect("a child can be asked") {
+            panic!("a server ended with {status}:\n{}", fs::read_to_string(&self.log).unwrap_or_default());
+        }
+    }
+}
+
+impl Drop for Peer {
+    fn drop(&mut self) {
+        // The server may have ended already, so ignore errors.
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// Prepares a program. It gets nothing from this process's environment.
+fn command(program: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.env_clear().stdin(Stdio::null());
+    command
+}
+
+/// Returns the first line that the program prints for `--version`.
+pub(crate) fn version(program: &Path) -> String {
+    let output = command(program).arg("--version").output();
+    let output = output.unwrap_or_else(|error| panic!("cannot start {}: {error}", program.display()));
+    String::from_utf8_lossy(&output.stdout).lines().next().unwrap_or_default().to_owned()
+}
+
+/// Calls `look` until it returns a value. After [`PATIENCE`], it panics with the last error.
+pub(crate) async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Result<T, String>) -> T {
+    let clock = RealClock::new();
+    loop {
+        match look().await {
+            Ok(value) => return value,
+            Err(why) => assert!(clock.monotonic() < PATIENCE, "waited {PATIENCE:?} in vain for {what}: {why}"),
+        }
+        clock.sleep(POLL).await;
+    }
+}

@@ -1,0 +1,81 @@
+//! Measures durable writes to three nodes.
+
+use runtime::OsEntropy;
+
+use crate::{
+    callers::{Case, all_at_once},
+    etcd::Etcd,
+    ours::Ours,
+    plan::{CONNECTIONS, OTHER_ETCD, Plan, key, people},
+    report::{By, Row, Section},
+};
+
+const ETCD_PLAIN: &str = "on a majority's disks; no TLS, no access rules, plain text";
+const ETCD_TLS: &str = "on a majority's disks; TLS with certificates on both sides, no access rules, plain text";
+
+pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> Section {
+    let other = format!("{OTHER_ETCD}, TLS");
+    let mut versions = vec![("etcd", &plan.programs, false), ("etcd, TLS", &plan.programs, true)];
+    versions.extend(plan.other_etcd.as_ref().map(|programs| (other.as_str(), programs, true)));
+    let most = plan.writers.iter().copied().max().unwrap_or(1);
+    let mut rounds = Vec::new();
+    for round in 1..=plan.rounds {
+        let mut rows = Vec::new();
+        for &(system, programs, tls) in &versions {
+            said(&format!("writes, round {round}: {system}"));
+            let folder = plan.folder();
+            let etcd = Etcd::start(programs, folder.path(), tls).await;
+            rows.extend(measure_etcd(plan, &etcd, system, if tls { ETCD_TLS } else { ETCD_PLAIN }).await);
+        }
+        said(&format!("writes, round {round}: cinnabar"));
+        let ours = Ours::start(plan, most).await;
+        rows.extend(measure_ours(plan, &ours, "cinnabar", &plan.writers, None).await);
+        rounds.push(rows);
+    }
+    let note = format!(
+        "Three nodes, each with its own folder on one disk, fsync on. Each writer writes its own key at the leader, one write at a time; writers share \
+         {CONNECTIONS} connections. Server cpu is that of all three nodes."
+    );
+    Section::of("Durable writes", &note, By::Rate, "etcd", &rounds).with_ratios_to("etcd, TLS").with_ratios_to(&other)
+}
+
+async fn measure_etcd(plan: &Plan, etcd: &Etcd, system: &str, promise: &str) -> Vec<Row> {
+    let (pids, mut rows) = (etcd.pids(), Vec::new());
+    for &writers in &plan.writers {
+        let client = etcd.client(writers.min(CONNECTIONS));
+        let case = Case { case: people(writers, "writer"), system, promise, pids: &pids };
+        let row = case.measure(plan, |span| {
+            all_at_once(span, writers, 1, |number| {
+                let (client, plan) = (client.clone(), plan.clone());
+                move || {
+                    let (client, value) = (client.clone(), plan.value());
+                    async move { client.put(number, key(number), value).await }
+                }
+            })
+        });
+        rows.push(row.await);
+    }
+    rows
+}
+
+/// Measures each number of writers. With `among`, each write goes to any of that many secrets. Otherwise each writer has its own.
+pub(crate) async fn measure_ours(plan: &Plan, ours: &Ours, system: &str, writers: &[u32], among: Option<u32>) -> Vec<Row> {
+    let (pids, mut rows) = (ours.voters().await, Vec::new());
+    for &writers in writers {
+        let client = ours.leader(writers.min(CONNECTIONS)).await;
+        let promise = "on a majority's disks; TLS among all, token, access checked, value encrypted, audited";
+        let case = Case { case: people(writers, "writer"), system, promise, pids: &pids };
+        let row = case.measure(plan, |span| {
+            all_at_once(span, writers, 1, |number| {
+                let (client, records) = (client.clone(), ours.records.clone());
+                move || {
+                    let (client, records) = (client.clone(), records.clone());
+                    let secret = among.map_or(number, |secrets| u32::from_be_bytes(OsEntropy::bytes()) % secrets);
+                    async move { _ = records.set_through(&client, secret).await.expect("a write") }
+                }
+            })
+        });
+        rows.push(row.await);
+    }
+    rows
+}
