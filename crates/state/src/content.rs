@@ -4,7 +4,7 @@
 //! allocation, with 60 bytes for the key and the counts:
 //!
 //! ```text
-//! | reference counts 16 | key 40 | bucket 2 | length 2 | bytes | unused | hash 32, if the record is propagated |
+//! | reference counts 16 | key 40 | bucket 2 | length 2 | hash 32, if the record is propagated | unused | bytes |
 //! ```
 //!
 //! Safe Rust can make such an allocation only in sizes that the compiler knows, so there is a list of sizes. A longer record
@@ -25,6 +25,8 @@ use crate::{
 };
 
 const HASH_BYTES: usize = 32;
+/// The last byte of the smallest room. It is 79 bytes behind the reference counts, in the cache line that has most of the hash.
+const PREFETCHED: usize = 19;
 /// The bucket of a record that was not hashed. Its bucket and its hash are computed whenever somebody asks.
 const UNHASHED: u16 = u16::MAX;
 
@@ -57,6 +59,13 @@ enum Place {
     Backend(Arc<LargeValue>),
 }
 
+impl Short<[u8]> {
+    #[inline]
+    fn bytes(&self) -> &[u8] {
+        &self.room[self.room.len() - usize::from(self.len)..]
+    }
+}
+
 impl Long {
     fn leaf(&self) -> Hash {
         match &self.place {
@@ -68,7 +77,7 @@ impl Long {
 
 fn allocate_short<const ROOM: usize>(key: Key, bytes: &[u8]) -> Repr {
     let mut room = [0; ROOM];
-    room[..bytes.len()].copy_from_slice(bytes);
+    room[ROOM - bytes.len()..].copy_from_slice(bytes);
     Repr::Short(Arc::new(Short { key, bucket: UNHASHED, len: bytes.len() as u16, room }))
 }
 
@@ -121,10 +130,9 @@ impl Content {
         }
         match &mut self.0 {
             Repr::Short(short) => {
-                if let Some(short) = Arc::get_mut(short)
-                    && let Some((room, place)) = short.room.split_last_chunk_mut()
-                {
-                    *place = *leaf(&short.key, &room[..usize::from(short.len)]).as_bytes();
+                if let Some(short) = Arc::get_mut(short) {
+                    let hash = leaf(&short.key, short.bytes());
+                    short.room[..HASH_BYTES].copy_from_slice(hash.as_bytes());
                     short.bucket = bucket_of(&short.key);
                 }
             }
@@ -173,7 +181,7 @@ impl Content {
     #[inline]
     pub(crate) fn locate(&self) -> Result<&[u8], &LargeValue> {
         match &self.0 {
-            Repr::Short(short) => Ok(&short.room[..usize::from(short.len)]),
+            Repr::Short(short) => Ok(short.bytes()),
             Repr::Long(long) => match &long.place {
                 Place::Memory(bytes) => Ok(bytes),
                 Place::Backend(large) => Err(large),
@@ -203,6 +211,18 @@ impl Content {
         self.inline().map_or(LARGE_VALUE_WEIGHT, |bytes| bytes.len() as u64)
     }
 
+    /// Brings records into the processor's cache. A loop that does nothing else waits for many of them at once. One that clones or hashes
+    /// them waits for each in turn.
+    pub(crate) fn prefetch(records: &[Self]) {
+        let mut seen = 0;
+        for record in records {
+            if let Repr::Short(short) = &record.0 {
+                seen ^= Arc::strong_count(short) ^ usize::from(short.room[PREFETCHED]);
+            }
+        }
+        std::hint::black_box(seen);
+    }
+
     fn stored_bucket(&self) -> Option<u16> {
         let bucket = match &self.0 {
             Repr::Short(short) => short.bucket,
@@ -220,12 +240,12 @@ impl Content {
         match &self.0 {
             Repr::Short(short)
                 if short.bucket != UNHASHED
-                    && let Some(hash) = short.room.last_chunk() =>
+                    && let Some(hash) = short.room.first_chunk() =>
             {
                 Hash::from_bytes(*hash)
             }
             Repr::Long(long) => long.leaf(),
-            Repr::Short(short) => leaf(&short.key, &short.room[..usize::from(short.len)]),
+            Repr::Short(short) => leaf(&short.key, short.bytes()),
         }
     }
 }

@@ -9,7 +9,7 @@
 //!
 //! **Invariants**
 //! 1. The crate is pure: it has no I/O, clock, randomness, unordered maps or logging. So the same log gives the same state,
-//!    hashes and state roots on every node.
+//!    hashes and state roots on every node. Only the load of a large state starts threads, and its result does not depend on them.
 //! 2. Hashes cover the bytes as they are stored, with a label and length prefixes. Nothing is encoded again to be hashed.
 //! 3. A command takes effect as a whole or not at all. A refused command changes only bookkeeping: log time, the audit head, the
 //!    remembered answer, and expired records that are removed.

@@ -358,6 +358,7 @@ impl Clone for Node {
         match self {
             Self::Leaf(records) => {
                 let mut copy = Vec::with_capacity(leaf_capacity(records.len()));
+                Content::prefetch(records);
                 copy.extend_from_slice(records);
                 Self::Leaf(copy)
             }
@@ -426,6 +427,7 @@ impl<'a> RecordIter<'a> {
         while let Some(children) = self.above.last_mut() {
             match children.next().map(|node| &**node) {
                 Some(Node::Leaf(records)) => {
+                    Content::prefetch(records);
                     self.leaf = records.iter();
                     return true;
                 }

@@ -14,7 +14,7 @@
 //! only the root after the last of several change sets is signed or compared. Each keeps its hash, and all clones share that.
 
 use std::{
-    array,
+    array, mem,
     ops::Range,
     sync::{Arc, OnceLock},
 };
@@ -119,12 +119,13 @@ impl Buckets {
     /// Builds the tree over records that are sorted by key, and hashes it.
     pub(super) fn from_sorted(records: &[Content]) -> Self {
         let mut members = vec![Vec::new(); usize::from(BUCKETS)];
-        records.iter().for_each(|content| members[usize::from(content.bucket())].push(content));
+        records.iter().for_each(|content| members[usize::from(content.bucket())].push(content.clone()));
         let mut buckets = Self::default();
-        let tops = buckets.0.part_mut().iter_mut().zip(members.chunks(FAN * FAN));
+        let tops = buckets.0.part_mut().iter_mut().zip(members.chunks_mut(FAN * FAN));
         parallel::for_each(records.len(), tops, |(top, members)| {
-            for (at, members) in members.iter().enumerate().filter(|(_, members)| !members.is_empty()) {
-                let bucket = Hashed::new(Records::from_sorted(members.iter().copied().cloned()));
+            for (at, members) in members.iter_mut().map(mem::take).enumerate().filter(|(_, members)| !members.is_empty()) {
+                Content::prefetch(&members);
+                let bucket = Hashed::new(Records::from_sorted(members.into_iter()));
                 // Hash it now, while its records are in the cache.
                 bucket.hash();
                 top.part_mut()[at / FAN].part_mut()[at % FAN] = bucket;
