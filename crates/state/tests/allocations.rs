@@ -1,0 +1,119 @@
+//! Holds what a write allocates, and the memory that a secret takes. The allocator counts for the whole process, so this file has one test.
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+#[allow(dead_code, reason = "the other tests need more of it")]
+#[path = "state/world.rs"]
+mod world;
+
+use std::alloc::System;
+
+use state::{
+    ChangeSet, Command, CommandBody, FEATURE_LEVEL_MAX, NewSecret, Principal, RequestKey, SealedInput, Stage, State,
+    limits::{Quota, VERSIONS_MAX},
+};
+use stats_alloc::{INSTRUMENTED_SYSTEM, Region, Stats, StatsAlloc};
+use types::{KekEpoch, LogIndex, RequestId, SecretId, ValueId};
+use world::{World, account, dek, new_dek, new_secret, operator, sealed, store};
+
+#[global_allocator]
+static COUNTING: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
+
+const SECRETS: u128 = 2000;
+const VALUE_BYTES: usize = 256;
+const WRITES: usize = 32;
+
+/// Spreads ids as random ones would be.
+fn mix(number: u128) -> [u8; 16] {
+    number.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835).to_be_bytes()
+}
+
+fn make_value(world: &mut World) -> SealedInput {
+    sealed(ValueId::from_bytes(mix(u128::from_be_bytes(*world.value_id().as_bytes()))), dek("k"), VALUE_BYTES)
+}
+
+fn found_cluster() -> World {
+    let (mut world, mut init) = (World::empty(), world::init());
+    init.settings.feature_level = FEATURE_LEVEL_MAX;
+    init.settings.quota = Quota { secrets: u32::MAX, ..Quota::default() };
+    world.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
+    for body in [
+        CommandBody::CreateAccount { account: account("a"), name: "a".parse().unwrap() },
+        CommandBody::CreateStore { account: account("a"), store: store("s"), name: "s".parse().unwrap() },
+        CommandBody::MintDek { account: account("a"), dek: new_dek(dek("k"), KekEpoch::new(1), None), grace: false },
+    ] {
+        world.root(body).result.unwrap();
+    }
+    world
+}
+
+fn create_secrets(world: &mut World, numbers: std::ops::Range<u128>) -> CommandBody {
+    let item = |number| NewSecret {
+        id: SecretId::from_bytes(mix(number)),
+        ..new_secret(&format!("SECRET_{number:07}"), "workers", make_value(world))
+    };
+    CommandBody::CreateSecrets { account: account("a"), store: store("s"), items: numbers.map(item).collect(), new_dek: None }
+}
+
+/// A command that gives a secret a new value, with a request id.
+fn set_value(world: &mut World, secret: u128) -> Command {
+    let value = make_value(world);
+    let request = RequestKey { id: RequestId::from_bytes(*value.value_id.as_bytes()), fingerprint: [1; 32] };
+    let body = CommandBody::SetValue {
+        account: account("a"),
+        store: store("s"),
+        secret: SecretId::from_bytes(mix(secret)),
+        value,
+        expect: None,
+        stage: Stage::Current,
+        scopes: None,
+        comment: None,
+        new_dek: None,
+    };
+    world.command(operator("root"), Some(request), body)
+}
+
+fn count<T>(work: impl FnOnce() -> T) -> (T, Stats) {
+    let region = Region::new(COUNTING);
+    let result = work();
+    (result, region.change())
+}
+
+/// Counts one write at a control node, and its change set at an edge. Readers hold the state before it, so each path has to be copied.
+fn count_write(world: &mut World, secret: u128) -> [Stats; 2] {
+    let command = set_value(world, secret);
+    let _held = (world.state.clone(), world.follower.clone());
+    let index = LogIndex::new(world.state.applied_index().get() + 1);
+    let (applied, at_control) = count(|| world.state.apply(index, &command).unwrap());
+    let sent = applied.change_set.unwrap().encoded().clone();
+    let (_, at_edge) = count(|| {
+        world.follower.accept(&ChangeSet::decode(sent).unwrap()).unwrap();
+        world.follower.state_root()
+    });
+    [at_control, at_edge]
+}
+
+#[test]
+fn write_allocates_little_and_secret_takes_little_memory() {
+    let mut world = found_cluster();
+    for first in (0..SECRETS).step_by(1000) {
+        let body = create_secrets(&mut world, first..first + 1000);
+        world.root(body).result.unwrap();
+    }
+    let (_loaded, stats) = count(|| State::from_records(world.state.records()).unwrap());
+    let for_each_secret = (stats.bytes_allocated - stats.bytes_deallocated) / SECRETS as usize;
+    // Its three records have 533 bytes. A large state needs less, because more records share each bucket.
+    assert!(for_each_secret <= 1200, "a secret takes {for_each_secret} bytes");
+
+    // Each measured write also drops the oldest version.
+    for _ in 0..VERSIONS_MAX {
+        count_write(&mut world, 0);
+    }
+    let writes: Vec<_> = (0..WRITES).map(|_| count_write(&mut world, 0)).collect();
+    let average = |node: usize| {
+        let calls: usize = writes.iter().map(|stats| stats[node].allocations + stats[node].reallocations).sum();
+        (calls / WRITES, writes.iter().map(|stats| stats[node].bytes_allocated).sum::<usize>() / WRITES)
+    };
+    let (at_control, at_edge) = (average(0), average(1));
+    assert!(at_control.0 <= 105 && at_control.1 <= 27_000, "allocations and bytes of `apply`: {at_control:?}");
+    assert!(at_edge.0 <= 42 && at_edge.1 <= 8000, "allocations and bytes at an edge: {at_edge:?}");
+}
