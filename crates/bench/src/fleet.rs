@@ -324,15 +324,17 @@ impl Fleet {
     pub(crate) fn configure_edge(&mut self, name: &str, place: &Place, entrance: Option<&Entrance>, edges: usize) -> Result<PathBuf> {
         self.assign_ports(name.to_owned(), Role::Edge)?;
         let mut text = format!("unix = {{ path = {:?}, mode = \"0600\" }}\n", self.socket(name));
-        let uid = rustix::process::getuid().as_raw();
-        text += &format!("\n[[peer]]\nuid = {uid}\naccount = {:?}\nconsumers = [\"*\"]\n", self.account);
+        match place.listen {
+            Some(listen) => text += &format!("\n[relay]\nlisten = \"{listen}\"\nonly = true\n"),
+            None => {
+                let uid = rustix::process::getuid().as_raw();
+                text += &format!("\n[[peer]]\nuid = {uid}\naccount = {:?}\nconsumers = [\"*\"]\n", self.account);
+            }
+        }
         text += &format!("\n[control]\nendpoints = {}\n", list_addresses(&place.controls));
         // Older programs do not know the keys for relays.
         if !place.relays.is_empty() {
             text += &format!("relays = {}\n", list_addresses(&place.relays));
-        }
-        if let Some(listen) = place.listen {
-            text += &format!("\n[relay]\nlisten = \"{listen}\"\nonly = true\n");
         }
         if edges >= MANY_EDGES {
             text += "\n[limits]\nlog_segment_bytes = \"4MiB\"\n";

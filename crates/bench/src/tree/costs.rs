@@ -18,6 +18,8 @@ use crate::{
 const CONTROL_RATE: u32 = 10;
 /// The other rows make this many. Each change is then alone, and no node can batch it with the next.
 const LONE_RATE: u32 = 20;
+/// The cost of a report of readers is the mean of this many.
+const READER_REPORTS: usize = 200;
 /// A node gets this long to return memory after its streams have caught up.
 const MEMORY_SETTLES: Duration = Duration::from_secs(1);
 
@@ -35,7 +37,10 @@ pub(super) async fn measure_control(run: &Run<'_>, report: &mut Report) -> Resul
         None => None,
     };
     let (mut stage, mut identities, direct) = measure_direct_edges(run, run.own).await?;
+    let pids = stage.voter_pids().await?;
+    let usage = Usage::read(&pids);
     identities.grow(run, &stage.fleet, edges).await?;
+    let join_us = to_us(usage.spent_since()) / (edges - relays) as f64;
     let voters = stage.fleet.voter_addresses();
     let addresses = run.add_relays(&mut stage.fleet, (0..relays).map(|number| rotate(&voters, number)).collect()).await?;
     // Only the first follower fetches the state. The others begin where it stands, because 1,000 copies would take long and show nothing.
@@ -47,6 +52,11 @@ pub(super) async fn measure_control(run: &Run<'_>, report: &mut Report) -> Resul
         }
     }
     let tree = measure_voters(run, &mut stage, &followers, run.sizes.report_period).await?;
+    let (usage, calls) = (Usage::read(&pids), edges.min(READER_REPORTS));
+    for (identity, relay) in identities.iter().zip(addresses.iter().cycle()).take(calls) {
+        identity.report_readers(*relay).await?;
+    }
+    let readers_us = to_us(usage.spent_since()) / calls as f64;
 
     let (few, many) = (format!("{relays} direct edges"), format!("{edges} edges behind {relays} relays"));
     let receipt = |what: &str, cost: &ControlCost| {
@@ -59,13 +69,15 @@ pub(super) async fn measure_control(run: &Run<'_>, report: &mut Report) -> Resul
             .with_figure("ratio to direct", tree.change / direct.change),
         receipt(&few, &direct),
         receipt(&many, &tree),
+        compare("control: an edge joins", "cpu us", join_us, None)?,
+        compare("control: an edge connects to report its readers", "cpu us", readers_us, None)?,
     ]);
     report.fact(
         "control",
         format!(
             "all that {} voters spend at {CONTROL_RATE} changes a second; behind relays for {:?}, so with a report of each edge. Voters and \
              relays are whole. The edges are light followers in this process: real identities, sockets, TLS and signed reports, but no \
-             checks and no disk",
+             checks, no disk and no readers",
             run.sizes.voters, run.sizes.report_period
         ),
     );

@@ -27,7 +27,7 @@ use state::{BatchStatement, FEATURE_LEVEL_MAX, Signed};
 use tokio::task::JoinSet;
 use types::{ClusterId, Hash, NodeId, Position};
 use wire::{
-    internal::{Hello, SubscribeUp, subscribe_down::Message, subscribe_up::Message as Up},
+    internal::{Hello, ReadsReport, SubscribeUp, reads_client::ReadsClient, subscribe_down::Message, subscribe_up::Message as Up},
     v1,
 };
 
@@ -49,6 +49,18 @@ pub(super) struct Identity {
     cluster: ClusterId,
     node: NodeId,
     files: TlsFiles,
+}
+
+impl Identity {
+    /// Makes the call with which an edge reports its readers, on a new connection as an edge does. The report names no reader.
+    pub(super) async fn report_readers(&self, upstream: SocketAddr) -> Result<()> {
+        let mut client = ReadsClient::new(self.load_tls()?.channel(&upstream.to_string().parse()?));
+        client.report(ReadsReport::default()).await.map(drop).context("a report of readers failed")
+    }
+
+    fn load_tls(&self) -> Result<ClientTls> {
+        Ok(ClientTls::load(&self.files, Expect::Host { cluster: Some(self.cluster) })?)
+    }
 }
 
 /// Edges that have joined a cluster.
@@ -117,7 +129,7 @@ impl Followers {
             Upstream::Control(address) => Upstreams::new(Vec::new(), list(address)?),
             Upstream::Relay(address) => Upstreams::new(list(address)?, Vec::new()),
         };
-        let (tls, signer) = (ClientTls::load(files, Expect::Host { cluster: Some(cluster) })?, NodeSigner::load(files)?);
+        let (tls, signer) = (identity.load_tls()?, NodeSigner::load(files)?);
         let reporter = Reporter::new(cluster, node, FEATURE_LEVEL_MAX, Arc::new(self.clock), Arc::new(OsEntropy));
         let mut follower = Follower {
             cluster,
