@@ -218,7 +218,8 @@ impl Lookout {
                 if is_ahead && self.claim.is_none_or(|(other, _)| around.turns.is_shunned(other, now)) {
                     self.claim = Some((peer, head));
                 }
-                if proven.is_some() || !is_ahead {
+                // An upstream without a checkpoint explains nothing, unless this edge has none either.
+                if proven.is_some() || !is_ahead && around.core.checkpoint_time().is_none() {
                     *denied = true;
                     if !around.turns.is_relay(peer) && proven >= around.core.checkpoint_time() {
                         *by_control = true;

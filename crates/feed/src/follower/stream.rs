@@ -29,7 +29,7 @@ type UpstreamLink = Link<SubscribeUp, SubscribeDown>;
 
 enum Event {
     Message(Result<SubscribeDown, LinkClosed>),
-    Outgoing(Up),
+    Outgoing(Box<Up>),
     /// Reports of the nodes below this relay wait to be passed on.
     Reports,
     Answer(Answer),
@@ -79,14 +79,14 @@ impl Follower {
                 biased;
                 written = snapshot => Event::Snapshot(written),
                 answer = lookout.next_answer() => Event::Answer(answer),
-                message = next_outgoing(&mut self.riders) => Event::Outgoing(message),
+                message = next_outgoing(&mut self.riders) => Event::Outgoing(Box::new(message)),
                 message = link.receiver.recv() => Event::Message(message),
                 () = &mut alarm => Event::Alarm,
                 () = self.upward.reporter.until_due() => Event::Reports,
             };
             match event {
                 Event::Message(first) => self.handle_waiting(link, first, lookout).await?,
-                Event::Outgoing(message) => self.send(link, message, lookout.patience).await?,
+                Event::Outgoing(message) => self.send(link, *message, lookout.patience).await?,
                 Event::Reports => self.send_reports(link, lookout.patience).await?,
                 Event::Answer(mut answer) => {
                     answer.welcome.take_if(|welcome| !self.riders.iter().all(|rider| rider.accepts(welcome)));
