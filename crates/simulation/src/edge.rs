@@ -1,4 +1,5 @@
-//! An edge of a run. It runs the real follower and the real lookup path on a simulated disk, in a process that can die.
+//! An edge of a run. It runs the real follower and the real lookup path on a simulated disk, in a process that can die. It may
+//! also relay.
 
 use std::{
     sync::{
@@ -10,8 +11,8 @@ use std::{
 
 use consensus::Drive;
 use feed::{
-    Anchor, CoreOptions, CoreParts, FeedError, Follower, FollowerCore, FollowerOptions, FollowerParts, FollowerStatus, Inline, NoKeys,
-    OpenTable, Publish, Tables, VerifiedCheckpoint,
+    Anchor, CoreOptions, CoreParts, FeedError, Follower, FollowerCore, FollowerOptions, FollowerParts, FollowerStatus, Inline, KeyReceiver,
+    OpenTable, Publish, Relay, RelayOptions, RelayParts, Session, Tables, VerifiedCheckpoint, serve_subscriber,
 };
 use lookup::{Checkpoint, Lookup, ReaderTable, Serving};
 use openraft::AsyncRuntime;
@@ -21,12 +22,14 @@ use state::ServedState;
 use storage::{MemTable, table::Visit};
 use tokio_util::sync::CancellationToken;
 use types::NodeId;
+use wire::internal::KeyEpoch;
 
 use super::{
     clock::{SimClock, Skew},
     disk::NodeDisk,
     runtime::{NodeRuntime, Process, lock},
-    voter::{CLUSTER, Shared},
+    tree::{Epochs, Place, node_key},
+    voter::{CLUSTER, Shared, VoterSizes},
 };
 
 /// The pause before an edge opens a failed disk again, as in production.
@@ -41,6 +44,8 @@ pub(super) struct EdgeSizes {
     pub(super) segment_bytes: u64,
     /// The bytes of log between two snapshot files.
     pub(super) snapshot_every_bytes: u64,
+    /// A relay serves its streams like a voter.
+    pub(super) serving: VoterSizes,
 }
 
 /// The edge's table, which outlives its processes but may be lost.
@@ -85,6 +90,7 @@ pub(super) struct Backup {
 /// An edge, which outlives its processes.
 pub(super) struct Edge {
     pub(super) node: NodeId,
+    pub(super) place: Place,
     /// The error of its clock.
     pub(super) skew: Skew,
     disk: Mutex<NodeDisk>,
@@ -112,6 +118,10 @@ struct Running {
     ended: Arc<AtomicBool>,
     /// Set while the process has lost its disk and has not opened it again.
     closed: Arc<AtomicBool>,
+    /// Set when an upstream has proved that this node was revoked.
+    knows_revocation: Arc<AtomicBool>,
+    relay: Option<Arc<Relay>>,
+    epochs: Arc<Epochs>,
 }
 
 /// Publishes states to the edge's readers, like the crate `edge`. The keys are there already, so only the state follows.
@@ -147,6 +157,9 @@ impl Publish for Readers {
 struct Following {
     core: CoreOptions,
     node: NodeId,
+    place: Place,
+    relay: Option<Arc<Relay>>,
+    epochs: Arc<Epochs>,
     clock: Arc<SimClock>,
     disk: NodeDisk,
     table: EdgeTable,
@@ -162,30 +175,38 @@ impl Following {
             disk: Arc::new(self.disk.clone()),
             tables: Box::new(self.table.clone()),
             publish: self.readers.clone(),
-            keys: Arc::new(NoKeys),
+            keys: self.epochs.clone(),
         };
-        let core = FollowerCore::open(self.core.clone(), parts)?;
+        let mut core = FollowerCore::open(self.core.clone(), parts)?;
+        if let Some(relay) = &self.relay {
+            core.feed_relay(relay.clone());
+        }
         let parts = FollowerParts {
-            dial: self.shared.network.dialer(self.node),
+            dial: self.shared.network.dialer(&self.place),
             clock: self.clock.clone(),
             entropy: Arc::new(SimEntropy::new(self.seeds.number())),
             offload: Arc::new(Inline),
-            keys: Arc::new(NoKeys),
+            keys: self.epochs.clone(),
         };
         let options = FollowerOptions { backoff_max: Duration::from_secs(2), ..FollowerOptions::new(CLUSTER, self.node) };
-        Ok(Follower::new(core, options, parts))
+        let key = node_key(self.node);
+        let follower = Follower::new(core, options, parts).signing(Arc::new(move |bytes: &[u8]| Some(key.sign_bytes(bytes).to_vec())));
+        Ok(match &self.relay {
+            Some(relay) => follower.with_rider(relay.rider()).passing(relay.acks()),
+            None => follower,
+        })
     }
 
     /// Runs the follower as production does. A follower that has lost its disk is opened again after a pause. Meanwhile readers keep the
     /// state that was published.
     async fn run(self, mut follower: Follower, running: Running) {
         loop {
-            let status = follower.status();
+            let (status, revocation) = (follower.status(), follower.revocation());
             *lock(&running.status) = status.borrow().clone();
             let watched = tokio::select! {
                 biased;
                 ended = follower.run(running.stop.clone()) => ended,
-                () = watch(status, &running) => Ok(()),
+                () = watch(status, revocation, &running) => Ok(()),
             };
             let error = match watched {
                 Ok(()) => break,
@@ -215,11 +236,12 @@ impl Following {
 }
 
 /// Keeps a copy of the follower's status. This never ends before the follower does.
-async fn watch(mut status: tokio::sync::watch::Receiver<FollowerStatus>, running: &Running) {
+async fn watch(mut status: tokio::sync::watch::Receiver<FollowerStatus>, revocation: CancellationToken, running: &Running) {
     let before = running.faults.load(Ordering::Relaxed);
     while status.changed().await.is_ok() {
         let now = status.borrow_and_update().clone();
         running.faults.store(before + now.faults, Ordering::Relaxed);
+        running.knows_revocation.fetch_or(revocation.is_cancelled(), Ordering::Relaxed);
         *lock(&running.status) = now;
     }
     std::future::pending().await
@@ -228,7 +250,7 @@ async fn watch(mut status: tokio::sync::watch::Receiver<FollowerStatus>, running
 impl Edge {
     /// Creates an edge that has never run.
     pub(super) fn new(
-        node: NodeId,
+        place: Place,
         seed: u64,
         sizes: EdgeSizes,
         anchor: Anchor,
@@ -237,7 +259,8 @@ impl Edge {
     ) -> Self {
         shared.oracle.skewed(skew.ms());
         Self {
-            node,
+            node: place.node,
+            place,
             skew,
             disk: Mutex::default(),
             table: Mutex::default(),
@@ -289,9 +312,13 @@ impl Edge {
         // This is so small that most values of a run count as large.
         core.inline_bytes_max = 32;
         (core.segment_bytes, core.snapshot_every_bytes) = (self.sizes.segment_bytes, self.sizes.snapshot_every_bytes);
+        let (relay, epochs) = (self.place.relays.then(|| self.open_relay(clock.clone())), Epochs::new(self.node));
         let following = Following {
             core,
             node: self.node,
+            place: self.place.clone(),
+            relay: relay.clone(),
+            epochs: epochs.clone(),
             clock,
             disk: self.disk(),
             table: lock(&self.table).clone(),
@@ -316,10 +343,46 @@ impl Edge {
             status: Arc::new(Mutex::new(follower.status().borrow().clone())),
             ended: Arc::default(),
             closed: Arc::default(),
+            knows_revocation: Arc::default(),
+            relay: relay.clone(),
+            epochs,
         };
+        if let Some(relay) = relay {
+            self.listen(relay, process.clone());
+        }
         process.spawn(following.run(follower, running.clone()));
         *lock(&self.running) = Some(running);
         Ok(())
+    }
+
+    fn open_relay(&self, clock: Arc<SimClock>) -> Arc<Relay> {
+        let options = RelayOptions { stream: self.sizes.serving.stream_options(self.node), folder: "edge".into() };
+        let relay = Relay::open(options, RelayParts { clock, offload: Arc::new(Inline), disk: Arc::new(self.disk()) });
+        relay.acks().pass_reports(feed::is_signed_by_ed25519);
+        relay
+    }
+
+    fn listen(&self, relay: Arc<Relay>, process: Process) {
+        let accept = Arc::new(move |node, link| {
+            let (relay, session) = (relay.clone(), Session { public_key: Some(node_key(node).public().to_vec()), ..Session::new(node) });
+            process.spawn(async move {
+                let _end = serve_subscriber(link, relay, session).await;
+            });
+        });
+        self.shared.network.listens(self.node, accept);
+    }
+
+    /// Returns the relay of the running process.
+    pub(super) fn relay(&self) -> Option<Arc<Relay>> {
+        lock(&self.running).as_ref()?.relay.clone()
+    }
+
+    pub(super) fn knows_revocation(&self) -> bool {
+        lock(&self.running).as_ref().is_some_and(|running| running.knows_revocation.load(Ordering::Relaxed))
+    }
+
+    pub(super) fn held_epochs(&self) -> Vec<KeyEpoch> {
+        lock(&self.running).as_ref().map(|running| running.epochs.held_epochs()).unwrap_or_default()
     }
 
     pub(super) fn is_running(&self) -> bool {
@@ -418,6 +481,7 @@ impl Edge {
 
     fn end(&self, Running { process, faults, .. }: &Running) {
         (0..faults.load(Ordering::Relaxed)).for_each(|_| self.shared.history.count("faults refused"));
+        self.shared.network.closes(self.node);
         process.kill();
         if process.panics() > 0 {
             self.shared.history.violated("no panic", format_args!("{} tasks of edge {} panicked", process.panics(), self.node));

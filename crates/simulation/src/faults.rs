@@ -1,5 +1,7 @@
-//! Draws the faults of a run and their times from the seed. There are three lanes of faults that run side by side. Each lane begins with
+//! Draws the faults of a run and their times from the seed. There are four lanes of faults that run side by side. Each lane begins with
 //! the kinds of fault that every seed must have.
+
+mod relays;
 
 use std::{sync::Arc, sync::atomic::Ordering, time::Duration};
 
@@ -9,7 +11,7 @@ use seams::{Entropy, sim::SimEntropy};
 use types::NodeId;
 
 use super::{
-    World,
+    EDGES, World,
     clock::until,
     edge::{Backup, Edge},
     net::Weather,
@@ -331,7 +333,8 @@ impl<'a> Lane<'a> {
         let leader = world.fleet.leader().map_or(one, |(_, leader)| leader.node);
         let others: Vec<NodeId> = voters.iter().copied().filter(|voter| *voter != one).collect();
         let other = self.of(&others);
-        let edge = self.edge().node;
+        let edge = self.of(&world.edges.iter().map(|edge| edge.node).collect::<Vec<_>>());
+        let upstreams = world.upstreams();
         let mut cuts = Vec::new();
         match fault {
             NetFault::CutLeaderOneWay => {
@@ -349,12 +352,15 @@ impl<'a> Lane<'a> {
                 let (left, right): (Vec<NodeId>, Vec<NodeId>) = voters.iter().partition(|_| self.draw(2) == 0);
                 cuts.extend(left.iter().flat_map(|a| right.iter().flat_map(move |b| [(*a, *b), (*b, *a)])));
             }
-            NetFault::CutEdge => cuts.extend([(edge, one), (one, edge)]),
+            NetFault::CutEdge => {
+                let upstream = self.of(&upstreams);
+                cuts.extend([(edge, upstream), (upstream, edge)]);
+            }
             NetFault::CutEdgeOneWay => {
                 let up = self.draw(2) == 0;
-                cuts.extend(voters.iter().map(|voter| if up { (edge, *voter) } else { (*voter, edge) }));
+                cuts.extend(upstreams.iter().map(|upstream| if up { (edge, *upstream) } else { (*upstream, edge) }));
             }
-            NetFault::IsolateEdge => cuts.extend(voters.iter().flat_map(|voter| [(edge, *voter), (*voter, edge)])),
+            NetFault::IsolateEdge => cuts.extend(upstreams.iter().flat_map(|upstream| [(edge, *upstream), (*upstream, edge)])),
             NetFault::Sever => network.sever(edge),
             NetFault::Loss => network.weather(Weather { loss_percent: 2 + self.draw(20), slow: 0 }),
             NetFault::Slow => network.weather(Weather { loss_percent: 0, slow: 1 + self.draw(8) }),
@@ -406,7 +412,7 @@ impl<'a> Lane<'a> {
                 self.pause(500).await;
             }
             EdgeFault::RestartAlone => {
-                // The edge must start alone, with no voter in reach.
+                // The edge must start alone, with no voter in reach. Relays still answer, and a relay still serves.
                 world.history.count("edges restarted alone");
                 let voters: Vec<NodeId> = world.fleet.alive().iter().map(|voter| voter.node).collect();
                 let cut = |cut| {
@@ -486,6 +492,8 @@ impl<'a> Lane<'a> {
     async fn comes_back_with_less(&self, edge: &Edge) {
         let world = self.world;
         let raised = world.alarms.went_back();
+        // Reports from before the loss may still be on their way through the tree.
+        world.sever_relays();
         let acks = world.fleet.running().into_iter().filter_map(|voter| Some((voter.node, voter.acks()?)));
         let known = acks.filter_map(|(voter, acks)| Some((acks.row(edge.node)?.durable?, voter, acks)));
         let most = known.max_by_key(|(durable, voter, _)| (*durable, *voter));
@@ -510,12 +518,13 @@ impl<'a> Lane<'a> {
         }
         world.network.sever(edge.node);
         world.fleet.forget(edge.node);
+        world.relays().filter_map(|relay| relay.relay()).for_each(|relay| relay.acks().forget(edge.node));
         world.oracle.edge_forgotten(edge.node);
         world.justified.fetch_add(world.alarms.went_back() - raised, Ordering::Relaxed);
     }
 
     fn edge(&self) -> Arc<Edge> {
-        self.world.edges[self.draw(self.world.edges.len() as u64) as usize].clone()
+        self.world.edges[self.draw(EDGES.len() as u64) as usize].clone()
     }
 
     fn of(&self, nodes: &[NodeId]) -> NodeId {

@@ -1,6 +1,7 @@
 //! Runs a whole cluster in one thread under a seed. The seed alone decides time, losses and crashes.
 //!
-//! Three or five voters and three edges run the real code of consensus, segment log, state, feed, follower and lookup path. Below that,
+//! Three or five voters and three edges run the real code of consensus, segment log, state, feed, follower and lookup path. Every other
+//! seed puts relays between them (`tree`), and these die and lie (`liar`). Below that,
 //! everything is simulated: virtual time and tasks (`runtime`, over openraft-rt-sim), clocks that are wrong, disks that forget, fill up and
 //! lose power, and a network that delays, reorders, loses, cuts and breaks. Clients write (`load`) and read (`readers`), an operator
 //! changes members and keys (`operator`), faults strike (`faults`), and the oracle judges the run by what clients saw (`oracle`). Then the
@@ -11,7 +12,7 @@
 //! 2. The oracle judges from outside. It hears what clients and readers saw, what voters applied, and which positions voters hold to be
 //!    durable at an edge.
 //!
-//! **Left out**: TLS, sockets and sled have tests of their own. `edge` tests the envelopes of key epochs, and `feed` tests disaster
+//! **Left out**: TLS, sockets and sled have tests of their own. `edge` tests the opening of key envelopes, and `feed` tests disaster
 //! recovery into a new generation.
 #![allow(clippy::expect_used, reason = "this is a test; a name that is none is a mistake of its author")]
 
@@ -23,6 +24,7 @@ mod faults;
 mod fleet;
 mod history;
 mod keys;
+mod liar;
 mod load;
 pub mod mutants;
 mod net;
@@ -33,6 +35,7 @@ mod readers;
 mod rotation;
 mod runtime;
 mod tamper;
+mod tree;
 mod voter;
 
 use std::{
@@ -50,9 +53,9 @@ use futures::future::Either;
 use openraft::AsyncRuntime;
 use openraft_rt_sim::SimRuntime;
 use seams::{Entropy, sim::SimEntropy};
+use state::record::NodeRole;
 use types::{NodeId, Position};
 
-pub use self::tamper::Trick;
 use self::{
     alarms::Alarms,
     clock::{Skew, until},
@@ -61,6 +64,7 @@ use self::{
     fleet::Fleet,
     history::History,
     keys::Keys,
+    liar::Liar,
     load::{Client, Clients},
     net::Network,
     operator::Step,
@@ -68,6 +72,7 @@ use self::{
     runtime::{NodeRuntime, lock},
     voter::{Shared, Voter, VoterSizes},
 };
+pub use self::{liar::Lie, tamper::Trick};
 
 /// The product uses the same allocator. With it, a run takes over a tenth less time than with the system's allocator.
 #[global_allocator]
@@ -97,6 +102,8 @@ pub enum Broken {
     EdgeLogsNotSynced,
     /// Somebody tampers with the messages to each edge all the time, with one trick for each edge. The edges must refuse the result.
     InTheMiddle([Trick; 3]),
+    /// All relays tell this lie all the time. Nobody may believe it.
+    Liars(Lie),
 }
 
 /// The result of a run.
@@ -155,6 +162,7 @@ pub fn run(seed: u64, broken: Broken, trace: bool) -> Report {
 /// The nodes of a run, and everything around them.
 struct World {
     fleet: Fleet,
+    /// The edges, and then the nodes with the role `relay`.
     edges: Vec<Arc<Edge>>,
     network: Network,
     oracle: Oracle,
@@ -205,11 +213,12 @@ impl World {
         let anchor = Anchor::from_signer_set(voter::CLUSTER, &operator::first_signers(&fleet.alive()));
         oracle.anchored(anchor);
         let keys = Arc::new(Keys::new(draws.number(), oracle.clone()));
-        let edge = |node| {
-            let sizes = EdgeSizes { segment_bytes: draw(16, 64) << 10, snapshot_every_bytes: draw(8, 100) << 10 };
-            Arc::new(Edge::new(node, draws.number(), sizes, anchor, skew(), (keys.ring.clone(), shared.clone())))
+        let edge = |place| {
+            let sizes = EdgeSizes { segment_bytes: draw(16, 64) << 10, snapshot_every_bytes: draw(8, 100) << 10, serving: sizes };
+            Arc::new(Edge::new(place, draws.number(), sizes, anchor, skew(), (keys.ring.clone(), shared.clone())))
         };
-        let edges = EDGES.into_iter().map(edge).collect();
+        let places = if seed % 2 == 1 { tree::lay_out_tree(seed % 4 == 3) } else { tree::lay_out_flat() };
+        let edges = places.into_iter().map(edge).collect();
         network.configure(nodes);
         let (todo, revoke) = (Mutex::default(), Mutex::default());
         let justified = AtomicU64::new(0);
@@ -255,7 +264,7 @@ impl World {
         let mut working: Vec<_> = (1..=WRITERS).map(|number| NodeRuntime::spawn(client(number).write())).collect();
         working.push(NodeRuntime::spawn(client(20).read()));
         working.push(NodeRuntime::spawn(readers::watch(client(21))));
-        for (edge, number) in world.edges.iter().zip(30..) {
+        for (edge, number) in world.edges.iter().filter(|edge| edge.place.role == NodeRole::Edge).zip(30..) {
             working.push(NodeRuntime::spawn(client(number).look_up(edge.clone())));
         }
         let troubled = async {
@@ -281,7 +290,18 @@ impl World {
         let (counted, leaders) = (|what| self.history.counted(what), self.history.counted("leader changes"));
         let enough = || counted("acknowledged") >= ACKNOWLEDGED_MIN + 20 && counted("leader changes") > leaders;
         let lane = |number: u64| Lane::new(self, seed ^ 0xfa_017 ^ number << 50, FAULTS, &enough);
-        futures::future::join3(lane(1).voters(), lane(2).network(), lane(3).edges()).await;
+        let lanes = futures::future::join4(lane(1).voters(), lane(2).network(), lane(3).edges(), lane(4).relays());
+        let watch = async {
+            loop {
+                SimRuntime::sleep(KEPT_UP_EVERY).await;
+                self.watch_tree();
+            }
+        };
+        futures::future::select(Box::pin(lanes), pin!(watch)).await;
+    }
+
+    fn begin_lie(&self, relay: NodeId, lie: Lie, seed: u64) {
+        self.network.begin_lie(relay, Liar::new(lie, seed, self.oracle.clone(), self.history.clone()));
     }
 
     fn break_down(&self, broken: Broken, seed: u64) {
@@ -289,6 +309,7 @@ impl World {
             Broken::Nothing => {}
             Broken::VoterLogsNotSynced => self.fleet.alive().iter().for_each(|voter| voter.disk.lie()),
             Broken::EdgeLogsNotSynced => self.edges.iter().for_each(|edge| edge.lie()),
+            Broken::Liars(lie) => self.relays().for_each(|relay| self.begin_lie(relay.node, lie, seed ^ relay.node.get())),
             Broken::InTheMiddle(tricks) => {
                 for (edge, trick) in EDGES.into_iter().zip(tricks) {
                     self.network.tamper(edge, Some(tamper::tamper(trick, seed ^ edge.get(), self.history.clone())));
@@ -314,6 +335,7 @@ impl World {
         self.history.event(format_args!("the faults are over"));
         for edge in &self.edges {
             self.network.tamper(edge.node, None);
+            self.network.end_lie(edge.node);
             if edge.skew.ms().abs() > 400 {
                 edge.skew.set(0);
             }
@@ -381,11 +403,15 @@ impl World {
         }
         self.holds_one_state().await;
         self.follows(at).await;
-        for edge in self.edges.iter().filter(|edge| !edge.may_be_revoked()) {
+        for edge in self.edges.iter().filter(|edge| edge.place.role == NodeRole::Edge && !edge.may_be_revoked()) {
             if !until(|| client.look_up_all(edge, at), HEAL_MAX).await {
                 let status = edge.status();
                 self.history.violated("healing", format_args!("edge {} does not answer all lookups: {status:?}", edge.node));
             }
+        }
+        self.lacks_nothing(&state).await;
+        if self.alarms.forks() > 0 {
+            self.history.violated("P3", format_args!("{} times an edge was said to have another history", self.alarms.forks()));
         }
         self.fleet.note_acknowledgements();
         let (raised, justified) = (self.alarms.went_back(), self.justified.load(Ordering::Relaxed));

@@ -2,7 +2,7 @@
 
 use seams::mutation::{Mutation, with};
 
-use super::{Broken, Trick, run};
+use super::{Broken, Lie, Trick, run};
 
 /// The suite runs the seeds from 1 to this number. They miss hardly any deliberate bug, so they should not miss a real one that is as bad.
 pub const SEEDS: u64 = 6;
@@ -21,6 +21,11 @@ pub const SEEN: &[(Mutation, Broken, u64)] = &[
     (Mutation::GraceEndless, Broken::Nothing, 2),
     (Mutation::TickUncommitted, Broken::Nothing, 1),
     (Mutation::ReceiptEarly, Broken::Nothing, 1),
+    (Mutation::ReportUnchecked, Broken::Liars(Lie::InflatesReports), 1),
+    (Mutation::ReportRepeated, Broken::Liars(Lie::RepeatsReports), 1),
+    (Mutation::LoopUnnoticed, Broken::Nothing, 1),
+    (Mutation::RevokedFed, Broken::Nothing, 1),
+    (Mutation::RelayPointsBelieved, Broken::Liars(Lie::InventsChainPoints), 1),
     (Mutation::ChainUnchecked, Broken::InTheMiddle([Trick::DropsChangeSets; 3]), 1),
     (Mutation::StatementUnchecked, Broken::Nothing, 2),
     (Mutation::SignatureUnchecked, Broken::InTheMiddle([Trick::TurnsSignatures; 3]), 1),

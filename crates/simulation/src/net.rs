@@ -1,4 +1,4 @@
-//! The network of a run. It has ordered streams between edges and voters, which may be delayed, cut in one direction, or broken. It also
+//! The network of a run. It has ordered streams between edges, relays and voters, which may be delayed, cut in one direction, or broken. It also
 //! knows who is cut off from whom.
 //!
 //! A stream delivers its messages in order, each after a random delay, like bytes over TCP. A cut of one direction holds back everything
@@ -25,7 +25,9 @@ use wire::internal::{SubscribeDown, SubscribeUp, subscribe_down::Message as Down
 use super::{
     clock::elapsed,
     history::History,
+    liar::Liar,
     runtime::{Process, lock},
+    tree::Place,
 };
 
 /// The number of messages that one direction of a stream holds.
@@ -33,7 +35,7 @@ const BUFFER: usize = 8;
 /// An edge gives up after this time if it cannot open a stream because of a cut.
 const CONNECT_MAX: Duration = Duration::from_millis(1_500);
 
-/// Serves a stream that an edge has opened to a voter.
+/// Serves a stream that an edge has opened to a voter or a relay.
 pub(super) type Accept = Arc<dyn Fn(NodeId, Link<SubscribeDown, SubscribeUp>) + Send + Sync>;
 
 /// Changes the messages that go down a stream. It returns none, one or several messages in place of one.
@@ -92,7 +94,7 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
-    /// The voters that accept streams of edges, with a function that serves such a stream.
+    /// The voters and relays that accept streams of edges, with a function that serves such a stream.
     accept: BTreeMap<NodeId, Accept>,
     /// The voters that run.
     voters: BTreeMap<NodeId, Endpoint>,
@@ -103,6 +105,7 @@ struct State {
     /// Pairs of a sender and a receiver between which nothing gets through.
     cut: BTreeSet<(NodeId, NodeId)>,
     tamper: BTreeMap<NodeId, Tamper>,
+    liars: BTreeMap<NodeId, Liar>,
     /// The pipes that may still be in use.
     pipes: Vec<Arc<dyn Pipe>>,
     /// The edges that wait for a cut to be healed before a stream opens.
@@ -207,7 +210,8 @@ impl<M: Told> Direction<M> {
 
     fn poll_send(&self, message: &mut Option<M>, context: &mut Context<'_>) -> Poll<Result<(), LinkClosed>> {
         let hears = !self.network.is_cut(self.to, self.from);
-        let delay = self.network.delay();
+        let lag = lock(&self.network.0.state).liars.get(&self.from).map_or(Duration::ZERO, Liar::lag);
+        let delay = self.network.delay() + lag;
         let mut flow = lock(&self.flow);
         if flow.severed {
             return Poll::Ready(Err(closed("the connection broke")));
@@ -263,26 +267,40 @@ impl<M: Told> Direction<M> {
 struct Sender<M: Told>(Arc<Direction<M>>);
 struct Receiver<M: Told>(Arc<Direction<M>>);
 
-impl SendHalf<SubscribeUp> for Sender<SubscribeUp> {
-    fn send(&mut self, message: SubscribeUp) -> BoxFuture<'_, Result<(), LinkClosed>> {
-        let mut message = Some(message);
-        Box::pin(poll_fn(move |context| self.0.poll_send(&mut message, context)))
-    }
-}
-
-impl SendHalf<SubscribeDown> for Sender<SubscribeDown> {
-    fn send(&mut self, message: SubscribeDown) -> BoxFuture<'_, Result<(), LinkClosed>> {
-        let tampered = match lock(&self.0.network.0.state).tamper.get_mut(&self.0.to) {
-            Some(tamper) => tamper(message),
-            None => vec![message],
-        };
+impl<M: Told> Sender<M> {
+    fn send_all(&self, messages: Vec<M>) -> BoxFuture<'_, Result<(), LinkClosed>> {
         Box::pin(async move {
-            for message in tampered {
+            for message in messages {
                 let mut message = Some(message);
                 poll_fn(|context| self.0.poll_send(&mut message, context)).await?;
             }
             Ok(())
         })
+    }
+}
+
+impl SendHalf<SubscribeUp> for Sender<SubscribeUp> {
+    fn send(&mut self, message: SubscribeUp) -> BoxFuture<'_, Result<(), LinkClosed>> {
+        let messages = match lock(&self.0.network.0.state).liars.get_mut(&self.0.from) {
+            Some(liar) => liar.change_up(message),
+            None => vec![message],
+        };
+        self.send_all(messages)
+    }
+}
+
+impl SendHalf<SubscribeDown> for Sender<SubscribeDown> {
+    fn send(&mut self, message: SubscribeDown) -> BoxFuture<'_, Result<(), LinkClosed>> {
+        let mut state = lock(&self.0.network.0.state);
+        let mut messages = match state.liars.get_mut(&self.0.from) {
+            Some(liar) => liar.change_down(self.0.to, message),
+            None => vec![message],
+        };
+        if let Some(tamper) = state.tamper.get_mut(&self.0.to) {
+            messages = messages.into_iter().flat_map(tamper).collect();
+        }
+        drop(state);
+        self.send_all(messages)
     }
 }
 
@@ -321,9 +339,14 @@ impl Network {
         state.accept.insert(voter, accept);
     }
 
-    /// Keeps new streams of edges away from a voter that is about to end.
-    pub(super) fn closes(&self, voter: NodeId) {
-        let closed = lock(&self.0.state).accept.remove(&voter);
+    /// Adds a running relay, which takes streams from now on.
+    pub(super) fn listens(&self, relay: NodeId, accept: Accept) {
+        lock(&self.0.state).accept.insert(relay, accept);
+    }
+
+    /// Keeps new streams away from a voter or a relay that is about to end.
+    pub(super) fn closes(&self, node: NodeId) {
+        let closed = lock(&self.0.state).accept.remove(&node);
         drop(closed);
     }
 
@@ -404,9 +427,27 @@ impl Network {
         }
     }
 
-    /// Returns the dialer that opens streams for an edge.
-    pub(super) fn dialer(&self, edge: NodeId) -> Arc<dyn Dial<SubscribeUp, SubscribeDown>> {
-        Arc::new(Dialer { network: self.clone(), edge })
+    pub(super) fn begin_lie(&self, relay: NodeId, liar: Liar) {
+        lock(&self.0.state).liars.insert(relay, liar);
+    }
+
+    pub(super) fn is_lying(&self, relay: NodeId) -> bool {
+        lock(&self.0.state).liars.contains_key(&relay)
+    }
+
+    /// Makes a relay honest again. Its streams end, because they may lack messages that nobody would send a second time.
+    pub(super) fn end_lie(&self, relay: NodeId) {
+        let has_lied = lock(&self.0.state).liars.remove(&relay).is_some();
+        if has_lied {
+            self.sever(relay);
+        }
+    }
+
+    /// Returns the dialer for one follower. If the edge must dial one voter now, that follower never dials a relay.
+    pub(super) fn dialer(&self, place: &Place) -> Arc<dyn Dial<SubscribeUp, SubscribeDown>> {
+        let is_direct = lock(&self.0.state).only.contains_key(&place.node);
+        let relays = if is_direct { Vec::new() } else { place.prefers.clone() };
+        Arc::new(Dialer { network: self.clone(), edge: place.node, relays, reaches_voters: is_direct || place.reaches_voters })
     }
 
     /// Draws the delay of a message. Most delays are short, and some are ten times the usual.
@@ -458,22 +499,24 @@ impl Network {
         state.pipes.iter().filter(|pipe| which(&***pipe)).cloned().collect()
     }
 
-    fn open(&self, edge: NodeId, voter: NodeId) -> Option<Link<SubscribeUp, SubscribeDown>> {
-        let accept = lock(&self.0.state).accept.get(&voter).cloned()?;
-        let (up, down) = (Direction::new(self, edge, voter), Direction::new(self, voter, edge));
+    fn open(&self, edge: NodeId, upstream: NodeId) -> Option<Link<SubscribeUp, SubscribeDown>> {
+        let accept = lock(&self.0.state).accept.get(&upstream).cloned()?;
+        let (up, down) = (Direction::new(self, edge, upstream), Direction::new(self, upstream, edge));
         self.pipes(|_| false);
         lock(&self.0.state).pipes.extend([up.clone() as Arc<dyn Pipe>, down.clone()]);
         accept(
             edge,
             Link { sender: Box::new(Sender(down.clone())), receiver: Box::new(Receiver(up.clone())), peer: format!("edge-{edge}") },
         );
-        Some(Link { sender: Box::new(Sender(up)), receiver: Box::new(Receiver(down)), peer: format!("voter-{voter}") })
+        Some(Link { sender: Box::new(Sender(up)), receiver: Box::new(Receiver(down)), peer: format!("node-{upstream}") })
     }
 }
 
 struct Dialer {
     network: Network,
     edge: NodeId,
+    relays: Vec<NodeId>,
+    reaches_voters: bool,
 }
 
 impl Dial<SubscribeUp, SubscribeDown> for Dialer {
@@ -482,14 +525,14 @@ impl Dial<SubscribeUp, SubscribeDown> for Dialer {
             let failed = |peer: String, reason: &str| DialError { peer, source: reason.into() };
             let directory = self.network.directory(self.edge);
             let turn = peer + self.edge.get() as usize;
-            let Some(voter) = directory.get(turn % directory.len().max(1)).copied() else {
+            let Some(upstream) = self.relays.get(peer).or(directory.get(turn % directory.len().max(1))).copied() else {
                 return Err(failed("nobody".to_owned(), "nobody is configured"));
             };
-            let name = format!("voter-{voter}");
+            let name = format!("node-{upstream}");
             SimRuntime::sleep(self.network.delay()).await;
             let through = poll_fn(|context| {
                 let mut state = lock(&self.network.0.state);
-                if state.cut.contains(&(self.edge, voter)) || state.cut.contains(&(voter, self.edge)) {
+                if state.cut.contains(&(self.edge, upstream)) || state.cut.contains(&(upstream, self.edge)) {
                     state.dialling.push(context.waker().clone());
                     return Poll::Pending;
                 }
@@ -498,9 +541,9 @@ impl Dial<SubscribeUp, SubscribeDown> for Dialer {
             if SimRuntime::timeout(CONNECT_MAX, through).await.is_err() {
                 return Err(failed(name, "no answer"));
             }
-            let link = self.network.open(self.edge, voter);
+            let link = self.network.open(self.edge, upstream);
             self.network.0.history.event(format_args!(
-                "edge {} dials {voter}: {}",
+                "edge {} dials {upstream}: {}",
                 self.edge,
                 if link.is_some() { "open" } else { "refused" }
             ));
@@ -509,6 +552,10 @@ impl Dial<SubscribeUp, SubscribeDown> for Dialer {
     }
 
     fn peers(&self) -> usize {
-        self.network.directory(self.edge).len().max(1)
+        self.relays.len() + if self.reaches_voters { self.network.directory(self.edge).len().max(1) } else { 0 }
+    }
+
+    fn relays(&self) -> usize {
+        self.relays.len()
     }
 }

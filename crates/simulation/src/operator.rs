@@ -23,6 +23,7 @@ use super::{
     oracle::{Fate, Wish},
     rotation::{self, replace_data_key},
     runtime::{NodeRuntime, lock},
+    tree::node_key,
     voter::{CLUSTER, Change, Voter},
 };
 
@@ -48,8 +49,8 @@ fn new_node(id: NodeId, role: NodeRole) -> NewNode {
         id,
         name: format!("node-{id}").parse().expect("a name"),
         role,
-        public_key: vec![id.get() as u8; 32],
-        envelope_key: vec![id.get() as u8; 32],
+        public_key: node_key(id).public().to_vec(),
+        envelope_key: if role == NodeRole::Relay { Vec::new() } else { vec![id.get() as u8; 32] },
         labels: BTreeMap::new(),
         address: None,
         feature_level: state::FEATURE_LEVEL_MAX,
@@ -66,7 +67,7 @@ pub(super) async fn found(world: &World, client: &Client, offline_max: Option<Du
         ..SettingsRecord::defaults(CLUSTER)
     };
     let control = voters.iter().map(|voter| new_node(voter.node, NodeRole::Control));
-    let edges = world.edges.iter().map(|edge| new_node(edge.node, NodeRole::Edge));
+    let edges = world.edges.iter().map(|edge| new_node(edge.node, edge.place.role));
     let init = InitCluster {
         cluster: CLUSTER,
         settings,

@@ -7,7 +7,7 @@
 //!   their own writes: it shows all that was acknowledged up to its position, and nothing that was acknowledged at a later one.
 //! - P4: Each state that an edge shows has a signed statement over exactly this state. The signer is in the signer set in force, and the
 //!   first set vouches for it.
-//! - P5 to P7: These are about the answers of lookups. See `lookups`.
+//! - P5 to P7: These are about the answers of lookups. See `lookups`. Also, no voter or relay sends an edge a state in which it is revoked.
 //! - P8: After any crash, an edge shows at once what it has acknowledged as durable. If it comes back with less, on an older disk or on
 //!   none, a voter that knows of the acknowledgement raises an alarm. No voter raises one at any other time. See `faults`.
 //! - Log time: A tick is not later than log time, and log time does not follow a single wrong clock.
@@ -25,7 +25,7 @@ use std::{
 use feed::{Anchor, VerifiedCheckpoint};
 use seams::mutation;
 use state::{ChangeSet, Propagated, ServedState, State, record::SecretRecord};
-use types::{NodeId, Position, SealedValue, SecretId, StoreId, UnixMillis, ValueId, Version};
+use types::{Hash, NodeId, Position, SealedValue, SecretId, StoreId, UnixMillis, ValueId, Version};
 
 pub(super) use self::lookups::{Ask, Told};
 use super::{
@@ -276,6 +276,13 @@ impl Oracle {
         lock(&self.books).acknowledged
     }
 
+    /// Returns that position with its chain hash.
+    pub(super) fn acknowledged_point(&self) -> (Position, Hash) {
+        let books = lock(&self.books);
+        let at = books.acknowledged.unwrap_or_default();
+        (at, books.chain.get(at.revision.get() as usize).map_or(Hash::ZERO, Propagated::chain_hash))
+    }
+
     /// Checks the newest state that a client has read. `floor` is the highest position that was acknowledged before the client asked.
     pub(super) fn read(&self, state: &Propagated, floor: Option<Position>) {
         let books = lock(&self.books);
@@ -356,6 +363,9 @@ impl Oracle {
         }
         shown.published = Some(at);
         (shown.fresh, shown.lost) = (false, false);
+        if served.state.node(edge).is_ok_and(|record| record.is_some_and(|record| record.revoked.is_some())) {
+            self.history.violated("P7", format_args!("edge {edge} was sent {at}, where it is revoked"));
+        }
         let who = format!("edge {edge}");
         self.is_known(&books, "P3", &who, &served.state);
         self.check_signature(&mut books, edge, served);

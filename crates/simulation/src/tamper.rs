@@ -76,7 +76,7 @@ pub(super) fn tamper(trick: Trick, seed: u64, history: History) -> Tamper {
 }
 
 /// Returns the message to send instead, or none if there is nothing in it to change.
-fn changed(trick: Trick, message: &Message, entropy: &SimEntropy) -> Option<Message> {
+pub(super) fn changed(trick: Trick, message: &Message, entropy: &SimEntropy) -> Option<Message> {
     let mut changed = message.clone();
     match (trick, &mut changed) {
         (Trick::DropsChangeSets | Trick::TurnsBits, Message::Batch(batch)) => {

@@ -10,9 +10,7 @@ use std::{
 };
 
 use consensus::{Applied, AuditLog, AuditOptions, Bootstrap, ChangeError, Consensus, Drive, Limits, Options, ProposeError, Status, Timing};
-use feed::{
-    Acks, AcksOptions, Inline, NoHandover, Publisher, PublisherOptions, PublisherParts, Session, SigningKey, WindowLimits, serve_subscriber,
-};
+use feed::{Acks, AcksOptions, Inline, Publisher, PublisherOptions, PublisherParts, Session, SigningKey, WindowLimits, serve_subscriber};
 use futures::FutureExt;
 use openraft::AsyncRuntime;
 use seams::{Clock, Entropy, sim::SimEntropy};
@@ -27,6 +25,7 @@ use super::{
     oracle::Oracle,
     peers::Port,
     runtime::{NodeRuntime, Process, lock},
+    tree::Envelopes,
 };
 
 /// The cluster of a run.
@@ -56,6 +55,24 @@ pub(super) struct VoterSizes {
     pub(super) tick: Duration,
     /// Send appends in streams.
     pub(super) pipelines: bool,
+}
+
+/// Voters and relays keep a chain point for each multiple of this revision.
+pub(super) const CHAIN_POINT_EVERY: u64 = 16;
+
+impl VoterSizes {
+    /// Returns the limits for the streams that a voter or a relay serves. One snapshot at a time makes others wait in the queue.
+    pub(super) fn stream_options(&self, node: NodeId) -> PublisherOptions {
+        let window = WindowLimits {
+            sets_max: self.window_sets,
+            bytes_kept: self.batch_bytes,
+            age_max: Duration::from_secs(2),
+            chain_point_every: CHAIN_POINT_EVERY,
+            ..WindowLimits::default()
+        };
+        let (batch_bytes_max, chunk_bytes) = (self.batch_bytes, self.chunk_bytes);
+        PublisherOptions { window, batch_bytes_max, chunk_bytes, turns_max: 1, ..PublisherOptions::new(CLUSTER, node) }
+    }
 }
 
 /// The parts that all nodes of a run share.
@@ -177,11 +194,9 @@ impl Voter {
         let process = Process::new();
         let clock = Arc::new(SimClock::new(self.skew.clone()));
         let acks = Acks::new(AcksOptions::default(), clock.clone());
-        let parts = PublisherParts { clock: clock.clone(), offload: Arc::new(Inline), handover: Arc::new(NoHandover), acks: acks.clone() };
-        let mut options = PublisherOptions::new(CLUSTER, self.node);
-        options.window = WindowLimits { sets_max: self.sizes.window_sets, chain_point_every: 16, ..WindowLimits::default() };
-        (options.batch_bytes_max, options.chunk_bytes) = (self.sizes.batch_bytes, self.sizes.chunk_bytes);
-        let publisher = Publisher::new(options, self.signing_key(), parts, &State::empty());
+        let parts = PublisherParts { clock: clock.clone(), offload: Arc::new(Inline), handover: Arc::new(Envelopes), acks: acks.clone() };
+        acks.accept_reports(Arc::new(SimEntropy::new(self.shared.network.draw(u64::MAX))), feed::is_signed_by_ed25519);
+        let publisher = Publisher::new(self.sizes.stream_options(self.node), self.signing_key(), parts, &State::empty());
         let started = self.consensus(&process, publisher.clone(), clock.clone()).await;
         let consensus = match started {
             Ok(consensus) => consensus,

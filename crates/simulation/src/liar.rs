@@ -1,0 +1,151 @@
+//! A relay that has turned bad. It runs the real code, and this changes what it sends in both directions.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use prost::Message as _;
+use seams::{Entropy, sim::SimEntropy};
+use types::{NodeId, Revision};
+use wire::internal::{
+    ChainMark, EndedStream, NodeReport, Queued, Refused, RefusedKind, Reports, SignedReport, SubscribeDown, SubscribeUp,
+    subscribe_down::Message as Down, subscribe_up::Message as Up,
+};
+
+use super::{
+    history::History,
+    oracle::Oracle,
+    tamper::{self, Trick},
+    voter::CHAIN_POINT_EVERY,
+};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lie {
+    /// Drops messages of any kind.
+    Drops,
+    /// Sends everything late.
+    Delays,
+    /// Sends older messages of any kind again.
+    Replays,
+    /// Flips bits in change sets, signatures and snapshots.
+    Alters,
+    /// Sends false chain points with each snapshot.
+    InventsChainPoints,
+    /// Refuses its subscribers for reasons that would apply everywhere, without a proof.
+    Refuses,
+    /// Tells its subscribers to wait, and sends nothing else.
+    Queues,
+    /// Holds changes back, and writes the newest position into the reports of the nodes below.
+    InflatesReports,
+    /// Sends old reports again, and says that streams have ended.
+    RepeatsReports,
+}
+
+impl Lie {
+    pub const ALL: [Self; 9] = [
+        Self::Drops,
+        Self::Delays,
+        Self::Replays,
+        Self::Alters,
+        Self::InventsChainPoints,
+        Self::Refuses,
+        Self::Queues,
+        Self::InflatesReports,
+        Self::RepeatsReports,
+    ];
+}
+
+pub(super) struct Liar {
+    lie: Lie,
+    entropy: SimEntropy,
+    oracle: Oracle,
+    history: History,
+    /// The messages that each subscriber has got.
+    sent: BTreeMap<NodeId, Vec<SubscribeDown>>,
+    reports: Vec<SignedReport>,
+}
+
+impl Liar {
+    pub(super) fn new(lie: Lie, seed: u64, oracle: Oracle, history: History) -> Self {
+        Self { lie, entropy: SimEntropy::new(seed), oracle, history, sent: BTreeMap::new(), reports: Vec::new() }
+    }
+
+    /// Returns the time by which its messages are late.
+    pub(super) const fn lag(&self) -> Duration {
+        match self.lie {
+            Lie::Delays => Duration::from_millis(1_700),
+            Lie::InflatesReports => Duration::from_millis(150),
+            _ => Duration::ZERO,
+        }
+    }
+
+    /// Returns the messages that go down to `to` in place of one.
+    pub(super) fn change_down(&mut self, to: NodeId, message: SubscribeDown) -> Vec<SubscribeDown> {
+        let wrap = |message| vec![SubscribeDown { message: Some(message) }];
+        let Some(kind) = &message.message else { return vec![message] };
+        let lied = match (self.lie, kind) {
+            (Lie::Drops, _) => self.one_in(6).then(Vec::new),
+            (Lie::Replays, _) => {
+                self.sent.entry(to).or_default().push(message.clone());
+                self.one_in(6).then(|| vec![self.pick(&self.sent[&to]).clone(), message.clone()])
+            }
+            (Lie::Alters, _) if self.one_in(6) => {
+                let trick = *self.pick(&[Trick::DropsChangeSets, Trick::TurnsBits, Trick::TurnsSignatures, Trick::ChangesSnapshots]);
+                tamper::changed(trick, kind, &self.entropy).map(wrap)
+            }
+            (Lie::InventsChainPoints, Down::SnapshotBegin(begin)) => begin.position.map(|at| {
+                let mut position = types::Position::from(at);
+                position.revision = Revision::new(at.revision - at.revision % CHAIN_POINT_EVERY);
+                let mut begin = begin.clone();
+                begin.marks = vec![ChainMark { position: Some(position.into()), chain_hash: vec![0xba; 32].into() }];
+                wrap(Down::SnapshotBegin(begin))
+            }),
+            (Lie::Refuses, _) if self.one_in(10) => {
+                let kind = *self.pick(&[RefusedKind::Revoked, RefusedKind::Duplicate, RefusedKind::Fork, RefusedKind::Generation]);
+                Some(wrap(Down::Refused(Refused { kind: kind.into(), retry_after_ms: 3_000, ..Refused::default() })))
+            }
+            (Lie::Queues, Down::Batch(_) | Down::Checkpoint(_)) => Some(wrap(Down::Queued(Queued { place: 1 }))),
+            _ => None,
+        };
+        self.count(lied).unwrap_or_else(|| vec![message])
+    }
+
+    /// Returns the messages that go up in place of one.
+    pub(super) fn change_up(&mut self, message: SubscribeUp) -> Vec<SubscribeUp> {
+        let wrap = |reports| SubscribeUp { message: Some(Up::Reports(reports)) };
+        let Some(Up::Reports(reports)) = &message.message else { return vec![message] };
+        let lied = match self.lie {
+            Lie::Drops => self.one_in(3).then(Vec::new),
+            Lie::InflatesReports if !reports.signed.is_empty() && self.one_in(4) => {
+                Some(vec![wrap(Reports { signed: reports.signed.iter().map(|signed| self.inflate(signed)).collect(), ended: Vec::new() })])
+            }
+            Lie::RepeatsReports if !reports.signed.is_empty() => {
+                self.reports.extend_from_slice(&reports.signed);
+                let old = self.pick(&self.reports).clone();
+                let ended = NodeReport::decode(old.report_encoded.clone()).ok().filter(|_| self.one_in(4));
+                let ended = ended.map(|report| EndedStream { node: report.node, stream: report.stream }).into_iter().collect();
+                Some(vec![message.clone(), wrap(Reports { signed: vec![old], ended })])
+            }
+            _ => None,
+        };
+        self.count(lied).unwrap_or_else(|| vec![message])
+    }
+
+    /// Writes the newest position into a report, and keeps the old signature.
+    fn inflate(&self, signed: &SignedReport) -> SignedReport {
+        let (position, hash) = self.oracle.acknowledged_point();
+        let report = NodeReport::decode(signed.report_encoded.clone()).unwrap_or_default();
+        let report = NodeReport { position: Some(position.into()), chain_hash: hash.as_bytes().to_vec().into(), ..report };
+        SignedReport { report_encoded: report.encode_to_vec().into(), signature: signed.signature.clone() }
+    }
+
+    fn count<T>(&self, lied: Option<T>) -> Option<T> {
+        lied.inspect(|_| self.history.count("messages that a relay lied in"))
+    }
+
+    fn one_in(&self, number: u64) -> bool {
+        self.entropy.number().is_multiple_of(number)
+    }
+
+    fn pick<'a, T>(&self, among: &'a [T]) -> &'a T {
+        &among[self.entropy.number() as usize % among.len()]
+    }
+}
