@@ -29,7 +29,22 @@ pub(crate) fn start(plane: &Plane, core: FollowerCore, node: NodeId) -> Running 
     start_with(plane, core, node, Arc::new(Inline))
 }
 
+pub(crate) fn start_relaying(plane: &Plane, mut core: FollowerCore, node: NodeId, relay: &Arc<feed::Relay>) -> Running {
+    core.feed_relay(relay.clone());
+    spawn_follower(plane, core, node, Arc::new(Inline), |follower| follower.with_rider(relay.rider()))
+}
+
 fn start_with(plane: &Plane, core: FollowerCore, node: NodeId, offload: Arc<dyn Offload>) -> Running {
+    spawn_follower(plane, core, node, offload, |follower| follower)
+}
+
+fn spawn_follower(
+    plane: &Plane,
+    core: FollowerCore,
+    node: NodeId,
+    offload: Arc<dyn Offload>,
+    complete: impl FnOnce(Follower) -> Follower,
+) -> Running {
     let dialer = Dialer::default();
     let parts = FollowerParts {
         dial: Arc::new(dialer.clone()),
@@ -38,7 +53,7 @@ fn start_with(plane: &Plane, core: FollowerCore, node: NodeId, offload: Arc<dyn 
         offload,
         keys: Arc::new(NoKeys),
     };
-    let follower = Follower::new(core, FollowerOptions::new(CLUSTER, node), parts);
+    let follower = complete(Follower::new(core, FollowerOptions::new(CLUSTER, node), parts));
     let (status, stop) = (follower.status(), CancellationToken::new());
     let task = tokio::spawn(follower.run(stop.clone()));
     Running { dialer, status, stop, task }

@@ -14,6 +14,7 @@ mod mutations;
 mod power;
 mod ranking;
 mod recovery;
+mod relays;
 mod scripts;
 mod serving;
 mod snapshots;

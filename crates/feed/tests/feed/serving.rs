@@ -538,7 +538,7 @@ pub(crate) async fn position_presented_counts_only_when_its_history_is_ours_and_
     }
 }
 
-fn revoke(plane: &mut Plane, node: NodeId) {
+pub(crate) fn revoke(plane: &mut Plane, node: NodeId) {
     let key = TypedKey::Node { node }.encode();
     let mut record = plane.propagated().node(node).unwrap().unwrap();
     record.revoked = Some(UnixMillis::new(1));

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use feed::{Publisher, ServeEnd, Session, serve_subscriber};
+use feed::{ServeEnd, Session, Source, serve_subscriber};
 use seams::{BoxFuture, Dial, DialError, Link, LinkClosed, RecvHalf, SendHalf};
 use tokio::sync::mpsc;
 use types::NodeId;
@@ -45,15 +45,15 @@ pub fn line<Out: Send + 'static, In: Send + 'static>(room: usize) -> (Link<Out, 
     (link, Line { sender: in_end, receiver: out_end })
 }
 
-/// A link whose control side is served by a task.
+/// A link whose other side is served by a task.
 pub fn served(
-    publisher: &Arc<Publisher>,
+    source: &(impl Clone + Into<Source>),
     node: NodeId,
     room: usize,
 ) -> (Link<SubscribeUp, SubscribeDown>, tokio::task::JoinHandle<ServeEnd>) {
     let (link, ends) = line(room);
     let server = Link { sender: Box::new(Sending(ends.sender)), receiver: Box::new(Receiving(ends.receiver)), peer: "edge".into() };
-    let serving = tokio::spawn(serve_subscriber(server, publisher.clone(), Session::new(node)));
+    let serving = tokio::spawn(serve_subscriber(server, source.clone().into(), Session::new(node)));
     (link, serving)
 }
 

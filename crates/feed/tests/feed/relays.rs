@@ -1,0 +1,324 @@
+//! Tests relays between a publisher and its subscribers, on streams in memory. The test moves the clock.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use feed::{Handover, Inline, PublisherOptions, Relay, RelayOptions, RelayParts, Source};
+use futures::FutureExt;
+use seams::Link;
+use state::{
+    Change, State, TypedKey,
+    record::{NodeRecord, NodeRole},
+};
+use types::NodeId;
+use wire::internal::{Envelope, Hello, KeysWanted, RefusedKind, SubscribeDown, SubscribeUp, subscribe_down::Message, subscribe_up};
+
+use crate::{
+    following::{Running, start, start_relaying},
+    harness::{CLUSTER, CONTROL, EDGE, Edge, Plane, control_node, options, put, recovery_key, served, settle},
+    serving::revoke,
+};
+
+const UPPER: NodeId = NodeId::new(20);
+const LOWER: NodeId = NodeId::new(21);
+
+type Stream = Link<SubscribeUp, SubscribeDown>;
+
+/// Hands every node an envelope that names it.
+struct Named;
+
+impl Handover for Named {
+    fn envelopes(&self, _state: &State, node: NodeId) -> Result<Vec<Envelope>, state::RecordError> {
+        Ok(vec![Envelope { domain: "global".into(), epoch: 1, envelope: node.to_string().into() }])
+    }
+}
+
+fn register(plane: &mut Plane, node: NodeId, role: NodeRole) {
+    let record = NodeRecord { role, ..control_node(node) };
+    plane.commit(vec![Change { key: TypedKey::Node { node }.encode(), value: Some(record.encode()) }]);
+}
+
+fn plane_with_relays() -> Plane {
+    let mut plane = Plane::new();
+    plane.hand_over(Arc::new(Named));
+    register(&mut plane, UPPER, NodeRole::Relay);
+    register(&mut plane, LOWER, NodeRole::Relay);
+    plane
+}
+
+/// One process of a relay.
+struct Relaying {
+    node: NodeId,
+    relay: Arc<Relay>,
+    running: Running,
+}
+
+impl Relaying {
+    /// Starts a relay with a stream from `upstream`, if there is one.
+    async fn start(plane: &Plane, machine: &Edge, node: NodeId, upstream: Option<Source>) -> Self {
+        let options = RelayOptions { stream: PublisherOptions { node, ..options() }, folder: "edge".into() };
+        let parts = RelayParts { clock: plane.clock.clone(), offload: Arc::new(Inline), disk: Arc::new(machine.disk.clone()) };
+        let relay = Relay::open(options, parts);
+        let running = start_relaying(plane, machine.open(), node, &relay);
+        if let Some(upstream) = upstream {
+            running.dialer.add(served(&upstream, node, 64).0);
+        }
+        settle().await;
+        Self { node, relay, running }
+    }
+
+    async fn below(plane: &Plane, node: NodeId, upstream: impl Into<Source>) -> Self {
+        Self::start(plane, &Edge::new(&plane.clock), node, Some(upstream.into())).await
+    }
+}
+
+async fn subscribe(source: &(impl Clone + Into<Source>), node: NodeId, room: usize, hello: Hello) -> Stream {
+    let (mut link, _) = served(source, node, room);
+    let hello = Hello { cluster: Bytes::copy_from_slice(CLUSTER.as_bytes()), node: node.get(), feature_level: 1, ..hello };
+    link.sender.send(SubscribeUp { message: Some(subscribe_up::Message::Hello(hello)) }).await.unwrap();
+    settle().await;
+    link
+}
+
+fn at_head(plane: &Plane) -> Hello {
+    let chain_hash = Bytes::copy_from_slice(plane.propagated().chain_hash().as_bytes());
+    Hello { position: Some(plane.position().into()), chain_hash, ..Hello::default() }
+}
+
+/// Returns all messages that come without a move of the clock.
+async fn drain(link: &mut Stream) -> Vec<Message> {
+    let mut messages = Vec::new();
+    loop {
+        settle().await;
+        let before = messages.len();
+        while let Some(Ok(message)) = link.receiver.recv().now_or_never() {
+            messages.extend(message.message);
+        }
+        if messages.len() == before {
+            return messages;
+        }
+    }
+}
+
+fn wrap(messages: Vec<Message>) -> Vec<SubscribeDown> {
+    messages.into_iter().map(crate::harness::down).collect()
+}
+
+/// Lets this much time pass in small steps.
+async fn pass(plane: &Plane, millis: u64) {
+    for _ in 0..millis / 100 {
+        plane.clock.advance(Duration::from_millis(100));
+        settle().await;
+    }
+}
+
+fn has_envelope_for(messages: &[Message], node: NodeId) -> bool {
+    let name = node.to_string();
+    messages.iter().any(|message| matches!(message, Message::Envelopes(sent) if sent.envelopes.iter().any(|one| one.envelope == name)))
+}
+
+#[tokio::test]
+async fn two_relays_deep_a_subscriber_gets_the_same_signed_bytes_and_its_own_envelopes() {
+    let mut plane = plane_with_relays();
+    let upper = Relaying::below(&plane, UPPER, plane.publisher.clone()).await;
+    let lower = Relaying::below(&plane, LOWER, upper.relay.clone()).await;
+    assert_eq!(lower.relay.path(), [CONTROL, UPPER, LOWER]);
+    let mut direct = subscribe(&plane.publisher, NodeId::new(8), 64, at_head(&plane)).await;
+    let mut deep = subscribe(&lower.relay, EDGE, 64, at_head(&plane)).await;
+    drain(&mut direct).await;
+    assert!(has_envelope_for(&drain(&mut deep).await, EDGE));
+    plane.write(1);
+    plane.tick();
+    let sent = drain(&mut direct).await;
+    assert!(matches!(sent[..], [Message::Batch(_), Message::Checkpoint(_)]), "{sent:?}");
+    assert_eq!(drain(&mut deep).await, sent);
+}
+
+#[tokio::test]
+async fn relay_that_restarts_alone_serves_a_snapshot_and_the_envelopes_that_it_kept() {
+    let mut plane = plane_with_relays();
+    plane.write(30);
+    let machine = Edge::new(&plane.clock);
+    let first = Relaying::start(&plane, &machine, UPPER, Some(plane.publisher.clone().into())).await;
+    drop(subscribe(&first.relay, EDGE, 64, at_head(&plane)).await);
+    plane.tick();
+    settle().await;
+    first.running.end().await;
+
+    let alone = Relaying::start(&plane, &machine, UPPER, None).await;
+    let messages = drain(&mut subscribe(&alone.relay, EDGE, 64, Hello::default()).await).await;
+    assert!(has_envelope_for(&messages, EDGE));
+    let mut core = Edge::new(&plane.clock).open();
+    core.handle(wrap(messages)).unwrap();
+    assert_eq!(core.published(), Some(plane.position()));
+    assert!(core.checkpoint_time().is_some());
+}
+
+#[tokio::test]
+async fn new_signers_and_a_new_generation_pass_through_a_relay() {
+    let mut plane = plane_with_relays();
+    plane.name_recovery_key(&recovery_key());
+    let relay = Relaying::below(&plane, UPPER, plane.publisher.clone()).await;
+    let mut edge = start(&plane, Edge::new(&plane.clock).open(), EDGE);
+    edge.dialer.add(served(&relay.relay, EDGE, 64).0);
+    settle().await;
+    plane.adopt(&[CONTROL, NodeId::new(2)], &[CONTROL]);
+    plane.write(2);
+    edge.until("the new signers", |status| status.published == Some(plane.position())).await;
+
+    // The old control node loses its state and ends the stream, and the relay calls the restored one.
+    let (old, revision) = (plane.publisher.clone(), plane.position().revision.get());
+    plane.recover(revision - 1, 1000, NodeId::new(3), &recovery_key());
+    relay.running.dialer.add(served(&plane.publisher, UPPER, 64).0);
+    old.replaced(&State::empty());
+    pass(&plane, 500).await;
+    let status = edge.until("the new generation", |status| status.published == Some(plane.position())).await;
+    assert_eq!(status.faults, 0);
+}
+
+#[tokio::test]
+async fn revoked_subscriber_gets_a_proof_and_no_change_also_when_it_comes_back_after_its_record_is_gone() {
+    let mut plane = plane_with_relays();
+    let upper = Relaying::below(&plane, UPPER, plane.publisher.clone()).await;
+    let lower = Relaying::below(&plane, LOWER, upper.relay.clone()).await;
+    let mut core = Edge::new(&plane.clock).open();
+    let mut link = subscribe(&lower.relay, EDGE, 64, Hello::default()).await;
+    core.handle(wrap(drain(&mut link).await)).unwrap();
+    let held = at_head(&plane);
+    let mut expect_proof = |mut messages: Vec<Message>| {
+        let refusal = messages.split_off(messages.len() - 1);
+        assert!(!messages.iter().any(|message| matches!(message, Message::Batch(_) | Message::SnapshotBegin(_))), "{messages:?}");
+        assert!(matches!(core.handle(wrap(refusal)), Err(feed::FeedError::Revoked { node: EDGE, .. })));
+    };
+    revoke(&mut plane, EDGE);
+    plane.write(1);
+    expect_proof(drain(&mut link).await);
+    plane.commit(vec![Change { key: TypedKey::Node { node: EDGE }.encode(), value: None }]);
+    settle().await;
+    expect_proof(drain(&mut subscribe(&upper.relay, EDGE, 64, held).await).await);
+}
+
+#[tokio::test]
+async fn subscriber_that_is_newer_than_the_relays_copy_gets_in_when_its_record_comes() {
+    let mut plane = plane_with_relays();
+    let relay = Relaying::below(&plane, UPPER, plane.publisher.clone()).await;
+    let (newcomer, stranger) = (NodeId::new(30), NodeId::new(31));
+    let mut early = subscribe(&relay.relay, newcomer, 64, Hello::default()).await;
+    let mut unknown = subscribe(&relay.relay, stranger, 64, Hello::default()).await;
+    assert!(drain(&mut early).await.is_empty());
+    register(&mut plane, newcomer, NodeRole::Edge);
+    assert!(has_envelope_for(&drain(&mut early).await, newcomer));
+    pass(&plane, 2100).await;
+    let refused = drain(&mut unknown).await;
+    assert!(matches!(&refused[..], [Message::Refused(refused)] if refused.retry_after_ms == 0), "{refused:?}");
+}
+
+#[tokio::test]
+async fn relay_gets_the_keys_of_edges_only() {
+    let plane = plane_with_relays();
+    let below = KeysWanted { added: vec![CONTROL.get(), EDGE.get(), 999], dropped: Vec::new() };
+    let messages = drain(&mut subscribe(&plane.publisher, UPPER, 64, Hello { below: Some(below), ..at_head(&plane) }).await).await;
+    let answers = messages.iter().filter_map(|message| if let Message::KeysBelow(below) = message { Some(&below.nodes) } else { None });
+    assert_eq!(answers.flatten().map(|keys| keys.node).collect::<Vec<_>>(), [EDGE.get()]);
+}
+
+#[tokio::test]
+async fn relays_that_call_each_other_make_no_loop() {
+    let plane = plane_with_relays();
+    let mut relays = Vec::new();
+    for node in [UPPER, LOWER] {
+        let machine = Edge::new(&plane.clock);
+        Relaying::start(&plane, &machine, node, Some(plane.publisher.clone().into())).await.running.end().await;
+        relays.push(Relaying::start(&plane, &machine, node, None).await);
+    }
+    for _ in 0..3 {
+        for (caller, called) in [(&relays[0], &relays[1]), (&relays[1], &relays[0])] {
+            caller.running.dialer.add(served(&called.relay, caller.node, 64).0);
+        }
+    }
+    for _ in 0..20 {
+        pass(&plane, 100).await;
+        assert!(relays.iter().map(|relay| relay.relay.path().len()).sum::<usize>() <= 3, "at most one follows the other");
+    }
+}
+
+#[tokio::test]
+async fn relay_waits_a_moment_for_what_its_subscriber_has_already() {
+    let mut plane = plane_with_relays();
+    let lagging = plane.lagging(plane.position().revision.get());
+    let relay = Relaying::below(&plane, UPPER, lagging.clone()).await;
+    plane.write(1);
+    let mut ahead = subscribe(&relay.relay, EDGE, 64, at_head(&plane)).await;
+    plane.catch_up(&lagging);
+    assert!(matches!(drain(&mut ahead).await[..], [Message::Welcome(_)]));
+    plane.write(1);
+    let mut ahead = subscribe(&relay.relay, LOWER, 64, at_head(&plane)).await;
+    pass(&plane, 600).await;
+    assert!(matches!(&drain(&mut ahead).await[..], [Message::Refused(refused)] if refused.kind() == RefusedKind::Behind));
+}
+
+#[tokio::test]
+async fn empty_subscribers_get_snapshots_in_turn_and_one_that_stalls_holds_nobody_up() {
+    let mut plane = Plane::with(PublisherOptions { turns_max: 1, ..options() });
+    plane.write(60);
+    let queueing = || Hello { queues: true, ..Hello::default() };
+    let _stalled = subscribe(&plane.publisher, NodeId::new(30), 1, queueing()).await;
+    let mut first = subscribe(&plane.publisher, NodeId::new(31), 3, queueing()).await;
+    let mut second = subscribe(&plane.publisher, NodeId::new(32), 64, queueing()).await;
+    let mut core = Edge::new(&plane.clock).open();
+    assert!(core.handle(wrap(drain(&mut second).await)).unwrap().queued);
+    assert_eq!(core.progress(), Some(feed::SnapshotProgress::Queued { place: 2 }));
+    pass(&plane, 1700).await;
+    core.handle(wrap(drain(&mut second).await)).unwrap();
+    assert_eq!(core.progress(), Some(feed::SnapshotProgress::Queued { place: 1 }), "it is the turn of the first");
+    assert!(matches!(drain(&mut first).await.last(), Some(Message::SnapshotEnd(_))));
+    core.handle(wrap(drain(&mut second).await)).unwrap();
+    assert_eq!((core.published(), core.progress()), (Some(plane.position()), None));
+}
+
+#[tokio::test]
+async fn change_leaves_at_once_after_a_pause_and_with_others_under_load() {
+    let mut plane = Plane::with(PublisherOptions { pause_max: Duration::from_millis(5), ..options() });
+    let mut link = subscribe(&plane.publisher, EDGE, 64, at_head(&plane)).await;
+    let mut sizes = async || -> Vec<usize> {
+        let size = |message| if let Message::Batch(batch) = message { Some(batch.change_sets_encoded.len()) } else { None };
+        drain(&mut link).await.into_iter().filter_map(size).collect()
+    };
+    plane.clock.advance(Duration::from_millis(5));
+    plane.write(1);
+    assert_eq!(sizes().await, [1]);
+    plane.write(3);
+    assert_eq!(sizes().await, [0; 0]);
+    plane.clock.advance(Duration::from_millis(5));
+    assert_eq!(sizes().await, [3]);
+}
+
+#[tokio::test]
+async fn large_state_without_streams_is_signed_for_the_first_subscriber_and_an_empty_one_gets_a_snapshot() {
+    let mut plane = Plane::with(PublisherOptions::new(CLUSTER, CONTROL));
+    let mut behind = Edge::new(&plane.clock);
+    behind.inline_bytes_max = 100;
+    let (mut core, held) = (behind.open(), at_head(&plane));
+    core.handle(vec![crate::harness::batch(&plane.sets, Some(&plane.sign()))]).unwrap();
+    plane.commit((100..10_100).map(|number| put(number, "x")).collect());
+    plane.tick();
+    core.handle(wrap(drain(&mut subscribe(&plane.publisher, EDGE, 64, held).await).await)).unwrap();
+    assert_eq!(core.published(), Some(plane.position()));
+    assert!(core.checkpoint_time().is_some());
+    let messages = drain(&mut subscribe(&plane.publisher, NodeId::new(8), 64, Hello::default()).await).await;
+    assert!(matches!(messages[1], Message::SnapshotBegin(_)));
+}
+
+#[test]
+fn signature_that_a_later_one_covers_is_neither_verified_nor_stored() {
+    let mut plane = Plane::new();
+    let forged = plane.sign_with(&crate::harness::other_key(), 1);
+    plane.write(1);
+    let edge = Edge::new(&plane.clock);
+    let mut core = edge.open();
+    let batches = [(&plane.sets[..1], forged), (&plane.sets[1..], plane.sign())];
+    core.handle(batches.iter().map(|(sets, signed)| crate::harness::batch(sets, Some(signed))).collect()).unwrap();
+    core.close().unwrap();
+    edge.table.lose();
+    assert_eq!(edge.open().published(), Some(plane.position()));
+}
