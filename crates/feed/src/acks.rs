@@ -472,6 +472,11 @@ impl Acks {
         (StreamClaim { acks: self.clone(), node, stream, superseded }, duplicate)
     }
 
+    #[cfg(test)]
+    pub(crate) fn has_raised_alarm(&self, node: NodeId) -> bool {
+        self.lock().rows.get(&node).is_some_and(|row| row.alarmed.is_some())
+    }
+
     fn is_active(&self, row: &NodeReports, now: Moment) -> bool {
         row.is_active(now, self.options.active_for)
     }

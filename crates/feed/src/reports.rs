@@ -27,6 +27,8 @@
 mod collector;
 mod intake;
 mod reporter;
+#[cfg(test)]
+mod tests;
 
 use std::{sync::Arc, time::Duration};
 

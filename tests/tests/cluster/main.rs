@@ -23,3 +23,4 @@ mod revocation;
 mod rolling;
 mod rotation;
 mod survivor;
+mod tree_receipts;

@@ -117,7 +117,7 @@ pub(super) struct NodeReports {
     /// The time at which the node was last seen, as older processes have told.
     pub(super) recalled: Option<Moment>,
     /// The time of the last alarm for two live streams.
-    alarmed: Option<Moment>,
+    pub(super) alarmed: Option<Moment>,
 }
 
 impl NodeReports {

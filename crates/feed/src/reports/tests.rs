@@ -1,0 +1,374 @@
+//! Tests of signed reports. They carry the messages by hand, so each test can play a relay that lies.
+
+use std::{collections::BTreeMap, pin::pin};
+
+use futures::FutureExt;
+use seams::sim::{ManualClock, SimEntropy};
+use state::{ChainHead, TypedKey, record::NodeRecord};
+use tokio::sync::watch;
+use types::{FeatureLevel, Generation, NodeName, Revision, UnixMillis};
+use wire::internal::{SubscribeDown, subscribe_down::Message as Down, subscribe_up::Message as Up};
+
+use super::*;
+use crate::{AcksOptions, Liveness, SigningKey};
+
+const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
+const LEVEL: FeatureLevel = FeatureLevel::new(8);
+const CONTROL: NodeId = NodeId::new(1);
+const RELAY: NodeId = NodeId::new(2);
+const LOWER_RELAY: NodeId = NodeId::new(3);
+const EDGE: NodeId = NodeId::new(4);
+const HEAD: u64 = 9;
+
+fn at(revision: u64) -> Position {
+    Position::new(Generation::new(1), Revision::new(revision))
+}
+
+fn make_key(node: NodeId) -> SigningKey {
+    SigningKey::generate(&SimEntropy::new(node.get()))
+}
+
+struct Ground {
+    clock: Arc<ManualClock>,
+    entropy: Arc<SimEntropy>,
+    state: Propagated,
+}
+
+impl Ground {
+    fn new() -> Self {
+        let register = |node: NodeId| {
+            let record = NodeRecord {
+                name: NodeName::new(format!("node-{node}")).unwrap(),
+                role: NodeRole::Edge,
+                public_key: make_key(node).public().to_vec(),
+                envelope_key: Vec::new(),
+                labels: BTreeMap::new(),
+                address: None,
+                feature_level: LEVEL,
+                created: UnixMillis::new(0),
+                revoked: None,
+            };
+            (TypedKey::Node { node }.encode(), record.encode())
+        };
+        let state =
+            Propagated::from_records(ChainHead { position: at(HEAD), ..ChainHead::default() }, [RELAY, LOWER_RELAY, EDGE].map(register));
+        Self { clock: Arc::new(ManualClock::at(UnixMillis::new(1_000_000))), entropy: Arc::new(SimEntropy::new(7)), state }
+    }
+
+    fn pass_seconds(&self, seconds: u64) {
+        self.clock.advance(Duration::from_secs(seconds));
+    }
+
+    fn make_control(&self) -> Arc<Acks> {
+        let acks = Acks::new(AcksOptions::default(), self.clock.clone());
+        acks.accept_reports(self.entropy.clone(), is_signed_by_ed25519);
+        acks
+    }
+
+    /// Opens the stream of a relay at a control node, and returns it with its first roll call.
+    fn connect_relay(&self, control: &Arc<Acks>) -> (Inbox, proto::AckWanted) {
+        let inbox = Inbox::open(control, RELAY, &proto::Hello::default());
+        assert_eq!(ask(&inbox), None, "a subscriber that passes no reports on is asked nothing");
+        self.deliver(&inbox, proto::Reports::default()).unwrap();
+        let roll_call = ask(&inbox).unwrap();
+        (inbox, roll_call)
+    }
+
+    /// Starts a process of `node` that holds a revision and follows `RELAY`.
+    fn start(&self, node: NodeId, revision: u64) -> Reporter {
+        let mut reporter = self.make_reporter(node);
+        follow(&mut reporter, RELAY, revision);
+        reporter
+    }
+
+    fn make_reporter(&self, node: NodeId) -> Reporter {
+        let key = make_key(node);
+        let sign = move |bytes: &[u8]| Some(key.sign_bytes(bytes).to_vec());
+        Reporter::new(CLUSTER, node, LEVEL, self.clock.clone(), self.entropy.clone()).signing(Arc::new(sign))
+    }
+
+    fn deliver(&self, inbox: &Inbox, reports: proto::Reports) -> Result<(), BadReports> {
+        let known = Known { cluster: CLUSTER, state: &self.state, contradicts: &|_, hash| hash != Hash::ZERO };
+        let mut receiving = pin!(inbox.receive(reports, &known));
+        loop {
+            if let Some(result) = receiving.as_mut().now_or_never() {
+                return result;
+            }
+        }
+    }
+}
+
+/// Begins a stream at `upstream`, and returns its hello.
+fn follow(reporter: &mut Reporter, upstream: NodeId, revision: u64) -> proto::Hello {
+    let chain_hash = Hash::ZERO.as_bytes().to_vec().into();
+    let mut hello = proto::Hello { position: Some(at(revision).into()), chain_hash, ..Default::default() };
+    reporter.begin(&mut hello);
+    let mode = if upstream == CONTROL { ReportMode::Direct } else { ReportMode::Signed };
+    let welcome = proto::Welcome { node: upstream.get(), report_mode: mode.into(), ..Default::default() };
+    reporter.observe(&SubscribeDown { message: Some(Down::Welcome(welcome)) });
+    hello
+}
+
+fn ask(inbox: &Inbox) -> Option<proto::AckWanted> {
+    inbox.take_question(|| at(1))
+}
+
+fn take_reports(reporter: &mut Reporter) -> Option<proto::Reports> {
+    std::iter::from_fn(|| reporter.take_message()).find_map(|message| if let Up::Reports(reports) = message { Some(reports) } else { None })
+}
+
+fn answer(reporter: &mut Reporter, question: &proto::AckWanted) -> Option<proto::Reports> {
+    reporter.observe(&SubscribeDown { message: Some(Down::AckWanted(question.clone())) });
+    take_reports(reporter)
+}
+
+fn tell(from: &Acks, to: &Acks) {
+    to.merge(CONTROL, &from.own_reports(0, usize::MAX).0);
+}
+
+fn held(control: &Acks) -> Option<Position> {
+    control.row(EDGE)?.durable
+}
+
+#[test]
+fn edge_behind_a_relay_reports_nothing_until_a_receipt_is_wanted() {
+    let ground = Ground::new();
+    let control = ground.make_control();
+    let ((inbox, roll_call), mut edge) = (ground.connect_relay(&control), ground.start(EDGE, 1));
+    ground.deliver(&inbox, answer(&mut edge, &roll_call).unwrap()).unwrap();
+    edge.show(at(2), Hash::ZERO);
+    assert_eq!((edge.take_message(), ask(&inbox), held(&control)), (None, None, Some(at(1))));
+
+    let mut receipt = pin!(control.wait_live(at(3), |_| true));
+    assert_eq!(receipt.as_mut().now_or_never(), None);
+    assert_eq!(inbox.until_question().now_or_never(), Some(()));
+    assert_eq!(answer(&mut edge, &ask(&inbox).unwrap()), None, "it does not hold the position yet");
+    control.want(at(5));
+    assert_eq!(answer(&mut edge, &ask(&inbox).unwrap()), None);
+    edge.show(at(3), Hash::ZERO);
+    ground.deliver(&inbox, take_reports(&mut edge).expect("a later question does not delay the answer to an earlier one")).unwrap();
+    assert_eq!(receipt.now_or_never(), Some(Liveness { live: 1, of: 1 }));
+    assert_eq!(control.row(EDGE).map(|row| (row.relay, row.level)), Some((Some(RELAY), LEVEL)));
+
+    edge.show(at(5), Hash::from_bytes([7; 32]));
+    ground.deliver(&inbox, take_reports(&mut edge).unwrap()).unwrap();
+    assert_eq!(held(&control), Some(at(3)), "another history counts for nothing");
+}
+
+#[test]
+fn edge_behind_a_relay_reports_trouble_at_once_and_free_space_at_the_roll_call() {
+    let ground = Ground::new();
+    let control = ground.make_control();
+    let (inbox, roll_call) = ground.connect_relay(&control);
+    let (keepers, condition) = (watch::Sender::new(KeeperReport::default()), watch::Sender::new(NodeCondition::default()));
+    let mut edge = ground.start(EDGE, 1).reporting(keepers.subscribe(), condition.subscribe());
+    ground.deliver(&inbox, answer(&mut edge, &roll_call).unwrap()).unwrap();
+    condition.send_modify(|condition| condition.disk_free_bytes = 5);
+    assert_eq!(edge.take_message(), None);
+    keepers.send_modify(|report| report.problem = "no device".repeat(999));
+    ground.deliver(&inbox, take_reports(&mut edge).unwrap()).unwrap();
+    assert_eq!(control.keepers(EDGE).unwrap().problem.len(), KEEPER_PROBLEM_BYTES_MAX);
+    let Some(Up::Reports(last)) = edge.report_failed_disk() else { panic!("no last report") };
+    ground.deliver(&inbox, last).unwrap();
+    assert!(control.condition(EDGE).unwrap().cannot_store);
+}
+
+/// Returns true if every altered report is refused.
+fn are_altered_reports_refused() -> bool {
+    let ground = Ground::new();
+    let changes: [fn(&mut proto::NodeReport); 5] = [
+        |report| report.position = Some(at(HEAD).into()),
+        |report| report.feature_level += 1,
+        |report| report.keepers = Some(KeeperReport::default()),
+        |report| report.upstream = LOWER_RELAY.get(),
+        |report| report.node = LOWER_RELAY.get(),
+    ];
+    changes.into_iter().all(|change| {
+        let control = ground.make_control();
+        let (inbox, roll_call) = ground.connect_relay(&control);
+        let mut reports = answer(&mut ground.start(EDGE, 1), &roll_call).unwrap();
+        let mut report = read_report(&reports.signed[0]).unwrap();
+        change(&mut report);
+        reports.signed[0].report_encoded = report.encode_to_vec().into();
+        matches!(ground.deliver(&inbox, reports), Err(BadReports::Forged(_))) && control.rows().is_empty()
+    })
+}
+
+#[test]
+fn altered_report_ends_the_stream_and_changes_nothing() {
+    assert!(are_altered_reports_refused());
+    assert!(!mutation::with(Mutation::ReportUnchecked, are_altered_reports_refused));
+}
+
+/// Lets an edge lose its disk, and returns true if its report from before is ignored wherever and whenever it is repeated.
+fn are_repeated_reports_ignored() -> bool {
+    let ground = Ground::new();
+    let (control, other) = (ground.make_control(), ground.make_control());
+    let (inbox, roll_call) = ground.connect_relay(&control);
+    let old = answer(&mut ground.start(EDGE, 8), &roll_call).unwrap();
+    ground.deliver(&inbox, old.clone()).unwrap();
+    ground.pass_seconds(1);
+    ground.deliver(&inbox, answer(&mut ground.start(EDGE, 2), &roll_call).unwrap()).unwrap();
+    ground.deliver(&inbox, old.clone()).unwrap();
+    ground.deliver(&ground.connect_relay(&other).0, old).unwrap();
+
+    let late = answer(&mut ground.start(LOWER_RELAY, 8), &roll_call).unwrap();
+    ground.clock.advance(CHALLENGE_VALID);
+    ground.deliver(&inbox, late).unwrap();
+    held(&control) == Some(at(2)) && other.rows().is_empty() && control.row(LOWER_RELAY).is_none()
+}
+
+#[test]
+fn repeated_or_late_report_is_ignored() {
+    assert!(are_repeated_reports_ignored());
+    assert!(!mutation::with(Mutation::ReportRepeated, are_repeated_reports_ignored));
+}
+
+#[test]
+fn relay_cannot_make_a_control_node_take_more_reports_than_it_asks_for() {
+    let ground = Ground::new();
+    let control = ground.make_control();
+    let ((inbox, roll_call), mut edge) = (ground.connect_relay(&control), ground.start(EDGE, 1));
+    let flood: Vec<_> = (0..100).map(|_| answer(&mut edge, &roll_call).unwrap()).collect();
+    flood.iter().for_each(|reports| ground.deliver(&inbox, reports.clone()).unwrap());
+    assert_eq!(control.own_reports(0, usize::MAX).1, 8, "each report that is taken makes one version");
+
+    let too_many = proto::Reports { signed: vec![flood[0].signed[0].clone(); REPORTS_MAX + 1], ended: Vec::new() };
+    assert_eq!(ground.deliver(&inbox, too_many), Err(BadReports::TooMany));
+    let rubbish = proto::SignedReport { report_encoded: vec![0xff; 9].into(), ..Default::default() };
+    assert_eq!(ground.deliver(&inbox, proto::Reports { signed: vec![rubbish], ended: Vec::new() }), Err(BadReports::Malformed));
+}
+
+#[test]
+fn hidden_edge_counts_as_long_as_one_that_is_cut_off() {
+    let ground = Ground::new();
+    let control = ground.make_control();
+    let (inbox, roll_call) = ground.connect_relay(&control);
+    ground.deliver(&inbox, answer(&mut ground.start(EDGE, 1), &roll_call).unwrap()).unwrap();
+    for is_connected in [true, false] {
+        ground.clock.advance(ROLL_CALL_EVERY);
+        assert!(ask(&inbox).unwrap().roll_call);
+        assert_eq!(control.row(EDGE).unwrap().connected, is_connected);
+    }
+    ground.pass_seconds(600);
+    assert_eq!(control.count_live(at(2), |_| true), Liveness { live: 0, of: 1 });
+    ground.pass_seconds(1);
+    assert_eq!(control.count_live(at(2), |_| true), Liveness { live: 0, of: 0 });
+}
+
+#[test]
+fn reports_pass_two_relays_and_end_with_the_stream_of_the_lower_one() {
+    let ground = Ground::new();
+    let control = ground.make_control();
+    let make_relay = |node| {
+        let acks = Acks::new(AcksOptions::default(), ground.clock.clone());
+        acks.pass_reports(is_signed_by_ed25519);
+        (ground.make_reporter(node).passing(&acks), acks)
+    };
+    let ((mut upper, upper_acks), (mut lower, lower_acks)) = (make_relay(RELAY), make_relay(LOWER_RELAY));
+    let mut edge = ground.make_reporter(EDGE);
+    let at_control = Inbox::open(&control, RELAY, &follow(&mut upper, CONTROL, 1));
+    let at_upper = Inbox::open(&upper_acks, LOWER_RELAY, &follow(&mut lower, RELAY, 1));
+    let at_lower = Inbox::open(&lower_acks, EDGE, &follow(&mut edge, LOWER_RELAY, 1));
+
+    ground.deliver(&at_control, take_reports(&mut upper).unwrap()).unwrap();
+    assert_eq!(answer(&mut upper, &ask(&at_control).unwrap()), None);
+    ground.deliver(&at_upper, answer(&mut lower, &ask(&at_upper).unwrap()).unwrap()).unwrap();
+    let genuine = answer(&mut edge, &ask(&at_lower).unwrap()).unwrap();
+    let mut forged = genuine.clone();
+    forged.signed[0].signature = vec![0; 64].into();
+    assert_eq!(ground.deliver(&at_lower, forged), Err(BadReports::Forged(EDGE)), "an honest relay passes on no forgery");
+    ground.deliver(&at_lower, genuine).unwrap();
+    assert_eq!(lower.until_due().now_or_never(), Some(()));
+    ground.deliver(&at_upper, take_reports(&mut lower).unwrap()).unwrap();
+    ground.deliver(&at_control, take_reports(&mut upper).unwrap()).unwrap();
+    let list_places = || control.rows().iter().map(|row| (row.node, row.relay, row.connected)).collect::<Vec<_>>();
+    assert_eq!(list_places(), [(LOWER_RELAY, Some(RELAY), true), (EDGE, Some(LOWER_RELAY), true)]);
+
+    drop(at_upper);
+    ground.deliver(&at_control, take_reports(&mut upper).unwrap()).unwrap();
+    assert_eq!(list_places(), [(LOWER_RELAY, Some(RELAY), false), (EDGE, Some(LOWER_RELAY), false)]);
+    assert_eq!(control.count_relayed_here(), 0);
+}
+
+#[test]
+fn edge_or_relay_that_moves_raises_no_alarm_even_if_its_old_stream_stays_open() {
+    let ground = Ground::new();
+    let (first, second) = (ground.make_control(), ground.make_control());
+    let ((at_first, roll_call), mut edge) = (ground.connect_relay(&first), ground.start(EDGE, 1));
+    ground.deliver(&at_first, answer(&mut edge, &roll_call).unwrap()).unwrap();
+    ground.pass_seconds(30);
+    ground.deliver(&at_first, answer(&mut edge, &ask(&at_first).unwrap()).unwrap()).unwrap();
+
+    // The relay moves to the second control node.
+    ground.pass_seconds(5);
+    let (at_second, roll_call) = ground.connect_relay(&second);
+    edge.show(at(2), Hash::ZERO);
+    ground.deliver(&at_second, answer(&mut edge, &roll_call).unwrap()).unwrap();
+    tell(&first, &second);
+    tell(&second, &first);
+    assert_eq!((held(&first), held(&second)), (Some(at(2)), Some(at(2))));
+
+    // The edge leaves the relay for the first control node, and the relay delivers its last report late.
+    let delayed = answer(&mut edge, &roll_call).unwrap();
+    ground.pass_seconds(1);
+    let (direct, _) = first.claim_with_ids(EDGE, LEVEL, follow(&mut edge, CONTROL, 2).streams.as_ref());
+    ground.pass_seconds(10);
+    direct.acknowledge(at(3), LEVEL);
+    ground.deliver(&at_second, delayed).unwrap();
+    tell(&first, &second);
+    tell(&second, &first);
+    assert_eq!((held(&first), held(&second), second.row(EDGE).unwrap().relay), (Some(at(3)), Some(at(3)), None));
+    assert!(!first.has_raised_alarm(EDGE) && !second.has_raised_alarm(EDGE));
+
+    let (_again, is_duplicate) = first.claim_with_ids(EDGE, LEVEL, follow(&mut edge, CONTROL, 3).streams.as_ref());
+    assert!(!is_duplicate, "it names the stream that it has left");
+    let twin = follow(&mut ground.make_reporter(EDGE), CONTROL, 3);
+    assert!(first.claim_with_ids(EDGE, LEVEL, twin.streams.as_ref()).1);
+}
+
+#[test]
+fn two_machines_with_one_identity_raise_the_alarm_at_the_next_roll_call() {
+    for is_one_control_node in [true, false] {
+        let ground = Ground::new();
+        let first = ground.make_control();
+        let second = if is_one_control_node { first.clone() } else { ground.make_control() };
+        let mut machines = [&first, &second].map(|control| (ground.connect_relay(control), ground.start(EDGE, 1)));
+        for ((inbox, roll_call), machine) in &mut machines {
+            ground.deliver(inbox, answer(machine, roll_call).unwrap()).unwrap();
+        }
+        assert!(!first.has_raised_alarm(EDGE), "so far it could be a restart");
+        for _ in 0..2 {
+            ground.clock.advance(ROLL_CALL_EVERY);
+            for ((inbox, _), machine) in &mut machines {
+                ground.deliver(inbox, answer(machine, &ask(inbox).unwrap()).unwrap()).unwrap();
+            }
+        }
+        if !is_one_control_node {
+            tell(&second, &first);
+        }
+        assert!(first.has_raised_alarm(EDGE));
+    }
+}
+
+#[test]
+fn page_waits_a_moment_for_fresh_positions_but_not_for_an_edge_that_is_stuck() {
+    let ground = Ground::new();
+    let control = ground.make_control();
+    let ((inbox, roll_call), mut edge) = (ground.connect_relay(&control), ground.start(EDGE, 1));
+    ground.deliver(&inbox, answer(&mut edge, &roll_call).unwrap()).unwrap();
+    assert_eq!((control.refresh(at(1)).now_or_never(), ask(&inbox)), (Some(()), None));
+
+    let mut page = pin!(control.refresh(at(2)));
+    assert_eq!(page.as_mut().now_or_never(), None);
+    edge.show(at(2), Hash::ZERO);
+    ground.deliver(&inbox, answer(&mut edge, &ask(&inbox).unwrap()).unwrap()).unwrap();
+    assert_eq!(page.now_or_never(), Some(()));
+    assert_eq!((control.refresh(at(3)).now_or_never(), ask(&inbox)), (Some(()), None), "pages do not ask again at once");
+
+    ground.pass_seconds(1);
+    let mut page = pin!(control.refresh(at(3)));
+    assert_eq!(page.as_mut().now_or_never(), None);
+    ground.pass_seconds(1);
+    assert_eq!((page.now_or_never(), control.refresh(at(4)).now_or_never()), (Some(()), Some(())));
+}
