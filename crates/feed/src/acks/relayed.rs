@@ -71,6 +71,11 @@ impl Acks {
         self.lock().relayed_here
     }
 
+    pub(crate) fn is_carried_by(&self, carrier: Carrier, node: NodeId) -> bool {
+        let inner = self.lock();
+        inner.rows.get(&node).and_then(|row| row.relayed.as_ref()).is_some_and(|known| known.carrier == carrier && known.last.connected)
+    }
+
     /// Tells if this report, or a later one of the same stream, is in the table.
     pub(crate) fn has_report(&self, node: NodeId, stream: u64, sequence: u64) -> bool {
         let inner = self.lock();

@@ -83,7 +83,7 @@ impl Intake {
         let roll_call = inner.next_roll_call.is_some_and(|next| next <= now);
         if roll_call {
             (inner.next_roll_call, inner.asked) = (Some(now + ROLL_CALL_EVERY), inner.asked.max(head));
-            self.acks.end_unanswered(self.carrier, inner.below.keys().copied(), CHALLENGE_VALID);
+            self.forget_silent(&mut inner);
         }
         let pause = PAUSE_PER_NODE.saturating_mul(u32::try_from(self.acks.count_relayed_here()).unwrap_or(u32::MAX));
         inner.not_before = if roll_call || pause < PAUSE_MIN { inner.not_before } else { now + pause };
@@ -91,6 +91,13 @@ impl Intake {
         inner.allowed += REPORTS_PER_QUESTION;
         metrics::counter!("cinnabar_feed_reports_asked_total").increment(1);
         Some(proto::AckWanted { challenge: self.make_challenge(&mut inner, now), position: Some(inner.asked.into()), roll_call })
+    }
+
+    /// Ends the streams of nodes that have missed a roll call, and forgets nodes that have been gone for long.
+    fn forget_silent(&self, inner: &mut Inner) {
+        self.acks.end_unanswered(self.carrier, inner.below.keys().copied(), CHALLENGE_VALID);
+        let unused = inner.allowed.saturating_sub(REPORTS_SAVED_MAX);
+        inner.below.retain(|node, used| *used > unused || self.acks.is_carried_by(self.carrier, *node));
     }
 
     /// Returns the time of the next question, or none if the subscriber is no relay.
