@@ -26,7 +26,6 @@ impl RelayRider {
         if self.relay.follow_path(path) {
             return Ok(());
         }
-        metrics::counter!("cinnabar_feed_loops_refused_total").increment(1);
         let message = "it gets its changes from this relay, so following it would make a loop".into();
         Err(FeedError::Refused { peer: String::new(), kind: RefusedKind::Unavailable.as_str_name(), message, retry_after_ms: 0 })
     }
