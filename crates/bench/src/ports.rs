@@ -4,7 +4,6 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 use anyhow::{Result, bail};
 use runtime::OsEntropy;
-use seams::Entropy;
 
 /// These ports are below those that the system uses for outgoing connections, which begin at 32768 on Linux.
 const PORTS: std::ops::Range<u16> = 10_000..30_000;

@@ -18,6 +18,8 @@ use crate::{
 const CONTROL_RATE: u32 = 10;
 /// The other rows make this many. Each change is then alone, and no node can batch it with the next.
 const LONE_RATE: u32 = 20;
+/// A control node keeps its questions this far apart for each edge. Without the same pause, a receipt would wait for the one before.
+const RECEIPT_PAUSE_PER_EDGE: Duration = Duration::from_micros(200);
 /// The cost of a report of readers is the mean of this many.
 const READER_REPORTS: usize = 200;
 /// A node gets this long to return memory after its streams have caught up.
@@ -98,10 +100,12 @@ async fn measure_direct_edges(run: &Run<'_>, program: &Path) -> Result<(Stage, I
 
 async fn measure_voters(run: &Run<'_>, stage: &mut Stage, followers: &Followers, length: Duration) -> Result<ControlCost> {
     let (clock, bar) = (run.ground.clock, run.ground.bar("writing", 2));
+    // A question about the cluster's status can make all edges report, so it comes before the receipt that ends the preparation.
+    let pids = stage.voter_pids().await?;
     let first = stage.change_secret().await?;
     followers.wait_for(first).await?;
     followers.wait_for_receipt(&stage.records, first).await?;
-    let (pids, streams) = (stage.voter_pids().await?, followers.streams());
+    let streams = followers.streams();
     let change = stage.measure_change(&pids, CONTROL_RATE, length).await?;
     bar.inc(1);
     let (usage, mut receipts) = (Usage::read(&pids), Latencies::new()?);
@@ -110,6 +114,7 @@ async fn measure_voters(run: &Run<'_>, stage: &mut Stage, followers: &Followers,
         let position = stage.change_secret().await?;
         followers.wait_for_receipt(&stage.records, position).await?;
         receipts.record(clock.monotonic() - sent);
+        clock.sleep((RECEIPT_PAUSE_PER_EDGE * followers.count()).max(Duration::from_secs(1) / CONTROL_RATE)).await;
     }
     let change_with_receipt = to_us(usage.spent_since()) / f64::from(run.sizes.receipts);
     followers.check_unbroken(streams)?;

@@ -151,6 +151,10 @@ impl Followers {
         Ok(())
     }
 
+    pub(super) fn count(&self) -> u32 {
+        self.held.len() as u32
+    }
+
     pub(super) fn first_position(&self) -> Option<Held> {
         *self.held.first()?.lock()
     }
@@ -171,8 +175,8 @@ impl Followers {
     pub(super) async fn wait_for_receipt(&self, records: &Records, position: Position) -> Result<()> {
         let deadline = self.clock.monotonic() + PATIENCE;
         // A receipt leaves out edges whose first report is still on its way.
-        while (records.wait_live(position).await? as usize) < self.held.len() {
-            ensure!(self.clock.monotonic() < deadline, "the control plane does not know all {} light followers", self.held.len());
+        while records.wait_live(position).await? < self.count() {
+            ensure!(self.clock.monotonic() < deadline, "the control plane does not know all {} light followers", self.count());
             self.clock.sleep(PAUSE).await;
         }
         Ok(())
