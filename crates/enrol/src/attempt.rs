@@ -1,6 +1,6 @@
 //! One call to one control node. Its failure decides whether another node is asked.
 
-use std::{fmt::Display, future::Future, time::Duration};
+use std::{fmt::Display, future::Future, io::ErrorKind, time::Duration};
 
 use runtime::tls::ConnectError;
 use seams::{Clock, Entropy, timeout};
@@ -41,6 +41,12 @@ fn classify_failure(status: &Status) -> AttemptError {
     if let Some(error) = types::list_causes(status).find_map(|cause| cause.downcast_ref::<ConnectError>()) {
         let source = types::and_causes(String::new(), error);
         return match error {
+            // A relay hangs up while none of its upstreams answers.
+            ConnectError::Handshake { source: cause, .. }
+                if matches!(cause.kind(), ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset) =>
+            {
+                AttemptError::Later(format!("it closed the connection, as a relay does that reaches no control node{source}"))
+            }
             ConnectError::Handshake { .. } => {
                 let advice = if error.is_about_time() { "; compare the clocks of both machines" } else { "" };
                 AttemptError::NotBelieved(format!("the TLS handshake failed{source}{advice}"))
