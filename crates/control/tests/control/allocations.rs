@@ -1,4 +1,4 @@
-//! Counts what one write allocates. Each test runs in a process of its own, so only this node and its client count.
+//! Counts what one write allocates in a node and its client. Each test runs in a process of its own, so nothing else counts.
 
 use std::alloc::System;
 
@@ -10,8 +10,8 @@ use crate::harness::{Ground, create, item, set, with_store};
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 /// These are about a tenth above what a write takes. Everything that is freed is wiped first, so the bytes matter too.
-const ALLOCATIONS_MAX: usize = 600;
-const BYTES_MAX: usize = 200_000;
+const ALLOCATIONS_MAX: usize = 430;
+const BYTES_MAX: usize = 115_000;
 
 #[tokio::test]
 async fn write_at_the_leader_allocates_little() {
@@ -30,6 +30,5 @@ async fn write_at_the_leader_allocates_little() {
         allocations = allocations.min(made.allocations + made.reallocations);
         bytes = bytes.min(made.bytes_allocated);
     }
-    println!("a write takes {allocations} allocations with {bytes} bytes");
-    assert!(allocations <= ALLOCATIONS_MAX && bytes <= BYTES_MAX);
+    assert!(allocations <= ALLOCATIONS_MAX && bytes <= BYTES_MAX, "a write takes {allocations} allocations with {bytes} bytes");
 }
