@@ -21,7 +21,7 @@ use types::{Backoff, Position, UnixMillis, jitter_between};
 use super::{
     FollowerCore, FollowerOptions, FollowerParts,
     pace::{Offset, Pace},
-    probe::{Answer, probe},
+    probe::{Answer, GRACE, probe},
     turns::PeerTurns,
     upward::Upward,
 };
@@ -59,10 +59,19 @@ pub(super) struct Surroundings<'a> {
 /// The question that open probes are to answer.
 #[derive(Clone, Copy)]
 enum Question {
-    /// Has anybody newer data? The fields say who has denied it so far.
-    Newer { denied: bool, by_control: bool },
+    /// Has anybody newer data? It holds the best denial so far.
+    Newer(Option<Denial>),
     /// Has a preferred relay got as far as this checkpoint?
     Reached(UnixMillis),
+}
+
+/// An upstream had nothing newer than the stream.
+#[derive(Clone, Copy)]
+struct Denial {
+    /// The newest signed time that it or the stream had, and when that was.
+    newest: UnixMillis,
+    seen: Duration,
+    by_control: bool,
 }
 
 pub(super) struct Lookout {
@@ -115,8 +124,11 @@ impl Lookout {
         if now >= self.pace.doubt_at(around.offset) {
             return Ok(self.ask_others(around, now).min(give_up_at));
         }
-        self.planned.clear();
-        self.end_round_if_answered(around, now);
+        if self.question.take_if(|question| matches!(question, Question::Newer(_))).is_some() {
+            self.planned.clear();
+            self.open.clear();
+            self.next_round = now + ROUND_PAUSE / 2;
+        }
         (self.rounds, self.is_explained, self.claim) = (0, false, None);
         self.next_round = self.next_round.min(now + ROUND_PAUSE);
         Ok(self.ask_preferred(around, now).min(self.pace.doubt_at(around.offset)).min(give_up_at))
@@ -125,7 +137,7 @@ impl Lookout {
     /// Goes on with the round of probes, or begins one. Returns the time of the next step.
     fn ask_others(&mut self, around: &mut Surroundings<'_>, now: Duration) -> Duration {
         self.end_round_if_answered(around, now);
-        if !matches!(self.question, Some(Question::Newer { .. })) {
+        if !matches!(self.question, Some(Question::Newer(_))) {
             // The round that has just ended may have settled the doubt.
             let due = self.next_round.max(self.pace.doubt_at(around.offset));
             if now < due {
@@ -145,7 +157,7 @@ impl Lookout {
 
     fn plan_round(&mut self, around: &mut Surroundings<'_>, now: Duration) {
         self.open.clear();
-        self.question = Some(Question::Newer { denied: false, by_control: false });
+        self.question = Some(Question::Newer(None));
         let is_behind_relay = around.turns.is_relay(self.own);
         let mut control_at = now;
         if is_behind_relay {
@@ -166,16 +178,16 @@ impl Lookout {
     }
 
     fn end_round_if_answered(&mut self, around: &mut Surroundings<'_>, now: Duration) {
-        let Some(Question::Newer { denied, by_control }) = self.question else { return };
+        let Some(Question::Newer(denial)) = self.question else { return };
         if !self.open.is_empty() || !self.planned.is_empty() {
             return;
         }
-        if denied {
-            self.pace.accept_lag(around.offset, by_control, now);
+        if let Some(Denial { newest, seen, by_control }) = denial {
+            self.pace.correct_offset(around.offset, newest, seen, by_control);
         }
         let pause = Backoff::new(ROUND_PAUSE, around.options.backoff_max.max(ROUND_PAUSE)).pause_after(self.rounds);
         self.next_round = now + jitter_between(pause / 2, pause, around.parts.entropy.number());
-        (self.question, self.is_explained, self.rounds) = (None, denied, self.rounds.saturating_add(1));
+        (self.question, self.is_explained, self.rounds) = (None, denial.is_some(), self.rounds.saturating_add(1));
     }
 
     /// Probes a preferred relay if one is due. Returns the time of the next such probe.
@@ -209,7 +221,7 @@ impl Lookout {
                     return Err(Leave::Return(peer));
                 }
             }
-            Some(Question::Newer { denied, by_control }) => {
+            Some(Question::Newer(denial)) => {
                 let Some(head) = welcome.and_then(|welcome| welcome.head).map(Position::from) else { return Ok(()) };
                 if proven > Some(self.pace.signed_time()) {
                     return if now >= self.pace.doubt_at(around.offset) { Err(Leave::Overtaken(peer)) } else { Ok(()) };
@@ -220,10 +232,12 @@ impl Lookout {
                 }
                 // An upstream without a checkpoint explains nothing, unless this edge has none either.
                 if proven.is_some() || !is_ahead && around.core.checkpoint_time().is_none() {
-                    *denied = true;
-                    if !around.turns.is_relay(peer) && proven >= around.core.checkpoint_time() {
-                        *by_control = true;
+                    let by_control = !around.turns.is_relay(peer) && proven >= around.core.checkpoint_time();
+                    if by_control {
                         self.planned.retain(|(_, other)| around.turns.is_relay(*other));
+                    }
+                    if denial.is_none_or(|before| !before.by_control) {
+                        *denial = Some(Denial { newest: self.pace.signed_time(), seen: now.saturating_sub(GRACE), by_control });
                     }
                 }
             }

@@ -15,6 +15,10 @@ use types::{Position, UnixMillis, to_millis};
 const DOUBT_MIN: Duration = Duration::from_millis(1250);
 /// The doubt begins this long before the follower must have left. That leaves time for the probes.
 const PROBING: Duration = Duration::from_millis(1500);
+/// The control plane signs a checkpoint this often.
+const TICK_MS: i64 = 1000;
+/// A stream that is steadily a little late may get this much older before it is in doubt.
+const LAG_TOLERATED: Duration = Duration::from_millis(500);
 /// A queue, a long run of old changes and this edge's own slowness excuse a stream for this long.
 const ALLOWANCE: Duration = Duration::from_secs(120);
 /// A stream that delivers bulk data earns a second for this many bytes.
@@ -76,9 +80,9 @@ pub(super) struct Pace {
     /// A factor for the excuses. It grows if every upstream seems too slow, since the cause is then here.
     lenience: u32,
     best: Progress,
-    /// The difference between the clock and the newest signed time when that came, and the time at which it came.
-    last: Option<(i64, Duration)>,
-    /// The same for the last arrival that had clearly gained on the clock.
+    /// The newest signed time came at this time.
+    came: Option<Duration>,
+    /// The last arrival that had clearly gained on the clock: its difference to the clock, and when it came.
     gained: Option<(i64, Duration)>,
     excused_until: Duration,
     allowed_until: Duration,
@@ -100,7 +104,7 @@ impl Pace {
             doubt,
             lenience,
             best: Progress { chunks: 0, ..held },
-            last: None,
+            came: None,
             gained: None,
             excused_until: now + doubt,
             allowed_until: now + ALLOWANCE * lenience,
@@ -114,7 +118,12 @@ impl Pace {
 
     /// Returns the time from which the stream is in doubt, if nothing more comes.
     pub(super) fn doubt_at(&self, offset: &Offset) -> Duration {
-        offset.when_aged(self.best.signed, self.doubt).max(self.excused_until)
+        let signed = self.best.signed;
+        let Some(came) = self.came else { return offset.when_aged(signed, self.doubt).max(self.excused_until) };
+        // A stream this late would be in doubt before each of its checkpoints. Keep it in doubt, so that a round of probes can finish.
+        let is_late = came > offset.when_aged(signed, self.doubt - LAG_TOLERATED);
+        let due = if is_late { came } else { (came + self.doubt).min(offset.when_aged(signed, self.doubt + LAG_TOLERATED)) };
+        due.max(self.excused_until)
     }
 
     /// Returns the newest signed time that counts for this stream.
@@ -163,11 +172,11 @@ impl Pace {
         // Take back slack that is no longer needed.
         offset.least_ms = offset.least_ms.min(difference);
         offset.slack_ms = offset.slack_ms.min(difference.saturating_sub(offset.least_ms));
-        self.last = Some((difference, now));
+        self.came = Some(now);
         // A stream catches up if signed times pass at least a quarter faster than the clock.
         let gains = |(before, then): (i64, Duration)| difference.saturating_add_unsigned(to_millis(now.saturating_sub(then)) / 4) < before;
         if self.gained.is_none_or(gains) {
-            self.gained = self.last;
+            self.gained = Some((difference, now));
             self.excused_until = self.excused_until.max(now + self.doubt);
         }
         if now < offset.when_aged(self.best.signed, self.doubt) {
@@ -176,14 +185,17 @@ impl Pace {
         }
     }
 
-    /// Takes the stream's lag as normal, because no other upstream has less. If a control node says so, the offset itself was wrong. A
-    /// silent stream shows nothing about the lag.
-    pub(super) fn accept_lag(&self, offset: &mut Offset, by_control: bool, now: Duration) {
-        let Some((difference, _)) = self.last.filter(|(_, came)| now < *came + DOUBT_MIN) else { return };
-        if by_control {
-            offset.least_ms = difference;
+    /// Learns that nobody had more than `newest` at the time `seen`, so that this was at most a tick old. If a control node says so, the
+    /// offset was wrong. Relays are believed only until the next review. While the stream is silent, there may be no ticks at all.
+    pub(super) fn correct_offset(&self, offset: &mut Offset, newest: UnixMillis, seen: Duration, by_control: bool) {
+        if self.came.is_none_or(|came| came + DOUBT_MIN < seen) {
+            return;
         }
-        offset.slack_ms = difference.saturating_sub(offset.least_ms).max(0);
+        let at_least = difference_ms(seen, newest).saturating_sub(TICK_MS);
+        if by_control {
+            offset.least_ms = offset.least_ms.max(at_least);
+        }
+        offset.slack_ms = at_least.saturating_sub(offset.least_ms).max(0);
     }
 }
 

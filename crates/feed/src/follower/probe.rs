@@ -9,7 +9,7 @@ use wire::internal::{self as proto, SubscribeDown, SubscribeUp, subscribe_down::
 use super::FollowerParts;
 
 /// The answer waits this long before it is judged. The follower's own stream may bring the same checkpoint just after the probe.
-const GRACE: Duration = Duration::from_millis(250);
+pub(super) const GRACE: Duration = Duration::from_millis(250);
 /// An older control node takes a probe for a subscription, and sends changes before the checkpoint. The probe skips this many messages.
 const MESSAGES_MAX: usize = 32;
 

@@ -195,6 +195,7 @@ impl Follower {
                 StreamEnd::Left(name, Leave::Return(preferred)) => {
                     metrics::counter!("cinnabar_feed_upstream_changes_total", "reason" => "return").increment(1);
                     tracing::info!(from = name, "returning to a preferred relay, which is up to date again");
+                    self.turns.record_success(peer, record);
                     chosen = Some(preferred);
                     continue;
                 }

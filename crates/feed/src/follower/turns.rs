@@ -121,12 +121,24 @@ impl PeerTurns {
         peer.passes >= PASSES
     }
 
+    /// Records that a stream from `index`, which has ended now, was up to date.
+    pub(super) fn record_success(&mut self, index: usize, stream: StreamRecord) {
+        (self.slow, self.rounds) = (0, 0);
+        self.peers.iter_mut().for_each(|peer| peer.tried = false);
+        let peer = &mut self.peers[index];
+        (peer.misses, peer.passes) = (0, 0);
+        if stream.lasted >= PROVEN_AFTER {
+            peer.strikes = 0;
+        }
+    }
+
     /// Records how a stream from `index` ended. Returns how often all peers have failed in turn, or zero while there is another one to try.
     pub(super) fn record_end(&mut self, index: usize, error: &FeedError, stream: StreamRecord, now: Duration, random: u64) -> u32 {
         let is_slow = matches!(error, FeedError::Silent { .. } | FeedError::Behind { .. });
-        self.slow = if stream.was_current { 0 } else { self.slow.saturating_add(u32::from(is_slow)) };
         if stream.was_current {
-            self.peers.iter_mut().for_each(|peer| peer.tried = false);
+            self.record_success(index, stream);
+        } else {
+            self.slow = self.slow.saturating_add(u32::from(is_slow));
         }
         if stream.was_fresh {
             self.rounds = 0;
@@ -166,12 +178,6 @@ impl PeerTurns {
 
 impl Peer {
     fn record_end(&mut self, error: &FeedError, stream: StreamRecord, now: Duration, random: u64) {
-        if stream.was_current {
-            self.misses = 0;
-            if stream.lasted >= PROVEN_AFTER {
-                self.strikes = 0;
-            }
-        }
         // A stream that was only silent is no strike: while the control plane is down, every upstream is silent.
         let has_failed = matches!(error, FeedError::Behind { .. } | FeedError::Fault(_));
         let pause = if has_failed || stream.was_current || self.passes >= PASSES {
