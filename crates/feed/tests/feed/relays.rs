@@ -254,7 +254,7 @@ async fn relay_waits_a_moment_for_what_its_subscriber_has_already() {
     plane.write(1);
     let mut ahead = subscribe(&relay.relay, LOWER, 64, at_head(&plane)).await;
     pass(&plane, 600).await;
-    assert!(matches!(&drain(&mut ahead).await[..], [Message::Refused(refused)] if refused.kind() == RefusedKind::Behind));
+    assert!(matches!(&drain(&mut ahead).await[..], [.., Message::Refused(refused)] if refused.kind() == RefusedKind::Behind));
 }
 
 #[tokio::test]
@@ -300,7 +300,7 @@ async fn large_state_without_streams_is_signed_for_the_first_subscriber_and_an_e
     behind.inline_bytes_max = 100;
     let (mut core, held) = (behind.open(), at_head(&plane));
     core.handle(vec![crate::harness::batch(&plane.sets, Some(&plane.sign()))]).unwrap();
-    plane.commit((100..10_100).map(|number| put(number, "x")).collect());
+    plane.commit_run((1..=4).map(|part| (0..2_500).map(|number| put(part * 2_500 + number, "x")).collect()).collect());
     plane.tick();
     core.handle(wrap(drain(&mut subscribe(&plane.publisher, EDGE, 64, held).await).await)).unwrap();
     assert_eq!(core.published(), Some(plane.position()));

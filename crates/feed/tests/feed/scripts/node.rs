@@ -14,7 +14,7 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 use types::{Generation, NodeId, Position, Revision, UnixMillis};
-use wire::internal::{Hello, SubscribeDown, SubscribeUp, subscribe_up::Message as Up};
+use wire::internal::{Hello, SubscribeDown, SubscribeUp, Welcome, subscribe_down::Message as Down, subscribe_up::Message as Up};
 
 use super::{Args, Failure, words};
 use crate::harness::{CLUSTER, Edge, line, served};
@@ -128,6 +128,11 @@ impl Node {
         let (link, ends) = line(1024);
         let peer = if control.is_some() { "control" } else { "hand" };
         let control = control.map(|(publisher, room)| served(publisher, self.id, room).0);
+        if control.is_none() {
+            // An edge acknowledges nothing before it is welcome.
+            let welcome = Welcome { cluster: CLUSTER.as_bytes().to_vec().into(), ..Welcome::default() };
+            let _ = ends.sender.try_send(SubscribeDown { message: Some(Down::Welcome(welcome)) });
+        }
         // There is always room, because each link is taken before the next one is made.
         let _ = running.links.try_send(link);
         self.stream = Some(Stream { down: Some(ends.sender), up: ends.receiver, control, peer, reads: u64::MAX });
