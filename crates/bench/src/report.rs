@@ -144,11 +144,14 @@ pub(crate) struct Fact {
 }
 
 /// The report of a whole bench.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub(crate) struct Report {
     /// The facts about the machine and the bench.
     pub(crate) setup: Vec<Fact>,
     pub(crate) rows: Vec<Measurement>,
+    /// The errors of measurements that are missing. The command fails with them after it has printed the rest.
+    #[serde(skip)]
+    pub(crate) failures: Vec<String>,
 }
 
 impl Report {
@@ -160,7 +163,7 @@ impl Report {
             ("machine", format!("{cores} cores ({}), shared by callers and servers", machine::processor())),
             ("build", format!("cinnabar {}, {build}", env!("CARGO_PKG_VERSION"))),
         ];
-        let mut report = Self { setup: Vec::new(), rows: Vec::new() };
+        let mut report = Self::default();
         machine.into_iter().chain(setup).for_each(|(name, fact)| report.fact(name, fact));
         report
     }
@@ -195,6 +198,11 @@ impl Report {
     }
 
     pub(crate) fn print(&self, output: Output) -> Result<(), Failure> {
+        self.print_figures(output)?;
+        if self.failures.is_empty() { Ok(()) } else { Err(Failure::failed(self.failures.join("\n"))) }
+    }
+
+    fn print_figures(&self, output: Output) -> Result<(), Failure> {
         if output.is_json() {
             return output.json(self);
         }
@@ -280,7 +288,7 @@ mod tests {
         let mut latencies = Latencies::new().unwrap();
         latencies.record(Duration::from_micros(10));
         let row = |what: &str, concurrency| Measurement::new(what, concurrency, &latencies, None);
-        let mut report = Report { setup: Vec::new(), rows: Vec::new() };
+        let mut report = Report::default();
         report.rounds(&[vec![row("a", 1), row("a", 2)], vec![row("a", 1), row("b", 1), row("a", 2)]]);
         let rows: Vec<_> = report.rows.iter().map(|row| (row.what.as_str(), row.concurrency, row.count)).collect();
         assert_eq!(rows, [("a", 1, 2), ("b", 1, 1), ("a", 2, 2)]);

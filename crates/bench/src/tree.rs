@@ -10,11 +10,20 @@ mod regions;
 mod stage;
 mod storm;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use cli::{BenchPropagate, BenchRow};
 
 use crate::{ground::Ground, machine, node, report::Report};
 use stage::{Run, Sizes};
+
+const ROWS: [(BenchRow, &str); 6] = [
+    (BenchRow::Control, "control"),
+    (BenchRow::Feeder, "feeder"),
+    (BenchRow::Edge, "edge"),
+    (BenchRow::Bootstrap, "bootstrap"),
+    (BenchRow::Regions, "regions"),
+    (BenchRow::Storm, "storm"),
+];
 
 pub(crate) async fn run(ground: &Ground, arguments: &BenchPropagate) -> Result<Report> {
     let (own, beside) = (machine::own_program()?, arguments.beside.as_deref());
@@ -32,24 +41,23 @@ pub(crate) async fn run(ground: &Ground, arguments: &BenchPropagate) -> Result<R
         report.fact("size", "tiny: do not quote these figures");
     }
     let run = Run { ground, own: &own, beside, sizes, secrets: arguments.secrets, value_bytes: arguments.value_bytes };
-    let wants = |row| arguments.rows.contains(&row) || arguments.rows.contains(&BenchRow::All);
-    if wants(BenchRow::Control) {
-        Box::pin(costs::measure_control(&run, &mut report)).await.context("in the row `control`")?;
-    }
-    if wants(BenchRow::Feeder) {
-        Box::pin(costs::measure_feeders(&run, &mut report)).await.context("in the row `feeder`")?;
-    }
-    if wants(BenchRow::Edge) {
-        Box::pin(costs::measure_edge(&run, &mut report)).await.context("in the row `edge`")?;
-    }
-    if wants(BenchRow::Bootstrap) {
-        Box::pin(bootstrap::measure(&run, &mut report)).await.context("in the row `bootstrap`")?;
-    }
-    if wants(BenchRow::Regions) {
-        Box::pin(regions::measure(&run, &mut report)).await.context("in the row `regions`")?;
-    }
-    if wants(BenchRow::Storm) {
-        Box::pin(storm::measure(&run, &mut report)).await.context("in the row `storm`")?;
+    for (row, name) in ROWS.into_iter().filter(|(row, _)| arguments.rows.contains(row) || arguments.rows.contains(&BenchRow::All)) {
+        // The other rows have taken minutes, so a failure must not lose them.
+        if let Err(error) = measure_row(row, &run, &mut report).await {
+            report.failures.push(format!("the row `{name}` failed: {error:#}"));
+        }
     }
     Ok(report)
+}
+
+async fn measure_row(row: BenchRow, run: &Run<'_>, report: &mut Report) -> Result<()> {
+    match row {
+        BenchRow::All => Ok(()),
+        BenchRow::Control => Box::pin(costs::measure_control(run, report)).await,
+        BenchRow::Feeder => Box::pin(costs::measure_feeders(run, report)).await,
+        BenchRow::Edge => Box::pin(costs::measure_edge(run, report)).await,
+        BenchRow::Bootstrap => Box::pin(bootstrap::measure(run, report)).await,
+        BenchRow::Regions => Box::pin(regions::measure(run, report)).await,
+        BenchRow::Storm => Box::pin(storm::measure(run, report)).await,
+    }
 }

@@ -34,8 +34,6 @@ pub(super) async fn measure(run: &Run<'_>, report: &mut Report) -> Result<()> {
     let relays = run.add_relays(&mut stage.fleet, (0..sizes.storm_relays).map(|number| rotate(&voters, number)).collect()).await?;
     let places = (0..sizes.storm_edges).map(|number| Place { relays: rotate(&relays, number), ..Place::default() });
     let edges = enrol_edges(run, &mut stage.fleet, places.collect()).await?;
-    let last = stage.change_secret().await?;
-    stage.records.wait_live(last).await?;
 
     let (pids, bar) = (stage.voter_pids().await?, run.ground.bar("starting all edges at once", 2));
     let count_bytes = || proxies.iter().map(Proxy::bytes).sum::<u64>();
