@@ -29,7 +29,7 @@ const RELAYS_IN_REGION: usize = 2;
 const WRITE_EVERY: Duration = Duration::from_millis(50);
 /// Each edge's reader asks this often.
 const READ_EVERY: Duration = Duration::from_millis(100);
-/// The last change must be readable everywhere within this time.
+/// A write must succeed within this time, and then be readable everywhere within it.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -53,7 +53,6 @@ impl Trouble {
 struct Delays {
     from_commit: Latencies,
     from_sent: Latencies,
-    failed_writes: u32,
 }
 
 pub(super) async fn measure(run: &Run<'_>, report: &mut Report) -> Result<()> {
@@ -66,9 +65,8 @@ pub(super) async fn measure(run: &Run<'_>, report: &mut Report) -> Result<()> {
     let summarise = |what: String, latencies: &Latencies| Measurement::new(what, edges as u32, latencies, None);
     for (trouble, own) in measure_program(run, run.own, &[Trouble::None, Trouble::Relays, Trouble::Leaders]).await? {
         let row = summarise(format!("regions: {}", trouble.describe()), &own.from_commit);
-        let (p99_us, failed) = (row.p99_us, f64::from(own.failed_writes));
-        let row = row.with_figure("ratio of p99 to the path", p99_us / slowest_us);
-        report.rows.push(if failed > 0.0 { row.with_figure("failed writes", failed) } else { row });
+        let p99_us = row.p99_us;
+        report.rows.push(row.with_figure("ratio of p99 to the path", p99_us / slowest_us));
         report.rows.push(summarise("from sending the write".to_owned(), &own.from_sent).part_of(edges as u32));
         if let Some((_, beside)) = beside.iter().find(|(other, _)| *other == trouble) {
             let row = summarise("beside, without relays".to_owned(), &beside.from_commit).part_of(edges as u32);
@@ -121,7 +119,7 @@ async fn measure_program(run: &Run<'_>, program: &Path, troubles: &[Trouble]) ->
         let end = run.ground.clock.monotonic() + run.sizes.phase;
         let (written, troubled) = tokio::join!(write_until(run.ground.clock, &records, end), make_trouble(run, &mut fleet, trouble, end));
         troubled?;
-        measured.push((trouble, readers.measure(written).await?));
+        measured.push((trouble, readers.measure(written?).await?));
         bar.inc(1);
     }
     Ok(measured)
@@ -134,14 +132,22 @@ struct Write {
     position: Position,
 }
 
-async fn write_until(clock: RealClock, records: &Records, end: Duration) -> Vec<Result<Write>> {
+async fn write_until(clock: RealClock, records: &Records, end: Duration) -> Result<Vec<Write>> {
     let mut writes = Vec::new();
     while writes.is_empty() || clock.monotonic() < end {
         let sent = clock.monotonic();
-        writes.push(records.set(0).await.map(|position| Write { sent, answered: clock.monotonic(), position }));
+        // A write is repeated until there is a leader again, so that its time includes the whole election.
+        let position = loop {
+            match records.set(0).await {
+                Ok(position) => break position,
+                Err(error) if clock.monotonic() > sent + PATIENCE => return Err(error),
+                Err(_) => clock.sleep(WRITE_EVERY).await,
+            }
+        };
+        writes.push(Write { sent, answered: clock.monotonic(), position });
         clock.sleep((sent + WRITE_EVERY).saturating_sub(clock.monotonic())).await;
     }
-    writes
+    Ok(writes)
 }
 
 /// Kills a node at regular times until `end`, and starts it again soon after.
@@ -212,18 +218,13 @@ impl Readers {
         }
     }
 
-    async fn measure(&mut self, writes: Vec<Result<Write>>) -> Result<Delays> {
-        let mut delays = Delays { from_commit: Latencies::new()?, from_sent: Latencies::new()?, failed_writes: 0 };
-        for write in writes {
-            let Ok(Write { sent, answered, position }) = write else {
-                delays.failed_writes += 1;
-                continue;
-            };
+    async fn measure(&mut self, writes: Vec<Write>) -> Result<Delays> {
+        let mut delays = Delays { from_commit: Latencies::new()?, from_sent: Latencies::new()? };
+        for Write { sent, answered, position } in writes {
             let readable = self.wait_for(position).await?;
             delays.from_commit.record(readable.saturating_sub(answered));
             delays.from_sent.record(readable.saturating_sub(sent));
         }
-        ensure!(delays.from_commit.count() > 0, "every write failed");
         Ok(delays)
     }
 }
