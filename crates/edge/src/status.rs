@@ -201,8 +201,8 @@ pub(crate) async fn watch(source: Arc<StatusSource>, checks: Arc<Checks>, cancel
             biased;
             () = cancel.cancelled() => return,
             () = clock.sleep(WATCH_INTERVAL) => {}
-            // The first state makes the edge ready at once, without waiting for the interval.
-            Ok(()) = positions.changed(), if status.position.is_none() => {}
+            // The first state makes the edge ready at once, without waiting for the interval. That is too soon for a second look.
+            Ok(()) = positions.changed(), if status.position.is_none() => before.retain(|problem| logged.contains(problem)),
         }
     }
 }
