@@ -144,6 +144,7 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
                 role: match role {
                     NodeKind::Control => v1::NodeRole::Control,
                     NodeKind::Edge => v1::NodeRole::Edge,
+                    NodeKind::Relay => v1::NodeRole::Relay,
                 }
                 .into(),
                 name: name.unwrap_or_default(),

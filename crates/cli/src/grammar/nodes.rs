@@ -13,6 +13,8 @@ pub enum NodeKind {
     Control,
     /// Holds keys and answers lookups
     Edge,
+    /// Only passes the feed on to edges, and holds no keys
+    Relay,
 }
 
 #[derive(Debug, Subcommand)]
