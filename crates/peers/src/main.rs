@@ -119,7 +119,7 @@ fn main() -> ExitCode {
         only: arguments.only,
     };
     if arguments.quick {
-        let (writers, readers, watchers, edges) = (vec![1, 16], vec![1, 16], vec![1, 10], vec![1, 10]);
+        let (writers, readers, watchers, edges) = (vec![1, 16], vec![1, 16], vec![1, 10], vec![1]);
         plan = Plan {
             duration: Duration::from_millis(100),
             rounds: 1,
