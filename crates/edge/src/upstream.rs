@@ -13,7 +13,10 @@ use std::sync::Arc;
 use enrol::{Peer, Peers};
 use lookup::Serving;
 use runtime::tls::{PeerCertificate, ServerCheck};
-use state::record::{NodeRecord, NodeRole};
+use state::{
+    Propagated, TypedKey,
+    record::{NodeRecord, NodeRole},
+};
 use types::{ClusterId, NodeId};
 
 const RELAY_ADVICE: &str = "If it is a relay, name its `relay.listen` in `control.relays`";
@@ -55,6 +58,9 @@ impl ServerCheck for Upstream {
             None => return Err("the server's certificate is a consumer's".to_owned()),
         };
         let served = self.serving.served_state();
+        if !server.may_control() && served.as_ref().is_some_and(|served| is_former(&served.state, node)) {
+            return Err(format!("the server is node {node}, which was revoked or has left"));
+        }
         let (record, told) = match served.map(|served| served.state.node(node)) {
             Some(Ok(record)) => (record, None),
             Some(Err(_)) => return Err(format!("this edge's record of node {node} cannot be read")),
@@ -62,6 +68,13 @@ impl ServerCheck for Upstream {
         };
         self.check_certificate(node, server, record.as_ref(), told, expired)
     }
+}
+
+/// The registry drops a revoked relay after a day, and its certificate may last longer. But the node with the highest id always stays, so a
+/// lower id without a record is not that of a new node.
+fn is_former(state: &Propagated, node: NodeId) -> bool {
+    let has_later = || state.nodes(Some(&TypedKey::Node { node }.encode()), 1).is_ok_and(|later| !later.items.is_empty());
+    matches!(state.node(node), Ok(None)) && has_later()
 }
 
 impl Upstream {
@@ -188,6 +201,13 @@ mod tests {
                 Err(why) => assert!(!expected.is_empty() && why.contains(expected), "{what}: {why}"),
             }
         }
+    }
+
+    #[test]
+    fn node_without_a_record_is_a_former_one_unless_its_id_is_above_all_others() {
+        let listed = (TypedKey::Node { node: NodeId::new(7) }.encode(), record(NodeRole::Edge, KEY, false).encode());
+        let state = Propagated::from_records(state::ChainHead::default(), [listed]);
+        assert_eq!([6, 7, 8].map(|node| is_former(&state, NodeId::new(node))), [true, false, false]);
     }
 
     #[test]
