@@ -170,6 +170,24 @@ async fn wait_at_one_node_ends_when_the_last_edge_acknowledged_at_another() {
 }
 
 #[tokio::test]
+async fn demand_reaches_all_nodes_without_the_usual_pause_and_is_guessed_for_an_older_one() {
+    let (plane, stop) = Plane::start();
+    let behind_relay = Some(internal::BehindRelay { relay: 100, stream: 1, signed_ms_ago: 0 });
+    let row = internal::Watermark { node: EDGE.get(), connected: true, behind_relay, ..Default::default() };
+    plane.acks(A).merge(NodeId::new(4), &[parse_report(&row)]);
+    plane.acknowledge(A, NodeId::new(100), 4);
+    plane.until("A has just reported", Duration::from_secs(5), || [B, C].iter().all(|node| !plane.acks(*node).rows().is_empty())).await;
+    plane.acks(A).want(at(5));
+    plane.until("all ask their relays", EVERY / 5, || [B, C].iter().all(|node| plane.acks(*node).wanted() == at(5))).await;
+    assert_eq!(plane.acks(B).wanted_here(), Position::default(), "a demand is not passed on");
+
+    let older = internal::ControlStanding { applied: Some(at(9).into()), wanted: None, ..Default::default() };
+    plane.exchanges[&A].merge_report(NodeId::new(4), internal::WatermarksReply { rows: Vec::new(), standing: Some(older) });
+    assert_eq!(plane.acks(A).wanted(), at(9));
+    stop.cancel();
+}
+
+#[tokio::test]
 async fn node_that_falls_silent_leaves_its_edges_as_reported_and_is_heard_again() {
     let (plane, stop) = Plane::start();
     plane.acknowledge(A, EDGE, 5);
