@@ -75,7 +75,7 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
     let branches = tree::arrange(&nodes);
     let upstreams: BTreeMap<u64, &str> =
         branches.iter().filter_map(|branch| Some((branch.node.node_id, branches[branch.parent?].node.node_name.as_str()))).collect();
-    let follows = visit.query.text("follows");
+    let follows = Some(visit.query.text("follows")).filter(|name| nodes.iter().any(|node| node.node_name == *name)).unwrap_or_default();
     let is_below = |node: &v1::FleetNode| follows.is_empty() || upstreams.get(&node.node_id) == Some(&follows.as_str());
     let matching: Vec<_> = nodes.iter().filter(|node| node.node_name.contains(&search) && is_below(node)).collect();
     let rows = html! {
@@ -99,8 +99,9 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
         }
     };
     let (page, tabs) = frame(visit, false);
+    let title = if follows.is_empty() { "Nodes".to_owned() } else { format!("Nodes that follow {follows}") };
     let find = html! {
-        @if !follows.is_empty() { a href=(visit.url_with(&[("follows", ""), ("page", "")])) { "Not only those that follow " (follows) } }
+        @if !follows.is_empty() { a href=(visit.url_with(&[("follows", ""), ("page", "")])) { "Show all nodes" } }
         form.search role="search" action=(visit.path) { input type="search" name="search" value=(search) placeholder="Search nodes" aria-label="Search nodes"; }
     };
     let list = html! {
@@ -124,7 +125,7 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
         }
         @if let Some(diagnosis) = &diagnosis { div #findings data-renewed { (render_findings(diagnosis)) } }
         div #tree data-renewed { (render_tree(visit, &branches)) }
-        (ui::card("Nodes", find, list))
+        (ui::card(&title, find, list))
     })
 }
 
