@@ -124,6 +124,7 @@ impl FollowerCore {
     pub fn handle(&mut self, messages: Vec<SubscribeDown>) -> Result<HandleOutcome, FeedError> {
         self.check_large_values()?;
         let began = self.parts.clock.monotonic();
+        let before = (self.held.state.position(), self.checkpoint_time());
         let mut handled = HandleOutcome::default();
         let mut staged = StagedChanges::new(self.held.clone());
         let result = self.handle_messages(messages.into(), &mut staged, &mut handled);
@@ -132,7 +133,7 @@ impl FollowerCore {
         }
         self.make_durable(staged, &mut handled, began)?;
         self.check_large_values()?;
-        handled.fresh &= !self.are_keys_withheld();
+        self.discount_if_keys_withheld(before != (self.held.state.position(), self.checkpoint_time()), &mut handled);
         self.log_progress();
         result.map(|()| handled)
     }

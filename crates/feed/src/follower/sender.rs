@@ -4,7 +4,7 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use super::FollowerCore;
+use super::{FollowerCore, HandleOutcome};
 use crate::{Fault, Relay, SnapshotBuilder};
 
 /// The progress of a snapshot is logged this often.
@@ -39,6 +39,7 @@ pub(super) struct Sender {
     pub(super) place: Option<u32>,
     /// This is true between the beginning of a snapshot on this stream and its end.
     pub(super) sends_snapshot: bool,
+    withholds_keys: bool,
     /// The monotonic time at which progress was last logged.
     logged: Option<Duration>,
 }
@@ -89,8 +90,13 @@ impl FollowerCore {
         }
     }
 
-    /// Tells if a relay sends changes without the keys for them. Such a stream is of no use, so it must not count as alive.
-    pub(super) fn are_keys_withheld(&self) -> bool {
-        self.sender.is_relay && self.progress().is_none() && self.parts.keys.lacks_epochs()
+    /// Takes away all signs of life from a relay that has sent changes or checkpoints without the keys for them, until the keys come. Such
+    /// a stream is of no use, and neither a queue nor a snapshot may excuse it.
+    pub(super) fn discount_if_keys_withheld(&mut self, has_moved: bool, handled: &mut HandleOutcome) {
+        let is_suspect = self.sender.is_relay && (has_moved || self.sender.withholds_keys);
+        self.sender.withholds_keys = is_suspect && self.parts.keys.lacks_epochs();
+        if self.sender.withholds_keys {
+            (handled.fresh, handled.queued) = (false, false);
+        }
     }
 }

@@ -136,7 +136,7 @@ impl Reporter {
         if self.collector.is_some() && mode == ReportMode::Unspecified {
             tracing::warn!(
                 upstream = welcome.node,
-                "this control node runs an older program, and does not hear the nodes behind this relay. They get all changes, but count as silent: upgrade the control nodes"
+                "this control node runs an older program, and does not hear the nodes behind this relay. They get all changes but no key envelopes, and count as silent: upgrade the control nodes"
             );
         }
     }

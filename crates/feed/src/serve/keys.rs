@@ -28,6 +28,8 @@ use crate::{
 
 /// A relay may ask for this many nodes that are not in the registry here. Honest ones have just joined, or were revoked long ago.
 const STRANGERS_MAX: usize = 1024;
+/// A relay passes these requests on, so it allows fewer. Otherwise one subscriber could use up the places of all.
+const STRANGERS_AT_RELAY_MAX: usize = 64;
 /// A relay may name one node in this time on average, and as many at once as fit into a second.
 const TIME_PER_NODE: Duration = Duration::from_micros(100);
 /// A relay waits this long for the keys of a new subscriber before it sends changes that may need them.
@@ -63,6 +65,7 @@ impl<'a> Wanted<'a> {
     /// Takes the request of a relay. Nodes beyond the limits are left out.
     pub(super) fn update(&self, request: &proto::KeysWanted) {
         let (state, below) = (self.source.outlet().state(), &mut *self.below.lock());
+        let strangers_max = if matches!(self.source, Source::Relay(_)) { STRANGERS_AT_RELAY_MAX } else { STRANGERS_MAX };
         let (mut added, mut dropped) = (Vec::new(), Vec::new());
         for node in request.dropped.iter().copied().map(NodeId::new) {
             below.added.remove(&node);
@@ -75,7 +78,7 @@ impl<'a> Wanted<'a> {
                 *sent = None;
             } else {
                 let is_stranger = !matches!(state.node(node), Ok(Some(_)));
-                if below.nodes.len() >= NODES_BELOW_MAX || is_stranger && below.strangers.len() >= STRANGERS_MAX {
+                if below.nodes.len() >= NODES_BELOW_MAX || is_stranger && below.strangers.len() >= strangers_max {
                     continue;
                 }
                 below.strangers.extend(is_stranger.then_some(node));
@@ -123,6 +126,10 @@ impl<'a> Wanted<'a> {
     fn take_due(&self, changed: Option<&[NodeId]>) -> BTreeSet<NodeId> {
         let mut below = self.below.lock();
         let mut due = std::mem::take(&mut below.added);
+        // A node with a record or with keys is no stranger any more.
+        for node in changed.unwrap_or_default() {
+            below.strangers.remove(node);
+        }
         match changed {
             Some(changed) => due.extend(changed.iter().filter(|node| below.nodes.contains_key(node))),
             None => due.extend(below.nodes.keys()),

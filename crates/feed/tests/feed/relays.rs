@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use feed::{Handover, Inline, PublisherOptions, Relay, RelayOptions, RelayParts, Source};
+use feed::{Handover, Inline, KeyReceiver, PublisherOptions, Relay, RelayOptions, RelayParts, Source};
 use futures::FutureExt;
 use seams::Link;
 use state::{
@@ -11,7 +11,9 @@ use state::{
     record::{NodeRecord, NodeRole},
 };
 use types::NodeId;
-use wire::internal::{Envelope, Hello, KeysWanted, RefusedKind, SubscribeDown, SubscribeUp, subscribe_down::Message, subscribe_up};
+use wire::internal::{
+    Envelope, Hello, KeyEpoch, KeysWanted, Queued, RefusedKind, SubscribeDown, SubscribeUp, subscribe_down::Message, subscribe_up,
+};
 
 use crate::{
     following::{Running, start, start_relaying},
@@ -321,4 +323,34 @@ fn signature_that_a_later_one_covers_is_neither_verified_nor_stored() {
     core.close().unwrap();
     edge.table.lose();
     assert_eq!(edge.open().published(), Some(plane.position()));
+}
+
+/// Never gets the keys that it needs.
+struct Lacking;
+
+impl KeyReceiver for Lacking {
+    fn received(&self, _envelopes: Vec<Envelope>) {}
+
+    fn held_epochs(&self) -> Vec<KeyEpoch> {
+        Vec::new()
+    }
+
+    fn lacks_epochs(&self) -> bool {
+        true
+    }
+}
+
+#[test]
+fn relay_that_withholds_keys_does_not_count_as_alive_whatever_else_it_sends() {
+    let plane = Plane::new();
+    let mut edge = Edge::new(&plane.clock);
+    edge.keys = Arc::new(Lacking);
+    let mut core = edge.open();
+    core.begin_stream(true);
+    let queued = || crate::harness::down(Message::Queued(Queued { place: 1 }));
+    assert!(core.handle(vec![queued()]).unwrap().queued);
+    for messages in [vec![crate::harness::batch(&plane.sets, Some(&plane.sign())), queued()], vec![queued()]] {
+        let handled = core.handle(messages).unwrap();
+        assert!(!handled.fresh && !handled.queued);
+    }
 }

@@ -267,6 +267,7 @@ pub struct Edge {
     pub inline_bytes_max: usize,
     /// Large values lie in files, as on a real edge.
     pub files: bool,
+    pub keys: Arc<dyn feed::KeyReceiver>,
 }
 
 impl Edge {
@@ -282,6 +283,7 @@ impl Edge {
             // The limit is so small that nearly every value of a test is large.
             inline_bytes_max: 8,
             files: false,
+            keys: Arc::new(NoKeys),
         }
     }
 
@@ -312,7 +314,7 @@ impl Edge {
             disk: Arc::new(self.disk.clone()),
             tables: if self.files { Box::new(split()) } else { Box::new(self.table.clone()) },
             publish: self.seen.clone(),
-            keys: Arc::new(NoKeys),
+            keys: self.keys.clone(),
         };
         FollowerCore::open(options, parts)
     }
