@@ -3,10 +3,7 @@
 //! Reports wait here only until the relay's follower takes them, so they travel alone after a pause and in batches under load. Without an
 //! upstream they are dropped: the next upstream calls the roll.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -16,8 +13,8 @@ use wire::internal as proto;
 use super::{BadReports, ENDED_MAX, Known, REPORTS_MAX, VERIFIED_IN_ONE_TURN, VerifyReport, read_report, verify_report};
 use crate::changes::Changing;
 
-/// At most this many reports wait, and as many ended streams. The next roll call makes up for any that are dropped.
-const WAITING_MAX: usize = 100_000;
+/// At most this many reports of one node wait, so a node cannot push out the reports of others.
+const UPSTREAMS_MAX: usize = 2;
 
 pub(crate) struct Collector {
     verify: VerifyReport,
@@ -36,8 +33,8 @@ struct Inner {
     /// The newest report for each node and its upstream, with its sequence number. Two machines with one identity follow different relays,
     /// and the control node must get the reports of both.
     waiting: BTreeMap<(u64, u64), (u64, proto::SignedReport)>,
-    /// The node and the id of each stream.
-    ended: BTreeSet<(u64, u64)>,
+    /// The id of the stream that ended last, for each registered node.
+    ended: BTreeMap<u64, u64>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -104,16 +101,21 @@ impl Collector {
     fn add_report(&self, report: &proto::NodeReport, signed: proto::SignedReport) {
         let mut inner = self.inner.lock();
         let key = (report.node, report.upstream);
-        let is_newer = inner.waiting.get(&key).is_none_or(|(sequence, _)| *sequence < report.sequence);
-        if is_newer && inner.question.is_some() && inner.waiting.len() < WAITING_MAX {
-            inner.waiting.insert(key, (report.sequence, signed));
+        if inner.question.is_none() || inner.waiting.get(&key).is_some_and(|(sequence, _)| *sequence >= report.sequence) {
+            return;
+        }
+        inner.waiting.insert(key, (report.sequence, signed));
+        let of_node = inner.waiting.range((report.node, 0)..=(report.node, u64::MAX));
+        let oldest = of_node.clone().min_by_key(|(_, (sequence, _))| *sequence).map(|(key, _)| *key);
+        if let Some(oldest) = oldest.filter(|_| of_node.count() > UPSTREAMS_MAX) {
+            inner.waiting.remove(&oldest);
         }
     }
 
     fn add_ended(&self, node: u64, stream: u64) {
         let mut inner = self.inner.lock();
-        if inner.question.is_some() && inner.ended.len() < WAITING_MAX {
-            inner.ended.insert((node, stream));
+        if inner.question.is_some() {
+            inner.ended.insert(node, stream);
         }
     }
 }
@@ -161,7 +163,8 @@ impl ChildStream {
                 tokio::task::yield_now().await;
             }
         }
-        for ended in reports.ended {
+        let is_registered = |ended: &proto::EndedStream| known.state.node(NodeId::new(ended.node)).is_ok_and(|record| record.is_some());
+        for ended in reports.ended.into_iter().filter(is_registered) {
             collector.add_ended(ended.node, ended.stream);
         }
         collector.answered.change(|()| ());
