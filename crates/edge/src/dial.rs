@@ -101,6 +101,14 @@ impl FeedDial {
         let limit = if self.peers() == 1 { CONNECT_WITHIN_MAX } else { (CONNECT_WITHIN * (1 << timeouts)).min(CONNECT_WITHIN_MAX) };
         let connected = tls.connect_for_feed(to, limit).await;
         self.timeouts[peer].store(if matches!(connected, Err(ConnectError::Timeout { .. })) { timeouts + 1 } else { 0 }, Ordering::Relaxed);
+        // An edge of an older release names a relay's port as a control node's. It must keep its feed when it is upgraded.
+        if peer >= self.relays()
+            && matches!(connected, Err(ConnectError::Handshake { .. }))
+            && let Ok(tunnel) = tls.connect(to).await
+        {
+            tracing::warn!(%to, "this address seems to be a relay's, so the feed takes its tunnel: move it from control.endpoints to control.relays");
+            return Ok(tunnel);
+        }
         connected
     }
 }
