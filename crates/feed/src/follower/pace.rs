@@ -19,10 +19,12 @@ const PROBING: Duration = Duration::from_millis(1500);
 const TICK_MS: i64 = 1000;
 /// A stream that is steadily a little late may get this much older before it is in doubt.
 const LAG_TOLERATED: Duration = Duration::from_millis(500);
-/// A queue, a long run of old changes and this edge's own slowness excuse a stream for this long.
+/// A queue, a snapshot, a long run of old changes and this edge's own slowness excuse a stream for this long.
 const ALLOWANCE: Duration = Duration::from_secs(120);
 /// A stream that delivers bulk data earns a second for this many bytes.
 const BULK_BYTES: u64 = 64 << 10;
+/// A long snapshot counts as silence if it is this many times slower than that.
+const SLOWEST_FACTOR: u32 = 8;
 /// The offset is reviewed this often.
 const REVIEW_EVERY: Duration = Duration::from_secs(60);
 /// The clocks may drift apart by this much between two reviews.
@@ -144,7 +146,7 @@ impl Pace {
         }
     }
 
-    /// Records messages of `bytes` that brought something new. The core has worked on them for `worked`, until `now`.
+    /// Records messages with `bytes` of records that brought something new. The core has worked on them for `worked`, until `now`.
     pub(super) fn record_news(&mut self, offset: &mut Offset, next: Progress, bytes: usize, worked: Duration, now: Duration) {
         let before = self.best;
         // An upstream could begin the same snapshot again and again, so count each chunk once.
@@ -152,13 +154,15 @@ impl Pace {
         if !has_chunks && next.position == before.position && next.checkpoint == before.checkpoint {
             return;
         }
-        self.best = next;
-        (self.heard, self.was_fresh) = (now, true);
+        (self.best, self.was_fresh) = (next, true);
         self.has_checkpoint |= next.checkpoint != before.checkpoint;
         let is_allowed = now < self.allowed_until;
+        let bulk = Duration::from_millis(bytes as u64 * 1000 / BULK_BYTES) * self.lenience;
+        // A chunk may be empty. So in the end, chunks are a sign of life only by their size. That also limits an empty edge's wait.
+        self.heard = if has_chunks && !is_allowed { now.min(self.heard + bulk * SLOWEST_FACTOR) } else { now };
         let mut earned = if is_allowed { 2 * worked } else { Duration::ZERO };
-        if has_chunks || is_allowed && !self.has_checkpoint {
-            earned += Duration::from_millis(bytes as u64 * 1000 / BULK_BYTES) * self.lenience;
+        if is_allowed && (has_chunks || !self.has_checkpoint) {
+            earned += bulk;
         }
         let from = self.excused_until.max(now.saturating_sub(worked));
         self.excused_until = self.excused_until.max((from + earned).min(now + 2 * self.doubt));
@@ -218,13 +222,13 @@ mod tests {
     }
 
     #[test]
-    fn old_data_is_excused_by_real_progress_and_by_a_queue_for_a_while() {
+    fn old_data_is_excused_by_catching_up_and_for_a_while_by_a_snapshot_or_a_queue() {
         let snapshot = |bytes, chunks: fn(u32) -> u32| {
             doubted_after(|pace, offset, held, second| {
                 pace.record_news(offset, Progress { chunks: chunks(second), ..held }, bytes, Duration::ZERO, SECOND * second);
             })
         };
-        assert_eq!(snapshot(256 << 10, |second| second), None);
+        assert_eq!(snapshot(256 << 10, |second| second), Some(122));
         assert_eq!(snapshot(1 << 10, |second| second), Some(2), "a trickle");
         assert_eq!(snapshot(256 << 10, |second| second % 5), Some(7), "the same chunks again and again");
         let checkpoints = |speed: u32| {

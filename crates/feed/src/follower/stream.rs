@@ -22,6 +22,8 @@ use crate::FeedError;
 const LAST_REPORT_WITHIN: Duration = Duration::from_secs(3);
 /// Messages that wait are handled together, up to this many bytes.
 const MERGE_BYTES_MAX: usize = 4 << 20;
+/// Each message counts for at least this much there, so that empty ones count too.
+const MESSAGE_BYTES_MIN: usize = 256;
 /// One turn sends at most this many messages with acknowledgements and reports.
 const REPORT_MESSAGES_MAX: usize = 8;
 
@@ -107,12 +109,12 @@ impl Follower {
         first: Result<SubscribeDown, LinkClosed>,
         lookout: &mut Lookout,
     ) -> Result<(), FeedError> {
-        let (mut messages, mut bytes) = (Vec::new(), 0);
-        let ended = self.collect_waiting(link, first, &mut messages, &mut bytes);
+        let mut messages = Vec::new();
+        let ended = self.collect_waiting(link, first, &mut messages);
         if messages.is_empty() {
             return ended;
         }
-        let began = self.parts.clock.monotonic();
+        let (began, bytes) = (self.parts.clock.monotonic(), messages.iter().map(record_bytes).sum());
         let handled = self.core.handle(messages).map_err(|error| name_peer(error, &link.peer, self.options.node))?;
         let now = self.parts.clock.monotonic();
         for fault in &handled.passed_over {
@@ -138,17 +140,16 @@ impl Follower {
         link: &mut UpstreamLink,
         first: Result<SubscribeDown, LinkClosed>,
         messages: &mut Vec<SubscribeDown>,
-        bytes: &mut usize,
     ) -> Result<(), FeedError> {
-        let mut next = Some(first);
+        let (mut next, mut bytes) = (Some(first), 0);
         while let Some(received) = next {
             let message = received.map_err(|closed| FeedError::Closed { peer: link.peer.clone(), reason: closed.reason })?;
             let observed = self.riders.iter_mut().try_for_each(|rider| rider.observe(&message));
             observed.map_err(|error| name_peer(error, &link.peer, self.options.node))?;
             self.upward.reporter.observe(&message);
-            *bytes += message_bytes(&message);
+            bytes += record_bytes(&message).max(MESSAGE_BYTES_MIN);
             messages.push(message);
-            next = if *bytes < MERGE_BYTES_MAX { link.receiver.recv().now_or_never() } else { None };
+            next = if bytes < MERGE_BYTES_MAX { link.receiver.recv().now_or_never() } else { None };
         }
         Ok(())
     }
@@ -207,12 +208,12 @@ async fn next_outgoing(riders: &mut [Box<dyn Rider>]) -> Up {
     select_all(riders.iter_mut().map(|rider| rider.next_message())).await.0
 }
 
-/// Returns the size of a message, for the limit on messages that are handled together.
-fn message_bytes(message: &SubscribeDown) -> usize {
+/// Returns the size of the change sets or records in a message.
+fn record_bytes(message: &SubscribeDown) -> usize {
     match &message.message {
         Some(Message::Batch(batch)) => batch.change_sets_encoded.iter().map(|set| set.len() + SET_OVERHEAD).sum(),
         Some(Message::SnapshotChunk(chunk)) => chunk.records.len(),
-        _ => 256,
+        _ => 0,
     }
 }
 
