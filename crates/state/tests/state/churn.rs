@@ -5,7 +5,7 @@ use std::time::Duration;
 use state::{
     Command, CommandBody, EnrolNode, FEATURE_LEVEL_MAX, KekStep, Keyspace, NewJoinToken, NewNode, NodeEnvelope, Origin, Prefix, Principal,
     Refusal, State,
-    limits::{DESTROYED_EPOCHS_KEPT, ENVELOPES_MAX, JOIN_TOKEN_NODES_LISTED, NODES_MAX},
+    limits::{DESTROYED_EPOCHS_KEPT, ENVELOPES_MAX, JOIN_TOKEN_NODES_LISTED},
     record::NodeRole,
 };
 use types::{KekEpoch, KeyDomain, LogIndex, NodeId, UnixMillis};
@@ -59,16 +59,17 @@ fn enrol(node: NewNode, epoch: u32) -> CommandBody {
 }
 
 #[test]
-fn more_than_ten_thousand_edges_join_and_leave_and_the_copy_of_an_edge_does_not_grow() {
-    const A_DAY: u64 = 750;
+fn edges_join_and_leave_for_two_weeks_and_the_copy_of_an_edge_does_not_grow() {
     const DAYS: u32 = 14;
+    // `scripts/drill departures` goes beyond the 10,000 nodes at which the registry ends below feature level 8.
+    let a_day: u32 = std::env::var("CINNABAR_DRILL_JOINS").map_or(75, |joins| joins.parse().unwrap());
     let mut cluster = Cluster::found();
     let (labels, expires) = (new_edge(3, "any").labels, cluster.now.plus(Duration::from_secs(29 * 86_400)));
     let fleet = NewJoinToken { id: token("fleet"), role: NodeRole::Edge, name: None, labels, uses: 100_000, expires };
     cluster.apply(operator("root"), CommandBody::CreateJoinToken { token: fleet, hash: hash("fleet") }).unwrap();
     let mut numbers = 3..;
     for day in 1..=DAYS {
-        for number in numbers.by_ref().take(A_DAY as usize) {
+        for number in numbers.by_ref().take(a_day as usize) {
             cluster.apply(LEADER, enrol(new_edge(number, "scaled"), day)).unwrap();
             cluster.apply(LEADER, CommandBody::LeaveCluster { node: NodeId::new(number) }).unwrap();
         }
@@ -79,7 +80,7 @@ fn more_than_ten_thousand_edges_join_and_leave_and_the_copy_of_an_edge_does_not_
         assert_eq!(cluster.count(Keyspace::Node), 3);
         assert!(cluster.count(Keyspace::KekEpoch) <= DESTROYED_EPOCHS_KEPT + 1);
     }
-    assert!(cluster.state.totals().unwrap().nodes > NODES_MAX);
+    assert_eq!(cluster.state.totals().unwrap().nodes, 2 + DAYS * a_day);
     assert_eq!(cluster.state.count_members().unwrap(), 2);
 
     let (first, fleet) = (new_edge(3, "scaled"), cluster.state.join_token(hash("fleet")).unwrap().unwrap());
