@@ -97,7 +97,8 @@ impl StatusSource {
         }
         let crowded = self.entrance.describe_recent_refusals();
         problems.extend(crowded.map(str::to_owned));
-        problems.extend(missing.iter().map(|(domain, epoch)| format!("this edge lacks KEK epoch {epoch} of key domain {domain}, so it cannot open the secrets under it: connect it to an unlocked control node")));
+        // A revoked edge has dropped its keys on purpose.
+        problems.extend(missing.iter().filter(|_| !serving.is_revoked()).map(|(domain, epoch)| format!("this edge lacks KEK epoch {epoch} of key domain {domain}, so it cannot open the secrets under it: connect it to an unlocked control node")));
         EdgeStatus {
             position: serving.position(),
             age_ms: serving.age().millis(),

@@ -230,13 +230,19 @@ impl From<v1::JoinToken> for TokenRow {
 
 async fn remove(session: &Session, node: String, yes: bool) -> Result<(), Failure> {
     session.confirm(&format!("removing {node}"), yes)?;
-    let reply = session.control()?.remove_node(v1::RemoveNodeRequest { node, ..Default::default() }).await?;
-    let row = NodeRow::from(reply.node.unwrap_or_default());
+    let client = session.control()?;
+    let reply = client.remove_node(v1::RemoveNodeRequest { node, ..Default::default() }).await?;
+    let node = reply.node.unwrap_or_default();
+    let (is_relay, row) = (node.role() == v1::NodeRole::Relay, NodeRow::from(node));
     if !row.left {
         session.out.say(&format!("{} (number {}) is revoked already", row.node, row.node_id));
         return Ok(());
     }
     session.out.say(&format!("removed {} (number {}): it is shut out, and its name is free", row.node, row.node_id));
+    // An autoscaler removes edges all day, so these do not cost a list of the fleet.
+    if is_relay {
+        warn_of_followers(session, &client, &row).await;
+    }
     if reply.new_keys_ms != 0 {
         let (at, node) = (format_time(reply.new_keys_ms), row.node_id);
         session.out.say(&format!("its keys are replaced from {at} on. If it may be in the wrong hands, run `cinnabar node revoke {node}`"));
@@ -278,14 +284,22 @@ async fn revoke(session: &Session, node: String, keep_authority: bool, yes: bool
     let request = v1::RevokeNodeRequest { node: node.clone(), keep_authority, ..Default::default() };
     let reply = client.revoke_node(request).await?;
     let node = reply.node.unwrap_or_default();
-    let issued = node.role() == v1::NodeRole::Control && !keep_authority;
+    let role = node.role();
+    let (issued, had_keys) = (role == v1::NodeRole::Control && !keep_authority, role != v1::NodeRole::Relay);
     let row = NodeRow::from(node);
-    session.out.say(&format!("revoked {} (number {}): it is shut out, and its keys open no new value", row.node, row.node_id));
+    let keys = if had_keys { "its keys open no new value" } else { "it had no key that opens values" };
+    session.out.say(&format!("revoked {} (number {}): it is shut out, and {keys}", row.node, row.node_id));
+    if role != v1::NodeRole::Control {
+        warn_of_followers(session, &client, &row).await;
+    }
     if !reply.join_tokens.is_empty() {
         let tokens = reply.join_tokens.join(", ");
         session.out.say(&format!("the join token of this node no longer works: {tokens}. If other nodes should join with it, create a new one with `cinnabar node token create`"));
     }
-    session.out.say(&format!("`cinnabar node exposure {}` lists the secrets that this node could open. Give them new values", row.node_id));
+    if had_keys {
+        let node = row.node_id;
+        session.out.say(&format!("`cinnabar node exposure {node}` lists the secrets that this node could open. Give them new values"));
+    }
     if keep_authority {
         session.out.say("the certificate authority stays, and the audit log records your decision. To replace it later, run `cinnabar cluster ca rotate`");
     }
@@ -299,6 +313,21 @@ async fn revoke(session: &Session, node: String, keep_authority: bool, yes: bool
     }
     snapshots::ask_for_archive(session, &client, "a restore of an older one would undo the revocation").await;
     Ok(())
+}
+
+/// Says how many nodes have lost their upstream. The node is gone in any case, so a failure here does not fail the command.
+async fn warn_of_followers(session: &Session, client: &client::Client, gone: &NodeRow) {
+    let nodes = fetch::all_pages(|page| async {
+        let reply = client.list_fleet(v1::ListFleetRequest { page: Some(page) }).await?;
+        Ok((reply.nodes, reply.next_page))
+    });
+    let count = nodes.await.unwrap_or_default().iter().filter(|node| node.upstream_id == gone.node_id).count();
+    if count > 0 {
+        session.out.warn(&format!(
+            "nodes that followed {}: {count}. They are cut off unless they have another upstream, which `cinnabar fleet --tree` shows",
+            gone.node
+        ));
+    }
 }
 
 /// `cluster init` gives its node this number.
