@@ -66,7 +66,7 @@ impl<'a> Downward<'a> {
         let outlet = source.outlet();
         let (mut wake, mut hold) = (outlet.wake.changes(), Some(outlet.hold_window()));
         self.send_welcome().await?;
-        wanted.wait_for_keys(self.position()).await;
+        wanted.wait_for_keys(&self.greeting).await?;
         let mut presented = false;
         loop {
             wake.read_latest();

@@ -13,10 +13,10 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use state::{
     Propagated, RecordError,
-    record::{KekEpochRecord, KekState},
+    record::{KekEpochRecord, KekState, NodeRecord, NodeRole},
 };
 use tokio::sync::Notify;
-use types::{NodeId, Position};
+use types::NodeId;
 use wire::internal::{self as proto, RefusedKind, subscribe_down::Message};
 
 use super::{Greeting, Sender, ServeEnd, Source, refuse};
@@ -112,14 +112,31 @@ impl<'a> Wanted<'a> {
         self.grown.notified().await;
     }
 
-    /// Gives a relay a moment to fetch the keys, if a subscriber at `held` is about to get a new epoch.
-    pub(super) async fn wait_for_keys(&self, held: Position) {
-        if let Source::Relay(relay) = self.source
-            && relay.outlet.have_epochs_changed_after(held)
-        {
-            let has_all = || relay.has_keys(self.below.lock().nodes.keys().copied().chain([self.subscriber]));
-            self.source.wait_until(KEYS_WITHIN, || !relay.has_upstream() || has_all()).await;
+    /// Gives a relay a moment to fetch the keys that the subscriber is about to need. If they do not come, a subscriber that has a copy is
+    /// refused: a new epoch wraps old data keys too, so it could no longer open what it serves now.
+    pub(super) async fn wait_for_keys(&self, greeting: &Greeting) -> Result<(), ServeEnd> {
+        let Source::Relay(relay) = self.source else { return Ok(()) };
+        let state = relay.outlet.state();
+        let domains = if greeting.is_relay { state.domains() } else { state.domains_of_node(self.subscriber).unwrap_or_default() };
+        let is_needed =
+            |epoch: &KekEpochRecord| matches!(epoch.state, KekState::Active | KekState::Retired) && domains.contains(&epoch.domain);
+        let lacks_epoch = read_epochs(&state).iter().any(|epoch| is_needed(epoch) && !greeting.holds.contains(&epoch_to_proto(epoch)));
+        if !lacks_epoch && !relay.outlet.have_epochs_changed_after(greeting.position().unwrap_or_default()) {
+            return Ok(());
         }
+        let holds_keys = |record: NodeRecord| record.role == NodeRole::Edge && record.revoked.is_none();
+        let mut edges: Vec<NodeId> = self.below.lock().nodes.keys().copied().chain([self.subscriber]).collect();
+        edges.retain(|node| state.node(*node).ok().flatten().is_some_and(holds_keys));
+        drop(state);
+        let has_all = || relay.has_keys(edges.iter().copied());
+        self.source.wait_until(KEYS_WITHIN, || !relay.has_upstream() || has_all()).await;
+        if lacks_epoch && greeting.held.is_some() && !has_all() {
+            return Err(refuse(
+                RefusedKind::Unavailable,
+                "this relay cannot get the key envelopes that the node needs: use another upstream",
+            ));
+        }
+        Ok(())
     }
 
     /// Returns the nodes to look up: the new ones, and those among `changed`. None stands for all.

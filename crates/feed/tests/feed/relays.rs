@@ -8,9 +8,9 @@ use futures::FutureExt;
 use seams::Link;
 use state::{
     Change, State, TypedKey,
-    record::{NodeRecord, NodeRole},
+    record::{KekEpochRecord, KekState, NodeRecord, NodeRole},
 };
-use types::NodeId;
+use types::{KekEpoch, KeyDomain, NodeId, UnixMillis};
 use wire::internal::{
     Envelope, Hello, KeyEpoch, KeysWanted, Queued, RefusedKind, SubscribeDown, SubscribeUp, subscribe_down::Message, subscribe_up,
 };
@@ -154,6 +154,23 @@ async fn relay_that_restarts_alone_serves_a_snapshot_and_the_envelopes_that_it_k
     core.handle(wrap(messages)).unwrap();
     assert_eq!(core.published(), Some(plane.position()));
     assert!(core.checkpoint_time().is_some());
+}
+
+#[tokio::test]
+async fn relay_without_the_envelope_for_a_new_epoch_leaves_a_working_copy_alone() {
+    let mut plane = plane_with_relays();
+    let held = at_head(&plane);
+    let (domain, epoch) = (KeyDomain::global(), KekEpoch::new(1));
+    let record =
+        KekEpochRecord { domain: domain.clone(), n: epoch, commitment: [0; 32], state: KekState::Active, created: UnixMillis::new(1) };
+    plane.commit(vec![Change { key: TypedKey::KekEpoch { domain, epoch }.encode(), value: Some(record.encode()) }]);
+    let Relaying { relay, running, .. } = Relaying::below(&plane, UPPER, plane.publisher.clone()).await;
+    running.end().await;
+    let messages = drain(&mut subscribe(&relay, EDGE, 64, held.clone()).await).await;
+    assert!(matches!(messages[..], [Message::Welcome(_), Message::Refused(_)]), "{messages:?}");
+    let holds = vec![KeyEpoch { domain: "global".into(), epoch: 1 }];
+    let messages = drain(&mut subscribe(&relay, EDGE, 64, Hello { holds, ..held }).await).await;
+    assert!(!messages.iter().any(|message| matches!(message, Message::Refused(_))), "{messages:?}");
 }
 
 #[tokio::test]
