@@ -68,7 +68,8 @@ async fn departures_share_one_epoch_that_the_leader_makes_within_an_hour_even_af
     register_edges(&cluster, last).await;
     let node = cluster.start(1).await;
     node.ready().await;
-    let client = node.operator();
+    // This client tries again, because a status of the large fleet keeps a debug build busy for seconds.
+    let client = cluster.client(&[1]);
     with_store(&client).await;
     client.create_secrets(create(vec![item("BEFORE", "one")])).await.unwrap();
     let clock = RealClock::new();
@@ -84,7 +85,7 @@ async fn departures_share_one_epoch_that_the_leader_makes_within_an_hour_even_af
 
     let node = cluster.start(1).await;
     node.ready().await;
-    let (client, clock) = (node.operator(), RealClock::new());
+    let (client, clock) = (cluster.client(&[1]), RealClock::new());
     let_pass(&cluster, MINUTE * 51, Duration::ZERO);
     let (mut slowest_write, mut writes) = (Duration::ZERO, 0_u32);
     while find_active_epoch(&client).await.epoch == 1 {
