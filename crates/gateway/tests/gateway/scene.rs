@@ -161,7 +161,12 @@ pub(crate) fn assert_refusal(answer: &str, status: u16, code: &str) {
 }
 
 async fn play_edge(listener: UnixListener, secrets: Secrets) {
-    let (mut stream, _) = listener.accept().await.unwrap();
+    while let Ok((stream, _)) = listener.accept().await {
+        tokio::spawn(answer_gateway(stream, secrets.clone()));
+    }
+}
+
+async fn answer_gateway(mut stream: UnixStream, secrets: Secrets) {
     stream.read_exact(&mut [0; 8]).await.unwrap();
     while let Some(request) = read_frame(&mut stream).await {
         let mut reply = v1::StreamReply { tag: request.tag, ..Default::default() };
