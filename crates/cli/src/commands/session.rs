@@ -282,7 +282,7 @@ fn describe_missing(position: Position, reply: &v1::WaitLiveReply) -> String {
         [] => "Look at `cinnabar status`".to_owned(),
         [only] if only.edges as usize >= missing => {
             let (who, silent) =
-                (if missing == 1 { "It is" } else { "All of them are" }, if only.silent { ", which is silent" } else { "" });
+                (if missing == 1 { "It is" } else { "All of them are" }, if only.silent { ", which is silent or was removed" } else { "" });
             format!("{who} fed by {}{silent}. Look at `cinnabar fleet --tree`", only.relay)
         }
         relays => format!("By relay: {}. Look at `cinnabar fleet --tree`", words::tree::describe_missing(relays, RELAYS_SHOWN)),

@@ -93,7 +93,8 @@ impl Core {
         let missing: Vec<&AckRow> = rows.values().filter(is_missing).collect();
         let is_silent = |relay: &NodeId| rows.get(relay).is_none_or(|row| !row.connected);
         let mut counts = BTreeMap::<NodeId, u32>::new();
-        for relay in missing.iter().filter_map(|row| row.relay) {
+        // An edge that has fallen silent behind a relay that is well has a reason of its own.
+        for relay in missing.iter().filter_map(|row| row.relay.filter(|relay| row.connected || is_silent(relay))) {
             let above = std::iter::successors(Some(relay), |relay| rows.get(relay)?.relay).take(DEPTH_MAX);
             *counts.entry(above.take_while(is_silent).last().unwrap_or(relay)).or_default() += 1;
         }

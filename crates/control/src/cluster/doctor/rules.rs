@@ -91,9 +91,9 @@ pub(super) fn summarize(survey: &Survey) -> v1::ClusterSummary {
     }
 }
 
-/// Counts the nodes in a place, and those of them that are up to date.
+/// Counts the nodes in a place, and those of them that are up to date. As in receipts, a node with the role `relay` is no edge.
 fn count_nodes(survey: &Survey, place: Place) -> (u32, u32) {
-    let nodes = || survey.nodes.iter().filter(move |node| node.place == place);
+    let nodes = || survey.nodes.iter().filter(move |node| node.place == place && !node.has_relay_role);
     let follows = |node: &&Node| matches!(node.contact, Contact::Heard | Contact::HeardElsewhere) && node.lag.is_none() && !node.went_back;
     (nodes().count() as u32, nodes().filter(follows).count() as u32)
 }
