@@ -16,6 +16,7 @@ mod past;
 mod probe;
 mod record;
 mod recovery;
+mod rider;
 mod run;
 mod sender;
 mod snapshots;
@@ -40,11 +41,11 @@ pub use self::forms::{FORMS, Form};
 pub use self::{
     core::{Base, DurablePosition, FollowerCore, HandleOutcome},
     mark::HighWaterMark,
+    rider::Rider,
     run::{Follower, FollowerOptions, FollowerParts},
     sender::SnapshotProgress,
     snapshots::SnapshotJob,
     status::{FollowerStatus, SyncState},
-    upward::Rider,
     values::LARGE_VALUE_KEY,
 };
 use crate::{Anchor, window::CHAIN_POINT_EVERY_REVISIONS};
