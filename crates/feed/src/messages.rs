@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use prost::Message as _;
 use state::{Keyspace, Prefix, Propagated, record::KekEpochRecord};
-use types::{ChainId, Hash, Position};
+use types::{ChainId, Generation, Hash, Position, Revision};
 use wire::internal::{self as proto, SubscribeDown, subscribe_down::Message};
 
 /// A message to subscribers. Clones share it, so it is encoded once however many streams send it.
@@ -40,6 +40,9 @@ pub(crate) const CHAIN: ChainId = ChainId::new(0);
 
 /// A position and the chain hash there. If two nodes have different hashes at one position, their histories differ.
 pub(crate) type ChainPoint = (Position, Hash);
+
+/// No position is later than this one.
+pub(crate) const LAST_POSITION: Position = Position::new(Generation::new(u32::MAX), Revision::new(u64::MAX));
 
 /// One message may carry at most this many chain points.
 pub(crate) const CHAIN_POINTS_MAX: usize = 8;

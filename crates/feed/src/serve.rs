@@ -10,65 +10,32 @@ mod admit;
 mod down;
 mod keys;
 mod sender;
+mod session;
 mod source;
 mod up;
 
 use std::{convert::Infallible, time::Duration};
 
-use seams::{Link, LinkClosed, RecvHalf, SendHalf};
-use types::{Generation, NodeId, Position, Revision, UnixMillis};
+use seams::{Link, RecvHalf, SendHalf};
+use types::UnixMillis;
 use wire::internal::{self as proto, RefusedKind, SubscribeUp, subscribe_down::Message, subscribe_up::Message as Up};
 
-pub use self::source::Source;
-use self::{admit::Greeting, down::Downward, keys::Wanted, sender::Sender, up::Upward};
-use crate::{Frame, outlet::CannotServe, sign::level_in_force};
-
-/// The subscriber, and the time that it gets for each step.
-#[derive(Clone, Debug)]
-pub struct Session {
-    /// The node that the transport has authenticated.
-    pub node: NodeId,
-    /// The key of the subscriber's certificate, if the transport has not looked it up. A relay does that here, because it may have to wait
-    /// for the record of a node that has just joined.
-    pub public_key: Option<Vec<u8>>,
-    /// The first message must come within this time.
-    pub hello_within: Duration,
-    /// A send may wait this long for a subscriber that does not read.
-    pub send_within: Duration,
-}
-
-impl Session {
-    pub const fn new(node: NodeId) -> Self {
-        Self { node, public_key: None, hello_within: Duration::from_secs(10), send_within: Duration::from_secs(60) }
-    }
-}
+use self::{
+    admit::Greeting,
+    down::Downward,
+    keys::Wanted,
+    sender::Sender,
+    session::{refuse, retry_after},
+    up::Upward,
+};
+pub use self::{
+    session::{ServeEnd, Session},
+    source::Source,
+};
+use crate::{Frame, messages::LAST_POSITION};
 
 /// A refusal may wait this long for a subscriber that does not read.
 const REFUSAL_WITHIN: Duration = Duration::from_secs(1);
-
-/// The reason why a stream ended.
-#[derive(Debug, thiserror::Error)]
-pub enum ServeEnd {
-    /// The subscriber or the network closed the stream.
-    #[error("the subscriber is gone")]
-    Closed(#[source] LinkClosed),
-    /// The other node only compared its upstreams, and has its answer.
-    #[error("a probe was answered")]
-    Probed,
-    /// This node refused the subscription or cut the stream, and told the subscriber so.
-    #[error("refused ({}): {message}", .kind.as_str_name())]
-    Refused {
-        kind: RefusedKind,
-        /// The explanation that the subscriber got.
-        message: String,
-    },
-}
-
-impl From<CannotServe> for ServeEnd {
-    fn from(error: CannotServe) -> Self {
-        refuse(RefusedKind::Unavailable, error.to_string())
-    }
-}
 
 /// Serves one subscriber until it leaves, is refused or is cut. To stop earlier, drop the future: the subscriber sees that the stream has
 /// ended, and dials again. A link that takes [`Frame`]s can send the bytes that all streams share.
@@ -141,28 +108,14 @@ async fn serve(
     Err(end)
 }
 
-fn make_welcome(source: &Source) -> proto::Welcome {
-    let outlet = source.outlet();
-    proto::Welcome {
-        cluster: outlet.options.cluster.as_bytes().to_vec().into(),
-        node: outlet.options.node.get(),
-        head: Some(outlet.head().into()),
-        feature_level: level_in_force(&outlet.state()).get(),
-        path: source.path().iter().map(|node| node.get()).collect(),
-        ..Default::default()
-    }
-}
-
 /// Shows how recent this node's copy is, to a node that compares its upstreams.
 async fn answer_probe(sender: &mut Sender, source: &Source) -> Result<(), ServeEnd> {
-    sender.send(Message::Welcome(make_welcome(source))).await?;
+    sender.send(Message::Welcome(source.make_welcome())).await?;
     match source.outlet().find_checkpoint(LAST_POSITION, UnixMillis::default()) {
         Some((_, checkpoint)) => sender.send(checkpoint).await,
         None => Ok(()),
     }
 }
-
-const LAST_POSITION: Position = Position::new(Generation::new(u32::MAX), Revision::new(u64::MAX));
 
 /// Receives messages until the stream ends. Only a relay has `wanted`.
 async fn receive_up(
@@ -176,26 +129,5 @@ async fn receive_up(
             (Some(message), _) => upward.receive(message).await?,
             (None, _) => return Err(refuse(RefusedKind::Protocol, "an empty or unknown message")),
         }
-    }
-}
-
-fn refuse(kind: RefusedKind, message: impl Into<String>) -> ServeEnd {
-    ServeEnd::Refused { kind, message: message.into() }
-}
-
-fn refuse_fork(position: Position) -> ServeEnd {
-    metrics::counter!("cinnabar_feed_forks_total").increment(1);
-    tracing::error!(%position, "fork: an edge has a different history than this node. Check if one of them was restored from an old backup");
-    refuse(RefusedKind::Fork, format!("another history at {position}"))
-}
-
-/// Returns the time in milliseconds for which a refused subscriber should stay away from this node.
-const fn retry_after(kind: RefusedKind) -> u64 {
-    match kind {
-        RefusedKind::Revoked | RefusedKind::Fork | RefusedKind::Generation | RefusedKind::WrongCluster | RefusedKind::UnknownChain => {
-            60_000
-        }
-        RefusedKind::NotRegistered | RefusedKind::FeatureLevel | RefusedKind::Duplicate => 10_000,
-        _ => 0,
     }
 }

@@ -11,10 +11,14 @@ use state::record::NodeRole;
 use types::{FeatureLevel, Generation, NodeId, Position};
 use wire::internal::{self as proto, RefusedKind, SubscribeUp, subscribe_down::Message, subscribe_up::Message as Up};
 
-use super::{LAST_POSITION, Sender, ServeEnd, Session, Source, refuse, refuse_fork};
+use super::{
+    sender::Sender,
+    session::{ServeEnd, Session, refuse, refuse_fork},
+    source::Source,
+};
 use crate::{
     changes::Changes,
-    messages::{CHAIN, CHAIN_POINTS_MAX, ChainPoint, chain_points_from_proto, hash_from_bytes},
+    messages::{CHAIN, CHAIN_POINTS_MAX, ChainPoint, LAST_POSITION, chain_points_from_proto, hash_from_bytes},
     outlet::Outlet,
     sign::{level_in_force, read_generation_start},
     snapshot::PartialSnapshot,

@@ -10,11 +10,12 @@ use types::{NodeId, Position, UnixMillis};
 use wire::internal::{self as proto, RefusedKind, subscribe_down::Message};
 
 use super::{
-    Greeting, Sender, ServeEnd, Source, Upward, Wanted,
-    admit::{announce_generations, check_standing, refuse_loop},
-    keys::KeySender,
-    make_welcome, refuse, refuse_fork,
-    sender::STALLED_AFTER,
+    admit::{Greeting, announce_generations, check_standing, refuse_loop},
+    keys::{KeySender, Wanted},
+    sender::{STALLED_AFTER, Sender},
+    session::{ServeEnd, refuse, refuse_fork},
+    source::Source,
+    up::Upward,
 };
 use crate::{
     Cut,
@@ -114,7 +115,7 @@ impl<'a> Downward<'a> {
     }
 
     async fn send_welcome(&mut self) -> Result<(), ServeEnd> {
-        let mut welcome = make_welcome(self.source);
+        let mut welcome = self.source.make_welcome();
         self.upward.complete_welcome(&mut welcome);
         self.path.clone_from(&welcome.path);
         self.sender.send(Message::Welcome(welcome)).await

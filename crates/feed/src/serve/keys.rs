@@ -19,7 +19,12 @@ use tokio::sync::Notify;
 use types::NodeId;
 use wire::internal::{self as proto, RefusedKind, subscribe_down::Message};
 
-use super::{Greeting, Sender, ServeEnd, Source, refuse};
+use super::{
+    admit::Greeting,
+    sender::Sender,
+    session::{ServeEnd, refuse},
+    source::Source,
+};
 use crate::{
     messages::{epoch_to_proto, read_epochs},
     outlet::Round,

@@ -6,7 +6,7 @@ use futures::FutureExt;
 use seams::{BoxFuture, Clock, LinkClosed, SendHalf, timeout};
 use wire::internal::RefusedKind;
 
-use super::{ServeEnd, refuse};
+use super::session::{ServeEnd, refuse};
 use crate::{Frame, outlet::Ticket};
 
 /// A subscriber that takes longer for one message loses its turn or its place in the queue.

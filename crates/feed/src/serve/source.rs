@@ -10,7 +10,7 @@ use state::RecordError;
 use types::NodeId;
 use wire::internal as proto;
 
-use crate::{Publisher, Relay, outlet::Outlet, relay::Child};
+use crate::{Publisher, Relay, outlet::Outlet, relay::Child, sign::level_in_force};
 
 /// A relay waits this long for its upstream to send the proof of a revocation.
 const PROOF_WITHIN: Duration = Duration::from_secs(2);
@@ -47,6 +47,18 @@ impl Source {
         match self {
             Self::Control(publisher) => vec![publisher.outlet.options.node],
             Self::Relay(relay) => relay.path(),
+        }
+    }
+
+    pub(super) fn make_welcome(&self) -> proto::Welcome {
+        let outlet = self.outlet();
+        proto::Welcome {
+            cluster: outlet.options.cluster.as_bytes().to_vec().into(),
+            node: outlet.options.node.get(),
+            head: Some(outlet.head().into()),
+            feature_level: level_in_force(&outlet.state()).get(),
+            path: self.path().iter().map(|node| node.get()).collect(),
+            ..Default::default()
         }
     }
 

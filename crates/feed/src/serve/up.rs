@@ -4,7 +4,10 @@ use seams::mutation::{self, Mutation};
 use types::{FeatureLevel, NodeId, Position};
 use wire::internal::{self as proto, RefusedKind, subscribe_down::Message, subscribe_up::Message as Up};
 
-use super::{ServeEnd, Source, refuse, refuse_fork};
+use super::{
+    session::{ServeEnd, refuse, refuse_fork},
+    source::Source,
+};
 use crate::{
     Frame,
     acks::{StreamClaim, raise_went_back_alarm},

@@ -1,0 +1,74 @@
+//! The terms on which a stream begins, and the reasons for which it ends.
+
+use std::time::Duration;
+
+use seams::LinkClosed;
+use types::{NodeId, Position};
+use wire::internal::RefusedKind;
+
+use crate::outlet::CannotServe;
+
+/// The subscriber, and the time that it gets for each step.
+#[derive(Clone, Debug)]
+pub struct Session {
+    /// The node that the transport has authenticated.
+    pub node: NodeId,
+    /// The key of the subscriber's certificate, if the transport has not looked it up. A relay does that here, because it may have to wait
+    /// for the record of a node that has just joined.
+    pub public_key: Option<Vec<u8>>,
+    /// The first message must come within this time.
+    pub hello_within: Duration,
+    /// A send may wait this long for a subscriber that does not read.
+    pub send_within: Duration,
+}
+
+impl Session {
+    pub const fn new(node: NodeId) -> Self {
+        Self { node, public_key: None, hello_within: Duration::from_secs(10), send_within: Duration::from_secs(60) }
+    }
+}
+
+/// The reason why a stream ended.
+#[derive(Debug, thiserror::Error)]
+pub enum ServeEnd {
+    /// The subscriber or the network closed the stream.
+    #[error("the subscriber is gone")]
+    Closed(#[source] LinkClosed),
+    /// The other node only compared its upstreams, and has its answer.
+    #[error("a probe was answered")]
+    Probed,
+    /// This node refused the subscription or cut the stream, and told the subscriber so.
+    #[error("refused ({}): {message}", .kind.as_str_name())]
+    Refused {
+        kind: RefusedKind,
+        /// The explanation that the subscriber got.
+        message: String,
+    },
+}
+
+impl From<CannotServe> for ServeEnd {
+    fn from(error: CannotServe) -> Self {
+        refuse(RefusedKind::Unavailable, error.to_string())
+    }
+}
+
+pub(super) fn refuse(kind: RefusedKind, message: impl Into<String>) -> ServeEnd {
+    ServeEnd::Refused { kind, message: message.into() }
+}
+
+pub(super) fn refuse_fork(position: Position) -> ServeEnd {
+    metrics::counter!("cinnabar_feed_forks_total").increment(1);
+    tracing::error!(%position, "fork: an edge has a different history than this node. Check if one of them was restored from an old backup");
+    refuse(RefusedKind::Fork, format!("another history at {position}"))
+}
+
+/// Returns the time in milliseconds for which a refused subscriber should stay away from this node.
+pub(super) const fn retry_after(kind: RefusedKind) -> u64 {
+    match kind {
+        RefusedKind::Revoked | RefusedKind::Fork | RefusedKind::Generation | RefusedKind::WrongCluster | RefusedKind::UnknownChain => {
+            60_000
+        }
+        RefusedKind::NotRegistered | RefusedKind::FeatureLevel | RefusedKind::Duplicate => 10_000,
+        _ => 0,
+    }
+}
