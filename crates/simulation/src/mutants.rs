@@ -13,7 +13,7 @@ pub const SEEN: &[(Mutation, Broken, u64)] = &[
     (Mutation::VoteForgotten, Broken::Nothing, 2),
     (Mutation::AppliedTwice, Broken::Nothing, 2),
     (Mutation::ReadIndexSkipped, Broken::Nothing, 2),
-    (Mutation::LostProposalRepeated, Broken::Nothing, 2),
+    (Mutation::LostProposalRepeated, Broken::Nothing, 10),
     (Mutation::RevisionReused, Broken::Nothing, 2),
     (Mutation::StaleGrantAccepted, Broken::Nothing, 2),
     (Mutation::RequestForgotten, Broken::Nothing, 2),
