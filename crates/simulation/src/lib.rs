@@ -410,9 +410,7 @@ impl World {
             }
         }
         self.lacks_nothing(&state).await;
-        if self.alarms.forks() > 0 {
-            self.history.violated("P3", format_args!("{} times an edge was said to have another history", self.alarms.forks()));
-        }
+        self.check_no_fork();
         self.fleet.note_acknowledgements();
         let (raised, justified) = (self.alarms.went_back(), self.justified.load(Ordering::Relaxed));
         if raised != justified {

@@ -123,7 +123,14 @@ impl World {
                 self.history.count("sightings of a relay below two others");
             }
         }
+        self.check_no_fork();
         self.want_receipts(self.oracle.acknowledged().unwrap_or_default());
+    }
+
+    pub(super) fn check_no_fork(&self) {
+        if self.alarms.forks() > 0 {
+            self.history.violated("P3", format_args!("{} times an edge was said to have another history", self.alarms.forks()));
+        }
     }
 
     fn want_receipts(&self, position: Position) {
@@ -135,6 +142,9 @@ impl World {
         let (at, epoch) = (newest.position(), newest.active_kek_epoch(&domain()).ok().flatten().map(|epoch| epoch.n.get()));
         self.want_receipts(at);
         for edge in self.edges.iter().filter(|edge| edge.place.role == NodeRole::Edge) {
+            if self.history.violation().is_some() {
+                return;
+            }
             let node = edge.node;
             if newest.node(node).is_ok_and(|record| record.is_some_and(|record| record.revoked.is_some())) {
                 // An edge that has lost its disk knows no signer, so it can verify no proof.
