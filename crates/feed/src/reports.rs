@@ -25,26 +25,24 @@
 //! **Left out**: a control node does not know of a node that a relay has hidden from its first connection on.
 
 mod collector;
+mod inbox;
 mod intake;
 mod reporter;
+mod role;
 #[cfg(test)]
 mod tests;
 
 use std::{sync::Arc, time::Duration};
 
 use prost::Message as _;
-use seams::{
-    Entropy,
-    mutation::{self, Mutation},
-};
+use seams::mutation::{self, Mutation};
 use state::{Propagated, record::NodeRole};
 use types::{ClusterId, Hash, NodeId, Position};
-use wire::internal::{self as proto, KeeperReport, NodeCondition, ReportMode};
+use wire::internal::{self as proto, KeeperReport, NodeCondition};
 
-pub(crate) use self::collector::Collector;
 pub use self::reporter::Reporter;
-use self::{collector::ChildStream, intake::Intake};
-use crate::{Acks, is_valid_signature, messages::hash_from_bytes};
+pub(crate) use self::{collector::Collector, inbox::Inbox, role::ReportRole};
+use crate::{is_valid_signature, messages::hash_from_bytes};
 
 /// A control node asks all nodes behind its relays for a report this often.
 pub const ROLL_CALL_EVERY: Duration = Duration::from_secs(30);
@@ -82,12 +80,6 @@ pub fn is_signed_by_ed25519(public_key: &[u8], bytes: &[u8], signature: &[u8]) -
     public_key.try_into().is_ok_and(|key| is_valid_signature(key, bytes, signature))
 }
 
-/// The part that a process plays for reports from below.
-pub(crate) enum ReportRole {
-    Control { entropy: Arc<dyn Entropy>, verify: VerifyReport },
-    Relay(Arc<Collector>),
-}
-
 /// No honest relay sends this, so it ends the stream.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BadReports {
@@ -108,61 +100,6 @@ pub(crate) struct Known<'a> {
     pub(crate) state: &'a Propagated,
     /// Tells if the server has another chain hash at a position.
     pub(crate) contradicts: &'a (dyn Fn(Position, Hash) -> bool + Sync),
-}
-
-/// The server's end of one stream: it asks for reports, and takes them.
-pub(crate) enum Inbox {
-    /// The process has no [`ReportRole`].
-    Closed,
-    Control(Box<Intake>),
-    Relay(ChildStream),
-}
-
-impl Inbox {
-    pub(crate) fn open(acks: &Arc<Acks>, node: NodeId, hello: &proto::Hello) -> Self {
-        match acks.report_role() {
-            None => Self::Closed,
-            Some(ReportRole::Control { entropy, verify }) => Self::Control(Box::new(Intake::new(acks.clone(), entropy.clone(), *verify))),
-            Some(ReportRole::Relay(collector)) => Self::Relay(collector.attach(node, hello.streams.as_ref().map(|streams| streams.id))),
-        }
-    }
-
-    pub(crate) fn mode(&self) -> ReportMode {
-        match self {
-            Self::Closed => ReportMode::Unspecified,
-            Self::Control(_) => ReportMode::Direct,
-            Self::Relay(_) => ReportMode::Signed,
-        }
-    }
-
-    /// Returns the question that the subscriber should get now. `head` returns the server's newest position.
-    pub(crate) fn take_question(&self, head: impl FnOnce() -> Position) -> Option<proto::AckWanted> {
-        match self {
-            Self::Closed => None,
-            Self::Control(intake) => intake.take_question(head),
-            Self::Relay(child) => child.take_question(),
-        }
-    }
-
-    /// Completes when [`Inbox::take_question`] has something. Safe to cancel.
-    pub(crate) async fn until_question(&self) {
-        match self {
-            Self::Closed => std::future::pending().await,
-            Self::Control(intake) => intake.until_question().await,
-            Self::Relay(child) => child.until_question().await,
-        }
-    }
-
-    pub(crate) async fn receive(&self, reports: proto::Reports, known: &Known<'_>) -> Result<(), BadReports> {
-        if reports.signed.len() > REPORTS_MAX || reports.ended.len() > ENDED_MAX {
-            return Err(BadReports::TooMany);
-        }
-        match self {
-            Self::Closed => Err(BadReports::NotTaken),
-            Self::Control(intake) => intake.receive(reports, known).await,
-            Self::Relay(child) => child.receive(reports, known).await,
-        }
-    }
 }
 
 /// Reads a report, and believes nothing of it yet.

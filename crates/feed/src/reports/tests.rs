@@ -7,10 +7,10 @@ use seams::sim::{ManualClock, SimEntropy};
 use state::{ChainHead, TypedKey, record::NodeRecord};
 use tokio::sync::watch;
 use types::{FeatureLevel, Generation, NodeName, Revision, UnixMillis};
-use wire::internal::{SubscribeDown, subscribe_down::Message as Down, subscribe_up::Message as Up};
+use wire::internal::{ReportMode, SubscribeDown, subscribe_down::Message as Down, subscribe_up::Message as Up};
 
 use super::*;
-use crate::{AcksOptions, Liveness, SigningKey};
+use crate::{Acks, AcksOptions, Liveness, SigningKey};
 
 const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
 const LEVEL: FeatureLevel = FeatureLevel::new(8);
