@@ -204,6 +204,7 @@ impl Reporter {
         Some(proto::Ack {
             position: Some(position.into()),
             chain_hash: Bytes::copy_from_slice(chain_hash.as_bytes()),
+            signature: Bytes::new(),
             feature_level: self.level.get(),
             keepers: if has_changed(&self.keepers) { self.read_keepers() } else { None },
             condition,
