@@ -2,9 +2,10 @@
 //!
 //! A request passes three tasks, and each of them does little. On threads that share their tasks, waking one another costs more than that.
 
-use std::{io, num::NonZero, sync::Arc, thread};
+use std::{io, num::NonZero, sync::Arc, thread, time::Duration};
 
-use runtime::TokioSpawn;
+use runtime::{RealClock, TokioSpawn};
+use seams::Clock;
 use tokio::runtime::{Builder, Handle};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -12,6 +13,8 @@ use crate::{RunError, forward::Gateway};
 
 /// More threads would only hold more idle connections.
 const LANES_MAX: usize = 8;
+/// This is shorter than the time limit of a question to the edge.
+const NEAR: Duration = Duration::from_secs(2);
 
 pub(crate) struct Lanes {
     first: Lane,
@@ -52,9 +55,16 @@ fn start_thread(end: CancellationToken) -> io::Result<Handle> {
     thread::Builder::new().name("gateway".to_owned()).spawn(move || match Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => {
             let _ = sender.send(Ok(runtime.handle().clone()));
-            runtime.block_on(end.cancelled());
+            runtime.block_on(end.run_until_cancelled(keep_timer_near()));
         }
         Err(error) => drop(sender.send(Err(error))),
     })?;
     started.recv().map_err(io::Error::other)?
+}
+
+/// tokio makes a system call for each timer that is earlier than all others. With this one, the time limits of a request never are.
+async fn keep_timer_near() {
+    loop {
+        RealClock::new().sleep(NEAR).await;
+    }
 }
