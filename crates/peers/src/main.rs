@@ -11,6 +11,7 @@
 mod callers;
 mod edges;
 mod etcd;
+mod etcdserverpb;
 mod footprint;
 mod ours;
 mod plan;
@@ -21,12 +22,6 @@ mod redis;
 mod report;
 mod run;
 mod writes;
-
-/// The part of etcd's protocol that the comparison needs.
-#[allow(dead_code, unreachable_pub, clippy::all, clippy::wildcard_imports, reason = "generated from proto")]
-mod etcdserverpb {
-    tonic::include_proto!("etcdserverpb");
-}
 
 use std::{path::PathBuf, process::ExitCode, time::Duration};
 
