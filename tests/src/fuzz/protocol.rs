@@ -100,8 +100,8 @@ messages! {
         _ => None,
     },
     Hello => |message| said(parse::HelloTarget::try_from(&message)),
-    SubscribeDown, ReadsReport, ReadsReported, JoinRequest, JoinReply, RenewRequest, RenewReply, RecoverRequest, RecoverReply,
-    WatermarksRequest, WatermarksReply, RaftRequest, RaftReply,
+    SubscribeDown, ReadsReport, ReadsReported, JoinRequest, JoinReply, RenewRequest, RenewReply, LeaveRequest, LeaveReply,
+    RecoverRequest, RecoverReply, WatermarksRequest, WatermarksReply, RaftRequest, RaftReply,
     HandOverRequest, HandOverReply, SeenRequest, SeenReply, FetchScriptRequest, ScriptFile, ScriptKept, RunnerReport, RunnerReported,
 }
 
