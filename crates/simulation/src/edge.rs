@@ -28,8 +28,9 @@ use super::{
     clock::{SimClock, Skew},
     disk::NodeDisk,
     runtime::{NodeRuntime, Process, lock},
+    shape::CLUSTER,
     tree::{Epochs, Place, node_key},
-    voter::{CLUSTER, Shared, VoterSizes},
+    voter::{Shared, VoterSizes},
 };
 
 /// The pause before an edge opens a failed disk again, as in production.

@@ -11,12 +11,13 @@ use seams::{Entropy, sim::SimEntropy};
 use types::NodeId;
 
 use super::{
-    EDGES, World,
+    World,
     clock::until,
     edge::{Backup, Edge},
     net::Weather,
     operator::Step,
     runtime::lock,
+    shape::EDGES,
     tamper::{Trick, tamper},
     voter::{Change, Voter},
 };

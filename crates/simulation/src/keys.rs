@@ -13,7 +13,7 @@ use state::{
 };
 use types::{AccountId, KekEpoch, KeyDomain, SecretId, SecretName, StoreId, ValueId};
 
-use super::{oracle::Oracle, runtime::lock, voter::CLUSTER};
+use super::{oracle::Oracle, runtime::lock, shape::CLUSTER};
 
 /// The only account.
 pub(super) const ACCOUNT: AccountId = AccountId::from_bytes([0xa1; 16]);

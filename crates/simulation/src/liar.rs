@@ -13,8 +13,8 @@ use wire::internal::{
 use super::{
     history::History,
     oracle::Oracle,
+    shape::CHAIN_POINT_EVERY,
     tamper::{self, Trick},
-    voter::CHAIN_POINT_EVERY,
 };
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -34,6 +34,7 @@ mod peers;
 mod readers;
 mod rotation;
 mod runtime;
+mod shape;
 mod tamper;
 mod tree;
 mod voter;
@@ -70,6 +71,7 @@ use self::{
     operator::Step,
     oracle::Oracle,
     runtime::{NodeRuntime, lock},
+    shape::EDGES,
     voter::{Shared, Voter, VoterSizes},
 };
 pub use self::{liar::Lie, tamper::Trick};
@@ -78,8 +80,6 @@ pub use self::{liar::Lie, tamper::Trick};
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The ids of the edges. Those of the voters start at 1.
-const EDGES: [NodeId; 3] = [NodeId::new(51), NodeId::new(52), NodeId::new(53)];
 /// The number of clients that write.
 const WRITERS: u8 = 6;
 /// A seed counts only with at least this many acknowledged writes.
@@ -210,7 +210,7 @@ impl World {
         for node in &nodes {
             fleet.add(Arc::new(Voter::new(*node, nodes.clone(), draws.number(), sizes, skew(), shared.clone())));
         }
-        let anchor = Anchor::from_signer_set(voter::CLUSTER, &operator::first_signers(&fleet.alive()));
+        let anchor = Anchor::from_signer_set(shape::CLUSTER, &operator::first_signers(&fleet.alive()));
         oracle.anchored(anchor);
         let keys = Arc::new(Keys::new(draws.number(), oracle.clone()));
         let edge = |place| {

@@ -23,8 +23,9 @@ use super::{
     oracle::{Fate, Wish},
     rotation::{self, replace_data_key},
     runtime::{NodeRuntime, lock},
+    shape::CLUSTER,
     tree::node_key,
-    voter::{CLUSTER, Change, Voter},
+    voter::{Change, Voter},
 };
 
 /// One step of a membership change.

@@ -32,7 +32,7 @@ use super::{
     clock::{elapsed, true_wall},
     history::History,
     runtime::lock,
-    voter::CLUSTER,
+    shape::CLUSTER,
 };
 
 /// The most that log time may be ahead of the true time. The sum has the error of a clock that counts as right, the tolerance between two

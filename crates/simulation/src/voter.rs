@@ -15,7 +15,7 @@ use futures::FutureExt;
 use openraft::AsyncRuntime;
 use seams::{Clock, Entropy, sim::SimEntropy};
 use state::{ChangeSet, Command, Reply, State};
-use types::{ClusterId, NodeId, UnixMillis};
+use types::{NodeId, UnixMillis};
 
 use super::{
     clock::{SimClock, Skew},
@@ -25,11 +25,9 @@ use super::{
     oracle::Oracle,
     peers::Port,
     runtime::{NodeRuntime, Process, lock},
+    shape::{CHAIN_POINT_EVERY, CLUSTER},
     tree::Envelopes,
 };
-
-/// The cluster of a run.
-pub(super) const CLUSTER: ClusterId = ClusterId::from_bytes([0xc1; 16]);
 
 /// The longest time that a start may take.
 const START_MAX: Duration = Duration::from_secs(20);
@@ -56,9 +54,6 @@ pub(super) struct VoterSizes {
     /// Send appends in streams.
     pub(super) pipelines: bool,
 }
-
-/// Voters and relays keep a chain point for each multiple of this revision.
-pub(super) const CHAIN_POINT_EVERY: u64 = 16;
 
 impl VoterSizes {
     /// Returns the limits for the streams that a voter or a relay serves. One snapshot at a time makes others wait in the queue.

@@ -1,0 +1,81 @@
+//! What a run does with its tree, and what must hold for all nodes in it.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use state::{State, record::NodeRole};
+use types::{NodeId, Position};
+
+use crate::{HEAL_MAX, World, clock::until, edge::Edge, keys::domain};
+
+/// A report that a relay has dropped is made up for at the next roll call.
+const RECEIPT_MAX: Duration = HEAL_MAX.saturating_add(feed::ROLL_CALL_EVERY);
+
+impl World {
+    /// Returns the nodes that relay.
+    pub(crate) fn relays(&self) -> impl Iterator<Item = &Arc<Edge>> {
+        self.edges.iter().filter(|edge| edge.place.relays)
+    }
+
+    /// Returns the voters and the relays.
+    pub(crate) fn upstreams(&self) -> Vec<NodeId> {
+        self.fleet.alive().iter().map(|voter| voter.node).chain(self.relays().map(|relay| relay.node)).collect()
+    }
+
+    /// Breaks all streams of all relays, and with them the reports that are under way.
+    pub(crate) fn sever_relays(&self) {
+        self.relays().for_each(|relay| self.network.sever(relay.node));
+    }
+
+    /// Checks that no relay follows itself, and asks for receipts like a client that waits for one.
+    pub(crate) fn watch_tree(&self) {
+        for relay in self.relays() {
+            let path = relay.relay().map(|relay| relay.path()).unwrap_or_default();
+            if path.iter().collect::<BTreeSet<_>>().len() < path.len() {
+                self.history.violated("no loop", format_args!("the path of relay {} is {path:?}", relay.node));
+            }
+            if path.len() > 3 {
+                self.history.count("sightings of a relay below two others");
+            }
+        }
+        self.check_no_fork();
+        self.want_receipts(self.oracle.acknowledged().unwrap_or_default());
+    }
+
+    pub(crate) fn check_no_fork(&self) {
+        if self.alarms.forks() > 0 {
+            self.history.violated("P3", format_args!("{} times an edge was said to have another history", self.alarms.forks()));
+        }
+    }
+
+    fn want_receipts(&self, position: Position) {
+        self.fleet.running().iter().filter_map(|voter| voter.acks()).for_each(|acks| acks.want(position));
+    }
+
+    /// Checks that each edge gets its keys and its receipt, or the proof of its revocation, wherever it is in the tree.
+    pub(crate) async fn lacks_nothing(&self, newest: &State) {
+        let (at, epoch) = (newest.position(), newest.active_kek_epoch(&domain()).ok().flatten().map(|epoch| epoch.n.get()));
+        self.want_receipts(at);
+        for edge in self.edges.iter().filter(|edge| edge.place.role == NodeRole::Edge) {
+            if self.history.violation().is_some() {
+                return;
+            }
+            let node = edge.node;
+            if newest.node(node).is_ok_and(|record| record.is_some_and(|record| record.revoked.is_some())) {
+                // An edge that has lost its disk knows no signer, so it can verify no proof.
+                let has_learnt = || edge.knows_revocation() || edge.status().is_some_and(|status| status.durable.is_none());
+                if !until(has_learnt, RECEIPT_MAX).await {
+                    self.history.violated("P7", format_args!("edge {node} does not learn that it was revoked: {:?}", edge.status()));
+                }
+            } else if !edge.may_be_revoked() {
+                if !until(|| edge.held_epochs().iter().any(|held| Some(held.epoch) == epoch), HEAL_MAX).await {
+                    self.history.violated("healing", format_args!("edge {node} gets no envelope for epoch {epoch:?}"));
+                }
+                let is_counted =
+                    || self.fleet.running().iter().any(|voter| voter.acks().and_then(|acks| acks.row(node)?.durable) >= Some(at));
+                if !until(is_counted, RECEIPT_MAX).await {
+                    self.history.violated("healing", format_args!("no voter learns that edge {node} holds {at}: {:?}", edge.status()));
+                }
+            }
+        }
+    }
+}
