@@ -29,7 +29,7 @@ use crate::{
     upstream::{Socket, Upstream, Upstreams},
 };
 
-/// What one thread needs to answer requests. All threads share the upstreams and the limits of callers.
+/// Each thread answers requests with one of these. All threads share the upstreams and the limits of callers.
 pub(crate) struct Gateway {
     /// `/v1/ACCOUNT/GATEWAY/`.
     prefix: String,

@@ -1,4 +1,4 @@
-//! What all runs have in common.
+//! All runs share these constants.
 
 use types::{ClusterId, NodeId};
 

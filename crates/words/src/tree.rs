@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use wire::v1::{FleetNode, MissingBehindRelay, NodeRole};
 
-/// How far an edge or relay is, the worst first.
+/// Says how far an edge or relay is. The worst case comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pace {
     /// No control node hears it. Its position and its upstream are those of its last report.

@@ -1,4 +1,4 @@
-//! What a follower tells the rest of the edge about itself.
+//! A follower reports its status to the rest of the edge.
 
 use types::{Position, UnixMillis};
 

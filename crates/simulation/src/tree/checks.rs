@@ -1,4 +1,4 @@
-//! What a run does with its tree, and what must hold for all nodes in it.
+//! A run watches its tree, and checks that no node in it lacks anything.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
