@@ -13,7 +13,7 @@ use std::{error::Error, fs, io, path::PathBuf};
 include!("../src/carriers.rs");
 
 const PROTO: &str = "../../proto";
-const FILES: [&str; 28] = [
+const FILES: [&str; 30] = [
     "cinnabar/v1/error.proto",
     "cinnabar/v1/common.proto",
     "cinnabar/v1/accounts.proto",
@@ -28,6 +28,8 @@ const FILES: [&str; 28] = [
     "cinnabar/v1/members.proto",
     "cinnabar/v1/tokens.proto",
     "cinnabar/v1/sessions.proto",
+    "cinnabar/v1/issuers.proto",
+    "cinnabar/v1/logins.proto",
     "cinnabar/v1/snapshots.proto",
     "cinnabar/v1/doctor.proto",
     "cinnabar/v1/fleet.proto",

@@ -1,6 +1,6 @@
 /// Lists the messages that carry a plaintext or a token, by full name. The build script includes this file, and tests check that the list
 /// is complete.
-pub(crate) const CARRIERS: [&str; 14] = [
+pub(crate) const CARRIERS: [&str; 17] = [
     "cinnabar.v1.NewSecret",
     "cinnabar.v1.NewValue",
     "cinnabar.v1.SetValueRequest",
@@ -12,6 +12,9 @@ pub(crate) const CARRIERS: [&str; 14] = [
     "cinnabar.v1.SignInCode",
     "cinnabar.v1.StartSessionRequest",
     "cinnabar.v1.StartedSession",
+    "cinnabar.v1.TestTokenRequest",
+    "cinnabar.v1.LoginRequest",
+    "cinnabar.v1.LoginReply",
     "cinnabar.v1.WorkerValue",
     "cinnabar.internal.v1.JoinRequest",
     "cinnabar.internal.v1.HandOverRequest",

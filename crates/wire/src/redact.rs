@@ -36,10 +36,13 @@ redacted_debug! { v1::TokenReply { token_id, token as Length, expires_ms } }
 redacted_debug! { v1::SignInCode { code as Length, expires_ms, url as Length } }
 redacted_debug! { v1::StartSessionRequest { code as Length } }
 redacted_debug! { v1::StartedSession { session as Length, expires_ms } }
+redacted_debug! { v1::TestTokenRequest { token as Length } }
+redacted_debug! { v1::LoginRequest { token as Length, issuer, code as Length, code_verifier as Length, redirect_uri, nonce, rule } }
+redacted_debug! { v1::LoginReply { token as Length, token_id, expires_ms, name, member, issuer, rule, other_rules } }
 redacted_debug! { v1::WorkerValue { value as Length } }
 redacted_debug! { internal::JoinRequest {
     token as Length, certificate_request as Length, name, envelope_key as Length, feature_level, signing_key as Length, address,
-    software, role, replace
+    software, role, replace, pod_token as Length
 } }
 redacted_debug! { internal::HandOverRequest {
     cluster, from, to, operation, message as Length, token as Length, peer, request, within_ms, first_try
