@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 
 use state::{
-    Propagated,
     limits::PAGE_MAX,
     record::{BindingTarget, SecretRecord},
 };
-use types::{AccountId, BindingName, ConsumerRef, Position, Scope, SecretName, Version};
+use types::{AccountId, BindingName, ConsumerRef, Position, Scope, SecretId, SecretName, Version};
 use wire::parse::FreshnessTarget;
 
 use crate::{
     Caller, Lookup, LookupError, Tag,
-    prepare::{check_freshness, identify_caller},
+    prepare::{check_freshness, find_staged, identify_caller},
+    serving::View,
 };
 
 /// The most names in one list.
@@ -23,7 +23,7 @@ pub struct BoundName {
     pub binding: BindingName,
     /// The name of the secret in the store, if the binding is to a store.
     pub secret: Option<SecretName>,
-    /// The current version of the secret.
+    /// The version that is current at this node.
     pub version: Version,
     pub tag: Tag,
 }
@@ -60,7 +60,7 @@ impl Lookup {
         }
         let consumer = identify_caller(self.serving(), view, caller, freshness)?;
         check_freshness(self.serving(), view, freshness)?;
-        let (bound, unreadable) = list_readable(&view.state, &consumer)?;
+        let (bound, unreadable) = list_readable(view, &consumer)?;
         Ok(Listing { bound, unreadable, consumer, position: view.position() })
     }
 
@@ -93,11 +93,12 @@ impl Lookup {
 
 /// Lists the secrets that a consumer may read, under the consumer's own names for them. A list that is too long is refused and not cut,
 /// because a service would start without the other secrets.
-fn list_readable(state: &Propagated, consumer: &ConsumerRef) -> Result<(Vec<BoundName>, Vec<Unreadable>), LookupError> {
+fn list_readable(view: &View, consumer: &ConsumerRef) -> Result<(Vec<BoundName>, Vec<Unreadable>), LookupError> {
     let (mut found, mut unreadable) = (Vec::new(), Vec::new());
-    let scope = Scope::of_kind(consumer.kind);
-    let mut add = |binding: &BindingName, secret: Option<SecretName>, record: &SecretRecord| -> Result<bool, LookupError> {
-        let entry = record.current_entry().ok_or(LookupError::Damaged)?;
+    let (state, scope) = (&view.state, Scope::of_kind(consumer.kind));
+    let mut add = |binding: &BindingName, secret: Option<SecretName>, id: SecretId, record: &SecretRecord| -> Result<bool, LookupError> {
+        let current = find_staged(view, id, record)?.map_or(record.current, |(candidate, _)| candidate);
+        let entry = record.version(current).ok_or(LookupError::Damaged)?;
         if record.account != consumer.account || !state.scopes_of(record)?.admits(consumer.kind) {
             return Ok(false);
         }
@@ -113,7 +114,7 @@ fn list_readable(state: &Propagated, consumer: &ConsumerRef) -> Result<(Vec<Boun
             BindingTarget::Secret { store, secret, .. } => {
                 let consumer = || consumer.clone();
                 let reason = match state.secret(store, secret)? {
-                    Some(record) if add(&name, None, &record)? => continue,
+                    Some(record) if add(&name, None, secret, &record)? => continue,
                     Some(_) => LookupError::ScopeNotAllowed { consumer: consumer(), binding: name.clone(), scope },
                     None => LookupError::Deleted { consumer: consumer(), binding: name.clone() },
                 };
@@ -121,8 +122,8 @@ fn list_readable(state: &Propagated, consumer: &ConsumerRef) -> Result<(Vec<Boun
             }
             BindingTarget::Store { store, .. } => {
                 for secret in state::read_all_pages(|after| state.secrets(store, after, PAGE_MAX)) {
-                    let (_, record) = secret?;
-                    add(&name, Some(record.name.clone()), &record)?;
+                    let (id, record) = secret?;
+                    add(&name, Some(record.name.clone()), id, &record)?;
                 }
             }
         }

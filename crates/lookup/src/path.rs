@@ -20,7 +20,7 @@ use crate::{
     Age, Caller, LookupError, OpenedValue, ReaderTable, Serving, Tag,
     counters::Counters,
     prepare::{
-        Disk, Query, check_domain, check_freshness, check_permission, choose_version, convert_seal_error, identify_caller, prepare,
+        Chosen, Disk, Query, check_domain, check_freshness, check_permission, choose_version, convert_seal_error, identify_caller, prepare,
         require_view,
     },
     prepared::{Prepared, RawTarget},
@@ -283,7 +283,7 @@ impl Lookup {
     pub fn peek(&self, query: &Query<'_>) -> Result<(SecretId, Version, Generation, Tag), LookupError> {
         let view = self.serving.view();
         let permitted = check_permission(&self.serving, require_view(&self.serving, view.as_deref(), query)?, query)?;
-        let (version, value) = choose_version(&permitted, query.wanted)?;
+        let Chosen { version, value_id: value, .. } = choose_version(&permitted, query.wanted)?;
         if !permitted.view.foreign.is_empty()
             && let Some(record) = permitted.view.state.value_inline(permitted.id, value)?
         {

@@ -54,7 +54,7 @@ pub(crate) fn prepare(serving: &Serving, view: &View, query: &Query<'_>, disk: D
     let removals = serving.keys().removals();
     let (decided, basis) = view.state.with_basis(|| {
         let permitted = check_permission(serving, view, query)?;
-        let (version, value_id) = choose_version(&permitted, wanted)?;
+        let Chosen { version, value_id, .. } = choose_version(&permitted, wanted)?;
         let Some((record, dek)) = read_sealed(&permitted, value_id, disk)? else { return Ok(None) };
         check_domain(view, &record)?;
         let value = unlock_key(serving, &permitted, value_id, record, &dek)?;
@@ -200,14 +200,34 @@ fn no_such_secret(consumer: &ConsumerRef, wanted: &LookupTarget, name: &SecretNa
     LookupError::NoSuchSecret { binding: wanted.binding.clone(), secret: name.clone(), scope: Scope::of_kind(consumer.kind) }
 }
 
-/// Finds the requested version and the id of its value.
-pub(crate) fn choose_version(permitted: &Permitted<'_>, wanted: &LookupTarget) -> Result<(Version, ValueId), LookupError> {
+/// The version that a lookup gets.
+pub(crate) struct Chosen {
+    pub(crate) version: Version,
+    pub(crate) value_id: ValueId,
+    /// The id of the rollout, if the version is its candidate.
+    pub(crate) rollout: Option<Position>,
+}
+
+/// Returns the secret's candidate and the id of its rollout, if that has reached this edge (P9). Without a candidate, nothing is read.
+pub(crate) fn find_staged(view: &View, id: SecretId, secret: &SecretRecord) -> Result<Option<(Version, Position)>, LookupError> {
+    let (Some(candidate), Some(edge)) = (secret.candidate, view.edge) else { return Ok(None) };
+    let Some(staged) = view.state.staged(id)?.filter(|staged| staged.version == candidate) else { return Ok(None) };
+    Ok(view.state.is_reached(&staged.reach, edge)?.then_some((candidate, staged.rollout)))
+}
+
+/// Finds the requested version and the id of its value. An edge that a rollout has reached answers as if the candidate were promoted.
+/// Everywhere else, lookups do not see the candidate.
+pub(crate) fn choose_version(permitted: &Permitted<'_>, wanted: &LookupTarget) -> Result<Chosen, LookupError> {
     let secret = &permitted.secret;
+    let staged = find_staged(permitted.view, permitted.id, secret)?;
+    let (current, previous, hidden) = match staged {
+        Some((candidate, _)) => (candidate, Some(secret.current), None),
+        None => (secret.current, secret.previous, secret.candidate),
+    };
     let version = match wanted.which {
-        VersionChoice::Current => Some(secret.current),
-        VersionChoice::Previous => secret.previous,
-        // A candidate version is not live yet, so lookups do not see it.
-        VersionChoice::Exact(version) => Some(version).filter(|version| secret.candidate != Some(*version)),
+        VersionChoice::Current => Some(current),
+        VersionChoice::Previous => previous,
+        VersionChoice::Exact(version) => Some(version).filter(|version| hidden != Some(*version)),
     };
     let entry = version.and_then(|version| secret.version(version));
     let entry = entry.ok_or_else(|| LookupError::NoSuchVersion {
@@ -215,7 +235,8 @@ pub(crate) fn choose_version(permitted: &Permitted<'_>, wanted: &LookupTarget) -
         secret: wanted.secret.clone(),
         wanted: wanted.which,
     })?;
-    Ok((entry.version, entry.value_id))
+    let rollout = staged.filter(|(candidate, _)| *candidate == entry.version).map(|(_, rollout)| rollout);
+    Ok(Chosen { version: entry.version, value_id: entry.value_id, rollout })
 }
 
 /// Reads the encrypted value and the wrapped data key that opens it. Returns none if the value is on the disk and `disk` forbids to wait

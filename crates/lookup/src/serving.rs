@@ -39,6 +39,8 @@ pub(crate) struct View {
     pub(crate) edge_offline_max: Option<Duration>,
     /// The key domains that this node does not hold. A control node holds all.
     pub(crate) foreign: DomainSet,
+    /// The edge that serves. A control node is in no stage of a rollout.
+    pub(crate) edge: Option<NodeId>,
 }
 
 impl View {
@@ -79,7 +81,7 @@ impl Serving {
         }
     }
 
-    /// Refuses lookups in the key domains that this edge does not hold.
+    /// Refuses lookups in the key domains that this edge does not hold, and serves the candidates of rollouts that have reached it.
     #[must_use]
     pub fn for_edge(self, edge: NodeId) -> Self {
         Self { edge: Some(edge), ..self }
@@ -110,7 +112,7 @@ impl Serving {
         let edge_offline_max = read_offline_max(&state);
         // If the edge's record is damaged, foreign lookups still fail, because the keys are missing.
         let foreign = self.edge.and_then(|edge| state.foreign_domains(edge).ok()).unwrap_or_default();
-        self.view.store(Some(Arc::new(View { state, served, edge_offline_max, foreign })));
+        self.view.store(Some(Arc::new(View { state, served, edge_offline_max, foreign, edge: self.edge })));
         self.position.send_replace(Some(position));
     }
 

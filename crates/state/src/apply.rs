@@ -41,6 +41,7 @@ mod registry;
 mod reminders;
 mod requests;
 mod reseal;
+mod rollouts;
 mod root;
 mod rotation;
 mod secret_edits;
@@ -68,7 +69,7 @@ use workers::WorkerRef;
 
 use crate::{
     Applied, ChangeSet, Command, CommandBody, FEATURE_LEVEL_MAX, LimitsEdit, Principal, Reason, Refusal, Reply, ReplyBody, SecretEdit,
-    State,
+    State, key,
 };
 
 impl State {
@@ -202,11 +203,21 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
             deks::install_if_new(view, *account, new_dek.as_ref())?;
             let at = secrets::SecretRef { account: *account, store: *store, secret: *secret };
             let edits = SecretEdit::from_fields(*scopes, comment.as_ref());
-            Ok(ReplyBody::ValueSet { version: secrets::set_value(view, at, value, *expect, *stage, &edits)? })
+            secrets::set_value_by_default_plan(view, at, value, *expect, *stage, &edits)
         }
         CommandBody::SetValues { account, store, values, create, new_dek } => {
-            secrets::set_values(view, (*account, *store), values, create, new_dek.as_ref())
+            secrets::set_values(view, (*account, *store), values, create, new_dek.as_ref(), None)
         }
+        CommandBody::SetValuesByPlan { account, store, values, create, new_dek, plan } => {
+            secrets::set_values(view, (*account, *store), values, create, new_dek.as_ref(), Some(plan))
+        }
+        CommandBody::SetDefaultPlan { account, store, plan } => rollouts::set_default(view, *account, *store, plan),
+        CommandBody::SteerRollout { account, store, rollout, action, note } => {
+            rollouts::steer(view, key::Rollout { account: *account, rollout: *rollout }, *store, *action, note)
+        }
+        CommandBody::StepRollout { account, rollout } => rollouts::step(view, key::Rollout { account: *account, rollout: *rollout }),
+        CommandBody::NoteTrials { node, trials } => rollouts::note_trials(view, *node, trials),
+        CommandBody::LabelNode { node, set, remove } => nodes::label(view, *node, set, remove),
         CommandBody::EditSecret { account, store, secret, scopes, comment } => {
             let at = secrets::SecretRef { account: *account, store: *store, secret: *secret };
             secret_edits::edit(view, at, &SecretEdit::from_fields(*scopes, comment.as_ref()))

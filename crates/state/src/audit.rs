@@ -13,7 +13,7 @@ use types::{
 
 use crate::{
     CallNotes, ChangePhase, CommandKind, FormatError, Grant, GrantScope, MemberChange, MemberRef, Origin, Permission, Refusal,
-    digest::hash_parts, format,
+    digest::hash_parts, format, record::RolloutEvent,
 };
 
 /// The caller, as the state knew it at the index of the command. No token is ever in here.
@@ -66,6 +66,9 @@ pub struct AuditDetail {
     /// The key domains that the command names. Since feature level 8. No command is about both these and rights.
     #[serde(skip)]
     pub domains: Vec<types::KeyDomain>,
+    /// The effects on rollouts. Since feature level 8. No command has both these and rights.
+    #[serde(skip)]
+    pub rollouts: Vec<RolloutEvent>,
 }
 
 /// The rights that a token or a member got, or that it had when it was replaced or removed.
@@ -126,13 +129,16 @@ const DETAILED: u8 = 2;
 const WITH_RIGHTS: u8 = 3;
 /// The format since level 8, with the key domains behind the fields of the second format. Only entries with domains have it.
 const WITH_DOMAINS: u8 = 4;
+/// The format since level 8 for entries about rollouts. Their events follow the fields of the fourth format.
+const WITH_ROLLOUTS: u8 = 6;
 
 impl AuditEntry {
     /// Returns the stored bytes: one format byte, then the fields in order as postcard. Format 2 adds the detail at the end, and
-    /// format 3 adds the rights behind it. Format 4 has key domains in their place.
+    /// format 3 adds the rights behind it. Format 4 has key domains in their place, and format 6 adds events of rollouts to these.
     pub fn encode(&self) -> Bytes {
         match &self.detail {
             None => format::encode(PLAIN, self),
+            Some(detail) if !detail.rollouts.is_empty() => format::encode(WITH_ROLLOUTS, &(self, detail, &detail.domains, &detail.rollouts)),
             Some(detail) if !detail.domains.is_empty() => format::encode(WITH_DOMAINS, &(self, detail, &detail.domains)),
             Some(detail) => match &detail.rights {
                 None => format::encode(DETAILED, &(self, detail)),
@@ -153,9 +159,13 @@ impl AuditEntry {
                 let (entry, detail, rights): (Self, AuditDetail, AuditRights) = format::decode(what, WITH_RIGHTS, bytes)?;
                 Ok(Self { detail: Some(AuditDetail { rights: Some(rights), ..detail }), ..entry })
             }
-            _ => {
+            Some(&WITH_DOMAINS) => {
                 let (entry, detail, domains): (Self, AuditDetail, _) = format::decode(what, WITH_DOMAINS, bytes)?;
                 Ok(Self { detail: Some(AuditDetail { domains, ..detail }), ..entry })
+            }
+            _ => {
+                let (entry, detail, domains, rollouts): (Self, AuditDetail, _, _) = format::decode(what, WITH_ROLLOUTS, bytes)?;
+                Ok(Self { detail: Some(AuditDetail { domains, rollouts, ..detail }), ..entry })
             }
         }
     }

@@ -15,6 +15,7 @@
 mod account_edit;
 mod body;
 mod kind;
+mod rollouts;
 mod rotation;
 mod secret_edit;
 mod workers;
@@ -32,6 +33,7 @@ pub use body::{
     RotateAuthority, SealedInput, Stage, TokenHolder, WorkerLimitsEdit,
 };
 pub use kind::CommandKind;
+pub use rollouts::{RolloutAction, Trial};
 pub use rotation::{KeyEdit, ResealPlace, ResealStep, ResealedValue};
 pub use secret_edit::{ReminderEdit, SecretEdit};
 pub use workers::{BindingSource, NewBinding, WorkerCode, WorkerEdit, WorkerUpload};

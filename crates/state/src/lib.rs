@@ -55,7 +55,7 @@ pub use command::{
     AccountEdit, AuthorityShare, BindingSource, ChangePhase, Command, CommandBody, CommandError, CommandKind, EnrolNode, InitCluster,
     KekStep, KeyEdit, LimitsEdit, MemberChange, MemberNote, NewBinding, NewDek, NewDeployment, NewEpoch, NewJoinToken, NewNode, NewSecret,
     NewSignerSet, NewValue, NodeEnvelope, Origin, PointerMove, Principal, Reminder, ReminderEdit, ReportedRead, RequestKey, ResealPlace,
-    ResealStep, ResealedValue, Rewrap, RotateAuthority, SealedInput, SecretEdit, Stage, TokenHolder, WorkerCode, WorkerEdit,
+    ResealStep, ResealedValue, Rewrap, RolloutAction, RotateAuthority, SealedInput, SecretEdit, Stage, TokenHolder, Trial, WorkerCode, WorkerEdit,
     WorkerLimitsEdit, WorkerUpload,
 };
 pub use content::Content;
@@ -74,7 +74,7 @@ pub use reads::{Read, trace_reads};
 pub use refusal::{Arguments, Declaration, List, Optional, Reason, Refusal, RefusalKind};
 pub use reply::{Reply, ReplyBody};
 pub use state::{
-    Applied, DeletedStore, DeletionPreview, KeptSecret, LoadError, Operator, Page, SealingDek, State, Unused, Write, read_all_pages,
+    Applied, DeletedStore, DeletionPreview, KeptSecret, LoadError, Operator, Page, RolloutStep, RolloutSurvey, SealingDek, StageCount, State, Unused, Write, read_all_pages,
 };
 pub use statement::{AccessStatement, BatchStatement, CheckpointStatement, RevocationStatement, Signed, Statement, StatementError};
 
@@ -91,7 +91,7 @@ use types::FeatureLevel;
 /// | 5 | scopes of stores, which secrets can follow; secrets without scopes; dropped candidates are deleted; access by recovery key |
 /// | 6 | a list of the consumers that read a secret lately |
 /// | 7 | workers: versions and deployments |
-/// | 8 | [`CommandBody::SetValues`], which changes several secrets together; workers change in one command, and own their secrets; refusals are stored as [`Reason`]s; key domains; sessions in the dashboard; edges that leave |
+/// | 8 | [`CommandBody::SetValues`], which changes several secrets together; workers change in one command, and own their secrets; refusals are stored as [`Reason`]s; key domains; sessions in the dashboard; edges that leave; rollouts |
 ///
 /// A new cluster starts at this level, or at a lower one if `CINNABAR_LEVEL_MAX` limits its first node. Every build must be able
 /// to replay the logs of older clusters, so `apply` keeps the behaviour of each older level.

@@ -60,6 +60,16 @@ pub const READERS_MAX: usize = 32;
 pub const READER_NODES_MAX: usize = 3;
 /// The most reads in one report.
 pub const READS_NOTED_MAX: usize = 256;
+/// The most stages of a rollout's plan.
+pub const STAGES_MAX: usize = 8;
+/// The longest soak time of a stage.
+pub const SOAK_MAX_DAYS: u64 = 7;
+/// The most reports about rollouts in one command.
+pub const TRIALS_MAX: usize = 256;
+/// The reason of a failure, and an operator's note about a rollout, are cut to this many bytes.
+pub const ROLLOUT_TEXT_BYTES_MAX: usize = 300;
+/// An account keeps this many rollouts that have ended.
+pub const ENDED_ROLLOUTS_KEPT: usize = 100;
 /// The most workers of one account.
 pub const WORKERS_PER_ACCOUNT_MAX: usize = 1000;
 /// The most bytes of all modules of one version of a worker: 64 MiB. The default is half of that.
@@ -107,6 +117,8 @@ pub const ADDRESS_BYTES_MAX: usize = 259;
 /// The most KEK epochs that are not destroyed, over all domains. A node's key ring has room for this many.
 pub const OPEN_EPOCHS_MAX: usize = 64;
 pub const LABELS_MAX: usize = 32;
+/// The most bytes of a label's key, and of its value.
+pub const LABEL_BYTES_MAX: usize = 255;
 /// The most envelopes in one command for a KEK epoch.
 pub const ENVELOPES_MAX: usize = 4000;
 /// Since feature level 8, each key domain keeps the records of this many destroyed epochs. A changing fleet destroys one each hour.

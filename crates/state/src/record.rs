@@ -9,6 +9,7 @@ mod members;
 mod nodes;
 mod readers;
 mod registry;
+mod rollouts;
 mod rotation;
 mod secrets;
 mod sessions;
@@ -30,6 +31,9 @@ pub use members::{HoldingsRecord, LimitsRecord, MemberRecord, TokenTermsRecord};
 pub use nodes::{GenerationRecord, MemberKey, NodeRecord, NodeRole, SetSignature, SettingsRecord, SignerSetRecord};
 pub use readers::{ReaderRecord, ReadersRecord, ReadersSinceRecord};
 pub use registry::{Departure, DeparturesRecord, FormerNodeRecord, LastRevokedRecord, NodeKeyRecord, RegistryRecord};
+pub use rollouts::{
+    Failures, PlanStage, Reach, ReachedStage, RolloutEnd, RolloutEvent, RolloutPlan, RolloutRecord, StagedRecord, TrialOutcome, TrialRecord,
+};
 pub use rotation::{KekRotationRecord, KeySettingsRecord, OriginRecord, ResealRecord};
 pub use secrets::{AccountRecord, PreviousDek, SecretRecord, StoreRecord, ValueRecord, VersionEntry};
 pub use sessions::{SessionRecord, SessionStage};

@@ -156,4 +156,10 @@ pub enum ReplyBody {
     NodeRemoved { node: NodeId },
     /// This many former nodes were deleted from the registry.
     NodesUnlisted { count: u32 },
+    /// Like `ValuesSet`, but the new versions are candidates. The position of this reply is the id of their rollout.
+    RolloutStarted { values: Vec<(SecretId, Version)>, created: Vec<(SecretId, Version)> },
+    /// The rollout was paused, resumed or ended, or has reached another stage.
+    RolloutChanged { rollout: Position },
+    /// The reports that were new are recorded.
+    TrialsNoted,
 }

@@ -11,6 +11,7 @@ mod operators;
 mod preview;
 mod readers;
 mod registry;
+mod rollouts;
 mod root;
 mod rotation;
 mod workers;
@@ -27,6 +28,7 @@ pub use operators::Operator;
 pub(crate) use operators::{managed_within, member_of, own_account};
 pub use preview::DeletionPreview;
 pub(crate) use preview::trim_to_fit;
+pub use rollouts::{RolloutStep, RolloutSurvey, StageCount};
 pub use rotation::{KeptSecret, Unused};
 
 use crate::{

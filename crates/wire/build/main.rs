@@ -13,12 +13,13 @@ use std::{error::Error, fs, io, path::PathBuf};
 include!("../src/carriers.rs");
 
 const PROTO: &str = "../../proto";
-const FILES: [&str; 30] = [
+const FILES: &[&str] = &[
     "cinnabar/v1/error.proto",
     "cinnabar/v1/common.proto",
     "cinnabar/v1/accounts.proto",
     "cinnabar/v1/stores.proto",
     "cinnabar/v1/secrets.proto",
+    "cinnabar/v1/rollouts.proto",
     "cinnabar/v1/consumers.proto",
     "cinnabar/v1/bindings.proto",
     "cinnabar/v1/receipts.proto",

@@ -11,13 +11,13 @@ use types::{AccountId, SecretId, StoreId};
 use super::{
     Halt, Verdict, View,
     deleted::{self, Trash},
-    readers, refuse, reminders,
+    readers, refuse, reminders, rollouts,
     secrets::{SecretRef, find_secret},
 };
 use crate::{
     JobId, List, Optional, Prefix, Reason, ReplyBody, TypedKey, key,
     limits::{ITEMS_MAX, STEP_CHANGES_MAX},
-    record::{BoundTo, JobKind, JobRecord, SecretRecord, StoreRecord},
+    record::{BoundTo, JobKind, JobRecord, RolloutEnd, SecretRecord, StoreRecord},
 };
 
 pub(super) fn delete_store(view: &mut View<'_>, account: AccountId, store: StoreId, force: bool) -> Verdict<ReplyBody> {
@@ -32,6 +32,7 @@ pub(super) fn delete_store(view: &mut View<'_>, account: AccountId, store: Store
     view.delete(key::StoreName { account, name: record.name.clone() });
     deleted::keep_store(view, store, &record)?;
     view.put(key::Store { store }, &StoreRecord { deleting: true, modified: view.time, ..record });
+    rollouts::overtake_all(view, account, store, &RolloutEnd::Deleted)?;
     let job = begin_job(view, JobRecord { account, kind: JobKind::ClearStore { store } })?;
     Ok(ReplyBody::StoreDeleted { store, job })
 }
@@ -192,7 +193,8 @@ fn remove_secret(view: &mut View<'_>, store: StoreId, secret: SecretId, trash: O
     Ok(true)
 }
 
-/// Frees the name of a secret and its place in the quota, and removes its reminder and its readers. `trash` keeps a copy.
+/// Frees the name of a secret and its place in the quota, ends its rollout, and removes its reminder and its readers.
+/// `trash` keeps a copy.
 fn release_secret(view: &mut View<'_>, at: SecretRef, record: &SecretRecord, trash: Option<&mut Trash>) -> Result<(), Halt> {
     let (owner, usage) = (key::SecretOwner { secret: at.secret }, key::Usage { account: record.account });
     // An own secret of a worker has no place in the quota.
@@ -204,5 +206,7 @@ fn release_secret(view: &mut View<'_>, at: SecretRef, record: &SecretRecord, tra
     view.delete(key::SecretName { store: at.store, name: record.name.clone() });
     let reminder = reminders::take(view, at)?;
     readers::forget(view, at);
+    // The copy keeps the candidate, which nobody can read without a plan.
+    rollouts::overtake(view, at, RolloutEnd::Deleted)?;
     trash.map_or(Ok(()), |trash| trash.keep_secret(view, at, record, reminder))
 }

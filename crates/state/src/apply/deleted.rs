@@ -16,14 +16,14 @@ use std::collections::VecDeque;
 use types::{AccountId, FeatureLevel, SecretId, StoreId, StoreName, Version};
 
 use super::{
-    Halt, Verdict, View, limits, refuse, reminders,
+    Halt, Verdict, View, limits, refuse, reminders, rollouts,
     secrets::{SecretRef, find_secret, reserve_quota},
     stores,
 };
 use crate::{
     Key, Keyspace, Prefix, Reason, Reminder, ReplyBody, TypedKey, key,
     limits::{DELETED_SWEPT_MAX, Limits},
-    record::{DeletedRecord, DeletedStoreRecord, HoldingsRecord, SecretRecord, StoreRecord},
+    record::{DeletedRecord, DeletedStoreRecord, HoldingsRecord, RolloutEnd, SecretRecord, StoreRecord},
     state::trim_to_fit,
 };
 
@@ -137,6 +137,7 @@ pub(super) fn forget_store(view: &mut View<'_>, account: AccountId, store: Store
         view.delete(key);
         view.delete(key::DeletedStoreScopes { store });
         view.delete(key::StoreDomain { store });
+        view.delete(key::DefaultPlan { store });
     }
 }
 
@@ -238,6 +239,9 @@ pub(super) fn destroy_secret_or_version(view: &mut View<'_>, at: SecretRef, vers
     let Some(entry) = record.version(version).copied() else {
         return refuse(Reason::NoVersion { secret: record.name.clone(), version });
     };
+    if record.candidate == Some(version) {
+        rollouts::overtake(view, at, RolloutEnd::Deleted)?;
+    }
     view.delete(key::Value { secret: at.secret, value: entry.value_id });
     record.versions.retain(|entry| entry.version != version);
     record.previous = record.previous.filter(|previous| *previous != version);

@@ -5,12 +5,12 @@ use types::{AccountId, KeyDomain, StoreId, StoreName};
 use super::{
     Identity, Verdict, View,
     domains::{assign, check_exists, read_store_domain},
-    enrolment, keks, refuse, reseal, stores,
+    enrolment, keks, refuse, reseal, rollouts, stores,
 };
 use crate::{
     NewEpoch, NewJoinToken, Reason, ReplyBody, key,
     limits::DOMAINS_MAX,
-    record::{DomainSet, KekState, NodeRole, StoreRecord},
+    record::{DomainSet, KekState, NodeRole, RolloutEnd, StoreRecord},
 };
 
 pub(super) fn create(view: &mut View<'_>, first: &NewEpoch) -> Verdict<ReplyBody> {
@@ -41,6 +41,7 @@ pub(super) fn move_store(view: &mut View<'_>, account: AccountId, store: StoreId
     if read_store_domain(view, store)? != *domain {
         assign(view, key::StoreDomain { store }, domain)?;
         view.put(key::Store { store }, &StoreRecord { modified: view.time, ..record });
+        rollouts::overtake_all(view, account, store, &RolloutEnd::Moved)?;
         reseal::start_for_store(view, store);
     }
     Ok(ReplyBody::StoreEdited)

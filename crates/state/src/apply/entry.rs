@@ -13,13 +13,15 @@ use crate::{
 
 /// The most bytes that an entry keeps of each text in an origin.
 const TEXT_BYTES_MAX: usize = 128;
+/// The deletion of a store may end many more rollouts than an entry should list.
+const ROLLOUT_EVENTS_MAX: usize = 100;
 /// The level since which entries list rights.
 const RIGHTS_LEVEL: FeatureLevel = FeatureLevel::new(4);
 /// The level since which the entry of a consumer's roll names the old token. A restore needs that to repeat the withdrawal.
 const ROLLED_CONSUMER_TOKEN_LEVEL: FeatureLevel = FeatureLevel::new(8);
 
-/// Builds the entry and moves the head of the audit chain. There is no entry for a tick, a report of reads or of an archive, a step of a
-/// reseal or the retirement of a worker's versions that succeeds, because these change nothing that people manage.
+/// Builds the entry and moves the head of the audit chain. There is no entry for a tick, a report of reads, trials or an archive, a step
+/// of a reseal or the retirement of a worker's versions that succeeds, because these change nothing that people manage.
 pub(super) fn append_audit_entry(
     view: &mut View<'_>,
     identity: Option<&Identity>,
@@ -31,6 +33,7 @@ pub(super) fn append_audit_entry(
         (
             CommandBody::Tick
                 | CommandBody::NoteReads { .. }
+                | CommandBody::NoteTrials { .. }
                 | CommandBody::NoteArchive { .. }
                 | CommandBody::ResealValues(_)
                 | CommandBody::RetireWorkerVersions { .. },
@@ -52,6 +55,14 @@ pub(super) fn append_audit_entry(
         && view.level()? >= ROLLED_CONSUMER_TOKEN_LEVEL
     {
         detail = Some(AuditDetail { replaced: Some(*replaces), ..AuditDetail::default() });
+    }
+    if !view.rollout_events.is_empty() {
+        detail = Some(AuditDetail { rollouts: copy_at_most(&view.rollout_events, ROLLOUT_EVENTS_MAX), ..detail.unwrap_or_default() });
+    }
+    if let (CommandBody::SteerRollout { account, rollout, .. } | CommandBody::StepRollout { account, rollout }, Ok(_)) = (&command.body, result)
+        && let Some(record) = view.state.rollout(*account, *rollout)?
+    {
+        (target.store, target.secrets) = (Some(record.store), record.secrets.iter().map(|(secret, _)| *secret).collect());
     }
     // The auditors of an account see when its tokens sign in and out.
     if let (
@@ -102,6 +113,9 @@ fn describe_caller(view: &View<'_>, identity: Option<&Identity>, command: &Comma
 fn modifies_value(body: &CommandBody, reply: &Reply) -> bool {
     if let ReplyBody::ValuesSet { modified, .. } = reply.body {
         return modified;
+    }
+    if let ReplyBody::RolloutStarted { .. } = reply.body {
+        return true;
     }
     if let CommandBody::ChangeWorker { upload, .. } = body {
         return upload.written_secrets().next().is_some();
@@ -223,10 +237,13 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         | CommandBody::EditQuota { account, .. }
         | CommandBody::EditWorkerLimits { account, .. }
         | CommandBody::ChangeAccount { account, .. }
+        | CommandBody::StepRollout { account, .. }
         | CommandBody::MintDek { account, .. } => AuditTarget { account: Some(*account), ..none },
         CommandBody::CreateStore { account, store, .. }
         | CommandBody::CreateStoreInDomain { account, store, .. }
         | CommandBody::MoveStore { account, store, .. }
+        | CommandBody::SetDefaultPlan { account, store, .. }
+        | CommandBody::SteerRollout { account, store, .. }
         | CommandBody::DeleteStore { account, store, .. }
         | CommandBody::EditStore { account, store, .. }
         | CommandBody::UndeleteStore { account, store, .. } => AuditTarget { account: Some(*account), store: Some(*store), ..none },
@@ -243,7 +260,7 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         | CommandBody::ResealValue { account, store, secret, .. } => {
             AuditTarget { account: Some(*account), store: Some(*store), secrets: vec![*secret], ..none }
         }
-        CommandBody::SetValues { account, store, values, create, .. } => {
+        CommandBody::SetValues { account, store, values, create, .. } | CommandBody::SetValuesByPlan { account, store, values, create, .. } => {
             let secrets = values.iter().map(|new| new.secret).chain(create.iter().map(|item| item.id)).collect();
             AuditTarget { account: Some(*account), store: Some(*store), secrets, ..none }
         }
@@ -297,6 +314,8 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         | CommandBody::RemoveNode { node }
         | CommandBody::LeaveCluster { node }
         | CommandBody::UpdateNode { node, .. }
+        | CommandBody::LabelNode { node, .. }
+        | CommandBody::NoteTrials { node, .. }
         | CommandBody::NoteCertificate { node, .. } => AuditTarget { node: Some(*node), ..none },
         CommandBody::NoteMembership(note) => {
             AuditTarget { node: note.node, member: Some((note.change.clone(), note.phase.clone())), ..none }

@@ -160,6 +160,9 @@ fn list_reaches(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<GrantScope>>
         | CommandBody::CreateSecrets { account, store, .. }
         | CommandBody::SetValue { account, store, .. }
         | CommandBody::SetValues { account, store, .. }
+        | CommandBody::SetValuesByPlan { account, store, .. }
+        | CommandBody::SetDefaultPlan { account, store, .. }
+        | CommandBody::SteerRollout { account, store, .. }
         | CommandBody::EditSecret { account, store, .. }
         | CommandBody::DeleteSecrets { account, store, .. }
         | CommandBody::DuplicateSecret { account, store, .. }

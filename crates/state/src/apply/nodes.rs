@@ -8,8 +8,8 @@ use super::{Verdict, View, authorities, deks, departures, enrolment, keks, limit
 use crate::{
     CallNotes, ChangePhase, EnvelopeHolder, Grant, GrantScope, InitCluster, Keyspace, MemberChange, MemberNote, NewEpoch, NewNode,
     NewSignerSet, Prefix, Reason, ReplyBody, Role, key,
-    limits::{ADDRESS_BYTES_MAX, LABELS_MAX, SIGNERS_MAX, WRAP_BYTES_MAX},
-    record::{DomainSet, KekState, NodeRecord, NodeRole, OperatorTokenRecord, SettingsRecord, SignerSetRecord},
+    limits::{ADDRESS_BYTES_MAX, LABEL_BYTES_MAX, LABELS_MAX, SIGNERS_MAX, WRAP_BYTES_MAX},
+    record::{DomainSet, KekState, NodeRecord, NodeRole, OperatorTokenRecord, RolloutEvent, SettingsRecord, SignerSetRecord},
 };
 
 /// The most bytes of the reason in a note of a failed change.
@@ -112,7 +112,6 @@ fn check_node(node: &NewNode) -> Verdict<()> {
 }
 
 pub(super) fn check_labels(labels: &BTreeMap<String, String>) -> Verdict<()> {
-    const LABEL_BYTES_MAX: usize = 255;
     if labels.len() > LABELS_MAX || labels.iter().any(|(key, value)| key.len().max(value.len()) > LABEL_BYTES_MAX) {
         return refuse(Reason::TooManyLabels { max: LABELS_MAX, max_bytes: LABEL_BYTES_MAX });
     }
@@ -136,6 +135,19 @@ pub(super) fn update(view: &mut View<'_>, node: NodeId, address: Option<&String>
     }
     check_address(record.role, address)?;
     view.put(key::Node { node }, &NodeRecord { address: address.cloned(), feature_level, ..record });
+    Ok(ReplyBody::NodeUpdated)
+}
+
+pub(super) fn label(view: &mut View<'_>, node: NodeId, set: &BTreeMap<String, String>, remove: &[String]) -> Verdict<ReplyBody> {
+    let mut record = view.node(node)?;
+    if record.revoked.is_some() {
+        return refuse(Reason::NodeRevoked { node });
+    }
+    record.labels.retain(|key, _| !remove.contains(key));
+    record.labels.extend(set.clone());
+    check_labels(&record.labels)?;
+    view.put(key::Node { node }, &record);
+    view.rollout_events.push(RolloutEvent::Labelled { labels: record.labels });
     Ok(ReplyBody::NodeUpdated)
 }
 

@@ -7,11 +7,11 @@ use types::{
     mutation::{self, Mutation},
 };
 
-use super::{Halt, Verdict, View, deks, refuse, reminders, rotation, secret_edits};
+use super::{Halt, Verdict, View, deks, refuse, reminders, rollouts, rotation, secret_edits};
 use crate::{
     CommandKind, NewDek, NewSecret, NewValue, PointerMove, Reason, Reminder, ReplyBody, SealedInput, SecretEdit, Stage, key,
     limits::{ITEMS_MAX, VERSIONS_MAX},
-    record::{SecretRecord, ValueRecord, VersionEntry},
+    record::{RolloutEnd, RolloutPlan, SecretRecord, ValueRecord, VersionEntry},
 };
 
 /// The level since which a secret can follow its store's scopes or have none, and since which a dropped candidate is deleted if
@@ -171,15 +171,18 @@ pub(super) fn set_values(
     values: &[NewValue],
     create: &[NewSecret],
     new_dek: Option<&NewDek>,
+    plan: Option<&RolloutPlan>,
 ) -> Verdict<ReplyBody> {
     view.store(account, store)?;
     check_count(values.len() + create.len())?;
+    let plan = rollouts::choose_plan(view, store, plan)?;
+    let stage = if plan.is_some() { Stage::Candidate } else { Stage::Current };
     // An account that is over its quota may still change the secrets that it has.
     if !create.is_empty() {
         reserve_quota(view, account, create.len())?;
     }
     deks::install_if_new(view, account, new_dek)?;
-    let (mut seen, mut versions, mut modified) = (BTreeSet::new(), Vec::with_capacity(values.len()), !create.is_empty());
+    let (mut seen, mut versions, mut written) = (BTreeSet::new(), Vec::with_capacity(values.len()), Vec::new());
     for new in values {
         let at = SecretRef { account, store, secret: new.secret };
         let record = find_secret(view, at)?;
@@ -189,15 +192,43 @@ pub(super) fn set_values(
         let edits = SecretEdit::from_fields(new.scopes, new.comment.as_ref());
         let version = if new.same_as == Some(record.current) {
             check_expected_version(&record, new.expect)?;
+            let current = record.current;
+            // Edges that serve a candidate must return to this value.
+            if rollouts::overtake(view, at, RolloutEnd::Replaced)? {
+                end_candidate(view, at, record, false)?;
+            }
             secret_edits::edit(view, at, &edits)?;
-            record.current
+            current
         } else {
-            modified = true;
-            set_value(view, at, &new.value, new.expect, Stage::Current, &edits)?
+            let version = set_value(view, at, &new.value, new.expect, stage, &edits)?;
+            written.push((new.secret, version));
+            version
         };
         versions.push((new.secret, version));
     }
-    Ok(ReplyBody::ValuesSet { values: versions, created: insert_all(view, account, store, create)?, modified })
+    let created = insert_all(view, account, store, create)?;
+    let Some(plan) = plan.filter(|_| !written.is_empty()) else {
+        return Ok(ReplyBody::ValuesSet { values: versions, created, modified: !written.is_empty() || !create.is_empty() });
+    };
+    rollouts::start(view, (account, store), written, plan)?;
+    Ok(ReplyBody::RolloutStarted { values: versions, created })
+}
+
+/// Does the same as [`set_value`], but a value that is to become current follows the store's default plan.
+pub(super) fn set_value_by_default_plan(
+    view: &mut View<'_>,
+    at: SecretRef,
+    value: &SealedInput,
+    expect: Option<Version>,
+    stage: Stage,
+    edits: &[SecretEdit],
+) -> Verdict<ReplyBody> {
+    let Some(plan) = rollouts::choose_plan(view, at.store, None)?.filter(|_| stage == Stage::Current) else {
+        return Ok(ReplyBody::ValueSet { version: set_value(view, at, value, expect, stage, edits)? });
+    };
+    let values = vec![(at.secret, set_value(view, at, value, expect, Stage::Candidate, edits)?)];
+    rollouts::start(view, (at.account, at.store), values.clone(), plan)?;
+    Ok(ReplyBody::RolloutStarted { values, created: Vec::new() })
 }
 
 /// Adds a version, and returns its number.
@@ -211,6 +242,9 @@ pub(super) fn set_value(
 ) -> Verdict<Version> {
     let mut record = find_secret(view, at)?;
     check_expected_version(&record, expect)?;
+    if record.candidate.is_some() && rollouts::overtake(view, at, RolloutEnd::Replaced)? {
+        drop_candidate(view, at, &mut record)?;
+    }
     secret_edits::apply_edits(view, at, &mut record, edits)?;
     record.modified = view.time;
     store_value(view, at, value)?;
@@ -242,6 +276,19 @@ fn drop_candidate(view: &mut View<'_>, at: SecretRef, record: &mut SecretRecord)
         view.delete(key::Value { secret: at.secret, value: entry.value_id });
     }
     record.versions.retain(|entry| entry.version != staged);
+    Ok(())
+}
+
+/// Promotes or drops the candidate of a rollout that has ended, and writes the secret.
+pub(super) fn end_candidate(view: &mut View<'_>, at: SecretRef, mut record: SecretRecord, is_promoted: bool) -> Result<(), Halt> {
+    if !is_promoted {
+        drop_candidate(view, at, &mut record)?;
+    } else if let Some(candidate) = record.candidate.take() {
+        set_current(&mut record, candidate);
+    }
+    record.modified = view.time;
+    view.put(at.key(), &record);
+    reminders::update_due_time(view, at, &record)?;
     Ok(())
 }
 
@@ -291,6 +338,15 @@ pub(super) fn duplicate(
 pub(super) fn move_pointer(view: &mut View<'_>, at: SecretRef, to: PointerMove, expect: Option<Version>) -> Verdict<ReplyBody> {
     let mut record = find_secret(view, at)?;
     check_expected_version(&record, expect)?;
+    let end = match to {
+        PointerMove::Promote => RolloutEnd::Promoted { note: String::new() },
+        PointerMove::Rollback { to } if record.candidate == Some(to) => RolloutEnd::Promoted { note: String::new() },
+        PointerMove::Rollback { .. } | PointerMove::Revert => RolloutEnd::RolledBack,
+        PointerMove::DropCandidate => RolloutEnd::Aborted { note: String::new() },
+    };
+    if rollouts::overtake(view, at, end.clone())? && end == RolloutEnd::RolledBack {
+        drop_candidate(view, at, &mut record)?;
+    }
     match to {
         PointerMove::Rollback { to } => {
             if record.version(to).is_none() {

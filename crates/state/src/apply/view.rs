@@ -16,7 +16,7 @@ use crate::{
     key::{self, RecordKey},
     limits::{CHANGE_SET_BYTES_MAX, CHANGES_MAX, RECORD_BYTES_MAX},
     propagated::decode,
-    record::{AccountRecord, AuthorityRecord, NodeRecord, SecretRecord, SettingsRecord, StoreRecord, TotalsRecord, UsageRecord},
+    record::{AccountRecord, AuthorityRecord, NodeRecord, RolloutEvent, SecretRecord, SettingsRecord, StoreRecord, TotalsRecord, UsageRecord},
 };
 
 /// The written records, by rising key. `None` stands for a deleted one.
@@ -26,12 +26,14 @@ pub(super) struct View<'a> {
     pub(super) state: &'a State,
     pub(super) index: LogIndex,
     pub(super) time: UnixMillis,
+    /// The audit entry lists these, because a command does not show which rollouts it starts or overtakes.
+    pub(super) rollout_events: Vec<RolloutEvent>,
     overlay: Overlay,
 }
 
 impl<'a> View<'a> {
     pub(super) const fn new(state: &'a State, index: LogIndex, time: UnixMillis) -> Self {
-        Self { state, index, time, overlay: BTreeMap::new() }
+        Self { state, index, time, rollout_events: Vec::new(), overlay: BTreeMap::new() }
     }
 
     pub(super) fn read<K: RecordKey>(&self, key: K) -> Result<Option<K::Record>, Halt> {
@@ -85,6 +87,7 @@ impl<'a> View<'a> {
 
     pub(super) fn discard(&mut self) {
         self.overlay.clear();
+        self.rollout_events.clear();
     }
 
     /// The settings. Only the very first command finds a cluster without them.
@@ -162,6 +165,11 @@ impl<'a> View<'a> {
         self.overlay
     }
 
+    /// The position that this command's change set gets, if it has one.
+    pub(super) fn next_position(&self) -> Result<Position, Halt> {
+        next_position(self.state.position()).ok_or(Halt::Broken { what: "the revision is at the end of its range" })
+    }
+
     /// Builds the change set from the writes to propagated records; `None` if they have changed nothing.
     pub(super) fn change_set(&self) -> Verdict<Option<Arc<ChangeSet>>> {
         let mut changes = Vec::new();
@@ -181,7 +189,7 @@ impl<'a> View<'a> {
             return refuse(Reason::TooManyChanges { count: changes.len(), max: CHANGES_MAX });
         }
         let head = self.state.head();
-        let position = next_position(head.position).ok_or(Halt::Broken { what: "the revision is at the end of its range" })?;
+        let position = self.next_position()?;
         let position =
             if mutation::is_on(Mutation::RevisionReused) && position.revision.get().is_multiple_of(16) { head.position } else { position };
         let set = ChangeSet::new(head.chain, position, self.time, head.hash, changes);

@@ -5,16 +5,16 @@ use std::{collections::BTreeMap, fmt};
 use serde::{Deserialize, Serialize};
 use types::{
     AccountId, AccountName, BindingName, ClusterId, Comment, ConsumerKind, ConsumerName, ConsumerRef, DekId, DeploymentId, FeatureLevel,
-    KekEpoch, KeyDomain, NodeId, NodeName, PrincipalName, ScopeSet, SealedValue, SecretId, SecretName, SecretScopes, StoreId, StoreName,
+    KekEpoch, KeyDomain, NodeId, NodeName, Position, PrincipalName, ScopeSet, SealedValue, SecretId, SecretName, SecretScopes, StoreId, StoreName,
     TokenId, UnixMillis, ValueId, Version, WorkerName, WorkerVersionId,
 };
 
-use super::{AccountEdit, KeyEdit, ReminderEdit, ResealPlace, ResealStep, SecretEdit, WorkerEdit, WorkerUpload};
+use super::{AccountEdit, KeyEdit, ReminderEdit, ResealPlace, ResealStep, RolloutAction, SecretEdit, Trial, WorkerEdit, WorkerUpload};
 use crate::{
     CallNotes, EnvelopeHolder, Grant, GrantScope, JobId, MemberRef, Permission,
     limits::Quota,
     record::{
-        AuthorityRecord, BoundTo, DomainSet, EnvelopeRecord, MemberKey, NodeRecord, NodeRole, RecoveryRecord, SetSignature, SettingsRecord,
+        AuthorityRecord, BoundTo, DomainSet, EnvelopeRecord, MemberKey, NodeRecord, NodeRole, RecoveryRecord, RolloutPlan, SetSignature, SettingsRecord,
         VersionShare, WorkerContent, WrappedDek,
     },
 };
@@ -70,7 +70,7 @@ pub struct NewValue {
 /// Decides whether a new value is served at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
-    /// It becomes current.
+    /// It becomes current. If the store has a default plan, that happens in stages.
     Current,
     /// It becomes the candidate and waits to be promoted. It replaces an older candidate.
     Candidate,
@@ -604,6 +604,25 @@ pub enum CommandBody {
     LeaveCluster { node: NodeId },
     /// Deletes edges and relays from the registry that left or were revoked a day ago. Control nodes go on knowing them.
     UnlistNodes { nodes: Vec<NodeId> },
+    /// Does the same as `SetValues`, but follows this plan instead of the store's default.
+    SetValuesByPlan {
+        account: AccountId,
+        store: StoreId,
+        values: Vec<NewValue>,
+        create: Vec<NewSecret>,
+        new_dek: Option<NewDek>,
+        plan: RolloutPlan,
+    },
+    /// Sets a store's default plan. A plan without stages removes it.
+    SetDefaultPlan { account: AccountId, store: StoreId, plan: RolloutPlan },
+    /// Acts on a running rollout. The note goes into the audit log.
+    SteerRollout { account: AccountId, store: StoreId, rollout: Position, action: RolloutAction, note: String },
+    /// Takes the step that [`State::find_rollout_step`](crate::State::find_rollout_step) finds when the command is applied.
+    StepRollout { account: AccountId, rollout: Position },
+    /// Records an edge's reports about rollouts. The proposer has them from that edge itself. They are not in the audit log.
+    NoteTrials { node: NodeId, trials: Vec<Trial> },
+    /// Removes labels of a node, and then sets others.
+    LabelNode { node: NodeId, set: BTreeMap<String, String>, remove: Vec<String> },
 }
 
 impl fmt::Debug for CommandBody {

@@ -144,6 +144,12 @@ kinds! {
     CreateSignInCode = 100, "create-sign-in-code", level 8, needs ReadMetadata;
     StartSession = 101, "sign-in", level 8, needs ReadMetadata;
     EndSession = 102, "sign-out", level 8, needs ReadMetadata;
+    SetValuesByPlan = 120, "set-values-by-plan", level 8, needs ManageSecrets;
+    SetDefaultPlan = 121, "set-default-plan", level 8, needs ManageStores;
+    SteerRollout = 122, "steer-rollout", level 8, needs ManageSecrets;
+    StepRollout = 123, "step-rollout", level 8, needs Housekeep;
+    NoteTrials = 124, "note-trials", level 8, needs Housekeep;
+    LabelNode = 125, "label-node", level 8, needs ManageNodes;
 }
 
 impl CommandKind {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use types::{AccountId, ConsumerRef, KekEpoch, KeyDomain, StoreId, TokenId, WorkerName};
+use types::{AccountId, ConsumerRef, KekEpoch, KeyDomain, Position, StoreId, TokenId, WorkerName};
 
 use super::{BoundTo, Key, Keyspace, codec::Writer};
 use crate::MemberRef;
@@ -113,6 +113,21 @@ impl Prefix {
     /// All deleted stores of an account, by id.
     pub fn deleted_stores(account: AccountId) -> Self {
         Self(Writer::new(Keyspace::DeletedStore).part(&account).end_prefix())
+    }
+
+    /// All running rollouts of an account, the oldest first.
+    pub fn rollouts(account: AccountId) -> Self {
+        Self(Writer::new(Keyspace::Rollout).part(&account).end_prefix())
+    }
+
+    /// The ended rollouts of an account, in the order in which they began.
+    pub fn ended_rollouts(account: AccountId) -> Self {
+        Self(Writer::new(Keyspace::EndedRollout).part(&account).end_prefix())
+    }
+
+    /// All reports about a rollout.
+    pub fn trials(rollout: Position) -> Self {
+        Self(Writer::new(Keyspace::Trial).part(&rollout).end_prefix())
     }
 
     /// All tokens of a consumer.

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use types::{
-    AccountId, BindingName, ConsumerRef, DekId, KeyDomain, LogIndex, NodeId, RequestId, ScopeSet, SecretId, StoreId, TokenId, UnixMillis,
+    AccountId, BindingName, ConsumerRef, DekId, KeyDomain, LogIndex, NodeId, Position, RequestId, ScopeSet, SecretId, StoreId, TokenId, UnixMillis,
     ValueId, WorkerName, WorkerVersionId,
 };
 
@@ -146,6 +146,8 @@ keyspaces! {
     0x11 => WorkerVersion { account: AccountId, worker: WorkerName, version: WorkerVersionId }: record::WorkerVersionRecord,
     /// How workers are reached, and their replaced versions that still run.
     0x12 => WorkerServing { account: AccountId, worker: WorkerName }: record::WorkerServingRecord,
+    /// The edges at which a secret's candidate is current.
+    0x13 => Staged { secret: SecretId }: record::StagedRecord,
     /// The signed statements that began each generation after the first.
     0x20 => Generation { generation: types::Generation }: record::GenerationRecord,
     /// The certificate authorities that nodes trust, one record.
@@ -274,6 +276,14 @@ keyspaces! {
     0xd4 => Departures { domain: KeyDomain, epoch: types::KekEpoch }: record::DeparturesRecord,
     /// The revoked former node that held a key domain for the longest.
     0xd5 => LastRevoked { domain: KeyDomain }: record::LastRevokedRecord,
+    /// Running rollouts.
+    0xe0 => Rollout { account: AccountId, rollout: Position }: record::RolloutRecord,
+    /// The last rollouts of an account that have ended.
+    0xe1 => EndedRollout { account: AccountId, rollout: Position }: record::RolloutRecord,
+    /// The reports of edges about running rollouts.
+    0xe2 => Trial { rollout: Position, node: NodeId }: record::TrialRecord,
+    /// The default plans of stores. A deleted store keeps its plan while it can be undeleted.
+    0xe3 => DefaultPlan { store: StoreId }: record::RolloutPlan,
 }
 
 impl Keyspace {

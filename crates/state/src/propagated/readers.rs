@@ -12,7 +12,7 @@ use crate::{
     key::{self, RecordKey},
     record::{
         AccountRecord, BindingRecord, ConsumerRecord, ConsumerTokenRecord, DekRecord, DomainSet, GenerationRecord, KekEpochRecord,
-        KekState, NodeRecord, RecoveryRecord, RootRotationRecord, SecretRecord, SettingsRecord, SignerSetRecord, StoreRecord, TrustRecord,
+        KekState, NodeRecord, RecoveryRecord, RootRotationRecord, SecretRecord, SettingsRecord, SignerSetRecord, StagedRecord, StoreRecord, TrustRecord,
         ValueRecord, WorkerRecord, WorkerServingRecord, WorkerVersionRecord,
     },
 };
@@ -121,6 +121,8 @@ impl Propagated {
         store_even_deleting(store: StoreId) -> StoreRecord = key::Store { store };
         /// A secret, even if it or its store is being deleted.
         secret_even_deleting(store: StoreId, secret: SecretId) -> SecretRecord = key::Secret { store, secret };
+        /// The edges at which a secret's candidate is current; `None` if the secret has no running rollout.
+        staged(secret: SecretId) -> StagedRecord = key::Staged { secret };
         /// The scopes of a store; `None` stands for `workers`.
         store_scopes(store: StoreId) -> ScopeSet = key::StoreScopes { store };
         /// The id of a store by name.

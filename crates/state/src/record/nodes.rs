@@ -72,7 +72,7 @@ pub struct NodeRecord {
     pub public_key: Vec<u8>,
     /// The public key for envelopes of KEK epochs; empty for a relay.
     pub envelope_key: Vec<u8>,
-    /// Labels for people, which lists of nodes show.
+    /// Lists of nodes show them, and stages of rollouts select edges by them.
     pub labels: BTreeMap<String, String>,
     /// The address at which others reach it, `host:port`. Only control nodes have one.
     pub address: Option<String>,

@@ -68,7 +68,7 @@ pub struct SecretRecord {
     pub current: Version,
     /// The version that was current before. Revert goes back to it.
     pub previous: Option<Version>,
-    /// A staged version. Promote makes it current.
+    /// Promote makes this version current. Until then it is served only if it has a [`StagedRecord`](super::StagedRecord).
     pub candidate: Option<Version>,
     /// True while the secret is being deleted. Readers treat it as gone.
     pub deleting: bool,

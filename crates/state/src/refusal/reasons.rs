@@ -10,7 +10,7 @@
 //!    It leaves out a part in square brackets if an argument in that part is empty.
 
 use types::{
-    AccountId, BindingName, ConsumerRef, DekId, FeatureLevel, KekEpoch, KeyDomain, NodeId, NodeName, PrincipalName, Scope, SecretId,
+    AccountId, BindingName, ConsumerRef, DekId, FeatureLevel, KekEpoch, KeyDomain, NodeId, NodeName, Position, PrincipalName, Scope, SecretId,
     SecretName, StoreId, StoreName, TokenId, ValueId, Version, WorkerName, WorkerVersionId,
 };
 
@@ -238,6 +238,17 @@ reasons! {
         "a signer set needs 1 to {max} members by rising node id, and a threshold from 1 to their number";
     531 SignerNoControlNode { node: NodeId }: InvalidArgument, "signer {node} is revoked, or is not a control node";
     540 ControlNodeCannotLeave { node: NodeName }: Precondition, "{node} is a control node, and those can only be revoked";
+
+    // Rollouts.
+    570 TooManyStages { max: usize }: InvalidArgument, "a plan has at most {max} stages";
+    571 SharesNotRising: InvalidArgument, "each share must lie between 1% and 100%, and be larger than the one before it";
+    572 StageLabelLength { max_bytes: usize }: InvalidArgument,
+        "the label of a stage needs a key; key and value have at most {max_bytes} bytes each";
+    573 SoakOutOfRange { max_days: u64 }: InvalidArgument, "the soak time must be above zero, and at most {max_days} days";
+    574 NoEdgeWithLabel { label: String, domain: KeyDomain }: Precondition, "no edge of the key domain {domain} has the label {label}";
+    575 RolloutNotRunning { rollout: Position }: Precondition, "the rollout {rollout} is not running";
+    576 RolloutNotDue { rollout: Position }: Precondition, "the rollout {rollout} has no step to take now";
+    577 TooManyTrials { count: usize, max: usize }: InvalidArgument, "{count} reports in one command; at most {max} are allowed";
 
     // Joining, and the certificate authority.
     600 JoinTokenNeedsOperator: Denied, "join tokens are made by people";

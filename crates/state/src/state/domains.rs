@@ -44,7 +44,7 @@ impl Propagated {
     }
 
     /// `named` has the domains that the join token named, if it named any.
-    fn domains_of_role(&self, role: NodeRole, named: Option<DomainSet>) -> DomainSet {
+    pub(super) fn domains_of_role(&self, role: NodeRole, named: Option<DomainSet>) -> DomainSet {
         match role {
             NodeRole::Control => self.domains(),
             NodeRole::Edge => named.unwrap_or_else(|| [KeyDomain::global()].into()),

@@ -1,0 +1,246 @@
+//! Rollouts make new values current at a few edges first. All edges get the values at once, as candidates. A record for each secret tells
+//! them which edges serve the candidate instead of the current version:
+//!
+//! ```text
+//! plan      canary=true, 10%                   secret: current 4, candidate 5
+//! stage 1   edges with the label               serve 5, all others 4
+//! stage 2   also those with the lowest places  serve 5, all others 4
+//! end       the record is deleted              current 5 if promoted, else still 4
+//! ```
+//!
+//! **Invariants**
+//! 1. A secret has such a record only while its rollout runs, and the record names the secret's candidate. The secrets of a deleted store
+//!    lose theirs when they are cleared away.
+//! 2. The secrets of one rollout reach each stage in one change set, and are promoted or dropped in one.
+//! 3. No change waits for a rollout. One that touches the pointers of a secret ends the rollout first.
+
+use std::collections::BTreeSet;
+
+use types::{AccountId, NodeId, Position, SecretId, StoreId, Version};
+
+use super::{
+    Halt, Verdict, View, refuse,
+    secrets::{self, SecretRef},
+};
+use crate::{
+    Prefix, Reason, ReplyBody, RolloutAction, RolloutStep, Trial, key,
+    limits::{ENDED_ROLLOUTS_KEPT, LABEL_BYTES_MAX, ROLLOUT_TEXT_BYTES_MAX, SOAK_MAX_DAYS, STAGES_MAX, TRIALS_MAX},
+    record::{
+        Failures, PlanStage, Reach, ReachedStage, RolloutEnd, RolloutEvent, RolloutPlan, RolloutRecord, StagedRecord, TrialOutcome,
+        TrialRecord,
+    },
+};
+
+fn check_plan(plan: &RolloutPlan) -> Verdict<()> {
+    if plan.stages.len() > STAGES_MAX {
+        return refuse(Reason::TooManyStages { max: STAGES_MAX });
+    }
+    if !plan.stages.is_empty() && !(1..=SOAK_MAX_DAYS * 86_400_000).contains(&plan.soak_ms) {
+        return refuse(Reason::SoakOutOfRange { max_days: SOAK_MAX_DAYS });
+    }
+    let mut share = 0;
+    for stage in &plan.stages {
+        match stage {
+            PlanStage::Label { key, value } if key.is_empty() || key.len().max(value.len()) > LABEL_BYTES_MAX => {
+                return refuse(Reason::StageLabelLength { max_bytes: LABEL_BYTES_MAX });
+            }
+            PlanStage::Label { .. } => {}
+            PlanStage::Share { percent } if *percent <= share || *percent > 100 => return refuse(Reason::SharesNotRising),
+            PlanStage::Share { percent } => share = *percent,
+        }
+    }
+    Ok(())
+}
+
+/// Returns the plan that a write follows, or `None` if its values become current at once.
+pub(super) fn choose_plan(view: &View<'_>, store: StoreId, own: Option<&RolloutPlan>) -> Verdict<Option<RolloutPlan>> {
+    // A default plan is not checked against the labels. Its rollouts wait for the edges, and the writes do not fail.
+    let Some(plan) = own else { return Ok(view.read(key::DefaultPlan { store })?) };
+    if plan.stages.is_empty() {
+        return Ok(None);
+    }
+    check_plan(plan)?;
+    let domain = view.state.domain_of_store(store)?;
+    let edges = view.state.list_edges_of(&domain)?;
+    for stage in &plan.stages {
+        if let PlanStage::Label { key, value } = stage
+            && edges.iter().all(|(_, edge)| edge.labels.get(key) != Some(value))
+        {
+            return refuse(Reason::NoEdgeWithLabel { label: stage.to_string(), domain });
+        }
+    }
+    Ok(Some(plan.clone()))
+}
+
+pub(super) fn set_default(view: &mut View<'_>, account: AccountId, store: StoreId, plan: &RolloutPlan) -> Verdict<ReplyBody> {
+    view.store(account, store)?;
+    check_plan(plan)?;
+    if plan.stages.is_empty() {
+        view.delete(key::DefaultPlan { store });
+    } else {
+        view.put(key::DefaultPlan { store }, plan);
+    }
+    view.rollout_events.push(RolloutEvent::DefaultSet { plan: plan.clone() });
+    Ok(ReplyBody::StoreEdited)
+}
+
+/// Starts the rollout of the candidates that this command has written.
+pub(super) fn start(
+    view: &mut View<'_>,
+    (account, store): (AccountId, StoreId),
+    secrets: Vec<(SecretId, Version)>,
+    plan: RolloutPlan,
+) -> Result<(), Halt> {
+    let seed = secrets.iter().map(|(secret, _)| *secret).min().ok_or(Halt::Broken { what: "a rollout has no secrets" })?;
+    let reach = Reach { domain: view.state.domain_of_store(store)?, seed, stages: Vec::new() };
+    let (rollout, began) = (view.next_position()?, view.time);
+    let record = RolloutRecord { store, secrets, plan, reach, began, stage_began: began, is_paused: false, failures: None, end: None };
+    move_on(view, key::Rollout { account, rollout }, record)
+}
+
+/// Begins the next stage, or promotes the candidates after the last one.
+fn move_on(view: &mut View<'_>, at: key::Rollout, mut record: RolloutRecord) -> Result<(), Halt> {
+    let Some(stage) = record.plan.stages.get(record.reach.stages.len()).cloned() else {
+        return end(view, at, record, RolloutEnd::Completed, None);
+    };
+    let reached = match stage.clone() {
+        PlanStage::Label { key, value } => ReachedStage::Label { key, value },
+        PlanStage::Share { percent } => ReachedStage::Places { last: find_last_place(view, &record.reach, percent)? },
+    };
+    record.reach.stages.push(reached);
+    record.stage_began = view.time;
+    let key::Rollout { account, rollout } = at.clone();
+    for &(secret, version) in &record.secrets {
+        let (store, soak_ms, reach) = (record.store, record.plan.soak_ms, record.reach.clone());
+        view.put(key::Staged { secret }, &StagedRecord { account, store, rollout, version, soak_ms, reach });
+    }
+    view.put(at, &record);
+    view.rollout_events.push(RolloutEvent::Reached {
+        rollout,
+        stage: record.reach.stage(),
+        of: record.plan.stages.len() as u32,
+        edges: stage,
+    });
+    Ok(())
+}
+
+/// Finds the place of the last edge in a share. A fixed fraction of all places would often hold no edge of a small fleet, or too many.
+fn find_last_place(view: &View<'_>, reach: &Reach, percent: u8) -> Result<u64, Halt> {
+    let mut places: Vec<u64> = view.state.list_edges_of(&reach.domain)?.iter().map(|(edge, _)| reach.place_of(*edge)).collect();
+    places.sort_unstable();
+    places.truncate((places.len() * usize::from(percent)).div_ceil(100));
+    Ok(places.last().copied().unwrap_or_default())
+}
+
+/// Promotes or drops the candidates. It leaves the pointers of `spared` to the caller, who is about to write that secret.
+fn end(view: &mut View<'_>, at: key::Rollout, record: RolloutRecord, why: RolloutEnd, spared: Option<SecretId>) -> Result<(), Halt> {
+    let (key::Rollout { account, rollout }, store, state) = (at.clone(), record.store, view.state);
+    for &(secret, _) in &record.secrets {
+        let Some(live) = view.live_secret(store, secret)? else { continue };
+        view.delete(key::Staged { secret });
+        if spared != Some(secret) {
+            secrets::end_candidate(view, SecretRef { account, store, secret }, live, why.is_promotion())?;
+        }
+    }
+    for trial in state.keys(&Prefix::trials(rollout)) {
+        view.delete(trial);
+    }
+    let ended: Vec<_> = state.keys(&Prefix::ended_rollouts(account)).collect();
+    for old in ended.into_iter().rev().skip(ENDED_ROLLOUTS_KEPT - 1) {
+        view.delete(old);
+    }
+    view.delete(at);
+    let record = RolloutRecord { end: Some((view.time, why.clone())), ..record };
+    view.put(key::EndedRollout { account, rollout }, &record);
+    view.rollout_events.push(RolloutEvent::Ended { rollout, end: why });
+    Ok(())
+}
+
+/// Ends the rollout of a secret that is about to be changed, and returns true if it had one. The caller must then promote or drop this
+/// secret's candidate. Those of the other secrets follow `why`.
+pub(super) fn overtake(view: &mut View<'_>, at: SecretRef, why: RolloutEnd) -> Result<bool, Halt> {
+    let Some(staged) = view.read(key::Staged { secret: at.secret })? else { return Ok(false) };
+    view.delete(key::Staged { secret: at.secret });
+    let running = key::Rollout { account: at.account, rollout: staged.rollout };
+    if let Some(record) = view.read(running.clone())? {
+        end(view, running, record, why, Some(at.secret))?;
+    }
+    Ok(true)
+}
+
+/// Ends all rollouts of a store.
+pub(super) fn overtake_all(view: &mut View<'_>, account: AccountId, store: StoreId, why: &RolloutEnd) -> Result<(), Halt> {
+    let running: Vec<key::Rollout> = view.state.keys_of(&Prefix::rollouts(account)).collect();
+    for at in running {
+        if let Some(record) = view.read(at.clone())?.filter(|record| record.store == store) {
+            end(view, at, record, why.clone(), None)?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn steer(view: &mut View<'_>, at: key::Rollout, store: StoreId, action: RolloutAction, note: &str) -> Verdict<ReplyBody> {
+    let (rollout, note) = (at.rollout, shorten(note));
+    // The caller's rights were checked for this store.
+    let Some(record) = view.read(at.clone())?.filter(|record| record.store == store) else {
+        return refuse(Reason::RolloutNotRunning { rollout });
+    };
+    match action {
+        RolloutAction::Promote => end(view, at, record, RolloutEnd::Promoted { note }, None)?,
+        RolloutAction::Abort => end(view, at, record, RolloutEnd::Aborted { note }, None)?,
+        RolloutAction::Pause => {
+            view.put(at, &RolloutRecord { is_paused: true, ..record });
+            view.rollout_events.push(RolloutEvent::Paused { rollout, note });
+        }
+        RolloutAction::Resume => {
+            view.put(at, &RolloutRecord { is_paused: false, ..record });
+            view.rollout_events.push(RolloutEvent::Resumed { rollout, note });
+        }
+    }
+    Ok(ReplyBody::RolloutChanged { rollout })
+}
+
+/// Takes the step that is due now. A failure or a pause may have come in since the leader proposed this.
+pub(super) fn step(view: &mut View<'_>, at: key::Rollout) -> Verdict<ReplyBody> {
+    let rollout = at.rollout;
+    let mut record = view.require(at.clone(), || Reason::RolloutNotRunning { rollout })?;
+    match view.state.find_rollout_step(rollout, &record, view.time)? {
+        RolloutStep::Drop(failures) => end(view, at, record, RolloutEnd::Failed(failures), None)?,
+        RolloutStep::MoveOn => move_on(view, at, record)?,
+        RolloutStep::ChooseAgain => {
+            record.reach.stages.pop();
+            move_on(view, at, record)?;
+        }
+        _ => return refuse(Reason::RolloutNotDue { rollout }),
+    }
+    Ok(ReplyBody::RolloutChanged { rollout })
+}
+
+/// Records the reports that are new, and skips the others.
+pub(super) fn note_trials(view: &mut View<'_>, node: NodeId, trials: &[Trial]) -> Verdict<ReplyBody> {
+    if trials.len() > TRIALS_MAX {
+        return refuse(Reason::TooManyTrials { count: trials.len(), max: TRIALS_MAX });
+    }
+    let mut noted = BTreeSet::new();
+    for trial in trials {
+        let Trial { account, rollout, stage, mut outcome } = trial.clone();
+        if !view.state.is_new_trial(node, trial)? || !noted.insert(rollout) {
+            continue;
+        }
+        if let TrialOutcome::Failed { consumer, reason } = &mut outcome {
+            *reason = shorten(reason);
+            let at = key::Rollout { account, rollout };
+            let mut record = view.require(at.clone(), || Reason::RolloutNotRunning { rollout })?;
+            let first = Failures { edges: 0, node: view.node(node)?.name, consumer: consumer.clone(), reason: reason.clone() };
+            record.failures.get_or_insert(first).edges += 1;
+            view.put(at, &record);
+        }
+        view.put(key::Trial { rollout, node }, &TrialRecord { stage, outcome });
+    }
+    Ok(ReplyBody::TrialsNoted)
+}
+
+/// Terminals show these texts, so control characters are left out.
+fn shorten(text: &str) -> String {
+    text[..text.floor_char_boundary(ROLLOUT_TEXT_BYTES_MAX)].replace(char::is_control, " ")
+}

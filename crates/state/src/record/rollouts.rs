@@ -1,0 +1,187 @@
+//! Rollouts: their plans, the edges that they have reached, and what these edges have reported.
+
+use std::{collections::BTreeMap, fmt};
+
+use serde::{Deserialize, Serialize};
+use types::{AccountId, ConsumerRef, KeyDomain, NodeId, NodeName, Position, SecretId, StoreId, UnixMillis, Version};
+
+use crate::{digest::hash_parts, format::stored};
+
+/// Decides at which edges a new value is current before it is so everywhere. A plan without stages makes it current at once. A store's
+/// default plan is stored under the store's id.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RolloutPlan {
+    pub stages: Vec<PlanStage>,
+    /// Each stage lasts at least this long.
+    pub soak_ms: u64,
+    /// The candidates are dropped once this many edges have reported a failure.
+    pub failures: u32,
+    /// The rollout moves on although this many edges of its stages have not reported.
+    pub silent_edges: u32,
+}
+stored!(RolloutPlan, "a plan of rollouts");
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PlanStage {
+    Label {
+        key: String,
+        value: String,
+    },
+    /// A share of the edges that hold the store's key domain, rounded up.
+    Share {
+        percent: u8,
+    },
+}
+
+impl fmt::Display for PlanStage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Label { key, value } => write!(f, "{key}={value}"),
+            Self::Share { percent } => write!(f, "{percent}%"),
+        }
+    }
+}
+
+/// The edges that a rollout has reached. Each edge can tell from this and from its own records whether it is among them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reach {
+    /// Only edges that hold this key domain are in a stage.
+    pub domain: KeyDomain,
+    /// The lowest id among the rollout's secrets. It decides the places of the edges.
+    pub seed: SecretId,
+    /// One entry for each stage that was reached. There is at least one.
+    pub stages: Vec<ReachedStage>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ReachedStage {
+    Label {
+        key: String,
+        value: String,
+    },
+    /// All edges whose [place](Reach::place_of) is at most this one.
+    Places {
+        last: u64,
+    },
+}
+
+impl Reach {
+    /// The number of the last stage that was reached. The first one has the number 1.
+    pub fn stage(&self) -> u32 {
+        self.stages.len() as u32
+    }
+
+    /// Shares take the edges by rising place. A place never changes, and differs from secret to secret.
+    pub fn place_of(&self, edge: NodeId) -> u64 {
+        let hash = hash_parts("cinnabar rollout place v1", &[self.seed.as_bytes(), &edge.get().to_be_bytes()]);
+        hash.as_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes)
+    }
+
+    /// Tells for each stage that was reached whether it has this edge.
+    pub(crate) fn match_stages<'a>(&'a self, edge: NodeId, labels: &'a BTreeMap<String, String>) -> impl Iterator<Item = bool> {
+        let place = self.place_of(edge);
+        self.stages.iter().map(move |stage| match stage {
+            ReachedStage::Label { key, value } => labels.get(key) == Some(value),
+            ReachedStage::Places { last } => place <= *last,
+        })
+    }
+}
+
+/// Makes a secret's candidate current at some edges. It is stored under the secret's id while the rollout runs. Propagated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StagedRecord {
+    pub account: AccountId,
+    pub store: StoreId,
+    pub rollout: Position,
+    /// The secret's candidate.
+    pub version: Version,
+    pub soak_ms: u64,
+    pub reach: Reach,
+}
+stored!(StagedRecord, "a staged candidate");
+
+/// A rollout, stored under its account and its id. The id is the position of the write that started it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RolloutRecord {
+    pub store: StoreId,
+    /// The secrets that were written together, each with its candidate.
+    pub secrets: Vec<(SecretId, Version)>,
+    pub plan: RolloutPlan,
+    pub reach: Reach,
+    pub began: UnixMillis,
+    pub stage_began: UnixMillis,
+    pub is_paused: bool,
+    /// The failures that edges have reported, if there are any.
+    pub failures: Option<Failures>,
+    pub end: Option<(UnixMillis, RolloutEnd)>,
+}
+stored!(RolloutRecord, "a rollout record");
+
+/// The number of edges at which a candidate has failed, and the first of these failures.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failures {
+    pub edges: u32,
+    pub node: NodeName,
+    pub consumer: ConsumerRef,
+    pub reason: String,
+}
+
+/// The reason why a rollout has ended. Only the first two make its candidates current. All others drop them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RolloutEnd {
+    /// All stages were healthy.
+    Completed,
+    Promoted {
+        note: String,
+    },
+    Aborted {
+        note: String,
+    },
+    Failed(Failures),
+    /// One of its secrets got another value.
+    Replaced,
+    /// One of its secrets went back to an older version.
+    RolledBack,
+    /// A candidate, a secret or the store was deleted.
+    Deleted,
+    /// The store was moved to another key domain, which has other edges.
+    Moved,
+}
+
+impl RolloutEnd {
+    pub const fn is_promotion(&self) -> bool {
+        matches!(self, Self::Completed | Self::Promoted { .. })
+    }
+}
+
+/// The last report of an edge about a running rollout, stored under the ids of both.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrialRecord {
+    pub stage: u32,
+    pub outcome: TrialOutcome,
+}
+stored!(TrialRecord, "a trial record");
+
+/// An edge reports a failure at once. It reports the other outcomes when it has been at a stage for the soak time.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TrialOutcome {
+    /// No consumer at this edge has had a candidate for the soak time.
+    Unread,
+    /// A consumer has had one for that long, and none has failed.
+    Healthy,
+    Failed {
+        consumer: ConsumerRef,
+        reason: String,
+    },
+}
+
+/// Something that a command did to rollouts, for its audit entry.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RolloutEvent {
+    Reached { rollout: Position, stage: u32, of: u32, edges: PlanStage },
+    Paused { rollout: Position, note: String },
+    Resumed { rollout: Position, note: String },
+    Ended { rollout: Position, end: RolloutEnd },
+    DefaultSet { plan: RolloutPlan },
+    Labelled { labels: BTreeMap<String, String> },
+}

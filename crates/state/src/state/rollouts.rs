@@ -1,0 +1,184 @@
+//! Reads about rollouts, and the rule that decides their next step. The leader asks that rule when to propose a step, `apply` asks it
+//! which one to take, and people are told its answer.
+
+use std::time::Duration;
+
+use types::{AccountId, KeyDomain, NodeId, NodeName, Position, SecretId, StoreId, UnixMillis};
+
+use super::State;
+use crate::{
+    Keyspace, Prefix, Propagated, RecordError, Trial, TypedKey, key,
+    propagated::decode_content,
+    record::{Failures, NodeRecord, NodeRole, Reach, ReachedStage, RolloutPlan, RolloutRecord, StagedRecord, TrialOutcome},
+};
+
+/// The next step of a running rollout, or the reason why there is none.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RolloutStep {
+    /// Enough edges have failed, so the candidates are dropped.
+    Drop(Failures),
+    /// The next stage begins. After the last one, the candidates are promoted.
+    MoveOn,
+    /// All edges of a share have left the cluster, so others take their place.
+    ChooseAgain,
+    Paused,
+    Soaking,
+    NoEdges,
+    /// These edges have not reported since the stage began. Each of them may have failed.
+    Silent(Vec<NodeName>),
+    /// Nobody has read a candidate at the edges of the stage.
+    Unread,
+}
+
+impl RolloutStep {
+    pub const fn is_due(&self) -> bool {
+        matches!(self, Self::Drop(_) | Self::MoveOn | Self::ChooseAgain)
+    }
+}
+
+/// The edges of a rollout, and their reports.
+#[derive(Clone, Debug, Default)]
+pub struct RolloutSurvey {
+    /// The number of edges in the key domain.
+    pub edges: u32,
+    /// One entry for each stage that was reached. An edge counts only in the first stage that has it.
+    pub stages: Vec<StageCount>,
+    silent: Vec<NodeName>,
+    last_stage_has_edges: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StageCount {
+    pub edges: u32,
+    pub healthy: u32,
+    pub failed: u32,
+}
+
+impl Propagated {
+    /// Lists the candidates of all running rollouts.
+    pub fn all_staged(&self) -> Result<Vec<(SecretId, StagedRecord)>, RecordError> {
+        let (all, mut staged) = (Prefix::keyspace(Keyspace::Staged), Vec::new());
+        for (key, content) in self.scan(&all) {
+            if let Ok(TypedKey::Staged { secret }) = key.decode() {
+                staged.push((secret, decode_content(key, content)?));
+            }
+        }
+        Ok(staged)
+    }
+
+    /// Returns true if the node is an edge in one of the stages that were reached. This lists no records, so a lookup can keep the result.
+    pub fn is_reached(&self, reach: &Reach, node: NodeId) -> Result<bool, RecordError> {
+        let Some(record) = self.node(node)? else { return Ok(false) };
+        Ok(self.is_edge_of(&reach.domain, node, &record)? && reach.match_stages(node, &record.labels).any(|has_edge| has_edge))
+    }
+
+    fn is_edge_of(&self, domain: &KeyDomain, node: NodeId, record: &NodeRecord) -> Result<bool, RecordError> {
+        let is_edge = record.role == NodeRole::Edge && record.revoked.is_none();
+        Ok(is_edge && self.domains_of_role(record.role, self.named_domains(node)?).contains(domain))
+    }
+}
+
+impl State {
+    pub fn default_plan(&self, store: StoreId) -> Result<Option<RolloutPlan>, RecordError> {
+        self.read_control(key::DefaultPlan { store })
+    }
+
+    /// Finds a rollout that runs, or that has ended lately.
+    pub fn rollout(&self, account: AccountId, rollout: Position) -> Result<Option<RolloutRecord>, RecordError> {
+        match self.read_control(key::Rollout { account, rollout })? {
+            None => self.read_control(key::EndedRollout { account, rollout }),
+            running => Ok(running),
+        }
+    }
+
+    /// The ids of an account's rollouts, the newest first.
+    pub fn list_rollouts(&self, account: AccountId) -> Vec<Position> {
+        let (running, ended) = (Prefix::rollouts(account), Prefix::ended_rollouts(account));
+        let ids = self.keys(&running).chain(self.keys(&ended)).filter_map(|key| match key {
+            TypedKey::Rollout { rollout, .. } | TypedKey::EndedRollout { rollout, .. } => Some(rollout),
+            _ => None,
+        });
+        let mut ids: Vec<Position> = ids.collect();
+        ids.sort_by(|one, next| next.cmp(one));
+        ids
+    }
+
+    /// The running rollouts of all accounts.
+    pub fn list_running_rollouts(&self) -> Vec<(AccountId, Position)> {
+        let all = Prefix::keyspace(Keyspace::Rollout);
+        self.keys_of::<key::Rollout>(&all).map(|key| (key.account, key.rollout)).collect()
+    }
+
+    /// Returns true if a report would be recorded. A failure counts whatever its stage is, and is never taken back.
+    pub fn is_new_trial(&self, node: NodeId, trial: &Trial) -> Result<bool, RecordError> {
+        let Trial { account, rollout, stage, outcome } = trial;
+        let Some(record) = self.read_control(key::Rollout { account: *account, rollout: *rollout })? else { return Ok(false) };
+        let known = self.read_control(key::Trial { rollout: *rollout, node })?;
+        let is_new = match (known.as_ref().map(|known| (known.stage, &known.outcome)), outcome) {
+            (Some((_, TrialOutcome::Failed { .. })), _) => false,
+            (_, TrialOutcome::Failed { .. }) => true,
+            _ if *stage != record.reach.stage() => false,
+            (None, _) | (Some((_, TrialOutcome::Unread)), TrialOutcome::Healthy) => true,
+            (Some((known_stage, _)), _) => known_stage < *stage,
+        };
+        Ok(is_new && self.is_reached(&record.reach, node)?)
+    }
+
+    /// Decides the next step of a running rollout. Once the soak time has passed, this reads the whole registry.
+    pub fn find_rollout_step(&self, rollout: Position, record: &RolloutRecord, now: UnixMillis) -> Result<RolloutStep, RecordError> {
+        if let Some(failures) = record.failures.as_ref().filter(|failures| failures.edges >= record.plan.failures) {
+            return Ok(RolloutStep::Drop(failures.clone()));
+        }
+        if record.is_paused {
+            return Ok(RolloutStep::Paused);
+        }
+        if now < record.stage_began.plus(Duration::from_millis(record.plan.soak_ms)) {
+            return Ok(RolloutStep::Soaking);
+        }
+        let survey = self.survey_rollout(rollout, record)?;
+        if !survey.last_stage_has_edges {
+            let is_share = matches!(record.reach.stages.last(), Some(ReachedStage::Places { .. }));
+            return Ok(if is_share && survey.edges > 0 { RolloutStep::ChooseAgain } else { RolloutStep::NoEdges });
+        }
+        if survey.silent.len() > record.plan.silent_edges as usize {
+            return Ok(RolloutStep::Silent(survey.silent));
+        }
+        // In a small fleet, a stage may add no edge. The last stage that has added some then speaks for it.
+        let is_healthy = survey.stages.iter().rfind(|stage| stage.edges > 0).is_some_and(|stage| stage.healthy > 0);
+        Ok(if is_healthy { RolloutStep::MoveOn } else { RolloutStep::Unread })
+    }
+
+    /// Counts the edges of a running rollout. This reads the whole registry.
+    pub fn survey_rollout(&self, rollout: Position, record: &RolloutRecord) -> Result<RolloutSurvey, RecordError> {
+        let reach = &record.reach;
+        let mut survey = RolloutSurvey { stages: vec![StageCount::default(); reach.stages.len()], ..RolloutSurvey::default() };
+        for (node, edge) in self.list_edges_of(&reach.domain)? {
+            survey.edges += 1;
+            let matches: Vec<bool> = reach.match_stages(node, &edge.labels).collect();
+            let Some((count, _)) = survey.stages.iter_mut().zip(&matches).find(|(_, has_edge)| **has_edge) else { continue };
+            let trial = self.read_control(key::Trial { rollout, node })?;
+            let has_failed = trial.as_ref().is_some_and(|trial| matches!(trial.outcome, TrialOutcome::Failed { .. }));
+            count.edges += 1;
+            count.failed += u32::from(has_failed);
+            count.healthy += u32::from(trial.as_ref().is_some_and(|trial| trial.outcome == TrialOutcome::Healthy));
+            survey.last_stage_has_edges |= matches.last() == Some(&true);
+            // Edges of earlier stages must report again. Otherwise a relay could hide that one of them has failed since.
+            if !has_failed && trial.is_none_or(|trial| trial.stage != reach.stage()) {
+                survey.silent.push(edge.name);
+            }
+        }
+        Ok(survey)
+    }
+
+    /// Lists the edges in good standing that hold a key domain.
+    pub(crate) fn list_edges_of(&self, domain: &KeyDomain) -> Result<Vec<(NodeId, NodeRecord)>, RecordError> {
+        let mut edges = Vec::new();
+        for node in self.each_node() {
+            let (node, record) = node?;
+            if self.is_edge_of(domain, node, &record)? {
+                edges.push((node, record));
+            }
+        }
+        Ok(edges)
+    }
+}
