@@ -10,6 +10,7 @@ pub(crate) mod live;
 pub(crate) mod majority;
 pub(crate) mod membership;
 pub(crate) mod peers;
+pub(crate) mod rollouts;
 pub(crate) mod runners;
 pub(crate) mod scripts;
 pub(crate) mod subscribers;

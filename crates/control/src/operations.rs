@@ -22,6 +22,7 @@ pub(crate) mod nodes;
 pub(crate) mod receipts;
 pub(crate) mod resolve;
 pub(crate) mod retries;
+pub(crate) mod rollouts;
 pub(crate) mod search;
 pub(crate) mod secrets;
 pub(crate) mod sessions;

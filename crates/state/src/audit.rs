@@ -138,7 +138,9 @@ impl AuditEntry {
     pub fn encode(&self) -> Bytes {
         match &self.detail {
             None => format::encode(PLAIN, self),
-            Some(detail) if !detail.rollouts.is_empty() => format::encode(WITH_ROLLOUTS, &(self, detail, &detail.domains, &detail.rollouts)),
+            Some(detail) if !detail.rollouts.is_empty() => {
+                format::encode(WITH_ROLLOUTS, &(self, detail, &detail.domains, &detail.rollouts))
+            }
             Some(detail) if !detail.domains.is_empty() => format::encode(WITH_DOMAINS, &(self, detail, &detail.domains)),
             Some(detail) => match &detail.rights {
                 None => format::encode(DETAILED, &(self, detail)),

@@ -55,8 +55,8 @@ pub use command::{
     AccountEdit, AuthorityShare, BindingSource, ChangePhase, Command, CommandBody, CommandError, CommandKind, EnrolNode, InitCluster,
     KekStep, KeyEdit, LimitsEdit, MemberChange, MemberNote, NewBinding, NewDek, NewDeployment, NewEpoch, NewJoinToken, NewNode, NewSecret,
     NewSignerSet, NewValue, NodeEnvelope, Origin, PointerMove, Principal, Reminder, ReminderEdit, ReportedRead, RequestKey, ResealPlace,
-    ResealStep, ResealedValue, Rewrap, RolloutAction, RotateAuthority, SealedInput, SecretEdit, Stage, TokenHolder, Trial, WorkerCode, WorkerEdit,
-    WorkerLimitsEdit, WorkerUpload,
+    ResealStep, ResealedValue, Rewrap, RolloutAction, RotateAuthority, SealedInput, SecretEdit, Stage, TokenHolder, Trial, WorkerCode,
+    WorkerEdit, WorkerLimitsEdit, WorkerUpload,
 };
 pub use content::Content;
 pub use digest::{bucket_of, leaf as record_hash};
@@ -74,7 +74,8 @@ pub use reads::{Read, trace_reads};
 pub use refusal::{Arguments, Declaration, List, Optional, Reason, Refusal, RefusalKind};
 pub use reply::{Reply, ReplyBody};
 pub use state::{
-    Applied, DeletedStore, DeletionPreview, KeptSecret, LoadError, Operator, Page, RolloutStep, RolloutSurvey, SealingDek, StageCount, State, Unused, Write, read_all_pages,
+    Applied, DeletedStore, DeletionPreview, KeptSecret, LoadError, Operator, Page, RolloutStep, RolloutSurvey, SealingDek, StageCount,
+    State, Unused, Write, read_all_pages,
 };
 pub use statement::{AccessStatement, BatchStatement, CheckpointStatement, RevocationStatement, Signed, Statement, StatementError};
 

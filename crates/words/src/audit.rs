@@ -11,6 +11,8 @@ use crate::audit_file::{AuditCallLine, AuditEntryLine, AuditPrincipalLine, Audit
 const CALLS_SHOWN: usize = 3;
 /// A table names at most this many secrets of an entry. JSON has them all.
 const SECRETS_SHOWN: usize = 2;
+/// A write may end one rollout and start another.
+const ROLLOUTS_SHOWN: usize = 2;
 
 /// Parses a date, a moment, or how long ago that was. The error follows the name of the option or field.
 pub fn parse_past_time(text: &str) -> Result<u64, String> {
@@ -50,8 +52,13 @@ pub fn describe_caller(principal: &AuditPrincipalLine, shared: &BTreeSet<&str>) 
     }
 }
 
-/// Describes the most specific object that an entry is about.
+/// Describes the most specific object that an entry is about, and what has happened to its rollouts.
 pub fn describe_target(entry: &AuditEntryLine, shared: &BTreeSet<&str>) -> String {
+    let (object, rollouts) = (describe_object(entry, shared), &entry.target.rollouts);
+    if rollouts.is_empty() { object } else { format!("{object}: {}", join_first(rollouts, ROLLOUTS_SHOWN)) }
+}
+
+fn describe_object(entry: &AuditEntryLine, shared: &BTreeSet<&str>) -> String {
     let target = &entry.target;
     if !entry.calls.is_empty() {
         let describe = |call: &AuditCallLine| {

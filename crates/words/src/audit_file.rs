@@ -168,6 +168,8 @@ pub struct AuditTargetLine {
     pub reach: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub domains: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rollouts: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub account_name: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -251,6 +253,7 @@ impl From<v1::AuditEntry> for AuditEntryLine {
                 permission: non_empty(target.permission),
                 reach: target.reach,
                 domains: target.domains,
+                rollouts: target.rollouts,
                 account_name: non_empty(target.account_name),
                 store_name: non_empty(target.store_name),
                 secret_names: target.secret_names,

@@ -9,6 +9,7 @@ use types::SecretId;
 use wire::v1;
 
 use super::filter::row_principal;
+use crate::operations::rollouts::wording::describe_event;
 
 fn text<T: ToString>(value: Option<T>) -> String {
     value.map(|value| value.to_string()).unwrap_or_default()
@@ -96,6 +97,7 @@ fn target(target: &AuditTarget, detail: Option<&AuditDetail>) -> v1::AuditTarget
         permission: text(rights.and_then(|rights| rights.permission).map(Permission::name)),
         reach: rights.iter().flat_map(|rights| &rights.reach).copied().map(scope).collect(),
         domains: detail.iter().flat_map(|detail| &detail.domains).map(ToString::to_string).collect(),
+        rollouts: detail.iter().flat_map(|detail| &detail.rollouts).map(describe_event).collect(),
         ..Default::default()
     }
 }

@@ -1,7 +1,8 @@
-//! Nodes: list the registry, let new nodes join by token, and remove or revoke nodes.
+//! Nodes: list the registry, let new nodes join by token, and label, remove or revoke nodes.
 //!
 //! Nodes and join tokens belong to the whole cluster, so only administrators of the cluster see them. A read-only token is enough for that.
 
+mod label;
 mod remove;
 mod revoke;
 
@@ -24,7 +25,10 @@ use wire::{
     v1,
 };
 
-pub(crate) use self::remove::{REMOVE, REMOVE_UNSEEN};
+pub(crate) use self::{
+    label::LABEL,
+    remove::{REMOVE, REMOVE_UNSEEN},
+};
 use super::{page_token, parse_page};
 use crate::{
     api::{

@@ -8,8 +8,8 @@ mod together;
 use std::{collections::BTreeSet, sync::Arc};
 
 use state::{
-    CommandBody, CommandKind, GrantScope, NewSecret, PointerMove, Principal, Reminder, ReplyBody, Right, SecretEdit, Stage, State,
-    limits::ITEMS_MAX, record::SecretRecord,
+    CommandBody, CommandKind, GrantScope, NewSecret, NewValue, PointerMove, Principal, Reminder, ReplyBody, Right, SecretEdit, Stage,
+    State, limits::ITEMS_MAX, record::SecretRecord,
 };
 use types::{Comment, Position, ScopeSet, SecretId, SecretName, SecretScopes, StoreId, UnixMillis, ValueId, Version};
 use wire::{
@@ -43,6 +43,7 @@ use crate::{
     keys::{self, SealingKey},
     operations::{
         resolve::{self, ResolvedSecret, ResolvedStore, parse_required},
+        rollouts::plans::parse_plan,
         show, value_ids,
         write::{commit, commit_command, commit_confirmed},
     },
@@ -183,9 +184,13 @@ async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) ->
     let value = Zeroizing::new(message.value);
     parse::value("value", &value)?;
     let target: SecretTarget = parse_required("secret", message.secret)?;
+    let own_plan = message.plan.map(parse_plan).transpose()?;
+    let has_stages = own_plan.as_ref().is_some_and(|plan| !plan.stages.is_empty());
     let stage = match v1::Stage::try_from(message.stage) {
-        Ok(v1::Stage::Unspecified | v1::Stage::Current) => Stage::Current,
-        Ok(v1::Stage::Candidate) => Stage::Candidate,
+        Ok(v1::Stage::Unspecified | v1::Stage::Current) if !has_stages => Stage::Current,
+        Ok(v1::Stage::Planned) if has_stages => Stage::Current,
+        Ok(v1::Stage::Candidate) if own_plan.is_none() => Stage::Candidate,
+        Ok(_) => return Err(FieldError::new("stage", "does not fit the plan: STAGE_PLANNED and a plan with stages need each other").into()),
         Err(_) => return Err(FieldError::malformed("stage", format_args!("no stage has the number {}", message.stage)).into()),
     };
     let expect = message.expect_version.map(Version::new);
@@ -200,31 +205,41 @@ async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) ->
         Ok((found, is_same))
     };
     let plan = |state: &State, writer: Principal, (found, is_same): &(ResolvedSecret, bool)| {
-        if *is_same {
+        // Even the value that the secret has already ends a rollout, because some edges serve another one.
+        if *is_same && state.staged(found.id).map_err(damaged)?.is_none() {
             return edits::make_command(state, found, &other_edits);
         }
         let (account, store, secret, comment) = (found.store.account, found.store.id, found.id, comment.clone());
         let scopes = scopes.map(|scopes| scopes_for_level(state, scopes)).transpose()?;
         let key = SealingKey::for_store(&core, state, account, store, 1)?;
         let value = key.seal(&core, (store, secret, &found.record.name), value_ids::generate(&core, secret, writer), &value)?;
+        // Below the level of rollouts, every value is current at once.
+        let has_rollouts = state.feature_level().map_err(damaged)? >= CommandKind::SetValuesByPlan.level();
+        let own_plan = own_plan.as_ref().filter(|_| has_stages || has_rollouts);
+        if *is_same || own_plan.is_some() {
+            let new = NewValue { secret, value, same_as: is_same.then_some(found.record.current), expect, scopes, comment };
+            return Ok(together::make_command(&found.store, vec![new], Vec::new(), key.new_dek, own_plan));
+        }
         Ok(CommandBody::SetValue { account, store, secret, value, expect, stage, scopes, comment, new_dek: key.new_dek })
     };
     // Only the newest state can show that the value is the same: this write may have to replace a newer one.
     let (found, reply) = commit_confirmed(&core, &call, find, |(_, is_same)| *is_same, plan).await?;
     let secret = found.map(|(secret, _)| secret);
+    let rollout = matches!(reply.body, ReplyBody::RolloutStarted { .. }).then_some(reply.position);
     let version = match reply.body {
         ReplyBody::ValueSet { version } => version,
+        ReplyBody::ValuesSet { values, .. } | ReplyBody::RolloutStarted { values, .. } => values.first().ok_or_else(unexpected)?.1,
         // The secret already had this value, so there is no new version. Somebody may have set another value since, so name the version
         // that was compared.
         ReplyBody::SecretEdited => secret.as_ref().map(|secret| secret.record.current).unwrap_or_default(),
         _ => return Err(unexpected()),
     };
     let shown = |secret: ResolvedSecret| match stage {
-        Stage::Current => show::secret_at_version(&core, secret.store.id, secret.id, reply.position, version),
-        Stage::Candidate => show::secret_after(&core, secret.store.id, secret.id, reply.position),
+        Stage::Current if rollout.is_none() => show::secret_at_version(&core, secret.store.id, secret.id, reply.position, version),
+        Stage::Current | Stage::Candidate => show::secret_after(&core, secret.store.id, secret.id, reply.position),
     };
     let secret = secret.map(shown).transpose()?;
-    Ok(v1::SetValueReply { secret, version: version.get(), receipt: Some(reply.position.into()) })
+    Ok(v1::SetValueReply { secret, version: version.get(), receipt: Some(reply.position.into()), rollout: rollout.map(Into::into) })
 }
 
 /// Returns true if the secret's current version already has this value. The value is not written again then. Otherwise a job that sets the

@@ -12,7 +12,7 @@ use types::{
 };
 use wire::{PublicError, v1};
 
-use crate::{cluster::live::find_counted_domain, core::Core, error::damaged};
+use crate::{cluster::live::find_counted_domain, core::Core, error::damaged, operations::rollouts::plans::show_plan};
 
 pub(crate) fn account(state: &State, id: AccountId, record: &AccountRecord) -> Result<v1::Account, PublicError> {
     let default_domain = state.default_domain(id).map_err(damaged)?.to_string();
@@ -27,11 +27,12 @@ fn scope_names(scopes: ScopeSet) -> Vec<String> {
     v1::ScopeList::from(SecretScopes::Own(scopes)).scopes
 }
 
-/// Shows an existing store with its scopes and its key domain.
+/// Shows an existing store with its scopes, its key domain and its default plan.
 pub(crate) fn present_store(state: &State, id: StoreId, record: &StoreRecord) -> Result<v1::Store, PublicError> {
     let scopes = state.store_scopes(id).map_err(damaged)?.unwrap_or(ScopeSet::WORKERS);
     let domain = state.domain_of_store(id).map_err(damaged)?.to_string();
-    Ok(v1::Store { scopes: scope_names(scopes), domain, ..store(id, record) })
+    let default_plan = state.default_plan(id).map_err(damaged)?.as_ref().map(show_plan);
+    Ok(v1::Store { scopes: scope_names(scopes), domain, default_plan, ..store(id, record) })
 }
 
 /// Shows a store without its scopes and its key domain.

@@ -180,7 +180,12 @@ impl Withdrawals {
             CommandKind::EditSecret | CommandKind::EditWithReminder | CommandKind::ChangeSecret | CommandKind::EditStore => {
                 "was edited: check its scopes"
             }
-            CommandKind::SetValue | CommandKind::SetValues | CommandKind::MovePointer => "changed: check its value and scopes",
+            CommandKind::SetValue | CommandKind::SetValues | CommandKind::SetValuesByPlan | CommandKind::MovePointer => {
+                "changed: check its value and scopes"
+            }
+            CommandKind::SteerRollout | CommandKind::StepRollout => {
+                "had a rollout that went on or ended: check it with `cinnabar rollout show`"
+            }
             CommandKind::DeleteSecrets | CommandKind::DeleteStore => "was deleted, and is back",
             CommandKind::Destroy => "was destroyed, or a version of it, and is back",
             CommandKind::MoveStore => "was moved to another key domain: move it again before you write to it",

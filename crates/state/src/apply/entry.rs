@@ -59,7 +59,8 @@ pub(super) fn append_audit_entry(
     if !view.rollout_events.is_empty() {
         detail = Some(AuditDetail { rollouts: copy_at_most(&view.rollout_events, ROLLOUT_EVENTS_MAX), ..detail.unwrap_or_default() });
     }
-    if let (CommandBody::SteerRollout { account, rollout, .. } | CommandBody::StepRollout { account, rollout }, Ok(_)) = (&command.body, result)
+    if let (CommandBody::SteerRollout { account, rollout, .. } | CommandBody::StepRollout { account, rollout }, Ok(_)) =
+        (&command.body, result)
         && let Some(record) = view.state.rollout(*account, *rollout)?
     {
         (target.store, target.secrets) = (Some(record.store), record.secrets.iter().map(|(secret, _)| *secret).collect());
@@ -260,7 +261,8 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         | CommandBody::ResealValue { account, store, secret, .. } => {
             AuditTarget { account: Some(*account), store: Some(*store), secrets: vec![*secret], ..none }
         }
-        CommandBody::SetValues { account, store, values, create, .. } | CommandBody::SetValuesByPlan { account, store, values, create, .. } => {
+        CommandBody::SetValues { account, store, values, create, .. }
+        | CommandBody::SetValuesByPlan { account, store, values, create, .. } => {
             let secrets = values.iter().map(|new| new.secret).chain(create.iter().map(|item| item.id)).collect();
             AuditTarget { account: Some(*account), store: Some(*store), secrets, ..none }
         }

@@ -16,7 +16,9 @@ use crate::{
     key::{self, RecordKey},
     limits::{CHANGE_SET_BYTES_MAX, CHANGES_MAX, RECORD_BYTES_MAX},
     propagated::decode,
-    record::{AccountRecord, AuthorityRecord, NodeRecord, RolloutEvent, SecretRecord, SettingsRecord, StoreRecord, TotalsRecord, UsageRecord},
+    record::{
+        AccountRecord, AuthorityRecord, NodeRecord, RolloutEvent, SecretRecord, SettingsRecord, StoreRecord, TotalsRecord, UsageRecord,
+    },
 };
 
 /// The written records, by rising key. `None` stands for a deleted one.

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, fmt};
 use serde::{Deserialize, Serialize};
 use types::{
     AccountId, AccountName, BindingName, ClusterId, Comment, ConsumerKind, ConsumerName, ConsumerRef, DekId, DeploymentId, FeatureLevel,
-    KekEpoch, KeyDomain, NodeId, NodeName, Position, PrincipalName, ScopeSet, SealedValue, SecretId, SecretName, SecretScopes, StoreId, StoreName,
-    TokenId, UnixMillis, ValueId, Version, WorkerName, WorkerVersionId,
+    KekEpoch, KeyDomain, NodeId, NodeName, Position, PrincipalName, ScopeSet, SealedValue, SecretId, SecretName, SecretScopes, StoreId,
+    StoreName, TokenId, UnixMillis, ValueId, Version, WorkerName, WorkerVersionId,
 };
 
 use super::{AccountEdit, KeyEdit, ReminderEdit, ResealPlace, ResealStep, RolloutAction, SecretEdit, Trial, WorkerEdit, WorkerUpload};
@@ -14,8 +14,8 @@ use crate::{
     CallNotes, EnvelopeHolder, Grant, GrantScope, JobId, MemberRef, Permission,
     limits::Quota,
     record::{
-        AuthorityRecord, BoundTo, DomainSet, EnvelopeRecord, MemberKey, NodeRecord, NodeRole, RecoveryRecord, RolloutPlan, SetSignature, SettingsRecord,
-        VersionShare, WorkerContent, WrappedDek,
+        AuthorityRecord, BoundTo, DomainSet, EnvelopeRecord, MemberKey, NodeRecord, NodeRole, RecoveryRecord, RolloutPlan, SetSignature,
+        SettingsRecord, VersionShare, WorkerContent, WrappedDek,
     },
 };
 

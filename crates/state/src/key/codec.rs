@@ -4,8 +4,8 @@ use std::str::FromStr;
 
 use types::{
     AccountId, BindingName, ConsumerKind, ConsumerName, ConsumerRef, DekId, Generation, KekEpoch, KeyDomain, LogIndex, NodeId, NodeName,
-    Position, PrincipalName, RequestId, Revision, RootKeyId, SecretId, SecretName, StoreId, StoreName, TokenId, UnixMillis, ValueId, WorkerName,
-    WorkerVersionId,
+    Position, PrincipalName, RequestId, Revision, RootKeyId, SecretId, SecretName, StoreId, StoreName, TokenId, UnixMillis, ValueId,
+    WorkerName, WorkerVersionId,
 };
 
 use super::{BoundTo, EnvelopeHolder, JobId, Key, KeyError, Keyspace, ReminderKind, Repr, RequestOwner, SHORT_MAX, TypedKey};

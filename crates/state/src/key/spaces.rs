@@ -5,8 +5,8 @@
 
 use bytes::Bytes;
 use types::{
-    AccountId, BindingName, ConsumerRef, DekId, KeyDomain, LogIndex, NodeId, Position, RequestId, ScopeSet, SecretId, StoreId, TokenId, UnixMillis,
-    ValueId, WorkerName, WorkerVersionId,
+    AccountId, BindingName, ConsumerRef, DekId, KeyDomain, LogIndex, NodeId, Position, RequestId, ScopeSet, SecretId, StoreId, TokenId,
+    UnixMillis, ValueId, WorkerName, WorkerVersionId,
 };
 
 use super::{

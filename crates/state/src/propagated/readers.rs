@@ -12,8 +12,8 @@ use crate::{
     key::{self, RecordKey},
     record::{
         AccountRecord, BindingRecord, ConsumerRecord, ConsumerTokenRecord, DekRecord, DomainSet, GenerationRecord, KekEpochRecord,
-        KekState, NodeRecord, RecoveryRecord, RootRotationRecord, SecretRecord, SettingsRecord, SignerSetRecord, StagedRecord, StoreRecord, TrustRecord,
-        ValueRecord, WorkerRecord, WorkerServingRecord, WorkerVersionRecord,
+        KekState, NodeRecord, RecoveryRecord, RootRotationRecord, SecretRecord, SettingsRecord, SignerSetRecord, StagedRecord, StoreRecord,
+        TrustRecord, ValueRecord, WorkerRecord, WorkerServingRecord, WorkerVersionRecord,
     },
 };
 

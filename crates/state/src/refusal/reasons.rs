@@ -10,8 +10,8 @@
 //!    It leaves out a part in square brackets if an argument in that part is empty.
 
 use types::{
-    AccountId, BindingName, ConsumerRef, DekId, FeatureLevel, KekEpoch, KeyDomain, NodeId, NodeName, Position, PrincipalName, Scope, SecretId,
-    SecretName, StoreId, StoreName, TokenId, ValueId, Version, WorkerName, WorkerVersionId,
+    AccountId, BindingName, ConsumerRef, DekId, FeatureLevel, KekEpoch, KeyDomain, NodeId, NodeName, Position, PrincipalName, Scope,
+    SecretId, SecretName, StoreId, StoreName, TokenId, ValueId, Version, WorkerName, WorkerVersionId,
 };
 
 use super::{Arguments, Declaration, List, Optional, Refusal, RefusalKind};

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use state::{CommandBody, CommandKind, NewValue, Principal, ReplyBody, State};
+use state::{CommandBody, CommandKind, NewDek, NewSecret, NewValue, Principal, ReplyBody, State, record::RolloutPlan};
 use types::{Comment, SecretId, SecretName, SecretScopes, StoreId, Version};
 use wire::{
     ErrorKind, PublicError,
@@ -26,6 +26,7 @@ use crate::{
     keys::SealingKey,
     operations::{
         resolve::{self, ResolvedStore, parse_required},
+        rollouts::plans::parse_plan,
         show, value_ids,
         write::commit,
     },
@@ -58,6 +59,7 @@ async fn set_values(core: Arc<Core>, call: Call, message: v1::SetValuesRequest) 
     let parse = |(place, new)| parse_value(new).map_err(|error| error.under(format_args!("values[{place}]")));
     let wanted = message.values.into_iter().enumerate().map(parse).collect::<Result<Vec<_>, _>>()?;
     let items = NewItem::parse_all("create", message.create)?;
+    let own_plan = message.plan.map(parse_plan).transpose()?;
 
     let find = |state: &State, caller: &Caller| {
         let store = changeable_store(state, caller, &target)?;
@@ -73,10 +75,14 @@ async fn set_values(core: Arc<Core>, call: Call, message: v1::SetValuesRequest) 
         };
         let values = wanted.iter().zip(found).map(seal).collect::<Result<_, PublicError>>()?;
         let create = items.iter().map(|item| item.seal(&core, state, &key, store.id, writer)).collect::<Result<_, _>>()?;
-        Ok(CommandBody::SetValues { account: store.account, store: store.id, values, create, new_dek: key.new_dek })
+        Ok(make_command(store, values, create, key.new_dek, own_plan.as_ref()))
     };
     let (found, reply) = commit(&core, &call, find, plan).await?;
-    let ReplyBody::ValuesSet { values, created, .. } = reply.body else { return Err(unexpected()) };
+    let (values, created, rollout) = match reply.body {
+        ReplyBody::ValuesSet { values, created, .. } => (values, created, None),
+        ReplyBody::RolloutStarted { values, created } => (values, created, Some(v1::Position::from(reply.position))),
+        _ => return Err(unexpected()),
+    };
 
     let store = match found {
         Some((store, _)) => store.id,
@@ -86,13 +92,32 @@ async fn set_values(core: Arc<Core>, call: Call, message: v1::SetValuesRequest) 
             found.map_or(StoreId::from_bytes([0; 16]), |store| store.id)
         }
     };
-    let secrets = values.into_iter().map(|(id, version)| show::secret_at_version(&core, store, id, reply.position, version));
+    let secrets = values.into_iter().map(|(id, version)| match rollout {
+        None => show::secret_at_version(&core, store, id, reply.position, version),
+        Some(_) => show::secret_after(&core, store, id, reply.position),
+    });
     let created = created.into_iter().zip(&items).map(|((id, _), item)| item.show_created(&core, store, id, reply.position));
     Ok(v1::SetValuesReply {
         secrets: secrets.collect::<Result<_, _>>()?,
         created: created.collect::<Result<_, _>>()?,
         receipt: Some(reply.position.into()),
+        rollout,
     })
+}
+
+/// Without a plan, `apply` follows the store's default.
+pub(super) fn make_command(
+    store: &ResolvedStore,
+    values: Vec<NewValue>,
+    create: Vec<NewSecret>,
+    new_dek: Option<NewDek>,
+    plan: Option<&RolloutPlan>,
+) -> CommandBody {
+    let (account, store) = (store.account, store.id);
+    match plan {
+        None => CommandBody::SetValues { account, store, values, create, new_dek },
+        Some(plan) => CommandBody::SetValuesByPlan { account, store, values, create, new_dek, plan: plan.clone() },
+    }
 }
 
 fn parse_value(message: v1::NewValue) -> Result<WantedValue, FieldError> {

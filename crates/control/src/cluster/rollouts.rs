@@ -1,0 +1,68 @@
+//! Runs the leader's work on rollouts: it proposes a step for each rollout that is due for one.
+//!
+//! Plans and reports are all in the state, so a new leader simply goes on. `apply` decides again which step is due. Without a leader
+//! nothing moves, and each edge stays at its stage.
+
+use std::{sync::Arc, time::Duration};
+
+use state::{CommandBody, RecordError, State};
+use types::UnixMillis;
+use wire::{ErrorKind, PublicError};
+
+use crate::{core::Core, error::damaged, keys};
+
+/// The leader looks this often, so a reported failure is taken back this soon.
+const EVERY: Duration = Duration::from_millis(200);
+/// A look may read the registry of a large fleet for each rollout. The leader rests this many times as long as the last look took.
+const REST_FACTOR: u32 = 4;
+
+/// Runs until the node stops.
+pub(crate) async fn run(core: Arc<Core>) {
+    let (mut rest, mut is_failing) = (EVERY, false);
+    while core.pause(rest).await {
+        rest = EVERY;
+        if !core.is_leader() {
+            continue;
+        }
+        let result = take_due_steps(&core).await;
+        match (&result, is_failing) {
+            (Err(error), false) => tracing::warn!(reason = error.message, "cannot move rollouts on; the leader will try again"),
+            (Ok(_), true) => tracing::info!("rollouts move on again"),
+            _ => {}
+        }
+        is_failing = result.is_err();
+        rest = (result.unwrap_or_default() * REST_FACTOR).max(EVERY);
+    }
+}
+
+/// Returns how long it took to find the steps.
+async fn take_due_steps(core: &Core) -> Result<Duration, PublicError> {
+    let state = core.consensus.local_state();
+    if state.list_running_rollouts().is_empty() {
+        return Ok(Duration::ZERO);
+    }
+    let (began, now) = (core.clock.monotonic(), keys::now(core, &state));
+    let steps = keys::run_blocking(move || list_due_steps(&state, now)).await?.map_err(damaged)?;
+    let mut result = Ok(core.clock.monotonic().saturating_sub(began));
+    for step in steps {
+        // A step that fails must not hold up the others. A precondition fails if somebody has changed the rollout meanwhile.
+        if let Err(error) = core.propose_own(step).await
+            && error.kind != ErrorKind::Precondition
+        {
+            result = Err(error);
+        }
+    }
+    result
+}
+
+fn list_due_steps(state: &State, now: UnixMillis) -> Result<Vec<CommandBody>, RecordError> {
+    let mut steps = Vec::new();
+    for (account, rollout) in state.list_running_rollouts() {
+        if let Some(record) = state.rollout(account, rollout)?
+            && state.find_rollout_step(rollout, &record, now)?.is_due()
+        {
+            steps.push(CommandBody::StepRollout { account, rollout });
+        }
+    }
+    Ok(steps)
+}

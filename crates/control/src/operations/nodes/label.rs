@@ -1,0 +1,48 @@
+//! Changes the labels of a node that has joined already.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use state::{CommandBody, CommandKind, GrantScope, State, limits::LABELS_MAX};
+use wire::{
+    PublicError,
+    parse::{FieldError, IdOrName},
+    v1,
+};
+
+use super::{revoke::find_node, show_node};
+use crate::{
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{Need, Operation},
+    },
+    core::Core,
+    operations::write,
+};
+
+pub(crate) static LABEL: Operation<v1::LabelNodeRequest, v1::LabelNodeReply> =
+    Operation::change("nodes.label", Need::Everywhere(CommandKind::LabelNode.right()), &label);
+
+async fn label(core: Arc<Core>, call: Call, message: v1::LabelNodeRequest) -> Result<v1::LabelNodeReply, PublicError> {
+    let target = IdOrName::parse("node", message.node)?;
+    let (set, remove): (BTreeMap<String, String>, _) = (message.set.into_iter().collect(), message.remove);
+    if set.is_empty() && remove.is_empty() {
+        return Err(FieldError::new("set", "is empty: name a label to set or to remove").into());
+    }
+    if set.keys().any(|key| key.is_empty() || key.contains('=')) {
+        return Err(FieldError::new("set", "has a key that is empty or contains =").into());
+    }
+    if remove.len() > LABELS_MAX {
+        return Err(FieldError::too_large("remove", format_args!("has more than {LABELS_MAX} entries")).into());
+    }
+    // Wait for the newest state. In an older one, the name may still belong to the machine's predecessor.
+    core.require_everywhere(&call).await?;
+    let plan = |state: &State, caller: &Caller| {
+        caller.require(GrantScope::Cluster)?;
+        Ok(CommandBody::LabelNode { node: find_node(state, &target)?.0, set: set.clone(), remove: remove.clone() })
+    };
+    let (_, reply) = write::commit_command(&core, &call, plan).await?;
+    let state = core.consensus.local_state();
+    let (node, record) = find_node(&state, &target)?;
+    Ok(v1::LabelNodeReply { node: Some(show_node(&state, node, record)?), receipt: Some(reply.position.into()) })
+}

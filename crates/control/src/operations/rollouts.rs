@@ -1,0 +1,191 @@
+//! Rollouts: list, show and steer them, and set a store's default plan. Writes start them, and `cluster/rollouts.rs` moves them on.
+
+pub(crate) mod plans;
+pub(crate) mod wording;
+
+use std::sync::Arc;
+
+use state::{
+    CommandBody, CommandKind, Principal, ReplyBody, Right, RolloutAction, RolloutStep, State,
+    limits::{PAGE_MAX, ROLLOUT_TEXT_BYTES_MAX},
+    record::{RolloutEnd, RolloutRecord},
+};
+use types::{AccountId, Position, SecretId, UnixMillis, Version};
+use wire::{
+    ErrorKind, PublicError,
+    parse::{self, AccountTarget, FieldError, SecretTarget, StoreTarget},
+    v1,
+};
+
+use crate::{
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{Need, Operation},
+    },
+    core::Core,
+    error::{damaged, unexpected},
+    keys,
+    operations::{
+        lists,
+        resolve::{self, ResolvedSecret, parse_required},
+        write::{commit_command, commit_confirmed},
+    },
+};
+
+/// A list names this many secrets of each rollout.
+const SECRETS_LISTED: usize = 10;
+
+pub(crate) static LIST: Operation<v1::ListRolloutsRequest, v1::ListRolloutsReply> =
+    Operation::read("rollouts.list", Need::Of(Right::ReadMetadata), &list);
+
+async fn list(core: Arc<Core>, call: Call, message: v1::ListRolloutsRequest) -> Result<v1::ListRolloutsReply, PublicError> {
+    let (target, only_running) = (AccountTarget::parse_optional("account", message.account)?, message.only_running);
+    let (caller, state) = core.identify_on_newest(&call).await?;
+    let account = resolve::account(&state, &caller, target.as_ref())?;
+    let now = keys::now(&core, &state);
+    lists::run_aside(move || {
+        let mut rollouts = Vec::new();
+        for id in state.list_rollouts(account) {
+            let Some(mut record) = state.rollout(account, id).map_err(damaged)? else { continue };
+            if rollouts.len() < PAGE_MAX && caller.sees_store(account, record.store) && (record.end.is_none() || !only_running) {
+                record.secrets.truncate(SECRETS_LISTED);
+                rollouts.push(show_rollout(&state, id, &record, now)?);
+            }
+        }
+        Ok(v1::ListRolloutsReply { rollouts })
+    })
+    .await
+}
+
+pub(crate) static SHOW: Operation<v1::ShowRolloutRequest, v1::Rollout> =
+    Operation::read("rollouts.show", Need::Of(Right::ReadMetadata), &show);
+
+async fn show(core: Arc<Core>, call: Call, message: v1::ShowRolloutRequest) -> Result<v1::Rollout, PublicError> {
+    let target: SecretTarget = parse_required("secret", message.secret)?;
+    let (caller, state) = core.identify_on_newest(&call).await?;
+    let found = match message.id {
+        Some(id) => find_by_id(&state, &caller, &target, id.into())?,
+        None => find_newest(&state, &resolve::secret(&state, &caller, &target)?)?,
+    };
+    let missing = || PublicError::new(ErrorKind::NotFound, format!("there is no rollout of {}", target.secret)).with_subject("rollout");
+    let ((id, record), now) = (found.ok_or_else(missing)?, keys::now(&core, &state));
+    keys::run_blocking(move || show_rollout(&state, id, &record, now)).await?
+}
+
+type Found = Option<(Position, RolloutRecord)>;
+
+fn find_by_id(state: &State, caller: &Caller, target: &SecretTarget, id: Position) -> Result<Found, PublicError> {
+    let account = resolve::account(state, caller, target.account.as_ref())?;
+    let record = state.rollout(account, id).map_err(damaged)?;
+    Ok(record.filter(|record| caller.sees_store(account, record.store)).map(|record| (id, record)))
+}
+
+fn find_newest(state: &State, secret: &ResolvedSecret) -> Result<Found, PublicError> {
+    for id in state.list_rollouts(secret.store.account) {
+        let record = state.rollout(secret.store.account, id).map_err(damaged)?;
+        if let Some(record) = record.filter(|record| record.secrets.iter().any(|(member, _)| *member == secret.id)) {
+            return Ok(Some((id, record)));
+        }
+    }
+    Ok(None)
+}
+
+pub(crate) static STEER: Operation<v1::SteerRolloutRequest, v1::SteerRolloutReply> =
+    Operation::change("rollouts.steer", Need::Of(CommandKind::SteerRollout.right()), &steer);
+
+async fn steer(core: Arc<Core>, call: Call, message: v1::SteerRolloutRequest) -> Result<v1::SteerRolloutReply, PublicError> {
+    let target: SecretTarget = parse_required("secret", message.secret)?;
+    let action = match v1::RolloutAction::try_from(message.action) {
+        Ok(v1::RolloutAction::Pause) => RolloutAction::Pause,
+        Ok(v1::RolloutAction::Resume) => RolloutAction::Resume,
+        Ok(v1::RolloutAction::Promote) => RolloutAction::Promote,
+        Ok(v1::RolloutAction::Abort) => RolloutAction::Abort,
+        Ok(v1::RolloutAction::Unspecified) | Err(_) => {
+            return Err(FieldError::new("action", "must be pause, resume, promote or abort").into());
+        }
+    };
+    let note = message.reason;
+    if note.len() > ROLLOUT_TEXT_BYTES_MAX {
+        return Err(FieldError::too_large("reason", format_args!("has more than {ROLLOUT_TEXT_BYTES_MAX} bytes")).into());
+    }
+    let find = |state: &State, caller: &Caller| {
+        let secret = resolve::secret(state, caller, &target)?;
+        caller.require(secret.store.reach())?;
+        Ok(secret)
+    };
+    let plan = |state: &State, _: Principal, secret: &ResolvedSecret| {
+        let not_running = || PublicError::new(ErrorKind::Precondition, format!("{} has no running rollout", secret.record.name));
+        let staged = state.staged(secret.id).map_err(damaged)?.ok_or_else(not_running)?;
+        Ok(CommandBody::SteerRollout { account: staged.account, store: staged.store, rollout: staged.rollout, action, note: note.clone() })
+    };
+    // Only the newest state knows which rollout is running.
+    let (secret, reply) = commit_confirmed(&core, &call, find, |_| true, plan).await?;
+    let ReplyBody::RolloutChanged { rollout: id } = reply.body else { return Err(unexpected()) };
+    let rollout = match secret {
+        Some(secret) => show_after_change(&core, secret.store.account, id).await?,
+        None => None,
+    };
+    Ok(v1::SteerRolloutReply { rollout, receipt: Some(reply.position.into()) })
+}
+
+async fn show_after_change(core: &Core, account: AccountId, id: Position) -> Result<Option<v1::Rollout>, PublicError> {
+    let state = core.consensus.local_state();
+    let (record, now) = (state.rollout(account, id).map_err(damaged)?, keys::now(core, &state));
+    keys::run_blocking(move || record.map(|record| show_rollout(&state, id, &record, now)).transpose()).await?
+}
+
+pub(crate) static SET_DEFAULT: Operation<v1::SetDefaultPlanRequest, v1::SetDefaultPlanReply> =
+    Operation::change("rollouts.set_default", Need::Of(CommandKind::SetDefaultPlan.right()), &set_default);
+
+async fn set_default(core: Arc<Core>, call: Call, message: v1::SetDefaultPlanRequest) -> Result<v1::SetDefaultPlanReply, PublicError> {
+    let target: StoreTarget = parse_required("store", message.store)?;
+    let plan = plans::parse_plan(parse::required("plan", message.plan)?)?;
+    let make_command = |state: &State, caller: &Caller| {
+        let store = resolve::store(state, caller, &target)?;
+        Ok(CommandBody::SetDefaultPlan { account: store.account, store: store.id, plan: plan.clone() })
+    };
+    let (_, reply) = commit_command(&core, &call, make_command).await?;
+    Ok(v1::SetDefaultPlanReply { receipt: Some(reply.position.into()) })
+}
+
+/// For a running rollout, this reads the whole registry.
+fn show_rollout(state: &State, id: Position, record: &RolloutRecord, now: UnixMillis) -> Result<v1::Rollout, PublicError> {
+    let show_secret = |&(secret, version): &(SecretId, Version)| -> Result<v1::RolloutSecret, PublicError> {
+        let found = match state.secret_even_deleting(record.store, secret).map_err(damaged)? {
+            None => state.deleted_secret(record.store, secret).map_err(damaged)?.map(|deleted| deleted.secret),
+            found => found,
+        };
+        let name = found.map(|found| found.name.to_string()).unwrap_or_default();
+        Ok(v1::RolloutSecret { id: secret.to_string(), name, version: version.get() })
+    };
+    let mut shown = v1::Rollout {
+        id: Some(id.into()),
+        store_id: record.store.to_string(),
+        store_name: state.store(record.store).map_err(damaged)?.map(|store| store.name.to_string()).unwrap_or_default(),
+        secrets: record.secrets.iter().map(show_secret).collect::<Result<_, _>>()?,
+        plan: Some(plans::show_plan(&record.plan)),
+        stage: record.reach.stage(),
+        began_ms: record.began.get(),
+        stage_began_ms: record.stage_began.get(),
+        ..v1::Rollout::default()
+    };
+    if let Some((ended, end)) = &record.end {
+        shown.set_state(match end {
+            RolloutEnd::Completed | RolloutEnd::Promoted { .. } => v1::RolloutState::Promoted,
+            RolloutEnd::Failed(_) => v1::RolloutState::Failed,
+            RolloutEnd::Aborted { .. } => v1::RolloutState::Aborted,
+            RolloutEnd::Replaced | RolloutEnd::RolledBack | RolloutEnd::Deleted | RolloutEnd::Moved => v1::RolloutState::Overtaken,
+        });
+        return Ok(v1::Rollout { ended_ms: ended.get(), reason: wording::describe_end(end), ..shown });
+    }
+    let step = state.find_rollout_step(id, record, now).map_err(damaged)?;
+    shown.set_state(match step {
+        RolloutStep::Paused => v1::RolloutState::Paused,
+        RolloutStep::Soaking => v1::RolloutState::Soaking,
+        _ => v1::RolloutState::Waiting,
+    });
+    let survey = state.survey_rollout(id, record).map_err(damaged)?;
+    let stages = survey.stages.iter().map(|count| v1::RolloutStage { edges: count.edges, healthy: count.healthy, failed: count.failed });
+    Ok(v1::Rollout { reason: wording::describe_step(&step, record, now), stages: stages.collect(), edges: survey.edges, ..shown })
+}
