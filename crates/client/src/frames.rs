@@ -95,7 +95,7 @@ impl Frames {
                 && let Some(get) = requests.next()
             {
                 self.tag += 1;
-                frames::append(&v1::StreamRequest { tag: self.tag, get: Some(get), identify: None }, &mut self.out);
+                frames::append(&v1::StreamRequest { tag: self.tag, get: Some(get), identify: None, failure: None }, &mut self.out);
             }
             if self.out.is_empty() {
                 return Ok(outcomes);

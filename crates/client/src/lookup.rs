@@ -27,6 +27,25 @@ impl Client {
         let (stream, route) = opened.await?;
         Ok((Requests { sender, server: route.server.to_string() }, Replies { stream, route }))
     }
+
+    /// Tells the edge that the candidate of a rollout has failed. `reason` goes into the audit log, so it must not hold a value.
+    ///
+    /// # Errors
+    /// Returns [`ClientError`] if the edge has not served this consumer a candidate under that name, or the rollout is over.
+    pub async fn report_failure(&self, get: v1::GetRequest, reason: &str) -> Result<(), ClientError> {
+        const CALL: &str = "lookup.report_failure";
+        let request = v1::StreamRequest { tag: 1, get: Some(get), identify: None, failure: Some(reason.to_owned()) };
+        let opened = self.open(CALL, tokio_stream::once(request), |channel, request| async move {
+            let mut replies = LookupClient::new(channel).stream(request).await?.into_inner();
+            replies.message().await.map(tonic::Response::new)
+        });
+        let (reply, route) = opened.await?;
+        let refusal = match reply {
+            Some(reply) => reply.outcome.and_then(|outcome| outcome.into_result().err()),
+            None => Some(PublicError::new(ErrorKind::Unavailable, "the edge ended the stream")),
+        };
+        refusal.map_or(Ok(()), |error| Err(ClientError::new(CALL, &route.server, error)))
+    }
 }
 
 /// The sending half of a stream of lookups. Drop it to end the stream. All requests that were sent are still answered.
@@ -41,7 +60,7 @@ impl Requests {
     /// # Errors
     /// Returns [`ClientError`] if the stream has ended. [`Replies::next`] returns the reason.
     pub async fn send(&self, tag: u64, get: v1::GetRequest) -> Result<(), ClientError> {
-        let sent = self.sender.send(v1::StreamRequest { tag, get: Some(get), identify: None }).await;
+        let sent = self.sender.send(v1::StreamRequest { tag, get: Some(get), identify: None, failure: None }).await;
         let ended = || PublicError::new(ErrorKind::Unavailable, "the stream has ended: open a new one");
         sent.map_err(|_| ClientError::new("lookup.stream", &self.server, ended()))
     }

@@ -14,5 +14,6 @@ pub(crate) mod rollouts;
 pub(crate) mod runners;
 pub(crate) mod scripts;
 pub(crate) mod subscribers;
+pub(crate) mod trials;
 pub(crate) mod unregistered;
 pub(crate) mod watermarks;

@@ -36,7 +36,7 @@ use futures::{Stream, stream};
 use lookup::{Authenticator, Caller, Lookup, LookupError, OpenedValue, Query, Watch};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
-use types::{ConsumerRef, NodeName};
+use types::{ConsumerRef, NodeName, Version};
 use wire::{
     ErrorKind,
     parse::{ConsumerTarget, FieldError, FreshnessTarget, GetManyTarget, GetTarget, LookupTarget},
@@ -175,6 +175,7 @@ impl Service {
             age_ms: found.age.millis(),
             edge: self.node.to_string(),
             tag: found.tag.0,
+            fallback_version: found.fallback.map_or(0, Version::get),
         }
     }
 

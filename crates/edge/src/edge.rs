@@ -36,6 +36,7 @@ use crate::{
     revoked::RevocationFlag,
     runners::RunnerReports,
     status::{self, Checks, StatusService, StatusSource},
+    trials::report_trials,
     upstream::Upstream,
     workers::Workers,
 };
@@ -191,6 +192,8 @@ impl Edge {
             let reporter = Reporter { served, upstreams, tls: client_tls.clone(), every, clock: Arc::clone(&clock) };
             tasks.spawn("report reads", Box::pin(reporter.run(tasks.token().child_token())));
         }
+        let reporting = report_trials(Arc::clone(lookup.serving()), upstreams.clone(), client_tls.clone());
+        tasks.spawn("report trials", Box::pin(tasks.token().child_token().run_until_cancelled_owned(reporting).map(drop)));
         let follower = following.open().await?;
         if let (Some(wanted), Some(listener), Some(tls), Some(relay)) = (&config.relay, relay_listener, port_tls, relay) {
             let limits = AcceptLimits { entrance: doors.entrance(), ..AcceptLimits::from(&config.connections) };

@@ -35,6 +35,7 @@ mod revoked;
 mod runners;
 mod status;
 mod table;
+mod trials;
 mod upstream;
 mod workers;
 

@@ -100,7 +100,7 @@ messages! {
         _ => None,
     },
     Hello => |message| said(parse::HelloTarget::try_from(&message)),
-    SubscribeDown, ReadsReport, ReadsReported, JoinRequest, JoinReply, RenewRequest, RenewReply, LeaveRequest, LeaveReply,
+    SubscribeDown, ReadsReport, ReadsReported, TrialsReport, JoinRequest, JoinReply, RenewRequest, RenewReply, LeaveRequest, LeaveReply,
     RecoverRequest, RecoverReply, WatermarksRequest, WatermarksReply, RaftRequest, RaftReply,
     HandOverRequest, HandOverReply, SeenRequest, SeenReply, FetchScriptRequest, ScriptFile, ScriptKept, RunnerReport, RunnerReported,
 }

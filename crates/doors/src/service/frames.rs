@@ -198,6 +198,10 @@ fn answer_frames(
                     frames::append(&lookups.answer_identify(tag, request), out);
                     None
                 }
+                v1::StreamRequest { tag, get, failure: Some(reason), .. } => {
+                    frames::append(&lookups.answer_failure(tag, get, &reason), out);
+                    None
+                }
                 request => lookups.begin(request, plain.map(|request| request.consumer)),
             },
         };

@@ -6,6 +6,7 @@
 //! | `/v1/secrets/DB` | the bytes of the value, and nothing else |
 //! | `/v1/secrets/STORE/NAME` | the same for a secret of a bound store |
 //! | `/v1/consumers/KIND/NAME/secrets…` | the same for a user who may act as several consumers |
+//! | `POST /v1/secrets/DB?failure=REASON` | nothing: the caller reports that the candidate of a rollout has failed |
 //!
 //! The path says what to read. The headers and the connection say who reads. So a request needs no body. The same code as for gRPC checks
 //! the permission.
@@ -52,6 +53,7 @@ pub(super) struct UrlTarget {
     pub(super) wanted: Option<LookupTarget>,
     pub(super) freshness: FreshnessTarget,
     wait: Option<Duration>,
+    failure: Option<String>,
 }
 
 impl UrlTarget {
@@ -106,10 +108,17 @@ impl Service {
         proven: &(dyn Fn() + Sync),
     ) -> Result<http::Response<Body>, Refusal> {
         let mut target = read_path(uri.path())?;
-        if method != Method::GET && method != Method::HEAD {
+        let is_read = method == Method::GET || method == Method::HEAD;
+        if !is_read && method != Method::POST {
             return Err(Refusal::Method);
         }
         read_query(&mut target, uri.query().unwrap_or_default())?;
+        match (target.failure.take(), is_read) {
+            (None, true) => {}
+            (None, false) => return Err(Refusal::Method),
+            (Some(_), true) => return Err(FieldError::new("failure", "is a report: send it with POST").into()),
+            (Some(reason), false) => return self.take_failure(&credential, target, &reason).await,
+        }
         let as_json = headers.get(header::ACCEPT).is_some_and(|accept| wants_json(accept.as_bytes()));
         let Some(wanted) = target.wanted else { return self.list_names(&credential, target.consumer, target.freshness).await };
         let caller = self.find_http_caller(&credential, target.consumer, Some(&wanted.binding), target.freshness).await?;
@@ -140,6 +149,15 @@ impl Service {
         };
         let mut response = build_value_response(&found, StatusCode::OK, held_body(bytes, permit));
         response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+        Ok(response)
+    }
+
+    async fn take_failure(&self, credential: &Credential, target: UrlTarget, reason: &str) -> Result<http::Response<Body>, Refusal> {
+        let wanted = target.wanted.ok_or_else(|| FieldError::new("failure", "needs a secret in the path, as in /v1/secrets/NAME"))?;
+        let caller = self.find_http_caller(credential, target.consumer, Some(&wanted.binding), target.freshness).await?;
+        self.lookup.report_failure(&caller, &wanted, reason)?;
+        let mut response = http::Response::new(Body::empty());
+        *response.status_mut() = StatusCode::NO_CONTENT;
         Ok(response)
     }
 
@@ -268,8 +286,9 @@ fn read_query(target: &mut UrlTarget, query: &str) -> Result<(), Refusal> {
             "max_age" => target.freshness.max_age = Some(duration()?),
             "min_position" => target.freshness.min_position = Some(value.parse().map_err(|error| FieldError::new("min_position", error))?),
             "wait" => target.wait = Some(duration()?.min(WAIT_MAX)),
+            "failure" => target.failure = Some(value.to_string()),
             _ => {
-                let reason = "has an unknown parameter: use previous, version, max_age, min_position or wait";
+                let reason = "has an unknown parameter: use previous, version, max_age, min_position, wait or failure";
                 return Err(FieldError::new("query", reason).into());
             }
         }

@@ -44,6 +44,9 @@ impl Pipeline {
                     Ok(Some(v1::StreamRequest { tag, identify: Some(request), .. })) => {
                         return Some((Ok(self.lookups.answer_identify(tag, request)), self));
                     }
+                    Ok(Some(v1::StreamRequest { tag, get, failure: Some(reason), .. })) => {
+                        return Some((Ok(self.lookups.answer_failure(tag, get, &reason)), self));
+                    }
                     Ok(Some(request)) => match self.lookups.begin(request, None) {
                         Some(decided) => decided,
                         None => continue,
@@ -104,6 +107,14 @@ impl StreamLookups {
         };
         waiting.push(wait.map(move |outcome| (tag, outcome)).boxed());
         None
+    }
+
+    /// Takes the report that a candidate has failed.
+    pub(super) fn answer_failure(&mut self, tag: u64, get: Option<v1::GetRequest>, reason: &str) -> v1::StreamReply {
+        let Self { service, callers, .. } = self;
+        let get = GetTarget::try_from(get.unwrap_or_default()).map_err(LookupError::from);
+        let taken = get.and_then(|get| service.lookup.report_failure(callers.caller(service, get.consumer, None)?, &get.wanted, reason));
+        v1::StreamReply { tag, outcome: taken.err().map(|error| service.encode_outcome(Err(error))), identity: None }
     }
 
     /// Says whose token a proxy was shown.

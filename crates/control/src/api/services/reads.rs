@@ -1,15 +1,20 @@
-//! `Reads`: edges report who has read which secrets.
+//! `Reads`: edges report who has read which secrets, and how the candidates of rollouts fare.
 
 use tonic::{Request, Response, Status, async_trait};
-use wire::internal::{ReadsReport, ReadsReported, reads_server::Reads};
+use wire::internal::{ReadsReport, ReadsReported, TrialsReport, reads_server::Reads};
 
 use super::Services;
-use crate::{api::door::CallingNode, audit::reads};
+use crate::{api::door::CallingNode, audit::reads, cluster::trials};
 
 #[async_trait]
 impl Reads for Services {
     async fn report(&self, request: Request<ReadsReport>) -> Result<Response<ReadsReported>, Status> {
         reads::note(&self.0, CallingNode::from_request(&request)?.id, request.into_inner()).await?;
+        Ok(Response::new(ReadsReported {}))
+    }
+
+    async fn report_trials(&self, request: Request<TrialsReport>) -> Result<Response<ReadsReported>, Status> {
+        trials::note(&self.0, CallingNode::from_request(&request)?.id, request.into_inner()).await?;
         Ok(Response::new(ReadsReported {}))
     }
 }

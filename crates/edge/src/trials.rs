@@ -1,0 +1,81 @@
+//! Tells the control plane how the candidates of rollouts fare at this edge.
+//!
+//! The call has TLS from here to a control node, also through relays, so a relay can neither read nor change it. Reports are repeated for as
+//! long as their rollout runs: the control node that took one may have been behind, and a restore forgets them.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use lookup::Serving;
+use runtime::tls::ClientTls;
+use seams::timeout;
+use state::{Trial, limits::TRIALS_MAX, record::TrialOutcome};
+use wire::{
+    PublicError,
+    internal::{self, reads_client::ReadsClient},
+};
+
+use crate::Upstreams;
+
+const LOOK_EVERY: Duration = Duration::from_millis(250);
+const REPEAT_EVERY: Duration = Duration::from_secs(10);
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// A control node must take a report within this time.
+const TAKEN_WITHIN: Duration = Duration::from_secs(5);
+
+/// Sends reports until it is dropped.
+pub(crate) async fn report_trials(serving: Arc<Serving>, upstreams: Upstreams, tls: ClientTls) {
+    let clock = serving.clock();
+    let (mut sent, mut sent_at, mut is_failing) = (Vec::new(), Duration::ZERO, false);
+    loop {
+        clock.sleep(if is_failing { RETRY_AFTER } else { LOOK_EVERY }).await;
+        // A damaged copy is logged where it is read.
+        let due = serving.judge_trials().unwrap_or_default();
+        if due.is_empty() || (due == sent && clock.monotonic() < sent_at + REPEAT_EVERY) {
+            continue;
+        }
+        let mut result = Err("no control node is configured".to_owned());
+        for endpoint in upstreams.list_for_calls() {
+            let sending = send_all(ReadsClient::new(tls.channel(&endpoint)), &due);
+            result = timeout(&**clock, TAKEN_WITHIN, sending).await.unwrap_or_else(|| Err("no answer in time".to_owned()));
+            if result.is_ok() {
+                break;
+            }
+        }
+        match (&result, is_failing) {
+            (Err(reason), false) => tracing::warn!(reason, "cannot tell the control plane how rollouts fare here; will try again"),
+            (Ok(()), true) => tracing::info!("the control plane hears again how rollouts fare here"),
+            _ => {}
+        }
+        is_failing = result.is_err();
+        if !is_failing {
+            (sent, sent_at) = (due, clock.monotonic());
+        }
+    }
+}
+
+async fn send_all(mut client: ReadsClient<tonic::transport::Channel>, trials: &[Trial]) -> Result<(), String> {
+    for part in trials.chunks(TRIALS_MAX) {
+        let report = internal::TrialsReport { trials: part.iter().map(encode_trial).collect() };
+        client.report_trials(report).await.map_err(|status| PublicError::from_status(&status).message)?;
+    }
+    Ok(())
+}
+
+fn encode_trial(trial: &Trial) -> internal::TrialReport {
+    let failure = match &trial.outcome {
+        TrialOutcome::Failed { consumer, reason } => Some(internal::TrialFailure {
+            consumer_kind: u8::from(consumer.kind).into(),
+            consumer_name: consumer.name.to_string(),
+            reason: reason.clone(),
+        }),
+        TrialOutcome::Unread | TrialOutcome::Healthy => None,
+    };
+    internal::TrialReport {
+        account_id: Bytes::copy_from_slice(trial.account.as_bytes()),
+        rollout: Some(trial.rollout.into()),
+        stage: trial.stage,
+        healthy: trial.outcome == TrialOutcome::Healthy,
+        failure,
+    }
+}
