@@ -1,4 +1,5 @@
-//! The gateway's two questions to its edge: whose token is this, and what is this key now? Nothing is cached.
+//! The gateway's two questions to its edge: whose token is this, and what is this key now? Nothing is cached. It also tells the edge
+//! when an upstream refuses a key that a rollout is trying.
 
 mod link;
 
@@ -48,17 +49,37 @@ impl Edge {
     }
 
     pub(crate) async fn read_key(&self, secret: &SecretName) -> Result<Key, Refusal> {
-        let wanted = v1::Wanted { binding: self.binding.clone(), secret: secret.to_string(), which: None };
-        let get = v1::GetRequest { consumer: Some(self.own.clone()), wanted: Some(wanted), freshness: None };
-        let reply = self.link.ask(v1::StreamRequest { get: Some(get), ..Default::default() }).await;
+        let select = |which| {
+            let wanted = v1::Wanted { binding: self.binding.clone(), secret: secret.to_string(), which };
+            v1::GetRequest { consumer: Some(self.own.clone()), wanted: Some(wanted), freshness: None }
+        };
+        let reply = self.link.ask(v1::StreamRequest { get: Some(select(None)), ..Default::default() }).await;
         let secret = || format!("{}/{secret}", self.store);
         match reply.and_then(|reply| reply.outcome.unwrap_or_default().into_result()) {
-            Ok(found) => Key::new(&Zeroizing::new(found.value), found.version).ok_or_else(|| Refusal::KeyUnusable { secret: secret() }),
+            Ok(v1::Found { value, version, fallback_version, .. }) => {
+                let candidate = (fallback_version != 0).then(|| Box::new(select(Some(v1::wanted::Which::Version(version)))));
+                let Some(mut key) = Key::new(&Zeroizing::new(value), version) else {
+                    self.report_failure(candidate.as_deref(), "the value cannot be sent as a key").await;
+                    return Err(Refusal::KeyUnusable { secret: secret() });
+                };
+                key.candidate = candidate;
+                Ok(key)
+            }
             Err(error) if error.kind == ErrorKind::Absent => Err(Refusal::KeyMissing { secret: secret() }),
             Err(error) if error.kind == ErrorKind::NotBound => {
                 Err(Refusal::StoreNotBound { gateway: self.own.name.clone(), store: self.store.clone() })
             }
             Err(error) => Err(Refusal::from_edge(error)),
+        }
+    }
+
+    /// Does nothing for an ordinary key. If a report is lost, the next request that fails repeats it.
+    pub(crate) async fn report_failure(&self, candidate: Option<&v1::GetRequest>, reason: &str) {
+        let Some(get) = candidate else { return };
+        let reply =
+            self.link.ask(v1::StreamRequest { get: Some(get.clone()), failure: Some(reason.to_owned()), ..Default::default() }).await;
+        if let Err(error) = reply.and_then(|reply| reply.outcome.map(v1::Outcome::into_result).transpose()) {
+            tracing::warn!(reason = error.message, "cannot report that the candidate of a rollout has failed");
         }
     }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::future::try_join_all;
 use http_body_util::{Either, Full};
 use hyper::{
-    HeaderMap, Request, Response, Uri, Version,
+    HeaderMap, Request, Response, StatusCode, Uri, Version,
     body::{Body, Incoming},
     header,
     http::request::Parts,
@@ -104,6 +104,11 @@ impl Gateway {
         let keys = self.replace_credentials(&upstream, origin, &mut head.headers).await?;
         record.key_version = keys.first().map(|key| key.version);
         let answer = send_once(&self.client, &self.limits, Request::from_parts(head, body), &origin.activity, record).await?;
+        if answer.status() == StatusCode::UNAUTHORIZED {
+            for key in &keys {
+                self.edge.report_failure(key.candidate.as_deref(), "the upstream answered 401").await;
+            }
+        }
         filter_answer(answer, keys, record)
     }
 

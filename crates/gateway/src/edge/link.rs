@@ -3,8 +3,8 @@
 //! A task owns the connection. It writes the questions that have queued up with one system call, and hands each reply to its asker by the
 //! tag. So the busier the gateway is, the less a question costs. The edge knows the gateway by its user id.
 //!
-//! **Failure**: when the connection ends, all who wait for a reply get its error. Questions change nothing, so they are asked again on a
-//! new connection. If nobody listens at the socket, the question fails at once.
+//! **Failure**: when the connection ends, all who wait for a reply get its error. Repeating a question does no harm, so each is asked again
+//! on a new connection. If nobody listens at the socket, the question fails at once.
 
 use std::{
     collections::HashMap,

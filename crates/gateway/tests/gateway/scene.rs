@@ -18,6 +18,8 @@ pub(crate) const SHOP: &str = "cbc_shop0000000000000000000000";
 pub(crate) const BLOG: &str = "cbc_blog0000000000000000000000";
 pub(crate) const CHAT: &str = "POST /openai/chat/completions";
 pub(crate) const CHUNKED: &str = "transfer-encoding: chunked\r\n";
+/// The stand-in serves this key as the candidate of a rollout, and puts [`KEY`] back when its failure is reported.
+pub(crate) const CANDIDATE: &str = "sk-candidate-Zr8mWq3T";
 const PATIENCE: Duration = Duration::from_secs(60);
 
 type Secrets = Arc<Mutex<HashMap<String, String>>>;
@@ -174,9 +176,13 @@ async fn answer_gateway(mut stream: UnixStream, secrets: Secrets) {
             let name = token.strip_prefix("cbc_").filter(|name| name.ends_with('0')).map(|name| name.trim_end_matches('0').to_owned());
             let owner = |name| v1::ConsumerRef { kind: v1::ConsumerKind::Container.into(), name, ..consumer.unwrap() };
             reply.identity = Some(v1::Identity { consumer: name.map(owner), refusal: "this token is unknown".to_owned() });
+        } else if request.failure.is_some() {
+            secrets.lock().insert(request.get.unwrap().wanted.unwrap().secret, KEY.to_owned());
         } else {
             let value = secrets.lock().get(&request.get.unwrap().wanted.unwrap().secret).cloned();
-            let found = value.map(|value| v1::Found { value: value.into(), version: 1, ..Default::default() });
+            let fallback_version = u64::from(value.as_deref() == Some(CANDIDATE));
+            let found =
+                value.map(|value| v1::Found { value: value.into(), version: 1 + fallback_version, fallback_version, ..Default::default() });
             reply.outcome = Some(found.ok_or_else(|| PublicError::new(ErrorKind::Absent, "absent")).into());
         }
         let mut bytes = Vec::new();

@@ -3,7 +3,7 @@
 use futures::FutureExt;
 use tokio::net::TcpListener;
 
-use crate::scene::{CHAT, CHUNKED, KEY, SHOP, Scene, assert_refusal};
+use crate::scene::{CANDIDATE, CHAT, CHUNKED, KEY, SHOP, Scene, assert_refusal};
 
 fn has_piece_of_key(text: &str) -> bool {
     let (text, key) = (text.to_lowercase(), KEY.to_lowercase());
@@ -23,6 +23,18 @@ async fn key_that_an_error_echoes_is_in_no_body_header_or_reason_phrase() {
     let answer = scene.relay(&format!("402 {KEY}"), &headers, &format!("{KEY} has no credit")).await;
     assert!(answer.starts_with("HTTP/1.1 402 Payment Required\r\n") && answer.ends_with("**** has no credit"), "{answer}");
     assert!(!has_piece_of_key(&answer) && !answer.contains("set-cookie") && answer.contains("x-request-id: 7"), "{answer}");
+}
+
+#[tokio::test]
+async fn only_a_401_for_a_candidate_is_reported_as_its_failure() {
+    for (key, status, next) in [(CANDIDATE, "401 No", KEY), (CANDIDATE, "403 No", CANDIDATE), ("sk-ordinary", "401 No", "sk-ordinary")] {
+        let scene = Scene::start("").await;
+        scene.store("main_openai_default", key);
+        scene.relay(status, "", "").await;
+        let _caller = scene.call(CHAT, "").await;
+        let (_, head) = scene.accept().await;
+        assert!(head.contains(next), "{key} {status}: {head}");
+    }
 }
 
 /// The upstream repeats the caller's guess: in a header, in its text, and at the end of a chunk.
