@@ -102,6 +102,11 @@ impl EdgeReader {
         Err(Failure::with_kind(ErrorKind::Busy, "the secrets kept changing while they were read: try again"))
     }
 
+    pub(super) async fn report_failure(&self, wanted: v1::Wanted, reason: &str) -> Result<(), Failure> {
+        let request = v1::GetRequest { consumer: Some(self.consumer.clone()), wanted: Some(wanted), freshness: None };
+        self.call(async |client| client.report_failure(request.clone(), reason).await).await
+    }
+
     /// Makes a call. If the edge refuses the token and the file has another one by now, it repeats the call with that.
     pub(super) async fn call<T>(&self, send: impl AsyncFn(Client) -> Result<T, ClientError>) -> Result<T, Failure> {
         let client = || self.connection.lock().client.clone();

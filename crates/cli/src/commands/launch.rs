@@ -22,6 +22,7 @@ use zeroize::Zeroizing;
 
 use super::{
     Session,
+    candidate::Candidate,
     edge_reader::EdgeReader,
     variables::{self, Variable, VariableChoice},
 };
@@ -45,6 +46,8 @@ const NOT_RUNNABLE: u8 = 126;
 pub(super) struct Launch {
     values: Vec<(Variable, Zeroizing<Vec<u8>>)>,
     left_out: Vec<String>,
+    /// Each candidate has the name of its variable beside it.
+    candidates: Vec<(String, Candidate)>,
 }
 
 impl Launch {
@@ -52,7 +55,7 @@ impl Launch {
     pub(super) async fn connect_and_read(session: &Session, arguments: &ExecArgs) -> Result<(EdgeReader, Self), Failure> {
         let consumer = session.consumer_at_edge(&arguments.consumer)?;
         let edge = EdgeReader::new(session, consumer, arguments.edge.as_deref(), arguments.token_file.as_deref())?;
-        let launch = Self::read(&edge, arguments, &[]).await?;
+        let launch = Self::read(&edge, arguments, &[], &[]).await?;
         if launch.values.is_empty() && launch.left_out.is_empty() {
             session.out.say(&format!(
                 "{0} may not read any secret, so the command gets none: `cinnabar bind {0} VAR=STORE/NAME` gives it one",
@@ -62,14 +65,17 @@ impl Launch {
         Ok((edge, launch))
     }
 
-    /// Reads the values from one state. It fails unless there is one for each variable in `held`.
-    pub(super) async fn read(edge: &EdgeReader, arguments: &ExecArgs, held: &[Variable]) -> Result<Self, Failure> {
+    /// Reads the values from one state. It fails unless there is one for each variable in `held`. In place of the candidates in
+    /// `failed`, it reads the versions before them.
+    pub(super) async fn read(edge: &EdgeReader, arguments: &ExecArgs, held: &[Variable], failed: &[Candidate]) -> Result<Self, Failure> {
         let VariableChoice { variables, left_out, .. } = choose_variables(edge, arguments, held).await?;
         let wanted = variables.iter().map(|one| v1::Wanted { binding: one.binding.clone(), secret: one.secret.clone(), which: None });
-        let outcomes = edge.get_many(wanted.collect()).await?;
-        let mut launch = Self { values: Vec::new(), left_out };
-        for (variable, outcome) in variables.into_iter().zip(outcomes) {
+        let wanted: Vec<_> = wanted.map(|wanted| failed.iter().find_map(|candidate| candidate.avoid(&wanted)).unwrap_or(wanted)).collect();
+        let outcomes = edge.get_many(wanted.clone()).await?;
+        let mut launch = Self { values: Vec::new(), left_out, candidates: Vec::new() };
+        for ((variable, wanted), outcome) in variables.into_iter().zip(&wanted).zip(outcomes) {
             let name = &variable.name;
+            let candidate = outcome.as_ref().ok().and_then(|found| Candidate::recognise(wanted, found));
             let (tag, value) = match outcome {
                 Ok(found) => (found.tag, Zeroizing::new(found.value)),
                 // The secret was deleted or unbound since it was listed.
@@ -77,6 +83,7 @@ impl Launch {
                 Err(error) => return Err(Failure::for_value(&name, &error)),
             };
             if !value.contains(&0) {
+                launch.candidates.extend(candidate.map(|candidate| (name.clone(), candidate)));
                 launch.values.push((Variable { tag, ..variable }, value));
                 continue;
             }
@@ -84,6 +91,10 @@ impl Launch {
                 "{name} is binary, so it cannot be an environment variable: read it with `cinnabar get --raw`, or write it to a file with `cinnabar render`"
             );
             if variable.is_wanted {
+                // The edge has served it, and would otherwise take the silence for health.
+                if let Some(candidate) = candidate {
+                    candidate.report_failure(edge, "the value is binary, so it cannot be an environment variable").await?;
+                }
                 return Err(Failure::usage(reason));
             }
             launch.left_out.push(format!("left out: {reason}"));
@@ -148,6 +159,12 @@ impl Launch {
 
     pub(super) fn variables(&self) -> Vec<Variable> {
         self.values.iter().map(|(variable, _)| variable.clone()).collect()
+    }
+
+    /// Lists the candidates that the command gets.
+    pub(super) fn list_candidates(&self) -> Vec<Candidate> {
+        let is_passed = |name: &str| self.values.iter().any(|(variable, _)| variable.name == name);
+        self.candidates.iter().filter(|(name, _)| is_passed(name)).map(|(_, candidate)| candidate.clone()).collect()
     }
 
     pub(super) fn environment(&self) -> impl Iterator<Item = (&OsStr, &OsStr)> {
@@ -247,7 +264,7 @@ mod tests {
             let variable = Variable { name: name.into(), binding: name.into(), secret: String::new(), tag: 0, is_wanted };
             (variable, Zeroizing::new(vec![b'x'; size << 10]))
         };
-        Launch { values: secrets.iter().map(make_value).collect(), left_out: Vec::new() }
+        Launch { values: secrets.iter().map(make_value).collect(), left_out: Vec::new(), candidates: Vec::new() }
     }
 
     #[test]

@@ -8,6 +8,7 @@
 //! 1. The files of a set change together or not at all. A problem holds back its own set and no other.
 //! 2. A command runs only while its set is complete, and the set does not change until the command has ended.
 //! 3. A command stays due until it has succeeded, also over a restart.
+//! 4. If a command fails, or a file cannot be made, the candidates of rollouts in its files are reported to the edge.
 
 mod contents;
 mod files;
@@ -57,8 +58,8 @@ async fn render_files(session: &Session, arguments: &RenderArgs) -> Result<(), F
     contents::refuse_mistakes(&contents)?;
     plan.file.iter().try_for_each(|target| files::find_owners(target).map(drop))?;
 
-    let mut sets = Sets::new(&plan, session.out, arguments.watch);
-    sets.write(&contents);
+    let mut sets = Sets::new(&plan, &edge, session.out, arguments.watch);
+    sets.write(&contents, &basis.candidates);
     drop(contents);
     if !arguments.watch || sets.are_all_held_back() {
         return sets.finish().await;
@@ -86,7 +87,7 @@ async fn follow_changes(
             if is_needed || basis.is_outdated_by(&listed) { contents::make_all(edge, plan, listed).await.map(Some) } else { Ok(None) }
         });
         if let Some((contents, newer)) = sets.run_commands_during(Box::pin(look)).await {
-            sets.write(&contents);
+            sets.write(&contents, &newer.candidates);
             basis = newer;
         }
     }

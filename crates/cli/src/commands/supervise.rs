@@ -12,8 +12,10 @@
 //! **Invariants**
 //! 1. The command starts again only after every process that it started has ended. The supervisor ends only then, too.
 //! 2. The command is ended for a restart only when the next start is prepared, with a value for each variable that it has.
-//! 3. The command is not started again after it ended by itself, or after somebody told it to end.
-//! 4. The front never has a value or a token. The supervisor has values only from reading them until the next start.
+//! 3. The command is not started again after it ended by itself, or after somebody told it to end. The one exception is a command
+//!    that fails while it has the candidate of a rollout: it comes back with the old value ([`trials`]).
+//! 4. The front never has a value or a token. The supervisor has values only from reading them until the next start, and for a
+//!    moment whenever it asks how a candidate stands.
 //!
 //! **Failure**: While no edge answers, or a secret is no longer bound, the command keeps running with the values that it has.
 
@@ -22,6 +24,7 @@ mod handover;
 mod restart;
 mod signals;
 mod tree;
+mod trials;
 
 use std::{ffi::OsStr, io, time::Duration};
 
@@ -33,6 +36,7 @@ use self::{
     handover::{Handover, Role},
     signals::{Arrival, SignalSorter},
     tree::{END_WITHIN, ProcessTree},
+    trials::Trials,
 };
 use super::{Session, launch::Launch};
 use crate::{ExecArgs, Failure, Output};
@@ -64,14 +68,26 @@ async fn supervise(session: &Session, arguments: &ExecArgs, handover: Handover) 
         first = Launch::connect_and_read(session, arguments) => first?,
     };
     let mut following = edge.follow(session, LOOK_EVERY)?;
+    let mut trials = Trials::default();
     loop {
         let held = launch.variables();
+        trials.running = launch.list_candidates();
         supervisor.start_command(arguments, launch).map_err(explain)?;
-        let next_start = Box::pin(restart::prepare_next(session.out, &edge, &mut following, arguments, &held));
-        match supervisor.attend_command(next_start).await {
-            Ok(next) => launch = next,
-            Err(status) => return Ok(status),
-        }
+        let next_start = Box::pin(restart::prepare_next(session.out, &edge, &mut following, arguments, &held, &mut trials));
+        let ended = supervisor.attend_command(next_start).await;
+        launch = match ended {
+            Ok(next) => next,
+            Err(status) if supervisor.is_told_to_end() => return Ok(status),
+            Err(status) => {
+                let Some(reason) = trials.blame(status) else { return Ok(status) };
+                session.out.warn(&format!("{reason} while a rollout tried a new value here, so it starts again with the old one"));
+                tokio::select! {
+                    biased;
+                    failure = supervisor.wait_for_fatal_signal() => return Err(failure),
+                    next = Box::pin(restart::prepare_fallback(session.out, &edge, &mut following, arguments, &held, &mut trials)) => next,
+                }
+            }
+        };
     }
 }
 
@@ -98,7 +114,12 @@ impl Supervisor {
         Ok(Self { tree: ProcessTree::new(out)?, signals: SignalSorter::new(handover.into_relay()?)?, wish: Wish::Run, out })
     }
 
-    /// Waits for a signal that would end a program without handlers. Before the first start, there is no command to pass it to.
+    /// A signal to the whole group may end the command before it is sorted here.
+    fn is_told_to_end(&self) -> bool {
+        self.wish != Wish::Run || [Signal::TERM, Signal::INT, Signal::QUIT, Signal::HUP].into_iter().any(|one| self.signals.is_sorting(one))
+    }
+
+    /// Waits for a signal that would end a program without handlers, while there is no command to pass it to.
     async fn wait_for_fatal_signal(&mut self) -> Failure {
         loop {
             match self.signals.next().await {

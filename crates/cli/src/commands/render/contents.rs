@@ -3,9 +3,13 @@
 //! A template shows only while it runs which secrets it needs. So all files are made again and again. Each round reads everything that was
 //! asked for so far, until no file asks for more. Only the last round counts.
 
-use std::{collections::BTreeSet, fs, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    sync::Arc,
+};
 
-use wire::{ErrorKind, v1};
+use wire::{ErrorKind, PublicError, v1};
 use zeroize::Zeroizing;
 
 use super::{
@@ -15,7 +19,7 @@ use super::{
 };
 use crate::{
     Failure,
-    commands::{edge_reader::EdgeReader, variables::parse_path},
+    commands::{candidate::Candidate, edge_reader::EdgeReader, variables::parse_path},
 };
 
 /// The bytes of a file, or the reason why it cannot be made.
@@ -26,6 +30,8 @@ pub(super) struct Basis {
     listed: v1::ListBoundReply,
     /// The list does not vouch for all values: it has no tags of previous values, and may come from an earlier state than they do.
     follows_position: bool,
+    /// The candidates of rollouts that went into each file, in the order of the plan.
+    pub(super) candidates: Vec<Vec<Candidate>>,
 }
 
 impl Basis {
@@ -36,16 +42,24 @@ impl Basis {
 
 /// Returns the content of each file, in the order of the plan. `listed` was read just before. It fails only if the edge does not answer.
 pub(super) async fn make_all(edge: &EdgeReader, plan: &Plan, listed: v1::ListBoundReply) -> Result<(Vec<Content>, Basis), Failure> {
-    let (mut wanted, mut values) = (BTreeSet::new(), Arc::new(Values::new()));
-    let mut basis = Basis { listed, follows_position: false };
+    let (mut wanted, mut values) = (BTreeSet::<TemplateSecret>::new(), Arc::new(Values::new()));
+    let mut basis = Basis { listed, follows_position: false, candidates: Vec::new() };
+    let mut candidates = BTreeMap::<TemplateSecret, Candidate>::new();
     loop {
-        let contents: Vec<_> = plan.file.iter().map(|target| make_content(target, &values, &mut wanted)).collect();
+        let mut asked = vec![BTreeSet::new(); plan.file.len()];
+        let contents: Vec<_> = plan.file.iter().zip(&mut asked).map(|(target, asked)| make_content(target, &values, asked)).collect();
+        wanted.extend(asked.iter().flatten().cloned());
         if wanted.len() == values.len() {
+            basis.candidates = asked.iter().map(|asked| asked.iter().filter_map(|one| candidates.get(one)).cloned().collect()).collect();
             return Ok((contents, basis));
         }
         let outcomes = edge.get_many(wanted.iter().map(build_wanted).collect()).await?;
         basis.follows_position =
             wanted.iter().any(|one| one.previous) || outcomes.iter().flatten().any(|found| found.position != basis.listed.position);
+        let recognise = |(one, outcome): (&TemplateSecret, &Result<v1::Found, PublicError>)| {
+            Some((one.clone(), Candidate::recognise(&build_wanted(one), outcome.as_ref().ok()?)?))
+        };
+        candidates = wanted.iter().zip(&outcomes).filter_map(recognise).collect();
         let read = wanted.iter().zip(outcomes).map(|(one, outcome)| {
             let value = match outcome {
                 Ok(found) => Ok(Zeroizing::new(found.value)),

@@ -9,7 +9,7 @@ use std::{
     pin::pin,
 };
 
-use futures::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use futures::{StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
 use runtime::follow::Cause;
 use tokio::time::{Instant, timeout_at};
 use types::{Backoff, join_first};
@@ -22,17 +22,22 @@ use super::{
     reload::run_command,
     template::Unfilled,
 };
-use crate::{Failure, Output};
+use crate::{
+    Failure, Output,
+    commands::{candidate::Candidate, edge_reader::EdgeReader},
+};
 
 /// A message names at most this many files.
 const FILES_SHOWN: usize = 10;
 
 pub(super) struct Sets<'a> {
     plan: &'a Plan,
+    edge: &'a EdgeReader,
     sets: Vec<FileSet<'a>>,
     reloads: Vec<Reload<'a>>,
     /// Each command ends with its place in `reloads`.
-    running: FuturesUnordered<BoxFuture<'a, (usize, Result<(), String>)>>,
+    running: FuturesUnordered<LocalBoxFuture<'a, (usize, Result<(), String>)>>,
+    reports: FuturesUnordered<LocalBoxFuture<'a, ()>>,
     passes: u64,
     out: Output,
     is_watching: bool,
@@ -57,6 +62,8 @@ struct Reload<'a> {
     /// The pass that made the command due.
     due_since: Option<u64>,
     is_running: bool,
+    /// The files hold these candidates of rollouts.
+    candidates: Vec<Candidate>,
     problem: Problem,
 }
 
@@ -69,7 +76,7 @@ struct Problem {
 }
 
 impl<'a> Sets<'a> {
-    pub(super) fn new(plan: &'a Plan, out: Output, is_watching: bool) -> Self {
+    pub(super) fn new(plan: &'a Plan, edge: &'a EdgeReader, out: Output, is_watching: bool) -> Self {
         let make_set = |files| FileSet { files, left: Vec::new(), was_skipped: false, problem: Problem::NONE };
         let sets: Vec<_> = plan.group_files().into_iter().map(make_set).collect();
         let mut files: Vec<_> = sets.iter().enumerate().flat_map(|(set, one)| one.files.iter().map(move |file| (*file, set))).collect();
@@ -80,23 +87,49 @@ impl<'a> Sets<'a> {
             match reloads.iter_mut().find(|reload| reload.words == words) {
                 Some(reload) => reload.files.push(target),
                 None => {
-                    reloads.push(Reload { words, files: vec![target], set, due_since: None, is_running: false, problem: Problem::NONE })
+                    let (files, candidates) = (vec![target], Vec::new());
+                    reloads.push(Reload { words, files, set, due_since: None, is_running: false, candidates, problem: Problem::NONE });
                 }
             }
         }
-        Self { plan, sets, reloads, running: FuturesUnordered::new(), passes: 0, out, is_watching }
+        Self { plan, edge, sets, reloads, running: FuturesUnordered::new(), reports: FuturesUnordered::new(), passes: 0, out, is_watching }
     }
 
     /// Makes a pass. It prepares the changed files of all sets, and then renames those of each set that is complete.
-    pub(super) fn write(&mut self, contents: &[Content]) {
+    pub(super) fn write(&mut self, contents: &[Content], candidates: &[Vec<Candidate>]) {
         self.passes += 1;
         let prepared: Vec<_> = (0..self.sets.len()).map(|set| (!self.is_busy(set)).then(|| self.prepare_set(set, contents))).collect();
         for (set, prepared) in prepared.into_iter().enumerate() {
             self.sets[set].was_skipped = prepared.is_none();
             if let Some(prepared) = prepared {
                 self.replace_set(set, prepared);
+                self.note_candidates(set, candidates);
             }
         }
+        for (content, candidates) in contents.iter().zip(candidates) {
+            if content.is_err() {
+                self.report_failure(candidates.clone(), "render cannot make a file of the value".to_owned());
+            }
+        }
+    }
+
+    fn note_candidates(&mut self, set: usize, candidates: &[Vec<Candidate>]) {
+        for reload in self.reloads.iter_mut().filter(|reload| reload.set == set) {
+            let files = self.sets[set].files.iter().filter(|(_, target)| target.on_change == reload.words);
+            reload.candidates = files.flat_map(|(place, _)| &candidates[*place]).cloned().collect();
+        }
+    }
+
+    /// If a report is lost, the next failure repeats it.
+    fn report_failure(&self, candidates: Vec<Candidate>, reason: String) {
+        let (edge, out) = (self.edge, self.out);
+        self.reports.push(Box::pin(async move {
+            for candidate in candidates {
+                if let Err(failure) = candidate.report_failure(edge, &reason).await {
+                    out.warn(&format!("cannot report that the candidate of a rollout has failed: {failure}"));
+                }
+            }
+        }));
     }
 
     /// Tells if a pass is needed although no value and no template has changed.
@@ -119,6 +152,7 @@ impl<'a> Sets<'a> {
             self.reloads[number].due_since = None;
             self.start_due_commands();
         }
+        while self.reports.next().await.is_some() {}
         let failures: Vec<_> = self.problems().filter_map(|problem| problem.failure.take()).collect();
         let message = failures.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
         failures.first().map_or(Ok(()), |first| Err(Failure::with_code(first.code(), message)))
@@ -135,6 +169,7 @@ impl<'a> Sets<'a> {
             tokio::select! {
                 biased;
                 Some((number, ended)) = self.running.next() => self.note_end(number, ended),
+                Some(()) = self.reports.next() => {}
                 done = &mut work => return done,
                 _ = timeout_at(next_retry.unwrap_or(now), std::future::pending::<()>()), if next_retry.is_some() => {}
             }
@@ -214,7 +249,9 @@ impl<'a> Sets<'a> {
         set.left = set.read_access();
         let names = name_files(reload.files.iter().copied());
         if let Err(reason) = ended {
-            return reload.problem.note(Failure::failed(format!("the command of {names} is still due: {reason}")));
+            reload.problem.note(Failure::failed(format!("the command of {names} is still due: {reason}")));
+            let candidates = reload.candidates.clone();
+            return self.report_failure(candidates, reason);
         }
         reload.due_since = None;
         // A marker that cannot be removed only costs another run.

@@ -2,7 +2,7 @@
 
 use std::{collections::hash_map::RandomState, hash::BuildHasher, time::Duration};
 
-use super::{LOOK_EVERY, tree};
+use super::{LOOK_EVERY, tree, trials::Trials};
 use crate::{
     ExecArgs, Failure, Output,
     commands::{
@@ -19,19 +19,16 @@ pub(super) async fn prepare_next(
     following: &mut Following,
     arguments: &ExecArgs,
     held: &[Variable],
+    trials: &mut Trials,
 ) -> Launch {
-    let read_launch = async || {
-        // A job that was suspended with Ctrl-Z must not begin to run again by itself.
-        while tree::is_parent_stopped() {
-            pause(LOOK_EVERY).await;
-        }
-        let launch = Launch::read(edge, arguments, held).await?;
-        launch.check_program(&arguments.command)?;
-        Ok(launch)
-    };
     let mut contested = Vec::new();
     loop {
-        let listed = following.next(async || choose_variables(edge, arguments, held).await).await;
+        let look = async || {
+            trials.exchange_news(edge).await?;
+            choose_variables(edge, arguments, held).await
+        };
+        let mut listed = following.next(look).await;
+        listed.variables.retain(|variable| trials.failed.iter().all(|candidate| candidate.tag != variable.tag));
         listed.contested.iter().filter(|warning| !contested.contains(*warning)).for_each(|warning| out.warn(warning));
         contested = listed.contested;
         let changed = list_changed(held, &listed.variables);
@@ -41,13 +38,56 @@ pub(super) async fn prepare_next(
         let delay = draw_delay(arguments.spread);
         out.say(&format!("new values ({}): the command will be restarted in {} s", changed.join(", "), delay.as_secs()));
         pause(delay).await;
-        if let Ok::<_, Failure>(launch) = read_launch().await {
+        if let Ok(launch) = read_launch(edge, arguments, held, trials).await {
             return launch;
         }
         // A service that runs with old values is better than one that cannot start with the new ones.
         out.warn("the command could not start with its new values, so it continues with the old ones");
-        return following.next(read_launch).await;
+        return keep_reading(edge, following, arguments, held, trials).await;
     }
+}
+
+/// Reports the candidates that the command has died of, and prepares a start without them. The service is down, so there is no delay.
+pub(super) async fn prepare_fallback(
+    out: Output,
+    edge: &EdgeReader,
+    following: &mut Following,
+    arguments: &ExecArgs,
+    held: &[Variable],
+    trials: &mut Trials,
+) -> Launch {
+    if let Err(failure) = trials.exchange_news(edge).await {
+        out.warn(&format!("cannot report the failure, and will keep trying: {failure}"));
+    }
+    match read_launch(edge, arguments, held, trials).await {
+        Ok(launch) => launch,
+        Err(_) => keep_reading(edge, following, arguments, held, trials).await,
+    }
+}
+
+/// Tries until the command can start, and says meanwhile why it cannot.
+async fn keep_reading(
+    edge: &EdgeReader,
+    following: &mut Following,
+    arguments: &ExecArgs,
+    held: &[Variable],
+    trials: &mut Trials,
+) -> Launch {
+    let read = async || {
+        trials.exchange_news(edge).await?;
+        read_launch(edge, arguments, held, trials).await
+    };
+    following.next(read).await
+}
+
+async fn read_launch(edge: &EdgeReader, arguments: &ExecArgs, held: &[Variable], trials: &Trials) -> Result<Launch, Failure> {
+    // A job that was suspended with Ctrl-Z must not begin to run again by itself.
+    while tree::is_parent_stopped() {
+        pause(LOOK_EVERY).await;
+    }
+    let launch = Launch::read(edge, arguments, held, &trials.failed).await?;
+    launch.check_program(&arguments.command)?;
+    Ok(launch)
 }
 
 /// Names the variables that have another value now. New secrets do not count, because the command gets them at its next start.

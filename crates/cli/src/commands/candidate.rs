@@ -1,0 +1,61 @@
+//! A candidate is a new value that a rollout tries at this edge. `exec` and `render` tell the edge when one makes their command fail.
+
+use wire::v1;
+use zeroize::Zeroize;
+
+use super::edge_reader::EdgeReader;
+use crate::Failure;
+
+#[derive(Clone)]
+pub(super) struct Candidate {
+    wanted: v1::Wanted,
+    version: u64,
+    fallback_version: u64,
+    pub(super) tag: u64,
+}
+
+#[derive(PartialEq, Eq)]
+pub(super) enum Standing {
+    OnTrial,
+    Promoted,
+    /// The edge serves another value now.
+    Withdrawn,
+}
+
+impl Candidate {
+    /// Returns none for an ordinary value.
+    pub(super) fn recognise(wanted: &v1::Wanted, found: &v1::Found) -> Option<Self> {
+        let v1::Found { version, fallback_version, tag, .. } = *found;
+        (fallback_version != 0).then(|| Self { wanted: wanted.clone(), version, fallback_version, tag })
+    }
+
+    /// If `wanted` would give this candidate, returns a request for the version that the candidate is to replace.
+    pub(super) fn avoid(&self, wanted: &v1::Wanted) -> Option<v1::Wanted> {
+        (self.wanted == *wanted).then(|| self.select_version(self.fallback_version))
+    }
+
+    /// This reads the value again, so an edge that has restarted learns that the consumer has it.
+    pub(super) async fn ask_standing(&self, edge: &EdgeReader) -> Result<Standing, Failure> {
+        let outcome = edge.get_many(vec![self.wanted.clone()]).await?.pop().transpose();
+        let mut found = outcome.map_err(|error| Failure::for_value(&self.wanted.binding, &error))?.unwrap_or_default();
+        found.value.zeroize();
+        Ok(match found.fallback_version {
+            _ if found.tag != self.tag => Standing::Withdrawn,
+            0 => Standing::Promoted,
+            _ => Standing::OnTrial,
+        })
+    }
+
+    /// Reports the failure if the candidate is still on trial. A repeated report counts once.
+    pub(super) async fn report_failure(&self, edge: &EdgeReader, reason: &str) -> Result<Standing, Failure> {
+        let standing = self.ask_standing(edge).await?;
+        if standing == Standing::OnTrial {
+            edge.report_failure(self.select_version(self.version), reason).await?;
+        }
+        Ok(standing)
+    }
+
+    fn select_version(&self, version: u64) -> v1::Wanted {
+        v1::Wanted { which: Some(v1::wanted::Which::Version(version)), ..self.wanted.clone() }
+    }
+}
