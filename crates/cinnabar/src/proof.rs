@@ -140,7 +140,10 @@ async fn write(operator: &Client, account: &str, before: Position) -> Result<(u6
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {
             // This must be another value. Writing the same one again would make no new version, and prove nothing.
             let value = format!("hello again from every edge, after revision {}", before.revision).into_bytes();
-            let reply = operator.set_value(v1::SetValueRequest { secret: Some(secret(account)), value, ..Default::default() }).await?;
+            // An empty plan overrides the default plan of the store.
+            let plan = Some(v1::RolloutPlan::default());
+            let reply =
+                operator.set_value(v1::SetValueRequest { secret: Some(secret(account)), value, plan, ..Default::default() }).await?;
             Ok((reply.version, position(reply.receipt)?))
         }
         Err(error) => Err(error.into()),

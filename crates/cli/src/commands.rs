@@ -4,6 +4,7 @@ mod accounts;
 mod audit;
 mod authority;
 mod bindings;
+mod candidate;
 mod cluster;
 mod consumers;
 mod contexts;
@@ -27,6 +28,7 @@ mod progress;
 mod readers;
 mod render;
 mod roles;
+mod rollouts;
 mod secret_rows;
 mod secrets;
 mod secrets_store;
@@ -85,6 +87,7 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
         Command::Audit(AuditCommand::Export(arguments)) => audit::export(session, arguments).await,
         Command::Store(command) => stores::run(session, command).await,
         Command::Secret(command) => secrets::run(session, command).await,
+        Command::Rollout(command) => rollouts::run(session, command).await,
         Command::Bind { consumer, binding, store, replace, wait } => {
             let target = bindings::parse_target(session, binding, store)?;
             bindings::bind(session, &consumer, target, replace, wait).await

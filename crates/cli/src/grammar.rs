@@ -12,6 +12,7 @@ mod key;
 mod level;
 mod nodes;
 mod roles;
+mod rollout;
 mod secret;
 mod secrets_store;
 mod snapshot;
@@ -33,6 +34,7 @@ pub use key::{DomainCommand, KeyCommand, KeySettings, RotateCommand, RotateKek, 
 pub use level::{LevelArgs, LevelCommand};
 pub use nodes::{JoinTokenCommand, NodeCommand, NodeKind};
 pub use roles::{Permission, RoleCommand, TokenCommand};
+pub use rollout::{PlanArgs, RolloutCommand, StagingArgs, SteerArgs};
 pub use secret::{FileForm, ImportArgs, SecretCommand, SourceArgs};
 pub use secrets_store::{AliasSecretCommand, AliasStoreCommand, PageArgs, RemoteArgs, SecretArgs, SecretsStoreCommand, ValueArgs};
 pub use snapshot::{FromData, SnapshotCommand, SnapshotRestore, SnapshotSave, SnapshotVerify};
@@ -93,6 +95,9 @@ pub enum Command {
     /// Write, change, copy, roll back and delete secrets, and see who reads them
     #[command(subcommand)]
     Secret(SecretCommand),
+    /// Follow and steer new values that reach the edges in stages
+    #[command(subcommand)]
+    Rollout(RolloutCommand),
     /// Create, change and delete stores, which hold secrets
     #[command(subcommand)]
     Store(StoreCommand),

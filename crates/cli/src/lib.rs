@@ -34,10 +34,10 @@ pub use grammar::{
     BenchCommon, BenchLookup, BenchPropagate, BenchRow, BenchScale, BenchWrite, BindingCommand, CaCommand, Cli, ClusterCommand,
     ClusterInit, Command, ConfigCommand, ConsumerCommand, ConsumerTokenCommand, ContextCommand, ControlArgs, DevArgs, DomainCommand,
     ExecArgs, FileForm, Format, FromData, GatewayCommand, Global, ImportArgs, JoinTokenCommand, KeeperCommand, KeeperPkcs11, KeyCommand,
-    KeySettings, LevelArgs, LevelCommand, LookupArgs, NodeCommand, NodeKind, OnChange, PageArgs, Permission, QuotaCommand, RemoteArgs,
-    RenderArgs, RoleCommand, RotateCommand, RotateKek, RotateRoot, SecretArgs, SecretCommand, SecretsStoreCommand, ServerArgs,
-    SnapshotCommand, SnapshotRestore, SnapshotSave, SnapshotVerify, SourceArgs, StoreCommand, TokenCommand, ValueArgs, WorkerCommand,
-    WorkerRelease, WorkerRun,
+    KeySettings, LevelArgs, LevelCommand, LookupArgs, NodeCommand, NodeKind, OnChange, PageArgs, Permission, PlanArgs, QuotaCommand,
+    RemoteArgs, RenderArgs, RoleCommand, RolloutCommand, RotateCommand, RotateKek, RotateRoot, SecretArgs, SecretCommand,
+    SecretsStoreCommand, ServerArgs, SnapshotCommand, SnapshotRestore, SnapshotSave, SnapshotVerify, SourceArgs, StagingArgs, SteerArgs,
+    StoreCommand, TokenCommand, ValueArgs, WorkerCommand, WorkerRelease, WorkerRun,
 };
 pub use keyboard::Keyboard;
 pub use output::Output;

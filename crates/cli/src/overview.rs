@@ -6,7 +6,7 @@ use clap::Command;
 
 /// Every command belongs to one of these groups.
 const GROUPS: [(&str, &[&str]); 5] = [
-    ("Secrets and who may read them", &["secret", "store", "bind", "unbind", "binding", "consumer", "secrets-store"]),
+    ("Secrets and who may read them", &["secret", "rollout", "store", "bind", "unbind", "binding", "consumer", "secrets-store"]),
     ("Reading, as a service does", &["exec", "render", "get", "watch", "worker", "gateway"]),
     ("People, pipelines and their access", &["context", "login", "whoami", "dashboard", "account", "quota", "role", "token", "audit"]),
     ("The cluster", &["doctor", "status", "fleet", "cluster", "node", "key", "snapshot"]),

@@ -4,6 +4,7 @@
 pub mod audit;
 pub mod audit_file;
 pub mod remedies;
+pub mod rollouts;
 pub mod tree;
 
 use std::time::Duration;

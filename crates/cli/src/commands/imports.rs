@@ -208,7 +208,8 @@ async fn import_entries(session: &Session, client: &Client, arguments: &ImportAr
     let total = known.len() + fresh.len();
     let fresh: Vec<_> = fresh.into_iter().map(|entry| new_secret(entry, arguments)).collect();
     let values = known.iter().map(|entry| new_value(entry, &present[&entry.name])).collect();
-    let calls = write::split_into_calls(&store, fresh.clone(), values);
+    let mut calls = write::split_into_calls(&store, fresh.clone(), values);
+    write::add_plan(&mut calls, &arguments.staging)?;
     if arguments.dry_run || calls.len() > 1 {
         check_quota(client, &store.account, fresh.len(), longest).await?;
     }
@@ -234,7 +235,7 @@ async fn import_entries(session: &Session, client: &Client, arguments: &ImportAr
         session.out.say("--scope is for new secrets. Those that exist keep their scopes, unless the file names others");
     }
     write::warn_if_split(session, &calls);
-    let receipt = write::send_calls(session, client, calls).await?;
+    let receipt = write::send_calls(session, client, calls, arguments.wait).await?;
     session.wait_for_store_if(arguments.wait, client, Some(store), receipt).await
 }
 

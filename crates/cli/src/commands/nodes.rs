@@ -1,4 +1,4 @@
-//! Runs `node`, which lists nodes, manages join tokens, and removes or revokes nodes.
+//! Runs `node`, which lists and labels nodes, manages join tokens, and removes or revokes nodes.
 
 use std::{collections::HashMap, time::Duration};
 
@@ -87,12 +87,26 @@ fn format_labels(labels: HashMap<String, String>) -> Vec<String> {
     labels
 }
 
+fn parse_labels(option: &str, labels: &[String]) -> Result<HashMap<String, String>, Failure> {
+    let split = |label: &String| match label.split_once('=') {
+        Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
+        _ => Err(Failure::usage(format!("{option} takes KEY=VALUE"))),
+    };
+    labels.iter().map(split).collect()
+}
+
 pub(super) async fn run(session: &Session, command: NodeCommand) -> Result<(), Failure> {
     match command {
         NodeCommand::List { former } => list(session, former).await,
         NodeCommand::Remove { unseen_for: Some(unseen_for), dry_run, yes, .. } => remove_unseen(session, unseen_for, dry_run, yes).await,
         NodeCommand::Remove { node, yes, .. } => remove(session, node.unwrap_or_default(), yes).await,
         NodeCommand::Leave { .. } => Err(Failure::failed("this is not an operator command")),
+        NodeCommand::Label { node, labels, remove } => {
+            let set = parse_labels("`node label`", &labels)?;
+            let labelled = session.control()?.label_node(v1::LabelNodeRequest { node, set, remove, ..Default::default() }).await;
+            let labelled = labelled.map_err(|error| fetch::explain_old_node(error, "change labels"))?;
+            print_nodes(session, labelled.node.into_iter().collect())
+        }
         NodeCommand::Token(command) => run_token(session, command).await,
         NodeCommand::Revoke { node, keep_authority, yes } => revoke(session, node, keep_authority, yes).await,
         NodeCommand::Exposure { node } => print_exposure(session, node).await,
@@ -132,10 +146,7 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
     let client = session.control()?;
     match command {
         JoinTokenCommand::Create { role, name, label, domains, uses, expires_in, out } => {
-            let labels = label.iter().map(|label| match label.split_once('=') {
-                Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-                _ => Err(Failure::usage("--label takes KEY=VALUE")),
-            });
+            let labels = parse_labels("--label", &label)?;
             if !domains::are_global(&domains) {
                 // An older control node would ignore the domains, and hand out the keys of `global`. It refuses this call.
                 client.list_domains(v1::ListDomainsRequest {}).await?;
@@ -148,7 +159,7 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
                 }
                 .into(),
                 name: name.unwrap_or_default(),
-                labels: labels.collect::<Result<_, Failure>>()?,
+                labels,
                 uses,
                 expires_in_ms: to_millis(expires_in),
                 request_id: String::new(),

@@ -8,7 +8,7 @@ use wire::v1::{self, secret_edit::Edit};
 use words::{format_time, or_dash};
 
 use super::{
-    Session, deletion, fetch, imports, readers,
+    Session, deletion, fetch, imports, readers, rollouts,
     secret_rows::{self, SecretRow},
     usage,
 };
@@ -43,7 +43,7 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             let created = reply.secrets.into_iter().next().unwrap_or_default();
             print_when_live(session, &client, created, wait, reply.receipt).await
         }
-        SecretCommand::Set { secret, cas, scopes, comment, value, wait } => {
+        SecretCommand::Set { secret, cas, scopes, comment, value, staging, wait } => {
             let reference = session.secret(&secret)?;
             let scopes = (!scopes.is_empty()).then_some(v1::ScopeList { scopes });
             if let Some(list) = &scopes {
@@ -52,9 +52,16 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             let value =
                 value::read_or_generate(&value, &format!("new value of {secret}"), session.global.timeout, |said| session.out.say(said))?;
             let (secret, value) = (Some(reference), value.to_vec());
-            let request = v1::SetValueRequest { secret, value, expect_version: cas, scopes, comment, ..Default::default() };
+            let plan = rollouts::choose_plan(&staging);
+            let stage = rollouts::choose_stage(plan.as_ref());
+            let request = v1::SetValueRequest { secret, value, expect_version: cas, scopes, comment, stage, plan, ..Default::default() };
             let reply = client.set_value(request).await?;
-            print_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
+            let written = reply.secret.unwrap_or_default();
+            let Some(rollout) = reply.rollout else { return print_when_live(session, &client, written, wait, reply.receipt).await };
+            let attended = rollouts::attend(session, &client, (rollout, &written), wait).await;
+            let now = if wait { fetch::secret(&client, session.secret_by_id(&written)?).await.unwrap_or(written) } else { written };
+            SecretRow::from(now).print(session)?;
+            attended
         }
         SecretCommand::Edit { secret, scopes, add_scopes, remove_scopes, comment, expires, rotate_every, wait } => {
             let list = |scopes: Vec<String>| (!scopes.is_empty()).then_some(v1::ScopeList { scopes });

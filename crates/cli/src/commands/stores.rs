@@ -6,7 +6,7 @@ use types::join_first;
 use wire::v1;
 use words::{format_scopes, format_time, some_or_dash, time_or_none};
 
-use super::{Session, deletion, domains, fetch, keys::rotation, usage};
+use super::{Session, deletion, domains, fetch, keys::rotation, rollouts::PlanRow, usage};
 use crate::{Failure, StoreCommand};
 
 /// A question names at most this many edges.
@@ -28,6 +28,7 @@ pub(super) struct StoreRow {
     pub(super) account_id: String,
     pub(super) scopes: Vec<String>,
     pub(super) domain: String,
+    default_plan: Option<PlanRow>,
     pub(super) created: String,
     pub(super) modified: String,
     pub(super) deleted: Option<String>,
@@ -43,6 +44,7 @@ impl From<v1::Store> for StoreRow {
             account_id: store.account_id,
             scopes: store.scopes,
             domain: domains::or_global(store.domain),
+            default_plan: store.default_plan.map(PlanRow::from),
             created: format_time(store.created_ms),
             modified: format_time(store.modified_ms),
             deleted: time_or_none(store.deleted_ms),
@@ -65,6 +67,7 @@ impl StoreRow {
         if !domains::are_global(self.domains()) {
             fields.push(("domain", self.domain.clone()));
         }
+        fields.extend(self.default_plan.as_ref().map(|plan| ("default plan", plan.text.clone())));
         session.out.record(self, &fields)
     }
 

@@ -25,6 +25,17 @@ pub enum NodeCommand {
         #[arg(long)]
         former: bool,
     },
+    /// Change the labels of a node. Stages of rollouts choose edges by them
+    Label {
+        /// The name or number of the node
+        node: String,
+        /// Give the node these labels
+        #[arg(value_name = "KEY=VALUE", required_unless_present = "remove")]
+        labels: Vec<String>,
+        /// Take away the label with this key. May be repeated
+        #[arg(long, value_name = "KEY")]
+        remove: Vec<String>,
+    },
     /// Manage join tokens, with which new nodes join the cluster
     #[command(subcommand)]
     Token(JoinTokenCommand),

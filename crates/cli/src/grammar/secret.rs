@@ -4,6 +4,7 @@ use std::{path::PathBuf, time::Duration};
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 
+use super::rollout::StagingArgs;
 use crate::arguments::parse_duration;
 
 #[derive(Debug, Subcommand)]
@@ -51,7 +52,9 @@ pub enum SecretCommand {
         comment: Option<String>,
         #[command(flatten)]
         value: SourceArgs,
-        /// Wait until the value is live at every edge
+        #[command(flatten)]
+        staging: StagingArgs,
+        /// Wait until the value is live at every edge. A rollout is followed to its end, and the exit code is 1 if it is taken back
         #[arg(long)]
         wait: bool,
     },
@@ -260,7 +263,9 @@ pub struct ImportArgs {
     /// Trust the CA certificates in this file for the API, instead of the system's
     #[arg(long, value_name = "FILE", requires = "from_api")]
     pub ca: Option<PathBuf>,
-    /// Wait until all secrets are live at every edge
+    #[command(flatten)]
+    pub staging: StagingArgs,
+    /// Wait until all secrets are live at every edge. A rollout is followed to its end, and the exit code is 1 if it is taken back
     #[arg(long)]
     pub wait: bool,
 }

@@ -8,7 +8,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use wire::{ErrorKind, v1};
 
 use super::{Action, ImportRow, Session, make_row, print_rows};
-use crate::Failure;
+use crate::{Failure, StagingArgs, commands::rollouts};
 
 /// One call writes at most so many secrets, with so many bytes in their values. Their records then fit into one change set.
 const CALL_SECRETS_MAX: usize = 1000;
@@ -37,6 +37,17 @@ pub(super) fn split_into_calls(store: &v1::StoreRef, fresh: Vec<v1::NewSecret>, 
     calls
 }
 
+/// Gives each call the plan that the options ask for.
+pub(super) fn add_plan(calls: &mut [v1::SetValuesRequest], staging: &StagingArgs) -> Result<(), Failure> {
+    let plan = rollouts::choose_plan(staging);
+    if calls.len() > 1 && rollouts::has_stages(plan.as_ref()) {
+        let most = format!("{CALL_SECRETS_MAX} secrets and {} MiB of values", CALL_BYTES_MAX >> 20);
+        return Err(Failure::usage(format!("one rollout holds at most {most}, so nothing was written: import a smaller file")));
+    }
+    calls.iter_mut().for_each(|call| call.plan.clone_from(&plan));
+    Ok(())
+}
+
 fn count_secrets(call: &v1::SetValuesRequest) -> usize {
     call.create.len() + call.values.len()
 }
@@ -51,21 +62,38 @@ pub(super) fn warn_if_split(session: &Session, calls: &[v1::SetValuesRequest]) {
     }
 }
 
-/// Sends the calls in order, prints what was written, and returns the receipt of the last change.
+/// Sends the calls in order, prints what was written, and returns the receipt of the last change. With `wait`, it follows the
+/// rollouts that they start.
 pub(super) async fn send_calls(
     session: &Session,
     client: &Client,
     calls: Vec<v1::SetValuesRequest>,
+    wait: bool,
 ) -> Result<Option<v1::Receipt>, Failure> {
     let total = calls.iter().map(count_secrets).sum();
-    let mut writer = Writer { session, client, total, rows: Vec::new(), receipt: None, bar: ProgressBar::hidden(), is_one_by_one: false };
+    let mut writer = Writer {
+        session,
+        client,
+        total,
+        rows: Vec::new(),
+        receipt: None,
+        started: Vec::new(),
+        bar: ProgressBar::hidden(),
+        is_one_by_one: false,
+    };
     if calls.len() > 1 {
         writer.show_progress();
     }
     let sent = writer.send_all(calls).await;
     writer.bar.finish_and_clear();
     match sent {
-        Ok(()) => print_rows(session, &writer.rows).map(|()| writer.receipt),
+        Ok(()) => {
+            print_rows(session, &writer.rows)?;
+            for (rollout, secret) in &writer.started {
+                rollouts::attend(session, client, (*rollout, secret), wait).await?;
+            }
+            Ok(writer.receipt)
+        }
         Err(error) => {
             if !writer.rows.is_empty() {
                 let _ = print_rows(session, &writer.rows);
@@ -94,6 +122,8 @@ struct Writer<'a> {
     /// These secrets are written.
     rows: Vec<ImportRow>,
     receipt: Option<v1::Receipt>,
+    /// The id of each rollout that was started, and one of its secrets.
+    started: Vec<(v1::Position, v1::Secret)>,
     bar: ProgressBar,
     /// The cluster has said that it cannot change secrets together.
     is_one_by_one: bool,
@@ -109,11 +139,14 @@ impl Writer<'_> {
             }
             match self.client.set_values(call.clone()).await {
                 Ok(reply) => {
+                    self.started.extend(reply.rollout.zip(reply.secrets.iter().max_by_key(|secret| secret.candidate_version).cloned()));
                     self.note_written(reply.created, Action::Create, None);
                     self.note_written(reply.secrets, Action::Set, reply.receipt);
                 }
                 // A control node that is older than the call does not know it.
-                Err(error) if matches!(error.kind(), ErrorKind::Level | ErrorKind::Unsupported) => {
+                Err(error)
+                    if matches!(error.kind(), ErrorKind::Level | ErrorKind::Unsupported) && !rollouts::has_stages(call.plan.as_ref()) =>
+                {
                     self.begin_one_by_one();
                     self.send_separately(call).await?;
                 }
@@ -134,7 +167,7 @@ impl Writer<'_> {
 
     /// Creates the new secrets with one call, and then sets each value with a call of its own.
     async fn send_separately(&mut self, call: v1::SetValuesRequest) -> Result<(), ClientError> {
-        let v1::SetValuesRequest { store, values, create, .. } = call;
+        let v1::SetValuesRequest { store, values, create, plan, .. } = call;
         if !create.is_empty() {
             let request = v1::CreateSecretsRequest { store: store.clone(), secrets: create, ..Default::default() };
             let reply = self.client.create_secrets(request).await?;
@@ -143,8 +176,10 @@ impl Writer<'_> {
         let v1::StoreRef { account, store } = store.unwrap_or_default();
         for v1::NewValue { secret, value, expect_version, comment, scopes } in values {
             let secret = Some(v1::SecretRef { account: account.clone(), store: store.clone(), secret });
-            let request = v1::SetValueRequest { secret, value, expect_version, comment, scopes, ..Default::default() };
+            let (stage, plan) = (rollouts::choose_stage(plan.as_ref()), plan.clone());
+            let request = v1::SetValueRequest { secret, value, expect_version, comment, scopes, stage, plan, ..Default::default() };
             let reply = self.client.set_value(request).await?;
+            self.started.extend(reply.rollout.zip(reply.secret.clone()));
             self.note_written(vec![reply.secret.unwrap_or_default()], Action::Set, reply.receipt);
         }
         Ok(())

@@ -1,0 +1,224 @@
+//! Runs `rollout`, and follows the rollout that a write has started.
+
+use std::time::Duration;
+
+use client::Client;
+use indicatif::{ProgressBar, ProgressStyle};
+use serde::Serialize;
+use types::{Position, escape_invisible, to_millis};
+use wire::v1::{self, RolloutAction, RolloutState};
+use words::{
+    format_time, non_empty, or_dash,
+    rollouts::{describe_edges, describe_plan, describe_stage, list_stages, name_secrets, name_state},
+    time_or_none,
+};
+
+use super::{Session, fetch};
+use crate::{Failure, PlanArgs, RolloutCommand, StagingArgs, SteerArgs};
+
+const ASK_EVERY: Duration = Duration::from_millis(500);
+
+#[derive(Serialize)]
+struct RolloutRow {
+    id: String,
+    store: String,
+    secrets: Vec<VersionRow>,
+    state: &'static str,
+    reason: Option<String>,
+    stage: u32,
+    plan: PlanRow,
+    edges: u32,
+    reached: Vec<StageRow>,
+    began: String,
+    ended: Option<String>,
+    #[serde(skip)]
+    message: v1::Rollout,
+}
+
+#[derive(Serialize)]
+struct VersionRow {
+    name: String,
+    version: u64,
+}
+
+#[derive(Serialize)]
+struct StageRow {
+    edges: u32,
+    healthy: u32,
+    failed: u32,
+}
+
+#[derive(Serialize)]
+pub(super) struct PlanRow {
+    stages: Vec<String>,
+    soak_ms: u64,
+    failures: u32,
+    silent_edges: u32,
+    #[serde(skip)]
+    pub(super) text: String,
+}
+
+impl From<v1::RolloutPlan> for PlanRow {
+    fn from(plan: v1::RolloutPlan) -> Self {
+        let text = describe_plan(&plan);
+        Self { stages: plan.stages, soak_ms: plan.soak_ms, failures: plan.failures, silent_edges: plan.silent_edges, text }
+    }
+}
+
+impl From<v1::Rollout> for RolloutRow {
+    fn from(rollout: v1::Rollout) -> Self {
+        Self {
+            id: words::format_position(rollout.id),
+            store: rollout.store_name.clone(),
+            secrets: rollout.secrets.iter().map(|secret| VersionRow { name: secret.name.clone(), version: secret.version }).collect(),
+            state: name_state(rollout.state()),
+            reason: non_empty(rollout.reason.clone()),
+            stage: rollout.stage,
+            plan: rollout.plan.clone().unwrap_or_default().into(),
+            edges: rollout.edges,
+            reached: rollout.stages.iter().map(|one| StageRow { edges: one.edges, healthy: one.healthy, failed: one.failed }).collect(),
+            began: format_time(rollout.began_ms),
+            ended: time_or_none(rollout.ended_ms),
+            message: rollout,
+        }
+    }
+}
+
+pub(super) async fn run(session: &Session, command: RolloutCommand) -> Result<(), Failure> {
+    let client = session.control()?;
+    match command {
+        RolloutCommand::List { running } => {
+            let request = v1::ListRolloutsRequest { account: session.account()?, only_running: running };
+            let listed = client.list_rollouts(request).await.map_err(|error| fetch::explain_old_node(error, "know rollouts"))?;
+            let rows: Vec<RolloutRow> = listed.rollouts.into_iter().map(RolloutRow::from).collect();
+            session.out.rows(&["secret", "state", "stage", "began"], &rows, |row| {
+                vec![name_secrets(&row.message), row.state.to_owned(), describe_stage(&row.message), row.began.clone()]
+            })
+        }
+        RolloutCommand::Show { secret, wait } => {
+            let request = v1::ShowRolloutRequest { secret: Some(session.secret(&secret)?), id: None };
+            let rollout = client.show_rollout(request.clone()).await.map_err(|error| fetch::explain_old_node(error, "know rollouts"))?;
+            let rollout =
+                if wait { follow(session, &client, v1::ShowRolloutRequest { id: rollout.id, ..request }).await? } else { rollout };
+            print_rollout(session, rollout.clone())?;
+            if wait { confirm_promotion(session, &client, &rollout).await } else { Ok(()) }
+        }
+        RolloutCommand::Pause(arguments) => steer(session, &client, RolloutAction::Pause, arguments).await,
+        RolloutCommand::Resume(arguments) => steer(session, &client, RolloutAction::Resume, arguments).await,
+        RolloutCommand::Promote(arguments) => steer(session, &client, RolloutAction::Promote, arguments).await,
+        RolloutCommand::Abort(arguments) => steer(session, &client, RolloutAction::Abort, arguments).await,
+        RolloutCommand::Default { store, plan, none } => {
+            let request =
+                v1::SetDefaultPlanRequest { store: Some(session.store(&store)?), plan: Some(build_plan(&plan)), ..Default::default() };
+            client.set_default_plan(request).await.map_err(|error| fetch::explain_old_node(error, "know rollouts"))?;
+            let how = if none { "are current everywhere at once" } else { "are rolled out in stages; `--now` skips them" };
+            session.out.say(&format!("new values in {store} {how}"));
+            Ok(())
+        }
+    }
+}
+
+async fn steer(session: &Session, client: &Client, action: RolloutAction, arguments: SteerArgs) -> Result<(), Failure> {
+    let secret = Some(session.secret(&arguments.secret)?);
+    let request = v1::SteerRolloutRequest { secret, action: action.into(), reason: arguments.reason, ..Default::default() };
+    let reply = client.steer_rollout(request).await.map_err(|error| fetch::explain_old_node(error, "know rollouts"))?;
+    let rollout = reply.rollout.unwrap_or_default();
+    let store = Some(session.store(&rollout.store_id)?);
+    print_rollout(session, rollout)?;
+    session.wait_for_store_if(arguments.wait, client, store, reply.receipt).await
+}
+
+fn print_rollout(session: &Session, rollout: v1::Rollout) -> Result<(), Failure> {
+    let row = RolloutRow::from(rollout);
+    let secrets: Vec<_> = row.secrets.iter().map(|secret| format!("{}/{} v{}", row.store, secret.name, secret.version)).collect();
+    let mut fields = vec![
+        ("secrets", secrets.join(", ")),
+        ("state", row.state.to_owned()),
+        ("reason", or_dash(&row.message.reason)),
+        ("plan", row.plan.text.clone()),
+        ("stage", describe_stage(&row.message)),
+        ("began", row.began.clone()),
+    ];
+    fields.push(row.ended.clone().map_or_else(|| ("reached", describe_edges(&row.message)), |ended| ("ended", ended)));
+    session.out.record(&row, &fields)
+}
+
+fn build_plan(arguments: &PlanArgs) -> v1::RolloutPlan {
+    v1::RolloutPlan {
+        stages: arguments.stages.clone(),
+        soak_ms: arguments.soak.map_or(0, to_millis),
+        failures: arguments.failures.unwrap_or(0),
+        silent_edges: arguments.silent_edges.unwrap_or(0),
+    }
+}
+
+/// Returns the plan that a write sends. Without one, the store's default applies.
+pub(super) fn choose_plan(arguments: &StagingArgs) -> Option<v1::RolloutPlan> {
+    (arguments.now || !arguments.plan.stages.is_empty()).then(|| build_plan(&arguments.plan))
+}
+
+pub(super) fn has_stages(plan: Option<&v1::RolloutPlan>) -> bool {
+    plan.is_some_and(|plan| !plan.stages.is_empty())
+}
+
+/// Returns the field `stage` for a write with this plan. It makes an older control node refuse a plan that it would otherwise ignore.
+pub(super) fn choose_stage(plan: Option<&v1::RolloutPlan>) -> i32 {
+    if has_stages(plan) { v1::Stage::Planned } else { v1::Stage::Unspecified }.into()
+}
+
+/// Says that a write to `secret` has started the rollout `id`. With `wait`, it follows that until the value is live everywhere, or fails.
+pub(super) async fn attend(
+    session: &Session,
+    client: &Client,
+    (id, secret): (v1::Position, &v1::Secret),
+    wait: bool,
+) -> Result<(), Failure> {
+    if !wait {
+        let name = format!("{}/{}", secret.store_name, secret.name);
+        session.out.say(&format!("the new value is being rolled out in stages: `cinnabar rollout show {name} --wait` follows it"));
+        return Ok(());
+    }
+    let ended = follow(session, client, v1::ShowRolloutRequest { secret: Some(session.secret_by_id(secret)?), id: Some(id) }).await?;
+    confirm_promotion(session, client, &ended).await
+}
+
+/// Returns the rollout once it has ended. `--timeout` limits each call and not the whole, because a rollout may take days.
+async fn follow(session: &Session, client: &Client, request: v1::ShowRolloutRequest) -> Result<v1::Rollout, Failure> {
+    let bar = session.out.show_progress(|| {
+        let style = ProgressStyle::with_template("{bar:20} {elapsed} {wide_msg}");
+        ProgressBar::no_length().with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
+    });
+    let mut said = String::new();
+    loop {
+        let rollout = client.show_rollout(request.clone()).await.inspect_err(|_| bar.finish_and_clear())?;
+        if rollout.ended_ms != 0 {
+            bar.finish_and_clear();
+            return Ok(rollout);
+        }
+        let state = if rollout.state() == RolloutState::Waiting { rollout.reason.as_str() } else { name_state(rollout.state()) };
+        let line = format!("stage {}, {}: {}", describe_stage(&rollout), describe_edges(&rollout), escape_invisible(state));
+        bar.set_length(list_stages(&rollout).len() as u64 + 1);
+        bar.set_position(rollout.stage.into());
+        bar.set_message(line.clone());
+        if bar.is_hidden() && line != said {
+            session.out.say(&line);
+            said = line;
+        }
+        #[expect(clippy::disallowed_methods, reason = "a command is never simulated")]
+        tokio::time::sleep(ASK_EVERY).await;
+    }
+}
+
+/// Fails unless the rollout was promoted, and otherwise waits until the edges know that.
+async fn confirm_promotion(session: &Session, client: &Client, rollout: &v1::Rollout) -> Result<(), Failure> {
+    let (name, took) = (name_secrets(rollout), words::format_duration(rollout.ended_ms.saturating_sub(rollout.began_ms)));
+    if rollout.state() != RolloutState::Promoted {
+        let (state, stage, reason) = (name_state(rollout.state()), describe_stage(rollout), escape_invisible(&rollout.reason));
+        return Err(Failure::failed(format!("the new value of {name} was taken back after {took}, at stage {stage}. {state}: {reason}")));
+    }
+    session.out.say(&format!("the new value of {name} was promoted after {took}"));
+    let store = session.store(&rollout.store_id)?;
+    let secret = rollout.secrets.first().map(|secret| secret.id.clone()).unwrap_or_default();
+    let promoted = fetch::secret(client, v1::SecretRef { account: store.account.clone(), store: store.store.clone(), secret }).await?;
+    session.wait_live(client, Some(store), Some(Position::from(promoted.changed.unwrap_or_default()).into())).await
+}
