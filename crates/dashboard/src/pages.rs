@@ -12,6 +12,7 @@ pub(crate) mod import;
 pub(crate) mod live;
 pub(crate) mod members;
 pub(crate) mod quota;
+pub(crate) mod rollouts;
 pub(crate) mod secret;
 pub(crate) mod secret_forms;
 pub(crate) mod secrets;

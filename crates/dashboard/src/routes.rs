@@ -5,8 +5,8 @@ use http::Method;
 
 use crate::{
     pages::{
-        accounts, audit, binding, compare, consumers, deletion, fleet, import, live, members, quota, secret, secret_forms, secrets,
-        services, sign_in, stores, tokens, workers,
+        accounts, audit, binding, compare, consumers, deletion, fleet, import, live, members, quota, rollouts, secret, secret_forms,
+        secrets, services, sign_in, stores, tokens, workers,
     },
     visit::{Answer, Visit},
 };
@@ -49,6 +49,7 @@ macro_rules! list_routes {
 static ROUTES: &[Route] = list_routes! {
     GET "/" => accounts::open_secrets;
     GET "/services" => accounts::open_services;
+    GET "/rollouts" => accounts::open_rollouts;
     GET "/quota" => accounts::open_quota;
     GET "/live" => live::show;
     POST "/sign-out" => sign_in::end;
@@ -76,6 +77,9 @@ static ROUTES: &[Route] = list_routes! {
     POST "/accounts/{account}/stores/{store}/secrets/{secret}/delete" needs "secrets.delete" => deletion::delete;
     POST "/accounts/{account}/stores/{store}/secrets/{secret}/undelete" needs "secrets.undelete" => deletion::undelete;
     POST "/accounts/{account}/stores/{store}/secrets/{secret}/destroy" needs "secrets.destroy" => deletion::destroy;
+
+    GET "/accounts/{account}/rollouts" needs "rollouts.list" => rollouts::list;
+    POST "/accounts/{account}/stores/{store}/secrets/{secret}/rollout" needs "rollouts.steer" => rollouts::steer;
 
     GET "/accounts/{account}/services" needs "consumers.list" => services::list;
     POST "/accounts/{account}/services" needs "consumers.create" => services::create;

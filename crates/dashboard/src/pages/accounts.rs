@@ -22,6 +22,10 @@ pub(crate) async fn open_services(visit: &Visit) -> Answer {
     open(visit, "/services").await
 }
 
+pub(crate) async fn open_rollouts(visit: &Visit) -> Answer {
+    open(visit, "/rollouts").await
+}
+
 pub(crate) async fn open_quota(visit: &Visit) -> Answer {
     open(visit, "/quota").await
 }

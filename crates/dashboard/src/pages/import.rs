@@ -165,5 +165,6 @@ async fn write(visit: &Visit, entries: Vec<Entry>) -> Answer {
             Some(_) => {}
         }
     }
-    finish(&visit.store_url(""), "imported", visit.call(request).await?.receipt)
+    let reply = visit.call(request).await?;
+    finish(&visit.store_url(""), if reply.rollout.is_some() { "imported-staged" } else { "imported" }, reply.receipt)
 }

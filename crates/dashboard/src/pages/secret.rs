@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use wire::v1;
 
-use super::{live, secrets::render_status, services::link_consumer};
+use super::{live, rollouts, secrets::render_status, services::link_consumer};
 use crate::{
     ui::{
         self, Tone,
@@ -24,6 +24,7 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
         visit.call(v1::ListReadersRequest { secret: named() }),
     )?;
     let live = live::describe(visit, secret.changed.unwrap_or_default().into(), Some(visit.store()), 0).await?;
+    let rollout = rollouts::render_card(visit, &secret.id).await?;
     let actions = html! {
         @if visit.may("secrets.delete") { a.button href=(visit.secret_url("/delete")) { "Delete" } }
         @if visit.may("secrets.duplicate") { (render_duplicate(visit, &secret, &store)) }
@@ -53,6 +54,7 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
                 div.hero { p.figure { "Version " (secret.current_version) } (live) }
                 (ui::facts(&facts))
             }
+            (rollout)
             (ui::card("Used by", html! {}, render_usage(visit, &usage, &readers.readers)))
             (ui::card("Versions", history, render_versions(visit, &secret.id, &versions.versions)))
         })

@@ -59,7 +59,9 @@ pub(crate) async fn show_value(visit: &Visit) -> Answer {
     let v1::Secret { id, current_version: current, .. } = visit.call(v1::ShowSecretRequest { secret: Some(visit.secret()) }).await?;
     let command = visit.command(format!("secret set {} --cas {current}", visit.secret_path()));
     let form = Form::new(visit.secret_url("/value"), command).with("id", id).with("expect_version", current);
-    let lead = html! { "It replaces version " (current) " at every edge. You can roll back afterwards." };
+    let plan = visit.call(v1::ShowStoreRequest { store: Some(visit.store()) }).await?.default_plan;
+    let how = plan.map_or_else(|| "at every edge".to_owned(), |plan| format!("in stages ({})", words::rollouts::describe_plan(&plan)));
+    let lead = html! { "It replaces version " (current) " " (how) ". You can roll back afterwards." };
     let page = Page::in_store(visit, "New value").below(visit.secret().secret, visit.secret_url("")).lead(lead);
     page.show(form.card(value_fields(), submit("Save"), &visit.secret_url("")))
 }
@@ -68,7 +70,7 @@ pub(crate) async fn set_value(visit: &Visit) -> Answer {
     let (secret, form) = (visit.secret_in_form(), &visit.form);
     let (value, expect_version, request_id) = (read_value(form)?, form.number("expect_version")?, form.request_id());
     match visit.api.call(v1::SetValueRequest { secret: secret.clone(), value, expect_version, request_id, ..Default::default() }).await {
-        Ok(_) => finish(&visit.secret_url(""), "value", None),
+        Ok(reply) => finish(&visit.secret_url(""), if reply.rollout.is_some() { "staged" } else { "value" }, None),
         Err(error) if error.reason == "version_not_expected" => {
             let current = visit.call(v1::ShowSecretRequest { secret }).await?.current_version;
             let message = format!("Somebody else has made version {current} current since you opened this page. Your value is not saved.");

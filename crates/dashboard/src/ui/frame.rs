@@ -16,6 +16,8 @@ const NOTICES: &[(&str, &str)] = &[
     ("store-deleted", "The store is deleted."),
     ("created", "The secret is saved. Its value will not be shown again."),
     ("value", "The new value is saved. It will not be shown again."),
+    ("staged", "The new value is saved, and reaches the edges in stages. It will not be shown again."),
+    ("imported-staged", "The secrets are imported. New values of existing ones reach the edges in stages."),
     ("saved", "Your changes are saved."),
     ("duplicated", "The copy is created."),
     ("rolled-back", "The earlier version is current again."),
@@ -40,6 +42,7 @@ const NOTICES: &[(&str, &str)] = &[
 pub(crate) enum Section {
     Secrets,
     Services,
+    Rollouts,
     Fleet,
     Audit,
     Access,
@@ -119,6 +122,7 @@ impl<'a> Page<'a> {
         let links = [
             (Section::Secrets, "Secrets", "/", "stores.list"),
             (Section::Services, "Services", "/services", "consumers.list"),
+            (Section::Rollouts, "Rollouts", "/rollouts", "rollouts.list"),
             (Section::Fleet, "Fleet", "/fleet", "fleet.list"),
             (Section::Audit, "Audit", "/audit", "audit.list"),
             (Section::Access, "Access", access, "accounts.show_quota"),
@@ -126,7 +130,7 @@ impl<'a> Page<'a> {
         let is_offered = |path: &str, needs: &str| visit.may_anywhere(needs) && (path != "/quota" || visit.sees_whole_account());
         // Another tab may be in another account, so a page that has one does not rely on the cookie.
         let find_url = |path: &str| match path {
-            "/" | "/services" | "/quota" if visit.account.is_some() => visit.account_url(path.trim_end_matches('/')),
+            "/" | "/services" | "/rollouts" | "/quota" if visit.account.is_some() => visit.account_url(path.trim_end_matches('/')),
             _ => visit.url(path),
         };
         html! {

@@ -1,0 +1,113 @@
+//! The list of an account's rollouts, and the card that shows and steers one on the page of its secret.
+
+use maud::{Markup, html};
+use wire::{
+    ErrorKind,
+    v1::{self, RolloutAction, RolloutState},
+};
+use words::rollouts::{describe_edges, describe_plan, describe_stage, name_secrets, name_state};
+
+use crate::{
+    problem::Problem,
+    ui::{
+        self, Tone,
+        form::{Form, input, submit},
+        frame::{Page, Section},
+    },
+    visit::{Answer, Visit, finish},
+};
+
+/// Each action has its word on the command line, and says what it does.
+const ACTIONS: [(RolloutAction, &str, &str); 4] = [
+    (RolloutAction::Pause, "pause", "The rollout stays at its stage. A failure still ends it."),
+    (RolloutAction::Resume, "resume", "The rollout moves on when its stage is healthy."),
+    (RolloutAction::Promote, "promote", "The new value becomes current at every edge, without the remaining stages."),
+    (RolloutAction::Abort, "abort", "The new value is dropped, and every edge serves the old one."),
+];
+
+pub(crate) async fn list(visit: &Visit) -> Answer {
+    let rollouts = visit.call(v1::ListRolloutsRequest { account: visit.account_id(), only_running: false }).await?.rollouts;
+    let rows = html! {
+        @for rollout in &rollouts {
+            @let first = rollout.secrets.first().map_or("", |secret| secret.name.as_str());
+            tr {
+                td { a href=(visit.url_of_secret(&rollout.store_name, first)) { (name_secrets(rollout)) } }
+                td { (render_state(rollout)) }
+                td { (ui::user_text(&describe_stage(rollout))) }
+                td.wide { (ui::when(rollout.began_ms)) }
+                td.wide { (ui::user_text(&rollout.reason)) }
+            }
+        }
+    };
+    let advice = ui::with_code("`cinnabar secret set STORE/NAME --stages 10%,50%` tries a new value at a few edges first.");
+    Page::new(visit, Section::Rollouts, "Rollouts").command(visit.command("rollout list")).show(html! {
+        div.card #rollouts data-renewed[rollouts.iter().any(|rollout| rollout.ended_ms == 0)] {
+            @if rollouts.is_empty() {
+                (ui::empty("No rollouts yet", advice, html! {}))
+            } @else {
+                (ui::table(&["Secret", "State", "Stage", "~Began", "~Reason"], rows))
+            }
+        }
+    })
+}
+
+/// Shows the newest rollout of the secret in the path, if it has had one.
+pub(crate) async fn render_card(visit: &Visit, secret_id: &str) -> Result<Markup, Problem> {
+    let rollout = match visit.api.call(v1::ShowRolloutRequest { secret: Some(visit.secret()), id: None }).await {
+        Ok(rollout) => rollout,
+        // A node that is older than rollouts may answer.
+        Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Unsupported) => return Ok(Markup::default()),
+        Err(error) => return Err(error.into()),
+    };
+    let is_running = rollout.ended_ms == 0;
+    let needless = if rollout.state() == RolloutState::Paused { RolloutAction::Pause } else { RolloutAction::Resume };
+    let actions = html! {
+        @if is_running && visit.may("rollouts.steer") {
+            @for (_, word, effect) in ACTIONS.iter().filter(|(action, ..)| *action != needless) {
+                @let label = ui::capitalise(word);
+                @let form = Form::new(visit.secret_url("/rollout"), visit.command(format!("rollout {word} {}", visit.secret_path())));
+                @let fields = html! { p { (effect) } (input("Reason", "reason").hint("Optional. It goes into the audit log.")) };
+                (form.with("id", secret_id).with("step", word).dialog((label.as_str(), "small"), &format!("{label} the rollout"), fields, submit(&label)))
+            }
+        }
+    };
+    let versions: Vec<_> = rollout.secrets.iter().map(|secret| format!("{} v{}", secret.name, secret.version)).collect();
+    let facts = [
+        ("State", html! { (render_state(&rollout)) " " (ui::user_text(&rollout.reason)) }),
+        ("New values", ui::chips(&versions, "none")),
+        ("Plan", ui::user_text(&rollout.plan.as_ref().map(describe_plan).unwrap_or_default())),
+        ("Stage", ui::user_text(&describe_stage(&rollout))),
+        if is_running { ("Began", ui::when(rollout.began_ms)) } else { ("Ended", ui::when(rollout.ended_ms)) },
+    ];
+    let reached: u32 = rollout.stages.iter().map(|stage| stage.edges).sum();
+    let body = html! {
+        div #rollout data-renewed[is_running] {
+            @if is_running {
+                div.hero { div.live.warn {
+                    progress value=(reached) max=(rollout.edges.max(1)) aria-label="Edges that serve the new value" {}
+                    span { (describe_edges(&rollout)) }
+                } }
+            }
+            (ui::facts(&facts))
+        }
+    };
+    Ok(ui::card("Rollout", actions, body))
+}
+
+pub(crate) async fn steer(visit: &Visit) -> Answer {
+    let form = &visit.form;
+    let action = ACTIONS.iter().find(|(_, word, _)| *word == form.text("step")).map_or(RolloutAction::Unspecified, |(action, ..)| *action);
+    let (secret, reason, request_id) = (visit.secret_in_form(), form.text("reason"), form.request_id());
+    let reply = visit.call(v1::SteerRolloutRequest { secret, action: action.into(), reason, request_id }).await?;
+    finish(&visit.secret_url(""), "saved", reply.receipt)
+}
+
+fn render_state(rollout: &v1::Rollout) -> Markup {
+    let tone = match rollout.state() {
+        RolloutState::Promoted => Tone::Good,
+        RolloutState::Failed => Tone::Bad,
+        RolloutState::Waiting | RolloutState::Paused => Tone::Warn,
+        _ => Tone::Plain,
+    };
+    ui::badge(tone, ui::capitalise(name_state(rollout.state())))
+}
