@@ -235,6 +235,7 @@ fn pages_show_only_commands_that_are_understood() {
         "nodes.md",
         "operating.md",
         "relays.md",
+        "rollouts.md",
         "setup.md",
         "troubleshooting.md",
     ] {

@@ -14,6 +14,7 @@ mod matrix;
 mod openapi;
 mod recipes;
 mod relays_page;
+mod rollouts_page;
 mod runner;
 mod runtime;
 mod sdks;

@@ -21,6 +21,7 @@ mod replaced;
 mod restore;
 mod revocation;
 mod rolling;
+mod rollouts;
 mod rotation;
 mod survivor;
 mod tree_receipts;

@@ -1,0 +1,122 @@
+//! Rollouts in a cluster of whole processes. The canary `edge-1` reaches the control plane only through a relay.
+
+use std::{fs, process::Command};
+
+use tests::process::{Extra, Fleet, Role, Tier, until};
+use wire::v1::{self, RolloutState};
+
+use super::ground::text;
+
+async fn start(controls: usize) -> Fleet {
+    let mut fleet = Fleet::start_with(controls, 0, Extra { direct: true, ..Extra::default() }).await;
+    fleet.add_to_tree("relay", Tier::Relay, &[]).await;
+    fleet.add_to_tree("edge-1", Tier::Edge, &["relay"]).await;
+    fleet.cli.ok(&["node", "label", "edge-1", "canary=true"]).await;
+    fleet.operator().create_bound("DB", b"old").await;
+    until_read(&fleet, "edge-1", "old").await;
+    fleet
+}
+
+async fn roll_out(fleet: &Fleet, value: &str, stages: &str, soak: &str) {
+    let run = fleet.cli.pipe(value.as_bytes(), &["secret", "set", "default/DB", "--stages", stages, "--soak", soak]).await;
+    assert_eq!(run.code, 0, "{run:?}");
+}
+
+async fn until_read(fleet: &Fleet, edge: &str, value: &str) {
+    until(&format!("{edge} to serve {value}"), async || match fleet.reader(edge).get("DB").await {
+        Ok(found) if found.value == value.as_bytes() => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+}
+
+async fn until_rollout(fleet: &Fleet, state: RolloutState, stage: u32, reason: &str) {
+    let operator = fleet.operator();
+    let request = v1::ShowRolloutRequest { secret: Some(operator.secret("DB")), id: None };
+    until(&format!("the rollout to be {state:?} at stage {stage}: {reason}"), async || {
+        match operator.client.show_rollout(request.clone()).await {
+            Ok(rollout) if (rollout.state(), rollout.stage) == (state, stage) && rollout.reason.contains(reason) => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rollout_survives_a_new_leader_an_outage_a_restore_and_an_edge_that_was_away() {
+    let mut fleet = start(3).await;
+    for edge in ["edge-2", "edge-3"] {
+        fleet.add_to_tree(edge, Tier::Edge, &[]).await;
+        until_read(&fleet, edge, "old").await;
+    }
+    fleet.cli.ok(&["node", "label", "edge-2", "ring=two"]).await;
+    fleet.stop("edge-2").await;
+
+    roll_out(&fleet, "new", "canary=true,ring=two", "500ms").await;
+    until_rollout(&fleet, RolloutState::Waiting, 1, "read").await;
+    let leader = fleet.leader().await;
+    fleet.kill(&leader);
+    until_read(&fleet, "edge-1", "new").await;
+    until_rollout(&fleet, RolloutState::Waiting, 2, "edge-2").await;
+
+    let (archive, config, recovery) =
+        (text(&fleet.folder().join("saved.cbsnap")), text(&fleet.config("control-1")), text(&fleet.recovery_key()));
+    fleet.cli.ok(&["snapshot", "save", &archive]).await;
+    for control in fleet.names(Role::Control) {
+        fleet.kill(&control);
+        fleet.lose_disk(&control);
+    }
+    // Without a control plane, each edge stays where it is, also over a restart.
+    fleet.kill("edge-1");
+    for (edge, value) in [("edge-1", "new"), ("edge-2", "old")] {
+        fleet.launch(edge);
+        until_read(&fleet, edge, value).await;
+    }
+    assert_eq!(fleet.reader("edge-3").get("DB").await.unwrap().value, b"old");
+
+    fleet.cli.ok(&["snapshot", "restore", &archive, "--config", &config, "--recovery-key-file", &recovery]).await;
+    fleet.start_node("control-1").await;
+    until_read(&fleet, "edge-2", "new").await;
+    until_rollout(&fleet, RolloutState::Promoted, 2, "").await;
+    until_read(&fleet, "edge-3", "new").await;
+}
+
+/// Returns the status of the answer.
+fn post_failure(fleet: &Fleet, consumer: &str) -> String {
+    let url = format!("http://edge/v1/accounts/{}/consumers/worker/{consumer}/secrets/DB?failure=login+refused", Fleet::ACCOUNT);
+    let mut curl = Command::new("curl");
+    curl.args(["--silent", "--request", "POST", "--output", "/dev/null", "--write-out", "%{http_code}", "--unix-socket"]);
+    String::from_utf8(curl.arg(fleet.socket("edge-1")).arg(url).output().unwrap().stdout).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failures_of_exec_render_and_other_programs_take_the_value_back() {
+    let mut fleet = start(1).await;
+    let socket = text(&fleet.socket("edge-1"));
+    let exec = |script| ["exec", "worker/web", "--edge", socket.as_str(), "--on-change", "restart", "--", "/bin/sh", "-c", script];
+    fleet.cli.ok(&["consumer", "create", "worker/idle"]).await;
+    fleet.cli.ok(&["bind", "worker/idle", "DB=default/DB"]).await;
+
+    // The command gets the old value back while its edge is cut off, and the failure arrives afterwards.
+    roll_out(&fleet, "first", "canary=true", "1h").await;
+    until_read(&fleet, "edge-1", "first").await;
+    fleet.kill("relay");
+    assert_eq!(fleet.cli.expect(3, &exec("echo $DB; exit 3")).await.stdout, "first\nold\n");
+    fleet.start_node("relay").await;
+    until_rollout(&fleet, RolloutState::Failed, 1, "exit code 3").await;
+    until_read(&fleet, "edge-1", "old").await;
+    assert_eq!(fleet.cli.expect(3, &exec("echo $DB; exit 3")).await.stdout, "old\n");
+
+    roll_out(&fleet, "second", "canary=true", "1h").await;
+    until_read(&fleet, "edge-1", "second").await;
+    let plan = fleet.folder().join("render.toml");
+    let file = format!("[[file]]\npath = {:?}\nsecret = 'DB'\non_change = ['/bin/false']\n", fleet.folder().join("db"));
+    fs::write(&plan, format!("consumer = 'worker/web'\nedge = {socket:?}\n{file}")).unwrap();
+    fleet.cli.expect(1, &["render", &text(&plan)]).await;
+    until_rollout(&fleet, RolloutState::Failed, 1, "/bin/false failed").await;
+
+    roll_out(&fleet, "third", "canary=true", "1h").await;
+    until_read(&fleet, "edge-1", "third").await;
+    assert_eq!([post_failure(&fleet, "idle"), post_failure(&fleet, "web")], ["409", "204"]);
+    until_rollout(&fleet, RolloutState::Failed, 1, "login refused").await;
+}
