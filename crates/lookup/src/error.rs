@@ -89,6 +89,11 @@ pub enum LookupError {
         secret: Option<SecretName>,
         wanted: VersionChoice,
     },
+    /// A failure was reported for a value that the caller has not got here as a candidate.
+    #[error(
+        "the failure was not recorded, because this node has not served this consumer that version as the candidate of a running rollout"
+    )]
+    NoCandidateServed,
     /// The consumer may read more secrets than a list can have.
     #[error(
         "{consumer} may read more than {max} secrets, the most that a list can have: ask for each secret by its name, or bind single secrets instead of whole stores"
@@ -165,6 +170,7 @@ impl LookupError {
             Self::ScopeNotAllowed { .. } => ErrorKind::ScopeNotAllowed,
             Self::Deleted { .. } | Self::NoSuchSecret { .. } | Self::NoSuchVersion { .. } => ErrorKind::Absent,
             Self::NotSynced | Self::BehindPosition { .. } => ErrorKind::NotSynced,
+            Self::NoCandidateServed => ErrorKind::Precondition,
             Self::TooStale { .. } => ErrorKind::TooStale,
             Self::TooManyNames { .. } => ErrorKind::TooLarge,
             Self::KeyMissing { .. } | Self::Unreadable | Self::NodeRevoked | Self::OnlyRelay | Self::Stopping | Self::ConnectionOld => {

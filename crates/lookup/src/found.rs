@@ -9,6 +9,8 @@ use crate::Age;
 pub struct OpenedValue {
     pub value: Plaintext,
     pub version: Version,
+    /// If the value is the candidate of a rollout, this is the version that it is to replace.
+    pub fallback: Option<Version>,
     /// The position of the state that had the value.
     pub position: Position,
     pub age: Age,

@@ -30,6 +30,7 @@ mod prepare;
 mod prepared;
 mod served;
 mod serving;
+mod trials;
 mod watch;
 #[cfg(any(test, feature = "sim"))]
 pub mod world;

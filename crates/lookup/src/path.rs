@@ -196,7 +196,7 @@ impl Lookup {
         let Allowed { prepared, position, age } = allowed;
         let value = self.count_opened(prepared, prepared.value.open())?;
         let (version, tag, secret) = (prepared.version, prepared.tag, prepared.read.secret);
-        Ok(OpenedValue { value, version, position: *position, age: *age, tag, secret })
+        Ok(OpenedValue { value, version, fallback: prepared.fallback, position: *position, age: *age, tag, secret })
     }
 
     /// Opens the value straight into a reply. `target` must be as long as [`Allowed::value_bytes`].
@@ -292,6 +292,21 @@ impl Lookup {
         Ok((permitted.id, version, permitted.view.position().generation, value.into()))
     }
 
+    /// Notes that the candidate which `wanted` selects has failed. The edge reports that to the control plane.
+    ///
+    /// # Errors
+    /// Returns the errors of a lookup, or [`LookupError::NoCandidateServed`].
+    pub fn report_failure(&self, caller: &Caller, wanted: &LookupTarget, reason: &str) -> Result<(), LookupError> {
+        let (view, query) = (self.serving.view(), Query { caller, wanted, freshness: FreshnessTarget::default() });
+        let permitted = check_permission(&self.serving, require_view(&self.serving, view.as_deref(), &query)?, &query)?;
+        let rollout = match choose_version(&permitted, wanted) {
+            // The candidate may have been dropped a moment ago.
+            Err(LookupError::NoSuchVersion { .. }) => None,
+            chosen => chosen?.rollout,
+        };
+        self.serving.trials.note_failure(rollout.ok_or(LookupError::NoCandidateServed)?, permitted.reader, reason)
+    }
+
     /// Runs `work` on a thread that may block, with permits for `values` reads. If the caller gives up, the work still runs to its end.
     async fn run_blocking<T: Send + 'static>(
         self: &Arc<Self>,
@@ -333,6 +348,7 @@ impl Allowed {
     #[inline]
     pub fn describe(&self, reply: &mut v1::Found) {
         reply.version = self.prepared.version.get();
+        reply.fallback_version = self.prepared.fallback.map_or(0, Version::get);
         reply.position = Some(self.position.into());
         reply.age_ms = self.age.millis();
         reply.tag = self.prepared.tag.0;

@@ -54,13 +54,17 @@ pub(crate) fn prepare(serving: &Serving, view: &View, query: &Query<'_>, disk: D
     let removals = serving.keys().removals();
     let (decided, basis) = view.state.with_basis(|| {
         let permitted = check_permission(serving, view, query)?;
-        let Chosen { version, value_id, .. } = choose_version(&permitted, wanted)?;
-        let Some((record, dek)) = read_sealed(&permitted, value_id, disk)? else { return Ok(None) };
+        let chosen = choose_version(&permitted, wanted)?;
+        let Some((record, dek)) = read_sealed(&permitted, chosen.value_id, disk)? else { return Ok(None) };
         check_domain(view, &record)?;
-        let value = unlock_key(serving, &permitted, value_id, record, &dek)?;
-        Ok::<_, LookupError>(Some((permitted, version, value_id, value, caller.expires(&view.state)?)))
+        let value = unlock_key(serving, &permitted, chosen.value_id, record, &dek)?;
+        Ok::<_, LookupError>(Some((permitted, chosen, value, caller.expires(&view.state)?)))
     });
-    let Some((Permitted { reader, store, id, .. }, version, value_id, value, expires)) = decided? else { return Ok(None) };
+    let Some((Permitted { reader, store, id, secret, .. }, chosen, value, expires)) = decided? else { return Ok(None) };
+    let Chosen { version, value_id, rollout } = chosen;
+    if let Some(rollout) = rollout {
+        serving.trials.note_served(rollout, &reader, serving.clock().monotonic());
+    }
     let read = ReadBy { store, secret: id, reader, noted: AtomicU64::new(0) };
     Ok(Some(Prepared {
         caller: caller.clone(),
@@ -70,6 +74,7 @@ pub(crate) fn prepare(serving: &Serving, view: &View, query: &Query<'_>, disk: D
         expires,
         read,
         version,
+        fallback: rollout.map(|_| secret.current),
         tag: value_id.into(),
         value,
         used: AtomicBool::new(true),
@@ -79,7 +84,7 @@ pub(crate) fn prepare(serving: &Serving, view: &View, query: &Query<'_>, disk: D
 /// A secret that the caller may read, and the state that was checked for that.
 pub(crate) struct Permitted<'a> {
     pub(crate) view: &'a View,
-    reader: ConsumerRef,
+    pub(crate) reader: ConsumerRef,
     store: StoreId,
     pub(crate) id: SecretId,
     secret: SecretRecord,

@@ -50,6 +50,8 @@ pub(crate) struct Prepared {
     pub(crate) expires: Option<UnixMillis>,
     pub(crate) read: ReadBy,
     pub(crate) version: Version,
+    /// The version that the value is to replace, if it is the candidate of a rollout.
+    pub(crate) fallback: Option<Version>,
     pub(crate) tag: Tag,
     pub(crate) value: ReadyValue,
     /// A lookup has used this entry since another entry last competed for its slot.

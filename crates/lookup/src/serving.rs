@@ -25,6 +25,7 @@ use types::{NodeId, Position, UnixMillis};
 use crate::{
     Age, Checkpoint,
     prepared::{PreparedLookups, SWEEP_EVERY},
+    trials::Trials,
 };
 
 /// This limit applies while the state has no settings record. A new cluster starts with the same value.
@@ -60,6 +61,7 @@ pub struct Serving {
     view: ArcSwapOption<View>,
     checkpoint: ArcSwapOption<Checkpoint>,
     prepared: PreparedLookups,
+    pub(crate) trials: Trials,
     /// Set once the chain says that this node is revoked.
     revoked: AtomicBool,
     /// The position that readers see, or none before the first state. It wakes the tasks that wait for a position.
@@ -76,6 +78,7 @@ impl Serving {
             view: ArcSwapOption::empty(),
             checkpoint: ArcSwapOption::empty(),
             prepared: PreparedLookups::default(),
+            trials: Trials::default(),
             revoked: AtomicBool::new(false),
             position: watch::Sender::new(None),
         }

@@ -22,6 +22,7 @@ const ADVICE: &[(&[&str], &str)] = &[
     (&["version_not_expected"], "Check it with `cinnabar secret show STORE/{secret}`."),
     (&["scope_missing"], "Allow this and keep the current scopes: `cinnabar secret edit STORE/{secret} --add-scope {scope}`"),
     (&[reason::SCOPE_NEEDED], "Allow this and keep the current scopes: `cinnabar secret edit {store}/{secret} --add-scope {scope}`"),
+    (&["no_edge_with_label"], "`cinnabar node label NODE {label}` gives it to an edge, and `cinnabar node list` shows the labels."),
     (&["no_consumer"], "`cinnabar consumer create {consumer}` makes it."),
     (&["binding_exists"], "`cinnabar bind --replace` moves the variable without a gap."),
 

@@ -122,7 +122,8 @@ async fn steer(session: &Session, client: &Client, action: RolloutAction, argume
     let secret = Some(session.secret(&arguments.secret)?);
     let request = v1::SteerRolloutRequest { secret, action: action.into(), reason: arguments.reason, ..Default::default() };
     let reply = client.steer_rollout(request).await.map_err(|error| fetch::explain_old_node(error, "know rollouts"))?;
-    let rollout = reply.rollout.unwrap_or_default();
+    // The answer to a repeated request has only the receipt.
+    let Some(rollout) = reply.rollout else { return session.wait_if(arguments.wait, client, reply.receipt).await };
     let store = Some(session.store(&rollout.store_id)?);
     print_rollout(session, rollout)?;
     session.wait_for_store_if(arguments.wait, client, store, reply.receipt).await
