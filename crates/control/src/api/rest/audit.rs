@@ -315,6 +315,9 @@ fn command_event(entry: &AuditEntry) -> Event<'_> {
     if let Some(request) = entry.request {
         say("request_id", json!(request.to_string()));
     }
+    if let Some(detail) = entry.detail.as_ref().filter(|detail| !detail.rollouts.is_empty()) {
+        say("rollouts", json!(detail.rollouts.iter().map(crate::operations::rollouts::wording::describe_event).collect::<Vec<_>>()));
+    }
     let done = match &entry.outcome {
         AuditOutcome::Done { .. } | AuditOutcome::Noted { .. } => true,
         AuditOutcome::Refused(refusal) => {
