@@ -30,8 +30,7 @@
 //!
 //! **Failure**: a [`Fault`] is input that a follower refuses; it drops the stream and syncs again. A [`FeedError`] stops an operation.
 //!
-//! **Not built**: staged rollouts, edges that hold a part of the state, and threshold signatures over batches. The formats have room for
-//! them.
+//! **Not built**: edges that hold a part of the state, and threshold signatures over batches. The formats have room for them.
 
 mod acks;
 mod blocking;
