@@ -5,5 +5,6 @@ mod large;
 mod lookups;
 mod mutations;
 mod prepared;
+mod stages;
 mod stress;
 mod watches;

@@ -23,6 +23,7 @@ mod rates;
 mod requests;
 mod rest;
 mod rest_bindings;
+mod rollouts;
 mod rotation;
 mod search;
 mod snapshots;

@@ -11,7 +11,7 @@ fn watch(world: &World) -> Watch {
 }
 
 /// Returns what the watch reports now, or none if it waits.
-fn told(watch: &mut Watch) -> Option<Result<(String, u64), LookupError>> {
+pub(super) fn told(watch: &mut Watch) -> Option<Result<(String, u64), LookupError>> {
     let next: &mut (dyn Future<Output = Result<OpenedValue, LookupError>> + Unpin) = &mut pin!(watch.next());
     match next.poll_unpin(&mut std::task::Context::from_waker(noop_waker_ref())) {
         Poll::Ready(answer) => Some(opened(answer)),

@@ -74,6 +74,7 @@ prop_compose! {
     ) -> TypedKey {
         let (account, store, secret) = (AccountId::from_bytes(one), StoreId::from_bytes(one), SecretId::from_bytes(two));
         let (dek, token, domain, epoch) = (DekId::from_bytes(two), TokenId::from_bytes(two), KeyDomain::new(domain).unwrap(), KekEpoch::new(small));
+        let rollout = Position::new(types::Generation::new(small % 3), types::Revision::new(large));
         let home = (small % 4 > 0).then_some(account);
         let member = MemberRef { account: home, name: PrincipalName::new(format!("{name}@a")).unwrap() };
         let binding = || BindingName::new(name.replace('-', "_")).unwrap();
@@ -103,6 +104,11 @@ prop_compose! {
             Keyspace::FormerNode => TypedKey::FormerNode { node: NodeId::new(large) },
             Keyspace::Departures => TypedKey::Departures { domain, epoch },
             Keyspace::LastRevoked => TypedKey::LastRevoked { domain },
+            Keyspace::Staged => TypedKey::Staged { secret },
+            Keyspace::Rollout => TypedKey::Rollout { account, rollout },
+            Keyspace::EndedRollout => TypedKey::EndedRollout { account, rollout },
+            Keyspace::Trial => TypedKey::Trial { rollout, node: NodeId::new(large) },
+            Keyspace::DefaultPlan => TypedKey::DefaultPlan { store },
             Keyspace::StoreDomain => TypedKey::StoreDomain { store },
             Keyspace::AccountDomain => TypedKey::AccountDomain { account },
             Keyspace::CurrentDeks => TypedKey::CurrentDeks { account, domain },

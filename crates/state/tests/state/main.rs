@@ -9,5 +9,6 @@ mod generations;
 mod mutations;
 mod properties;
 mod refused;
+mod rollouts;
 mod scripts;
 mod world;

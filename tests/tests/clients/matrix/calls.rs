@@ -175,6 +175,16 @@ fn secrets() -> Vec<Call> {
             let promote = v1::PointerMove::Promote.into();
             v1::MovePointerRequest { secret: tenant.secret(), r#move: promote, ..Default::default() }.encode_to_vec()
         }),
+        call("Rollouts.List", |tenant, _| v1::ListRolloutsRequest { account: tenant.account.clone(), only_running: false }.encode_to_vec()),
+        // These two are refused, because the secret has no rollout.
+        call("Rollouts.Show", |tenant, _| v1::ShowRolloutRequest { secret: tenant.secret(), id: None }.encode_to_vec()),
+        call("Rollouts.Steer", |tenant, _| {
+            let action = v1::RolloutAction::Pause.into();
+            v1::SteerRolloutRequest { secret: tenant.secret(), action, ..Default::default() }.encode_to_vec()
+        }),
+        call("Rollouts.SetDefault", |tenant, _| {
+            v1::SetDefaultPlanRequest { store: tenant.store(), plan: Some(Default::default()), ..Default::default() }.encode_to_vec()
+        }),
     ]
 }
 
@@ -309,6 +319,9 @@ fn cluster() -> Vec<Call> {
         call("Nodes.ListJoinTokens", |_, _| v1::ListJoinTokensRequest::default().encode_to_vec()),
         call("Nodes.RevokeJoinToken", |_, _| v1::RevokeJoinTokenRequest { token_id: "0".repeat(32), ..Default::default() }.encode_to_vec()),
         call("Nodes.Revoke", |_, _| v1::RevokeNodeRequest { node: NONE.into(), ..Default::default() }.encode_to_vec()),
+        call("Nodes.Label", |_, _| {
+            v1::LabelNodeRequest { node: NONE.into(), remove: vec![NONE.into()], ..Default::default() }.encode_to_vec()
+        }),
         call("Nodes.Remove", |_, _| v1::RemoveNodeRequest { node: NONE.into(), ..Default::default() }.encode_to_vec()),
         call("Nodes.RemoveUnseen", |_, _| v1::RemoveUnseenNodesRequest { unseen_for_ms: 3_600_000, dry_run: true }.encode_to_vec()),
         call("Nodes.Exposure", |_, _| v1::ExposureRequest { node: NONE.into(), page: None }.encode_to_vec()),

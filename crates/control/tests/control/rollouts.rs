@@ -1,0 +1,98 @@
+//! The calls and the leader's job for rollouts. The crate `state` tests their rules. The edges here never connect, and only report.
+
+use client::Client;
+use types::AccountId;
+use wire::{
+    ErrorKind,
+    internal::{self, reads_client::ReadsClient},
+    v1::{self, RolloutAction, RolloutState},
+};
+
+use crate::harness::{ACCOUNT, Cluster, create, item, refused, secret, set, show, store, until, with_store};
+
+fn plan(stages: &[&str]) -> Option<v1::RolloutPlan> {
+    Some(v1::RolloutPlan { stages: stages.iter().map(|stage| (*stage).to_owned()).collect(), soak_ms: 1, ..Default::default() })
+}
+
+async fn wait_for(client: &Client, stage: u32, state: RolloutState) -> v1::Rollout {
+    until("the rollout gets there", async || {
+        let shown = client.show_rollout(v1::ShowRolloutRequest { secret: secret("A"), id: None }).await.ok();
+        shown.filter(|shown| (shown.stage, shown.state()) == (stage, state))
+    })
+    .await
+}
+
+/// Reports as an edge does. The control node may not have applied the stage yet, so this is repeated until the rollout has moved on.
+async fn report_until_taken(cluster: &Cluster, at: u64, edges: &[u64], trial: internal::TrialReport) {
+    let client = cluster.client(&[at]);
+    until("the reports take effect", async || {
+        for edge in edges {
+            let report = internal::TrialsReport { trials: vec![trial.clone()] };
+            ReadsClient::new(cluster.channel(*edge, at)).report_trials(report).await.ok()?;
+        }
+        let shown = client.show_rollout(v1::ShowRolloutRequest { secret: secret("A"), id: None }).await.ok()?;
+        (shown.stage != trial.stage || shown.ended_ms > 0).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn rollout_waits_for_reports_goes_on_under_another_leader_and_is_taken_back_on_a_failure() {
+    let cluster = Cluster::new(3).await;
+    cluster.register_edges(&[101, 102]).await;
+    let mut nodes = cluster.three().await;
+    let client = cluster.client(&[2, 3]);
+    let account: AccountId = with_store(&client).await.account_id.parse().unwrap();
+    client.create_secrets(create(vec![item("A", "one")])).await.unwrap();
+    let labels = [("canary".to_owned(), "true".to_owned())].into();
+    client.label_node(v1::LabelNodeRequest { node: "edge-101".into(), set: labels, ..Default::default() }).await.unwrap();
+    let trial = |id: v1::Position, stage| internal::TrialReport {
+        account_id: account.as_bytes().to_vec().into(),
+        rollout: Some(types::Position::from(id).into()),
+        stage,
+        healthy: true,
+        failure: None,
+    };
+
+    let staged = |stages: &[&str]| v1::SetValueRequest { stage: v1::Stage::Planned.into(), plan: plan(stages), ..set("A", "two") };
+    refused(client.set_value(staged(&["half"])).await, ErrorKind::InvalidArgument);
+    refused(client.set_value(v1::SetValueRequest { stage: 0, ..staged(&["50%"]) }).await, ErrorKind::InvalidArgument);
+    let reply = client.set_value(staged(&["canary=true", "100%"])).await.unwrap();
+    assert_eq!((reply.version, reply.secret.unwrap().current_version), (2, 1));
+    assert!(wait_for(&client, 1, RolloutState::Waiting).await.reason.contains("edge-101"));
+    report_until_taken(&cluster, 2, &[101], trial(reply.rollout.unwrap(), 1)).await;
+    nodes.remove(0).stop().await;
+    report_until_taken(&cluster, 3, &[101, 102], trial(reply.rollout.unwrap(), 2)).await;
+    wait_for(&client, 2, RolloutState::Promoted).await;
+
+    // REST sends its writes like this one, without a plan.
+    client
+        .set_default_plan(v1::SetDefaultPlanRequest { store: store("default"), plan: plan(&["100%"]), ..Default::default() })
+        .await
+        .unwrap();
+    let id = client.set_value(set("A", "wrong")).await.unwrap().rollout.unwrap();
+    let failure = Some(internal::TrialFailure { consumer_kind: 0, consumer_name: "web".into(), reason: "exit code 3".into() });
+    report_until_taken(&cluster, 2, &[102], internal::TrialReport { healthy: false, failure, ..trial(id, 1) }).await;
+    let reason = wait_for(&client, 1, RolloutState::Failed).await.reason;
+    assert!(reason.ends_with("web failed at edge-102: exit code 3"), "{reason}");
+    let filter = Some(v1::AuditFilter { actions: vec!["step-rollout".into()], ..Default::default() });
+    until("the audit log has the reason", async || {
+        let entries = client.list_audit(v1::ListAuditRequest { filter: filter.clone(), ..Default::default() }).await.ok()?.entries;
+        entries.into_iter().flat_map(|entry| entry.target.unwrap().rollouts).find(|text| text.ends_with(&reason))
+    })
+    .await;
+
+    let abort = || v1::SteerRolloutRequest { secret: secret("A"), action: RolloutAction::Abort.into(), ..Default::default() };
+    refused(client.steer_rollout(abort()).await, ErrorKind::Precondition);
+    client.set_value(set("A", "doubtful")).await.unwrap();
+    assert_eq!(client.steer_rollout(abort()).await.unwrap().rollout.unwrap().state(), RolloutState::Aborted);
+    client.set_value(set("A", "doubtful")).await.unwrap();
+    let same = client.set_value(v1::SetValueRequest { plan: Some(v1::RolloutPlan::default()), ..set("A", "two") }).await.unwrap();
+    assert_eq!((same.version, show(&client, "A").await.unwrap().candidate_version), (2, 0), "the old value overtakes, too");
+    let listed = client.list_rollouts(v1::ListRolloutsRequest { account: ACCOUNT.into(), only_running: false }).await.unwrap().rollouts;
+    let states: Vec<_> = listed.iter().map(v1::Rollout::state).collect();
+    assert_eq!(states, [RolloutState::Overtaken, RolloutState::Aborted, RolloutState::Failed, RolloutState::Promoted]);
+    for node in nodes {
+        node.stop().await;
+    }
+}

@@ -1,0 +1,70 @@
+use std::sync::Arc;
+
+use state::{
+    TypedKey,
+    record::{NodeRecord, NodeRole, Reach, ReachedStage, StagedRecord},
+};
+use types::{FeatureLevel, NodeId, Version};
+
+use super::watches::told;
+use crate::{Lookup, LookupTarget, ReaderTable, Serving, VersionChoice, Watch, world::*};
+
+const EDGE: NodeId = NodeId::new(7);
+
+fn label_edge(world: &mut World, canary: &str) {
+    let record = NodeRecord {
+        name: "edge-7".parse().unwrap(),
+        role: NodeRole::Edge,
+        public_key: Vec::new(),
+        envelope_key: Vec::new(),
+        labels: [("canary".to_owned(), canary.to_owned())].into(),
+        address: None,
+        feature_level: FeatureLevel::new(8),
+        created: START,
+        revoked: None,
+    };
+    world.put(TypedKey::Node { node: EDGE }, record.encode());
+}
+
+fn stage(world: &mut World, stages: &[ReachedStage]) {
+    let (secret, version) = (world.first(), Version::new(2));
+    let reach = Reach { domain: domain(), seed: secret, stages: stages.to_vec() };
+    world.put(
+        TypedKey::Staged { secret },
+        StagedRecord { account: ACCOUNT, store: STORE, rollout: at(2), version, soak_ms: 1, reach }.encode(),
+    );
+}
+
+#[test]
+fn kept_lookups_lists_and_watches_have_the_candidate_only_while_a_stage_has_their_edge() {
+    let mut world = World::new();
+    world.serving = Arc::new(Serving::new(world.clock.clone(), world.serving.keys().clone()).for_edge(EDGE));
+    world.lookup = Arc::new(Lookup::new(world.serving.clone(), Arc::new(ReaderTable::new(100)), &"edge-7".parse().unwrap()));
+    world.checkpoint();
+    let (secret, caller) = (world.first(), certified("worker/web"));
+    let candidate = world.set(secret, "second");
+    world.edit(secret, |record| (record.current, record.previous, record.candidate) = (Version::new(1), None, Some(candidate)));
+    let mut watch = Watch::new(world.lookup.clone(), caller.clone(), wanted("API_KEY"), unbounded());
+    let mut expect_change_to = |world: &mut World, value: &str, version: u64| {
+        world.publish();
+        let current = Ok((value.to_owned(), version));
+        assert_eq!((world.get(), told(&mut watch)), (current.clone(), Some(current)));
+        assert_eq!(world.lookup.list(&caller, unbounded()).unwrap().bound[0].version.get(), version);
+        for which in [VersionChoice::Exact(candidate), VersionChoice::Previous] {
+            assert_eq!(world.lookup.get(&caller, &LookupTarget { which, ..wanted("API_KEY") }, unbounded()).is_ok(), version == 2);
+        }
+    };
+
+    let canary = ReachedStage::Label { key: "canary".into(), value: "true".into() };
+    label_edge(&mut world, "false");
+    stage(&mut world, std::slice::from_ref(&canary));
+    expect_change_to(&mut world, "first", 1);
+    label_edge(&mut world, "true");
+    expect_change_to(&mut world, "second", 2);
+    label_edge(&mut world, "false");
+    expect_change_to(&mut world, "first", 1);
+    stage(&mut world, &[canary, ReachedStage::Places { last: u64::MAX }]);
+    expect_change_to(&mut world, "second", 2);
+    world.remove(TypedKey::Staged { secret });
+    expect_change_to(&mut world, "first", 1);
+}

@@ -1,0 +1,253 @@
+//! The rules of rollouts, on a fleet of ten edges. The edge 2 has the label `canary=true`, and the secrets `CERT` and `KEY` change together.
+
+use std::collections::BTreeSet;
+
+use state::{
+    Applied, AuditEntry, CommandBody, FEATURE_LEVEL_MAX, Keyspace, NewEpoch, NewValue, PointerMove, Principal, ReplyBody, RolloutAction,
+    RolloutStep, SealedInput, Stage, Trial,
+    record::{NodeRole, PlanStage, RolloutEnd, RolloutEvent, RolloutPlan, TrialOutcome},
+};
+use types::{ConsumerRef, KekEpoch, NodeId, Position, UnixMillis, Version};
+
+use crate::world::{World, account, dek, envelope, init, new_dek, new_node, new_secret, sealed, secret, store};
+
+const LEADER: Principal = Principal::Node { node: NodeId::new(1) };
+const SOAK_MS: u64 = 5000;
+const PAIR: [&str; 2] = ["CERT", "KEY"];
+
+fn found() -> World {
+    let (mut world, mut init) = (World::empty(), init());
+    init.settings.feature_level = FEATURE_LEVEL_MAX;
+    world.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
+    for edge in 3..=11 {
+        world.root(CommandBody::RegisterNode { node: new_node(edge, &format!("edge-{edge}"), NodeRole::Edge) }).result.unwrap();
+    }
+    let (account, store, set) = (account("acme"), store("main"), [("canary".to_owned(), "true".to_owned())].into());
+    world.root(CommandBody::LabelNode { node: NodeId::new(2), set, remove: Vec::new() }).result.unwrap();
+    world.root(CommandBody::CreateAccount { account, name: "acme".parse().unwrap() }).result.unwrap();
+    world.root(CommandBody::CreateStore { account, store, name: "main".parse().unwrap() }).result.unwrap();
+    let items = PAIR.map(|name| new_secret(name, "workers", seal(&mut world))).into();
+    let new_dek = Some(new_dek(dek("first"), KekEpoch::new(1), None));
+    world.root(CommandBody::CreateSecrets { account, store, items, new_dek }).result.unwrap();
+    world
+}
+
+fn seal(world: &mut World) -> SealedInput {
+    sealed(world.value_id(), dek("first"), 8)
+}
+
+fn canary() -> PlanStage {
+    PlanStage::Label { key: "canary".into(), value: "true".into() }
+}
+
+fn share(percent: u8) -> PlanStage {
+    PlanStage::Share { percent }
+}
+
+fn plan(stages: &[PlanStage]) -> RolloutPlan {
+    RolloutPlan { stages: stages.to_vec(), soak_ms: SOAK_MS, failures: 1, silent_edges: 0 }
+}
+
+fn make_write(world: &mut World, names: &[&str], plan: RolloutPlan) -> CommandBody {
+    let new = |name: &&str| NewValue { secret: secret(name), value: seal(world), same_as: None, expect: None, scopes: None, comment: None };
+    let values = names.iter().map(new).collect();
+    CommandBody::SetValuesByPlan { account: account("acme"), store: store("main"), values, create: Vec::new(), new_dek: None, plan }
+}
+
+fn start(world: &mut World, names: &[&str], plan: RolloutPlan) -> Position {
+    let body = make_write(world, names, plan);
+    world.root(body).result.unwrap().position
+}
+
+fn steer(rollout: Position, action: RolloutAction) -> CommandBody {
+    CommandBody::SteerRollout { account: account("acme"), store: store("main"), rollout, action, note: String::new() }
+}
+
+/// Lists the edges that serve a secret's candidate, according to the records that edges hold.
+fn list_reached(world: &World, name: &str) -> Vec<u64> {
+    let Some(staged) = world.follower.staged(secret(name)).unwrap() else { return Vec::new() };
+    (1..=11).filter(|node| world.follower.is_reached(&staged.reach, NodeId::new(*node)).unwrap()).collect()
+}
+
+fn report(world: &mut World, rollout: Position, stage: u32, edges: &[u64], outcome: &TrialOutcome) {
+    for edge in edges {
+        let trials = vec![Trial { account: account("acme"), rollout, stage, outcome: outcome.clone() }];
+        world.apply(LEADER, None, CommandBody::NoteTrials { node: NodeId::new(*edge), trials }).result.unwrap();
+    }
+}
+
+fn failure() -> TrialOutcome {
+    TrialOutcome::Failed { consumer: ConsumerRef::parse(account("acme"), "worker/web").unwrap(), reason: "exit\n3".into() }
+}
+
+/// Lets the soak time pass, and returns the step that is due then.
+fn soak(world: &mut World, rollout: Position) -> RolloutStep {
+    world.clock += SOAK_MS;
+    let record = world.state.rollout(account("acme"), rollout).unwrap().unwrap();
+    world.state.find_rollout_step(rollout, &record, UnixMillis::new(world.clock)).unwrap()
+}
+
+fn step(world: &mut World, rollout: Position) -> Applied {
+    world.apply(LEADER, None, CommandBody::StepRollout { account: account("acme"), rollout })
+}
+
+/// Returns the current version and the number of versions.
+fn read_versions(world: &World, name: &str) -> (u64, usize) {
+    let record = world.follower.secret(store("main"), secret(name)).unwrap().unwrap();
+    (record.current.get(), record.versions.len())
+}
+
+/// Returns why a rollout has ended, and checks that nothing of it still runs.
+fn read_end(world: &World, rollout: Position) -> RolloutEnd {
+    use Keyspace::{Rollout, Staged, Trial};
+    assert!(!world.state.records().any(|(key, _)| matches!(key.keyspace(), Some(Rollout | Staged | Trial))));
+    world.state.rollout(account("acme"), rollout).unwrap().unwrap().end.unwrap().1
+}
+
+#[test]
+fn rollout_moves_on_only_when_every_edge_has_reported_and_a_new_one_is_healthy() {
+    let mut world = found();
+    let id = start(&mut world, &PAIR, plan(&[canary(), share(50)]));
+    assert_eq!(PAIR.map(|name| list_reached(&world, name)), [vec![2], vec![2]]);
+    report(&mut world, id, 1, &[3], &TrialOutcome::Healthy);
+    assert_eq!(soak(&mut world, id), RolloutStep::Silent(vec!["edge-1".parse().unwrap()]), "an edge outside the stage has no say");
+    report(&mut world, id, 1, &[2], &TrialOutcome::Unread);
+    assert_eq!(soak(&mut world, id), RolloutStep::Unread);
+    assert!(step(&mut world, id).result.is_err());
+    report(&mut world, id, 1, &[2], &TrialOutcome::Healthy);
+    step(&mut world, id).result.unwrap();
+
+    let reached = list_reached(&world, "CERT");
+    assert!(reached == list_reached(&world, "KEY") && reached[0] == 2 && (5..=6).contains(&reached.len()), "{reached:?}");
+    report(&mut world, id, 2, &reached[1..], &TrialOutcome::Unread);
+    report(&mut world, id, 1, &[2], &TrialOutcome::Healthy);
+    assert_eq!(soak(&mut world, id), RolloutStep::Silent(vec!["edge-1".parse().unwrap()]), "the canary may have failed since");
+    report(&mut world, id, 2, &[2], &TrialOutcome::Healthy);
+    assert_eq!(soak(&mut world, id), RolloutStep::Unread, "the canary does not speak for the new edges");
+    report(&mut world, id, 2, &reached[1..2], &TrialOutcome::Healthy);
+    world.root(steer(id, RolloutAction::Pause)).result.unwrap();
+    assert_eq!(soak(&mut world, id), RolloutStep::Paused);
+    world.root(steer(id, RolloutAction::Resume)).result.unwrap();
+    step(&mut world, id).result.unwrap();
+    assert_eq!((read_end(&world, id), PAIR.map(|name| read_versions(&world, name))), (RolloutEnd::Completed, [(2, 2); 2]));
+}
+
+#[test]
+fn enough_failures_drop_all_candidates_and_the_audit_entry_says_why() {
+    let mut world = found();
+    let id = start(&mut world, &PAIR, RolloutPlan { failures: 2, ..plan(&[share(100)]) });
+    world.root(steer(id, RolloutAction::Pause)).result.unwrap();
+    report(&mut world, id, 1, &[4, 4], &failure());
+    report(&mut world, id, 1, &[4], &TrialOutcome::Healthy);
+    assert_eq!(soak(&mut world, id), RolloutStep::Paused, "an edge counts once");
+    report(&mut world, id, 1, &[5], &failure());
+    let entry = step(&mut world, id).audit.unwrap();
+
+    let end = read_end(&world, id);
+    assert!(matches!(&end, RolloutEnd::Failed(first) if first.node.as_str() == "edge-4" && first.reason == "exit 3"), "{end:?}");
+    assert_eq!(PAIR.map(|name| read_versions(&world, name)), [(1, 1); 2]);
+    assert_eq!(AuditEntry::decode(&entry.encode()).unwrap(), entry);
+    assert_eq!(entry.target.secrets, PAIR.map(secret));
+    assert_eq!(entry.detail.unwrap().rollouts, [RolloutEvent::Ended { rollout: id, end }]);
+}
+
+#[test]
+fn share_has_exactly_its_edges_which_stay_and_differ_between_secrets() {
+    let mut world = found();
+    let mut choose = |name: &str, percent: u8| -> BTreeSet<u64> {
+        start(&mut world, &[name], plan(&[share(percent)]));
+        list_reached(&world, name).into_iter().collect()
+    };
+    let (few, half) = (choose("CERT", 1), choose("CERT", 50));
+    assert_eq!((few.len(), half.len(), few.is_subset(&half)), (1, 5, true));
+    assert_eq!(choose("CERT", 50), half);
+    assert_ne!(choose("KEY", 50), half);
+}
+
+#[test]
+fn share_whose_edges_have_left_takes_others_and_a_plan_may_allow_silence() {
+    let mut world = found();
+    let id = start(&mut world, &PAIR, RolloutPlan { silent_edges: 1, ..plan(&[share(10), share(30)]) });
+    let node = NodeId::new(list_reached(&world, "CERT")[0]);
+    world.root(CommandBody::RemoveNode { node }).result.unwrap();
+    assert_eq!(soak(&mut world, id), RolloutStep::ChooseAgain);
+    step(&mut world, id).result.unwrap();
+    let other = list_reached(&world, "CERT");
+    assert_eq!((other.len(), soak(&mut world, id)), (1, RolloutStep::Unread), "silence may be allowed, but it is not health");
+    report(&mut world, id, 1, &other, &TrialOutcome::Healthy);
+    step(&mut world, id).result.unwrap();
+    let added: Vec<u64> = list_reached(&world, "CERT").into_iter().filter(|edge| !other.contains(edge)).collect();
+    report(&mut world, id, 2, &added, &TrialOutcome::Healthy);
+    assert_eq!(soak(&mut world, id), RolloutStep::MoveOn);
+}
+
+#[test]
+fn change_of_one_secret_overtakes_the_whole_rollout() {
+    let (account, store, secret) = (account("acme"), store("main"), secret("CERT"));
+    let pointer = |to| CommandBody::MovePointer { account, store, secret, to, expect: None };
+    let note = String::new;
+    let overtake = |make_body: &dyn Fn(&mut World) -> CommandBody| {
+        let mut world = found();
+        let id = start(&mut world, &PAIR, plan(&[canary()]));
+        report(&mut world, id, 1, &[2], &TrialOutcome::Unread);
+        let body = make_body(&mut world);
+        world.root(body).result.unwrap();
+        (read_end(&world, id), world.follower.secret(store, crate::world::secret("KEY")).unwrap().map(|_| read_versions(&world, "KEY")))
+    };
+    let (dropped, promoted) = (Some((1, 1)), Some((2, 2)));
+    assert_eq!(overtake(&|world| make_write(world, &["CERT"], RolloutPlan::default())), (RolloutEnd::Replaced, dropped));
+    assert_eq!(overtake(&|_| pointer(PointerMove::Rollback { to: Version::new(1) })), (RolloutEnd::RolledBack, dropped));
+    assert_eq!(overtake(&|_| pointer(PointerMove::DropCandidate)), (RolloutEnd::Aborted { note: note() }, dropped));
+    assert_eq!(overtake(&|_| pointer(PointerMove::Promote)), (RolloutEnd::Promoted { note: note() }, promoted));
+    let version = Some(Version::new(2));
+    assert_eq!(overtake(&|_| CommandBody::Destroy { account, store, secret, version }), (RolloutEnd::Deleted, dropped));
+    let delete = CommandBody::DeleteSecrets { account, store, secrets: vec![secret], force: true };
+    assert_eq!(overtake(&|_| delete.clone()), (RolloutEnd::Deleted, dropped));
+    assert_eq!(overtake(&|_| CommandBody::DeleteStore { account, store, force: true }), (RolloutEnd::Deleted, None));
+
+    let write_same_value = |world: &mut World| {
+        let same = NewValue { secret, value: seal(world), same_as: Some(Version::new(1)), expect: None, scopes: None, comment: None };
+        CommandBody::SetValues { account, store, values: vec![same], create: Vec::new(), new_dek: None }
+    };
+    assert_eq!(overtake(&write_same_value), (RolloutEnd::Replaced, dropped));
+    let move_store = |world: &mut World| {
+        let epoch = NewEpoch { domain: "eu".parse().unwrap(), epoch: KekEpoch::new(1), commitment: [0; 32], envelopes: vec![envelope(1)] };
+        world.root(CommandBody::CreateDomain { epoch }).result.unwrap();
+        CommandBody::MoveStore { account, store, domain: "eu".parse().unwrap() }
+    };
+    assert_eq!(overtake(&move_store), (RolloutEnd::Moved, dropped));
+}
+
+#[test]
+fn default_plan_stages_plain_writes_but_neither_urgent_ones_nor_bare_candidates() {
+    let mut world = found();
+    let (account, store, secret) = (account("acme"), store("main"), secret("CERT"));
+    world.root(CommandBody::SetDefaultPlan { account, store, plan: plan(&[canary()]) }).result.unwrap();
+    let set = |world: &mut World, stage| {
+        let value = seal(world);
+        let body = CommandBody::SetValue { account, store, secret, value, expect: None, stage, scopes: None, comment: None, new_dek: None };
+        world.root(body).result.unwrap().body
+    };
+    assert!(matches!(set(&mut world, Stage::Current), ReplyBody::RolloutStarted { .. }));
+    assert_eq!((list_reached(&world, "CERT"), read_versions(&world, "CERT")), (vec![2], (1, 2)));
+    set(&mut world, Stage::Candidate);
+    assert_eq!((list_reached(&world, "CERT"), read_versions(&world, "CERT")), (Vec::new(), (1, 2)));
+    start(&mut world, &["CERT"], RolloutPlan::default());
+    assert_eq!(read_versions(&world, "CERT").0, 4);
+}
+
+#[test]
+fn bad_plan_is_refused() {
+    let mut world = found();
+    let unknown = PlanStage::Label { key: "canary".into(), value: "yes".into() };
+    for (bad, reason) in [
+        (plan(&[share(50), share(10)]), "shares_not_rising"),
+        (plan(&[share(101)]), "shares_not_rising"),
+        (plan(&vec![canary(); 9]), "too_many_stages"),
+        (RolloutPlan { soak_ms: u64::MAX, ..plan(&[canary()]) }, "soak_out_of_range"),
+        (plan(&[share(10), unknown]), "no_edge_with_label"),
+    ] {
+        let body = make_write(&mut world, &PAIR, bad);
+        assert_eq!(world.root(body).result.unwrap_err().reason().unwrap().0, reason);
+    }
+}
