@@ -67,8 +67,11 @@ fn choose_advice(error: &ClientError) -> &'static str {
             "The name comes from `-a`, CINNABAR_ACCOUNT, the context, or ROLE@ACCOUNT/STORE. `cinnabar account list` shows what there is, and `cinnabar account create NAME` creates one."
         }
         ErrorKind::AlreadyExists if error.call == "secrets.create" => "`cinnabar secret set` gives an existing secret a new value.",
+        ErrorKind::Unauthenticated | ErrorKind::Denied if error.call == "logins.create" => {
+            "An administrator can compare a token with the rules: `cinnabar issuer test`, `cinnabar issuer rule list`."
+        }
         ErrorKind::Unauthenticated if !is_lookup => {
-            "`cinnabar login` stores a new token in the context, and `cinnabar context list` shows which context this is."
+            "`cinnabar login` stores a new token in the context, with --oidc one from your provider, and `cinnabar context list` shows which context this is."
         }
         ErrorKind::Unavailable if is_lookup => "Try again, or ask another edge with `--edge`.",
         ErrorKind::Unavailable if public.reason == reason::NO_MAJORITY => "`cinnabar cluster status` shows whether there is a leader.",
@@ -104,8 +107,13 @@ fn name_argument(path: &str) -> Option<&'static str> {
         ["filter", "outcome"] => "--outcome",
         ["filter", "request_id"] => "--request",
         ["filter", "token_id"] => "--token",
+        ["url"] => "--url",
+        ["keys_json"] => "--keys",
+        ["ca_pem"] => "--ca",
+        ["client_id"] => "--client-id",
+        [.., "claims"] | [.., "claims", _] => "--claim",
         ["cursor"] => "--cursor",
-        ["expires_in_ms" | "lifetime_ms"] => "--expires-in",
+        ["expires_in_ms"] | [.., "lifetime_ms"] => "--expires-in",
         ["grace_ms"] => "--grace",
         ["wanted", "version"] => "--exact",
         ["grants", "role"] => "the role in --grant",

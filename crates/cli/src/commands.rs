@@ -18,6 +18,7 @@ mod execute;
 mod fetch;
 mod fleet;
 mod imports;
+mod issuers;
 mod keys;
 mod launch;
 mod levels;
@@ -74,7 +75,7 @@ pub fn run(global: &Global, command: Command) -> LocalBoxFuture<'_, Result<(), F
 async fn dispatch_command(session: &Session, command: Command) -> Result<(), Failure> {
     match command {
         Command::Context(command) => contexts::run(session, command).await,
-        Command::Login { token_stdin } => login::run(session, token_stdin).await,
+        Command::Login(arguments) => login::run(session, arguments).await,
         Command::Whoami => status::whoami(session).await,
         Command::Dashboard => dashboard::print_link(session).await,
         Command::Status => status::status(session).await,
@@ -99,6 +100,7 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
         Command::Key(command) => keys::run(session, command).await,
         Command::Role(command) => roles::run(session, command).await,
         Command::Token(command) => tokens::run(session, command).await,
+        Command::Issuer(command) => issuers::run(session, command).await,
         Command::Snapshot(SnapshotCommand::Save(arguments)) => snapshots::save(session, &arguments.file, arguments.force).await,
         Command::Exec(arguments) => execute::run(session, arguments).await,
         Command::Render(arguments) => render::run(session, arguments).await,

@@ -7,6 +7,7 @@ mod bench;
 mod cluster;
 mod exec;
 mod gateway;
+mod issuers;
 mod keeper;
 mod key;
 mod level;
@@ -29,6 +30,7 @@ pub use bench::{BenchCommand, BenchCommon, BenchLookup, BenchPropagate, BenchRow
 pub use cluster::{CaCommand, ClusterCommand, ClusterInit};
 pub use exec::{ExecArgs, OnChange, RenderArgs};
 pub use gateway::GatewayCommand;
+pub use issuers::{IssuerCommand, IssuerCreate, LoginArgs, RuleCommand, RuleCreate};
 pub use keeper::{KeeperCommand, KeeperPkcs11};
 pub use key::{DomainCommand, KeyCommand, KeySettings, RotateCommand, RotateKek, RotateRoot};
 pub use level::{LevelArgs, LevelCommand};
@@ -157,14 +159,10 @@ pub enum Command {
     /// Manage contexts: clusters, each with a token, for these commands and for wrangler
     #[command(subcommand)]
     Context(ContextCommand),
-    /// Replace the token of the current context.
+    /// Replace the token of the current context, or sign in through an issuer.
     ///
     /// The new token is stored once the cluster has accepted it. Otherwise the context stays as it was.
-    Login {
-        /// Read the token from stdin even if that is a terminal. Otherwise a terminal shows a hidden prompt
-        #[arg(long)]
-        token_stdin: bool,
-    },
+    Login(LoginArgs),
     /// Show who your token belongs to, its roles and its accounts
     Whoami,
     /// Print a link that signs you in to the dashboard.
@@ -183,6 +181,9 @@ pub enum Command {
     /// Create, replace and revoke the tokens of people and pipelines
     #[command(subcommand)]
     Token(TokenCommand),
+    /// Accept the signed identities of pipelines, pods, edges and people
+    #[command(subcommand)]
+    Issuer(IssuerCommand),
     /// Search, export and verify the audit log
     #[command(subcommand)]
     Audit(AuditCommand),
@@ -334,6 +335,9 @@ pub enum ContextCommand {
         /// The file with the cluster's CA certificate
         #[arg(long, value_name = "FILE")]
         ca: PathBuf,
+        /// Ask for no token, because `cinnabar login --oidc` will get one
+        #[arg(long)]
+        no_token: bool,
     },
     /// Give a context a new CA file, after it has missed a change of the certificate authority
     Ca {
@@ -624,7 +628,7 @@ pub struct LookupArgs {
     /// Refuse an answer from a state older than this
     #[arg(long, value_name = "D", value_parser = parse_duration)]
     pub max_age: Option<Duration>,
-    /// Read the consumer's token from this file. Without one, the edge identifies the caller by its UNIX user
+    /// Read the consumer's or the pod's token from this file. Without one, the edge identifies the caller by its UNIX user
     #[arg(long, value_name = "FILE", env = "CINNABAR_CONSUMER_TOKEN_FILE")]
     pub token_file: Option<PathBuf>,
     /// Print only the value, without a newline after it

@@ -33,11 +33,11 @@ pub use grammar::{
     AccountCommand, AliasSecretCommand, AliasStoreCommand, AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify, BenchCommand,
     BenchCommon, BenchLookup, BenchPropagate, BenchRow, BenchScale, BenchWrite, BindingCommand, CaCommand, Cli, ClusterCommand,
     ClusterInit, Command, ConfigCommand, ConsumerCommand, ConsumerTokenCommand, ContextCommand, ControlArgs, DevArgs, DomainCommand,
-    ExecArgs, FileForm, Format, FromData, GatewayCommand, Global, ImportArgs, JoinTokenCommand, KeeperCommand, KeeperPkcs11, KeyCommand,
-    KeySettings, LevelArgs, LevelCommand, LookupArgs, NodeCommand, NodeKind, OnChange, PageArgs, Permission, PlanArgs, QuotaCommand,
-    RemoteArgs, RenderArgs, RoleCommand, RolloutCommand, RotateCommand, RotateKek, RotateRoot, SecretArgs, SecretCommand,
-    SecretsStoreCommand, ServerArgs, SnapshotCommand, SnapshotRestore, SnapshotSave, SnapshotVerify, SourceArgs, StagingArgs, SteerArgs,
-    StoreCommand, TokenCommand, ValueArgs, WorkerCommand, WorkerRelease, WorkerRun,
+    ExecArgs, FileForm, Format, FromData, GatewayCommand, Global, ImportArgs, IssuerCommand, IssuerCreate, JoinTokenCommand, KeeperCommand,
+    KeeperPkcs11, KeyCommand, KeySettings, LevelArgs, LevelCommand, LoginArgs, LookupArgs, NodeCommand, NodeKind, OnChange, PageArgs,
+    Permission, PlanArgs, QuotaCommand, RemoteArgs, RenderArgs, RoleCommand, RolloutCommand, RotateCommand, RotateKek, RotateRoot,
+    RuleCommand, RuleCreate, SecretArgs, SecretCommand, SecretsStoreCommand, ServerArgs, SnapshotCommand, SnapshotRestore, SnapshotSave,
+    SnapshotVerify, SourceArgs, StagingArgs, SteerArgs, StoreCommand, TokenCommand, ValueArgs, WorkerCommand, WorkerRelease, WorkerRun,
 };
 pub use keyboard::Keyboard;
 pub use output::Output;

@@ -8,7 +8,10 @@ use clap::Command;
 const GROUPS: [(&str, &[&str]); 5] = [
     ("Secrets and who may read them", &["secret", "rollout", "store", "bind", "unbind", "binding", "consumer", "secrets-store"]),
     ("Reading, as a service does", &["exec", "render", "get", "watch", "worker", "gateway"]),
-    ("People, pipelines and their access", &["context", "login", "whoami", "dashboard", "account", "quota", "role", "token", "audit"]),
+    (
+        "People, pipelines and their access",
+        &["context", "login", "whoami", "dashboard", "account", "quota", "role", "token", "issuer", "audit"],
+    ),
     ("The cluster", &["doctor", "status", "fleet", "cluster", "node", "key", "snapshot"]),
     ("This machine", &["dev", "control", "edge", "config", "keeper", "bench", "completion", "help"]),
 ];

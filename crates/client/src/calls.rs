@@ -12,7 +12,8 @@ use wire::{LOOKUP_REPLY_BYTES_MAX, PublicError, internal, v1};
 use crate::{Client, ClientError, client::Ticket};
 
 /// These calls may take long to answer, so one attempt gets all the time that the client has.
-const SLOW_CALLS: [&str; 5] = ["cluster.add", "cluster.promote", "cluster.remove", "cluster.transfer", "receipts.wait_live"];
+const SLOW_CALLS: [&str; 7] =
+    ["cluster.add", "cluster.promote", "cluster.remove", "cluster.transfer", "issuers.create", "logins.create", "receipts.wait_live"];
 
 macro_rules! write_methods {
     ($($service:ident $module:ident $_server:ident $client_module:ident :: $client:ident {

@@ -3,8 +3,10 @@
 
 pub mod audit;
 pub mod audit_file;
+pub mod issuers;
 pub mod remedies;
 pub mod rollouts;
+pub mod sign_in;
 pub mod tree;
 
 use std::time::Duration;

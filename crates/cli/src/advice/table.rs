@@ -7,7 +7,7 @@ use wire::{PublicError, reason};
 const ADVICE: &[(&[&str], &str)] = &[
     // Rights and tokens.
     (&["role_missing"], "`cinnabar role grant` gives a member the role. Any other token keeps the roles that it was made with: `cinnabar token create NAME --grant ROLE@ACCOUNT/STORE` makes a new one."),
-    (&["token_expired"], "Ask for a new one (`cinnabar token create`). `cinnabar login` stores it in the context, and `cinnabar context list` shows which context this is."),
+    (&["token_expired"], "Sign in again (`cinnabar login --oidc`), or ask for a new one (`cinnabar token create`). `cinnabar login` stores it in the context, and `cinnabar context list` shows which context this is."),
     (&["no_member"], "`cinnabar role grant` makes a member, and `cinnabar role list` shows those that exist."),
     (&[reason::UNKNOWN_MEMBER], "`cinnabar role list` shows the members."),
     (&[reason::UNKNOWN_TOKEN], "`cinnabar token list` shows the tokens."),

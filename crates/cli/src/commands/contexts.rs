@@ -44,9 +44,10 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
             session.out.say(&format!("{name} is now the current context"));
             Ok(())
         }
-        ContextCommand::Add { name, control, ca } => {
+        ContextCommand::Add { name, control, ca, no_token } => {
             let ca = value::read_text("CA certificate", &ca, session.global.timeout)?.to_string();
-            let token = value::read_token(false, "operator token", session.global.timeout)?.to_string();
+            let token =
+                if no_token { String::new() } else { value::read_token(false, "operator token", session.global.timeout)?.to_string() };
             let account = session.global.account.clone();
             let mut addresses = control.into_iter();
             let control = addresses.next().unwrap_or_default();
@@ -65,11 +66,12 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
             })?;
             let (choice, note) = if in_force { (String::new(), ", now current") } else { (format!("-c {name} "), "") };
             // The context learns the other control nodes, if the cluster runs already and the token may list them.
-            if let Ok(reply) = client.cluster_members(v1::ClusterMembersRequest {}).await {
+            if !no_token && let Ok(reply) = client.cluster_members(v1::ClusterMembersRequest {}).await {
                 let added = Session::new(&Global { context: Some(name.clone()), ..session.global.clone() });
                 added.remember_members(reply.members.into_iter().map(|member| member.address));
             }
-            session.out.say(&format!("{done} {name}{note}; to test it, run `cinnabar {choice}whoami`"));
+            let (purpose, next) = if no_token { ("get a token", "login --oidc") } else { ("test it", "whoami") };
+            session.out.say(&format!("{done} {name}{note}; to {purpose}, run `cinnabar {choice}{next}`"));
             Ok(())
         }
         ContextCommand::Ca { name, ca } => {

@@ -1,22 +1,50 @@
-//! Runs `login`, which replaces the token of the current context.
+//! Runs `login`, which replaces the token of the current context. With `--oidc`, the cluster makes that token for a signed identity.
 
-use client::{Client, Token};
+mod browser;
+mod pipeline;
+
+use client::Token;
 use wire::v1;
 
 use super::{Session, status};
-use crate::{Contexts, Failure, value};
+use crate::{Contexts, Failure, LoginArgs, value};
 
 /// Stores the token only after the cluster has accepted it. If anything fails, the context stays as it was.
-pub(super) async fn run(session: &Session, from_stdin: bool) -> Result<(), Failure> {
+pub(super) async fn run(session: &Session, arguments: LoginArgs) -> Result<(), Failure> {
     let name = session.context_name()?;
-    let text = value::read_token(from_stdin, &format!("token for context {name}"), session.global.timeout)?.to_string();
+    let text = if arguments.oidc {
+        exchange_identity(session, &arguments).await?
+    } else {
+        value::read_token(arguments.token_stdin, &format!("token for context {name}"), session.global.timeout)?.to_string()
+    };
     let token = Token::new(text.clone()).map_err(|error| Failure::usage(error.to_string()))?;
-    let client: Client = session.control_as(token)?;
-    let reply = client.who_am_i(v1::WhoAmIRequest {}).await?;
+    let reply = session.control_as(Some(token))?.who_am_i(v1::WhoAmIRequest {}).await?;
     Contexts::change(&Contexts::path()?, |contexts| {
         contexts.choose_mut(Some(&name))?.token = text;
         Ok::<_, Failure>(())
     })?;
     session.out.say(&format!("context {name} has the new token"));
     status::print_caller(session, reply)
+}
+
+/// Returns the token that the cluster gives for the identity of this job, or else of the person.
+async fn exchange_identity(session: &Session, arguments: &LoginArgs) -> Result<String, Failure> {
+    // The context's token has often expired, and must not count as a failed login.
+    let client = session.control_as(None)?;
+    let described = client.describe_login(v1::DescribeLoginRequest {}).await?;
+    let token = match &arguments.id_token_file {
+        Some(file) => Some(value::read_signed_token(Some(file.as_path()), session.global.timeout)?),
+        None if arguments.issuer.is_some() || arguments.port.is_some() => None,
+        None => pipeline::fetch_token(&described.audience, session.global.timeout).await?,
+    };
+    let request = match token {
+        Some(token) => v1::LoginRequest { token, ..Default::default() },
+        None => browser::sign_in(session.out, &described.providers, arguments).await?,
+    };
+    let login = client.login(v1::LoginRequest { rule: arguments.rule.clone().unwrap_or_default(), ..request }).await?;
+    session.out.say(&format!("logged in by the rule {}/{}", login.issuer, login.rule));
+    if arguments.rule.is_none() && !login.other_rules.is_empty() {
+        session.out.say(&format!("--rule can choose another one that matches: {}", login.other_rules.join(", ")));
+    }
+    Ok(login.token)
 }

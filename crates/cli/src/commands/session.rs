@@ -22,9 +22,23 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 
 /// Makes a client that soon gives up.
 pub(super) fn make_quick_client(context: &Context, addresses: Vec<String>) -> Result<Client, Failure> {
-    let token = Token::new(context.token.clone()).map_err(explain_bad_context)?;
-    let tls = Tls { ca_pem: context.ca.clone(), ..Tls::default() };
-    Client::new(Config::tls(addresses, tls).token(token).timeout(ANSWERS_WITHIN)).map_err(explain_bad_context)
+    let token = (!context.token.is_empty()).then(|| read_token(context)).transpose()?;
+    Client::new(configure(context, addresses, token).timeout(ANSWERS_WITHIN)).map_err(explain_bad_context)
+}
+
+fn configure(context: &Context, addresses: Vec<String>, token: Option<Token>) -> Config {
+    let config = Config::tls(addresses, Tls { ca_pem: context.ca.clone(), ..Tls::default() });
+    match token {
+        Some(token) => config.token(token),
+        None => config,
+    }
+}
+
+fn read_token(context: &Context) -> Result<Token, Failure> {
+    if context.token.is_empty() {
+        return Err(Failure::with_kind(ErrorKind::Unauthenticated, "the context has no token yet: `cinnabar login --oidc` gets one"));
+    }
+    Token::new(context.token.clone()).map_err(explain_bad_context)
 }
 
 pub(crate) struct Session {
@@ -74,8 +88,7 @@ impl Session {
 
     /// Makes a client of the context's control nodes.
     pub(crate) fn control(&self) -> Result<Client, Failure> {
-        let token = self.context()?.token;
-        self.control_as(Token::new(token).map_err(explain_bad_context)?)
+        self.control_as(Some(read_token(&self.context()?)?))
     }
 
     /// Returns the address of a control node that answers now, for programs that take only one. If none answers, it is the context's own.
@@ -92,12 +105,11 @@ impl Session {
         Ok(context.control)
     }
 
-    /// Makes a client of the context's control nodes with another token.
-    pub(crate) fn control_as(&self, token: Token) -> Result<Client, Failure> {
+    /// Makes a client of the context's control nodes with another token, or without one.
+    pub(crate) fn control_as(&self, token: Option<Token>) -> Result<Client, Failure> {
         let contexts = self.contexts()?;
         let (name, context) = contexts.choose(self.global.context.as_deref())?;
-        let tls = Tls { ca_pem: context.ca.clone(), ..Tls::default() };
-        let config = Config::tls(context.addresses(), tls).token(token).trust_seen(self.trust.clone()).control_only();
+        let config = configure(context, context.addresses(), token).trust_seen(self.trust.clone()).control_only();
         let config = self.add_patience(config, format!("the control node of context {name}")).changes_seen(self.changed.clone());
         Client::new(config).map_err(explain_bad_context)
     }
@@ -106,8 +118,7 @@ impl Session {
     pub(super) fn each_control(&self, within: Duration) -> Result<Vec<(String, Client)>, Failure> {
         let context = self.context()?;
         let connect = |address: String| {
-            let token = Token::new(context.token.clone()).map_err(explain_bad_context)?;
-            let config = Config::tls([address.clone()], Tls { ca_pem: context.ca.clone(), ..Tls::default() }).token(token);
+            let config = configure(&context, vec![address.clone()], Some(read_token(&context)?));
             let config =
                 config.trust_seen(self.trust.clone()).control_only().retries(Retries::NONE).timeout(within.min(self.global.timeout));
             Ok((address, Client::new(config).map_err(explain_bad_context)?))

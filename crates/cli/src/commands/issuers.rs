@@ -1,0 +1,247 @@
+//! Runs `issuer`, which manages issuers and their rules.
+
+use std::path::{Path, PathBuf};
+
+use client::Client;
+use serde::Serialize;
+use types::to_millis;
+use wire::{
+    ErrorKind,
+    v1::{self, rule::Gives},
+};
+use words::{
+    format_time,
+    issuers::{PRESETS, describe_keys, describe_result, format_claims, name_rule},
+    non_empty, or_dash, some_or_dash,
+};
+
+use super::{Session, fetch, roles};
+use crate::{Failure, IssuerCommand, IssuerCreate, RuleCommand, RuleCreate, value};
+
+#[derive(Serialize)]
+struct IssuerRow {
+    name: String,
+    url: String,
+    preset: String,
+    client_id: Option<String>,
+    #[serde(skip)]
+    keys: String,
+    fetches_keys: bool,
+    key_ids: Vec<String>,
+    rules: u32,
+    modified: String,
+}
+
+impl From<v1::Issuer> for IssuerRow {
+    fn from(issuer: v1::Issuer) -> Self {
+        Self {
+            keys: describe_keys(&issuer),
+            name: issuer.name,
+            url: issuer.url,
+            preset: issuer.preset,
+            client_id: non_empty(issuer.client_id),
+            fetches_keys: issuer.fetches_keys,
+            key_ids: issuer.key_ids,
+            rules: issuer.rules,
+            modified: format_time(issuer.modified_ms),
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct RuleRow {
+    rule: String,
+    claims: Vec<String>,
+    gives: String,
+    logins: Option<u32>,
+    created: String,
+}
+
+impl From<v1::Rule> for RuleRow {
+    fn from(rule: v1::Rule) -> Self {
+        Self {
+            rule: name_rule(&rule),
+            claims: format_claims(&rule.claims),
+            gives: describe_result(&rule),
+            logins: matches!(rule.gives, Some(Gives::Login(_))).then_some(rule.logins),
+            created: format_time(rule.created_ms),
+        }
+    }
+}
+
+#[derive(Serialize)]
+struct Audiences {
+    login: String,
+    lookup: String,
+    admission: String,
+    pin: String,
+}
+
+#[derive(Serialize)]
+struct TestReport {
+    refusal: Option<String>,
+    issuer: Option<String>,
+    purpose: Option<String>,
+    claims: Vec<String>,
+    rules: Vec<VerdictRow>,
+}
+
+#[derive(Serialize)]
+struct VerdictRow {
+    rule: String,
+    gives: String,
+    mismatch: Option<String>,
+}
+
+pub(super) async fn run(session: &Session, command: IssuerCommand) -> Result<(), Failure> {
+    let client = session.control()?;
+    match command {
+        IssuerCommand::Create(arguments) => create_issuer(session, &client, arguments).await,
+        IssuerCommand::List => {
+            let issuers = client.list_issuers(v1::ListIssuersRequest {}).await?.issuers;
+            let rows: Vec<IssuerRow> = issuers.into_iter().map(IssuerRow::from).collect();
+            session.out.rows(&["name", "url", "preset", "keys", "rules"], &rows, |row| {
+                let preset = if row.client_id.is_some() { format!("{}, for people", row.preset) } else { row.preset.clone() };
+                vec![row.name.clone(), row.url.clone(), preset, row.keys.clone(), row.rules.to_string()]
+            })
+        }
+        IssuerCommand::Delete { name, yes, wait } => {
+            session.confirm(&format!("deleting issuer {name} with its rules and logins"), yes)?;
+            let reply = client.delete_issuer(v1::DeleteIssuerRequest { name: name.clone(), ..Default::default() }).await?;
+            session.out.say(&format!("deleted {name}"));
+            session.wait_if(wait, &client, reply.receipt).await
+        }
+        IssuerCommand::Rule(command) => run_rule(session, &client, command).await,
+        IssuerCommand::Audiences => {
+            let reply = client.list_issuers(v1::ListIssuersRequest {}).await?;
+            let all = Audiences {
+                login: reply.login_audience,
+                lookup: reply.lookup_audience,
+                admission: reply.admission_audience,
+                pin: reply.join_pin,
+            };
+            let fields = [("login", &all.login), ("lookup", &all.lookup), ("admission", &all.admission), ("pin", &all.pin)];
+            session.out.record(&all, &fields.map(|(name, text)| (name, text.clone())))
+        }
+        IssuerCommand::Test { file } => test_token(session, &client, file.as_deref()).await,
+    }
+}
+
+async fn create_issuer(session: &Session, client: &Client, arguments: IssuerCreate) -> Result<(), Failure> {
+    let IssuerCreate { name, url, preset, keys, ca, client_id, scopes, replace, wait } = arguments;
+    let read = |what: &str, file: Option<PathBuf>| {
+        let Some(file) = file else { return Ok(String::new()) };
+        // In a request, an empty text means that none was given.
+        let text = non_empty(value::read_text(what, &file, session.global.timeout)?.to_string());
+        text.ok_or_else(|| Failure::usage(format!("the {what} is empty")))
+    };
+    // People who sign in at GitLab have none of the claims of its jobs.
+    let named_preset = (client_id.is_none() && PRESETS.contains(&name.as_str())).then(|| name.clone());
+    let request = v1::CreateIssuerRequest {
+        name,
+        url: url.unwrap_or_default(),
+        preset: preset.or(named_preset).unwrap_or_default(),
+        keys_json: read("key set", keys)?,
+        ca_pem: read("CA certificate", ca)?,
+        client_id: client_id.unwrap_or_default(),
+        scopes,
+        replace,
+        ..Default::default()
+    };
+    let reply = client.create_issuer(request).await?;
+    let row = IssuerRow::from(reply.issuer.unwrap_or_default());
+    let fields = [("name", &row.name), ("url", &row.url), ("preset", &row.preset), ("keys", &row.keys)];
+    session.out.record(&row, &fields.map(|(name, text)| (name, text.clone())))?;
+    if row.rules == 0 {
+        session.out.say(&format!("its tokens get nothing yet: `cinnabar issuer rule create {}/NAME` adds a rule", row.name));
+    }
+    session.wait_if(wait, client, reply.receipt).await
+}
+
+async fn run_rule(session: &Session, client: &Client, command: RuleCommand) -> Result<(), Failure> {
+    match command {
+        RuleCommand::Create(arguments) => {
+            let wait = arguments.wait;
+            let request = v1::CreateRuleRequest { rule: Some(build_rule(session, arguments)?), ..Default::default() };
+            let reply = client.create_rule(request).await?;
+            let row = RuleRow::from(reply.rule.unwrap_or_default());
+            session.out.record(&row, &[("rule", row.rule.clone()), ("claims", row.claims.join(" ")), ("gives", row.gives.clone())])?;
+            session.wait_if(wait, client, reply.receipt).await
+        }
+        RuleCommand::List { issuer } => {
+            let rules = fetch::all_pages(|page| {
+                let request = v1::ListRulesRequest { issuer: issuer.clone().unwrap_or_default(), page: Some(page) };
+                async { client.list_rules(request).await.map(|reply| (reply.rules, reply.next_page)) }
+            });
+            let rows: Vec<RuleRow> = rules.await?.into_iter().map(RuleRow::from).collect();
+            session.out.rows(&["rule", "gives", "logins", "claims"], &rows, |row| {
+                vec![row.rule.clone(), row.gives.clone(), some_or_dash(row.logins), row.claims.join(" ")]
+            })
+        }
+        RuleCommand::Delete { rule, wait } => {
+            let (issuer, name) = split_rule_name(&rule)?;
+            let reply = client.delete_rule(v1::DeleteRuleRequest { issuer, name, ..Default::default() }).await?;
+            session.out.say(&format!("deleted {rule}"));
+            session.wait_if(wait, client, reply.receipt).await
+        }
+    }
+}
+
+fn split_rule_name(text: &str) -> Result<(String, String), Failure> {
+    let (issuer, name) = text.split_once('/').ok_or_else(|| Failure::usage("a rule is written ISSUER/NAME, as in github/deploy"))?;
+    Ok((issuer.to_owned(), name.to_owned()))
+}
+
+fn build_rule(session: &Session, arguments: RuleCreate) -> Result<v1::Rule, Failure> {
+    let (issuer, name) = split_rule_name(&arguments.rule)?;
+    let mut claims = arguments.claims;
+    if let Some(text) = arguments.service_account {
+        let parts = text.split_once('/').filter(|(namespace, account)| !namespace.is_empty() && !account.is_empty());
+        let (namespace, account) = parts.ok_or_else(|| Failure::usage("a service account is written NAMESPACE/NAME, as in shop/web"))?;
+        claims.push(v1::Claim { name: "sub".to_owned(), value: format!("system:serviceaccount:{namespace}:{account}") });
+    }
+    let gives = match (arguments.member, arguments.consumer) {
+        (Some(member), _) => Gives::Login(v1::LoginRule {
+            member: Some(roles::make_member_ref(session, member)),
+            lifetime_ms: arguments.expires_in.map_or(0, to_millis),
+            logins_max: arguments.logins_max.unwrap_or(0),
+            logins_per_minute: arguments.logins_per_minute.unwrap_or(0),
+        }),
+        (None, Some(consumer)) => Gives::Consumer(session.consumer(&consumer)?),
+        (None, None) => Gives::Admission(v1::AdmissionRule { domains: arguments.domains }),
+    };
+    Ok(v1::Rule { issuer, name, claims, gives: Some(gives), ..Default::default() })
+}
+
+async fn test_token(session: &Session, client: &Client, file: Option<&Path>) -> Result<(), Failure> {
+    let token = value::read_signed_token(file, session.global.timeout)?;
+    let reply = client.test_token(v1::TestTokenRequest { token }).await?;
+    let show_verdict = |verdict: v1::RuleVerdict| {
+        let rule = verdict.rule.unwrap_or_default();
+        VerdictRow { rule: name_rule(&rule), gives: describe_result(&rule), mismatch: non_empty(verdict.mismatch) }
+    };
+    let report = TestReport {
+        refusal: non_empty(reply.refusal),
+        issuer: non_empty(reply.issuer),
+        purpose: non_empty(reply.purpose),
+        claims: format_claims(&reply.claims),
+        rules: reply.rules.into_iter().map(show_verdict).collect(),
+    };
+    let fields = [
+        ("issuer", some_or_dash(report.issuer.as_ref())),
+        ("purpose", some_or_dash(report.purpose.as_ref())),
+        ("claims", or_dash(&report.claims.join(" "))),
+    ];
+    session.out.record(&report, &fields)?;
+    if !session.out.is_json() && !report.rules.is_empty() {
+        session.out.line("")?;
+        session.out.rows(&["rule", "result"], &report.rules, |row| {
+            vec![row.rule.clone(), row.mismatch.clone().unwrap_or_else(|| format!("matches, and gives {}", row.gives))]
+        })?;
+    }
+    match report.refusal {
+        Some(refusal) => Err(Failure::with_kind(ErrorKind::Unauthenticated, types::escape_invisible(&refusal))),
+        None if report.rules.iter().any(|row| row.mismatch.is_none()) => Ok(()),
+        None => Err(Failure::with_kind(ErrorKind::Denied, "the token is valid, but no rule matches it")),
+    }
+}

@@ -1,0 +1,113 @@
+//! Sends a person to their provider, and waits on loopback until the browser comes back with a code.
+//!
+//! The code can reach only the machine that began the sign-in. So a link that somebody else has begun gives them nothing. Other programs
+//! and web pages can call the port too, but cannot end the wait. They get only fixed sentences in plain text.
+
+use std::{
+    io::{self, IsTerminal},
+    net::Ipv4Addr,
+    process::Stdio,
+    time::Duration,
+};
+
+use futures::{StreamExt, stream::FuturesUnordered};
+use tokio::{
+    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
+    net::{TcpListener, TcpStream},
+    process::Command,
+    time::timeout,
+};
+use wire::{ErrorKind, v1};
+use words::sign_in::{SECONDS_MAX, SignIn, SignInError};
+
+use crate::{Failure, LoginArgs, Output, failed};
+
+const PATH: &str = "/callback";
+/// Browsers open connections in advance, and may never use them. So several are read at once, each for a limited time.
+const CONNECTIONS_MAX: usize = 32;
+const REQUEST_WITHIN: Duration = Duration::from_secs(10);
+/// A browser sends the cookies of all ports of 127.0.0.1.
+const HEAD_BYTES_MAX: u64 = 64 << 10;
+
+pub(super) async fn sign_in(out: Output, providers: &[v1::LoginProvider], arguments: &LoginArgs) -> Result<v1::LoginRequest, Failure> {
+    let provider = choose_provider(providers, arguments.issuer.as_deref())?;
+    let unbound = |error: io::Error| Failure::failed(format!("cannot wait for the browser on 127.0.0.1: {error}"));
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, arguments.port.unwrap_or(0))).await.map_err(unbound)?;
+    let redirect_uri = format!("http://{}{PATH}", listener.local_addr().map_err(unbound)?);
+    let attempt = SignIn::begin();
+    open_page(out, &attempt.make_url(provider, &redirect_uri))?;
+    let answer = await_answer(&listener, |query| attempt.read_answer(provider, &redirect_uri, query));
+    let late = |_| Failure::deadline(format!("nobody has signed in within {} minutes", SECONDS_MAX / 60));
+    timeout(Duration::from_secs(SECONDS_MAX), answer).await.map_err(late)?
+}
+
+fn choose_provider<'a>(providers: &'a [v1::LoginProvider], wanted: Option<&str>) -> Result<&'a v1::LoginProvider, Failure> {
+    let mut fitting = providers.iter().filter(|provider| wanted.is_none_or(|name| provider.issuer == name));
+    match (fitting.next(), fitting.next()) {
+        (Some(only), None) => Ok(only),
+        _ if providers.is_empty() => Err(Failure::with_kind(
+            ErrorKind::Precondition,
+            "this cluster has no issuer for people. An administrator adds one with `cinnabar issuer create NAME --url URL --client-id ID`",
+        )),
+        _ => {
+            let names: Vec<_> = providers.iter().map(|provider| provider.issuer.as_str()).collect();
+            Err(Failure::usage(format!("choose one of these with --issuer: {}", names.join(", "))))
+        }
+    }
+}
+
+/// Shows the address, and opens it with the program in `BROWSER`, or on a desktop with the usual one.
+fn open_page(out: Output, url: &str) -> Result<(), Failure> {
+    // A desktop would also open files and programs.
+    if !(url.starts_with("https://") || url.starts_with("http://")) || !url.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err(Failure::failed("the provider's page for signing in has no usable address"));
+    }
+    out.warn(&format!("sign in at this address, with a browser on this machine:\n\n  {url}\n"));
+    let has_desktop =
+        io::stderr().is_terminal() && ["DISPLAY", "WAYLAND_DISPLAY"].into_iter().any(|name| runtime::variable(name).is_some());
+    if let Some(program) = runtime::variable("BROWSER").or_else(|| has_desktop.then(|| "xdg-open".into())) {
+        // If this fails, the person still has the address.
+        let _ = Command::new(program).arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
+    }
+    Ok(())
+}
+
+async fn await_answer(
+    listener: &TcpListener,
+    read_answer: impl Fn(&str) -> Result<v1::LoginRequest, SignInError>,
+) -> Result<v1::LoginRequest, Failure> {
+    let mut reading = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            accepted = listener.accept(), if reading.len() < CONNECTIONS_MAX => {
+                reading.push(timeout(REQUEST_WITHIN, read_query(accepted.map_err(failed)?.0)));
+            }
+            Some(read) = reading.next() => {
+                let Ok(Some((stream, query))) = read else { continue };
+                match read_answer(&query) {
+                    Err(SignInError::NotOurs) => respond(stream, "400 Bad Request", "This sign-in was not begun here.").await,
+                    answer => {
+                        respond(stream, "200 OK", "You can close this page. Your terminal shows the result.").await;
+                        return answer.map_err(|error| Failure::with_kind(ErrorKind::Unauthenticated, error.to_string()));
+                    }
+                }
+            }
+        }
+    }
+}
+
+/// Reads the head of a request, and returns its query. That is empty for any other path than ours.
+async fn read_query(mut stream: TcpStream) -> Option<(TcpStream, String)> {
+    let mut lines = BufReader::new((&mut stream).take(HEAD_BYTES_MAX)).split(b'\n');
+    let first = String::from_utf8(lines.next_segment().await.ok()??).ok()?;
+    // If bytes are left unread, closing resets the connection, and the browser shows an error in place of the answer.
+    while !lines.next_segment().await.ok()??.trim_ascii().is_empty() {}
+    let query = first.split(' ').nth(1)?.strip_prefix(PATH).and_then(|rest| rest.strip_prefix('?')).unwrap_or_default().to_owned();
+    Some((stream, query))
+}
+
+async fn respond(mut stream: TcpStream, status: &str, text: &str) {
+    let headers = "content-type: text/plain; charset=utf-8\r\ncache-control: no-store\r\nconnection: close";
+    // The sign-in does not depend on this page.
+    let _ = stream.write_all(format!("HTTP/1.1 {status}\r\n{headers}\r\ncontent-length: {}\r\n\r\n{text}", text.len()).as_bytes()).await;
+}

@@ -1,0 +1,87 @@
+//! Gets the signed identity of a job from its CI system. GitLab puts it into a variable, and GitHub hands it out on request.
+
+use std::{error::Error, time::Duration};
+
+use http_body_util::{BodyExt, Empty, Limited};
+use hyper::{Request, body::Bytes, header};
+use runtime::{http::pooled_client, text_variable};
+use serde::Deserialize;
+use wire::ErrorKind;
+
+use crate::Failure;
+
+/// Any CI system may put the job's token here.
+const TOKEN_VARIABLE: &str = "CINNABAR_ID_TOKEN";
+const ANSWER_BYTES_MAX: usize = 64 << 10;
+
+#[derive(Deserialize)]
+struct GitHubAnswer {
+    value: String,
+}
+
+/// Returns none outside a job. A job without a token fails at once, because nobody would come with a browser.
+pub(super) async fn fetch_token(audience: &str, timeout: Duration) -> Result<Option<String>, Failure> {
+    if let Some(token) = text_variable(TOKEN_VARIABLE) {
+        return Ok(Some(token.trim().to_owned()));
+    }
+    if let Some((url, credential)) = text_variable("ACTIONS_ID_TOKEN_REQUEST_URL").zip(text_variable("ACTIONS_ID_TOKEN_REQUEST_TOKEN")) {
+        check_audience(audience)?;
+        let asked = tokio::time::timeout(timeout, ask_github(&url, &credential, audience)).await;
+        return match asked.unwrap_or_else(|_| Err(format!("no answer within {timeout:?}").into())) {
+            Ok(token) => Ok(Some(token)),
+            Err(error) => {
+                let message = format!("cannot get the job's token from GitHub: {}", types::with_causes(&*error));
+                Err(Failure::with_kind(ErrorKind::Unavailable, message))
+            }
+        };
+    }
+    let advice = if text_variable("GITHUB_ACTIONS").is_some() {
+        "give it `permissions: id-token: write`".to_owned()
+    } else if text_variable("CI").is_some() {
+        format!("put one with the audience {audience} into {TOKEN_VARIABLE}. In GitLab, `id_tokens` does that")
+    } else {
+        return Ok(None);
+    };
+    Err(Failure::usage(format!("this job has no signed identity: {advice}")))
+}
+
+/// The server chooses the audience. It must not get a token that a cloud would accept from this job.
+fn check_audience(audience: &str) -> Result<(), Failure> {
+    let cluster = audience.strip_prefix("cinnabar:").and_then(|rest| rest.strip_suffix(":login"));
+    match cluster.map(str::parse::<types::ClusterId>) {
+        Some(Ok(_)) => Ok(()),
+        _ => Err(Failure::failed("the control node asks for a token that is not meant for a login to Cinnabar, so it gets none")),
+    }
+}
+
+async fn ask_github(url: &str, credential: &str, audience: &str) -> Result<String, Box<dyn Error + Send + Sync>> {
+    let mut bearer = header::HeaderValue::try_from(format!("Bearer {credential}"))?;
+    bearer.set_sensitive(true);
+    let request = Request::get(format!("{url}{}audience={}", if url.contains('?') { '&' } else { '?' }, audience.replace(':', "%3A")))
+        .header(header::AUTHORIZATION, bearer)
+        .header(header::ACCEPT, "application/json")
+        .header(header::USER_AGENT, concat!("cinnabar/", env!("CARGO_PKG_VERSION")))
+        .body(Empty::<Bytes>::new())?;
+    let client = pooled_client::<Empty<Bytes>>(None)?;
+    let response = client.request(request).await?;
+    if !response.status().is_success() {
+        return Err(format!("it answers {}", response.status()).into());
+    }
+    let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await?.to_bytes();
+    // The library's error may quote the answer.
+    let answer: GitHubAnswer = serde_json::from_slice(&body).map_err(|_| "its answer has no token")?;
+    Ok(answer.value)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn audience_for_anything_but_a_login_is_refused() {
+        check_audience("cinnabar:00112233445566778899aabbccddeeff:login").unwrap();
+        for other in ["sts.amazonaws.com", "cinnabar:00112233445566778899aabbccddeeff:admission", "cinnabar:&audience=x&:login"] {
+            assert!(check_audience(other).is_err(), "{other}");
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! The browser's part of a person's sign-in at a provider: the authorization code flow with PKCE. A control node redeems the code.
+//!
+//! ```text
+//! make_url ──▶ provider's page ──▶ redirect with `code` and `state` ──▶ read_answer ──▶ Logins.Create
+//! ```
+//!
+//! State, nonce and verifier are all derived from one secret. So the command line keeps one value in memory, and the dashboard one in a
+//! cookie, which any control node can read. Only the holder of that secret can complete the sign-in.
+
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use runtime::OsEntropy;
+use sha2::{Digest, Sha256};
+use wire::v1;
+use zeroize::Zeroizing;
+
+/// A person has this many seconds at the provider's pages.
+pub const SECONDS_MAX: u64 = 600;
+/// Show at most this many characters of a provider's error.
+const ERROR_CHARS_MAX: usize = 200;
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SignInError {
+    /// Anybody can send a browser to the redirect's address. Nothing else in such a request may be shown.
+    #[error("this sign-in was not begun here, or it took too long")]
+    NotOurs,
+    #[error("the answer came from another provider than the one that was asked")]
+    OtherProvider,
+    #[error("the provider refused the sign-in: {0}")]
+    Refused(String),
+}
+
+/// One attempt to sign in.
+pub struct SignIn(Zeroizing<String>);
+
+impl SignIn {
+    pub fn begin() -> Self {
+        Self(Zeroizing::new(types::to_hex(&OsEntropy::bytes::<32>())))
+    }
+
+    /// Continues the attempt whose secret [`SignIn::expose`] has returned.
+    pub fn resume(secret: &str) -> Option<Self> {
+        types::from_hex::<[u8; 32]>(secret).map(|_| Self(Zeroizing::new(secret.to_owned())))
+    }
+
+    pub fn expose(&self) -> &str {
+        &self.0
+    }
+
+    /// Returns the address of the provider's page. The provider then sends the browser to `redirect_uri`.
+    pub fn make_url(&self, provider: &v1::LoginProvider, redirect_uri: &str) -> String {
+        let query = form_urlencoded::Serializer::new(String::new())
+            .append_pair("response_type", "code")
+            .append_pair("client_id", &provider.client_id)
+            .append_pair("scope", &provider.scope)
+            .append_pair("redirect_uri", redirect_uri)
+            .append_pair("state", &self.derive("state"))
+            .append_pair("nonce", &self.derive("nonce"))
+            .append_pair("code_challenge", &hash_for_url(&self.derive("verifier")))
+            .append_pair("code_challenge_method", "S256")
+            .finish();
+        let endpoint = &provider.authorization_endpoint;
+        format!("{endpoint}{}{query}", if endpoint.contains('?') { '&' } else { '?' })
+    }
+
+    /// Turns the query with which the browser has come back into the request for a login.
+    pub fn read_answer(&self, provider: &v1::LoginProvider, redirect_uri: &str, query: &str) -> Result<v1::LoginRequest, SignInError> {
+        let find = |name: &str| form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == name).map(|(_, value)| value.into_owned());
+        if find("state") != Some(self.derive("state")) {
+            return Err(SignInError::NotOurs);
+        }
+        if find("iss").is_some_and(|issuer| issuer != provider.url) {
+            return Err(SignInError::OtherProvider);
+        }
+        let Some(code) = find("code") else {
+            let said = find("error_description").or_else(|| find("error")).unwrap_or_else(|| "it sent no code".to_owned());
+            return Err(SignInError::Refused(types::escape_invisible(&said).chars().take(ERROR_CHARS_MAX).collect()));
+        };
+        Ok(v1::LoginRequest {
+            issuer: provider.issuer.clone(),
+            code,
+            code_verifier: self.derive("verifier"),
+            redirect_uri: redirect_uri.to_owned(),
+            nonce: self.derive("nonce"),
+            ..Default::default()
+        })
+    }
+
+    fn derive(&self, purpose: &str) -> String {
+        hash_for_url(&Zeroizing::new(format!("cinnabar sign-in {purpose} {}", self.expose())))
+    }
+}
+
+fn hash_for_url(text: &str) -> String {
+    URL_SAFE_NO_PAD.encode(Sha256::digest(text.as_bytes()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answer_counts_only_for_the_attempt_and_the_provider_that_began_it() {
+        let provider = v1::LoginProvider { url: "https://id.example".into(), ..Default::default() };
+        let (ours, theirs) = (SignIn::begin(), SignIn::begin());
+        let read = |attempt: &SignIn, rest: &str| {
+            let query = format!("state={}&{rest}", attempt.derive("state"));
+            SignIn::resume(ours.expose()).unwrap().read_answer(&provider, "", &query)
+        };
+        let request = read(&ours, "code=c&iss=https%3A%2F%2Fid.example").unwrap();
+        assert_eq!(request.code, "c");
+        assert!(!ours.make_url(&provider, "").contains(&request.code_verifier));
+        assert_eq!(read(&theirs, "code=c"), Err(SignInError::NotOurs));
+        assert_eq!(read(&theirs, "error=call+this+number"), Err(SignInError::NotOurs));
+        assert_eq!(read(&ours, "code=c&iss=https%3A%2F%2Fother.example"), Err(SignInError::OtherProvider));
+        assert!(matches!(read(&ours, "error=no%1B%5B2J"), Err(SignInError::Refused(said)) if !said.contains('\u{1b}')));
+        assert!(SignIn::resume("").is_none());
+    }
+}
