@@ -47,7 +47,10 @@ const FROM_SCRIPT: &str = "x-cinnabar-script";
 /// Serves the dashboard at `origin`, such as `https://secrets.example.com`. `operations` has the gRPC services of a control node.
 pub fn router(origin: &str, operations: Router) -> Router {
     let site = Arc::new(Site::new(origin, operations));
-    let mut router = Router::new().route("/sign-in", get(sign_in::show).post(sign_in::start));
+    let mut router = Router::new()
+        .route("/sign-in", get(sign_in::show).post(sign_in::start))
+        .route("/sign-in/provider", get(sign_in::leave_for_provider))
+        .route(sign_in::CALLBACK, get(sign_in::return_from_provider));
     for (path, kind, content) in ASSETS {
         router = router.route(path, get(move || async move { ([(header::CONTENT_TYPE, kind)], content) }));
     }

@@ -15,7 +15,8 @@
 //! **Invariants**
 //! 1. No answer repeats a value, not even the answer to a refused form. The script sends forms in the background, so what was typed stays
 //!    in the browser.
-//! 2. Only a POST changes something, and only if it comes from the dashboard's own origin.
+//! 2. Only a POST changes something, and only if it comes from the dashboard's own origin. The one exception is the return from a
+//!    provider, which needs the cookie of the browser that began that sign-in.
 //! 3. Each form carries a request id, so sending it twice makes one change.
 
 mod api;

@@ -9,6 +9,7 @@ pub(crate) mod consumers;
 pub(crate) mod deletion;
 pub(crate) mod fleet;
 pub(crate) mod import;
+pub(crate) mod issuers;
 pub(crate) mod live;
 pub(crate) mod members;
 pub(crate) mod quota;

@@ -5,8 +5,8 @@ use http::Method;
 
 use crate::{
     pages::{
-        accounts, audit, binding, compare, consumers, deletion, fleet, import, live, members, quota, rollouts, secret, secret_forms,
-        secrets, services, sign_in, stores, tokens, workers,
+        accounts, audit, binding, compare, consumers, deletion, fleet, import, issuers, live, members, quota, rollouts, secret,
+        secret_forms, secrets, services, sign_in, stores, tokens, workers,
     },
     visit::{Answer, Visit},
 };
@@ -111,6 +111,12 @@ static ROUTES: &[Route] = list_routes! {
     POST "/tokens" needs "tokens.create" => tokens::create;
     POST "/tokens/roll" needs "tokens.roll" => tokens::roll;
     POST "/tokens/revoke" needs "tokens.revoke" => tokens::revoke;
+    GET "/issuers" needs "issuers.list" => issuers::list;
+    POST "/issuers" needs "issuers.create" => issuers::create;
+    POST "/issuers/delete" needs "issuers.delete" => issuers::delete;
+    POST "/issuers/rules" needs "issuers.create_rule" => issuers::create_rule;
+    POST "/issuers/rules/delete" needs "issuers.delete_rule" => issuers::delete_rule;
+    POST "/issuers/test" needs "issuers.test" => issuers::test;
     GET "/accounts/{account}/quota" needs "accounts.show_quota" => quota::show;
     POST "/accounts/{account}/quota" needs "accounts.set_quota" => quota::change;
 };

@@ -13,9 +13,11 @@ use crate::{api::Api, problem::Problem};
 pub(crate) const SESSION_COOKIE: &str = "cinnabar-session";
 /// Remembers the account that the visitor was in last, so that the navigation leads back there.
 pub(crate) const ACCOUNT_COOKIE: &str = "cinnabar-account";
+/// Holds a sign-in while the browser is at the provider.
+pub(crate) const SIGN_IN_COOKIE: &str = "cinnabar-sign-in";
 
 pub(crate) struct Site {
-    origin: String,
+    pub(crate) origin: String,
     pub(crate) is_secure: bool,
     operations: Router,
 }

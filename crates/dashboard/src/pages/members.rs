@@ -28,6 +28,7 @@ pub(crate) fn frame<'a>(visit: &'a Visit, current: &str) -> (Page<'a>, Markup) {
     let views = [
         ("Members", visit.url("/members"), "members.list"),
         ("Tokens", visit.url("/tokens"), "tokens.list"),
+        ("Issuers", visit.url("/issuers"), "issuers.list"),
         ("Quota", quota, "accounts.show_quota"),
     ];
     let views: Vec<_> = views

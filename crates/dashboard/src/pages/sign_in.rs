@@ -1,31 +1,43 @@
 //! Signing in and out. A link has its code after `#`, which browsers do not send, so a program that previews links cannot spend it.
+//!
+//! A sign-in through a provider keeps its secret in a cookie, and nothing in the node. So the browser may come back to any control node.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use axum::{
     extract::{Request, State},
     response::{Html, IntoResponse, Redirect, Response},
 };
+use http::request::Parts;
 use maud::html;
 use runtime::RealClock;
 use wire::{ErrorKind, v1};
+use words::sign_in::{SECONDS_MAX, SignIn, SignInError};
 
 use crate::{
+    api::Api,
     fields::Fields,
     problem::Problem,
-    site::{SESSION_COOKIE, Site},
+    site::{SESSION_COOKIE, SIGN_IN_COOKIE, Site},
     ui::{
         self,
         form::{Form, input},
         frame,
     },
-    visit::{Answer, Visit},
+    visit::{Answer, Visit, add_query, encode},
 };
 
 /// Strangers may send this form, so it is small.
 const FORM_BYTES_MAX: usize = 4 << 10;
+/// Providers send the browser back to this path.
+pub(crate) const CALLBACK: &str = "/sign-in/callback";
+/// The page for signing in waits this long for the list of providers, and then offers only tokens.
+const PROVIDERS_WITHIN: Duration = Duration::from_secs(3);
 
-pub(crate) async fn show() -> Html<String> {
+pub(crate) async fn show(State(site): State<Arc<Site>>, head: Parts) -> Html<String> {
+    let api = site.open_api(&head.extensions);
+    let described = tokio::time::timeout(PROVIDERS_WITHIN, api.call(v1::DescribeLoginRequest {})).await;
+    let providers = described.ok().and_then(Result::ok).unwrap_or_default().providers;
     let form = || Form::new("/sign-in".to_owned(), "");
     let token = input("Or paste a token", "token").kind("password").example("cbo_…").required();
     let body = html! {
@@ -34,6 +46,10 @@ pub(crate) async fn show() -> Html<String> {
             (form().with("code", "").bare(html! { button.primary { "Sign in" } }))
         }
         div data-no-link {
+            // These are links, because the page's policy lets no form lead to another site.
+            @for provider in &providers {
+                a.button.primary href=(add_query("/sign-in/provider", &[("issuer", provider.issuer.as_str())])) { "Sign in with " (provider.issuer) }
+            }
             p { "This command prints a link that signs you in." }
             (ui::command("cinnabar dashboard"))
             (form().bare(html! { (token) button { "Sign in with the token" } }))
@@ -56,6 +72,58 @@ async fn start_session(site: &Site, request: Request) -> Answer {
     } else {
         form.text("code")
     };
+    redeem_code(site, &api, code).await
+}
+
+pub(crate) async fn leave_for_provider(State(site): State<Arc<Site>>, head: Parts) -> Response {
+    let query = Fields::from_query(head.uri.query().unwrap_or_default().as_bytes());
+    let provider = match find_provider(&site.open_api(&head.extensions), &query.text("issuer")).await {
+        Ok(provider) => provider,
+        Err(problem) => return frame::refuse_stranger(&problem),
+    };
+    let attempt = SignIn::begin();
+    let mut response = Redirect::to(&attempt.make_url(&provider, &make_redirect_uri(&site))).into_response();
+    let kept = format!("{}.{}.{}", attempt.expose(), provider.issuer, encode(&query.text("rule")));
+    keep_attempt(&site, &mut response, &kept, SECONDS_MAX);
+    response
+}
+
+pub(crate) async fn return_from_provider(State(site): State<Arc<Site>>, head: Parts) -> Response {
+    Box::pin(complete_attempt(&site, &head)).await.unwrap_or_else(|problem| frame::refuse_stranger(&problem))
+}
+
+async fn complete_attempt(site: &Site, head: &Parts) -> Answer {
+    let refuse = |error: SignInError| Problem::new(ErrorKind::Unauthenticated, format!("{}.", ui::capitalise(&error.to_string())));
+    let mut kept = site.read_cookie(&head.headers, SIGN_IN_COOKIE).unwrap_or_default().split('.');
+    let attempt = kept.next().and_then(SignIn::resume).ok_or_else(|| refuse(SignInError::NotOurs))?;
+    let (issuer, rule) = (kept.next().unwrap_or_default(), kept.next().unwrap_or_default().to_owned());
+    let api = site.open_api(&head.extensions);
+    let provider = find_provider(&api, issuer).await?;
+    let request = attempt.read_answer(&provider, &make_redirect_uri(site), head.uri.query().unwrap_or_default()).map_err(refuse)?;
+    let login = api.call(v1::LoginRequest { rule, ..request }).await?;
+    let code = api.with_credential(&login.token).call(v1::CreateSignInCodeRequest {}).await?.code;
+    let mut response = redeem_code(site, &api, code).await?;
+    keep_attempt(site, &mut response, "", 0);
+    Ok(response)
+}
+
+async fn find_provider(api: &Api, issuer: &str) -> Result<v1::LoginProvider, Problem> {
+    let providers = api.call(v1::DescribeLoginRequest {}).await?.providers;
+    let found = providers.into_iter().find(|provider| provider.issuer == issuer);
+    found.ok_or_else(|| Problem::new(ErrorKind::NotFound, "People cannot sign in at an issuer of this name."))
+}
+
+fn make_redirect_uri(site: &Site) -> String {
+    format!("{}{CALLBACK}", site.origin)
+}
+
+fn keep_attempt(site: &Site, response: &mut Response, kept: &str, seconds: u64) {
+    // A cookie whose name begins with `__Host-` must be for all paths.
+    site.set_cookie(response, if site.is_secure { "" } else { "/sign-in" }, SIGN_IN_COOKIE, kept, Some(seconds));
+}
+
+/// Starts a session, and sends the browser to its first page.
+async fn redeem_code(site: &Site, api: &Api, code: String) -> Answer {
     let started = api.call(v1::StartSessionRequest { code }).await.map_err(|error| match error.kind {
         ErrorKind::Unauthenticated => Problem::new(error.kind, "This link was used, or is older than a minute.").with_offer(html! {
             p { (ui::with_code("`cinnabar dashboard` prints a new one. You can also ")) a href="/sign-in" { "sign in with a token" } "." }

@@ -134,6 +134,18 @@ impl Render for Input<'_> {
     }
 }
 
+/// A field for several lines that are no secret.
+pub(crate) fn text_area(label: &str, name: &str, hint: &str) -> Markup {
+    let id = make_id();
+    html! {
+        div.field {
+            label for=(id) { (label) }
+            textarea id=(id) name=(name) rows="3" aria-describedby={ (id) "-hint" } spellcheck="false" autocapitalize="off" {}
+            p.hint id={ (id) "-hint" } { (hint) }
+        }
+    }
+}
+
 /// Each option has a value and a label.
 pub(crate) fn select<V: AsRef<str>, L: Render>(label: &str, name: &str, options: impl IntoIterator<Item = (V, L)>, chosen: &str) -> Markup {
     let id = make_id();

@@ -36,6 +36,10 @@ const NOTICES: &[(&str, &str)] = &[
     ("role-revoked", "The role is removed."),
     ("member-deleted", "The member is deleted, and its tokens are revoked."),
     ("revoked", "The token is revoked."),
+    ("issuer-created", "The issuer is saved. Its tokens get only what its rules give."),
+    ("issuer-deleted", "The issuer is deleted, with its rules and logins."),
+    ("rule-created", "The rule is added."),
+    ("rule-deleted", "The rule is deleted."),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq)]

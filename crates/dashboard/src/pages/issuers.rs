@@ -1,0 +1,216 @@
+//! Issuers and their rules.
+
+use maud::{Markup, html};
+use wire::v1::{self, rule::Gives};
+use words::issuers::{describe_keys, describe_result, format_claims, name_rule, read_claim};
+
+use super::{
+    accounts,
+    members::{frame, select_account},
+};
+use crate::{
+    fields::Fields,
+    problem::Problem,
+    ui::{
+        self, Tone,
+        form::{Form, checkbox, input, select, submit, switch, text_area},
+        frame::show_outcome,
+    },
+    visit::{Answer, Visit, finish},
+};
+
+const PRESETS: [(&str, &str); 4] =
+    [("github", "GitHub Actions"), ("gitlab", "GitLab CI"), ("kubernetes", "Kubernetes"), ("generic", "Another, or a sign-in for people")];
+
+pub(crate) async fn list(visit: &Visit) -> Answer {
+    let rules = visit.call(v1::ListRulesRequest { issuer: String::new(), page: visit.select_page() });
+    let (listed, rules, accounts) = futures::try_join!(visit.call(v1::ListIssuersRequest {}), rules, accounts::fetch_all(visit))?;
+    let copyable = |text: &str| html! { code { (text) } (ui::copy_button("the audience")) };
+    let audiences = [
+        ("Pipelines log in with", copyable(&listed.login_audience)),
+        ("Pods read with", copyable(&listed.lookup_audience)),
+        ("Edges join with", copyable(&listed.admission_audience)),
+    ];
+    let (page, tabs) = frame(visit, "Issuers");
+    page.command("cinnabar issuer list".to_owned()).show(html! {
+        (tabs)
+        (ui::card("Issuers", render_new_issuer(visit), render_issuers(visit, &listed.issuers)))
+        @if !listed.issuers.is_empty() {
+            @let actions = html! { (render_test(visit)) (render_new_rule(visit, &listed.issuers, &accounts)) };
+            (ui::card("Rules", actions, render_rules(visit, &rules)))
+        }
+        (ui::card("Audiences", html! {}, ui::facts(&audiences)))
+    })
+}
+
+fn render_issuers(visit: &Visit, issuers: &[v1::Issuer]) -> Markup {
+    if issuers.is_empty() {
+        return ui::empty("No issuers yet", "Add one, so that pipelines, pods and people need no stored token.", html! {});
+    }
+    let rows = html! {
+        @for issuer in issuers {
+            tr {
+                td.main { span.name { (issuer.name) } small { (ui::user_text(&issuer.url)) } }
+                td.wide { (issuer.preset) @if !issuer.client_id.is_empty() { ", for people" } }
+                td.wide { (describe_keys(issuer)) }
+                td.buttons {
+                    @if visit.may("issuers.delete") {
+                        @let form = Form::new(visit.url("/issuers/delete"), format!("cinnabar issuer delete {}", issuer.name));
+                        @let consequence = format!("This also deletes {}, and ends their logins.", ui::count(issuer.rules.into(), "rule"));
+                        (form.with("issuer", &issuer.name).confirm("Delete", &format!("Delete {}?", issuer.name), consequence))
+                    }
+                }
+            }
+        }
+    };
+    ui::table(&["Issuer", "~Preset", "~Keys", ""], rows)
+}
+
+fn render_rules(visit: &Visit, reply: &v1::ListRulesReply) -> Markup {
+    if reply.rules.is_empty() {
+        return ui::empty("No rules yet", "A token gets nothing until a rule matches it.", html! {});
+    }
+    let rows = html! {
+        @for rule in &reply.rules {
+            @let name = name_rule(rule);
+            tr {
+                td.main { span.name { (name) } @for claim in format_claims(&rule.claims) { small { (ui::user_text(&claim)) } } }
+                td.top { (ui::user_text(&describe_result(rule))) }
+                td.wide { @if matches!(rule.gives, Some(Gives::Login(_))) { (ui::number(rule.logins.into())) } }
+                td.buttons {
+                    @if visit.may("issuers.delete_rule") {
+                        @let form = Form::new(visit.url("/issuers/rules/delete"), format!("cinnabar issuer rule delete {name}"));
+                        @let form = form.with("issuer", &rule.issuer).with("name", &rule.name);
+                        (form.confirm("Delete", &format!("Delete {name}?"), "Its logins end, and its pods can no longer read. Edges that it admitted stay."))
+                    }
+                }
+            }
+        }
+    };
+    html! { (ui::table(&["Rule", "Gives", "~Logins", ""], rows)) (ui::pager::by_token(visit, &reply.next_page)) }
+}
+
+fn render_new_issuer(visit: &Visit) -> Markup {
+    let fetched = html! {
+        div.pair { (input("Client id", "client_id").hint("With this, people can sign in.")) (input("Scopes", "scopes").example("groups")) }
+        (text_area("Certificate authorities", "ca_pem", "If this is empty, those of the system count."))
+    };
+    let given = text_area("Key set", "keys_json", "For Kubernetes: kubectl get --raw /openid/v1/jwks");
+    let fields = html! {
+        div.pair { (input("Name", "name").required().first()) (select("Preset", "preset", PRESETS, "github")) }
+        (input("URL", "url").hint("The claim iss of its tokens. Leave this empty for github.com and gitlab.com."))
+        (switch("Keys", "keys", "fetched", &[("fetched", "Fetch them", fetched), ("given", "Paste them", given)]))
+        (checkbox("Replace the issuer of this name, and keep its rules", "replace", "yes", false))
+    };
+    let form = Form::new(visit.url("/issuers"), "cinnabar issuer create NAME --url URL");
+    html! { @if visit.may("issuers.create") { (form.dialog(("Add issuer", "small primary"), "Add issuer", fields, submit("Add"))) } }
+}
+
+fn render_new_rule(visit: &Visit, issuers: &[v1::Issuer], accounts: &[v1::Account]) -> Markup {
+    let login = html! {
+        div.pair { (input("Member", "member")) (select_account(visit, "It belongs to", "home", accounts, "")) }
+        (input("A login lasts", "lifetime").hint("If this is empty, it lasts 15 minutes, or 8 hours for people."))
+    };
+    let account_options = accounts.iter().map(|account| (account.id.as_str(), account.name.as_str()));
+    let lookup = html! {
+        div.pair { (input("Service", "consumer").example("container/shop")) (select("Account", "account", account_options, &visit.last_account)) }
+    };
+    let admission = html! { (input("Key domains", "domains").example("global")) };
+    let issuer_options = issuers.iter().map(|issuer| (issuer.name.as_str(), issuer.name.as_str()));
+    let fields = html! {
+        div.pair { (select("Issuer", "issuer", issuer_options, "")) (input("Name", "name").required().first()) }
+        (text_area("Claims", "claims", "One NAME=VALUE on each line. One of them must be an id, a subject or a group."))
+        (switch("A matching token", "gives", "login", &[("login", "Logs in", login), ("lookup", "Reads", lookup), ("admission", "Admits an edge", admission)]))
+    };
+    let form = Form::new(visit.url("/issuers/rules"), "cinnabar issuer rule create ISSUER/NAME --claim NAME=VALUE --member MEMBER");
+    html! { @if visit.may("issuers.create_rule") { (form.dialog(("Add rule", "small primary"), "Add rule", fields, submit("Add"))) } }
+}
+
+fn render_test(visit: &Visit) -> Markup {
+    let token = html! { (input("Token", "token").kind("password").hint("It gets nothing, and is not used up.").required().first()) };
+    let form = Form::new(visit.url("/issuers/test"), "cinnabar issuer test FILE");
+    html! { @if visit.may("issuers.test") { (form.dialog(("Test a token", "small"), "Test a token", token, submit("Test"))) } }
+}
+
+fn split_words(text: &str) -> Vec<String> {
+    text.split([' ', ',']).filter(|word| !word.is_empty()).map(str::to_owned).collect()
+}
+
+pub(crate) async fn create(visit: &Visit) -> Answer {
+    let form = &visit.form;
+    let mut request = v1::CreateIssuerRequest {
+        name: form.text("name"),
+        url: form.text("url"),
+        preset: form.text("preset"),
+        replace: form.has("replace"),
+        request_id: form.request_id(),
+        ..Default::default()
+    };
+    if form.text("keys") == "given" {
+        request.keys_json = words::non_empty(form.text("keys_json")).ok_or_else(|| Problem::invalid("keys_json", "Paste the key set."))?;
+    } else {
+        request.ca_pem = form.text("ca_pem");
+        request.client_id = form.text("client_id");
+        request.scopes = split_words(&form.text("scopes"));
+    }
+    finish(&visit.url("/issuers"), "issuer-created", visit.call(request).await?.receipt)
+}
+
+pub(crate) async fn delete(visit: &Visit) -> Answer {
+    let reply = visit.call(v1::DeleteIssuerRequest { name: visit.form.text("issuer"), request_id: visit.form.request_id() }).await?;
+    finish(&visit.url("/issuers"), "issuer-deleted", reply.receipt)
+}
+
+pub(crate) async fn create_rule(visit: &Visit) -> Answer {
+    let (form, lines) = (&visit.form, visit.form.text("claims"));
+    let claims: Result<Vec<_>, _> = lines.lines().map(str::trim).filter(|line| !line.is_empty()).map(read_claim).collect();
+    let claims = claims.map_err(|advice| Problem::invalid("claims", format!("{}.", ui::capitalise(advice))))?;
+    let gives = Some(read_result(form)?);
+    let rule = Some(v1::Rule { issuer: form.text("issuer"), name: form.text("name"), claims, gives, ..Default::default() });
+    let reply = visit.call(v1::CreateRuleRequest { rule, request_id: form.request_id() }).await?;
+    finish(&visit.url("/issuers"), "rule-created", reply.receipt)
+}
+
+fn read_result(form: &Fields) -> Result<Gives, Problem> {
+    Ok(match form.text("gives").as_str() {
+        "admission" => Gives::Admission(v1::AdmissionRule { domains: split_words(&form.text("domains")) }),
+        "lookup" => {
+            let account = form.text("account").parse().map_err(|_| Problem::invalid("account", "Choose an account."))?;
+            let consumer = types::ConsumerRef::parse(account, &form.text("consumer"));
+            Gives::Consumer(consumer.map_err(|_| Problem::invalid("consumer", "Enter KIND/NAME, such as container/shop."))?.into())
+        }
+        _ => Gives::Login(v1::LoginRule {
+            member: Some(v1::MemberRef { account: form.text("home"), name: form.text("member") }),
+            lifetime_ms: form.duration("lifetime")?,
+            ..Default::default()
+        }),
+    })
+}
+
+pub(crate) async fn delete_rule(visit: &Visit) -> Answer {
+    let form = &visit.form;
+    let request = v1::DeleteRuleRequest { issuer: form.text("issuer"), name: form.text("name"), request_id: form.request_id() };
+    finish(&visit.url("/issuers"), "rule-deleted", visit.call(request).await?.receipt)
+}
+
+pub(crate) async fn test(visit: &Visit) -> Answer {
+    let reply = visit.call(v1::TestTokenRequest { token: visit.form.text("token") }).await?;
+    let has_match = reply.rules.iter().any(|verdict| verdict.mismatch.is_empty());
+    let (tone, summary) = match reply.refusal.as_str() {
+        "" if has_match => (Tone::Good, format!("The token is good for the purpose {}.", reply.purpose)),
+        "" => (Tone::Warn, "The token is valid, but no rule matches it.".to_owned()),
+        refusal => (Tone::Bad, format!("The token is refused: {refusal}.")),
+    };
+    let outcome = html! {
+        p role="status" { (ui::user_text(&summary)) }
+        @for verdict in &reply.rules {
+            @if let Some(rule) = &verdict.rule {
+                p {
+                    code { (name_rule(rule)) } ": "
+                    @if verdict.mismatch.is_empty() { "matches, and gives " (ui::user_text(&describe_result(rule))) } @else { (ui::user_text(&verdict.mismatch)) }
+                }
+            }
+        }
+    };
+    show_outcome(visit, "Test a token", ui::callout(tone, outcome))
+}
