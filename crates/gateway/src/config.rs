@@ -32,6 +32,11 @@ pub struct GatewayConfig {
     pub health: SocketAddr,
     /// The socket of the edge. The edge needs a `[[peer]]` rule for the user of this program, with `consumers = ["gateway/NAME"]`.
     pub edge: PathBuf,
+    /// In a pod, show the edge the token in this file, in place of a `[[peer]]` rule. The file is read again when its token has expired.
+    ///
+    /// Example: `"/run/cinnabar-identity/token"`
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token_file: Option<PathBuf>,
     /// Trust the certificate authorities in this PEM file for upstreams, instead of those of the system.
     ///
     /// Example: `"/etc/cinnabar/upstream-ca.pem"`
@@ -122,6 +127,7 @@ impl Default for GatewayConfig {
             listen: at(8788),
             health: at(7602),
             edge: "/run/cinnabar/edge.sock".into(),
+            token_file: None,
             ca_file: None,
             upstream: Vec::new(),
             limits: GatewayLimits::default(),

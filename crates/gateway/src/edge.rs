@@ -26,7 +26,7 @@ impl Edge {
     pub(crate) fn new(config: &GatewayConfig) -> Self {
         let kind = v1::ConsumerKind::from(ConsumerKind::Gateway).into();
         let own = v1::ConsumerRef { account: config.account.to_string(), kind, name: config.name.clone() };
-        Self { link: Link::start(&config.edge), own, store: config.store.clone(), binding: config.binding() }
+        Self { link: Link::start(&config.edge, config.token_file.clone()), own, store: config.store.clone(), binding: config.binding() }
     }
 
     /// Checks that the edge answers, and that it lets this process be the gateway.

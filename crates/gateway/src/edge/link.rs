@@ -1,7 +1,8 @@
 //! One connection to the edge, in frames ([`wire::frames`]), which all requests of a thread share.
 //!
 //! A task owns the connection. It writes the questions that have queued up with one system call, and hands each reply to its asker by the
-//! tag. So the busier the gateway is, the less a question costs. The edge knows the gateway by its user id.
+//! tag. So the busier the gateway is, the less a question costs. The edge knows the gateway by its user id, or by the token
+//! with which the connection begins. When the edge refuses that token, the connection ends, and the next one reads the file again.
 //!
 //! **Failure**: when the connection ends, all who wait for a reply get its error. Repeating a question does no harm, so each is asked again
 //! on a new connection. If nobody listens at the socket, the question fails at once.
@@ -20,7 +21,7 @@ use tokio::{
     time::timeout,
 };
 use wire::{ErrorKind, PublicError, frames, v1};
-use zeroize::Zeroize;
+use zeroize::{Zeroize, Zeroizing};
 
 /// An edge that restarts behind a socket that systemd holds answers within this time.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
@@ -36,9 +37,9 @@ pub(super) struct Link(mpsc::Sender<Question>);
 
 impl Link {
     /// The task ends when the link is dropped.
-    pub(super) fn start(socket: &Path) -> Self {
+    pub(super) fn start(socket: &Path, token_file: Option<PathBuf>) -> Self {
         let (sender, questions) = mpsc::channel(WAITING_MAX);
-        tokio::spawn(keep_connected(socket.to_owned(), questions));
+        tokio::spawn(keep_connected(socket.to_owned(), token_file, questions));
         Self(sender)
     }
 
@@ -47,7 +48,7 @@ impl Link {
         let asking = async {
             for _ in 1..TRIES {
                 match self.ask_once(request.clone()).await {
-                    Err(error) if error.kind == ErrorKind::Unavailable => {}
+                    Err(error) if error.kind == ErrorKind::Unavailable || refuses_token(&error) => {}
                     reply => return reply,
                 }
             }
@@ -63,9 +64,15 @@ impl Link {
     }
 }
 
-async fn keep_connected(socket: PathBuf, mut questions: mpsc::Receiver<Question>) {
+async fn keep_connected(socket: PathBuf, token_file: Option<PathBuf>, mut questions: mpsc::Receiver<Question>) {
     while let Some(first) = questions.recv().await {
-        let mut session = Session::new();
+        let mut session = match token_file.as_deref().map(read_credential).transpose() {
+            Ok(credential) => Session::new(credential.as_ref().map_or("", |text| text.as_str())),
+            Err(error) => {
+                let _ = first.1.send(Err(error));
+                continue;
+            }
+        };
         session.enqueue(first);
         let Err(error) = session.run(&socket, &mut questions).await else { return };
         for asker in session.waiting.into_values() {
@@ -74,19 +81,37 @@ async fn keep_connected(socket: PathBuf, mut questions: mpsc::Receiver<Question>
     }
 }
 
+fn read_credential(file: &Path) -> Result<Zeroizing<String>, PublicError> {
+    let unread = |error| PublicError::new(ErrorKind::Unavailable, format!("cannot read token_file {}: {error}", file.display()));
+    let text = Zeroizing::new(std::fs::read_to_string(file).map_err(unread)?);
+    Ok(Zeroizing::new(format!("Bearer {}", text.trim())))
+}
+
+/// The edge's refusal of a caller's token is part of an identity, so such an error is about the gateway's own.
+fn refuses_token(error: &PublicError) -> bool {
+    matches!(error.kind, ErrorKind::Revoked | ErrorKind::Unauthenticated)
+}
+
 /// The state of one connection.
 struct Session {
     unsent: Vec<u8>,
     received: BytesMut,
     waiting: HashMap<u64, oneshot::Sender<Reply>>,
     last_tag: u64,
+    has_token: bool,
 }
 
 impl Session {
-    fn new() -> Self {
+    fn new(credential: &str) -> Self {
         let mut unsent = frames::PREFACE.to_vec();
-        frames::append_bytes(b"", &mut unsent);
-        Self { unsent, received: BytesMut::new(), waiting: HashMap::new(), last_tag: frames::TAG_OF_CONNECTION }
+        frames::append_bytes(credential.as_bytes(), &mut unsent);
+        Self {
+            unsent,
+            received: BytesMut::new(),
+            waiting: HashMap::new(),
+            last_tag: frames::TAG_OF_CONNECTION,
+            has_token: !credential.is_empty(),
+        }
     }
 
     /// Runs until the connection fails, or until nobody can ask any more.
@@ -129,6 +154,11 @@ impl Session {
             let (reply, used) = (frames::decode::<v1::StreamReply>(frame).map_err(report_loss)?, self.received.len() - rest.len());
             self.received[..used].zeroize();
             self.received.advance(used);
+            if self.has_token
+                && let Some(error) = find_error(&reply).filter(refuses_token)
+            {
+                return Err(error);
+            }
             let Some(asker) = self.waiting.remove(&reply.tag) else {
                 // The edge says why it ends the connection.
                 return Err(reply.outcome.unwrap_or_default().into_result().err().unwrap_or_else(|| report_loss("an unasked reply")));
@@ -138,6 +168,11 @@ impl Session {
         }
         Ok(())
     }
+}
+
+fn find_error(reply: &v1::StreamReply) -> Option<PublicError> {
+    let outcome = reply.outcome.as_ref().filter(|outcome| matches!(outcome.outcome, Some(v1::outcome::Outcome::Error(_))))?;
+    outcome.clone().into_result().err()
 }
 
 fn report_loss(reason: impl std::fmt::Display) -> PublicError {
