@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result};
 use client::Client;
-use enrol::{JoinOptions, Joined, Layout, NodeKey};
+use enrol::{JoinOptions, Joined, Layout, NodeKey, Proof};
 use runtime::{OsEntropy, RealClock, RealDisk};
 use state::record::NodeRole;
 use types::NodeName;
@@ -45,7 +45,7 @@ impl Entrance {
         let (key, envelope_key) = (NodeKey::read_or_create(&layout.tls.key)?, enrol::envelope_key(&layout.envelope_key, &OsEntropy)?);
         let options = JoinOptions {
             layout,
-            token: &enrol::read_token(&self.token)?,
+            proof: Proof::JoinToken(&enrol::read_token(&self.token)?),
             endpoints: &[self.address().to_string().parse()?],
             role: NodeRole::Edge,
             name,

@@ -30,6 +30,10 @@ pub enum EnrolError {
         /// The mistake, such as "it holds no text".
         detail: String,
     },
+    #[error("{} has no pin: write the text after `pin` in `cinnabar issuer audiences` into it", path.display())]
+    Pin { path: PathBuf },
+    #[error("{} has no token of a pod: mount a projected token of its service account there", path.display())]
+    PodToken { path: PathBuf },
     #[error("cannot make a key or a certificate request")]
     Key(#[source] rcgen::Error),
     /// The bytes are no request, or the signature does not prove the key.

@@ -21,7 +21,7 @@ use wire::internal::{ControlNode, EnrolledRole, JoinReply, JoinRequest, enrol_cl
 use zeroize::Zeroizing;
 
 use crate::{
-    EnrolError, Layout, NodeKey, Peer, Peers,
+    EnrolError, Layout, NodeKey, Peer, Peers, Proof,
     attempt::{AttemptError, await_answer, jittered},
 };
 
@@ -32,8 +32,7 @@ const RETRY_MAX: Duration = Duration::from_secs(10);
 pub struct JoinOptions<'a> {
     /// The files in which the identity will be stored.
     pub layout: &'a Layout,
-    /// The join token from the operator.
-    pub token: &'a JoinToken,
+    pub proof: Proof<'a>,
     /// The control nodes, which are asked in turn.
     pub endpoints: &'a [HostPort],
     /// The node's role. The token must be for the same role.
@@ -89,7 +88,7 @@ pub fn envelope_key(path: &std::path::Path, entropy: &dyn Entropy) -> Result<Nod
     }
 }
 
-/// Joins the cluster that the token names. While no endpoint can be reached, this keeps trying. If it is cancelled, it leaves no file.
+/// Joins the cluster that the proof pins. While no endpoint can be reached, this keeps trying. If it is cancelled, it leaves no file.
 ///
 /// # Errors
 /// [`EnrolError::Refused`] if the control plane refuses the node, [`EnrolError::Nowhere`] if every endpoint shows another CA or cluster
@@ -98,7 +97,6 @@ pub async fn join(options: &JoinOptions<'_>) -> Result<Joined, EnrolError> {
     let layout = options.layout;
     layout.make_folders(options.disk)?;
     let request = JoinRequest {
-        token: options.token.expose_secret().to_vec(),
         certificate_request: options.key.request(options.names)?,
         name: options.name.to_string(),
         envelope_key: options.envelope_key.encode(),
@@ -108,8 +106,10 @@ pub async fn join(options: &JoinOptions<'_>) -> Result<Joined, EnrolError> {
         software: env!("CARGO_PKG_VERSION").to_owned(),
         role: encode_role(options.role).into(),
         replace: options.replace,
+        ..Default::default()
     };
-    let tls = ClientTls::joining(options.token.cluster(), options.token.ca())?;
+    let pin = options.proof.pin();
+    let tls = ClientTls::joining(pin.cluster, pin.ca)?;
     let (endpoint, reply) = ask_until_admitted(options, &tls, &request).await?;
     let came = CheckedReply::check(options, endpoint, &reply)?;
     came.write_files(layout)?;
@@ -125,6 +125,7 @@ async fn ask_until_admitted<'a>(
 ) -> Result<(&'a HostPort, JoinReply), EnrolError> {
     let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     loop {
+        let request = options.proof.add_to(request.clone())?;
         let (mut attempts, mut believed) = (Vec::new(), options.endpoints.is_empty());
         for endpoint in options.endpoints {
             let mut client = EnrolClient::new(tls.channel(endpoint));
@@ -139,7 +140,10 @@ async fn ask_until_admitted<'a>(
         }
         let attempts = attempts.join("; ");
         if !believed || options.endpoints.is_empty() {
-            let what = "joining (is the token for this cluster, and are these its control nodes?)";
+            let what = match options.proof {
+                Proof::JoinToken(_) => "joining (is the token for this cluster, and are these its control nodes?)",
+                Proof::Pod { .. } => "joining (is join.pin_file from this cluster's current CA, and are these its control nodes?)",
+            };
             return Err(EnrolError::Nowhere { what, attempts });
         }
         let wait = backoff.next_pause();
@@ -168,8 +172,8 @@ struct CheckedReply {
 impl CheckedReply {
     fn check(options: &JoinOptions<'_>, endpoint: &HostPort, reply: &JoinReply) -> Result<Self, EnrolError> {
         let wrong = |detail: &str| EnrolError::Reply { endpoint: endpoint.to_string(), detail: detail.to_owned() };
-        let token = options.token;
-        let (cluster, node) = (token.cluster(), NodeId::new(reply.node));
+        let pin = options.proof.pin();
+        let (cluster, node) = (pin.cluster, NodeId::new(reply.node));
         let certificates: Vec<Vec<u8>> = reply.certificates.iter().map(|der| der.to_vec()).collect();
         let leaf = PeerCertificate::read(certificates.first().ok_or_else(|| wrong("it holds no certificate"))?)?;
         if leaf.identity != (PeerIdentity::Node { cluster, node }) || leaf.public_key != options.key.public_key() {
@@ -177,10 +181,10 @@ impl CheckedReply {
         }
         check_clock(options.clock, &leaf, endpoint)?;
         // Take the last one with this fingerprint. Those before it lead to it from former CAs, and have the same key.
-        let authority = certificates.iter().rfind(|der| authority_fingerprint(der) == Some(token.ca()));
+        let authority = certificates.iter().rfind(|der| authority_fingerprint(der) == Some(pin.ca));
         let authority = authority.ok_or_else(|| wrong("it does not contain the CA that the token names"))?.clone();
         let signers = SignerSetRecord::decode(&reply.signer_set_encoded).map_err(|error| wrong(&error.to_string()))?;
-        if signers.hash(cluster) != token.signers() {
+        if signers.hash(cluster) != pin.signers {
             return Err(wrong("its signer set is not the one that the token pins"));
         }
         // A control node that knows this server's role has already refused a token for another role. An older build does not check that.
@@ -296,7 +300,7 @@ mod tests {
             key: &key,
             envelope_key: pair.public(),
             layout: &layout,
-            token: &token,
+            proof: Proof::JoinToken(&token),
             endpoints: &[],
             role: NodeRole::Edge,
             name: &name,

@@ -1,7 +1,7 @@
 //! The node's own part of enrolment: it joins a cluster, and keeps its certificate fresh.
 //!
 //! The replicated registry identifies a node by its public key. The node's certificate is a short lease on that identity, one day long by
-//! default. [`Layout`] says where the node's files are. [`join()`] trades a join token for a place in the registry and the first
+//! default. [`Layout`] says where the node's files are. [`join()`] trades a [`Proof`] for a place in the registry and the first
 //! certificate. [`Renewal`] replaces each certificate at two thirds of its life, and has its users load the new one. [`Issuer`] makes
 //! certificates for everyone who has the CA's key: control nodes, and `cluster init`, which leaves a [`Founding`] for the first start.
 //! [`KeyUpkeep`] tests the keepers of a running node, and follows rotations of the root. [`leave()`] ends the membership.
@@ -10,8 +10,8 @@
 //! 1. Private keys are made on this machine and stay here. The caller stores them with the crate `keeper` before it joins, so that an
 //!    interrupted attempt is repeated with the same keys.
 //! 2. The certificate file is written last and as a whole. So a node that has a certificate has all other files, too.
-//! 3. A joining node believes only a server that shows the CA whose fingerprint is in the token. It accepts only the first signer set whose
-//!    hash is in the token.
+//! 3. A joining node believes only a server that shows the CA whose fingerprint is in its [`JoinPin`]. It accepts only the first signer set
+//!    whose hash is there.
 //!
 //! **Left out**: `apply` decides who may join and what is registered, and the crate `control` answers the requests.
 
@@ -24,6 +24,7 @@ mod keys;
 mod layout;
 mod leave;
 mod peers;
+mod proof;
 mod renewal;
 mod trust;
 mod upkeep;
@@ -36,6 +37,7 @@ pub use keys::{CertificateRequest, NodeKey};
 pub use layout::Layout;
 pub use leave::leave;
 pub use peers::{Peer, Peers};
+pub use proof::{JoinPin, Proof};
 pub use renewal::{Believed, Reload, Remote, Renewal, Renewed, Source};
 pub use runtime::tls::{AUTHORITY_LIFETIME, CertifiedRole, IssueError, Issuer, Leaf, Validity, authority_fingerprint, certificates_pem};
 pub use trust::Trust;

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use client::{Client, Config, Tls, Token};
 use control::{Control, ControlOptions};
 use edge::{Edge, EdgeOptions};
-use enrol::Layout;
+use enrol::{Layout, Proof};
 use keeper::KeyStore;
 use runtime::{
     RealClock,
@@ -92,7 +92,7 @@ impl Cluster {
     async fn join_edge(&self, config: &EdgeConfig) -> Result<()> {
         let file = config.keys.signers.with_extension("join.token");
         if let Ok(earlier) = enrol::read_token(&file)
-            && joining::edge_with_token(config, KeyStore::edge(config), &self.metrics, &earlier).await.is_ok()
+            && joining::edge_with_proof(config, KeyStore::edge(config), &self.metrics, Proof::JoinToken(&earlier)).await.is_ok()
         {
             return Ok(());
         }
@@ -100,7 +100,7 @@ impl Cluster {
         let request = v1::CreateJoinTokenRequest { role: role.into(), ..Default::default() };
         let token = Zeroizing::new(self.operator(1)?.create_join_token(request).await?.token);
         runtime::write_secret_file(&file, token.as_bytes())?;
-        joining::edge_with_token(config, KeyStore::edge(config), &self.metrics, &JoinToken::parse(&token)?).await?;
+        joining::edge_with_proof(config, KeyStore::edge(config), &self.metrics, Proof::JoinToken(&JoinToken::parse(&token)?)).await?;
         Ok(())
     }
 

@@ -6,7 +6,7 @@ use std::{
 };
 
 use cli::{Failure, failed};
-use enrol::{JoinOptions, Layout, NodeKey};
+use enrol::{JoinOptions, JoinPin, Layout, NodeKey, Proof};
 use feed::SigningKey;
 use keeper::{KeyName, KeyStore, NodeKeys};
 use offline::{identity::OwnKeys, snapshot::OPERATOR_TOKEN_FILE};
@@ -49,7 +49,7 @@ pub async fn control(config: &ControlConfig, store: KeyStore, metrics: &Metrics)
         let keys = open_keys(&store, config.listen.health, metrics).await?;
         let options = JoinOptions {
             layout: &layout,
-            token: &token,
+            proof: Proof::JoinToken(&token),
             endpoints: &config.join.endpoints,
             role: NodeRole::Control,
             name: &config.node.name,
@@ -79,23 +79,26 @@ pub async fn edge(config: &EdgeConfig, store: KeyStore, metrics: &Metrics) -> Re
     let keys = if layout.is_enrolled() {
         let _lock = lock(&config.node.data_dir)?;
         open_keys(&store, config.listen.health, metrics).await?
+    } else if let Some((token_file, pin_file)) = choose_pod_files(&config.join) {
+        let pin = wait_for_pin(pin_file).await?;
+        edge_with_proof(config, store, metrics, Proof::Pod { token_file, pin }).await?
     } else {
         let role = if config.only_relays() { "relay" } else { "edge" };
         let token = wait_for_token(&token_file(&config.join, &config.join_endpoints(), &layout, role)?).await?;
-        edge_with_token(config, store, metrics, &token).await?
+        edge_with_proof(config, store, metrics, Proof::JoinToken(&token)).await?
     };
     warn_if_left(&keys, named_token_file(&config.join).as_deref(), JOIN_TOKEN_LEFT);
     Ok(keys)
 }
 
 /// Makes the keys that an edge lacks, and joins it.
-pub async fn edge_with_token(config: &EdgeConfig, store: KeyStore, metrics: &Metrics, token: &JoinToken) -> Result<NodeKeys, Failure> {
+pub async fn edge_with_proof(config: &EdgeConfig, store: KeyStore, metrics: &Metrics, proof: Proof<'_>) -> Result<NodeKeys, Failure> {
     let _lock = lock(&config.node.data_dir)?;
     let store = store.with_new_keys(OwnKeys::generate().map_err(failed)?.encode_for_edge());
     let keys = open_keys(&store, config.listen.health, metrics).await?;
     let options = JoinOptions {
         layout: &Layout::edge(config),
-        token,
+        proof,
         endpoints: &config.join_endpoints(),
         role: if config.only_relays() { NodeRole::Relay } else { NodeRole::Edge },
         name: &config.node.name,
@@ -121,6 +124,22 @@ fn check_visible(certificate: &Path) -> Result<(), Failure> {
             certificate.display()
         ))
     })
+}
+
+/// Returns the files of the pod's token and of the pin, unless the edge must use a join token. So one manifest also serves a cluster that
+/// has no rule for edges yet.
+fn choose_pod_files(join: &Join) -> Option<(&Path, &Path)> {
+    let (token_file, pin_file) = join.pod_token_file.as_deref().zip(join.pin_file.as_deref())?;
+    (pin_file.exists() || named_token_file(join).is_none()).then_some((token_file, pin_file))
+}
+
+async fn wait_for_pin(file: &Path) -> Result<JoinPin, Failure> {
+    let (clock, mut backoff) = (RealClock::new(), Backoff::new(PAUSE_MIN, PAUSE_MAX));
+    while matches!(file.try_exists(), Ok(false)) {
+        tracing::warn!(file = %file.display(), "waiting for the cluster's pin: `cinnabar issuer audiences` shows it; write it to this file");
+        clock.sleep(backoff.next_pause()).await;
+    }
+    JoinPin::read(file).map_err(failed)
 }
 
 fn named_token_file(join: &Join) -> Option<PathBuf> {

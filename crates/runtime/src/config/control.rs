@@ -380,6 +380,7 @@ impl Checks for ControlConfig {
 
     fn check(&self) -> Result<(), Fault> {
         self.node.check()?;
+        self.join.check(false)?;
         check_keepers(&self.keeper, &self.node.data_dir)?;
         if self.listen.grpc == self.listen.health && self.listen.grpc.port() != 0 {
             return Err(("listen.health", "is the address of listen.grpc; give it another port".into()));

@@ -265,6 +265,7 @@ impl Checks for EdgeConfig {
 
     fn check(&self) -> Result<(), Fault> {
         self.node.check()?;
+        self.join.check(!self.only_relays())?;
         check_keepers(&self.keeper, &self.node.data_dir)?;
         check_names("certificates.names", &self.certificates.names)?;
         self.listen.unix.check("listen.unix.path")?;

@@ -125,6 +125,30 @@ pub struct Join {
     /// Only for edges whose machines are made anew under the same name. If an edge of this name is registered, the new one waits until
     /// that has been silent for a minute, and then removes it. Both must have the same labels and key domains.
     pub replace: bool,
+    /// Only for edges on Kubernetes. The file with the token of the edge's pod, which admits it in place of a join token if a rule
+    /// matches. It needs `pin_file`.
+    ///
+    /// Example: `"/run/cinnabar-identity/token"`
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pod_token_file: Option<PathBuf>,
+    /// The file with the pin that `cinnabar issuer audiences` shows. The edge joins only the cluster that has this CA and these first
+    /// signers. While the file is missing, the edge uses `token_file`, or waits if there is none.
+    ///
+    /// Example: `"/etc/cinnabar/pin"`
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pin_file: Option<PathBuf>,
+}
+
+impl Join {
+    /// Checks the keys for a pod's token, which can admit only an edge.
+    pub(super) fn check(&self, is_edge: bool) -> Result<(), Fault> {
+        match (&self.pod_token_file, &self.pin_file) {
+            (Some(_), _) if !is_edge => Err(("join.pod_token_file", "admits only edges; this node needs join.token_file".into())),
+            (Some(_), None) => Err(("join.pin_file", "is missing, so the edge could not recognise its cluster".into())),
+            (None, Some(_)) => Err(("join.pod_token_file", "is missing, but join.pin_file is of use only with it".into())),
+            _ => Ok(()),
+        }
+    }
 }
 
 /// Checks that the names fit into a certificate.

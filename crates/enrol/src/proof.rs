@@ -1,0 +1,69 @@
+//! A new node and its cluster must recognise each other. A join token serves both directions. A pod's token only proves the node, so it
+//! comes with a pin.
+
+use std::{fs, path::Path};
+
+use runtime::read_secret_file;
+use seal::JoinToken;
+use types::{ClusterId, Hash, prefixes};
+use wire::internal::JoinRequest;
+use zeroize::Zeroizing;
+
+use crate::EnrolError;
+
+/// A joining node recognises its cluster by these. None of them is secret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct JoinPin {
+    pub cluster: ClusterId,
+    /// The fingerprint of the CA.
+    pub ca: Hash,
+    /// The hash of the first signer set.
+    pub signers: Hash,
+}
+
+impl JoinPin {
+    /// Reads a file with `CLUSTER.CA.SIGNERS` in hex digits.
+    pub fn read(path: &Path) -> Result<Self, EnrolError> {
+        let text = fs::read_to_string(path).map_err(|source| EnrolError::Io { operation: "read", path: path.to_owned(), source })?;
+        Self::from_text(text.trim()).ok_or_else(|| EnrolError::Pin { path: path.to_owned() })
+    }
+
+    fn from_text(text: &str) -> Option<Self> {
+        let (cluster, rest) = text.split_once('.')?;
+        let (ca, signers) = rest.split_once('.')?;
+        Some(Self { cluster: cluster.parse().ok()?, ca: ca.parse().ok()?, signers: signers.parse().ok()? })
+    }
+}
+
+/// A node shows this to be admitted.
+#[derive(Clone, Copy)]
+pub enum Proof<'a> {
+    JoinToken(&'a JoinToken),
+    /// The kubelet keeps a token of the edge's pod in this file.
+    Pod {
+        token_file: &'a Path,
+        pin: JoinPin,
+    },
+}
+
+impl Proof<'_> {
+    pub(crate) fn pin(self) -> JoinPin {
+        match self {
+            Self::JoinToken(token) => JoinPin { cluster: token.cluster(), ca: token.ca(), signers: token.signers() },
+            Self::Pod { pin, .. } => pin,
+        }
+    }
+
+    /// Returns the request with the proof in it. A pod's token is read each time, because it may expire while the node waits.
+    pub(crate) fn add_to(self, request: JoinRequest) -> Result<JoinRequest, EnrolError> {
+        match self {
+            Self::JoinToken(token) => Ok(JoinRequest { token: token.expose_secret().to_vec(), ..request }),
+            Self::Pod { token_file, .. } => {
+                let bytes = Zeroizing::new(read_secret_file(token_file)?);
+                let text = str::from_utf8(&bytes).map(str::trim).ok().filter(|text| text.starts_with(prefixes::SIGNED_TOKEN));
+                let pod_token = text.ok_or_else(|| EnrolError::PodToken { path: token_file.to_owned() })?.to_owned();
+                Ok(JoinRequest { pod_token, ..request })
+            }
+        }
+    }
+}
