@@ -1,27 +1,40 @@
-# Writes a Worker's secrets to a Cinnabar cluster on each push to main. Copy this file to .gitlab-ci.yml and keep one of the two jobs.
+# Writes a Worker's secrets to a Cinnabar cluster on each push to main. Copy this file to .gitlab-ci.yml and keep one of the two jobs. The
+# runner needs `cinnabar` on its PATH. No token is stored: each job logs in with the identity that GitLab signs for it (docs/identity.md).
+#
+# Tell the cluster once which project and branch may write. For your own GitLab, add --url to the first command:
+#   cinnabar issuer create gitlab
+#   cinnabar role grant ci admin@ACCOUNT/STORE
+#   cinnabar issuer rule create gitlab/ci --claim project_id=ID --claim ref_path=refs/heads/main --member ci
 #
 # Set these in the project's settings, under CI/CD, variables. Mask and protect those that are secret:
 #   CINNABAR_CONTROL       HOST:PORT of a control node
 #   CINNABAR_CA_FILE       type File: the cluster's CA certificate in PEM form: `identity/ca.pem` of a control node
+#   CINNABAR_AUDIENCE      the text after `login` in `cinnabar issuer audiences`
 #   CLOUDFLARE_ACCOUNT_ID, STORE_ID   32 hex digits each: `cinnabar account list`, `cinnabar store list`
-#   CLOUDFLARE_API_TOKEN   cinnabar token create ci --grant admin@ACCOUNT/STORE --expires-in 90d
 #   API_KEY_VALUE          the value, for the job `wrangler`
 #   DEV_VARS_FILE          type File: lines NAME=VALUE, for the job `cinnabar`
 # Values come from the environment or a file, and go through a pipe. So they appear in no command line and in no log of the runner.
 
-# These are the same steps as for Cloudflare, but with another address.
+# After the login, these are the same commands as for Cloudflare.
 wrangler:
-  image: node:20
+  tags: [cinnabar]
   rules:
     - if: $CI_COMMIT_BRANCH == "main"
+  id_tokens:
+    CINNABAR_ID_TOKEN:
+      aud: $CINNABAR_AUDIENCE
   variables:
-    CLOUDFLARE_API_BASE_URL: https://$CINNABAR_CONTROL/client/v4
-    NODE_EXTRA_CA_CERTS: $CINNABAR_CA_FILE
-    WRANGLER_SEND_METRICS: "false"
+    CINNABAR_CONFIG: $CI_PROJECT_DIR/.cinnabar-ci/contexts.toml
+    CINNABAR_CONTEXT: ci
+    CINNABAR_ACCOUNT: $CLOUDFLARE_ACCOUNT_ID
   script:
     - npm ci
+    - cinnabar context add ci --control "$CINNABAR_CONTROL" --ca "$CINNABAR_CA_FILE" --no-token
+    - cinnabar login --oidc
     # You can use a name instead of an id. So the second push finds the secret that the first one created.
     - |
+      settings=$(cinnabar context env)
+      eval "$settings"
       if npx wrangler secrets-store secret get "$STORE_ID" --secret-id API_KEY --remote > /dev/null 2>&1; then
         printf %s "$API_KEY_VALUE" | npx wrangler secrets-store secret update "$STORE_ID" --secret-id API_KEY --remote
       else
@@ -31,19 +44,24 @@ wrangler:
           --scopes workers \
           --remote
       fi
+  after_script:
+    - rm -rf .cinnabar-ci
 
-# This job writes many secrets at once. When it ends, every edge has them. The runner needs `cinnabar` on its PATH.
+# This job writes many secrets at once. When it ends, every edge has them.
 cinnabar:
   tags: [cinnabar]
   rules:
     - if: $CI_COMMIT_BRANCH == "main"
+  id_tokens:
+    CINNABAR_ID_TOKEN:
+      aud: $CINNABAR_AUDIENCE
   variables:
     CINNABAR_CONFIG: $CI_PROJECT_DIR/.cinnabar-ci/contexts.toml
     CINNABAR_CONTEXT: ci
     CINNABAR_ACCOUNT: $CLOUDFLARE_ACCOUNT_ID
   script:
-    - printf %s "$CLOUDFLARE_API_TOKEN" | cinnabar context add ci --control "$CINNABAR_CONTROL" --ca "$CINNABAR_CA_FILE"
-    - cinnabar whoami
+    - cinnabar context add ci --control "$CINNABAR_CONTROL" --ca "$CINNABAR_CA_FILE" --no-token
+    - cinnabar login --oidc
     - cinnabar secret import "$STORE_ID" "$DEV_VARS_FILE" --as env --update --scope workers --wait
   after_script:
     - rm -rf .cinnabar-ci

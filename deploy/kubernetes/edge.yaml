@@ -1,4 +1,11 @@
 # An edge on every machine. Its socket is /run/cinnabar/edge.sock on that machine, for the pods beside it.
+# Whoever can start pods under this service account can join as an edge, and gets the edges' keys.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: cinnabar-edge
+  namespace: cinnabar
+---
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -22,6 +29,9 @@ data:
     [listen.unix]
     path = "/run/cinnabar/edge.sock"
     [join]
+    # edge-identity.patch adds the pod's token. Until there is a pin, the edge uses a join token.
+    pod_token_file = "/identity/token"
+    pin_file = "/pin/pin"
     token_file = "/join/token"
     # A machine that is made anew takes the place of its former edge.
     replace = true
@@ -62,6 +72,7 @@ spec:
       labels:
         app: cinnabar-edge
     spec:
+      serviceAccountName: cinnabar-edge
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 30
       priorityClassName: system-node-critical
@@ -73,7 +84,7 @@ spec:
       tolerations:
         - operator: Exists
       initContainers:
-        # Gives the machine's folders to the edge's user. If the edge has not joined yet, this also waits for a token.
+        # Gives the machine's folders to the edge's user. If the edge has not joined yet, this also waits for the pin or a join token.
         - name: prepare
           image: cinnabar
           imagePullPolicy: IfNotPresent
@@ -86,7 +97,7 @@ spec:
               [ ${#name} -le 63 ] || name=$(printf %.54s "$name")-$(printf %s "$NODE" | sha256sum | cut -c 1-8)
               echo "this edge is $name"
               sed "s/@NODE@/$name/" /config/edge.toml >/var/lib/cinnabar/edge.toml
-              until [ -e /var/lib/cinnabar/edge/identity/node.pem ] || [ -s /join/token ]; do sleep 2; done
+              until [ -e /var/lib/cinnabar/edge/identity/node.pem ] || [ -s /pin/pin ] || [ -s /join/token ]; do sleep 2; done
               # No join token may stay on the disk, because a thief could join with it.
               rm -f /var/lib/cinnabar/join.token
               chown -R 7400:7400 /var/lib/cinnabar /run/cinnabar
@@ -114,6 +125,8 @@ spec:
               mountPath: /run/cinnabar
             - name: config
               mountPath: /config
+            - name: pin
+              mountPath: /pin
             - name: join
               mountPath: /join
             - name: keeper
@@ -159,10 +172,13 @@ spec:
         - name: config
           configMap:
             name: cinnabar-edge
+        - name: pin
+          configMap:
+            name: cinnabar-edge-pin
+            optional: true
         - name: join
           secret:
             secretName: cinnabar-edge-join
-            # The edge waits until this secret exists.
             optional: true
             defaultMode: 0440
         - name: keeper

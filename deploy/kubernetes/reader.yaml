@@ -1,9 +1,16 @@
-# A pod that reads its secret from the edge on its machine. Pods choose their own user ids, so a token has to prove which consumer this is.
+# A pod that reads its secret from the edge on its machine. Pods choose their own user ids, so the token of its service account has
+# to prove which consumer this is. Replace @AUDIENCE@ with the text after `lookup` in `cinnabar issuer audiences`.
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: shop
+---
 apiVersion: v1
 kind: Pod
 metadata:
   name: shop
 spec:
+  serviceAccountName: shop
   automountServiceAccountToken: false
   restartPolicy: OnFailure
   securityContext:
@@ -18,7 +25,8 @@ spec:
         - sh
         - -c
         - |
-          password=$(curl -sS --fail-with-body -H @/token/header --unix-socket /run/cinnabar/edge.sock http://edge/v1/secrets/DB) ||
+          password=$(printf 'Authorization: Bearer %s' "$(cat /token/token)" |
+            curl -sS --fail-with-body -H @- --unix-socket /run/cinnabar/edge.sock http://edge/v1/secrets/DB) ||
             { echo "$password" >&2; exit 1; }
           echo "the password has ${#password} characters"
       volumeMounts:
@@ -35,5 +43,10 @@ spec:
         path: /run/cinnabar
         type: Directory
     - name: token
-      secret:
-        secretName: shop-cinnabar
+      projected:
+        sources:
+          - serviceAccountToken:
+              path: token
+              audience: "@AUDIENCE@"
+              # A deleted pod's token works until it expires, so this is the shortest time that Kubernetes allows.
+              expirationSeconds: 600
