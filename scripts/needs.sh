@@ -100,13 +100,13 @@ check_scripts() {
 # Runs ESLint on all JavaScript, and checks the types of the dashboard's script and of the programs that drive the browser. It needs the
 # programs of `scripts/clients`.
 check_javascript() {
-    local clients modules
+    local clients modules libraries
     clients=$(target_folder)/clients
     modules=$clients/node-linters/node_modules
     NODE_PATH=$modules node "$modules/eslint/bin/eslint.js" --config tests/eslint.config.cjs --max-warnings 0 crates tests || return 1
     check_types '"types": []' 'crates/dashboard/assets/*.js' || return 1
-    check_types "\"types\": [\"node\"], \"typeRoots\": [\"$modules/@types\"], \"paths\": {\"*\": [\"$clients/node-browser/node_modules/*\"]}" \
-        'tests/browser/*.mjs'
+    libraries="\"$clients/node-browser/node_modules/*\", \"$clients/node-oidc/node_modules/@types/*\""
+    check_types "\"types\": [\"node\"], \"typeRoots\": [\"$modules/@types\"], \"paths\": {\"*\": [$libraries]}" 'tests/browser/*.mjs'
 }
 
 # check_types OPTIONS FILES: checks JavaScript against the types in its comments. Only a file can tell TypeScript where libraries are.

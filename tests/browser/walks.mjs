@@ -216,8 +216,41 @@ async function marker() {
     }
 }
 
+/** An administrator adds the provider at PROVIDER with a rule for a group. Then a person of that group signs in there. */
+async function provider() {
+    const dialog = page.getByRole("dialog");
+    const inDialog = (/** @type {string} */ name) => dialog.getByLabel(name, { exact: true });
+    const add = dialog.getByRole("button", { name: "Add", exact: true });
+    await signIn(page, signInLink);
+    await follow(link("Access"), link("Issuers"));
+    await button("Add issuer").click();
+    await inDialog("Name").fill("company");
+    await inDialog("Preset").selectOption("generic");
+    await inDialog("URL").fill(process.env.PROVIDER ?? "");
+    await inDialog("Client id").fill("cinnabar");
+    await inDialog("Scopes").fill("groups");
+    await checkAccessibility();
+    await follow(add);
+
+    await button("Add rule").click();
+    await inDialog("Name").fill("ops");
+    await inDialog("Claims").fill("groups=ops\n");
+    await inDialog("Member").fill("operations");
+    await follow(add);
+    await see("member operations for 8h");
+    await checkAccessibility();
+
+    await follow(button("Sign out"), link("Sign in with company"));
+    await page.getByPlaceholder("Enter any login").fill("ana");
+    await page.getByPlaceholder("and password").fill("any");
+    await follow(button("Sign-in"), button("Continue"));
+    await page.getByRole("banner").getByText("reporter").waitFor();
+}
+
+const walks = { guide: [keyboard, mouse], values: [values, marker], provider: [provider] };
+
 try {
-    for (const part of { guide: [keyboard, mouse], values: [values, marker] }[walk] ?? assert.fail("there is no such walk")) await part();
+    for (const part of walks[/** @type {keyof typeof walks} */ (walk)] ?? assert.fail("there is no such walk")) await part();
     assert.deepEqual(problems, []);
 } catch (error) {
     if (!page.isClosed()) console.error(`At ${page.url()}, after ${JSON.stringify(problems)}:\n${await page.locator("body").ariaSnapshot()}`);

@@ -229,6 +229,7 @@ fn pages_show_only_commands_that_are_understood() {
     for name in [
         "audit.md",
         "cli.md",
+        "identity.md",
         "installing.md",
         "keys.md",
         "lookups.md",

@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, fs, path::Path};
 
-use super::{Programs, Wrangler};
+use serde_json::json;
+use types::prefixes;
+
+use super::{Programs, Signer, Wrangler};
 use crate::process::{Cli, binary};
 
 /// Every secret value of the pipeline begins with this. No step may print it.
@@ -106,20 +109,19 @@ pub struct Pipeline<'a> {
 }
 
 impl<'a> Pipeline<'a> {
-    /// Prepares a pipeline that writes to the store `default` of the account, with a token for this store alone. The pipeline calls the
+    /// Prepares a pipeline that writes to the store `default` of the account, with a role for this store alone. The pipeline calls the
     /// node `control`. The operator binds the secrets to `worker/web` and reads them with `get` and the arguments `reading`.
     pub async fn new(operator: &'a Cli, (control, ca): (&str, &str), account: &str, reading: &[&str]) -> Self {
         let text = |value: &serde_json::Value| value.as_str().expect("a text").to_owned();
         let store = text(&operator.ok(&["--format", "json", "-a", account, "store", "show", "default"]).await.json()["id"]);
-        let grant = format!("admin@{account}/{store}");
-        let made = operator.ok(&["--format", "json", "token", "create", "ci", "--grant", &grant, "--expires-in", "1h"]).await.json();
-        let token = text(&made["token"]);
+        operator.ok(&["role", "grant", "ci", &format!("admin@{account}/{store}")]).await;
+        let audience = text(&operator.ok(&["--format", "json", "issuer", "audiences"]).await.json()["login"]);
         let settings = [
             ("CINNABAR_CONTROL", control),
             ("CINNABAR_CA", ca.trim_end()),
+            ("CINNABAR_AUDIENCE", &audience),
             ("CLOUDFLARE_ACCOUNT_ID", account),
             ("STORE_ID", &store),
-            ("CLOUDFLARE_API_TOKEN", &token),
         ];
         let settings = settings.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
         let reading = reading.iter().map(|word| (*word).to_owned()).collect();
@@ -130,20 +132,23 @@ impl<'a> Pipeline<'a> {
     /// again. It panics if a step fails, or if the new values do not arrive.
     pub async fn github(&self, home: &Path, rounds: &[&str]) {
         let text = recipe("github-actions.yml");
+        let claims = json!({
+            "sub": "repo:acme/shop:ref:refs/heads/main", "repository": "acme/shop", "repository_id": "7", "ref": "refs/heads/main",
+            "event_name": "push", "run_id": "4711",
+        });
+        let service = self.trust(&text, "github").await.serve_as_github(claims).await;
+        let outer: Environment = [
+            ("ACTIONS_ID_TOKEN_REQUEST_URL".to_owned(), format!("http://{service}/token?api-version=2.0")),
+            ("ACTIONS_ID_TOKEN_REQUEST_TOKEN".to_owned(), Signer::RUNNER_TOKEN.to_owned()),
+        ]
+        .into();
         for round in rounds {
-            let mut known: Environment = [
-                ("github.workspace".to_owned(), home.display().to_string()),
-                ("token".to_owned(), self.settings["CLOUDFLARE_API_TOKEN"].clone()),
-            ]
-            .into();
-            for (name, value) in &self.settings {
-                let kind = if name == "CLOUDFLARE_API_TOKEN" { "secrets" } else { "vars" };
-                known.insert(format!("{kind}.{name}"), value.clone());
-            }
+            let mut known: Environment = self.settings.iter().map(|(name, value)| (format!("vars.{name}"), value.clone())).collect();
+            known.insert("github.workspace".into(), home.display().to_string());
             known.insert("secrets.API_KEY_VALUE".into(), format!("{VALUE} {round}"));
             known.insert("secrets.DEV_VARS".into(), format!("# ours\nFIRST='{VALUE} {round}'\nSECOND=x"));
             for job in ["wrangler", "cinnabar"] {
-                self.run(home, &github(&text, job), &Environment::new(), &known).await;
+                self.run(home, &github(&text, job), &outer, &known).await;
             }
             self.written(round).await;
         }
@@ -153,6 +158,11 @@ impl<'a> Pipeline<'a> {
     /// Does the same with the recipe for GitLab.
     pub async fn gitlab(&self, home: &Path, rounds: &[&str]) {
         let text = recipe("gitlab-ci.yml");
+        let signer = self.trust(&text, "gitlab").await;
+        let claims = json!({
+            "sub": "project_path:acme/shop:ref_type:branch:ref:main", "project_path": "acme/shop", "project_id": "7",
+            "ref_path": "refs/heads/main", "pipeline_id": "4712",
+        });
         let (ca, vars) = (home.with_extension("ca"), home.with_extension("vars"));
         let shown = |path: &Path| path.display().to_string();
         fs::write(&ca, &self.ca).unwrap();
@@ -164,16 +174,24 @@ impl<'a> Pipeline<'a> {
             outer.extend(files.map(|(name, value)| (name.to_owned(), value)));
             outer.insert("API_KEY_VALUE".into(), format!("{VALUE} {round}"));
             let mut known = outer.clone();
-            known.insert("token".to_owned(), self.settings["CLOUDFLARE_API_TOKEN"].clone());
             // Otherwise `$CINNABAR_CA` would also be replaced at the beginning of `$CINNABAR_CA_FILE`.
             known.remove("CINNABAR_CA");
             for job in ["wrangler", "cinnabar"] {
+                outer.insert("CINNABAR_ID_TOKEN".into(), signer.sign(&self.settings["CINNABAR_AUDIENCE"], &claims));
                 self.run(home, &gitlab(&text, job), &outer, &known).await;
             }
             self.written(round).await;
         }
         assert!(!home.join(".cinnabar-ci").exists(), "the token is forgotten");
         fs::remove_file(&vars).unwrap();
+    }
+
+    /// Creates the issuer, and the rule that the comment of the recipe shows, for the project with the id 7.
+    async fn trust(&self, recipe: &str, preset: &str) -> Signer {
+        let signer = Signer::register(self.operator, preset).await;
+        let rule = recipe.lines().find_map(|line| line.strip_prefix("#   cinnabar issuer rule ")).expect("a rule").replace("=ID", "=7");
+        self.operator.ok(&["issuer", "rule"].into_iter().chain(rule.split(' ')).collect::<Vec<_>>()).await;
+        signer
     }
 
     /// Checks that a lookup returns the values of this round.
@@ -199,7 +217,11 @@ impl<'a> Pipeline<'a> {
             let run = programs.shell(&Wrangler::Old.call(), b"", &format!("{prelude}{}", step.script)).await;
             let said = format!("{}{}", run.stdout, run.stderr);
             assert_eq!(run.code, 0, "{}\n{said}", step.script);
-            assert!(!said.contains(VALUE) && !said.contains(&known["token"]), "{}", step.script);
+            assert!(
+                [VALUE, prefixes::OPERATOR_TOKEN, prefixes::SIGNED_TOKEN].iter().all(|secret| !said.contains(secret)),
+                "{}",
+                step.script
+            );
             assert!(!step.script.contains("${{"), "what is a setting comes by the environment, never as a part of a script");
         }
     }

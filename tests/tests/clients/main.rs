@@ -12,6 +12,8 @@ mod kubernetes;
 mod load;
 mod matrix;
 mod openapi;
+mod people;
+mod pods;
 mod recipes;
 mod relays_page;
 mod rollouts_page;

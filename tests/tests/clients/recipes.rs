@@ -14,4 +14,6 @@ async fn recipes_for_ci_systems_write_secrets_and_write_them_again() {
     let pipeline = Pipeline::new(&fleet.cli, (&control, &ca), Fleet::ACCOUNT, &reading).await;
     pipeline.github(&fleet.folder().join("github"), &["1", "2"]).await;
     pipeline.gitlab(&fleet.folder().join("gitlab"), &["3"]).await;
+    let log = fleet.cli.ok(&["--format", "json", "audit", "list"]).await.stdout;
+    assert!(log.contains("acme/shop@refs/heads/main#4712"), "the audit log names repository, ref and run: {log}");
 }

@@ -4,7 +4,7 @@ use std::fs;
 
 use tests::{
     canary::{Needle, Search, letters, places},
-    clients::Programs,
+    clients::{Programs, Provider},
     process::{CONSUMER, Fleet, consumer_ref},
 };
 use wire::v1;
@@ -71,4 +71,12 @@ async fn browser_sends_any_value_and_leaves_it_nowhere() {
     assert!(fs::read_to_string(programs.home().join("answers.txt")).unwrap().contains("MARKED"));
     let (_, found) = Search::new(&[&Needle::of("the marker", marker.as_bytes())]).folder(fleet.folder(), &[]);
     assert!(found.is_empty(), "{}", places(&found));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn browser_adds_an_issuer_and_signs_in_there() {
+    let fleet = start(1, 0, None).await;
+    let provider = Provider::start(&fleet.folder().join("provider")).await;
+    fleet.cli.ok(&["role", "grant", "operations", "reporter"]).await;
+    walk(&fleet, &prepare(&fleet).with(&[("PROVIDER", &provider.url)]), "provider").await;
 }

@@ -1,0 +1,105 @@
+//! Issuers for tests: a real provider for people, and one that signs whatever a test asks for.
+
+use std::{
+    convert::Infallible,
+    fs,
+    net::{SocketAddr, TcpStream},
+    path::Path,
+    process::{Child, Stdio},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::{Request, Response, body::Incoming, server::conn::http1, service::service_fn};
+use hyper_util::rt::TokioIo;
+use oidc::LocalIssuer;
+use runtime::RealClock;
+use serde_json::{Value, json};
+use tokio::net::TcpListener;
+
+use super::{Programs, installed};
+use crate::process::{Cli, Ports, until};
+
+/// `oidc-provider` from npm, as `tests/browser/provider.mjs` sets it up. It is killed when this is dropped.
+pub struct Provider {
+    pub url: String,
+    child: Child,
+    _ports: Ports,
+}
+
+impl Provider {
+    pub async fn start(home: &Path) -> Self {
+        let mut ports = Ports::default();
+        let (address, log) = (ports.claim(), home.join("provider.log"));
+        let mut command = Self::prepare_person(home).command(Path::new("node"));
+        command.args([Self::PROGRAM, "serve", &address.port().to_string()]).stdin(Stdio::piped()).stdout(Stdio::null());
+        let child = command.stderr(fs::File::create(&log).expect("a log")).spawn().expect("Node starts");
+        let provider = Self { url: format!("http://localhost:{}", address.port()), child, _ports: ports };
+        until("the provider to listen", async || TcpStream::connect(address).map_err(|_| fs::read_to_string(&log).unwrap_or_default()))
+            .await;
+        provider
+    }
+
+    /// With the arguments `visit URL`, this program for Node signs in.
+    pub const PROGRAM: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/browser/provider.mjs");
+
+    /// Returns an environment that is no CI job's, and in which [`Provider::PROGRAM`] runs.
+    pub fn prepare_person(home: &Path) -> Programs {
+        let folder = installed("node-oidc");
+        Programs::new(home, "").without("CI").with(&[("CINNABAR_CLIENTS", folder.parent().unwrap().to_str().unwrap())])
+    }
+}
+
+impl Drop for Provider {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+/// Signs tokens in the name of GitHub, GitLab or Kubernetes. The cluster is given its keys, so it never calls its URL.
+#[derive(Clone)]
+pub struct Signer {
+    url: String,
+    keys: Arc<LocalIssuer>,
+}
+
+impl Signer {
+    /// The stand-in for GitHub hands out tokens only to a job that shows this.
+    pub const RUNNER_TOKEN: &str = "token-of-the-runner";
+
+    /// Creates the issuer that has the name of this preset.
+    pub async fn register(operator: &Cli, preset: &str) -> Self {
+        let (url, keys) = (format!("https://{preset}.example"), LocalIssuer::es256(preset).expect("a key"));
+        let run = operator.pipe(keys.keys_json().as_bytes(), &["issuer", "create", preset, "--url", &url, "--keys", "-"]).await;
+        assert_eq!(run.code, 0, "{run:?}");
+        Self { url, keys: Arc::new(keys) }
+    }
+
+    /// Makes a token of ten minutes with these further claims.
+    pub fn sign(&self, audience: &str, claims: &Value) -> String {
+        let (now, id) = (RealClock::wall_millis() / 1000, types::to_hex(&runtime::OsEntropy::bytes::<16>()));
+        let mut all = json!({ "iss": self.url, "aud": audience, "iat": now, "nbf": now, "exp": now + 600, "jti": id });
+        all.as_object_mut().unwrap().extend(claims.as_object().unwrap().clone());
+        self.keys.sign(&all).expect("a signature")
+    }
+
+    /// Answers a job's requests for a token as GitHub does, for as long as the test runs.
+    pub async fn serve_as_github(&self, claims: Value) -> SocketAddr {
+        let (listener, signer) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), self.clone());
+        let address = listener.local_addr().unwrap();
+        let answer = service_fn(move |request: Request<Incoming>| {
+            assert_eq!(request.headers()["authorization"], format!("Bearer {}", Self::RUNNER_TOKEN));
+            let audience = request.uri().query().and_then(|query| query.split_once("&audience=")).expect("an audience").1;
+            let body = json!({ "value": signer.sign(&audience.replace("%3A", ":"), &claims) }).to_string();
+            async move { Ok::<_, Infallible>(Response::new(Full::<Bytes>::from(body))) }
+        });
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), answer.clone()));
+            }
+        });
+        address
+    }
+}

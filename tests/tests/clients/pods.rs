@@ -1,0 +1,77 @@
+//! Programs in pods show the token in a file. `scripts/check-kubernetes` does the same with the tokens of a real API server.
+
+use std::{fs, path::Path};
+
+use serde_json::json;
+use tests::{
+    clients::Signer,
+    process::{Fleet, Ports, Server, until},
+};
+
+use super::ground::text;
+
+async fn until_readiness(server: &Server, status: u16) {
+    until(&format!("{} to answer {status}", server.name()), async || match server.health("/readyz") {
+        Ok((got, _)) if got == status => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn edge_joins_by_its_pod_and_programs_beside_it_follow_their_token_files() {
+    let (fleet, mut ports) = (Fleet::start(1, 0).await, Ports::default());
+    let (cli, kubernetes) = (&fleet.cli, Signer::register(&fleet.cli, "kubernetes").await);
+    let audiences = cli.ok(&["--format", "json", "issuer", "audiences"]).await.json();
+    let place = |name: &str| fleet.folder().join(name).display().to_string();
+    let project = |file: &str, purpose: &str, account: &str| {
+        let pod = json!({ "namespace": "shop", "node": { "name": "machine-1", "uid": "1" }, "pod": { "name": account, "uid": "2" } });
+        let claims = json!({ "sub": format!("system:serviceaccount:shop:{account}"), "kubernetes.io": pod });
+        runtime::write_secret_file(Path::new(file), kubernetes.sign(&text(&audiences, purpose), &claims).as_bytes()).unwrap();
+    };
+    let allow = async |account: &str, result: &[&str]| {
+        let (rule, account) = (format!("kubernetes/{account}"), format!("shop/{account}"));
+        cli.ok(&[&["issuer", "rule", "create", &rule, "--service-account", &account], result].concat()).await;
+    };
+    let start = |command: &[&str], config: String, health| {
+        let file = place(&format!("{}.toml", command[0]));
+        fs::write(&file, config).unwrap();
+        let log = fleet.logs().join(format!("{}.log", command[0]));
+        Server::start(command[0], &[command, &["--config", &file]].concat(), &[], &log, Some(health))
+    };
+
+    let [data, socket, pin, own, web, gate] = ["machine", "edge.sock", "pin", "edge.jwt", "web.jwt", "gateway.jwt"].map(place);
+    project(&own, "admission", "edge");
+    let unmatched = cli.expect(4, &["issuer", "test", &own]).await;
+    assert!(unmatched.stderr.contains("no rule matches"), "{unmatched:?}");
+    allow("edge", &["--edge"]).await;
+    assert!(cli.ok(&["issuer", "test", &own]).await.stdout.contains("matches, and gives an edge"));
+    let (control, grpc, health) = (fleet.address("control-1"), ports.claim(), ports.claim());
+    let config = format!(
+        "[node]\nname = 'machine-1'\ndata_dir = '{data}'\n[control]\nendpoints = ['{control}']\n\
+         [listen]\ngrpc = '{grpc}'\nhealth = '{health}'\nunix.path = '{socket}'\n[join]\npod_token_file = '{own}'\npin_file = '{pin}'\n"
+    );
+    fs::write(&pin, text(&audiences, "pin")).unwrap();
+    let edge = start(&["edge"], config, health);
+    until_readiness(&edge, 200).await;
+
+    fleet.operator().create_bound("DB", b"hunter2").await;
+    cli.ok(&["consumer", "create", "gateway/main"]).await;
+    allow("old", &["--consumer", "gateway/main"]).await;
+    allow("new", &["--consumer", "gateway/main"]).await;
+    allow("web", &["--consumer", "worker/web", "--wait"]).await;
+    project(&web, "lookup", "web");
+    let exec = ["exec", "worker/web", "--edge", &socket, "--token-file", &web, "--", "/bin/sh", "-c", "printf %s \"$DB\""];
+    assert_eq!(cli.ok(&exec).await.stdout, "hunter2");
+
+    // A deleted rule ends a token at once, so the test need not wait until it expires.
+    project(&gate, "lookup", "old");
+    let (account, listen, health) = (Fleet::ACCOUNT, ports.claim(), ports.claim());
+    let config = format!("account = '{account}'\nlisten = '{listen}'\nhealth = '{health}'\nedge = '{socket}'\ntoken_file = '{gate}'\n");
+    let gateway = start(&["gateway", "run"], config, health);
+    until_readiness(&gateway, 200).await;
+    cli.ok(&["issuer", "rule", "delete", "kubernetes/old"]).await;
+    until_readiness(&gateway, 503).await;
+    project(&gate, "lookup", "new");
+    until_readiness(&gateway, 200).await;
+}
