@@ -11,7 +11,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 use types::{
-    AccountId, FeatureLevel, PrincipalName, StoreId,
+    AccountId, FeatureLevel, IssuerName, PrincipalName, RuleName, StoreId,
     mutation::{self, Mutation},
 };
 
@@ -163,6 +163,19 @@ impl fmt::Display for MemberRef {
     }
 }
 
+/// Names a rule for the tokens of an issuer.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct RuleRef {
+    pub issuer: IssuerName,
+    pub name: RuleName,
+}
+
+impl fmt::Display for RuleRef {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.issuer, self.name)
+    }
+}
+
 /// The rights of a credential: its permission and its grants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rights {
@@ -253,7 +266,8 @@ pub enum Right {
     /// Create and delete consumers and their tokens. A consumer's token can read every value that is bound to the consumer. So Admin
     /// may not do this, just as it may not bind.
     ManageConsumers,
-    /// Create, roll and revoke operators' tokens; create members, and grant and revoke their roles.
+    /// Create, roll and revoke operators' tokens; create members, and grant and revoke their roles. In the whole cluster, also manage issuers
+    /// and their rules.
     ManageTokens,
     /// Change an account's quota.
     SetQuota,

@@ -18,6 +18,7 @@
 //!
 //! **Failure**: A [`Refusal`] is an outcome like a [`Reply`]. A [`Halt`] stops the node before anything has changed.
 
+mod admissions;
 mod archives;
 mod authorities;
 mod cascade;
@@ -30,8 +31,11 @@ mod domains;
 mod enrolment;
 mod entry;
 mod gate;
+mod identity_entry;
+mod issuers;
 mod keks;
 mod limits;
+mod logins;
 mod members;
 mod nodes;
 mod operators;
@@ -102,6 +106,8 @@ impl State {
         requests::sweep(&mut view)?;
         deleted::sweep(&mut view)?;
         sessions::sweep(&mut view)?;
+        logins::sweep(&mut view)?;
+        admissions::sweep(&mut view);
         let audit = if is_retry { None } else { entry::append_audit_entry(&mut view, identity.as_ref().ok(), command, &result)? };
 
         // The state changes only from here on, where nothing can fail.
@@ -330,6 +336,13 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::CreateSignInCode { code } => sessions::create_code(view, identity, *code),
         CommandBody::StartSession { code, session } => sessions::start(view, identity, *code, *session),
         CommandBody::EndSession { session } => sessions::end(view, identity, *session),
+        CommandBody::PutIssuer { issuer, settings, published, replace } => issuers::put(view, issuer, (&**settings, published), *replace),
+        CommandBody::NoteIssuerKeys { issuer, published, modified } => issuers::note_keys(view, issuer, published, *modified),
+        CommandBody::DeleteIssuer { issuer } => issuers::delete(view, issuer),
+        CommandBody::CreateRule { rule, claims, result } => issuers::create_rule(view, rule, claims, result),
+        CommandBody::DeleteRule { rule } => issuers::delete_rule(view, rule),
+        CommandBody::LogIn(login) => logins::create(view, login),
+        CommandBody::AdmitEdge { admission, enrol } => admissions::admit(view, admission, enrol),
         CommandBody::NoteReads { reads } => readers::note_reads(view, reads),
         CommandBody::UploadWorker { account, worker, version, content } => {
             worker_uploads::upload(view, identity, WorkerRef { account: *account, worker }, *version, content)

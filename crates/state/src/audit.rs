@@ -7,8 +7,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use types::{
-    AccountId, BindingName, ConsumerRef, Hash, LogIndex, NodeId, Position, PrincipalName, RequestId, SecretId, StoreId, TokenId,
-    UnixMillis, Version,
+    AccountId, BindingName, ConsumerRef, Hash, IssuerName, LogIndex, NodeId, Position, PrincipalName, RequestId, RuleName, SecretId,
+    StoreId, TokenId, UnixMillis, Version,
 };
 
 use crate::{
@@ -69,6 +69,17 @@ pub struct AuditDetail {
     /// The effects on rollouts. Since feature level 8. No command has both these and rights.
     #[serde(skip)]
     pub rollouts: Vec<RolloutEvent>,
+    /// The issuer and the rule that the command names. Since feature level 8. No command is about both these and rights.
+    #[serde(skip)]
+    pub identity: Option<AuditIdentity>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AuditIdentity {
+    pub issuer: IssuerName,
+    pub rule: Option<RuleName>,
+    /// The names and values of the claims of a rule, or of the token that has matched it. An issuer has `iss` and the `kid` of each key.
+    pub claims: Vec<(String, String)>,
 }
 
 /// The rights that a token or a member got, or that it had when it was replaced or removed.
@@ -129,15 +140,21 @@ const DETAILED: u8 = 2;
 const WITH_RIGHTS: u8 = 3;
 /// The format since level 8, with the key domains behind the fields of the second format. Only entries with domains have it.
 const WITH_DOMAINS: u8 = 4;
+/// The format since level 8 of entries about issuers, with the identity behind the fields of the fourth format.
+const WITH_IDENTITY: u8 = 5;
 /// The format since level 8 for entries about rollouts. Their events follow the fields of the fourth format.
 const WITH_ROLLOUTS: u8 = 6;
 
 impl AuditEntry {
     /// Returns the stored bytes: one format byte, then the fields in order as postcard. Format 2 adds the detail at the end, and
-    /// format 3 adds the rights behind it. Format 4 has key domains in their place, and format 6 adds events of rollouts to these.
+    /// format 3 adds the rights behind it. Format 4 has key domains in their place. Format 5 adds an identity to these, and
+    /// format 6 events of rollouts.
     pub fn encode(&self) -> Bytes {
         match &self.detail {
             None => format::encode(PLAIN, self),
+            Some(detail @ AuditDetail { identity: Some(identity), .. }) => {
+                format::encode(WITH_IDENTITY, &(self, detail, &detail.domains, identity))
+            }
             Some(detail) if !detail.rollouts.is_empty() => {
                 format::encode(WITH_ROLLOUTS, &(self, detail, &detail.domains, &detail.rollouts))
             }
@@ -164,6 +181,10 @@ impl AuditEntry {
             Some(&WITH_DOMAINS) => {
                 let (entry, detail, domains): (Self, AuditDetail, _) = format::decode(what, WITH_DOMAINS, bytes)?;
                 Ok(Self { detail: Some(AuditDetail { domains, ..detail }), ..entry })
+            }
+            Some(&WITH_IDENTITY) => {
+                let (entry, detail, domains, identity): (Self, AuditDetail, _, _) = format::decode(what, WITH_IDENTITY, bytes)?;
+                Ok(Self { detail: Some(AuditDetail { domains, identity: Some(identity), ..detail }), ..entry })
             }
             _ => {
                 let (entry, detail, domains, rollouts): (Self, AuditDetail, _, _) = format::decode(what, WITH_ROLLOUTS, bytes)?;

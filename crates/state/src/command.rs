@@ -14,6 +14,7 @@
 
 mod account_edit;
 mod body;
+mod identity;
 mod kind;
 mod rollouts;
 mod rotation;
@@ -32,6 +33,7 @@ pub use body::{
     NewEpoch, NewJoinToken, NewNode, NewSecret, NewSignerSet, NewValue, NodeEnvelope, PointerMove, Reminder, ReportedRead, Rewrap,
     RotateAuthority, SealedInput, Stage, TokenHolder, WorkerLimitsEdit,
 };
+pub use identity::{Admission, NewLogin, RuleMatch};
 pub use kind::CommandKind;
 pub use rollouts::{RolloutAction, Trial};
 pub use rotation::{KeyEdit, ResealPlace, ResealStep, ResealedValue};

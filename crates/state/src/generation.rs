@@ -314,8 +314,8 @@ fn collect_records(
     // The indexes of the registry lack the new nodes. Without the summary, `apply` completes them.
     records.insert(TypedKey::Registry.encode(), None);
     note_replaced_epochs(restored, &mut records, time)?;
-    // The archive may hold sessions that have ended since.
-    for keyspace in [Keyspace::Session, Keyspace::SessionOf, Keyspace::SessionUntil] {
+    // The archive may hold sessions and logins that have ended since.
+    for keyspace in [Keyspace::Session, Keyspace::SessionOf, Keyspace::SessionUntil, Keyspace::RuleLogins] {
         records.extend(restored.scan_control(&Prefix::keyspace(keyspace)).map(|(key, _)| (key.clone(), None)));
     }
     let mut totals = restored.totals()?;

@@ -47,16 +47,16 @@ mod reply;
 mod state;
 pub mod statement;
 
-pub use access::{Grant, GrantScope, MemberRef, Permission, Right, Rights, Role, RoleSet};
+pub use access::{Grant, GrantScope, MemberRef, Permission, Right, Rights, Role, RoleSet, RuleRef};
 pub use apply::Halt;
-pub use audit::{AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget};
+pub use audit::{AuditDetail, AuditEntry, AuditIdentity, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget};
 pub use change_set::{Change, ChangeSet, ChangeSetError, ChangeSetHeader};
 pub use command::{
-    AccountEdit, AuthorityShare, BindingSource, ChangePhase, Command, CommandBody, CommandError, CommandKind, EnrolNode, InitCluster,
-    KekStep, KeyEdit, LimitsEdit, MemberChange, MemberNote, NewBinding, NewDek, NewDeployment, NewEpoch, NewJoinToken, NewNode, NewSecret,
-    NewSignerSet, NewValue, NodeEnvelope, Origin, PointerMove, Principal, Reminder, ReminderEdit, ReportedRead, RequestKey, ResealPlace,
-    ResealStep, ResealedValue, Rewrap, RolloutAction, RotateAuthority, SealedInput, SecretEdit, Stage, TokenHolder, Trial, WorkerCode,
-    WorkerEdit, WorkerLimitsEdit, WorkerUpload,
+    AccountEdit, Admission, AuthorityShare, BindingSource, ChangePhase, Command, CommandBody, CommandError, CommandKind, EnrolNode,
+    InitCluster, KekStep, KeyEdit, LimitsEdit, MemberChange, MemberNote, NewBinding, NewDek, NewDeployment, NewEpoch, NewJoinToken,
+    NewLogin, NewNode, NewSecret, NewSignerSet, NewValue, NodeEnvelope, Origin, PointerMove, Principal, Reminder, ReminderEdit,
+    ReportedRead, RequestKey, ResealPlace, ResealStep, ResealedValue, Rewrap, RolloutAction, RotateAuthority, RuleMatch, SealedInput,
+    SecretEdit, Stage, TokenHolder, Trial, WorkerCode, WorkerEdit, WorkerLimitsEdit, WorkerUpload,
 };
 pub use content::Content;
 pub use digest::{bucket_of, leaf as record_hash};
@@ -92,7 +92,7 @@ use types::FeatureLevel;
 /// | 5 | scopes of stores, which secrets can follow; secrets without scopes; dropped candidates are deleted; access by recovery key |
 /// | 6 | a list of the consumers that read a secret lately |
 /// | 7 | workers: versions and deployments |
-/// | 8 | [`CommandBody::SetValues`], which changes several secrets together; workers change in one command, and own their secrets; refusals are stored as [`Reason`]s; key domains; sessions in the dashboard; edges that leave; rollouts |
+/// | 8 | [`CommandBody::SetValues`], which changes several secrets together; workers change in one command, and own their secrets; refusals are stored as [`Reason`]s; key domains; sessions in the dashboard; edges that leave; issuers and logins; rollouts |
 ///
 /// A new cluster starts at this level, or at a lower one if `CINNABAR_LEVEL_MAX` limits its first node. Every build must be able
 /// to replay the logs of older clusters, so `apply` keeps the behaviour of each older level.

@@ -143,6 +143,20 @@ pub const SESSIONS_SWEPT_MAX: usize = 4;
 pub const SESSION_AGE: Duration = Duration::from_secs(8 * 60 * 60);
 /// A code can start a session for this time, in log time.
 pub const SIGN_IN_CODE_AGE: Duration = Duration::from_secs(60);
+/// The most issuers. The check of a new token reads them all.
+pub const ISSUERS_MAX: usize = 64;
+/// The most rules of all issuers together. They must fit into one change set with the bindings of a consumer.
+pub const RULES_MAX: usize = 2000;
+/// The most claims of a rule.
+pub const CLAIMS_MAX: usize = 16;
+/// The most bytes of a claim's name, and of its value.
+pub const CLAIM_BYTES_MAX: usize = 512;
+/// A rule may allow this many logins at the same time, and as many in a minute.
+pub const LOGINS_MAX: u32 = 10_000;
+/// A login lasts this long at most.
+pub const LOGIN_AGE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
+/// The most expired logins that one command removes, and the most spent tokens of pods. An idle cluster applies one tick a second.
+pub const LOGINS_SWEPT_MAX: usize = 128;
 /// The most request ids that are remembered. When there are more, the oldest are forgotten.
 pub const REQUESTS_MAX: u32 = 100_000;
 /// The most remembered requests that one command forgets. This bounds the work of a command, and each command adds at most one.

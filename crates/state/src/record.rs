@@ -4,6 +4,7 @@ mod access;
 mod control;
 mod deleted;
 mod enrolment;
+mod issuers;
 mod keys;
 mod members;
 mod nodes;
@@ -23,6 +24,10 @@ pub use control::{
 };
 pub use deleted::{DeletedRecord, DeletedStoreRecord, ReminderRecord};
 pub use enrolment::{AuthorityRecord, CertifiedRecord, FormerAuthority, JoinTokenRecord, RecoveryRecord, TrustRecord};
+pub use issuers::{
+    Claims, IssuerKey, IssuerKeys, IssuerRecord, IssuerSettings, IssuersEdition, LoginRecord, LoginTerms, Preset, PublicKey,
+    RuleLoginsRecord, RuleRecord, RuleResult, SignInEndpoints, name_claim,
+};
 pub use keys::{
     CurrentDeksRecord, DekRecord, DekState, DomainSet, EnvelopeRecord, KekEpochRecord, KekState, RootKeyRetiredRecord, RootRotationRecord,
     WrappedDek,

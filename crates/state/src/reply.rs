@@ -162,4 +162,8 @@ pub enum ReplyBody {
     RolloutChanged { rollout: Position },
     /// The reports that were new are recorded.
     TrialsNoted,
+    /// An issuer or a rule was added, changed or deleted.
+    IssuersChanged,
+    /// The login is valid until this time.
+    LoggedIn { expires: UnixMillis },
 }

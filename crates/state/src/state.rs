@@ -5,6 +5,7 @@
 mod counted;
 mod deleted;
 mod domains;
+mod issuers;
 mod lists;
 mod load;
 mod operators;

@@ -137,6 +137,12 @@ name!(
 name!(
     /// A key domain has keys of its own. Each store belongs to one, and an edge opens only the values of the domains that it holds.
     KeyDomain, "a key domain", 63, "lower letters, digits and '-'", |_, c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
+name!(
+    /// The name of an issuer of signed identities, such as `github`.
+    IssuerName, "an issuer name", 63, "lower letters, digits and '-'", |_, c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
+name!(
+    /// The name of a rule, unique among the rules of its issuer.
+    RuleName, "a rule name", 63, "lower letters, digits and '-'", |_, c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-');
 
 impl PrincipalName {
     /// Returns whether the audit log shows a part of the system under this name. An operator of this name could pass for it.

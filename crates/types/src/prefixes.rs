@@ -12,3 +12,7 @@ pub const RECOVERY_KEY: &str = "cbr_";
 pub const SIGN_IN_CODE: &str = "cbl_";
 /// A session in the dashboard.
 pub const SESSION: &str = "cbs_";
+/// A JSON Web Token that an issuer has signed. These are the first characters of `{"` in base64.
+pub const SIGNED_TOKEN: &str = "eyJ";
+/// The audience of a signed token that is meant for a cluster.
+pub const AUDIENCE: &str = "cinnabar:";

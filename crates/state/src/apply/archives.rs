@@ -44,6 +44,8 @@ pub(super) const fn always_outdates(kind: CommandKind) -> bool {
             | Kind::Unbind
             | Kind::DeleteMember
             | Kind::RevokeRole
+            | Kind::DeleteIssuer
+            | Kind::DeleteRule
             | Kind::DeleteSecrets
             | Kind::DeleteStore
             | Kind::Destroy

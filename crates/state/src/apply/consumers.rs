@@ -3,7 +3,7 @@
 use types::{BindingName, ConsumerRef, FeatureLevel, Scope, StoreId, TokenId, UnixMillis};
 
 use super::{
-    Halt, Identity, Verdict, View, gate,
+    Halt, Identity, Verdict, View, gate, issuers,
     operators::check_expiry,
     refuse,
     secrets::{SecretRef, find_secret},
@@ -11,7 +11,7 @@ use super::{
 use crate::{
     CommandKind, GrantScope, Prefix, Reason, ReplyBody, TypedKey, key,
     limits::{BINDINGS_PER_CONSUMER_MAX, CONSUMERS_PER_ACCOUNT_MAX, TOKENS_PER_CONSUMER_MAX},
-    record::{BindingRecord, BindingTarget, BoundTo, ConsumerRecord, ConsumerTokenRecord, ConsumerUsageRecord},
+    record::{BindingRecord, BindingTarget, BoundTo, ConsumerRecord, ConsumerTokenRecord, ConsumerUsageRecord, RuleResult},
 };
 
 /// The level since which a binding cannot take the place of a secret in a store that is beyond the caller's reach.
@@ -46,6 +46,7 @@ pub(super) fn delete(view: &mut View<'_>, consumer: &ConsumerRef) -> Verdict<Rep
         }
         view.delete(key);
     }
+    issuers::remove_rules(view, |_, result| matches!(result, RuleResult::Consumer(given) if given == consumer))?;
     let account = consumer.account;
     view.update(key::Usage { account }, |usage| usage.consumers = usage.consumers.saturating_sub(1))?;
     view.delete(key::ConsumerUsage { consumer: consumer.clone() });

@@ -130,7 +130,7 @@ fn check_node_matches_token(token: &JoinTokenRecord, node: &NewNode) -> Verdict<
 }
 
 /// Gives a node the keys that its role needs.
-fn hand_over_keys(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<()> {
+pub(super) fn hand_over_keys(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<()> {
     let (node, role) = (enrol.node.id, enrol.node.role);
     if role == NodeRole::Relay && !enrol.envelopes.is_empty() {
         return refuse(Reason::RelayWithEnvelope);

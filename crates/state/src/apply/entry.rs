@@ -2,12 +2,12 @@
 
 use types::{AccountId, ConsumerRef, FeatureLevel, PrincipalName};
 
-use super::{Halt, Identity, View, operators};
+use super::{Halt, Identity, View, identity_entry, operators};
 use crate::{
     AccountEdit, AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget, Command, CommandBody, Grant, GrantScope,
     MemberRef, NewEpoch, Origin, Permission, Principal, Refusal, Reply, ReplyBody, TokenHolder, key,
     limits::{DOMAINS_MAX, GRANTS_MAX, REACH_MAX},
-    record::{AuditHeadRecord, BoundTo, OperatorTokenRecord},
+    record::{AuditHeadRecord, BoundTo, OperatorTokenRecord, RuleResult},
     state::{member_of, own_account},
 };
 
@@ -101,6 +101,9 @@ fn describe_caller(view: &View<'_>, identity: Option<&Identity>, command: &Comma
     if matches!(command.body, CommandBody::RecoverAccess { .. }) {
         return Ok(AuditPrincipal::RecoveryKey);
     }
+    if let CommandBody::LogIn(login) = &command.body {
+        return Ok(AuditPrincipal::Operator { token: login.token, name: login.name.clone() });
+    }
     let operator = |token: &OperatorTokenRecord| AuditPrincipal::Operator { token: token.token_id, name: token.name.clone() };
     Ok(match (identity, command.principal) {
         (Some(Identity::Operator(known)), _) => operator(&known.token),
@@ -159,7 +162,7 @@ fn describe_detail(body: &CommandBody) -> Option<AuditDetail> {
             AccountEdit::DefaultDomain(domain) => Some(AuditDetail { domains: vec![domain.clone()], ..AuditDetail::default() }),
             _ => None,
         }),
-        _ => None,
+        _ => identity_entry::describe_detail(body),
     }
 }
 
@@ -325,7 +328,13 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         CommandBody::CreateJoinToken { token, .. } | CommandBody::CreateJoinTokenForDomains { token, .. } => {
             AuditTarget { token: Some(token.id), ..none }
         }
-        CommandBody::EnrolNode(enrol) => AuditTarget { node: Some(enrol.node.id), ..none },
+        CommandBody::EnrolNode(enrol) | CommandBody::AdmitEdge { enrol, .. } => AuditTarget { node: Some(enrol.node.id), ..none },
+        CommandBody::LogIn(login) => AuditTarget { account: login.member.account, token: Some(login.token), ..none },
+        CommandBody::CreateRule { result, .. } => match result {
+            RuleResult::Login(terms) => AuditTarget { account: terms.member.account, ..none },
+            RuleResult::Consumer(consumer) => AuditTarget { account: Some(consumer.account), consumer: Some(consumer.clone()), ..none },
+            RuleResult::Edge(_) => none,
+        },
         CommandBody::CreateOperatorToken { token: id, .. }
         | CommandBody::CreateToken { token: id, .. }
         | CommandBody::RecoverAccess { token: id, .. }
@@ -352,6 +361,10 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         | CommandBody::CreateSignInCode { .. }
         | CommandBody::StartSession { .. }
         | CommandBody::EndSession { .. }
+        | CommandBody::PutIssuer { .. }
+        | CommandBody::NoteIssuerKeys { .. }
+        | CommandBody::DeleteIssuer { .. }
+        | CommandBody::DeleteRule { .. }
         | CommandBody::RewrapDeks { .. }
         | CommandBody::KekEpoch { .. }
         | CommandBody::CreateDomain { .. }

@@ -6,7 +6,7 @@ use types::{
     mutation::{self, Mutation},
 };
 
-use super::{Stop, Verdict, View, operators, refuse};
+use super::{Stop, Verdict, View, logins, operators, refuse};
 use crate::{
     Command, CommandBody, CommandKind, GrantScope, Operator, Principal, Reason, RecordError, Right, State, TokenHolder,
     record::RequestOwner,
@@ -111,6 +111,7 @@ pub(super) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBo
             Some(_) if may_list(view, identity, *token)? => refuse(refusal),
             _ => operators::refuse_unknown_token(*token),
         },
+        (_, Ok(())) if let Identity::Operator(caller) = identity => logins::check_new_token(view, caller.token.token_id, body),
         (_, permitted) => permitted,
     }
 }

@@ -3,11 +3,11 @@
 //! All roles of a member lie within its home. So whoever administers the home can give away nothing beyond it. A member's tokens
 //! have the roles that it has at the moment of use, so a change of a role changes only one record.
 
-use super::{Verdict, View, operators, refuse};
+use super::{Verdict, View, issuers, operators, refuse};
 use crate::{
     Grant, GrantScope, MemberRef, Reason, ReplyBody, key,
     limits::{GRANTS_MAX, MEMBERS_MAX},
-    record::{HoldingsRecord, MemberRecord},
+    record::{HoldingsRecord, MemberRecord, RuleResult},
 };
 
 pub(super) fn create(view: &mut View<'_>, member: &MemberRef, grants: &[Grant]) -> Verdict<ReplyBody> {
@@ -41,6 +41,7 @@ pub(super) fn delete(view: &mut View<'_>, member: &MemberRef) -> Verdict<ReplyBo
             voided += 1;
         }
     }
+    issuers::remove_rules(view, |_, result| matches!(result, RuleResult::Login(terms) if terms.member == *member))?;
     view.delete(key::Member { member: member.clone() });
     view.update(key::Holdings { account: member.account }, |held| held.members = held.members.saturating_sub(1))?;
     check_administrator_left(view, &before)?;

@@ -169,6 +169,10 @@ pub(super) fn revoke(
     signer_set: Option<&NewSignerSet>,
     keys: NodeKeys,
 ) -> Verdict<ReplyBody> {
+    if let Some(machine) = view.read(key::NodeMachine { node })? {
+        // Otherwise the machine's next pod would simply join again.
+        view.put(key::BarredMachine { machine }, &node);
+    }
     if let Some(former) = view.read(key::FormerNode { node })? {
         return departures::revoke(view, node, former, epochs);
     }

@@ -2,7 +2,7 @@
 
 use types::{FeatureLevel, PrincipalName, TokenId, UnixMillis};
 
-use super::{Halt, Verdict, View, limits, members, refuse, sessions};
+use super::{Halt, Verdict, View, limits, logins, members, refuse, sessions};
 use crate::{
     Grant, GrantScope, Keyspace, Operator, Permission, Prefix, Reason, ReplyBody, Right, Role, TokenHolder, key,
     limits::{EXPIRED_REMOVED_MAX, GRANTS_MAX, OPERATOR_TOKENS_MAX, REACH_MAX, TOKENS_PER_MEMBER_MAX},
@@ -151,6 +151,9 @@ pub(super) fn revoke(view: &mut View<'_>, token: TokenId) -> Verdict<ReplyBody> 
 
 /// Removes a token with everything that belongs to it.
 pub(super) fn remove(view: &mut View<'_>, token: TokenId, hash: [u8; 32]) -> Result<(), Halt> {
+    if logins::remove(view, token)? {
+        return sessions::remove_all(view, token);
+    }
     let record = view.read(key::OperatorToken { hash })?;
     let terms = view.read(key::TokenTerms { token })?;
     if let Some(record) = &record {
@@ -173,6 +176,9 @@ pub(super) fn remove(view: &mut View<'_>, token: TokenId, hash: [u8; 32]) -> Res
 pub(super) fn roll(view: &mut View<'_>, replaces: TokenId, new: &NewToken, old_until: Option<UnixMillis>) -> Verdict<ReplyBody> {
     let Some(hash) = view.read(key::OperatorTokenId { token: replaces })? else { return refuse_unknown_token(replaces) };
     let Some(old) = view.read(key::OperatorToken { hash })? else { return refuse_unknown_token(replaces) };
+    if view.has(key::Login { token: replaces }) {
+        return refuse(Reason::LoginCannotBeRolled);
+    }
     let terms = view.read(key::TokenTerms { token: replaces })?;
     let expires = new.expires.or(old.expires);
     check_expiry(view, expires)?;
@@ -230,9 +236,13 @@ pub(super) fn drop_expired(view: &mut View<'_>, belongs: impl Fn(&Operator) -> b
 }
 
 /// Calls `look` for each token that existed before this command. It sees the changes that this command has made to them.
+/// Logins are left out: they count in no limit, and the cluster must stay open when their provider is down.
 pub(super) fn visit_operators(view: &View<'_>, mut look: impl FnMut(&Operator)) -> Result<(), Halt> {
     for key in view.state.keys_of::<key::OperatorToken>(&Prefix::keyspace(Keyspace::OperatorToken)) {
         let Some(record) = view.read(key)? else { continue };
+        if view.has(key::Login { token: record.token_id }) {
+            continue;
+        }
         let terms = view.read(key::TokenTerms { token: record.token_id })?;
         let member = match member_of(terms.as_ref()) {
             Some(member) => view.read(key::Member { member: member.clone() })?,

@@ -5,17 +5,20 @@ use std::{collections::BTreeMap, fmt};
 use serde::{Deserialize, Serialize};
 use types::{
     AccountId, AccountName, BindingName, ClusterId, Comment, ConsumerKind, ConsumerName, ConsumerRef, DekId, DeploymentId, FeatureLevel,
-    KekEpoch, KeyDomain, NodeId, NodeName, Position, PrincipalName, ScopeSet, SealedValue, SecretId, SecretName, SecretScopes, StoreId,
-    StoreName, TokenId, UnixMillis, ValueId, Version, WorkerName, WorkerVersionId,
+    IssuerName, KekEpoch, KeyDomain, NodeId, NodeName, Position, PrincipalName, ScopeSet, SealedValue, SecretId, SecretName, SecretScopes,
+    StoreId, StoreName, TokenId, UnixMillis, ValueId, Version, WorkerName, WorkerVersionId,
 };
 
-use super::{AccountEdit, KeyEdit, ReminderEdit, ResealPlace, ResealStep, RolloutAction, SecretEdit, Trial, WorkerEdit, WorkerUpload};
+use super::{
+    AccountEdit, Admission, KeyEdit, NewLogin, ReminderEdit, ResealPlace, ResealStep, RolloutAction, SecretEdit, Trial, WorkerEdit,
+    WorkerUpload,
+};
 use crate::{
-    CallNotes, EnvelopeHolder, Grant, GrantScope, JobId, MemberRef, Permission,
+    CallNotes, EnvelopeHolder, Grant, GrantScope, JobId, MemberRef, Permission, RuleRef,
     limits::Quota,
     record::{
-        AuthorityRecord, BoundTo, DomainSet, EnvelopeRecord, MemberKey, NodeRecord, NodeRole, RecoveryRecord, RolloutPlan, SetSignature,
-        SettingsRecord, VersionShare, WorkerContent, WrappedDek,
+        AuthorityRecord, BoundTo, Claims, DomainSet, EnvelopeRecord, IssuerKeys, IssuerSettings, MemberKey, NodeRecord, NodeRole,
+        RecoveryRecord, RolloutPlan, RuleResult, SetSignature, SettingsRecord, VersionShare, WorkerContent, WrappedDek,
     },
 };
 
@@ -623,6 +626,20 @@ pub enum CommandBody {
     NoteTrials { node: NodeId, trials: Vec<Trial> },
     /// Removes labels of a node, and then sets others.
     LabelNode { node: NodeId, set: BTreeMap<String, String>, remove: Vec<String> },
+    /// Adds an issuer of signed identities. With `replace`, an issuer of this name gets other keys and settings, and keeps its rules.
+    PutIssuer { issuer: IssuerName, settings: Box<IssuerSettings>, published: IssuerKeys, replace: bool },
+    /// Stores the keys that a node has fetched, if the issuer's record still has the time `modified`.
+    NoteIssuerKeys { issuer: IssuerName, published: IssuerKeys, modified: UnixMillis },
+    /// Deletes an issuer with its rules.
+    DeleteIssuer { issuer: IssuerName },
+    /// Adds a rule for the tokens of an issuer.
+    CreateRule { rule: RuleRef, claims: Claims, result: RuleResult },
+    /// Deletes a rule, which ends its logins.
+    DeleteRule { rule: RuleRef },
+    /// Stores a short-lived token of a member.
+    LogIn(Box<NewLogin>),
+    /// Does the same as `EnrolNode`, for an edge that has shown the token of its pod. `enrol.token` is the hash of that token's id.
+    AdmitEdge { admission: Box<Admission>, enrol: Box<EnrolNode> },
 }
 
 impl fmt::Debug for CommandBody {

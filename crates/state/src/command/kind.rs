@@ -144,6 +144,13 @@ kinds! {
     CreateSignInCode = 100, "create-sign-in-code", level 8, needs ReadMetadata;
     StartSession = 101, "sign-in", level 8, needs ReadMetadata;
     EndSession = 102, "sign-out", level 8, needs ReadMetadata;
+    PutIssuer = 110, "create-issuer", level 8, needs ManageTokens;
+    NoteIssuerKeys = 111, "change-issuer-keys", level 8, needs Housekeep;
+    DeleteIssuer = 112, "delete-issuer", level 8, needs ManageTokens;
+    CreateRule = 113, "create-rule", level 8, needs ManageTokens;
+    DeleteRule = 114, "delete-rule", level 8, needs ManageTokens;
+    LogIn = 115, "login", level 8, needs Housekeep;
+    AdmitEdge = 116, "admit-edge", level 8, needs EnrolNodes;
     SetValuesByPlan = 120, "set-values-by-plan", level 8, needs ManageSecrets;
     SetDefaultPlan = 121, "set-default-plan", level 8, needs ManageStores;
     SteerRollout = 122, "steer-rollout", level 8, needs ManageSecrets;

@@ -3,13 +3,13 @@
 use std::str::FromStr;
 
 use types::{
-    AccountId, BindingName, ConsumerKind, ConsumerName, ConsumerRef, DekId, Generation, KekEpoch, KeyDomain, LogIndex, NodeId, NodeName,
-    Position, PrincipalName, RequestId, Revision, RootKeyId, SecretId, SecretName, StoreId, StoreName, TokenId, UnixMillis, ValueId,
-    WorkerName, WorkerVersionId,
+    AccountId, BindingName, ConsumerKind, ConsumerName, ConsumerRef, DekId, Generation, IssuerName, KekEpoch, KeyDomain, LogIndex, NodeId,
+    NodeName, Position, PrincipalName, RequestId, Revision, RootKeyId, RuleName, SecretId, SecretName, StoreId, StoreName, TokenId,
+    UnixMillis, ValueId, WorkerName, WorkerVersionId,
 };
 
 use super::{BoundTo, EnvelopeHolder, JobId, Key, KeyError, Keyspace, ReminderKind, Repr, RequestOwner, SHORT_MAX, TypedKey};
-use crate::MemberRef;
+use crate::{MemberRef, RuleRef};
 
 /// A key that is being written. It stays inline as long as it is short.
 pub(super) struct Writer {
@@ -177,7 +177,7 @@ parts!(
     |id, key| key.put_bytes(id.as_bytes()), |key| key.take_bytes().map(Self::from_bytes)
 );
 parts!(
-    BindingName, ConsumerName, KeyDomain, NodeName, PrincipalName, SecretName, StoreName, WorkerName:
+    BindingName, ConsumerName, IssuerName, KeyDomain, NodeName, PrincipalName, RuleName, SecretName, StoreName, WorkerName:
     |name, key| key.name(name.as_str()), |key| key.name()
 );
 parts!(ConsumerKind: |kind, key| key.part(&u8::from(*kind)), |key| Self::try_from(key.next::<u8>()?).ok());
@@ -187,6 +187,7 @@ parts!(
     |key| Some(Self { account: key.next()?, kind: key.next()?, name: key.next()? })
 );
 parts!(MemberRef: |member, key| key.part(&member.account).part(&member.name), |key| Some(Self { account: key.next()?, name: key.next()? }));
+parts!(RuleRef: |rule, key| key.part(&rule.issuer).part(&rule.name), |key| Some(Self { issuer: key.next()?, name: key.next()? }));
 
 /// The content of a variant that has none.
 const NOTHING: [u8; 16] = [0; 16];

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use types::{AccountId, ConsumerRef, KekEpoch, KeyDomain, Position, StoreId, TokenId, WorkerName};
+use types::{AccountId, ConsumerRef, IssuerName, KekEpoch, KeyDomain, Position, StoreId, TokenId, WorkerName};
 
 use super::{BoundTo, Key, Keyspace, codec::Writer};
 use crate::MemberRef;
@@ -128,6 +128,16 @@ impl Prefix {
     /// All reports about a rollout.
     pub fn trials(rollout: Position) -> Self {
         Self(Writer::new(Keyspace::Trial).part(&rollout).end_prefix())
+    }
+
+    /// All rules of an issuer.
+    pub fn rules(issuer: &IssuerName) -> Self {
+        Self(Writer::new(Keyspace::Rule).part(issuer).end_prefix())
+    }
+
+    /// The rules of an issuer that edges hold.
+    pub fn lookup_rules(issuer: &IssuerName) -> Self {
+        Self(Writer::new(Keyspace::LookupRule).part(issuer).end_prefix())
     }
 
     /// All tokens of a consumer.

@@ -5,15 +5,15 @@
 
 use bytes::Bytes;
 use types::{
-    AccountId, BindingName, ConsumerRef, DekId, KeyDomain, LogIndex, NodeId, Position, RequestId, ScopeSet, SecretId, StoreId, TokenId,
-    UnixMillis, ValueId, WorkerName, WorkerVersionId,
+    AccountId, BindingName, ConsumerRef, DekId, IssuerName, KeyDomain, LogIndex, NodeId, Position, RequestId, ScopeSet, SecretId, StoreId,
+    TokenId, UnixMillis, ValueId, WorkerName, WorkerVersionId,
 };
 
 use super::{
     BoundTo, EnvelopeHolder, JobId, Key, KeyError, ReminderKind, RequestOwner,
     codec::{Reader, Writer},
 };
-use crate::{FormatError, MemberRef, format::Stored, limits, record};
+use crate::{FormatError, MemberRef, RuleRef, format::Stored, limits, record};
 
 /// A key that knows the type of its record.
 pub(crate) trait RecordKey: Into<TypedKey> + Clone {
@@ -156,6 +156,12 @@ keyspaces! {
     0x22 => StoreScopes { store: StoreId }: ScopeSet,
     /// The key domains of edges whose join token named some. Other edges hold `global`.
     0x23 => NodeDomains { node: NodeId }: record::DomainSet,
+    /// Issuers of signed identities.
+    0x24 => Issuer { issuer: IssuerName }: record::IssuerRecord,
+    /// Copies of the rules that give a consumer.
+    0x25 => LookupRule { rule: RuleRef }: record::RuleRecord,
+    /// The last change of these two keyspaces, one record.
+    0x26 => IssuersEdition: record::IssuersEdition,
     /// The last rotation of the root, one record.
     0x2c => RootRotation: record::RootRotationRecord,
     /// Applied index, log time and head of the chain, one record.
@@ -276,6 +282,20 @@ keyspaces! {
     0xd4 => Departures { domain: KeyDomain, epoch: types::KekEpoch }: record::DeparturesRecord,
     /// The revoked former node that held a key domain for the longest.
     0xd5 => LastRevoked { domain: KeyDomain }: record::LastRevokedRecord,
+    /// All rules of issuers.
+    0xd6 => Rule { rule: RuleRef }: record::RuleRecord,
+    /// The number of logins that rules have given.
+    0xd7 => RuleLogins { rule: RuleRef }: record::RuleLoginsRecord,
+    /// The operators' tokens that are logins.
+    0xd8 => Login { token: TokenId }: record::LoginRecord,
+    /// Logins by the time at which they expire.
+    0xd9 => LoginUntil { until: UnixMillis, token: TokenId }: (),
+    /// The tokens of pods that have admitted an edge, by their expiry and the hash of their id.
+    0xda => SpentToken { until: UnixMillis, hash: [u8; 32] }: (),
+    /// The machines of admitted edges, each as the hash of its Kubernetes node's uid.
+    0xdb => NodeMachine { node: NodeId }: [u8; 32],
+    /// The machines that are not admitted again, each with the edge that was revoked there.
+    0xdc => BarredMachine { machine: [u8; 32] }: NodeId,
     /// Running rollouts.
     0xe0 => Rollout { account: AccountId, rollout: Position }: record::RolloutRecord,
     /// The last rollouts of an account that have ended.

@@ -1,8 +1,8 @@
 //! Typed reads of propagated records.
 
 use types::{
-    AccountId, BindingName, ConsumerRef, DekId, Generation, KekEpoch, KeyDomain, NodeId, ScopeSet, SecretId, SecretName, SecretScopes,
-    StoreId, StoreName, ValueId, WorkerName, WorkerVersionId,
+    AccountId, BindingName, ConsumerRef, DekId, Generation, IssuerName, KekEpoch, KeyDomain, NodeId, ScopeSet, SecretId, SecretName,
+    SecretScopes, StoreId, StoreName, ValueId, WorkerName, WorkerVersionId,
 };
 
 use super::Propagated;
@@ -11,9 +11,9 @@ use crate::{
     format::Stored,
     key::{self, RecordKey},
     record::{
-        AccountRecord, BindingRecord, ConsumerRecord, ConsumerTokenRecord, DekRecord, DomainSet, GenerationRecord, KekEpochRecord,
-        KekState, NodeRecord, RecoveryRecord, RootRotationRecord, SecretRecord, SettingsRecord, SignerSetRecord, StagedRecord, StoreRecord,
-        TrustRecord, ValueRecord, WorkerRecord, WorkerServingRecord, WorkerVersionRecord,
+        AccountRecord, BindingRecord, ConsumerRecord, ConsumerTokenRecord, DekRecord, DomainSet, GenerationRecord, IssuerRecord,
+        IssuersEdition, KekEpochRecord, KekState, NodeRecord, RecoveryRecord, RootRotationRecord, SecretRecord, SettingsRecord,
+        SignerSetRecord, StagedRecord, StoreRecord, TrustRecord, ValueRecord, WorkerRecord, WorkerServingRecord, WorkerVersionRecord,
     },
 };
 
@@ -99,6 +99,9 @@ impl Propagated {
         trust() -> TrustRecord = key::Trust;
         /// The public halves of the offline recovery key; `None` if the cluster has no such key.
         recovery() -> RecoveryRecord = key::Recovery;
+        issuer(issuer: &IssuerName) -> IssuerRecord = key::Issuer { issuer: issuer.clone() };
+        /// The last change of issuers or of rules for lookups; `None` if there never was an issuer.
+        issuers_edition() -> IssuersEdition = key::IssuersEdition;
         /// The last rotation of the root; `None` if there was none.
         root_rotation() -> RootRotationRecord = key::RootRotation;
         /// The signed statement that began a generation.

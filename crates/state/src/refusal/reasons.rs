@@ -10,12 +10,12 @@
 //!    It leaves out a part in square brackets if an argument in that part is empty.
 
 use types::{
-    AccountId, BindingName, ConsumerRef, DekId, FeatureLevel, KekEpoch, KeyDomain, NodeId, NodeName, Position, PrincipalName, Scope,
-    SecretId, SecretName, StoreId, StoreName, TokenId, ValueId, Version, WorkerName, WorkerVersionId,
+    AccountId, BindingName, ConsumerRef, DekId, FeatureLevel, IssuerName, KekEpoch, KeyDomain, NodeId, NodeName, Position, PrincipalName,
+    Scope, SecretId, SecretName, StoreId, StoreName, TokenId, ValueId, Version, WorkerName, WorkerVersionId,
 };
 
 use super::{Arguments, Declaration, List, Optional, Refusal, RefusalKind};
-use crate::{JobId, MemberRef};
+use crate::{JobId, MemberRef, RuleRef};
 
 macro_rules! reasons {
     ($($number:literal $reason:ident $({ $($argument:ident: $type:ty),* })?: $kind:ident, $wording:literal;)*) => {
@@ -238,6 +238,31 @@ reasons! {
         "a signer set needs 1 to {max} members by rising node id, and a threshold from 1 to their number";
     531 SignerNoControlNode { node: NodeId }: InvalidArgument, "signer {node} is revoked, or is not a control node";
     540 ControlNodeCannotLeave { node: NodeName }: Precondition, "{node} is a control node, and those can only be revoked";
+
+    // Issuers, rules, logins and admissions.
+    550 NoIssuer { issuer: IssuerName }: NotFound, "no issuer {issuer}";
+    551 IssuerExists { issuer: IssuerName }: AlreadyExists, "the issuer {issuer} exists already";
+    552 IssuerDiffers { issuer: IssuerName }: Precondition, "the issuer {issuer} has another URL or preset, and these cannot change";
+    553 IssuerChanged { issuer: IssuerName }: Precondition, "the issuer {issuer} was changed while its keys were being fetched";
+    554 TooManyIssuers { max: usize }: QuotaExceeded, "the cluster has {max} issuers, the most that it can have";
+    555 NoRule { rule: RuleRef }: NotFound, "no rule {rule}";
+    556 RuleExists { rule: RuleRef }: AlreadyExists, "the rule {rule} exists already";
+    557 TooManyRules { max: usize }: QuotaExceeded, "the cluster has {max} rules, the most that it can have";
+    558 RuleTooWide { claims: List }: InvalidArgument, "this rule could let strangers in: it needs one of the claims {claims}";
+    559 ClaimsMalformed { max: usize, max_bytes: usize }: InvalidArgument,
+        "a rule has at most {max} claims, with names and exact values of 1 to {max_bytes} bytes; there are no wildcards";
+    560 LoginTermsInvalid { max_hours: u64, max: u32 }: InvalidArgument,
+        "a login lasts from a second to {max_hours} hours, and a rule allows 1 to {max} logins, at once and in a minute";
+    561 AdmissionNeedsKubernetes: InvalidArgument, "only an issuer with the preset kubernetes admits edges";
+    562 TooManyLogins { rule: RuleRef, max: u32 }: QuotaExceeded, "the rule {rule} allows {max} logins at once: wait until one has expired";
+    563 LoginsTooFast { rule: RuleRef, max: u32 }: QuotaExceeded, "the rule {rule} allows {max} logins in a minute: wait, and try again";
+    564 LoginMakesNoToken: Denied, "a login cannot create or roll operators' tokens, because they could outlive it: use an ordinary token";
+    565 TokenOutlivesLogin { seconds: u64 }: Denied,
+        "the new token would outlive this login, which ends in {seconds} s: let it expire sooner, or use an ordinary token";
+    566 MachineRevoked { node: NodeId }: Denied, "the edge of this machine, node {node}, was revoked: only a new Kubernetes node can join";
+    567 PodTokenSpent: Unauthenticated, "the pod's token has expired, or has admitted an edge already: the next one will work";
+    568 LoginCannotBeRolled: Precondition, "this token is a login, and cannot be rolled: revoke it, or let it expire";
+    569 IssuerHasTwin { issuer: IssuerName }: AlreadyExists, "the issuer {issuer} has the same URL and keys: add the rules to that one";
 
     // Rollouts.
     570 TooManyStages { max: usize }: InvalidArgument, "a plan has at most {max} stages";

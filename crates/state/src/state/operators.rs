@@ -74,11 +74,12 @@ pub(crate) fn own_account(grants: &[Grant], member: Option<&MemberRef>) -> Optio
 }
 
 impl State {
-    /// Finds an operator by the SHA-256 of the token, even if the token has expired.
+    /// Finds an operator by the SHA-256 of the token, even if the token has expired. A login that has ended early is not found.
     pub fn operator(&self, hash: [u8; 32]) -> Result<Option<Operator>, RecordError> {
         let Some(token) = self.operator_by_token(hash)? else { return Ok(None) };
         let terms = self.token_terms(token.token_id)?;
         let member = match member_of(terms.as_ref()) {
+            Some(_) if self.is_ended_login(token.token_id)? => return Ok(None),
             Some(member) => self.member(member)?,
             None => None,
         };

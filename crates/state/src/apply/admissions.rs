@@ -1,0 +1,58 @@
+//! Edges that join by the token of their pod, since feature level 8.
+//!
+//! **Invariants**
+//! 1. A token admits one edge. Its id is remembered until it expires.
+//! 2. Once an edge was revoked, its machine is never admitted again. [`nodes::revoke`] bars it.
+
+use super::{Halt, Verdict, View, authorities, enrolment, logins, nodes, refuse, registry, split_refusal};
+use crate::{
+    Admission, EnrolNode, Keyspace, Prefix, Reason, Refusal, ReplyBody, State, key,
+    limits::LOGINS_SWEPT_MAX,
+    record::{NodeRole, RuleResult},
+};
+
+/// Does what [`enrolment::enrol`] does for a join token. `enrol.token` is the hash of the `jti` of the pod's token.
+pub(super) fn admit(view: &mut View<'_>, admission: &Admission, enrol: &EnrolNode) -> Verdict<ReplyBody> {
+    let (node, machine) = (enrol.node.id, admission.machine);
+    let (RuleResult::Edge(domains), NodeRole::Edge) = (logins::find_result(view, &admission.matched)?, enrol.node.role) else {
+        return refuse(Reason::NoRule { rule: admission.matched.rule.clone() });
+    };
+    if let Some(node) = view.state.find_admitted_node(machine, &enrol.node.public_key)? {
+        return Ok(ReplyBody::NodeEnrolled { node });
+    }
+    check_admissible(view, admission, enrol.token)?;
+    if registry::is_id_taken(view, node) {
+        return refuse(Reason::JoiningIdTaken { node });
+    }
+    nodes::register(view, &enrol.node)?;
+    view.put(key::NodeDomains { node }, &domains);
+    view.put(key::NodeMachine { node }, &machine);
+    view.put(key::SpentToken { until: admission.expires, hash: enrol.token }, &());
+    enrolment::hand_over_keys(view, enrol)?;
+    authorities::note_joined_node(view, node)?;
+    Ok(ReplyBody::NodeEnrolled { node })
+}
+
+fn check_admissible(view: &View<'_>, admission: &Admission, token: [u8; 32]) -> Verdict<()> {
+    if let Some(node) = view.read(key::BarredMachine { machine: admission.machine })? {
+        return refuse(Reason::MachineRevoked { node });
+    }
+    if admission.expires <= view.time || view.has(key::SpentToken { until: admission.expires, hash: token }) {
+        return refuse(Reason::PodTokenSpent);
+    }
+    Ok(())
+}
+
+/// Forgets some tokens that have expired.
+pub(super) fn sweep(view: &mut View<'_>) {
+    let (all, state, now) = (Prefix::keyspace(Keyspace::SpentToken), view.state, view.time);
+    state.keys_of::<key::SpentToken>(&all).take(LOGINS_SWEPT_MAX).take_while(|key| key.until <= now).for_each(|key| view.delete(key));
+}
+
+impl State {
+    /// Returns the refusal that `apply` would give because of the machine or the token. Nodes ask this before they remove the edge whose name
+    /// the new one takes.
+    pub fn judge_admission(&self, admission: &Admission, token: [u8; 32]) -> Result<Result<(), Refusal>, Halt> {
+        split_refusal(check_admissible(&View::new(self, self.applied, self.time), admission, token))
+    }
+}

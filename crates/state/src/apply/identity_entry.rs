@@ -1,0 +1,46 @@
+//! The part of an audit entry that names an issuer, a rule and claims.
+
+use types::IssuerName;
+
+use crate::{
+    AuditDetail, AuditIdentity, CommandBody, RuleRef,
+    limits::{CLAIM_BYTES_MAX, CLAIMS_MAX, DOMAINS_MAX},
+    record::{Claims, IssuerKeys, RuleResult, name_claim},
+};
+
+pub(super) fn describe_detail(body: &CommandBody) -> Option<AuditDetail> {
+    Some(match body {
+        CommandBody::PutIssuer { issuer, settings, published, .. } => {
+            describe_issuer(issuer, [("iss".to_owned(), settings.url.clone())].into_iter().chain(list_keys(published)).collect())
+        }
+        CommandBody::NoteIssuerKeys { issuer, published, .. } => describe_issuer(issuer, list_keys(published).collect()),
+        CommandBody::DeleteIssuer { issuer } => describe_issuer(issuer, Vec::new()),
+        CommandBody::CreateRule { rule, claims, result } => match (result, describe_rule(rule, claims)) {
+            (RuleResult::Login(terms), detail) => AuditDetail { member: Some(terms.member.clone()), ..detail },
+            (RuleResult::Edge(domains), detail) => AuditDetail { domains: domains.iter().take(DOMAINS_MAX).cloned().collect(), ..detail },
+            (RuleResult::Consumer(_), detail) => detail,
+        },
+        CommandBody::DeleteRule { rule } => describe_rule(rule, &Claims::new()),
+        CommandBody::LogIn(login) => {
+            AuditDetail { member: Some(login.member.clone()), ..describe_rule(&login.matched.rule, &login.matched.claims) }
+        }
+        CommandBody::AdmitEdge { admission, .. } => describe_rule(&admission.matched.rule, &admission.matched.claims),
+        _ => return None,
+    })
+}
+
+fn list_keys(published: &IssuerKeys) -> impl Iterator<Item = (String, String)> {
+    published.keys.iter().map(|key| ("kid".to_owned(), key.id.clone()))
+}
+
+fn describe_issuer(issuer: &IssuerName, claims: Vec<(String, String)>) -> AuditDetail {
+    AuditDetail { identity: Some(AuditIdentity { issuer: issuer.clone(), rule: None, claims }), ..AuditDetail::default() }
+}
+
+/// Limits the size of the entry, because a refused rule may have more and longer claims than any rule can.
+fn describe_rule(rule: &RuleRef, claims: &Claims) -> AuditDetail {
+    let cut = |text: &str| text[..text.floor_char_boundary(CLAIM_BYTES_MAX)].to_owned();
+    let claims = claims.iter().take(CLAIMS_MAX).map(|(pointer, value)| (cut(name_claim(pointer)), cut(value))).collect();
+    let identity = AuditIdentity { issuer: rule.issuer.clone(), rule: Some(rule.name.clone()), claims };
+    AuditDetail { identity: Some(identity), ..AuditDetail::default() }
+}

@@ -1,0 +1,152 @@
+//! Issuers and their rules, since feature level 8.
+//!
+//! **Invariants**
+//! 1. Every rule has a claim that only chosen callers of its issuer can have.
+//! 2. A rule is deleted with its issuer, its member or its consumer. So a later one with the same name inherits nothing.
+//! 3. Every change that could alter an edge's verdict on a token writes a new [`IssuersEdition`].
+
+use types::{IssuerName, UnixMillis, to_millis};
+
+use super::{Halt, Verdict, View, domains, refuse};
+use crate::{
+    Keyspace, List, Prefix, Reason, ReplyBody, RuleRef, key,
+    limits::{CLAIM_BYTES_MAX, CLAIMS_MAX, ISSUERS_MAX, LOGIN_AGE_MAX, LOGINS_MAX, RULES_MAX},
+    record::{Claims, IssuerKeys, IssuerRecord, IssuerSettings, IssuersEdition, LoginTerms, Preset, RuleRecord, RuleResult, name_claim},
+};
+
+pub(super) fn put(
+    view: &mut View<'_>,
+    issuer: &IssuerName,
+    (settings, published): (&IssuerSettings, &IssuerKeys),
+    replace: bool,
+) -> Verdict<ReplyBody> {
+    let key = key::Issuer { issuer: issuer.clone() };
+    match view.read(key.clone())? {
+        Some(_) if !replace => return refuse(Reason::IssuerExists { issuer: issuer.clone() }),
+        // The rules were written for the claims of the former one.
+        Some(old) if old.settings.url != settings.url || old.settings.preset != settings.preset => {
+            return refuse(Reason::IssuerDiffers { issuer: issuer.clone() });
+        }
+        Some(_) => {}
+        None => check_new(view, settings, published)?,
+    }
+    view.put(key, &IssuerRecord { settings: settings.clone(), published: published.clone(), modified: view.time });
+    begin_edition(view);
+    Ok(ReplyBody::IssuersChanged)
+}
+
+/// Refuses a twin of another issuer. A token finds only one of them, so the rules of the other would never match.
+fn check_new(view: &View<'_>, settings: &IssuerSettings, published: &IssuerKeys) -> Verdict<()> {
+    let others = view.state.issuers()?;
+    if others.len() >= ISSUERS_MAX {
+        return refuse(Reason::TooManyIssuers { max: ISSUERS_MAX });
+    }
+    let is_twin = |other: &IssuerRecord| {
+        (&other.settings.url, &other.settings.client_id) == (&settings.url, &settings.client_id)
+            && other.published.keys.iter().any(|key| published.keys.contains(key))
+    };
+    match others.into_iter().find(|(_, other)| is_twin(other)) {
+        Some((issuer, _)) => refuse(Reason::IssuerHasTwin { issuer }),
+        None => Ok(()),
+    }
+}
+
+/// Stores keys that a node has fetched. A slow fetch must not undo a later change, so the command names the record that it began with.
+pub(super) fn note_keys(view: &mut View<'_>, issuer: &IssuerName, published: &IssuerKeys, modified: UnixMillis) -> Verdict<ReplyBody> {
+    let record = find_issuer(view, issuer)?;
+    if record.modified != modified {
+        return refuse(Reason::IssuerChanged { issuer: issuer.clone() });
+    }
+    put(view, issuer, (&record.settings, published), true)
+}
+
+pub(super) fn delete(view: &mut View<'_>, issuer: &IssuerName) -> Verdict<ReplyBody> {
+    find_issuer(view, issuer)?;
+    remove_rules(view, |rule, _| rule.issuer == *issuer)?;
+    view.delete(key::Issuer { issuer: issuer.clone() });
+    begin_edition(view);
+    Ok(ReplyBody::IssuersChanged)
+}
+
+pub(super) fn create_rule(view: &mut View<'_>, rule: &RuleRef, claims: &Claims, result: &RuleResult) -> Verdict<ReplyBody> {
+    let preset = find_issuer(view, &rule.issuer)?.settings.preset;
+    check_claims(preset, claims)?;
+    check_result(view, preset, result)?;
+    if view.has(key::Rule { rule: rule.clone() }) {
+        return refuse(Reason::RuleExists { rule: rule.clone() });
+    }
+    if view.state.keys(&Prefix::keyspace(Keyspace::Rule)).count() >= RULES_MAX {
+        return refuse(Reason::TooManyRules { max: RULES_MAX });
+    }
+    let record = RuleRecord { claims: claims.clone(), result: result.clone(), made: view.index, created: view.time };
+    view.put(key::Rule { rule: rule.clone() }, &record);
+    if matches!(result, RuleResult::Consumer(_)) {
+        view.put(key::LookupRule { rule: rule.clone() }, &record);
+        begin_edition(view);
+    }
+    Ok(ReplyBody::IssuersChanged)
+}
+
+fn check_claims(preset: Preset, claims: &Claims) -> Verdict<()> {
+    let fits = |text: &String| (1..=CLAIM_BYTES_MAX).contains(&text.len()) && !text.contains('*');
+    if claims.len() > CLAIMS_MAX || !claims.iter().all(|(name, value)| fits(name) && fits(value)) {
+        return refuse(Reason::ClaimsMalformed { max: CLAIMS_MAX, max_bytes: CLAIM_BYTES_MAX });
+    }
+    let needed = preset.identifying_claims();
+    if !needed.iter().any(|name| claims.contains_key(*name)) {
+        return refuse(Reason::RuleTooWide { claims: List::new(needed.iter().map(|name| name_claim(name))) });
+    }
+    Ok(())
+}
+
+fn check_result(view: &View<'_>, preset: Preset, result: &RuleResult) -> Verdict<()> {
+    match result {
+        RuleResult::Login(LoginTerms { member, lifetime_ms, logins_max, logins_per_minute }) => {
+            let is_count = |count: &u32| (1..=LOGINS_MAX).contains(count);
+            if !(1000..=to_millis(LOGIN_AGE_MAX)).contains(lifetime_ms) || !is_count(logins_max) || !is_count(logins_per_minute) {
+                return refuse(Reason::LoginTermsInvalid { max_hours: LOGIN_AGE_MAX.as_secs() / 3600, max: LOGINS_MAX });
+            }
+            view.require(key::Member { member: member.clone() }, || Reason::NoMember { member: member.name.clone() }).map(drop)
+        }
+        RuleResult::Consumer(consumer) => {
+            view.require(key::Consumer { consumer: consumer.clone() }, || Reason::NoConsumer { consumer: consumer.clone() }).map(drop)
+        }
+        RuleResult::Edge(_) if preset != Preset::Kubernetes => refuse(Reason::AdmissionNeedsKubernetes),
+        RuleResult::Edge(held) if held.is_empty() => refuse(Reason::NoDomainNamed),
+        RuleResult::Edge(held) => held.iter().try_for_each(|domain| domains::check_exists(view, domain)),
+    }
+}
+
+pub(super) fn delete_rule(view: &mut View<'_>, rule: &RuleRef) -> Verdict<ReplyBody> {
+    view.require(key::Rule { rule: rule.clone() }, || Reason::NoRule { rule: rule.clone() })?;
+    remove_rule(view, rule);
+    Ok(ReplyBody::IssuersChanged)
+}
+
+/// Removes the rules that `is_meant` chooses. [`RULES_MAX`] ensures that they fit into one change set.
+pub(super) fn remove_rules(view: &mut View<'_>, is_meant: impl Fn(&RuleRef, &RuleResult) -> bool) -> Result<(), Halt> {
+    for key in view.state.keys_of::<key::Rule>(&Prefix::keyspace(Keyspace::Rule)) {
+        if view.read(key.clone())?.is_some_and(|record| is_meant(&key.rule, &record.result)) {
+            remove_rule(view, &key.rule);
+        }
+    }
+    Ok(())
+}
+
+/// The rule's logins end at once. Their records stay until they expire.
+fn remove_rule(view: &mut View<'_>, rule: &RuleRef) {
+    view.delete(key::Rule { rule: rule.clone() });
+    view.delete(key::RuleLogins { rule: rule.clone() });
+    if view.has(key::LookupRule { rule: rule.clone() }) {
+        view.delete(key::LookupRule { rule: rule.clone() });
+        begin_edition(view);
+    }
+}
+
+fn find_issuer(view: &View<'_>, issuer: &IssuerName) -> Verdict<IssuerRecord> {
+    view.require(key::Issuer { issuer: issuer.clone() }, || Reason::NoIssuer { issuer: issuer.clone() })
+}
+
+fn begin_edition(view: &mut View<'_>) {
+    view.put(key::IssuersEdition, &IssuersEdition { index: view.index, time: view.time });
+}

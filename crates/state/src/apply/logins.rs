@@ -1,0 +1,111 @@
+//! Logins, since feature level 8. A login is a short-lived token of a member, which a rule has given for a signed identity.
+//!
+//! **Invariants**
+//! 1. A login counts only against the limits of its rule. So pipelines cannot use up the tokens of a member, an account or the cluster.
+//! 2. A login ends with its rule, and with a restore. Both delete the [`RuleLoginsRecord`] that counts it.
+//! 3. Soon after a login has expired, none of its records is left.
+//! 4. A login makes no token that outlives it.
+
+use std::time::Duration;
+
+use types::{TokenId, UnixMillis};
+
+use super::{Halt, Verdict, View, refuse};
+use crate::{
+    CommandBody, Keyspace, NewLogin, Permission, Prefix, Reason, ReplyBody, RuleMatch, RuleRef, key,
+    limits::LOGINS_SWEPT_MAX,
+    record::{LoginRecord, LoginTerms, OperatorTokenRecord, RuleLoginsRecord, RuleResult, TokenTermsRecord},
+};
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+pub(super) fn create(view: &mut View<'_>, login: &NewLogin) -> Verdict<ReplyBody> {
+    let (rule, token, hash) = (&login.matched.rule, login.token, login.hash);
+    let terms = match find_result(view, &login.matched)? {
+        RuleResult::Login(terms) if terms.member == login.member => terms,
+        _ => return refuse(Reason::NoRule { rule: rule.clone() }),
+    };
+    if view.has(key::OperatorToken { hash }) || view.has(key::OperatorTokenId { token }) {
+        return refuse(Reason::TokenExists { token });
+    }
+    count_login(view, rule, &terms)?;
+    let expires = view.time.plus(Duration::from_millis(terms.lifetime_ms));
+    let record =
+        OperatorTokenRecord { token_id: token, name: login.name.clone(), grants: Vec::new(), created: view.time, expires: Some(expires) };
+    view.put(key::OperatorToken { hash }, &record);
+    view.put(key::OperatorTokenId { token }, &hash);
+    view.put(key::TokenTerms { token }, &TokenTermsRecord { member: Some(terms.member), permission: Permission::Edit, reach: Vec::new() });
+    view.put(key::Login { token }, &LoginRecord { rule: rule.clone(), made: view.index, expires });
+    view.put(key::LoginUntil { until: expires, token }, &());
+    Ok(ReplyBody::LoggedIn { expires })
+}
+
+/// Returns the result of a rule, unless the rule was deleted after the token had matched it.
+pub(super) fn find_result(view: &View<'_>, matched: &RuleMatch) -> Verdict<RuleResult> {
+    match view.read(key::Rule { rule: matched.rule.clone() })? {
+        Some(record) if record.made == matched.made => Ok(record.result),
+        _ => refuse(Reason::NoRule { rule: matched.rule.clone() }),
+    }
+}
+
+fn count_login(view: &mut View<'_>, rule: &RuleRef, terms: &LoginTerms) -> Verdict<()> {
+    let key = key::RuleLogins { rule: rule.clone() };
+    let none = RuleLoginsRecord { since: view.index, held: 0, minute_began: view.time, in_minute: 0 };
+    let mut logins = view.read(key.clone())?.unwrap_or(none);
+    if view.time.since(logins.minute_began) >= MINUTE {
+        (logins.minute_began, logins.in_minute) = (view.time, 0);
+    }
+    if logins.held >= terms.logins_max {
+        return refuse(Reason::TooManyLogins { rule: rule.clone(), max: terms.logins_max });
+    }
+    if logins.in_minute >= terms.logins_per_minute {
+        return refuse(Reason::LoginsTooFast { rule: rule.clone(), max: terms.logins_per_minute });
+    }
+    view.put(key, &RuleLoginsRecord { held: logins.held + 1, in_minute: logins.in_minute + 1, ..logins });
+    Ok(())
+}
+
+/// Removes the records of a login, except its sessions. Returns false, and does nothing, if the token is no login.
+pub(super) fn remove(view: &mut View<'_>, token: TokenId) -> Result<bool, Halt> {
+    let Some(login) = view.read(key::Login { token })? else { return Ok(false) };
+    if let Some(hash) = view.read(key::OperatorTokenId { token })? {
+        view.delete(key::OperatorToken { hash });
+    }
+    view.delete(key::OperatorTokenId { token });
+    view.delete(key::TokenTerms { token });
+    view.delete(key::Login { token });
+    view.delete(key::LoginUntil { until: login.expires, token });
+    let key = key::RuleLogins { rule: login.rule.clone() };
+    match view.read(key.clone())?.filter(|logins| logins.counts(&login)) {
+        Some(logins) if logins.held > 1 => view.put(key, &RuleLoginsRecord { held: logins.held - 1, ..logins }),
+        Some(_) => view.delete(key),
+        None => {}
+    }
+    Ok(true)
+}
+
+/// Removes some logins that have expired. Their sessions have expired with them, and have a sweep of their own.
+pub(super) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
+    let (all, state, now) = (Prefix::keyspace(Keyspace::LoginUntil), view.state, view.time);
+    let mut expired = state.keys_of::<key::LoginUntil>(&all).take(LOGINS_SWEPT_MAX).take_while(|key| key.until <= now);
+    expired.try_for_each(|key| remove(view, key.token).map(drop))
+}
+
+/// Refuses a command by which a login would make a token that outlives it. It may make no operator's token at all, because even a short-lived
+/// one could make the next.
+pub(super) fn check_new_token(view: &View<'_>, caller: TokenId, body: &CommandBody) -> Verdict<()> {
+    let expires: Option<UnixMillis> = match body {
+        CommandBody::CreateOperatorToken { .. } | CommandBody::CreateToken { .. } | CommandBody::RollOperatorToken { .. } => {
+            return if view.has(key::Login { token: caller }) { refuse(Reason::LoginMakesNoToken) } else { Ok(()) };
+        }
+        CommandBody::CreateConsumerToken { expires, .. } | CommandBody::RollConsumerToken { expires, .. } => *expires,
+        CommandBody::CreateJoinToken { token, .. } | CommandBody::CreateJoinTokenForDomains { token, .. } => Some(token.expires),
+        _ => return Ok(()),
+    };
+    match view.read(key::Login { token: caller })? {
+        Some(login) if expires.is_none_or(|expires| expires > login.expires) => {
+            refuse(Reason::TokenOutlivesLogin { seconds: login.expires.since(view.time).as_secs() })
+        }
+        _ => Ok(()),
+    }
+}

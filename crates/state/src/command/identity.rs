@@ -1,0 +1,35 @@
+//! The commands by which somebody with a signed identity gets in. `apply` verifies no token: the proposer has done that.
+
+use serde::{Deserialize, Serialize};
+use types::{LogIndex, PrincipalName, TokenId, UnixMillis};
+
+use crate::{MemberRef, RuleRef, record::Claims};
+
+/// Says that a valid token has matched a rule.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RuleMatch {
+    pub rule: RuleRef,
+    /// The [`made`](crate::record::RuleRecord::made) of the rule.
+    pub made: LogIndex,
+    /// The audit log keeps these claims of the token.
+    pub claims: Claims,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewLogin {
+    pub matched: RuleMatch,
+    /// This must be the member that the rule gives.
+    pub member: MemberRef,
+    pub token: TokenId,
+    pub hash: [u8; 32],
+    pub name: PrincipalName,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Admission {
+    pub matched: RuleMatch,
+    /// The SHA-256 of the uid of the pod's Kubernetes node.
+    pub machine: [u8; 32],
+    /// The pod's token expires at this time.
+    pub expires: UnixMillis,
+}

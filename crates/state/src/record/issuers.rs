@@ -1,0 +1,177 @@
+//! Issuers of signed identities, the rules for their tokens, and the logins and admissions that came of them. Since feature level 8.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use types::{ConsumerRef, LogIndex, UnixMillis};
+
+use super::DomainSet;
+use crate::{MemberRef, RuleRef, format::stored};
+
+/// Maps JSON pointers, such as `/ref`, to the values of claims.
+pub type Claims = BTreeMap<String, String>;
+
+/// Returns the name that people use for a claim: `ref` for the pointer `/ref`, and the pointer itself for a claim within another one.
+pub fn name_claim(pointer: &str) -> &str {
+    pointer.strip_prefix('/').filter(|name| !name.contains(['/', '~'])).unwrap_or(pointer)
+}
+
+/// The kind of an issuer. Presets are stored by their place, so new ones come last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Preset {
+    Generic,
+    Github,
+    Gitlab,
+    Kubernetes,
+}
+
+impl Preset {
+    pub const ALL: [Self; 4] = [Self::Generic, Self::Github, Self::Gitlab, Self::Kubernetes];
+
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Generic => "generic",
+            Self::Github => "github",
+            Self::Gitlab => "gitlab",
+            Self::Kubernetes => "kubernetes",
+        }
+    }
+
+    /// Returns the URL of the public service, if there is one.
+    pub const fn public_url(self) -> Option<&'static str> {
+        match self {
+            Self::Github => Some("https://token.actions.githubusercontent.com"),
+            Self::Gitlab => Some("https://gitlab.com"),
+            Self::Generic | Self::Kubernetes => None,
+        }
+    }
+
+    /// A rule needs one of these claims. At GitHub and GitLab the subject is not enough, because anybody can take a name that was freed.
+    pub const fn identifying_claims(self) -> &'static [&'static str] {
+        match self {
+            Self::Generic => &["/sub", "/groups", "/roles"],
+            Self::Github => &["/repository_id", "/repository_owner_id"],
+            Self::Gitlab => &["/project_id", "/namespace_id"],
+            Self::Kubernetes => &["/sub", "/kubernetes.io/serviceaccount/uid"],
+        }
+    }
+}
+
+/// The part of an issuer that an administrator chooses.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IssuerSettings {
+    /// The claim `iss` of its tokens. It is not unique, because many Kubernetes clusters have the same one.
+    pub url: String,
+    pub preset: Preset,
+    pub fetches_keys: bool,
+    /// The certificate authorities of its server. `None` stands for those of the system.
+    pub ca_pem: Option<String>,
+    /// People sign in as this client.
+    pub client_id: Option<String>,
+    /// A sign-in asks for these scopes beside `openid`.
+    pub scopes: Vec<String>,
+}
+
+/// The part of an issuer that its server publishes.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IssuerKeys {
+    /// The keys are sorted, so that a new order is no change.
+    pub keys: Vec<IssuerKey>,
+    /// Only an issuer for people has these.
+    pub endpoints: Option<SignInEndpoints>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SignInEndpoints {
+    pub authorization: String,
+    pub token: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct IssuerKey {
+    /// This is empty if the key has no `kid`.
+    pub id: String,
+    pub public: PublicKey,
+}
+
+/// The numbers of a public key in base64url, as a JSON Web Key has them. The variant decides the algorithm.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum PublicKey {
+    Rs256 { n: String, e: String },
+    Es256 { x: String, y: String },
+}
+
+/// An issuer, stored under its name. Propagated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IssuerRecord {
+    pub settings: IssuerSettings,
+    pub published: IssuerKeys,
+    pub modified: UnixMillis,
+}
+stored!(IssuerRecord, "an issuer record");
+
+/// The last change of an issuer, or of a rule for lookups. An edge trusts its earlier checks of tokens while this record stays the same. The
+/// index alone could come again after a restore. Propagated.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct IssuersEdition {
+    pub index: LogIndex,
+    pub time: UnixMillis,
+}
+stored!(IssuersEdition, "an edition of the issuers");
+
+/// The result of a rule. Variants are stored by their place, so new ones come last.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RuleResult {
+    Login(LoginTerms),
+    Consumer(ConsumerRef),
+    /// An edge joins, and holds these key domains.
+    Edge(DomainSet),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoginTerms {
+    pub member: MemberRef,
+    pub lifetime_ms: u64,
+    /// The most logins at the same time.
+    pub logins_max: u32,
+    pub logins_per_minute: u32,
+}
+
+/// A rule, stored under its issuer and name. Only a rule that gives a consumer is propagated, so edges do not learn who may log in.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RuleRecord {
+    pub claims: Claims,
+    pub result: RuleResult,
+    /// The index of the command that made it. This tells it from a former rule with the same name.
+    pub made: LogIndex,
+    pub created: UnixMillis,
+}
+stored!(RuleRecord, "a rule record");
+
+/// Marks an operator's token as a login, under the token's id. Control only.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoginRecord {
+    pub rule: RuleRef,
+    /// The index of the command that made it.
+    pub made: LogIndex,
+    pub expires: UnixMillis,
+}
+stored!(LoginRecord, "a login record");
+
+/// Counts the logins of a rule, as long as there are any. Deleting this record ends them all. Control only.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RuleLoginsRecord {
+    /// Logins from before this index belong to a record that was deleted.
+    pub since: LogIndex,
+    /// Expired logins count until they are removed.
+    pub held: u32,
+    pub minute_began: UnixMillis,
+    pub in_minute: u32,
+}
+stored!(RuleLoginsRecord, "a record of a rule's logins");
+
+impl RuleLoginsRecord {
+    pub(crate) fn counts(&self, login: &LoginRecord) -> bool {
+        self.since <= login.made
+    }
+}

@@ -1,0 +1,74 @@
+//! Reads about issuers, rules, logins and admitted edges.
+
+use types::{IssuerName, NodeId, TokenId};
+
+use super::{Page, State, lists::page};
+use crate::{
+    Content, Key, Keyspace, Prefix, Propagated, RecordError, RuleRef, TypedKey, key,
+    propagated::decode_content as decode,
+    record::{IssuerRecord, RuleRecord},
+};
+
+fn decode_rule(key: &Key, content: &Content) -> Result<Option<(RuleRef, RuleRecord)>, RecordError> {
+    match key.decode() {
+        Ok(TypedKey::Rule { rule } | TypedKey::LookupRule { rule }) => Ok(Some((rule, decode(key, content)?))),
+        _ => Ok(None),
+    }
+}
+
+impl Propagated {
+    /// All issuers, by name.
+    pub fn issuers(&self) -> Result<Vec<(IssuerName, IssuerRecord)>, RecordError> {
+        let mut all = Vec::new();
+        for (key, content) in self.scan(&Prefix::keyspace(Keyspace::Issuer)) {
+            if let Ok(TypedKey::Issuer { issuer }) = key.decode() {
+                all.push((issuer, decode(key, content)?));
+            }
+        }
+        Ok(all)
+    }
+
+    /// The rules of an issuer that give a consumer, by name.
+    pub fn lookup_rules(&self, issuer: &IssuerName) -> Result<Vec<(RuleRef, RuleRecord)>, RecordError> {
+        self.scan(&Prefix::lookup_rules(issuer)).filter_map(|(key, content)| decode_rule(key, content).transpose()).collect()
+    }
+}
+
+impl State {
+    pub fn rule(&self, rule: &RuleRef) -> Result<Option<RuleRecord>, RecordError> {
+        self.read_control(key::Rule { rule: rule.clone() })
+    }
+
+    /// All rules of an issuer, by name.
+    pub fn rules_of(&self, issuer: &IssuerName) -> Result<Vec<(RuleRef, RuleRecord)>, RecordError> {
+        self.scan_control(&Prefix::rules(issuer)).filter_map(|(key, content)| decode_rule(key, content).transpose()).collect()
+    }
+
+    /// The rules of one issuer, or of all.
+    pub fn rules(
+        &self,
+        issuer: Option<&IssuerName>,
+        after: Option<&Key>,
+        limit: usize,
+    ) -> Result<Page<(RuleRef, RuleRecord)>, RecordError> {
+        let some = issuer.map_or_else(|| Prefix::keyspace(Keyspace::Rule), Prefix::rules);
+        page(self.scan_control_after(&some, after), limit, decode_rule)
+    }
+
+    pub fn count_logins(&self, rule: &RuleRef) -> Result<u32, RecordError> {
+        Ok(self.read_control(key::RuleLogins { rule: rule.clone() })?.map_or(0, |logins| logins.held))
+    }
+
+    /// Returns true if the token is a login that has ended with its rule, or with a restore.
+    pub(super) fn is_ended_login(&self, token: TokenId) -> Result<bool, RecordError> {
+        let Some(login) = self.read_control(key::Login { token })? else { return Ok(false) };
+        Ok(!self.read_control(key::RuleLogins { rule: login.rule.clone() })?.is_some_and(|logins| logins.counts(&login)))
+    }
+
+    /// Finds the edge in good standing that was admitted on this machine with this identity key.
+    pub fn find_admitted_node(&self, machine: [u8; 32], public_key: &[u8]) -> Result<Option<NodeId>, RecordError> {
+        let Some(owner) = self.read_control(key::NodeKey::for_public_key(public_key))? else { return Ok(None) };
+        let is_member = self.node(owner.node)?.is_some_and(|record| record.revoked.is_none());
+        Ok((is_member && self.read_control(key::NodeMachine { node: owner.node })? == Some(machine)).then_some(owner.node))
+    }
+}
