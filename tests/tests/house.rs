@@ -25,6 +25,8 @@ const PLAN: &[(&str, &[&str])] = &[
     ("disk", &["seams"]),
     ("seal", &["types", "seams"]),
     ("state", &["types"]),
+    // Control nodes and edges check signed identities with the same code.
+    ("oidc", &["types", "state"]),
     ("storage", &["types", "seams"]),
     ("wire", &["types"]),
     ("import_file", &["types", "wire"]),
@@ -37,7 +39,7 @@ const PLAN: &[(&str, &[&str])] = &[
     // (`runtime`). It is a crate of its own, because both servers and `cluster init` make and keep identities in the same way.
     ("enrol", &["types", "seams", "seal", "state", "wire", "runtime", "keeper"]),
     ("feed", &["types", "seams", "state", "storage", "wire"]),
-    ("lookup", &["types", "seams", "seal", "state", "storage", "wire"]),
+    ("lookup", &["types", "seams", "seal", "state", "oidc", "storage", "wire"]),
     // The interfaces of every node that serves lookups: each edge, and any control node that is configured to.
     ("doors", &["types", "seams", "wire", "runtime", "lookup"]),
     ("consensus", &["types", "seams", "state", "storage", "wire"]),
@@ -104,6 +106,7 @@ const PLAN: &[(&str, &[&str])] = &[
             "runtime",
             "enrol",
             "feed",
+            "oidc",
             "lookup",
             "consensus",
             "control",
@@ -126,6 +129,7 @@ const SERVER: &[&str] = &[
     "seams",
     "seal",
     "state",
+    "oidc",
     "storage",
     "wire",
     "import_file",
@@ -146,6 +150,7 @@ const EVERYTHING: &[&str] = &[
     "disk",
     "seal",
     "state",
+    "oidc",
     "storage",
     "wire",
     "import_file",

@@ -1,0 +1,123 @@
+//! Reads the documents that an issuer's server sends: its description, its keys, and its answer to the code of a sign-in.
+
+use std::net::{IpAddr, SocketAddr};
+
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use serde::Deserialize;
+use serde_json::Value;
+use state::record::{IssuerKey, PublicKey, SignInEndpoints};
+
+use crate::token::show;
+
+/// These bounds keep an issuer within the size of a record.
+const KEYS_MAX: usize = 32;
+const KEY_ID_BYTES_MAX: usize = 255;
+const URL_BYTES_MAX: usize = 512;
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DocumentError {
+    #[error("it is not {what}")]
+    Malformed { what: &'static str },
+    #[error("it has {count} public keys for RS256 (2048 bits or more) or ES256, and an issuer needs 1 to {KEYS_MAX}")]
+    KeyCount { count: usize },
+    #[error("it has a private key: give only public ones")]
+    PrivateKey,
+    #[error("it describes the issuer {issuer}")]
+    OtherIssuer { issuer: String },
+    #[error("{name} must begin with https://, or with http:// for a loopback address, and have at most {URL_BYTES_MAX} plain characters")]
+    Url { name: &'static str },
+    #[error("the provider refused the code: {code}")]
+    Refused { code: String },
+}
+
+/// The addresses in an issuer's `.well-known/openid-configuration`.
+#[derive(Deserialize)]
+pub struct Discovery {
+    issuer: String,
+    pub jwks_uri: String,
+    #[serde(default)]
+    authorization_endpoint: String,
+    #[serde(default)]
+    token_endpoint: String,
+}
+
+impl Discovery {
+    pub fn locate(issuer_url: &str) -> String {
+        format!("{}/.well-known/openid-configuration", issuer_url.trim_end_matches('/'))
+    }
+
+    pub fn read(issuer_url: &str, document: &[u8]) -> Result<Self, DocumentError> {
+        let read: Self = serde_json::from_slice(document).map_err(|_| DocumentError::Malformed { what: "an OpenID configuration" })?;
+        if read.issuer != issuer_url {
+            return Err(DocumentError::OtherIssuer { issuer: show(&read.issuer) });
+        }
+        read.check_address("jwks_uri", &read.jwks_uri)?;
+        Ok(read)
+    }
+
+    pub fn sign_in_endpoints(&self) -> Result<SignInEndpoints, DocumentError> {
+        self.check_address("authorization_endpoint", &self.authorization_endpoint)?;
+        self.check_address("token_endpoint", &self.token_endpoint)?;
+        Ok(SignInEndpoints { authorization: self.authorization_endpoint.clone(), token: self.token_endpoint.clone() })
+    }
+
+    /// An issuer elsewhere must not send a node to plain HTTP on its own machine.
+    fn check_address(&self, name: &'static str, url: &str) -> Result<(), DocumentError> {
+        if self.issuer.starts_with("https://") && !url.starts_with("https://") {
+            return Err(DocumentError::Url { name });
+        }
+        check_url(name, url)
+    }
+}
+
+/// Checks that nobody on the network can answer in the place of this URL. An error calls it `name`.
+pub fn check_url(name: &'static str, url: &str) -> Result<(), DocumentError> {
+    let (scheme, rest) = url.split_once("://").unwrap_or_default();
+    let authority = rest.split(['/', '?']).next().unwrap_or_default();
+    let address = authority.parse::<SocketAddr>().map(|address| address.ip()).or_else(|_| authority.parse::<IpAddr>());
+    let is_local = address.is_ok_and(|address| address.is_loopback()) || authority.split(':').next() == Some("localhost");
+    let is_plain = url.len() <= URL_BYTES_MAX && url.bytes().all(|byte| byte.is_ascii_graphic() && !b"#\\\"<>".contains(&byte));
+    let is_safe = scheme == "https" || scheme == "http" && is_local;
+    if is_safe && is_plain && !authority.is_empty() && !authority.contains('@') { Ok(()) } else { Err(DocumentError::Url { name }) }
+}
+
+/// Reads a JSON Web Key Set. Keys of other kinds, and keys for encryption, are left out.
+pub fn read_keys(document: &[u8]) -> Result<Vec<IssuerKey>, DocumentError> {
+    let set: Value = serde_json::from_slice(document).unwrap_or_default();
+    let all = set["keys"].as_array().ok_or(DocumentError::Malformed { what: "a JSON Web Key Set" })?;
+    if all.iter().any(|key| key.get("d").is_some()) {
+        return Err(DocumentError::PrivateKey);
+    }
+    let mut keys: Vec<_> = all.iter().filter_map(read_key).collect();
+    keys.sort();
+    keys.dedup();
+    if (1..=KEYS_MAX).contains(&keys.len()) { Ok(keys) } else { Err(DocumentError::KeyCount { count: keys.len() }) }
+}
+
+fn read_key(key: &Value) -> Option<IssuerKey> {
+    let number = |name: &str, bytes: std::ops::RangeInclusive<usize>| {
+        let decoded = URL_SAFE_NO_PAD.decode(key[name].as_str()?.trim_end_matches('=')).ok()?;
+        // Some servers put a zero before the modulus, and the library refuses that.
+        let digits = if name == "n" { decoded.strip_prefix(&[0]).unwrap_or(&decoded) } else { &decoded[..] };
+        bytes.contains(&digits.len()).then(|| URL_SAFE_NO_PAD.encode(digits))
+    };
+    let (algorithm, public) = match (key["kty"].as_str()?, key["crv"].as_str()) {
+        ("RSA", _) => ("RS256", PublicKey::Rs256 { n: number("n", 256..=1024)?, e: number("e", 1..=8)? }),
+        ("EC", Some("P-256")) => ("ES256", PublicKey::Es256 { x: number("x", 32..=32)?, y: number("y", 32..=32)? }),
+        _ => return None,
+    };
+    let allows = |name: &str, value: &str| key.get(name).is_none_or(|stated| stated.as_str() == Some(value));
+    let id = key["kid"].as_str().unwrap_or_default();
+    let is_usable = allows("alg", algorithm) && allows("use", "sig") && id.len() <= KEY_ID_BYTES_MAX && id.chars().all(types::is_visible);
+    is_usable.then(|| IssuerKey { id: id.to_owned(), public })
+}
+
+/// Reads the answer of a token endpoint. Everything but the ID token is dropped.
+pub fn read_id_token(document: &[u8]) -> Result<String, DocumentError> {
+    let answer: Value = serde_json::from_slice(document).unwrap_or_default();
+    match (answer["id_token"].as_str(), answer["error"].as_str()) {
+        (_, Some(code)) => Err(DocumentError::Refused { code: show(code) }),
+        (Some(token), None) => Ok(token.to_owned()),
+        (None, None) => Err(DocumentError::Malformed { what: "an answer with an ID token" }),
+    }
+}

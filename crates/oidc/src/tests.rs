@@ -1,0 +1,155 @@
+//! The classic mistakes in checking a token. `state` tests those in writing a rule, and `control` those in a sign-in.
+
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use jsonwebtoken::{Algorithm, EncodingKey, Header};
+use serde_json::{Value, json};
+use state::{
+    MemberRef,
+    record::{IssuerKeys, IssuerRecord, IssuerSettings, LoginTerms, Preset, RuleRecord, RuleResult},
+};
+use types::{ClusterId, IssuerName, LogIndex, UnixMillis};
+
+use crate::{Discovery, DocumentError, LocalIssuer, Mismatch, Purpose, SignedToken, TokenError, ValidToken, check_url, read_keys};
+
+const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
+const URL: &str = "https://issuer.example";
+const SECONDS: u64 = 1_800_000_000;
+const NOW: UnixMillis = UnixMillis::new(SECONDS * 1000);
+
+fn register(name: &str, signer: &LocalIssuer, client_id: Option<&str>) -> (IssuerName, IssuerRecord) {
+    let client_id = client_id.map(str::to_owned);
+    let settings =
+        IssuerSettings { url: URL.into(), preset: Preset::Generic, fetches_keys: false, ca_pem: None, client_id, scopes: vec![] };
+    let published = IssuerKeys { keys: read_keys(signer.keys_json().as_bytes()).unwrap(), endpoints: None };
+    (name.parse().unwrap(), IssuerRecord { settings, published, modified: NOW })
+}
+
+/// Makes the claims of a valid token for a login, with some changes. `null` removes a claim.
+fn claims_with(changes: &Value) -> Value {
+    let mut claims = json!({"iss": URL, "sub": "job", "aud": Purpose::Login.audience(CLUSTER), "iat": SECONDS, "exp": SECONDS + 300});
+    let all = claims.as_object_mut().unwrap();
+    all.extend(changes.as_object().unwrap().clone());
+    all.retain(|_, value| !value.is_null());
+    claims
+}
+
+fn accept(purpose: Purpose, changes: &Value) -> Result<ValidToken, TokenError> {
+    let signer = LocalIssuer::es256("one").unwrap();
+    SignedToken::verify(&signer.sign(&claims_with(changes)).unwrap(), &[register("ci", &signer, None)])?.accept_for(purpose, CLUSTER, NOW)
+}
+
+fn compare(token: &Value, rule: &[(&str, &str)]) -> Option<Mismatch> {
+    let member = MemberRef { account: None, name: "deploy".parse().unwrap() };
+    let result = RuleResult::Login(LoginTerms { member, lifetime_ms: 1000, logins_max: 1, logins_per_minute: 1 });
+    let claims = rule.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+    let rule = RuleRecord { claims, result, made: LogIndex::new(1), created: NOW };
+    accept(Purpose::Login, token).unwrap().find_mismatch(Some(Purpose::Login), &rule)
+}
+
+#[test]
+fn audience_of_another_cluster_or_purpose_or_beside_another_is_refused() {
+    let [login, lookup, _] = Purpose::ALL.map(|purpose| purpose.audience(CLUSTER));
+    assert!(accept(Purpose::Login, &json!({"aud": [login]})).is_ok());
+    let elsewhere = Purpose::Login.audience(ClusterId::from_bytes([2; 16]));
+    for audience in [json!(lookup), json!(elsewhere), json!(URL), json!([login, lookup]), json!([]), json!(7)] {
+        assert!(matches!(accept(Purpose::Login, &json!({"aud": audience})), Err(TokenError::Audience { .. })), "{audience}");
+    }
+}
+
+#[test]
+fn claim_that_is_missing_or_mistyped_skips_no_check() {
+    for name in ["iss", "sub", "aud", "exp"] {
+        assert_eq!(accept(Purpose::Login, &json!({name: null})).err(), Some(TokenError::Claim { name }));
+    }
+    for (name, value) in
+        [("iss", json!([URL])), ("sub", json!(7)), ("exp", json!("never")), ("nbf", json!("99999999999")), ("iat", json!([]))]
+    {
+        assert_eq!(accept(Purpose::Login, &json!({name: value})).err(), Some(TokenError::Claim { name }));
+    }
+}
+
+#[test]
+fn times_are_judged_by_our_clock_and_a_pod_gets_an_hour() {
+    assert_eq!(accept(Purpose::Login, &json!({"exp": SECONDS})).err(), Some(TokenError::Expired));
+    assert_eq!(accept(Purpose::Login, &json!({"nbf": SECONDS + 61})).err(), Some(TokenError::NotYetValid));
+    let for_pod = |mut changes: Value| {
+        changes["aud"] = json!(Purpose::Lookup.audience(CLUSTER));
+        accept(Purpose::Lookup, &changes).map(|token| token.expires)
+    };
+    assert_eq!(for_pod(json!({"exp": SECONDS + 3600})), Ok(UnixMillis::new((SECONDS + 3600) * 1000)));
+    assert!(matches!(for_pod(json!({"exp": SECONDS + 3601})), Err(TokenError::LastsTooLong { .. })));
+    assert_eq!(for_pod(json!({"iat": null})), Err(TokenError::Claim { name: "iat" }));
+}
+
+#[test]
+fn token_chooses_neither_its_algorithm_nor_its_key() {
+    let (signer, stranger) = (LocalIssuer::rs256("one").unwrap(), LocalIssuer::es256("one").unwrap());
+    let (issuers, claims) = ([register("ci", &signer, None)], claims_with(&json!({})));
+    let refusal = |text: &str| SignedToken::verify(text, &issuers).err();
+    let good = signer.sign(&claims).unwrap();
+    assert_eq!(refusal(&good), None);
+
+    let encode = |part: &Value| URL_SAFE_NO_PAD.encode(part.to_string());
+    assert_eq!(refusal(&format!("{}.{}.", encode(&json!({"alg": "none"})), encode(&claims))), Some(TokenError::Malformed));
+    let public_as_secret = EncodingKey::from_secret(signer.keys_json().as_bytes()).unwrap();
+    let with_hmac = jsonwebtoken::encode(&Header::new(Algorithm::HS256), &claims, &public_as_secret).unwrap();
+    assert_eq!(refusal(&with_hmac), Some(TokenError::Malformed));
+    let own_key = serde_json::from_str::<Value>(&stranger.keys_json()).unwrap()["keys"][0].clone();
+    let with_own_key = stranger.sign_with_header(&json!({"alg": "ES256", "kid": "one", "jwk": own_key}), &claims).unwrap();
+    assert_eq!(refusal(&with_own_key), Some(TokenError::Signature));
+    let altered = good.replace(&encode(&claims), &encode(&claims_with(&json!({"sub": "other"}))));
+    assert_eq!(refusal(&altered), Some(TokenError::Signature));
+}
+
+#[test]
+fn issuers_with_one_url_are_told_apart_by_key_and_client() {
+    let (east, west) = (LocalIssuer::es256("east").unwrap(), LocalIssuer::es256("west").unwrap());
+    let issuers = [register("east", &east, None), register("people", &west, Some("app")), register("west", &west, None)];
+    let verify = |changes: Value| SignedToken::verify(&west.sign(&claims_with(&changes)).unwrap(), &issuers).unwrap();
+    assert_eq!(verify(json!({})).issuer.as_str(), "west");
+    let of_person = || verify(json!({"aud": "app", "nonce": "mine"}));
+    assert!(of_person().accept_sign_in("mine", CLUSTER, NOW).is_ok());
+    assert_eq!(of_person().accept_sign_in("other", CLUSTER, NOW).err(), Some(TokenError::Nonce));
+    assert_eq!(of_person().accept_for(Purpose::Login, CLUSTER, NOW).err(), Some(TokenError::OnlyForSignIn));
+}
+
+#[test]
+fn repository_that_took_a_freed_name_has_another_id() {
+    let rule = [("/repository_id", "42"), ("/repository", "acme/shop")];
+    assert_eq!(compare(&json!({"repository": "acme/shop", "repository_id": 42}), &rule), None);
+    let mismatch = compare(&json!({"repository": "acme/shop", "repository_id": "421"}), &rule).unwrap();
+    assert_eq!(mismatch.to_string(), r#"repository_id is "421", and the rule wants "42""#);
+    assert_eq!(compare(&json!({"repository": "acme/shop"}), &rule), Some(Mismatch::Missing { name: "repository_id".into() }));
+}
+
+#[test]
+fn pull_request_target_matches_only_a_rule_that_names_it() {
+    let token = json!({"repository_id": "42", "event_name": "pull_request_target"});
+    assert_eq!(compare(&token, &[("/repository_id", "42")]), Some(Mismatch::StrangersEvent));
+    assert_eq!(compare(&token, &[("/repository_id", "42"), ("/event_name", "pull_request_target")]), None);
+}
+
+#[test]
+fn person_is_named_by_the_subject_and_matched_by_a_whole_group() {
+    let token = json!({"sub": "u7", "email": "boss@example.com", "groups": ["dev", "ops-interns"]});
+    assert_eq!(accept(Purpose::Login, &token).unwrap().describe_holder(), "u7");
+    assert_eq!(compare(&token, &[("/groups", "dev")]), None);
+    assert!(compare(&token, &[("/groups", "ops")]).is_some());
+}
+
+#[test]
+fn documents_lead_to_no_plain_http_elsewhere_and_no_weak_key() {
+    for url in [URL, "http://127.0.0.1:9000/a", "http://[::1]:9000", "http://localhost:9000"] {
+        assert_eq!(check_url("url", url), Ok(()), "{url}");
+    }
+    for url in ["", "https://", "http://issuer.example", "http://127.0.0.1.example", "http://localhost:1@issuer.example", "javascript://a"]
+    {
+        assert!(check_url("url", url).is_err(), "{url}");
+    }
+    let read = |issuer: &str, keys: &str| Discovery::read(URL, json!({"issuer": issuer, "jwks_uri": keys}).to_string().as_bytes()).err();
+    assert_eq!(read(URL, "http://127.0.0.1/keys"), Some(DocumentError::Url { name: "jwks_uri" }));
+    assert!(matches!(read("https://other.example", URL), Some(DocumentError::OtherIssuer { .. })));
+    let short = URL_SAFE_NO_PAD.encode([0xff; 128]);
+    let weak = json!({"keys": [{"kty": "RSA", "n": short, "e": "AQAB"}, {"kty": "oct", "k": short}]});
+    assert_eq!(read_keys(weak.to_string().as_bytes()), Err(DocumentError::KeyCount { count: 0 }));
+}

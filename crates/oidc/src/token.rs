@@ -1,0 +1,253 @@
+//! The checks of a token that do not depend on a rule.
+
+use std::{ops::Deref, time::Duration};
+
+use jsonwebtoken::{Algorithm, DecodingKey, TokenData, crypto, dangerous};
+use serde_json::Value;
+use state::record::{Claims, IssuerKey, IssuerRecord, PublicKey, name_claim};
+use types::{ClusterId, IssuerName, UnixMillis, escape_invisible, roughly};
+
+/// An issuer's clock may be ahead by this much. Nothing is added to an expiry.
+const CLOCK_AHEAD_MAX: Duration = Duration::from_secs(60);
+/// Nobody can withdraw a pod's token, and Kubernetes grants a year on request.
+const POD_TOKEN_AGE_MAX: Duration = Duration::from_secs(60 * 60);
+/// Messages and the audit log show this many bytes of a claim.
+const SHOWN_BYTES_MAX: usize = 255;
+
+const NODE_NAME: &str = "/kubernetes.io/node/name";
+const NODE_UID: &str = "/kubernetes.io/node/uid";
+/// The audit log keeps these claims, if a token has them.
+const AUDITED: [&str; 14] = [
+    "/sub",
+    "/email",
+    "/repository",
+    "/project_path",
+    "/ref",
+    "/sha",
+    "/environment",
+    "/run_id",
+    "/job_id",
+    "/actor",
+    "/user_login",
+    "/kubernetes.io/pod/name",
+    NODE_NAME,
+    NODE_UID,
+];
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    Login,
+    Lookup,
+    Admission,
+}
+
+impl Purpose {
+    pub const ALL: [Self; 3] = [Self::Login, Self::Lookup, Self::Admission];
+
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Login => "login",
+            Self::Lookup => "lookup",
+            Self::Admission => "admission",
+        }
+    }
+
+    pub fn audience(self, cluster: ClusterId) -> String {
+        format!("{}{cluster}:{}", types::prefixes::AUDIENCE, self.name())
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TokenError {
+    #[error("this is no JSON Web Token with a signature of RS256 or ES256")]
+    Malformed,
+    #[error("the token's claim {name} is missing, or has the wrong type")]
+    Claim { name: &'static str },
+    #[error("no issuer has the URL {url}")]
+    UnknownIssuer { url: String },
+    /// These issuers have the token's URL. One of them may have a new key.
+    #[error("the token was signed with a key that its issuer does not have here")]
+    UnknownKey { issuers: Vec<IssuerName> },
+    #[error("the token's signature is wrong")]
+    Signature,
+    #[error("the token has the audience {got}, but needs {wanted} and no other")]
+    Audience { got: String, wanted: String },
+    #[error("people sign in at this issuer, so its tokens count only at the end of a sign-in")]
+    OnlyForSignIn,
+    #[error("the token belongs to another sign-in")]
+    Nonce,
+    #[error("the token has expired")]
+    Expired,
+    #[error("the token is not valid yet: check the clocks")]
+    NotYetValid,
+    #[error("the token was made to last {}, and a pod's token may last an hour at most", roughly(*lifetime))]
+    LastsTooLong { lifetime: Duration },
+}
+
+/// A token whose signature is right. It may have expired, or be meant for somebody else.
+pub struct SignedToken {
+    pub issuer: IssuerName,
+    /// People sign in at the issuer as this client.
+    client_id: Option<String>,
+    pub(crate) claims: Value,
+}
+
+/// A token that is good for one purpose now.
+pub struct ValidToken {
+    token: SignedToken,
+    pub(crate) purpose: Purpose,
+    pub expires: UnixMillis,
+}
+
+/// The Kubernetes node that a pod runs on.
+pub struct Machine<'a> {
+    pub name: &'a str,
+    pub uid: &'a str,
+    /// The `jti` of the pod's token.
+    pub token_id: &'a str,
+}
+
+impl SignedToken {
+    pub fn verify(text: &str, issuers: &[(IssuerName, IssuerRecord)]) -> Result<Self, TokenError> {
+        // Nothing in here is believed yet. It only chooses the keys to try.
+        let TokenData { header, claims } = dangerous::insecure_decode::<Value>(text).map_err(|_| TokenError::Malformed)?;
+        if !matches!(header.alg, Algorithm::RS256 | Algorithm::ES256) || header.crit.is_some() {
+            return Err(TokenError::Malformed);
+        }
+        let url = read_text(&claims, "/iss")?;
+        let mut candidates: Vec<_> = issuers.iter().filter(|(_, record)| record.settings.url == url).collect();
+        if candidates.is_empty() {
+            return Err(TokenError::UnknownIssuer { url: show(url) });
+        }
+        // One server may be an issuer for pipelines, and another one for people.
+        candidates.sort_by_key(|(_, record)| match record.settings.client_id.as_deref() {
+            Some(client) if read_audience(&claims) == Some(client) => 0,
+            None => 1,
+            Some(_) => 2,
+        });
+        let mut error = TokenError::UnknownKey { issuers: candidates.iter().map(|(name, _)| name.clone()).collect() };
+        for (issuer, record) in candidates {
+            let keys = &record.published.keys;
+            for key in keys.iter().filter(|key| header.kid.as_ref().map_or(keys.len() == 1, |id| *id == key.id)) {
+                if has_signed(key, header.alg, text) {
+                    return Ok(Self { issuer: issuer.clone(), client_id: record.settings.client_id.clone(), claims });
+                }
+                error = TokenError::Signature;
+            }
+        }
+        Err(error)
+    }
+
+    /// Returns the purpose that the audience names.
+    pub fn purpose(&self, cluster: ClusterId) -> Option<Purpose> {
+        let audience = read_audience(&self.claims)?;
+        match &self.client_id {
+            Some(client) => (audience == client).then_some(Purpose::Login),
+            None => Purpose::ALL.into_iter().find(|purpose| purpose.audience(cluster) == audience),
+        }
+    }
+
+    /// Accepts a token that a caller has shown.
+    pub fn accept_for(self, purpose: Purpose, cluster: ClusterId, now: UnixMillis) -> Result<ValidToken, TokenError> {
+        if self.client_id.is_some() {
+            return Err(TokenError::OnlyForSignIn);
+        }
+        Ok(ValidToken { expires: self.check(purpose, cluster, now)?, token: self, purpose })
+    }
+
+    /// Accepts the token that a provider has given for the code of a sign-in.
+    pub fn accept_sign_in(self, nonce: &str, cluster: ClusterId, now: UnixMillis) -> Result<ValidToken, TokenError> {
+        if read_text(&self.claims, "/nonce")? != nonce {
+            return Err(TokenError::Nonce);
+        }
+        Ok(ValidToken { expires: self.check(Purpose::Login, cluster, now)?, token: self, purpose: Purpose::Login })
+    }
+
+    /// Checks the claims that every token needs for this purpose, and returns when it expires.
+    pub fn check(&self, purpose: Purpose, cluster: ClusterId, now: UnixMillis) -> Result<UnixMillis, TokenError> {
+        read_text(&self.claims, "/sub")?;
+        let audience = self.claims.get("aud").ok_or(TokenError::Claim { name: "aud" })?;
+        if self.purpose(cluster) != Some(purpose) {
+            let wanted = self.client_id.clone().unwrap_or_else(|| purpose.audience(cluster));
+            return Err(TokenError::Audience { got: show(&audience.to_string()), wanted });
+        }
+        let expires = self.read_time("exp")?.ok_or(TokenError::Claim { name: "exp" })?;
+        let issued = self.read_time("iat")?;
+        if expires <= now {
+            return Err(TokenError::Expired);
+        }
+        if issued.max(self.read_time("nbf")?).is_some_and(|begins| begins > now.plus(CLOCK_AHEAD_MAX)) {
+            return Err(TokenError::NotYetValid);
+        }
+        if purpose != Purpose::Login {
+            let lifetime = expires.since(issued.ok_or(TokenError::Claim { name: "iat" })?);
+            if lifetime > POD_TOKEN_AGE_MAX {
+                return Err(TokenError::LastsTooLong { lifetime });
+            }
+        }
+        if purpose == Purpose::Admission {
+            self.machine()?;
+        }
+        Ok(expires)
+    }
+
+    fn read_time(&self, name: &'static str) -> Result<Option<UnixMillis>, TokenError> {
+        let Some(value) = self.claims.get(name) else { return Ok(None) };
+        let seconds = value.as_f64().ok_or(TokenError::Claim { name })?;
+        // The cast saturates.
+        Ok(Some(UnixMillis::new((seconds * 1000.0) as u64)))
+    }
+
+    pub fn machine(&self) -> Result<Machine<'_>, TokenError> {
+        let read = |pointer| read_text(&self.claims, pointer);
+        Ok(Machine { name: read(NODE_NAME)?, uid: read(NODE_UID)?, token_id: read("/jti")? })
+    }
+
+    pub fn audited_claims(&self) -> Claims {
+        AUDITED.into_iter().filter_map(|pointer| Some((pointer.to_owned(), show(read_text(&self.claims, pointer).ok()?)))).collect()
+    }
+
+    /// Names the holder: `acme/shop@refs/heads/main#4711` for a pipeline, and otherwise the subject. An e-mail address identifies nobody.
+    pub fn describe_holder(&self) -> String {
+        let read = |pointers: &[&'static str]| pointers.iter().find_map(|pointer| read_text(&self.claims, pointer).ok());
+        match (read(&["/repository", "/project_path"]), read(&["/ref"]), read(&["/run_id", "/job_id"])) {
+            (Some(repository), Some(reference), Some(run)) => show(&format!("{repository}@{reference}#{run}")),
+            _ => show(read(&["/sub"]).unwrap_or_default()),
+        }
+    }
+}
+
+impl Deref for ValidToken {
+    type Target = SignedToken;
+    fn deref(&self) -> &SignedToken {
+        &self.token
+    }
+}
+
+fn has_signed(key: &IssuerKey, claimed: Algorithm, text: &str) -> bool {
+    let (algorithm, key) = match &key.public {
+        PublicKey::Rs256 { n, e } => (Algorithm::RS256, DecodingKey::from_rsa_components(n, e)),
+        PublicKey::Es256 { x, y } => (Algorithm::ES256, DecodingKey::from_ec_components(x, y)),
+    };
+    let (Some((message, signature)), Ok(key)) = (text.rsplit_once('.'), key) else { return false };
+    algorithm == claimed && matches!(crypto::verify(signature, message.as_bytes(), &key, algorithm), Ok(true))
+}
+
+fn read_text<'a>(claims: &'a Value, pointer: &'static str) -> Result<&'a str, TokenError> {
+    let text = claims.pointer(pointer).and_then(Value::as_str).filter(|text| !text.is_empty());
+    text.ok_or(TokenError::Claim { name: name_claim(pointer) })
+}
+
+/// Returns none unless there is exactly one audience.
+fn read_audience(claims: &Value) -> Option<&str> {
+    match claims.get("aud")? {
+        Value::Array(all) if all.len() == 1 => all.first()?.as_str(),
+        one => one.as_str(),
+    }
+}
+
+/// Makes a stranger's text safe for a terminal, and short.
+pub(crate) fn show(text: &str) -> String {
+    let text = escape_invisible(text);
+    text[..text.floor_char_boundary(SHOWN_BYTES_MAX)].to_owned()
+}
