@@ -7,7 +7,7 @@
 //!
 //! **Invariants**
 //! 1. The identity in a certificate and the uid come from the transport ([`ProvenPeer`]), and never from the data of the peer.
-//! 2. Only the hash of a token is kept. Its text is dropped after parsing.
+//! 2. Only the hash of a consumer's token is kept. A pod's token is kept whole, because it is checked again when a rule changes.
 //! 3. The rules for uids can be replaced. Whoever keeps a [`Caller`] across a wait must call [`Authenticator::confirm_caller`] afterwards.
 
 use std::{
@@ -24,10 +24,10 @@ use seal::ConsumerToken;
 use seams::mutation::{self, Mutation};
 use state::Propagated;
 use tokio::sync::watch;
-use types::{AccountId, ConsumerKind, ConsumerName, ConsumerRef, UnixMillis};
+use types::{AccountId, ConsumerKind, ConsumerName, ConsumerRef, UnixMillis, prefixes};
 use wire::parse::ConsumerTarget;
 
-use crate::{LookupError, prepared::hash_key};
+use crate::{LookupError, Serving, pods::PodToken, prepared::hash_key};
 
 /// The identity that the transport has proved. The server puts it into the extensions of each request. If it is missing, nothing was
 /// proved.
@@ -95,15 +95,20 @@ pub struct Caller {
 enum Proof {
     /// The SHA-256 hash of the caller's token.
     Token([u8; 32]),
+    Pod(PodToken),
     /// The consumer that the transport has proved, by a certificate that may expire, or by `uid` and a rule.
-    Consumer { consumer: ConsumerRef, not_after: Option<UnixMillis>, uid: Option<u32> },
+    Consumer {
+        consumer: ConsumerRef,
+        not_after: Option<UnixMillis>,
+        uid: Option<u32>,
+    },
 }
 
 /// The output leaves out the proof. The hash of a token has no use in a log.
 impl fmt::Debug for Caller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.proof {
-            Proof::Token(_) => f.write_str("Caller(token)"),
+            Proof::Token(_) | Proof::Pod(_) => f.write_str("Caller(token)"),
             Proof::Consumer { consumer, .. } => write!(f, "Caller({consumer})"),
         }
     }
@@ -152,6 +157,7 @@ impl Authenticator {
         wanted: Option<ConsumerTarget>,
     ) -> Result<Caller, LookupError> {
         let proof = match (bearer, &connection.identity, connection.uid) {
+            (Some(text), _, _) if text.starts_with(prefixes::SIGNED_TOKEN) => Proof::Pod(PodToken::new(text)),
             (Some(text), _, _) => Proof::Token(hash_token(text)?),
             (None, Some(identity), _) => Proof::Consumer { consumer: identity.clone(), not_after: connection.not_after, uid: None },
             (None, None, Some(uid)) => {
@@ -218,8 +224,9 @@ impl Caller {
         self.hash
     }
 
-    /// Returns the consumer that the proof stands for in `state` at the time `now`.
-    pub(crate) fn consumer(&self, state: &Propagated, now: UnixMillis) -> Result<ConsumerRef, LookupError> {
+    /// Returns the consumer that the proof stands for in `state` now.
+    pub(crate) fn consumer(&self, serving: &Serving, state: &Propagated) -> Result<ConsumerRef, LookupError> {
+        let now = serving.now();
         let revoked = |what: String| LookupError::Revoked { what, position: state.position() };
         let consumer = match &self.proof {
             Proof::Consumer { consumer, not_after, .. } => {
@@ -238,6 +245,11 @@ impl Caller {
                 }
                 token.consumer
             }
+            Proof::Pod(token) => {
+                let accepted = serving.pod_tokens.accept(token, state, now)?;
+                self.choose_consumer(&accepted.consumers, state)?
+                    .ok_or_else(|| revoked("no rule gives this token a consumer".to_owned()))?
+            }
         };
         if let Some(wanted) = &self.wanted
             && !is_same_consumer(wanted, &consumer, state)?
@@ -250,6 +262,18 @@ impl Caller {
         }
     }
 
+    /// Chooses the consumer that the request names, or else the first one.
+    fn choose_consumer(&self, consumers: &[ConsumerRef], state: &Propagated) -> Result<Option<ConsumerRef>, LookupError> {
+        if let Some(wanted) = &self.wanted {
+            for consumer in consumers {
+                if is_same_consumer(wanted, consumer, state)? {
+                    return Ok(Some(consumer.clone()));
+                }
+            }
+        }
+        Ok(consumers.first().cloned())
+    }
+
     /// Returns the consumer in the proof, or the one that the request names with the id of its account. Only mutations use this.
     pub(crate) fn named(&self) -> Option<ConsumerRef> {
         if let Proof::Consumer { consumer, .. } = &self.proof {
@@ -260,10 +284,11 @@ impl Caller {
     }
 
     /// Returns the time when the credential expires, if it does.
-    pub(crate) fn expires(&self, state: &Propagated) -> Result<Option<UnixMillis>, LookupError> {
+    pub(crate) fn expires(&self, serving: &Serving, state: &Propagated) -> Result<Option<UnixMillis>, LookupError> {
         match &self.proof {
             Proof::Consumer { not_after, .. } => Ok(*not_after),
             Proof::Token(hash) => Ok(state.consumer_by_token(*hash)?.and_then(|token| token.expires)),
+            Proof::Pod(token) => Ok(Some(serving.pod_tokens.accept(token, state, serving.now())?.expires)),
         }
     }
 }

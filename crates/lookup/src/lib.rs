@@ -26,6 +26,7 @@ mod error;
 mod found;
 mod listing;
 mod path;
+mod pods;
 mod prepare;
 mod prepared;
 mod served;

@@ -226,7 +226,7 @@ impl Lookup {
     pub fn whoami(&self, caller: &Caller) -> Result<(ConsumerRef, Option<UnixMillis>), LookupError> {
         let view = self.serving.view();
         let state = &view.as_deref().ok_or(LookupError::NotSynced)?.state;
-        Ok((caller.consumer(state, self.serving.now())?, caller.expires(state)?))
+        Ok((caller.consumer(&self.serving, state)?, caller.expires(&self.serving, state)?))
     }
 
     /// Returns the consumer that `caller` stands for now.
@@ -251,7 +251,7 @@ impl Lookup {
         let view = self.serving.view();
         let view = view.as_deref().ok_or(LookupError::NotSynced)?;
         check_freshness(&self.serving, view, FreshnessTarget::default())?;
-        caller.consumer(&view.state, self.serving.now())
+        caller.consumer(&self.serving, &view.state)
     }
 
     /// Waits until the node can answer a lookup with the `min_position` of `freshness`, for at most `patience`. It returns no result,

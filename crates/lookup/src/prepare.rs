@@ -58,7 +58,7 @@ pub(crate) fn prepare(serving: &Serving, view: &View, query: &Query<'_>, disk: D
         let Some((record, dek)) = read_sealed(&permitted, chosen.value_id, disk)? else { return Ok(None) };
         check_domain(view, &record)?;
         let value = unlock_key(serving, &permitted, chosen.value_id, record, &dek)?;
-        Ok::<_, LookupError>(Some((permitted, chosen, value, caller.expires(&view.state)?)))
+        Ok::<_, LookupError>(Some((permitted, chosen, value, caller.expires(serving, &view.state)?)))
     });
     let Some((Permitted { reader, store, id, secret, .. }, chosen, value, expires)) = decided? else { return Ok(None) };
     let Chosen { version, value_id, rollout } = chosen;
@@ -122,7 +122,7 @@ pub(crate) fn identify_caller(
     freshness: FreshnessTarget,
 ) -> Result<ConsumerRef, LookupError> {
     let behind = freshness.min_position.is_some_and(|wanted| wanted > view.position());
-    caller.consumer(&view.state, serving.now()).map_err(|error| match error {
+    caller.consumer(serving, &view.state).map_err(|error| match error {
         LookupError::Revoked { .. } | LookupError::NoConsumer { .. } if behind => LookupError::NotSynced,
         error => error,
     })

@@ -24,6 +24,7 @@ use types::{NodeId, Position, UnixMillis};
 
 use crate::{
     Age, Checkpoint,
+    pods::PodTokens,
     prepared::{PreparedLookups, SWEEP_EVERY},
     trials::Trials,
 };
@@ -62,6 +63,7 @@ pub struct Serving {
     checkpoint: ArcSwapOption<Checkpoint>,
     prepared: PreparedLookups,
     pub(crate) trials: Trials,
+    pub(crate) pod_tokens: PodTokens,
     /// Set once the chain says that this node is revoked.
     revoked: AtomicBool,
     /// The position that readers see, or none before the first state. It wakes the tasks that wait for a position.
@@ -79,6 +81,7 @@ impl Serving {
             checkpoint: ArcSwapOption::empty(),
             prepared: PreparedLookups::default(),
             trials: Trials::default(),
+            pod_tokens: PodTokens::default(),
             revoked: AtomicBool::new(false),
             position: watch::Sender::new(None),
         }
@@ -140,6 +143,7 @@ impl Serving {
             if let Some(view) = &*self.view.load() {
                 self.prepared.sweep(&self, view);
             }
+            self.pod_tokens.forget_expired(self.now());
         }
     }
 

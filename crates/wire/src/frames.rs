@@ -29,6 +29,9 @@ pub const TAG_OF_CONNECTION: u64 = 0;
 /// The longest content of a client's frame. A request with the longest names stays below 2 KiB.
 pub const REQUEST_BYTES_MAX: usize = 8 << 10;
 
+/// The longest token that an edge reads. A request with one still fits into a frame. A pod's token usually has less than 2 KiB.
+pub const TOKEN_BYTES_MAX: usize = 7 << 10;
+
 /// The longest content of a server's frame: the longest value and the fields beside it.
 pub const REPLY_BYTES_MAX: usize = types::VALUE_BYTES_MAX + (8 << 10);
 

@@ -11,8 +11,8 @@ use wire::parse::ConsumerTarget;
 
 use super::ServiceOptions;
 
-/// The longest `authorization` metadata that is read. No token is nearly as long.
-const AUTHORIZATION_BYTES_MAX: usize = 512;
+/// The longest `authorization` metadata that is read.
+const AUTHORIZATION_BYTES_MAX: usize = "Bearer ".len() + wire::frames::TOKEN_BYTES_MAX;
 
 /// The proof of the connection, the bearer token, and the deadline of the call.
 pub struct Credential {
@@ -93,7 +93,7 @@ mod tests {
     #[test]
     fn bearer_other_schemes_and_endless_texts_are_refused_without_repeating_them() {
         assert_eq!(parse_bearer(b"bearer cbc_x").unwrap().as_str(), "cbc_x");
-        for bad in [&b"Basic c2VjcmV0"[..], b"secret", &[b'x'; 600], b"Bearer \xff"] {
+        for bad in [&b"Basic c2VjcmV0"[..], b"secret", &[b'x'; AUTHORIZATION_BYTES_MAX + 1], b"Bearer \xff"] {
             let error = parse_bearer(bad).unwrap_err().to_string();
             assert!(error.starts_with("the credential sent is ") && !error.contains("c2VjcmV0"), "{error}");
         }

@@ -5,6 +5,7 @@
 
 use std::borrow::Cow;
 
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use hyper::{
     HeaderMap,
     header::{self, HeaderName, HeaderValue},
@@ -78,7 +79,16 @@ fn read_credential(value: &HeaderValue) -> Option<&str> {
 }
 
 fn is_ours(credential: &str) -> bool {
-    TOKEN_PREFIXES.iter().any(|prefix| credential.starts_with(prefix))
+    TOKEN_PREFIXES.iter().any(|prefix| credential.starts_with(prefix)) || has_signed_token(credential.as_bytes())
+}
+
+/// Tells if the text has the claims of a signed token for a cluster, such as a pod's. Other signed tokens may be a provider's key, or a user's
+/// sign-in.
+fn has_signed_token(text: &[u8]) -> bool {
+    let audience = prefixes::AUDIENCE.as_bytes();
+    let names_cluster = |claims: Vec<u8>| claims.split(|byte| *byte == b'"').any(|value| value.starts_with(audience));
+    let mut parts = text.split(|byte| *byte == b'.').skip(1).filter(|part| part.starts_with(prefixes::SIGNED_TOKEN.as_bytes()));
+    parts.any(|part| URL_SAFE_NO_PAD.decode(part).is_ok_and(names_cluster))
 }
 
 /// Tells if a token of ours is anywhere in the text.
@@ -89,7 +99,7 @@ pub(crate) fn has_token(text: &[u8]) -> bool {
             && after.get(..TOKEN_CHARACTERS_MIN).is_some_and(|start| start.iter().all(u8::is_ascii_alphanumeric))
     };
     // Each prefix ends with `_`.
-    text.iter().enumerate().any(|(at, byte)| *byte == b'_' && is_token(at))
+    text.iter().enumerate().any(|(at, byte)| *byte == b'_' && is_token(at)) || has_signed_token(text)
 }
 
 /// Tells if only the gateway's HTTP client may set this header.

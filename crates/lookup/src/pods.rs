@@ -1,0 +1,112 @@
+//! A pod proves who it is with the token of its service account. The node checks it against its own copy of the issuers' keys and rules, so
+//! this works without the control plane.
+//!
+//! A signature costs many lookups, so the node remembers each token that it has accepted.
+//!
+//! **Invariants**
+//! 1. A remembered token counts until it expires, and only while the state has the same [`IssuersEdition`]. A prepared lookup has read that
+//!    record too, so it ends with any change of an issuer or a rule.
+//! 2. Only valid tokens of an issuer are remembered. Strangers cannot push one out.
+//!
+//! **Concurrency**: a repeated lookup does not come here. The lock is never held during the check of a signature.
+
+use std::{
+    collections::BTreeMap,
+    hash::{BuildHasher, Hash, Hasher, RandomState},
+    sync::{Arc, LazyLock},
+};
+
+use oidc::{Purpose, SignedToken, TokenError};
+use parking_lot::RwLock;
+use state::{
+    Propagated,
+    record::{IssuersEdition, RuleResult},
+};
+use types::{ConsumerRef, UnixMillis};
+
+use crate::LookupError;
+
+/// A machine has some hundred pods, and each has two tokens while one is renewed.
+const TOKENS_MAX: usize = 16_384;
+/// This many bytes at the end of a token are part of its signature.
+const TAIL_BYTES: usize = 64;
+
+/// The key is random, so that a caller can learn nothing from the time that a comparison takes.
+static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+
+/// The text of a token, which nobody has checked. SHA-256 over its kilobyte would take longer than the lookup, so tokens are found by a hash of
+/// their signature, and then compared in full. The allocator wipes the text.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct PodToken {
+    hash: u64,
+    text: Arc<str>,
+}
+
+impl PodToken {
+    pub(crate) fn new(text: &str) -> Self {
+        Self { hash: HASHER.hash_one(&text.as_bytes()[text.len().saturating_sub(TAIL_BYTES)..]), text: text.into() }
+    }
+}
+
+impl Hash for PodToken {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        hasher.write_u64(self.hash);
+    }
+}
+
+pub(crate) struct AcceptedToken {
+    token: PodToken,
+    edition: Option<IssuersEdition>,
+    pub(crate) expires: UnixMillis,
+    /// The consumers of the matching rules, in the order of the rules' names.
+    pub(crate) consumers: Vec<ConsumerRef>,
+}
+
+#[derive(Default)]
+pub(crate) struct PodTokens(RwLock<BTreeMap<u64, Arc<AcceptedToken>>>);
+
+impl PodTokens {
+    pub(crate) fn accept(&self, token: &PodToken, state: &Propagated, now: UnixMillis) -> Result<Arc<AcceptedToken>, LookupError> {
+        let edition = state.issuers_edition()?;
+        let known = self.0.read().get(&token.hash).cloned();
+        if let Some(known) = known.filter(|known| known.token == *token && known.edition == edition && now < known.expires) {
+            return Ok(known);
+        }
+        let (expires, consumers) = check_token(&token.text, state, now)?;
+        let accepted = Arc::new(AcceptedToken { token: token.clone(), edition, expires, consumers });
+        let mut all = self.0.write();
+        if all.len() >= TOKENS_MAX {
+            // The hashes are random, so this drops a token by chance.
+            all.pop_first();
+        }
+        all.insert(token.hash, accepted.clone());
+        Ok(accepted)
+    }
+
+    pub(crate) fn forget_expired(&self, now: UnixMillis) {
+        let expired: Vec<u64> = self.0.read().iter().filter(|(_, known)| known.expires <= now).map(|(hash, _)| *hash).collect();
+        for hash in expired {
+            self.0.write().remove(&hash);
+        }
+    }
+}
+
+fn check_token(text: &str, state: &Propagated, now: UnixMillis) -> Result<(UnixMillis, Vec<ConsumerRef>), LookupError> {
+    let revoked = |what: String| LookupError::Revoked { what, position: state.position() };
+    let refuse = |error: TokenError| match error {
+        // A later state may change these, or the pod's next token.
+        TokenError::UnknownIssuer { .. } | TokenError::UnknownKey { .. } | TokenError::Expired | TokenError::NotYetValid => {
+            revoked(error.to_string())
+        }
+        _ => LookupError::NotAToken { reason: format!("refused: {error}") },
+    };
+    let signed = SignedToken::verify(text, &state.issuers()?).map_err(refuse)?;
+    let cluster = state.settings()?.ok_or(LookupError::NotSynced)?.cluster;
+    let token = signed.accept_for(Purpose::Lookup, cluster, now).map_err(refuse)?;
+    let rules = token.select_rules(state.lookup_rules(&token.issuer)?);
+    let consumers = rules.into_iter().filter_map(|(_, rule)| match rule.result {
+        RuleResult::Consumer(consumer) => Some(consumer),
+        RuleResult::Login(_) | RuleResult::Edge(_) => None,
+    });
+    Ok((token.expires, consumers.collect()))
+}
