@@ -8,7 +8,7 @@ use serde::Serialize;
 use state::{
     Grant, GrantScope, Keyspace, Operator, State, TypedKey,
     limits::PAGE_MAX,
-    record::{BindingTarget, ConsumerTokenRecord, NodeRole},
+    record::{BindingTarget, ConsumerTokenRecord, NodeRole, RuleResult},
 };
 use types::{AccountId, ConsumerRef, SecretId, StoreId, TokenId, UnixMillis, join_first};
 
@@ -16,7 +16,7 @@ use types::{AccountId, ConsumerRef, SecretId, StoreId, TokenId, UnixMillis, join
 const NAMED_MAX: usize = 20;
 
 const EDGE: &str = "edge";
-const KINDS: [&str; 5] = [EDGE, "operator token", "role", "consumer token", "binding"];
+const KINDS: [&str; 6] = [EDGE, "operator token", "role", "consumer token", "binding", "rule"];
 
 /// One way to reach secrets or the cluster.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -25,7 +25,7 @@ struct Access {
     name: String,
     /// The number of a node, or the id of a token.
     id: Option<String>,
-    /// The key domains of an edge, the roles of an operator or member, or the target of a binding.
+    /// The key domains of an edge, the roles of an operator or member, or the target of a binding or rule.
     reach: String,
 }
 
@@ -84,7 +84,7 @@ fn count_kinds(all: &[Access]) -> String {
 }
 
 fn list_access(state: &State, now: UnixMillis) -> Result<Vec<Access>> {
-    let [edge, operator_token, role, consumer_token, binding] = KINDS;
+    let [edge, operator_token, role, consumer_token, binding, issuer_rule] = KINDS;
     let (names, mut all) = (Names(state), Vec::new());
     let is_valid = |expires: Option<UnixMillis>| expires.is_none_or(|expires| now < expires);
     let of_token = |kind, name, id: TokenId, reach| Access { kind, name, id: Some(id.to_string()), reach };
@@ -117,6 +117,15 @@ fn list_access(state: &State, now: UnixMillis) -> Result<Vec<Access>> {
             BindingTarget::Store { name: store, .. } => format!("{name}=store {store}"),
         };
         all.push(Access { kind: binding, name: names.consumer(&consumer)?, id: None, reach });
+    }
+    for found in state::read_all_pages(|after| state.rules(None, after, PAGE_MAX)) {
+        let (rule, record) = found?;
+        let reach = match record.result {
+            RuleResult::Login(terms) => format!("logins as {}", terms.member.name),
+            RuleResult::Consumer(consumer) => names.consumer(&consumer)?,
+            RuleResult::Edge(_) => "new edges".to_owned(),
+        };
+        all.push(Access { kind: issuer_rule, name: rule.to_string(), id: None, reach });
     }
     Ok(all)
 }

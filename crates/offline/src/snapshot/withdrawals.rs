@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, bail};
 use state::{
-    AuditEntry, Command, CommandBody, CommandKind, Origin, Principal, RefusalKind, State,
+    AuditEntry, Command, CommandBody, CommandKind, Origin, Principal, RefusalKind, RuleRef, State,
     record::{BoundTo, NodeRole},
 };
 use types::{ConsumerRef, LogIndex, NodeId, TokenId, UnixMillis};
@@ -117,6 +117,11 @@ impl Withdrawals {
                 self.cancel(role.map(|(member, grant)| CommandBody::RevokeRole { member, grant }).as_ref());
                 None
             }
+            CommandKind::DeleteIssuer => detail.identity.map(|identity| CommandBody::DeleteIssuer { issuer: identity.issuer }),
+            CommandKind::DeleteRule => {
+                let rule = detail.identity.and_then(|identity| Some(RuleRef { issuer: identity.issuer, name: identity.rule? }));
+                rule.map(|rule| CommandBody::DeleteRule { rule })
+            }
             CommandKind::DeleteConsumer => consumer.map(|consumer| CommandBody::DeleteConsumer { consumer }),
             CommandKind::RevokeConsumerToken => {
                 consumer.zip(target.token).map(|(consumer, token)| CommandBody::RevokeConsumerToken { consumer, token })
@@ -194,7 +199,12 @@ impl Withdrawals {
                 self.left.extend(workers.iter().map(|worker| format!("{worker} was deployed or deleted, and has its former bindings")));
                 return Ok(());
             }
-            CommandKind::EnrolNode | CommandKind::RegisterNode => {
+            CommandKind::PutIssuer => {
+                let issuer = entry.detail.iter().filter_map(|detail| detail.identity.as_ref()).map(|identity| &identity.issuer);
+                self.left.extend(issuer.map(|issuer| format!("the issuer {issuer} was added or replaced: check its keys")));
+                return Ok(());
+            }
+            CommandKind::EnrolNode | CommandKind::AdmitEdge | CommandKind::RegisterNode => {
                 self.left.extend(target.node.map(describe_join));
                 return Ok(());
             }
