@@ -1,11 +1,12 @@
 //! This module connects the node to others. It founds clusters, enrols nodes, carries Raft calls, keeps the
-//! scripts of workers at several nodes, and collects the positions of edges.
+//! scripts of workers at several nodes, collects the positions of edges, and calls the issuers of signed identities.
 
 pub(crate) mod bootstrap;
 pub(crate) mod doctor;
 pub(crate) mod enrol;
 pub(crate) mod former;
 pub(crate) mod hand_over;
+pub(crate) mod issuers;
 pub(crate) mod live;
 pub(crate) mod majority;
 pub(crate) mod membership;

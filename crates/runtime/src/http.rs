@@ -3,13 +3,13 @@
 //! **Invariants**
 //! 1. A client follows no redirect and uses no proxy. So a credential goes only to the host in the request's URI.
 //! 2. A request that may have reached the server is never sent again.
-//! 3. Only [`pooled_client`] speaks TLS 1.2, because servers of others may need it. Our own programs meet through [`crate::tls`].
+//! 3. Only a [`PooledClient`] speaks TLS 1.2, because servers of others may need it. Our own programs meet through [`crate::tls`].
 
 use std::{
     io,
     path::{Path, PathBuf},
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, LazyLock},
     task::{Context, Poll},
     time::Duration,
 };
@@ -27,7 +27,10 @@ use hyper_util::{
 use rustls::{
     ClientConfig, RootCertStore,
     crypto::aws_lc_rs,
-    pki_types::{CertificateDer, pem::PemObject},
+    pki_types::{
+        CertificateDer,
+        pem::{self, PemObject},
+    },
 };
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -51,13 +54,31 @@ pub const BUFFER_BYTES_MAX: usize = 64 << 10;
 pub enum TrustError {
     #[error("cannot read certificates from {}: {reason}", path.display())]
     File { path: PathBuf, reason: String },
+    #[error("cannot read certificates: {reason}")]
+    Pem { reason: String },
     #[error("cannot set up TLS")]
     Tls(#[from] rustls::Error),
 }
 
 /// Creates a client that trusts the certificate authorities in `ca_file`, or those of the system if there is no file.
 pub fn pooled_client<B: Body<Data: Send> + Send>(ca_file: Option<&Path>) -> Result<PooledClient<B>, TrustError> {
-    let roots = ca_file.map_or_else(|| Ok(read_system_roots()), read_roots)?;
+    let read_roots = |path: &Path| {
+        let certificates = CertificateDer::pem_file_iter(path).map_err(|error| error.to_string());
+        certificates.and_then(collect_roots).map_err(|reason| TrustError::File { path: path.to_owned(), reason })
+    };
+    build_pooled_client(ca_file.map_or_else(|| Ok(read_system_roots()), read_roots)?.into())
+}
+
+/// Does the same for certificate authorities in memory. This is cheap enough for a single request, because those of the system are read once.
+pub fn pooled_client_from_pem<B: Body<Data: Send> + Send>(ca_pem: Option<&str>) -> Result<PooledClient<B>, TrustError> {
+    static SYSTEM_ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| read_system_roots().into());
+    build_pooled_client(match ca_pem {
+        Some(text) => collect_roots(CertificateDer::pem_slice_iter(text.as_bytes())).map_err(|reason| TrustError::Pem { reason })?.into(),
+        None => Arc::clone(&SYSTEM_ROOTS),
+    })
+}
+
+fn build_pooled_client<B: Body<Data: Send> + Send>(roots: Arc<RootCertStore>) -> Result<PooledClient<B>, TrustError> {
     // Our own provider lacks the key exchanges that older servers need.
     let tls = ClientConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider())).with_safe_default_protocol_versions()?;
     let tls = tls.with_root_certificates(roots).with_no_client_auth();
@@ -93,13 +114,12 @@ fn read_system_roots() -> RootCertStore {
     roots
 }
 
-fn read_roots(path: &Path) -> Result<RootCertStore, TrustError> {
-    let refuse = |reason: &dyn std::fmt::Display| TrustError::File { path: path.to_owned(), reason: reason.to_string() };
+fn collect_roots(certificates: impl Iterator<Item = Result<CertificateDer<'static>, pem::Error>>) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_file_iter(path).map_err(|error| refuse(&error))? {
-        roots.add(certificate.map_err(|error| refuse(&error))?).map_err(|error| refuse(&error))?;
+    for certificate in certificates {
+        roots.add(certificate.map_err(|error| error.to_string())?).map_err(|error| error.to_string())?;
     }
-    if roots.is_empty() { Err(refuse(&"it has none in PEM form")) } else { Ok(roots) }
+    if roots.is_empty() { Err("it has none in PEM form".to_owned()) } else { Ok(roots) }
 }
 
 #[derive(Clone)]

@@ -67,6 +67,12 @@ fn describe_object(entry: &AuditEntryLine, shared: &BTreeSet<&str>) -> String {
         };
         return join_first(&entry.calls.iter().map(describe).collect::<Vec<_>>(), CALLS_SHOWN);
     }
+    if let Some(issuer) = &target.issuer {
+        let named = target.rule.as_ref().map_or_else(|| format!("issuer {issuer}"), |rule| format!("rule {issuer}/{rule}"));
+        let node = (target.node != 0).then(|| format!("node:{}", target.node));
+        let given = target.member.clone().or_else(|| target.consumer.clone()).or(node);
+        return given.map_or_else(|| named.clone(), |given| format!("{named}: {given}"));
+    }
     if let Some(consumer) = &target.consumer {
         return target.binding.as_ref().map_or_else(|| consumer.clone(), |binding| format!("{consumer} {binding}"));
     }

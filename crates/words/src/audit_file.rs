@@ -171,6 +171,12 @@ pub struct AuditTargetLine {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub rollouts: Vec<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub issuer: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rule: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub claims: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub account_name: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub store_name: Option<String>,
@@ -253,6 +259,9 @@ impl From<v1::AuditEntry> for AuditEntryLine {
                 permission: non_empty(target.permission),
                 reach: target.reach,
                 domains: target.domains,
+                issuer: non_empty(target.issuer),
+                rule: non_empty(target.rule),
+                claims: target.claims,
                 rollouts: target.rollouts,
                 account_name: non_empty(target.account_name),
                 store_name: non_empty(target.store_name),

@@ -46,7 +46,6 @@ pub(crate) struct IdempotentRequest {
 /// The sender of a call that came through the dashboard.
 #[derive(Clone, Copy)]
 pub(crate) struct Browser {
-    pub(crate) address: Option<IpAddr>,
     /// The hash of the session that it has shown. The call's credential is then the token of that session.
     pub(crate) session: Option<[u8; 32]>,
 }
@@ -55,6 +54,8 @@ pub(crate) struct Browser {
 pub(crate) struct Call {
     pub(crate) credential: Credential,
     pub(crate) browser: Option<Browser>,
+    /// The limits for strangers count by this address.
+    pub(crate) address: Option<IpAddr>,
     /// The operation that runs needs this. Before one runs, every check of a right refuses.
     pub(crate) need: Option<Need>,
     /// The audit log keeps this.
@@ -87,6 +88,7 @@ impl Call {
         Self {
             credential,
             browser: None,
+            address: None,
             need: None,
             origin,
             request_id: None,
@@ -105,7 +107,7 @@ impl Call {
 
     /// Reads a call that the dashboard makes for a browser. Only here does a session count, and a certificate never does.
     pub(crate) fn from_dashboard(core: &Core, headers: &HeaderMap, peer: Option<&Peer>) -> Self {
-        let browser = Browser { address: peer.and_then(Peer::address).map(|address| address.ip()), session: read_session(headers) };
+        let browser = Browser { session: read_session(headers) };
         let credential = match browser.session {
             Some(session) => find_session(core, session).map_or(Credential::Malformed, Credential::Token),
             None => read_token(headers).unwrap_or(Credential::None),
@@ -123,7 +125,8 @@ impl Call {
         };
         let label = sent.filter(usable).map_or_else(|| RequestId::from_bytes(core.entropy.id()).to_string(), str::to_owned);
         let origin = Origin { peer: peer.map_or_else(|| "unknown".to_owned(), ToString::to_string), request: label };
-        Self::new(read_credential(core, headers, peer), origin)
+        let address = peer.and_then(Peer::address).map(|address| address.ip());
+        Self { address, ..Self::new(read_credential(core, headers, peer), origin) }
     }
 
     /// Makes the call that another control node hands over, with the token, origin and remaining time of the original one.

@@ -33,8 +33,8 @@ use crate::{
 
 /// These calls may go on sending for as long as they like. They notice a silent caller themselves.
 const STREAMS: [&str; 2] = ["/cinnabar.internal.v1.Feed/Subscribe", "/cinnabar.internal.v1.Raft/Append"];
-/// This call has a code in place of a credential.
-const SIGN_IN: &str = "/cinnabar.v1.Sessions/Start";
+/// A browser makes these calls before it has a credential.
+const SIGN_IN: [&str; 3] = ["/cinnabar.v1.Sessions/Start", "/cinnabar.v1.Logins/Describe", "/cinnabar.v1.Logins/Create"];
 
 /// The senders that the door lets through to a service.
 #[derive(Clone, Copy)]
@@ -132,7 +132,7 @@ async fn catch_up_for_unknown_token(core: &Core, access: Access, head: &Parts) -
 
 fn check_access(core: &Core, access: Access, head: &mut Parts) -> Result<(), PublicError> {
     match access {
-        Access::Browsers if head.uri.path() == SIGN_IN => {
+        Access::Browsers if SIGN_IN.contains(&head.uri.path()) => {
             check_open(core)?;
             let call = Call::from_dashboard(core, &HeaderMap::new(), head.extensions.get());
             head.extensions.insert(call);
@@ -199,7 +199,7 @@ fn limit_arrival(core: &Core, body: Body) -> Body {
     Body::new(StreamBody::new(frames))
 }
 
-pub(crate) fn peer_ip(extensions: &Extensions) -> Option<IpAddr> {
+fn peer_ip(extensions: &Extensions) -> Option<IpAddr> {
     extensions.get().and_then(Peer::address).map(|address| address.ip())
 }
 

@@ -27,7 +27,7 @@ use seams::{
     mutation::{self, Mutation},
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
-use types::to_millis;
+use types::{IssuerName, to_millis};
 use wire::{ErrorKind, PublicError};
 
 /// The changes of this many tokens are remembered, at 64 bytes each. Fewer tokens than that write within the same seconds.
@@ -40,10 +40,15 @@ pub(crate) struct RateLimits {
     strangers: Option<Limit<IpAddr>>,
     all_strangers: Option<Limit<()>>,
     places: Semaphore,
+    sign_ins: Arc<Semaphore>,
+    key_fetches: Limit<IssuerName>,
+    key_fetch_turn: Semaphore,
 }
 
 /// The node asks the leader for at most this many callers with unknown tokens at once.
 const STRANGERS_MAX: usize = 64;
+/// At most this many sign-ins wait for a provider at once.
+const SIGN_INS_MAX: usize = 32;
 
 /// Shows counters that alarms watch before their first event. Prometheus sees an increase only if it knows the number from before.
 fn show_counters() {
@@ -66,12 +71,29 @@ impl RateLimits {
             strangers: strangers.map(|quota| Limit::new(quota, ADDRESSES_MAX, clock)),
             all_strangers: all_strangers.map(|quota| Limit::new(quota, 1, clock)),
             places: Semaphore::new(STRANGERS_MAX),
+            sign_ins: Arc::new(Semaphore::new(SIGN_INS_MAX)),
+            key_fetches: Limit::new(Quota::per_minute(NonZeroU32::MIN), state::limits::ISSUERS_MAX, clock),
+            key_fetch_turn: Semaphore::new(1),
         }
     }
 
     /// Returns a place among the callers for whom the leader is asked. If all places are taken, the leader is not asked.
     pub(crate) fn place_to_ask(&self) -> Option<SemaphorePermit<'_>> {
         self.places.try_acquire().ok()
+    }
+
+    pub(crate) fn take_place_to_sign_in(&self) -> Result<OwnedSemaphorePermit, PublicError> {
+        take_place(&self.sign_ins, "too many sign-ins are waiting for their provider: try again", Duration::from_secs(1))
+    }
+
+    /// Waits until no other unknown key makes this node fetch keys.
+    pub(crate) async fn turn_to_fetch_keys(&self) -> Option<SemaphorePermit<'_>> {
+        self.key_fetch_turn.acquire().await.ok()
+    }
+
+    /// Counts a fetch of an issuer's keys because of an unknown one. Returns false if there was one within a minute.
+    pub(crate) fn may_fetch_keys(&self, issuer: &IssuerName) -> bool {
+        self.key_fetches.count(issuer).is_ok()
     }
 
     /// Counts a change against the limit of its token.

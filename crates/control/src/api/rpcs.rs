@@ -54,10 +54,11 @@ mod tests {
         }
     }
 
-    /// Sessions are the exception: every token may sign in and out.
+    /// Sessions and logins are the exception: they need no right.
     #[test]
     fn operation_with_a_request_id_or_a_right_to_change_is_declared_as_a_change() {
-        for (retry, operation) in RETRIES.iter().filter(|(_, operation)| !operation.declaration().name.starts_with("sessions.")) {
+        let needs_right = |name: &str| !name.starts_with("sessions.") && !name.starts_with("logins.");
+        for (retry, operation) in RETRIES.iter().filter(|(_, operation)| needs_right(operation.declaration().name)) {
             let Declaration { name, need, changes } = operation.declaration();
             let may_change = need.right().is_some_and(|right| right.permission() == Permission::Edit);
             assert_eq!(changes, may_change, "{name}");

@@ -43,7 +43,7 @@ const CONNECTIONS_END_WITHIN: Duration = Duration::from_secs(3);
 /// end soon, because receipts wait for the edge behind it until it has connected elsewhere.
 const KEEPALIVE: Duration = Duration::from_secs(5);
 
-/// A request to join may have this many bytes. A certificate request, two keys and some text need a quarter of that.
+/// A request to join or to log in may have this many bytes. A certificate request, two keys and a signed token need half of that.
 const JOIN_BYTES_MAX: usize = 16 * 1024;
 
 /// Tells callers of the health service whether this node answers the public.
@@ -84,6 +84,7 @@ fn build_public_routes(core: &Arc<Core>) -> Router {
         .add_service(v1::nodes_server::NodesServer::new(services()))
         .add_service(v1::members_server::MembersServer::new(services()))
         .add_service(v1::tokens_server::TokensServer::new(services()))
+        .add_service(v1::issuers_server::IssuersServer::new(services()))
         .add_service(v1::status_server::StatusServer::new(services()))
         .add_service(v1::sessions_server::SessionsServer::new(services()));
     let workers =
@@ -92,9 +93,14 @@ fn build_public_routes(core: &Arc<Core>) -> Router {
     usual.into_axum_router().merge(workers)
 }
 
+/// Lists the part of the public API that strangers may call, without a door.
+fn build_login_routes(core: &Arc<Core>) -> Routes {
+    routes().add_service(v1::logins_server::LoginsServer::new(Services(core.clone())).max_decoding_message_size(JOIN_BYTES_MAX))
+}
+
 /// Returns the public API for the dashboard, which calls it within this process.
 pub(crate) fn build_dashboard_routes(core: &Arc<Core>) -> Router {
-    guard_routes(core, Access::Browsers, build_public_routes(core))
+    guard_routes(core, Access::Browsers, build_public_routes(core).merge(build_login_routes(core).into_axum_router()))
 }
 
 /// `Routes::default` has a fallback of its own, but REST answers all unknown paths.
@@ -126,7 +132,7 @@ fn build_routes(core: &Arc<Core>, raft: RaftService, peers: PeersService, health
         .merge(guard(Access::Callers, routes().add_service(schema)))
         .merge(guard_routes(core, Access::Callers, build_public_routes(core)))
         .merge(guard(Access::Nodes, for_nodes))
-        .merge(guard(Access::AllOnceUp, routes().add_service(feed)))
+        .merge(guard(Access::AllOnceUp, build_login_routes(core).add_service(feed)))
         .merge(guard(Access::All, for_all)))
 }
 

@@ -77,6 +77,7 @@ fn principal(principal: &AuditPrincipal) -> v1::AuditPrincipal {
 
 fn target(target: &AuditTarget, detail: Option<&AuditDetail>) -> v1::AuditTarget {
     let rights = detail.and_then(|detail| detail.rights.as_ref());
+    let identity = detail.and_then(|detail| detail.identity.as_ref());
     v1::AuditTarget {
         account_id: text(target.account),
         store_id: text(target.store),
@@ -97,6 +98,9 @@ fn target(target: &AuditTarget, detail: Option<&AuditDetail>) -> v1::AuditTarget
         permission: text(rights.and_then(|rights| rights.permission).map(Permission::name)),
         reach: rights.iter().flat_map(|rights| &rights.reach).copied().map(scope).collect(),
         domains: detail.iter().flat_map(|detail| &detail.domains).map(ToString::to_string).collect(),
+        issuer: text(identity.map(|identity| &identity.issuer)),
+        rule: text(identity.and_then(|identity| identity.rule.as_ref())),
+        claims: identity.iter().flat_map(|identity| &identity.claims).map(|(name, value)| format!("{name}={value}")).collect(),
         rollouts: detail.iter().flat_map(|detail| &detail.rollouts).map(describe_event).collect(),
         ..Default::default()
     }

@@ -1,6 +1,6 @@
 //! Enrolment: how nodes become members, and how they renew their certificates.
 //!
-//! The gRPC service `Enrol` answers four calls. A stranger with a join token calls `Join`. The holder of the recovery key calls `Recover`.
+//! The gRPC service `Enrol` answers four calls. A stranger with a join token or a pod's token calls `Join`. The holder of the recovery key calls `Recover`.
 //! A member calls `Renew` and `Leave`, even if its certificate has expired. `apply` decides in one command who becomes a member. The
 //! certificate is made afterwards, from the resulting state.
 //!
@@ -21,6 +21,7 @@ mod registry;
 pub(crate) mod renew;
 pub(crate) mod replace;
 pub(crate) mod signers;
+pub(crate) mod terms;
 
 pub(crate) use limits::{Renewals, Visitors};
 pub(crate) use own::set_up_renewal;

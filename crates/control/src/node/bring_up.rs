@@ -120,6 +120,7 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
     core.spawn("keep key epochs", epochs::maintain_epochs(core.clone(), unlocked));
     core.spawn("rotate keys", keys::jobs::run(core.clone()));
     core.spawn("housekeeping", housekeeping::run(core.clone()));
+    core.spawn("follow the keys of issuers", crate::cluster::issuers::follow_keys(core.clone()));
     core.spawn("move rollouts on", crate::cluster::rollouts::run(core.clone()));
     core.spawn("clear away former nodes", crate::cluster::former::run(core.clone()));
 

@@ -59,6 +59,11 @@ pub(super) fn show_ref(member: &MemberRef) -> v1::MemberRef {
     v1::MemberRef { account: show_home(member.account), name: member.name.to_string() }
 }
 
+/// Does the same with the name of the home account in place of its id.
+pub(super) fn show_named_ref(state: &State, member: &MemberRef) -> Result<v1::MemberRef, PublicError> {
+    Ok(v1::MemberRef { account: show_reach(state, member.home())?.account_name, name: member.name.to_string() })
+}
+
 fn show_home(account: Option<AccountId>) -> String {
     account.map(|account| account.to_string()).unwrap_or_default()
 }

@@ -132,8 +132,8 @@ async fn wait_for_current_certificate(core: &Core) -> Result<State, PublicError>
     }
 }
 
-/// Makes a join token. It names the cluster, its CA and its first signer set, so that the new node can verify whom it joins.
-fn generate_token(core: &Core, state: &State) -> Result<JoinToken, PublicError> {
+/// Returns the fingerprint of the CA and the hash of the first signer set. By these a new node verifies whom it joins.
+pub(super) fn read_pins(core: &Core, state: &State) -> Result<(Hash, Hash), PublicError> {
     let unavailable = || PublicError::new(ErrorKind::Unavailable, "the cluster is not set up yet");
     let authority = state.authority().map_err(damaged)?.ok_or_else(unavailable)?;
     let ca = runtime::tls::authority_fingerprint(&authority.certificate).ok_or_else(|| {
@@ -141,7 +141,7 @@ fn generate_token(core: &Core, state: &State) -> Result<JoinToken, PublicError> 
         PublicError::new(ErrorKind::Internal, "the certificate authority's certificate cannot be read; the log of this node says more")
     })?;
     let first: Hash = state.first_signer_set().map_err(damaged)?.ok_or_else(unavailable)?.hash(core.cluster);
-    Ok(JoinToken::generate(&*core.entropy, core.cluster, ca, first))
+    Ok((ca, first))
 }
 
 pub(crate) static LIST: Operation<v1::ListNodesRequest, v1::ListNodesReply> =
@@ -170,7 +170,8 @@ async fn create_join_token(core: Arc<Core>, call: Call, message: v1::CreateJoinT
     let lifetime = if message.expires_in_ms == 0 { USUAL_LIFETIME_MS } else { message.expires_in_ms };
     core.require_everywhere(&call).await?;
     let (id, state) = (TokenId::from_bytes(core.entropy.id()), wait_for_current_certificate(&core).await?);
-    let token = generate_token(&core, &state)?;
+    let (authority, signers) = read_pins(&core, &state)?;
+    let token = JoinToken::generate(&*core.entropy, core.cluster, authority, signers);
     let expires = UnixMillis::new(keys::now(&core, &state).get().saturating_add(lifetime));
     let new = NewJoinToken { id, role, name, labels, uses, expires };
     let plan = |_: &State, caller: &Caller| {

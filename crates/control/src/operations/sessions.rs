@@ -10,7 +10,7 @@ use wire::{ErrorKind, PublicError, v1};
 
 use crate::{
     api::{
-        call::{Browser, Call},
+        call::Call,
         operation::{Need, Operation},
     },
     core::Core,
@@ -40,11 +40,11 @@ pub(crate) static START: Operation<v1::StartSessionRequest, v1::StartedSession> 
     Operation::repeatable_change("sessions.start", Need::OwnProof, &start);
 
 async fn start(core: Arc<Core>, call: Call, message: v1::StartSessionRequest) -> Result<v1::StartedSession, PublicError> {
-    let Some(browser) = call.browser else {
+    if call.browser.is_none() {
         return Err(PublicError::new(ErrorKind::Precondition, "only the dashboard starts sessions: open the link in a browser"));
-    };
+    }
     let code = SignInCode::parse(message.code.trim()).ok().map(|code| code.hash());
-    let (Some(token), Some(code)) = (find_token_of_code(&core, browser, code).await?, code) else {
+    let (Some(token), Some(code)) = (find_token_of_code(&core, &call, code).await?, code) else {
         metrics::counter!("cinnabar_control_failed_logins_total").increment(1);
         return Err(from_refusal(Reason::SignInCodeInvalid.into()));
     };
@@ -56,12 +56,12 @@ async fn start(core: Arc<Core>, call: Call, message: v1::StartSessionRequest) ->
 
 /// Finds the token that has asked for a code. An unknown code is treated like an unknown token: it counts against the limit of its address,
 /// and the node catches up, because another node may have made it a moment ago. It never reaches the log.
-async fn find_token_of_code(core: &Core, browser: Browser, code: Option<[u8; 32]>) -> Result<Option<[u8; 32]>, PublicError> {
+async fn find_token_of_code(core: &Core, call: &Call, code: Option<[u8; 32]>) -> Result<Option<[u8; 32]>, PublicError> {
     let find = |state: &State| code.map_or(Ok(None), |code| state.token_of_session(SessionStage::Code, code, core.now()).map_err(damaged));
     if let Some(token) = find(&core.consensus.local_state())? {
         return Ok(Some(token));
     }
-    core.limits.count_unknown_token(browser.address)?;
+    core.limits.count_unknown_token(call.address)?;
     match code.and_then(|_| core.limits.place_to_ask()) {
         Some(_place) => find(&core.newest_state().await?),
         None => Ok(None),

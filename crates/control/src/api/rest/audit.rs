@@ -178,7 +178,7 @@ struct Event<'a> {
 fn classify_action(name: &str) -> &'static str {
     let verb = name.rsplit('.').next().unwrap_or(name);
     let begins = |all: &[&str]| all.iter().any(|one| verb.starts_with(one));
-    if begins(&["create", "duplicate", "bind", "enrol", "register", "init", "mint"]) {
+    if begins(&["create", "duplicate", "bind", "enrol", "register", "init", "mint", "admit", "login"]) {
         "create"
     } else if begins(&["delete", "destroy", "revoke", "unbind"]) {
         "delete"
@@ -311,6 +311,9 @@ fn command_event(entry: &AuditEntry) -> Event<'_> {
     }
     if let Some(name) = &target.binding {
         say("binding", json!(name.to_string()));
+    }
+    if let Some(identity) = entry.detail.as_ref().and_then(|detail| detail.identity.as_ref()) {
+        say("identity", json!(identity));
     }
     if let Some(request) = entry.request {
         say("request_id", json!(request.to_string()));

@@ -1,6 +1,6 @@
 //! `Enrol` serves nodes that join, renew or leave, and operators who have lost their tokens. Each call has its own checks.
 
-use std::{net::IpAddr, sync::Arc};
+use std::sync::Arc;
 
 use runtime::listen::Peer;
 use seal::JoinToken;
@@ -8,34 +8,42 @@ use tonic::{Request, Response, Status, async_trait};
 use wire::{
     PublicError,
     internal::{
-        JoinReply, JoinRequest, LeaveReply, LeaveRequest, RecoverReply, RecoverRequest, RenewReply, RenewRequest, enrol_server::Enrol,
+        EnrolledRole, JoinReply, JoinRequest, LeaveReply, LeaveRequest, RecoverReply, RecoverRequest, RenewReply, RenewRequest,
+        enrol_server::Enrol,
     },
+    parse::FieldError,
 };
+use zeroize::Zeroize;
 
 use super::{Services, answer_grpc};
 use crate::{
     api::{
         call::Call,
-        door::peer_ip,
         operation::{Need, Operation},
     },
-    cluster::enrol,
+    cluster::enrol::{
+        self,
+        terms::{Proof, no_token},
+    },
     core::Core,
 };
 
-/// A message with the address of the stranger who sent it.
-type FromVisitor<M> = (Option<IpAddr>, M);
+static JOIN: Operation<JoinRequest, JoinReply> = Operation::repeatable_change("enrol.join", Need::OwnProof, &join);
 
-static JOIN: Operation<FromVisitor<JoinRequest>, JoinReply> = Operation::repeatable_change("enrol.join", Need::OwnProof, &join);
-
-async fn join(core: Arc<Core>, call: Call, (from, message): FromVisitor<JoinRequest>) -> Result<JoinReply, PublicError> {
+async fn join(core: Arc<Core>, call: Call, mut message: JoinRequest) -> Result<JoinReply, PublicError> {
+    let proof = match message.pod_token.trim() {
+        "" => JoinToken::hash_of_secret(&message.token).map(Proof::from_join_token),
+        _ if message.role() != EnrolledRole::Edge => return Err(FieldError::new("role", "must be edge for the token of a pod").into()),
+        text => Some(Proof::from_pod_token(&core, &call, text).await?),
+    };
+    message.token.zeroize();
     let (visitors, now) = (&core.enrolment.visitors, core.clock.monotonic());
-    let _permit = match JoinToken::hash_of_secret(&message.token).filter(|token| is_usable(&core, *token)) {
-        Some(token) => visitors.enter_with_token(token, now)?,
-        None => visitors.enter(from, now)?,
+    let _permit = match proof.as_ref().filter(|proof| proof.is_of_pod() || is_usable(&core, proof.hash)) {
+        Some(proof) => visitors.enter_with_token(proof.hash, now)?,
+        None => visitors.enter(call.address, now)?,
     };
     // This future is boxed because it is large.
-    Box::pin(enrol::join::join(&core, &call, message)).await
+    Box::pin(enrol::join::join(&core, &call, &proof.ok_or_else(no_token)?, message)).await
 }
 
 /// Asks only this node's own state, so that a stranger causes no work elsewhere.
@@ -43,11 +51,10 @@ fn is_usable(core: &Core, token: [u8; 32]) -> bool {
     matches!(core.consensus.local_state().join_token(token), Ok(Some(record)) if record.is_usable(core.now()))
 }
 
-static RECOVER: Operation<FromVisitor<RecoverRequest>, RecoverReply> =
-    Operation::repeatable_change("enrol.recover", Need::OwnProof, &recover);
+static RECOVER: Operation<RecoverRequest, RecoverReply> = Operation::repeatable_change("enrol.recover", Need::OwnProof, &recover);
 
-async fn recover(core: Arc<Core>, call: Call, (from, message): FromVisitor<RecoverRequest>) -> Result<RecoverReply, PublicError> {
-    let _permit = core.enrolment.visitors.enter(from, core.clock.monotonic())?;
+async fn recover(core: Arc<Core>, call: Call, message: RecoverRequest) -> Result<RecoverReply, PublicError> {
+    let _permit = core.enrolment.visitors.enter(call.address, core.clock.monotonic())?;
     enrol::recover::recover(&core, &call, message).await
 }
 
@@ -66,13 +73,11 @@ async fn leave(core: Arc<Core>, call: Call, peer: Option<Peer>) -> Result<LeaveR
 #[async_trait]
 impl Enrol for Services {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
-        let from = peer_ip(request.extensions());
-        answer_grpc(&self.0, &JOIN, request.map(|message| (from, message))).await
+        answer_grpc(&self.0, &JOIN, request).await
     }
 
     async fn recover(&self, request: Request<RecoverRequest>) -> Result<Response<RecoverReply>, Status> {
-        let from = peer_ip(request.extensions());
-        answer_grpc(&self.0, &RECOVER, request.map(|message| (from, message))).await
+        answer_grpc(&self.0, &RECOVER, request).await
     }
 
     async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<RenewReply>, Status> {

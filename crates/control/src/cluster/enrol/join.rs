@@ -1,10 +1,10 @@
-//! `Join`, from top to bottom: read the request, find its token, make everything that the node needs, propose it, and issue a certificate.
+//! `Join`, from top to bottom: read the request, find the terms of its proof, make everything that the node needs, propose it, and issue a certificate.
 
 use runtime::config::HostPort;
-use seal::{JoinToken, NodePublicKey};
+use seal::NodePublicKey;
 use state::{
-    CommandBody, CommandKind, EnrolNode, NewNode, NodeEnvelope, Principal, ReplyBody, State,
-    record::{EnvelopeRecord, JoinTokenRecord, KekState, MemberKey, NodeRole},
+    CommandKind, EnrolNode, NewNode, NodeEnvelope, Principal, ReplyBody, State,
+    record::{DomainSet, EnvelopeRecord, KekState, MemberKey, NodeRole},
 };
 use types::{FeatureLevel, NodeId, NodeName};
 use wire::{
@@ -12,12 +12,12 @@ use wire::{
     internal::{EnrolledRole, JoinReply, JoinRequest},
     parse::{self, FieldError},
 };
-use zeroize::Zeroize;
 
 use super::{
     authority, leave, names,
     registry::{certificate_request, control_nodes, next_id},
     signers,
+    terms::{Proof, Standing, Terms},
 };
 use crate::{
     api::call::Call,
@@ -33,8 +33,6 @@ const SOFTWARE_BYTES_MAX: usize = 64;
 
 /// A node that wants to join, as it describes itself.
 struct Visitor {
-    /// The hash of the join token.
-    token: [u8; 32],
     public_key: Vec<u8>,
     /// The names that the node wants in its certificate.
     names: Vec<String>,
@@ -50,27 +48,23 @@ struct Visitor {
     replace: bool,
 }
 
-/// Admits a node that shows a valid join token. A node that was admitted before gets its answer again.
-pub(crate) async fn join(core: &Core, call: &Call, message: JoinRequest) -> Result<JoinReply, PublicError> {
+/// Admits a node that shows a valid proof. A node that was admitted before gets its answer again.
+pub(crate) async fn join(core: &Core, call: &Call, proof: &Proof, message: JoinRequest) -> Result<JoinReply, PublicError> {
     let visitor = Visitor::read(message)?;
     for _ in 0..ATTEMPTS_MAX {
         let state = core.newest_state().await?;
-        let token = state.join_token(visitor.token).map_err(damaged)?.ok_or_else(no_token)?;
-        // The node may have joined already, and missed the answer.
-        if let Some(node) = state.find_enrolled_node(&token, &visitor.public_key).map_err(damaged)? {
-            return build_reply(core, &state, node, &visitor);
-        }
-        if !token.is_usable(keys::now(core, &state)) {
-            return Err(no_token());
-        }
-        check_role(&token, &visitor)?;
-        let enrol = plan_enrolment(core, &state, &token, &visitor)?;
+        let terms = match proof.find_standing(core, &state, &visitor.public_key)? {
+            Standing::Member(node) => return build_reply(core, &state, node, &visitor),
+            Standing::New(terms) => terms,
+        };
+        check_role(&terms, &visitor)?;
+        let enrol = plan_enrolment(core, &state, (proof.hash, &terms), &visitor)?;
         let (node, role) = (enrol.node.id, enrol.node.role);
         let name = enrol.node.name.clone();
-        if visitor.replace {
-            leave::remove_predecessor(core, call, &state, &token, &name).await?;
+        if visitor.replace || proof.is_of_pod() {
+            leave::remove_predecessor(core, call, &state, &terms, &name).await?;
         }
-        match core.propose(call, Principal::Node { node: core.node }, CommandBody::EnrolNode(Box::new(enrol))).await {
+        match core.propose(call, Principal::Node { node: core.node }, proof.make_command(enrol)).await {
             // Another node took the number, or the signer set or a key epoch has changed.
             Err(error) if error.kind == ErrorKind::Precondition => continue,
             Err(error) if error.kind == ErrorKind::AlreadyExists => return Err(explain_taken(&core.newest_state().await?, &name, role)?),
@@ -110,9 +104,7 @@ fn explain_taken(state: &State, name: &NodeName, role: NodeRole) -> Result<Publi
 }
 
 impl Visitor {
-    fn read(mut message: JoinRequest) -> Result<Self, PublicError> {
-        let token = JoinToken::hash_of_secret(&message.token).ok_or_else(no_token);
-        message.token.zeroize();
+    fn read(message: JoinRequest) -> Result<Self, PublicError> {
         let role = match message.role() {
             EnrolledRole::Control => Some(NodeRole::Control),
             EnrolledRole::Edge => Some(NodeRole::Edge),
@@ -131,7 +123,6 @@ impl Visitor {
         let mut software = message.software;
         software.truncate(software.floor_char_boundary(SOFTWARE_BYTES_MAX));
         Ok(Self {
-            token: token?,
             public_key: request.public_key,
             names: request.names,
             name,
@@ -146,22 +137,14 @@ impl Visitor {
     }
 }
 
-/// Returns the same error for a token that never existed, is used up, has expired or was revoked. So a stranger learns nothing from it.
-fn no_token() -> PublicError {
-    PublicError::new(
-        ErrorKind::Unauthenticated,
-        "the join token is not valid: it may be used up, expired or revoked; `cinnabar node token create` makes another",
-    )
-}
-
 /// Refuses a token for another role than this server has. Otherwise the token would be used up for a node that cannot start.
-fn check_role(token: &JoinTokenRecord, visitor: &Visitor) -> Result<(), PublicError> {
+fn check_role(terms: &Terms, visitor: &Visitor) -> Result<(), PublicError> {
     match visitor.role {
-        Some(role) if role != token.role => Err(PublicError::new(
+        Some(role) if role != terms.role => Err(PublicError::new(
             ErrorKind::InvalidArgument,
             format!(
                 "the join token is for a node of the role `{}`, but this server has the role `{wanted}`. Make another token with `cinnabar node token create {wanted}`; this one was not used up",
-                role_name(token.role),
+                role_name(terms.role),
                 wanted = role_name(role)
             ),
         )),
@@ -171,7 +154,7 @@ fn check_role(token: &JoinTokenRecord, visitor: &Visitor) -> Result<(), PublicEr
 
 /// Makes everything that the node needs as a member: its row in the registry and its envelopes. A control node also gets the certificate
 /// authority's key and a place in the signer set.
-fn plan_enrolment(core: &Core, state: &State, token: &JoinTokenRecord, visitor: &Visitor) -> Result<EnrolNode, PublicError> {
+fn plan_enrolment(core: &Core, state: &State, (token, terms): ([u8; 32], &Terms), visitor: &Visitor) -> Result<EnrolNode, PublicError> {
     let in_force = state.settings().map_err(damaged)?.map_or(FeatureLevel::new(1), |settings| settings.feature_level);
     if visitor.feature_level < in_force {
         let message = format!(
@@ -182,12 +165,12 @@ fn plan_enrolment(core: &Core, state: &State, token: &JoinTokenRecord, visitor: 
     }
     let id = next_id(state)?;
     let missing = |field: &str, what: &str| PublicError::from(FieldError::new(field, format!("is missing: {what}")));
-    let envelope_key = match token.role {
+    let envelope_key = match terms.role {
         NodeRole::Relay => None,
         _ => Some(visitor.envelope_key.as_ref().ok_or_else(|| missing("envelope_key", "a node that holds keys needs one"))?),
     };
-    let envelopes = envelope_key.map(|key| seal_envelopes(core, state, token, id, key)).transpose()?.unwrap_or_default();
-    let (authority, signer_set, address) = match (token.role, envelope_key) {
+    let envelopes = envelope_key.map(|key| seal_envelopes(core, state, &terms.domains, id, key)).transpose()?.unwrap_or_default();
+    let (authority, signer_set, address) = match (terms.role, envelope_key) {
         (NodeRole::Control, Some(key)) => {
             let signing = visitor.signing_key.ok_or_else(|| missing("signing_key", "a control node signs the feed"))?;
             let address = visitor.address.as_ref().ok_or_else(|| missing("address", "others must reach a control node"))?;
@@ -196,21 +179,21 @@ fn plan_enrolment(core: &Core, state: &State, token: &JoinTokenRecord, visitor: 
         }
         _ => (None, None, None),
     };
-    let name = match (&token.name, &visitor.name) {
+    let name = match (&terms.name, &visitor.name) {
         (Some(name), _) | (None, Some(name)) => name.clone(),
-        (None, None) => parse::name("name", format!("{}-{id}", role_name(token.role)))?,
+        (None, None) => parse::name("name", format!("{}-{id}", role_name(terms.role)))?,
     };
     let node = NewNode {
         id,
         name,
-        role: token.role,
+        role: terms.role,
         public_key: visitor.public_key.clone(),
         envelope_key: envelope_key.map(NodePublicKey::encode).unwrap_or_default(),
-        labels: token.labels.clone(),
+        labels: terms.labels.clone(),
         address,
         feature_level: visitor.feature_level,
     };
-    Ok(EnrolNode { token: visitor.token, node, envelopes, authority, signer_set })
+    Ok(EnrolNode { token, node, envelopes, authority, signer_set })
 }
 
 fn role_name(role: NodeRole) -> &'static str {
@@ -221,17 +204,16 @@ fn role_name(role: NodeRole) -> &'static str {
     }
 }
 
-/// Seals the epochs of the token's domains for the new node. This node must hold the active ones. Another node adds the others later
+/// Seals the epochs of these domains for the new node. This node must hold the active ones. Another node adds the others later
 /// ([`epochs`](crate::keys::epochs)).
 fn seal_envelopes(
     core: &Core,
     state: &State,
-    token: &JoinTokenRecord,
+    domains: &DomainSet,
     node: NodeId,
     key: &NodePublicKey,
 ) -> Result<Vec<NodeEnvelope>, PublicError> {
     keys::refresh_ring(core, state);
-    let domains = state.domains_of_join_token(token).map_err(damaged)?;
     let mut made = Vec::new();
     for epoch in keys::all_epochs(state)
         .map_err(damaged)?

@@ -1,0 +1,147 @@
+//! Checks the signed identities of strangers, and keeps the keys of their issuers current.
+//!
+//! The leader fetches each issuer's keys once a minute. A node that meets an unknown key fetches them at once.
+//!
+//! **Invariants**
+//! 1. A failed fetch changes nothing, so the last good keys stay in force while a provider is down.
+//! 2. A token with a known key never waits for a provider.
+//! 3. Strangers make a node fetch an issuer's keys once a minute at most. Each refused token counts as an unknown one of its address.
+
+pub(crate) mod provider;
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use futures::{FutureExt, future::join_all};
+use oidc::{SignedToken, TokenError, ValidToken};
+use state::{
+    CommandBody, RuleMatch, RuleRef, State,
+    record::{IssuerRecord, RuleRecord},
+};
+use types::IssuerName;
+use wire::{ErrorKind, PublicError};
+
+use crate::{
+    api::{call::Call, operation::run_detached},
+    core::Core,
+    error::damaged,
+};
+
+const FETCH_EVERY: Duration = Duration::from_secs(60);
+const RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// A valid token, and the rules that it matches, by name. There is at least one.
+pub(crate) struct Identified {
+    pub(crate) token: ValidToken,
+    pub(crate) rules: Vec<(RuleRef, RuleRecord)>,
+}
+
+impl Identified {
+    pub(crate) fn describe_match(&self, (rule, record): &(RuleRef, RuleRecord)) -> RuleMatch {
+        RuleMatch { rule: rule.clone(), made: record.made, claims: self.token.audited_claims() }
+    }
+}
+
+/// Identifies the holder of a token. The local state comes first. If that refuses the token, the newest one decides.
+pub(crate) async fn identify_holder(
+    core: &Arc<Core>,
+    call: &Call,
+    text: &str,
+    accept: impl Fn(SignedToken) -> Result<ValidToken, TokenError> + Send + Sync,
+) -> Result<Identified, PublicError> {
+    let select_rules = |state: &State, token: ValidToken| {
+        Ok::<_, PublicError>(Identified { rules: token.select_rules(state.rules_of(&token.issuer).map_err(damaged)?), token })
+    };
+    let local = core.consensus.local_state();
+    if let Ok(token) = verify_on(&local, text)?.and_then(&accept) {
+        let identified = select_rules(&local, token)?;
+        if !identified.rules.is_empty() {
+            return Ok(identified);
+        }
+    }
+    drop(local);
+    core.limits.count_unknown_token(call.address)?;
+    let busy =
+        || PublicError::new(ErrorKind::Busy, "this node is checking too many unknown tokens: try again").with_retry_after(RETRY_AFTER);
+    let _place = core.limits.place_to_ask().ok_or_else(busy)?;
+    let (verified, state) = verify_with_newest_keys(core, text).await?;
+    let message = match verified.and_then(&accept) {
+        Ok(token) => match select_rules(&state, token)? {
+            identified if !identified.rules.is_empty() => return Ok(identified),
+            // Do not say what the rules ask for: anybody can get a valid token from a public issuer.
+            Identified { token, .. } => {
+                let (issuer, holder) = (&token.issuer, token.describe_holder());
+                format!("no rule of the issuer {issuer} matches {holder}. An administrator sees why with `cinnabar issuer test`")
+            }
+        },
+        Err(error) => error.to_string(),
+    };
+    metrics::counter!("cinnabar_control_failed_logins_total").increment(1);
+    Err(PublicError::new(ErrorKind::Unauthenticated, message))
+}
+
+fn verify_on(state: &State, text: &str) -> Result<Result<SignedToken, TokenError>, PublicError> {
+    Ok(SignedToken::verify(text, &state.issuers().map_err(damaged)?))
+}
+
+/// Verifies a token on the newest state, which it also returns. If the key is unknown, this asks the issuer first.
+pub(crate) async fn verify_with_newest_keys(core: &Arc<Core>, text: &str) -> Result<(Result<SignedToken, TokenError>, State), PublicError> {
+    let state = core.newest_state().await?;
+    let issuers = match verify_on(&state, text)? {
+        Err(TokenError::UnknownKey { issuers }) => issuers,
+        verified => return Ok((verified, state)),
+    };
+    drop(state);
+    // A caller who hangs up must not waste the one fetch of this minute.
+    run_detached(core, "fetch keys", fetch_for_unknown_key(core.clone(), issuers).boxed()).await?;
+    let state = core.newest_state().await?;
+    Ok((verify_on(&state, text)?, state))
+}
+
+async fn fetch_for_unknown_key(core: Arc<Core>, issuers: Vec<IssuerName>) -> Result<(), PublicError> {
+    // After a change of keys many jobs come at once. The others wait here for the fetch of the first.
+    let _turn = core.limits.turn_to_fetch_keys().await;
+    for issuer in &issuers {
+        let record = core.consensus.local_state().issuer(issuer).map_err(damaged)?;
+        let Some(record) = record.filter(|_| core.limits.may_fetch_keys(issuer)) else { continue };
+        if let Err(error) = refresh_keys(&core, issuer, &record).await {
+            tracing::warn!(%issuer, reason = error.message, "a token has an unknown key, and the issuer's keys cannot be fetched");
+        }
+    }
+    Ok(())
+}
+
+async fn refresh_keys(core: &Core, issuer: &IssuerName, record: &IssuerRecord) -> Result<(), PublicError> {
+    if !record.settings.fetches_keys {
+        return Ok(());
+    }
+    let fetched = provider::fetch_keys(core, &record.settings).await;
+    let outcome = if fetched.is_ok() { "ok" } else { "failed" };
+    metrics::counter!("cinnabar_control_key_fetches_total", "issuer" => issuer.to_string(), "outcome" => outcome).increment(1);
+    let published = fetched?;
+    if published != record.published {
+        core.propose_own(CommandBody::NoteIssuerKeys { issuer: issuer.clone(), published, modified: record.modified }).await?;
+    }
+    Ok(())
+}
+
+/// Runs until the node stops. This is how edges get new keys, and how keys end that an issuer has withdrawn.
+pub(crate) async fn follow_keys(core: Arc<Core>) {
+    let mut failing = BTreeSet::new();
+    while core.pause(FETCH_EVERY).await {
+        if !core.is_leader() {
+            continue;
+        }
+        let issuers = core.consensus.local_state().issuers().map_err(damaged).unwrap_or_default();
+        let round = join_all(issuers.iter().map(|(issuer, record)| refresh_keys(&core, issuer, record)).collect::<Vec<_>>());
+        let Some(outcomes) = core.tasks.token().run_until_cancelled(round).await else { return };
+        for ((issuer, _), outcome) in issuers.iter().zip(outcomes) {
+            match outcome {
+                Err(error) if failing.insert(issuer.clone()) => {
+                    tracing::warn!(%issuer, reason = error.message, "cannot fetch an issuer's keys; the last ones stay in force");
+                }
+                Ok(()) if failing.remove(issuer) => tracing::info!(%issuer, "the issuer's keys can be fetched again"),
+                _ => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! The calls to an issuer's server. They follow no redirect, and are limited in time and size.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, StatusCode, header};
+use http_body_util::{BodyExt, Full, Limited};
+use oidc::{Discovery, DocumentError};
+use runtime::http::{PooledClient, pooled_client_from_pem};
+use seams::timeout;
+use state::record::{IssuerKeys, IssuerRecord, IssuerSettings};
+use types::with_causes;
+use wire::{ErrorKind, PublicError, parse::FieldError, v1};
+
+use crate::core::Core;
+
+const ANSWER_WITHIN: Duration = Duration::from_secs(4);
+const ANSWER_BYTES_MAX: usize = 256 << 10;
+
+/// Fetches an issuer's description, and then the keys that this names.
+pub(crate) async fn fetch_keys(core: &Core, settings: &IssuerSettings) -> Result<IssuerKeys, PublicError> {
+    let provider = Provider::new(core, settings)?;
+    let url = Discovery::locate(&settings.url);
+    let discovery = Discovery::read(&settings.url, &provider.get(&url).await?).map_err(|error| report_failure(&url, error))?;
+    let endpoints = settings.client_id.as_ref().map(|_| discovery.sign_in_endpoints()).transpose();
+    let endpoints = endpoints.map_err(|error| report_failure(&url, error))?;
+    let url = &discovery.jwks_uri;
+    let keys = oidc::read_keys(&provider.get(url).await?).map_err(|error| report_failure(url, error))?;
+    Ok(IssuerKeys { keys, endpoints })
+}
+
+/// Exchanges the code of a sign-in for the person's ID token. The provider checks that the verifier belongs to the code.
+pub(crate) async fn redeem_code(core: &Core, issuer: &IssuerRecord, sign_in: &v1::LoginRequest) -> Result<String, PublicError> {
+    let (Some(client_id), Some(endpoints)) = (&issuer.settings.client_id, &issuer.published.endpoints) else {
+        return Err(FieldError::new("issuer", "is not for people, because it has no client id").into());
+    };
+    let form = form_urlencoded::Serializer::new(String::new())
+        .append_pair("grant_type", "authorization_code")
+        .append_pair("client_id", client_id)
+        .append_pair("code", &sign_in.code)
+        .append_pair("code_verifier", &sign_in.code_verifier)
+        .append_pair("redirect_uri", &sign_in.redirect_uri)
+        .finish();
+    let url = endpoints.token.as_str();
+    let request = Request::post(url).header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
+    let (status, answer) = Provider::new(core, &issuer.settings)?.send(url, request, form.into()).await?;
+    oidc::read_id_token(&answer).map_err(|error| match error {
+        DocumentError::Refused { .. } => PublicError::new(ErrorKind::Unauthenticated, error.to_string()),
+        _ => report_failure(url, format_args!("it answered {status} without an ID token")),
+    })
+}
+
+/// The error is not `Unavailable`, because clients would then try the other control nodes, which call the same server.
+fn report_failure(url: &str, reason: impl std::fmt::Display) -> PublicError {
+    PublicError::new(ErrorKind::Precondition, format!("the control node cannot use {url}: {reason}"))
+}
+
+struct Provider<'a> {
+    core: &'a Core,
+    client: PooledClient<Full<Bytes>>,
+}
+
+impl<'a> Provider<'a> {
+    fn new(core: &'a Core, settings: &IssuerSettings) -> Result<Self, PublicError> {
+        let client = pooled_client_from_pem(settings.ca_pem.as_deref()).map_err(|error| FieldError::malformed("ca_pem", error))?;
+        Ok(Self { core, client })
+    }
+
+    async fn get(&self, url: &str) -> Result<Bytes, PublicError> {
+        match self.send(url, Request::get(url), Bytes::new()).await? {
+            (StatusCode::OK, answer) => Ok(answer),
+            (status, _) => Err(report_failure(url, format_args!("it answered {status}"))),
+        }
+    }
+
+    async fn send(&self, url: &str, request: http::request::Builder, body: Bytes) -> Result<(StatusCode, Bytes), PublicError> {
+        let request = request.header(header::ACCEPT, "application/json").header(header::USER_AGENT, "cinnabar");
+        let request = request.body(Full::new(body)).map_err(|error| report_failure(url, error))?;
+        let exchange = async {
+            let answer = self.client.request(request).await.map_err(|error| report_failure(url, with_causes(&error)))?;
+            let status = answer.status();
+            let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await;
+            Ok((status, body.map_err(|error| report_failure(url, error))?.to_bytes()))
+        };
+        let late = || Err(report_failure(url, format_args!("it gave no answer within {ANSWER_WITHIN:?}")));
+        timeout(&*self.core.clock, ANSWER_WITHIN, exchange).await.unwrap_or_else(late)
+    }
+}

@@ -1,0 +1,135 @@
+//! Issuers of signed identities. Only administrators of the whole cluster manage them, because control nodes fetch their URLs.
+
+mod rules;
+
+use std::sync::Arc;
+
+use oidc::Purpose;
+use state::{
+    CommandBody, CommandKind, Right, State,
+    record::{IssuerKeys, IssuerRecord, IssuerSettings, Preset},
+};
+use types::IssuerName;
+use wire::{
+    PublicError,
+    parse::{self, FieldError},
+    v1,
+};
+
+pub(crate) use self::rules::{CREATE_RULE, DELETE_RULE, LIST_RULES, TEST};
+use crate::{
+    api::{
+        call::Call,
+        operation::{Need, Operation},
+    },
+    cluster::issuers::provider,
+    core::Core,
+    error::damaged,
+    operations::{nodes, write},
+};
+
+/// These bounds keep an issuer within the size of a record.
+const CA_BYTES_MAX: usize = 16 << 10;
+const WORD_BYTES_MAX: usize = 255;
+const SCOPES_MAX: usize = 16;
+
+fn show_issuer(state: &State, name: &IssuerName, record: IssuerRecord) -> Result<v1::Issuer, PublicError> {
+    let IssuerRecord { settings, published, modified } = record;
+    Ok(v1::Issuer {
+        name: name.to_string(),
+        url: settings.url,
+        preset: settings.preset.name().to_owned(),
+        client_id: settings.client_id.unwrap_or_default(),
+        fetches_keys: settings.fetches_keys,
+        key_ids: published.keys.into_iter().map(|key| key.id).collect(),
+        modified_ms: modified.get(),
+        rules: u32::try_from(state.rules_of(name).map_err(damaged)?.len()).unwrap_or(u32::MAX),
+    })
+}
+
+/// Chooses the preset. The URL of a public service always gets its own, because `generic` would allow rules on names.
+fn read_preset(message: &v1::CreateIssuerRequest) -> Result<Preset, FieldError> {
+    let is_of_url = |preset: &Preset| {
+        preset.public_url().and_then(|url| message.url.strip_prefix(url)).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    };
+    let implied = if message.client_id.is_empty() { Preset::ALL.into_iter().find(is_of_url) } else { Some(Preset::Generic) };
+    if message.preset.is_empty() {
+        return Ok(implied.unwrap_or(Preset::Generic));
+    }
+    match (Preset::ALL.into_iter().find(|preset| preset.name() == message.preset), implied) {
+        (None, _) => Err(FieldError::new("preset", "must be github, gitlab, kubernetes or generic")),
+        (Some(named), Some(implied)) if named != implied => {
+            Err(FieldError::new("preset", format_args!("must be {} with this URL and client id", implied.name())))
+        }
+        (Some(named), _) => Ok(named),
+    }
+}
+
+fn read_settings(message: &v1::CreateIssuerRequest) -> Result<IssuerSettings, FieldError> {
+    let given = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
+    let is_word = |text: &String| (1..=WORD_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic());
+    let preset = read_preset(message)?;
+    let url = given(&message.url).or_else(|| preset.public_url().map(str::to_owned)).ok_or_else(|| FieldError::missing("url"))?;
+    oidc::check_url("it", &url).map_err(|error| FieldError::malformed("url", error))?;
+    let (fetches_keys, client_id, ca_pem) = (message.keys_json.is_empty(), given(&message.client_id), given(&message.ca_pem));
+    if !client_id.as_ref().is_none_or(is_word) {
+        return Err(FieldError::new("client_id", format_args!("must have at most {WORD_BYTES_MAX} characters, and no spaces")));
+    }
+    if message.scopes.len() > SCOPES_MAX || !message.scopes.iter().all(is_word) || client_id.is_none() && !message.scopes.is_empty() {
+        return Err(FieldError::new("scopes", format_args!("must be at most {SCOPES_MAX} words, and need a client id")));
+    }
+    if !fetches_keys && (client_id.is_some() || ca_pem.is_some()) {
+        return Err(FieldError::new("keys_json", "cannot be combined with a client id or a CA, because the issuer is then never called"));
+    }
+    if message.ca_pem.len() > CA_BYTES_MAX || message.ca_pem.contains("PRIVATE KEY") {
+        return Err(FieldError::new("ca_pem", format_args!("must hold only certificates, of {CA_BYTES_MAX} bytes at most")));
+    }
+    let scopes = message.scopes.iter().filter(|scope| *scope != "openid").cloned().collect();
+    Ok(IssuerSettings { url, preset, fetches_keys, ca_pem, client_id, scopes })
+}
+
+pub(crate) static CREATE: Operation<v1::CreateIssuerRequest, v1::IssuerReply> =
+    Operation::change("issuers.create", Need::Everywhere(CommandKind::PutIssuer.right()), &create);
+
+async fn create(core: Arc<Core>, call: Call, message: v1::CreateIssuerRequest) -> Result<v1::IssuerReply, PublicError> {
+    let issuer: IssuerName = parse::name("name", message.name.clone())?;
+    let settings = Box::new(read_settings(&message)?);
+    // Only an administrator may make this node call a URL.
+    core.require_everywhere(&call).await?;
+    let published = if settings.fetches_keys {
+        provider::fetch_keys(&core, &settings).await?
+    } else {
+        let keys = oidc::read_keys(message.keys_json.as_bytes()).map_err(|error| FieldError::malformed("keys_json", error))?;
+        IssuerKeys { keys, endpoints: None }
+    };
+    let body = CommandBody::PutIssuer { issuer: issuer.clone(), settings, published, replace: message.replace };
+    let (_, reply) = write::commit_command(&core, &call, |_, _| Ok(body.clone())).await?;
+    let state = core.consensus.local_state();
+    let shown = state.issuer(&issuer).map_err(damaged)?.map(|record| show_issuer(&state, &issuer, record)).transpose()?;
+    Ok(v1::IssuerReply { issuer: shown, receipt: Some(reply.position.into()) })
+}
+
+pub(crate) static LIST: Operation<v1::ListIssuersRequest, v1::ListIssuersReply> =
+    Operation::read("issuers.list", Need::Everywhere(Right::ReadTokens), &list);
+
+async fn list(core: Arc<Core>, call: Call, _: v1::ListIssuersRequest) -> Result<v1::ListIssuersReply, PublicError> {
+    let (_, state) = &core.require_everywhere(&call).await?;
+    let issuers = state.issuers().map_err(damaged)?.into_iter().map(|(name, record)| show_issuer(state, &name, record));
+    let (authority, signers) = nodes::read_pins(&core, state)?;
+    Ok(v1::ListIssuersReply {
+        issuers: issuers.collect::<Result<_, _>>()?,
+        login_audience: Purpose::Login.audience(core.cluster),
+        lookup_audience: Purpose::Lookup.audience(core.cluster),
+        admission_audience: Purpose::Admission.audience(core.cluster),
+        join_pin: format!("{}.{authority}.{signers}", core.cluster),
+    })
+}
+
+pub(crate) static DELETE: Operation<v1::DeleteIssuerRequest, v1::DeleteIssuerReply> =
+    Operation::change("issuers.delete", Need::Everywhere(CommandKind::DeleteIssuer.right()), &delete);
+
+async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteIssuerRequest) -> Result<v1::DeleteIssuerReply, PublicError> {
+    let issuer: IssuerName = parse::name("name", message.name)?;
+    let (_, reply) = write::commit_command(&core, &call, |_, _| Ok(CommandBody::DeleteIssuer { issuer: issuer.clone() })).await?;
+    Ok(v1::DeleteIssuerReply { receipt: Some(reply.position.into()) })
+}

@@ -1,0 +1,177 @@
+//! The rules of issuers, and the test of a token against them.
+
+use std::sync::Arc;
+
+use oidc::Purpose;
+use state::{
+    CommandBody, CommandKind, GrantScope, Reason, Right, RuleRef, State,
+    record::{Claims, DomainSet, LoginTerms, RuleRecord, RuleResult, name_claim},
+};
+use types::{IssuerName, KeyDomain};
+use wire::{
+    PublicError,
+    parse::{self, ConsumerTarget, FieldError},
+    v1::{self, rule::Gives},
+};
+
+use crate::{
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{Need, Operation},
+    },
+    cluster::issuers::verify_with_newest_keys,
+    core::Core,
+    error::{damaged, from_refusal},
+    operations::{
+        members::{self, MemberTarget},
+        page_token, parse_page, resolve, show,
+        tokens::show_reach,
+        write,
+    },
+};
+
+const PIPELINE_LOGIN_MS: u64 = 15 * 60 * 1000;
+const PERSON_LOGIN_MS: u64 = 8 * 60 * 60 * 1000;
+const USUAL_LOGINS_MAX: u32 = 1000;
+const USUAL_LOGINS_PER_MINUTE: u32 = 120;
+
+fn read_ref(issuer: String, name: String) -> Result<RuleRef, FieldError> {
+    Ok(RuleRef { issuer: parse::name("issuer", issuer)?, name: parse::name("name", name)? })
+}
+
+fn read_claims(claims: Vec<v1::Claim>) -> Result<Claims, FieldError> {
+    let mut read = Claims::new();
+    for v1::Claim { name, value } in claims {
+        let pointer = if name.starts_with('/') { name } else { format!("/{}", name.replace('~', "~0").replace('/', "~1")) };
+        if pointer == "/" || !pointer.chars().chain(value.chars()).all(types::is_visible) {
+            return Err(FieldError::new("claims", "has a claim without a name, or an invisible character"));
+        }
+        if read.insert(pointer, value).is_some() {
+            return Err(FieldError::new("claims", "names a claim twice: make a rule for each value"));
+        }
+    }
+    Ok(read)
+}
+
+fn resolve_result(state: &State, caller: &Caller, issuer: &IssuerName, gives: Gives) -> Result<RuleResult, PublicError> {
+    Ok(match gives {
+        Gives::Login(login) => {
+            let is_for_people = state.issuer(issuer).map_err(damaged)?.ok_or_else(|| report_absent(issuer))?.settings.client_id.is_some();
+            let usual_ms = if is_for_people { PERSON_LOGIN_MS } else { PIPELINE_LOGIN_MS };
+            RuleResult::Login(LoginTerms {
+                member: MemberTarget::read("member", parse::required("member", login.member)?)?.resolve(state, caller)?,
+                lifetime_ms: if login.lifetime_ms == 0 { usual_ms } else { login.lifetime_ms },
+                logins_max: if login.logins_max == 0 { USUAL_LOGINS_MAX } else { login.logins_max },
+                logins_per_minute: if login.logins_per_minute == 0 { USUAL_LOGINS_PER_MINUTE } else { login.logins_per_minute },
+            })
+        }
+        Gives::Consumer(consumer) => {
+            let target = ConsumerTarget::try_from(consumer).map_err(|error| error.under("consumer"))?;
+            RuleResult::Consumer(resolve::consumer(state, caller, &target)?)
+        }
+        Gives::Admission(admission) if admission.domains.is_empty() => RuleResult::Edge([KeyDomain::global()].into()),
+        Gives::Admission(admission) => {
+            RuleResult::Edge(admission.domains.into_iter().map(|domain| parse::name("domains", domain)).collect::<Result<DomainSet, _>>()?)
+        }
+    })
+}
+
+fn report_absent(issuer: &IssuerName) -> PublicError {
+    from_refusal(Reason::NoIssuer { issuer: issuer.clone() }.into())
+}
+
+fn show_claims(claims: Claims) -> Vec<v1::Claim> {
+    claims.into_iter().map(|(pointer, value)| v1::Claim { name: name_claim(&pointer).to_owned(), value }).collect()
+}
+
+fn show_rule(state: &State, rule: &RuleRef, record: RuleRecord) -> Result<v1::Rule, PublicError> {
+    let gives = match record.result {
+        RuleResult::Login(LoginTerms { member, lifetime_ms, logins_max, logins_per_minute }) => Gives::Login(v1::LoginRule {
+            member: Some(members::show_named_ref(state, &member)?),
+            lifetime_ms,
+            logins_max,
+            logins_per_minute,
+        }),
+        RuleResult::Consumer(consumer) => {
+            let account = show_reach(state, GrantScope::Account(consumer.account))?.account_name;
+            Gives::Consumer(v1::ConsumerRef { account, ..v1::ConsumerRef::from(consumer) })
+        }
+        RuleResult::Edge(domains) => Gives::Admission(v1::AdmissionRule { domains: show::domains(domains) }),
+    };
+    Ok(v1::Rule {
+        issuer: rule.issuer.to_string(),
+        name: rule.name.to_string(),
+        claims: show_claims(record.claims),
+        gives: Some(gives),
+        created_ms: record.created.get(),
+        logins: state.count_logins(rule).map_err(damaged)?,
+    })
+}
+
+pub(crate) static CREATE_RULE: Operation<v1::CreateRuleRequest, v1::RuleReply> =
+    Operation::change("issuers.create_rule", Need::Everywhere(CommandKind::CreateRule.right()), &create_rule);
+
+async fn create_rule(core: Arc<Core>, call: Call, message: v1::CreateRuleRequest) -> Result<v1::RuleReply, PublicError> {
+    let wanted = parse::required("rule", message.rule)?;
+    let (rule, claims) = (read_ref(wanted.issuer, wanted.name)?, read_claims(wanted.claims)?);
+    let gives = wanted.gives.ok_or_else(|| FieldError::new("rule", "must give a login, a consumer or an admission"))?;
+    let plan = |state: &State, caller: &Caller| {
+        caller.require(GrantScope::Cluster)?;
+        let result = resolve_result(state, caller, &rule.issuer, gives.clone())?;
+        Ok(CommandBody::CreateRule { rule: rule.clone(), claims: claims.clone(), result })
+    };
+    let (_, reply) = write::commit_command(&core, &call, plan).await?;
+    let state = core.consensus.local_state();
+    let shown = state.rule(&rule).map_err(damaged)?.map(|record| show_rule(&state, &rule, record)).transpose()?;
+    Ok(v1::RuleReply { rule: shown, receipt: Some(reply.position.into()) })
+}
+
+pub(crate) static LIST_RULES: Operation<v1::ListRulesRequest, v1::ListRulesReply> =
+    Operation::read("issuers.list_rules", Need::Everywhere(Right::ReadTokens), &list_rules);
+
+async fn list_rules(core: Arc<Core>, call: Call, message: v1::ListRulesRequest) -> Result<v1::ListRulesReply, PublicError> {
+    let issuer: Option<IssuerName> =
+        Some(message.issuer).filter(|name| !name.is_empty()).map(|name| parse::name("issuer", name)).transpose()?;
+    let (after, size) = parse_page(message.page)?;
+    let (_, state) = &core.require_everywhere(&call).await?;
+    if let Some(issuer) = &issuer {
+        state.issuer(issuer).map_err(damaged)?.ok_or_else(|| report_absent(issuer))?;
+    }
+    let found = state.rules(issuer.as_ref(), after.as_ref(), size).map_err(damaged)?;
+    let rules = found.items.into_iter().map(|(rule, record)| show_rule(state, &rule, record)).collect::<Result<_, _>>()?;
+    Ok(v1::ListRulesReply { rules, next_page: page_token(found.next) })
+}
+
+pub(crate) static DELETE_RULE: Operation<v1::DeleteRuleRequest, v1::DeleteRuleReply> =
+    Operation::change("issuers.delete_rule", Need::Everywhere(CommandKind::DeleteRule.right()), &delete_rule);
+
+async fn delete_rule(core: Arc<Core>, call: Call, message: v1::DeleteRuleRequest) -> Result<v1::DeleteRuleReply, PublicError> {
+    let rule = read_ref(message.issuer, message.name)?;
+    let (_, reply) = write::commit_command(&core, &call, |_, _| Ok(CommandBody::DeleteRule { rule: rule.clone() })).await?;
+    Ok(v1::DeleteRuleReply { receipt: Some(reply.position.into()) })
+}
+
+pub(crate) static TEST: Operation<v1::TestTokenRequest, v1::TestTokenReply> =
+    Operation::read("issuers.test", Need::Everywhere(Right::ReadTokens), &test_token);
+
+async fn test_token(core: Arc<Core>, call: Call, message: v1::TestTokenRequest) -> Result<v1::TestTokenReply, PublicError> {
+    core.require_everywhere(&call).await?;
+    let (token, state) = match verify_with_newest_keys(&core, message.token.trim()).await? {
+        (Ok(token), state) => (token, state),
+        (Err(error), _) => return Ok(v1::TestTokenReply { refusal: error.to_string(), ..Default::default() }),
+    };
+    let purpose = token.purpose(core.cluster);
+    let refusal = token.check(purpose.unwrap_or(Purpose::Login), core.cluster, core.now()).err();
+    let judge = |(rule, record): (RuleRef, RuleRecord)| {
+        let mismatch = token.find_mismatch(purpose, &record).map(|mismatch| mismatch.to_string()).unwrap_or_default();
+        Ok(v1::RuleVerdict { rule: Some(show_rule(&state, &rule, record)?), mismatch })
+    };
+    Ok(v1::TestTokenReply {
+        refusal: refusal.map(|error| error.to_string()).unwrap_or_default(),
+        issuer: token.issuer.to_string(),
+        purpose: purpose.map(Purpose::name).unwrap_or_default().to_owned(),
+        claims: show_claims(token.audited_claims()),
+        rules: state.rules_of(&token.issuer).map_err(damaged)?.into_iter().map(judge).collect::<Result<_, PublicError>>()?,
+    })
+}
