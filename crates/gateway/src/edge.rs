@@ -4,14 +4,11 @@
 mod link;
 
 use types::{ConsumerKind, ConsumerRef, SecretName};
-use wire::{ErrorKind, PublicError, parse, v1};
+use wire::{ErrorKind, PublicError, frames::TOKEN_BYTES_MAX, parse, v1};
 use zeroize::Zeroizing;
 
 use self::link::Link;
 use crate::{GatewayConfig, answer::Refusal, key::Key};
-
-/// No token is nearly as long. The edge would end the connection of all callers at a frame that is too long.
-const TOKEN_BYTES_MAX: usize = 256;
 
 pub(crate) struct Edge {
     link: Link,
@@ -36,7 +33,8 @@ impl Edge {
 
     /// Returns the owner of a token, who must belong to the gateway's account.
     pub(crate) async fn identify(&self, token: &str) -> Result<ConsumerRef, Refusal> {
-        // The edge would answer an empty token with the gateway's own name.
+        // The edge would answer an empty token with the gateway's own name. At a frame that is too long, it would end the connection
+        // of all callers.
         if !(1..=TOKEN_BYTES_MAX).contains(&token.len()) {
             return Err(Refusal::NoToken);
         }

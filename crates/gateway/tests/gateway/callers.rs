@@ -26,6 +26,18 @@ async fn caller_needs_a_valid_token_and_a_place_among_the_callers() {
 }
 
 #[tokio::test]
+async fn token_of_a_pod_goes_to_the_edge_and_never_to_an_upstream() {
+    // Its claims are `{"aud":["cinnabar:1:lookup"]}`.
+    const POD: &str = "eyJhbGciOiJFUzI1NiJ9.eyJhdWQiOlsiY2lubmFiYXI6MTpsb29rdXAiXX0.c2ln";
+    let scene = Scene::start("").await;
+    scene.call_with(CHAT, &format!("x-api-key: {POD}\r\n")).await.expect_refusal(401, "bad_token").await;
+    let headers = format!("cf-aig-authorization: Bearer {SHOP}\r\nauthorization: Bearer {POD}\r\nx-note: was {POD}\r\n");
+    let _caller = scene.call_with(CHAT, &headers).await;
+    let (_, head) = scene.accept().await;
+    assert!(head.contains(KEY) && !head.contains(POD), "{head}");
+}
+
+#[tokio::test]
 async fn alias_chooses_among_listed_keys_and_an_own_key_replaces_them() {
     let scene = Scene::start("").await;
     scene.store("main_openai_team", "sk-of-the-team");
