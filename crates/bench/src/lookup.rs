@@ -1,8 +1,8 @@
 //! Runs `cinnabar bench lookup`, which measures lookups at one edge, through its UNIX socket and inside it.
 //!
 //! Through the socket, callers make one lookup at a time over gRPC, over plain HTTP and in frames. They also use a pipelined stream each,
-//! and calls for several lookups at once. Inside the edge, one thread of this process calls the lookup path without any transport. This
-//! measures the whole path and each of its stages.
+//! and calls for several lookups at once. Over HTTP, they also compare a pod's token with a consumer's. Inside the edge, one thread of this
+//! process calls the lookup path without any transport. This measures the whole path and each of its stages.
 
 use std::{collections::VecDeque, path::Path, sync::Arc, time::Duration};
 
@@ -11,7 +11,11 @@ use bytes::Bytes;
 use cli::BenchLookup;
 use client::{Client, Frames};
 use http_body_util::{BodyExt, Empty};
-use hyper::{Request, client::conn::http1, header::HOST};
+use hyper::{
+    Request,
+    client::conn::http1,
+    header::{AUTHORIZATION, HOST, HeaderValue},
+};
 use hyper_util::rt::TokioIo;
 use launch::cluster::{self, Watchers};
 use lookup::{Authenticator, Caller, LocalUserRule, Lookup, PeerPattern, ProvenPeer, Stage};
@@ -59,6 +63,8 @@ pub(crate) async fn run(ground: &Ground, arguments: &BenchLookup) -> Result<Repo
         records.rewrite(arguments.secrets, &bar).await?;
     }
     let token = records.bind(arguments.secrets, arguments.consumers, &bar).await?;
+    let pod_token = records.admit_pod(ground.clock.wall()).await?;
+    let tokens = [("a consumer's token", token.as_str()), ("a pod's token", pod_token.as_str())];
     records.wait_live(cluster.control.position()).await?;
     bar.finish_and_clear();
 
@@ -68,20 +74,21 @@ pub(crate) async fn run(ground: &Ground, arguments: &BenchLookup) -> Result<Repo
         tokio::spawn(async move { records.change_steadily(secrets, changes).await })
     });
     let mut measured = Vec::new();
-    let bar = ground.bar("looking up", u64::from(ground.rounds) * (TRANSPORTS.len() * arguments.callers.len() + 1) as u64);
+    let bar = ground.bar("looking up", u64::from(ground.rounds) * ((TRANSPORTS.len() + tokens.len()) * arguments.callers.len() + 1) as u64);
     for _ in 0..ground.rounds {
         let mut rows = Vec::new();
         for &callers in &arguments.callers {
             let connections = callers.min(arguments.connections) as usize;
             let client = ground.callers().client(|| cluster::consumer(&socket, connections))?;
             wait_for_first_answer(ground, &client, &records, cluster.control.position()).await?;
-            for transport in TRANSPORTS {
+            let with_tokens = tokens.map(|(kind, token)| Transport::HttpWithToken { kind, token });
+            for transport in [&TRANSPORTS[..], &with_tokens[..]].concat() {
                 rows.push(measure_transport(ground, arguments, (&client, &socket), &records, (transport, callers)).await?);
                 bar.inc(1);
             }
         }
         let edge = cluster.edges.first().and_then(Option::as_ref).context("the edge is down")?;
-        let inside = DirectLookups::new(edge.lookup(), &records, arguments.secrets, &token, cluster.prepared().account, ground.clock)?;
+        let inside = DirectLookups::new(edge.lookup(), &records, arguments.secrets, tokens, cluster.prepared().account, ground.clock)?;
         rows.extend(tokio::task::spawn_blocking(move || inside.measure()).await??);
         bar.inc(1);
         measured.push(rows);
@@ -102,15 +109,20 @@ pub(crate) async fn run(ground: &Ground, arguments: &BenchLookup) -> Result<Repo
 
 /// The transport that a caller uses.
 #[derive(Clone, Copy)]
-enum Transport {
+enum Transport<'a> {
     Unary,
     Http,
+    /// The edge reads the token anew at each request. All callers are the first consumer.
+    HttpWithToken {
+        kind: &'static str,
+        token: &'a str,
+    },
     Frames,
     Stream,
     Many,
 }
 
-const TRANSPORTS: [Transport; 5] = [Transport::Unary, Transport::Http, Transport::Frames, Transport::Stream, Transport::Many];
+const TRANSPORTS: [Transport<'static>; 5] = [Transport::Unary, Transport::Http, Transport::Frames, Transport::Stream, Transport::Many];
 /// A lookup in frames fails if it gets no answer for this long.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -132,9 +144,10 @@ async fn measure_transport(
     arguments: &BenchLookup,
     (client, socket): (&Client, &Path),
     records: &Records,
-    (transport, callers): (Transport, u32),
+    (transport, callers): (Transport<'_>, u32),
 ) -> Result<Measurement> {
-    let requests: Arc<[v1::GetRequest]> = (0..arguments.secrets).map(|number| records.request(number)).collect();
+    let step = if matches!(transport, Transport::HttpWithToken { .. }) { arguments.consumers as usize } else { 1 };
+    let requests: Arc<[v1::GetRequest]> = (0..arguments.secrets).step_by(step).map(|number| records.request(number)).collect();
     let span = Span::starting(ground.clock.monotonic(), arguments.duration);
     let asking = |number: u32| SocketCaller {
         client: client.clone(),
@@ -142,14 +155,18 @@ async fn measure_transport(
         requests: requests.clone(),
         consumers: arguments.consumers as usize,
         // Spread the callers over the secrets, so that no two ask for the same one at the same time.
-        next: (u64::from(number) * u64::from(arguments.secrets) / u64::from(callers)) as usize,
+        next: number as usize * requests.len() / callers as usize,
         clock: ground.clock,
         span,
     };
     let (depth, batch) = (arguments.depth as usize, arguments.batch as usize);
     let all = match transport {
         Transport::Unary => ground.callers().tally(callers, |number| asking(number).unary()).await?,
-        Transport::Http => ground.callers().tally(callers, |number| asking(number).http()).await?,
+        Transport::Http => ground.callers().tally(callers, |number| asking(number).http(None)).await?,
+        Transport::HttpWithToken { token, .. } => {
+            let bearer = HeaderValue::try_from(format!("Bearer {token}"))?;
+            ground.callers().tally(callers, |number| asking(number).http(Some(bearer.clone()))).await?
+        }
         Transport::Frames => ground.callers().tally(callers, |number| asking(number).frames()).await?,
         Transport::Stream => ground.callers().tally(callers, |number| asking(number).stream(depth)).await?,
         Transport::Many => ground.callers().tally(callers, |number| asking(number).many(batch)).await?,
@@ -157,6 +174,7 @@ async fn measure_transport(
     let (what, each) = match transport {
         Transport::Unary => ("a call each".to_owned(), 1),
         Transport::Http => ("plain HTTP, a connection each".to_owned(), 1),
+        Transport::HttpWithToken { kind, .. } => (format!("plain HTTP, with {kind}"), 1),
         Transport::Frames => ("in frames, a connection each".to_owned(), 1),
         Transport::Stream => (format!("pipelined stream, depth {depth}"), 1),
         Transport::Many => (format!("a call for {batch}; times of the call"), batch as u64),
@@ -195,7 +213,7 @@ impl SocketCaller {
         }
     }
 
-    async fn http(mut self) -> Result<Tally> {
+    async fn http(mut self, bearer: Option<HeaderValue>) -> Result<Tally> {
         let mut tally = Tally::new(self.span, self.clock)?;
         let stream = UnixStream::connect(&self.socket).await?;
         let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
@@ -204,7 +222,10 @@ impl SocketCaller {
             let request = self.next_request();
             let (reader, wanted) = (request.consumer.unwrap_or_default(), request.wanted.unwrap_or_default());
             let path = format!("/v1/consumers/worker/{}/secrets/{}", reader.name, wanted.binding);
-            let request = Request::get(path).header(HOST, "edge").body(Empty::<Bytes>::new())?;
+            let mut request = Request::get(path).header(HOST, "edge").body(Empty::<Bytes>::new())?;
+            if let Some(bearer) = &bearer {
+                request.headers_mut().insert(AUTHORIZATION, bearer.clone());
+            }
             let began = self.clock.monotonic();
             let answer = sender.send_request(request).await?;
             ensure!(answer.status().is_success(), "a lookup was answered with {}", answer.status());
@@ -277,8 +298,9 @@ struct DirectLookups {
     lookup: Arc<Lookup>,
     /// Each secret with the caller who reads it.
     by_uid: Vec<(Caller, LookupTarget)>,
-    /// The secrets of the first consumer, which has a token.
+    /// The secrets of the first consumer, with its own token and with a pod's.
     by_token: Vec<(Caller, LookupTarget)>,
+    by_pod_token: Vec<(Caller, LookupTarget)>,
     clock: RealClock,
 }
 
@@ -287,7 +309,7 @@ impl DirectLookups {
         lookup: &Arc<Lookup>,
         records: &Records,
         secrets: u32,
-        token: &str,
+        [(_, token), (_, pod_token)]: [(&str, &str); 2],
         account: types::AccountId,
         clock: RealClock,
     ) -> Result<Self> {
@@ -296,20 +318,23 @@ impl DirectLookups {
         let authenticator = Authenticator::new(vec![LocalUserRule { uid, account, pattern: PeerPattern::Any }]);
         let connection = ProvenPeer { uid: Some(uid), ..ProvenPeer::default() };
         let with_token = authenticator.verify_caller(&ProvenPeer::default(), Some(token), None)?;
-        let (mut by_uid, mut by_token) = (Vec::new(), Vec::new());
+        let as_pod = authenticator.verify_caller(&ProvenPeer::default(), Some(pod_token), None)?;
+        let (mut by_uid, mut by_token, mut by_pod_token) = (Vec::new(), Vec::new(), Vec::new());
         for number in 0..secrets {
             let (reader, wanted) = (records.reader(number), LookupTarget::try_from(records.wanted(number))?);
             if reader == records.reader(0) {
                 by_token.push((with_token.clone(), wanted.clone()));
+                by_pod_token.push((as_pod.clone(), wanted.clone()));
             }
             by_uid.push((authenticator.verify_caller(&connection, None, Some(ConsumerTarget::try_from(reader)?))?, wanted));
         }
-        Ok(Self { lookup: lookup.clone(), by_uid, by_token, clock })
+        Ok(Self { lookup: lookup.clone(), by_uid, by_token, by_pod_token, clock })
     }
 
     fn measure(&self) -> Result<Vec<Measurement>> {
         let mut rows = vec![self.measure_clock()?, self.measure_lookups("inside: a lookup, by uid", &self.by_uid)?];
         rows.push(self.measure_lookups("inside: a lookup, by token", &self.by_token)?);
+        rows.push(self.measure_lookups("inside: a lookup, by a pod's token", &self.by_pod_token)?);
         rows.extend(self.measure_stages()?);
         Ok(rows)
     }

@@ -8,7 +8,8 @@ use indicatif::ProgressBar;
 use launch::cluster::Cluster;
 use runtime::OsEntropy;
 use seams::Entropy;
-use types::Position;
+use serde_json::json;
+use types::{Position, UnixMillis};
 use wire::v1;
 
 const STORE: &str = "bench";
@@ -113,6 +114,26 @@ impl Records {
         let request = v1::CreateConsumerTokenRequest { consumer: Some(self.reader(0)), ..Default::default() };
         let token = self.operator.create_consumer_token(request).await.context("cannot create the consumer's token")?.token;
         Ok(zeroize::Zeroizing::new(token))
+    }
+
+    /// Lets a pod read as the first consumer. Returns its token, which has the claims and the key of a real one, and lasts an hour.
+    pub(crate) async fn admit_pod(&self, now: UnixMillis) -> Result<String> {
+        const URL: &str = "https://kubernetes.default.svc.cluster.local";
+        const SUBJECT: &str = "system:serviceaccount:default:bench";
+        const UID: &str = "00000000-0000-4000-8000-000000000000";
+        let (operator, signer) = (&self.operator, oidc::LocalIssuer::rs256(UID)?);
+        let (name, url, preset) = (READER.into(), URL.into(), "kubernetes".into());
+        let request = v1::CreateIssuerRequest { name, url, preset, keys_json: signer.keys_json(), ..Default::default() };
+        operator.create_issuer(request).await.context("cannot create the issuer")?;
+        let (claims, gives) = (vec![v1::Claim { name: "sub".into(), value: SUBJECT.into() }], v1::rule::Gives::Consumer(self.reader(0)));
+        let rule = v1::Rule { issuer: READER.into(), name: READER.into(), claims, gives: Some(gives), ..Default::default() };
+        operator.create_rule(v1::CreateRuleRequest { rule: Some(rule), ..Default::default() }).await.context("cannot create the rule")?;
+        let audience = operator.list_issuers(v1::ListIssuersRequest {}).await.context("cannot list the issuers")?.lookup_audience;
+        let (seconds, object) = (now.get() / 1000, json!({"name": READER, "uid": UID}));
+        Ok(signer.sign(&json!({
+            "iss": URL, "sub": SUBJECT, "aud": [audience], "jti": UID, "iat": seconds, "nbf": seconds, "exp": seconds + 3600,
+            "kubernetes.io": {"namespace": "default", "node": object, "pod": object, "serviceaccount": object},
+        }))?)
     }
 
     /// Waits until every edge holds `position`. Returns the number of edges.

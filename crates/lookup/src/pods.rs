@@ -36,7 +36,7 @@ static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 
 /// The text of a token, which nobody has checked. SHA-256 over its kilobyte would take longer than the lookup, so tokens are found by a hash of
 /// their signature, and then compared in full. The allocator wipes the text.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, Eq)]
 pub(crate) struct PodToken {
     hash: u64,
     text: Arc<str>,
@@ -45,6 +45,13 @@ pub(crate) struct PodToken {
 impl PodToken {
     pub(crate) fn new(text: &str) -> Self {
         Self { hash: HASHER.hash_one(&text.as_bytes()[text.len().saturating_sub(TAIL_BYTES)..]), text: text.into() }
+    }
+}
+
+impl PartialEq for PodToken {
+    fn eq(&self, other: &Self) -> bool {
+        // The lookups of one stream share their text.
+        self.hash == other.hash && (Arc::ptr_eq(&self.text, &other.text) || self.text == other.text)
     }
 }
 
