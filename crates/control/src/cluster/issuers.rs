@@ -27,6 +27,8 @@ use crate::{
 };
 
 const FETCH_EVERY: Duration = Duration::from_secs(60);
+/// A new leader begins within this time.
+const LOOK_EVERY: Duration = Duration::from_secs(2);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// A valid token, and the rules that it matches, by name. There is at least one.
@@ -126,11 +128,12 @@ async fn refresh_keys(core: &Core, issuer: &IssuerName, record: &IssuerRecord) -
 
 /// Runs until the node stops. This is how edges get new keys, and how keys end that an issuer has withdrawn.
 pub(crate) async fn follow_keys(core: Arc<Core>) {
-    let mut failing = BTreeSet::new();
-    while core.pause(FETCH_EVERY).await {
-        if !core.is_leader() {
+    let (mut failing, mut due) = (BTreeSet::new(), core.clock.monotonic() + FETCH_EVERY);
+    while core.pause(LOOK_EVERY).await {
+        if !core.is_leader() || core.clock.monotonic() < due {
             continue;
         }
+        due = core.clock.monotonic() + FETCH_EVERY;
         let issuers = core.consensus.local_state().issuers().map_err(damaged).unwrap_or_default();
         let round = join_all(issuers.iter().map(|(issuer, record)| refresh_keys(&core, issuer, record)).collect::<Vec<_>>());
         let Some(outcomes) = core.tasks.token().run_until_cancelled(round).await else { return };
