@@ -21,6 +21,7 @@ mod corpus;
 mod engine;
 mod feeds;
 mod identity;
+mod issuers;
 mod logs;
 mod mutate;
 mod peers;
@@ -51,6 +52,7 @@ pub fn targets() -> Vec<&'static Target> {
         protocol::TARGETS,
         rest::TARGETS,
         identity::TARGETS,
+        issuers::TARGETS,
         settings::TARGETS,
     ];
     all.into_iter().flatten().collect()

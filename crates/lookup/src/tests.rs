@@ -4,6 +4,7 @@ mod callers;
 mod large;
 mod lookups;
 mod mutations;
+mod pods;
 mod prepared;
 mod stages;
 mod stress;

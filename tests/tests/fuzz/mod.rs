@@ -106,7 +106,7 @@ targets! {
     raft_stored raft_sent feed_stored archive archive_content
     requests replies frames feed_sent snapshot_chunk
     rest_parts rest_request
-    spiffe_name certificate certificate_request joining_files
+    spiffe_name certificate certificate_request joining_files issuer_text
     control_toml edge_toml contexts_toml import_file audit_export
 }
 

@@ -13,6 +13,7 @@ mod doors;
 mod enrolment;
 mod harness;
 mod http;
+mod issuers;
 mod levels;
 mod life;
 mod lookups;

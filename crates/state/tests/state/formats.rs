@@ -77,6 +77,7 @@ prop_compose! {
         let rollout = Position::new(types::Generation::new(small % 3), types::Revision::new(large));
         let home = (small % 4 > 0).then_some(account);
         let member = MemberRef { account: home, name: PrincipalName::new(format!("{name}@a")).unwrap() };
+        let rule = state::RuleRef { issuer: name.parse().unwrap(), name: domain.as_str().parse().unwrap() };
         let binding = || BindingName::new(name.replace('-', "_")).unwrap();
         match keyspace {
             Keyspace::Settings => TypedKey::Settings,
@@ -124,6 +125,16 @@ prop_compose! {
             Keyspace::Session => TypedKey::Session { hash },
             Keyspace::SessionOf => TypedKey::SessionOf { token, made: LogIndex::new(large) },
             Keyspace::SessionUntil => TypedKey::SessionUntil { until: types::UnixMillis::new(large), hash },
+            Keyspace::Issuer => TypedKey::Issuer { issuer: rule.issuer },
+            Keyspace::LookupRule => TypedKey::LookupRule { rule },
+            Keyspace::IssuersEdition => TypedKey::IssuersEdition,
+            Keyspace::Rule => TypedKey::Rule { rule },
+            Keyspace::RuleLogins => TypedKey::RuleLogins { rule },
+            Keyspace::Login => TypedKey::Login { token },
+            Keyspace::LoginUntil => TypedKey::LoginUntil { until: UnixMillis::new(large), token },
+            Keyspace::SpentToken => TypedKey::SpentToken { until: UnixMillis::new(large), hash },
+            Keyspace::NodeMachine => TypedKey::NodeMachine { node: NodeId::new(large) },
+            Keyspace::BarredMachine => TypedKey::BarredMachine { machine: hash },
             Keyspace::Head => TypedKey::Head,
             Keyspace::OperatorToken => TypedKey::OperatorToken { hash },
             Keyspace::OperatorTokenId => TypedKey::OperatorTokenId { token },

@@ -11,7 +11,7 @@ use crate::world::{World, account, count_session_records, hash, new_node, operat
 
 const NEW: NodeId = NodeId::new(9);
 
-fn signature(bytes: &[u8]) -> [u8; 64] {
+pub(crate) fn signature(bytes: &[u8]) -> [u8; 64] {
     std::array::from_fn(|place| bytes[place % bytes.len()])
 }
 
@@ -21,7 +21,7 @@ fn world() -> World {
     world
 }
 
-fn beginning() -> GenerationPlan {
+pub(crate) fn beginning() -> GenerationPlan {
     let envelope = TypedKey::Envelope { domain: KeyDomain::global(), epoch: KekEpoch::new(1), recipient: EnvelopeHolder::Node(NEW) };
     GenerationPlan {
         time: UnixMillis::new(5000),

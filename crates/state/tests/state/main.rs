@@ -6,6 +6,7 @@ mod expired_tokens;
 mod fixtures;
 mod formats;
 mod generations;
+mod issuers;
 mod mutations;
 mod properties;
 mod refused;

@@ -43,8 +43,9 @@ const fn using_up(fresh: Fresh, name: &'static str, message: fn(&Tenant, &str) -
     Call { name, fresh, message }
 }
 
-/// Consumers make these calls, at edges. The tests of the crate `doors` cover them.
-pub(super) const ELSEWHERE: [&str; 5] = ["Lookup.Get", "Lookup.GetMany", "Lookup.List", "Lookup.Watch", "Lookup.Stream"];
+/// These calls need no role. The tests of the crates `control` and `doors` cover them.
+pub(super) const ELSEWHERE: [&str; 7] =
+    ["Logins.Create", "Logins.Describe", "Lookup.Get", "Lookup.GetMany", "Lookup.List", "Lookup.Watch", "Lookup.Stream"];
 
 /// A name that nobody and nothing has.
 const NONE: &str = "nobody-of-that-name";
@@ -325,6 +326,23 @@ fn cluster() -> Vec<Call> {
         call("Nodes.Remove", |_, _| v1::RemoveNodeRequest { node: NONE.into(), ..Default::default() }.encode_to_vec()),
         call("Nodes.RemoveUnseen", |_, _| v1::RemoveUnseenNodesRequest { unseen_for_ms: 3_600_000, dry_run: true }.encode_to_vec()),
         call("Nodes.Exposure", |_, _| v1::ExposureRequest { node: NONE.into(), page: None }.encode_to_vec()),
+        // Refused after the check of rights, because the text holds no keys.
+        call("Issuers.Create", |_, _| {
+            let (name, preset) = (NONE.into(), "github".into());
+            v1::CreateIssuerRequest { name, preset, keys_json: "{}".into(), ..Default::default() }.encode_to_vec()
+        }),
+        call("Issuers.List", |_, _| v1::ListIssuersRequest {}.encode_to_vec()),
+        call("Issuers.Delete", |_, _| v1::DeleteIssuerRequest { name: NONE.into(), ..Default::default() }.encode_to_vec()),
+        call("Issuers.CreateRule", |_, _| {
+            let gives = Some(v1::rule::Gives::Admission(v1::AdmissionRule::default()));
+            let rule = v1::Rule { issuer: NONE.into(), name: NONE.into(), gives, ..Default::default() };
+            v1::CreateRuleRequest { rule: Some(rule), ..Default::default() }.encode_to_vec()
+        }),
+        call("Issuers.ListRules", |_, _| v1::ListRulesRequest::default().encode_to_vec()),
+        call("Issuers.DeleteRule", |_, _| {
+            v1::DeleteRuleRequest { issuer: NONE.into(), name: NONE.into(), ..Default::default() }.encode_to_vec()
+        }),
+        call("Issuers.Test", |_, _| v1::TestTokenRequest { token: NONE.into() }.encode_to_vec()),
         call("Sessions.CreateCode", |_, _| v1::CreateSignInCodeRequest {}.encode_to_vec()),
         // These two work only through the dashboard.
         call("Sessions.Start", |_, _| v1::StartSessionRequest { code: NONE.into() }.encode_to_vec()),

@@ -1,0 +1,208 @@
+//! Logins, with a provider on a loopback port that changes its keys, fails and stalls.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use axum::{
+    Router,
+    http::StatusCode,
+    routing::{get, post},
+};
+use client::{Client, ClientError};
+use oidc::{LocalIssuer, Purpose};
+use parking_lot::Mutex;
+use runtime::RealClock;
+use serde_json::{Value, json};
+use tokio::net::TcpListener;
+use wire::{ErrorKind, v1};
+
+use crate::harness::{ACCOUNT, CLUSTER, Cluster, Ground, refused, until, with_store};
+
+#[derive(Clone, Default)]
+enum Keys {
+    Served(String),
+    #[default]
+    Failing,
+    Stalled,
+}
+
+#[derive(Default)]
+struct Provider {
+    url: String,
+    keys: Mutex<Keys>,
+    fetches: AtomicUsize,
+    /// The answer to the code `good` with the verifier `mine`.
+    id_token: Mutex<String>,
+}
+
+impl Provider {
+    /// The server ends with the runtime of its test.
+    async fn start() -> Arc<Self> {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let at = |path: &str| format!("{url}/{path}");
+        let discovery = json!({"issuer": url, "jwks_uri": at("keys"), "authorization_endpoint": at("ask"), "token_endpoint": at("token")});
+        let provider = Arc::new(Self { url, ..Self::default() });
+        let (for_keys, for_codes) = (provider.clone(), provider.clone());
+        let routes = Router::new()
+            .route("/.well-known/openid-configuration", get(move || async move { discovery.to_string() }))
+            .route("/keys", get(move || for_keys.answer_keys()))
+            .route("/token", post(move |form: String| async move { for_codes.answer_code(&form) }));
+        tokio::spawn(async move { axum::serve(listener, routes).await });
+        provider
+    }
+
+    async fn answer_keys(self: Arc<Self>) -> Result<String, StatusCode> {
+        let keys = self.keys.lock().clone();
+        self.fetches.fetch_add(1, Ordering::SeqCst);
+        match keys {
+            Keys::Served(keys) => Ok(keys),
+            Keys::Failing => Err(StatusCode::SERVICE_UNAVAILABLE),
+            Keys::Stalled => std::future::pending().await,
+        }
+    }
+
+    fn answer_code(&self, form: &str) -> String {
+        let is_right = form.contains("&code=good&code_verifier=mine&");
+        let answer = if is_right { json!({"id_token": self.id_token.lock().clone()}) } else { json!({"error": "invalid_grant"}) };
+        answer.to_string()
+    }
+
+    fn change_key(&self, id: &str) -> LocalIssuer {
+        let signer = LocalIssuer::es256(id).unwrap();
+        *self.keys.lock() = Keys::Served(signer.keys_json());
+        signer
+    }
+
+    fn count_fetches(&self) -> usize {
+        self.fetches.load(Ordering::SeqCst)
+    }
+
+    fn sign(&self, signer: &LocalIssuer, mut claims: Value) -> String {
+        (claims["iss"], claims["exp"]) = (json!(self.url), json!(RealClock::wall_millis() / 1000 + 3600));
+        signer.sign(&claims).unwrap()
+    }
+
+    fn sign_job(&self, signer: &LocalIssuer, repository_id: &str) -> String {
+        let claims = json!({
+            "sub": "job", "aud": Purpose::Login.audience(CLUSTER), "repository": "acme/shop", "repository_id": repository_id,
+            "ref": "refs/heads/main", "run_id": "7",
+        });
+        self.sign(signer, claims)
+    }
+
+    /// Adds this provider as the issuer `idp`, with a rule that gives a member if the claim is `42`.
+    async fn register(&self, operator: &Client, issuer: v1::CreateIssuerRequest, claim: &str) {
+        with_store(operator).await;
+        let member = Some(v1::MemberRef { account: ACCOUNT.into(), name: "ci".into() });
+        let roles = vec![v1::TokenGrant { role: "admin".into(), ..Default::default() }];
+        operator.create_member(v1::CreateMemberRequest { member: member.clone(), roles, ..Default::default() }).await.unwrap();
+        operator.create_issuer(v1::CreateIssuerRequest { name: "idp".into(), url: self.url.clone(), ..issuer }).await.unwrap();
+        let gives = Some(v1::rule::Gives::Login(v1::LoginRule { member, ..Default::default() }));
+        let claims = vec![v1::Claim { name: claim.into(), value: "42".into() }];
+        let rule = Some(v1::Rule { issuer: "idp".into(), name: "main".into(), claims, gives, ..Default::default() });
+        operator.create_rule(v1::CreateRuleRequest { rule, ..Default::default() }).await.unwrap();
+    }
+}
+
+fn like_github() -> v1::CreateIssuerRequest {
+    v1::CreateIssuerRequest { preset: "github".into(), ..Default::default() }
+}
+
+async fn log_in(client: &Client, token: String) -> Result<v1::LoginReply, ClientError> {
+    client.login(v1::LoginRequest { token, ..Default::default() }).await
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pipeline_logs_in_is_audited_and_follows_a_new_key_at_once() {
+    let (ground, provider) = (Ground::new(), Provider::start().await);
+    let (node, old) = (ground.start().await, provider.change_key("old"));
+    let (operator, stranger) = (node.operator(), node.client("nobody"));
+    provider.register(&operator, like_github(), "repository_id").await;
+
+    let login = log_in(&stranger, provider.sign_job(&old, "42")).await.unwrap();
+    assert_eq!(node.client(&login.token).who_am_i(v1::WhoAmIRequest {}).await.unwrap().name, "ci/acme/shop@refs/heads/main#7");
+    let filter = Some(v1::AuditFilter { actions: vec!["login".into()], ..Default::default() });
+    let entry = operator.list_audit(v1::ListAuditRequest { filter, ..Default::default() }).await.unwrap().entries.remove(0);
+    assert_eq!(login.expires_ms - entry.time_ms, 15 * 60 * 1000);
+    assert_eq!(entry.target.unwrap().claims, ["ref=refs/heads/main", "repository=acme/shop", "run_id=7", "sub=job"]);
+
+    let foreign = provider.sign_job(&old, "9");
+    let told = refused(log_in(&stranger, foreign.clone()).await, ErrorKind::Unauthenticated);
+    assert!(!told.contains("repository_id"), "{told}");
+    let tested = operator.test_token(v1::TestTokenRequest { token: foreign }).await.unwrap();
+    assert_eq!(tested.rules[0].mismatch, r#"repository_id is "9", and the rule wants "42""#);
+
+    let new = provider.change_key("new");
+    log_in(&stranger, provider.sign_job(&new, "42")).await.unwrap();
+    refused(log_in(&stranger, provider.sign_job(&old, "42")).await, ErrorKind::Unauthenticated);
+    assert_eq!(provider.count_fetches(), 2, "a second unknown key within a minute fetches nothing");
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn provider_that_is_down_or_slow_leaves_its_last_keys_in_force() {
+    let (ground, provider) = (Ground::new(), Provider::start().await);
+    let (node, known) = (ground.start().await, provider.change_key("known"));
+    let (operator, stranger) = (node.operator(), node.client("nobody"));
+    provider.register(&operator, like_github(), "repository_id").await;
+
+    *provider.keys.lock() = Keys::Failing;
+    let again = v1::CreateIssuerRequest { name: "idp".into(), url: provider.url.clone(), replace: true, ..like_github() };
+    assert!(refused(operator.create_issuer(again).await, ErrorKind::Precondition).contains("503"));
+
+    *provider.keys.lock() = Keys::Stalled;
+    let with_unknown_key = log_in(&stranger, provider.sign_job(&LocalIssuer::es256("unknown").unwrap(), "42"));
+    let meanwhile = async {
+        until("the fetch has begun", async || (provider.count_fetches() == 3).then_some(())).await;
+        log_in(&stranger, provider.sign_job(&known, "42")).await
+    };
+    let (refusal, login) = tokio::join!(with_unknown_key, meanwhile);
+    refused(refusal, ErrorKind::Unauthenticated);
+    login.unwrap();
+    log_in(&stranger, provider.sign_job(&known, "42")).await.unwrap();
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_follows_the_keys_without_being_asked() {
+    let (cluster, provider) = (Cluster::new(1).await, Provider::start().await);
+    let node = cluster.start(1).await;
+    node.ready().await;
+    let operator = node.operator();
+    provider.change_key("old");
+    provider.register(&operator, like_github(), "repository_id").await;
+    provider.change_key("new");
+    cluster.let_pass(1, Duration::from_secs(60));
+    let has_new_key = async || (operator.list_issuers(v1::ListIssuersRequest {}).await.ok()?.issuers[0].key_ids == ["new"]).then_some(());
+    until("the new key is stored", has_new_key).await;
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sign_in_ends_only_for_whoever_began_it() {
+    let (ground, provider) = (Ground::new(), Provider::start().await);
+    let (node, signer) = (ground.start().await, provider.change_key("one"));
+    let stranger = node.client("nobody");
+    provider.register(&node.operator(), v1::CreateIssuerRequest { client_id: "app".into(), ..Default::default() }, "groups").await;
+    let id_token = provider.sign(&signer, json!({"sub": "ana", "aud": "app", "groups": ["7", "42"], "nonce": "mine"}));
+    provider.id_token.lock().clone_from(&id_token);
+    let end = |verifier: &str, nonce: &str| v1::LoginRequest {
+        issuer: "idp".into(),
+        code: "good".into(),
+        code_verifier: verifier.into(),
+        redirect_uri: "http://127.0.0.1/callback".into(),
+        nonce: nonce.into(),
+        ..Default::default()
+    };
+    refused(stranger.login(end("other", "mine")).await, ErrorKind::Unauthenticated);
+    refused(stranger.login(end("mine", "other")).await, ErrorKind::Unauthenticated);
+    refused(log_in(&stranger, id_token).await, ErrorKind::Unauthenticated);
+    assert_eq!(stranger.login(end("mine", "mine")).await.unwrap().name, "ci/ana");
+    node.stop().await;
+}

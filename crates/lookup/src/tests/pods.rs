@@ -1,0 +1,100 @@
+use std::time::Duration;
+
+use oidc::{LocalIssuer, Purpose};
+use serde_json::json;
+use state::{
+    RuleRef, TypedKey,
+    record::{IssuerKeys, IssuerRecord, IssuerSettings, IssuersEdition, Preset, RuleRecord, RuleResult},
+};
+use types::LogIndex;
+use wire::ErrorKind;
+
+use crate::{Authenticator, ProvenPeer, world::*};
+
+const URL: &str = "https://kubernetes.example";
+
+fn name_rule(name: &str) -> TypedKey {
+    TypedKey::LookupRule { rule: RuleRef { issuer: "cluster".parse().unwrap(), name: name.parse().unwrap() } }
+}
+
+fn sign(signer: &LocalIssuer, subject: &str, purpose: Purpose) -> String {
+    let seconds = START.get() / 1000;
+    signer.sign(&json!({"iss": URL, "sub": subject, "aud": [purpose.audience(CLUSTER)], "iat": seconds, "exp": seconds + 600})).unwrap()
+}
+
+impl World {
+    /// Trusts a new key in place of the former one.
+    fn trust_new_key(&mut self, edition: u64) -> LocalIssuer {
+        let signer = LocalIssuer::es256(&edition.to_string()).unwrap();
+        let settings = IssuerSettings {
+            url: URL.into(),
+            preset: Preset::Kubernetes,
+            fetches_keys: false,
+            ca_pem: None,
+            client_id: None,
+            scopes: vec![],
+        };
+        let published = IssuerKeys { keys: oidc::read_keys(signer.keys_json().as_bytes()).unwrap(), endpoints: None };
+        self.put(TypedKey::Issuer { issuer: "cluster".parse().unwrap() }, IssuerRecord { settings, published, modified: START }.encode());
+        self.publish_edition(edition);
+        signer
+    }
+
+    fn give_to_web_pods(&mut self, rule: &str, given: &str) {
+        let (claims, result) = ([("/sub".to_owned(), "web".to_owned())].into(), RuleResult::Consumer(consumer(given)));
+        self.put(name_rule(rule), RuleRecord { claims, result, made: LogIndex::new(1), created: START }.encode());
+    }
+
+    fn publish_edition(&mut self, edition: u64) {
+        self.put(TypedKey::IssuersEdition, IssuersEdition { index: LogIndex::new(edition), time: START }.encode());
+        self.publish();
+    }
+
+    /// Looks up three times: the first checks the token, the second is prepared, and the third repeats that.
+    fn read_as_pod(&self, token: &str, named: Option<&str>) -> Result<(), ErrorKind> {
+        let caller = Authenticator::default().verify_caller(&ProvenPeer::default(), Some(token), named.map(target)).unwrap();
+        let outcomes = [(); 3].map(|()| self.lookup.get(&caller, &wanted("API_KEY"), unbounded()).map(drop).map_err(|error| error.kind()));
+        assert_eq!(outcomes, [outcomes[0]; 3]);
+        assert_eq!(self.lookup.allow_again(&caller, (&wanted("API_KEY")).into()).is_some(), outcomes[0].is_ok());
+        outcomes[0]
+    }
+}
+
+#[test]
+fn pod_reads_until_its_rule_or_key_is_gone_or_its_token_expires() {
+    let mut world = World::new();
+    world.give_to_web_pods("web", "worker/web");
+    let token = sign(&world.trust_new_key(1), "web", Purpose::Lookup);
+    assert_eq!(world.read_as_pod(&token, None), Ok(()));
+
+    world.remove(name_rule("web"));
+    world.publish_edition(2);
+    assert_eq!(world.read_as_pod(&token, None), Err(ErrorKind::Revoked));
+    world.give_to_web_pods("web", "worker/web");
+    world.publish_edition(3);
+    assert_eq!(world.read_as_pod(&token, None), Ok(()));
+
+    let renewed = sign(&world.trust_new_key(4), "web", Purpose::Lookup);
+    assert_eq!(world.read_as_pod(&token, None), Err(ErrorKind::Revoked));
+    assert_eq!(world.read_as_pod(&renewed, None), Ok(()));
+    world.clock.advance(Duration::from_secs(600));
+    assert_eq!(world.read_as_pod(&renewed, None), Err(ErrorKind::Revoked));
+}
+
+#[test]
+fn pod_gets_only_what_its_own_signed_claims_match() {
+    let mut world = World::new();
+    world.consumer("worker/other");
+    world.give_to_web_pods("first", "worker/other");
+    world.give_to_web_pods("second", "worker/web");
+    let signer = world.trust_new_key(1);
+    let (web, shop) = (sign(&signer, "web", Purpose::Lookup), sign(&signer, "shop", Purpose::Lookup));
+    assert_eq!(world.read_as_pod(&web, Some("worker/web")), Ok(()));
+    assert_eq!(world.read_as_pod(&web, None), Err(ErrorKind::NotBound));
+    assert_eq!(world.read_as_pod(&web, Some("worker/third")), Err(ErrorKind::Denied));
+    assert_eq!(world.read_as_pod(&shop, Some("worker/web")), Err(ErrorKind::Revoked));
+    assert_eq!(world.read_as_pod(&sign(&signer, "web", Purpose::Admission), Some("worker/web")), Err(ErrorKind::Unauthenticated));
+    // This one is found under the same hash as the known token.
+    let mixed = format!("{}.{}", shop.rsplit_once('.').unwrap().0, web.rsplit_once('.').unwrap().1);
+    assert_eq!(world.read_as_pod(&mixed, Some("worker/web")), Err(ErrorKind::Unauthenticated));
+}

@@ -1,0 +1,221 @@
+//! Rules, and the life of the logins and admissions that they give.
+
+use state::{
+    Admission, AuditEntry, Command, CommandBody, EnrolNode, FEATURE_LEVEL_MAX, Grant, GrantScope, Keyspace, MemberRef, NewLogin,
+    Permission, Principal, Role, RuleMatch, RuleRef, State, TokenHolder, begin_generation,
+    limits::{LOGINS_MAX, LOGINS_SWEPT_MAX},
+    record::{IssuerKeys, IssuerSettings, LoginTerms, NodeRole, Preset, RuleResult},
+};
+use types::{ConsumerRef, KeyDomain, LogIndex, NodeId, UnixMillis};
+
+use crate::{
+    generations::{beginning, signature},
+    world::{World, account, hash, init, new_node, operator, token},
+};
+
+const LEADER: Principal = Principal::Node { node: NodeId::new(1) };
+const LIFETIME_MS: u64 = 900_000;
+
+fn member() -> MemberRef {
+    MemberRef { account: None, name: "ci".parse().unwrap() }
+}
+
+fn shop() -> ConsumerRef {
+    ConsumerRef::parse(account("acme"), "container/shop").unwrap()
+}
+
+fn name_rule(preset: Preset) -> RuleRef {
+    RuleRef { issuer: preset.name().parse().unwrap(), name: "main".parse().unwrap() }
+}
+
+fn give_logins(logins_max: u32, logins_per_minute: u32) -> RuleResult {
+    RuleResult::Login(LoginTerms { member: member(), lifetime_ms: LIFETIME_MS, logins_max, logins_per_minute })
+}
+
+fn match_rule(state: &State, preset: Preset) -> RuleMatch {
+    let rule = name_rule(preset);
+    RuleMatch { made: state.rule(&rule).unwrap().unwrap().made, rule, claims: [("/run_id".to_owned(), "7".to_owned())].into() }
+}
+
+fn make_login(state: &State, name: &str) -> CommandBody {
+    let matched = match_rule(state, Preset::Github);
+    CommandBody::LogIn(Box::new(NewLogin { matched, member: member(), token: token(name), hash: hash(name), name: name.parse().unwrap() }))
+}
+
+impl World {
+    /// Has an issuer of each preset, a consumer, and a member who may do everything.
+    fn with_issuers() -> Self {
+        let (mut world, mut init) = (Self::empty(), init());
+        init.settings.feature_level = FEATURE_LEVEL_MAX;
+        world.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
+        world.root(CommandBody::CreateAccount { account: account("acme"), name: "acme".parse().unwrap() }).result.unwrap();
+        world.root(CommandBody::CreateConsumer { consumer: shop() }).result.unwrap();
+        let grants = vec![Grant { role: Role::SuperAdministrator, scope: GrantScope::Cluster }];
+        world.root(CommandBody::CreateMember { member: member(), grants }).result.unwrap();
+        for preset in Preset::ALL {
+            let url = format!("https://{}.example", preset.name());
+            let settings = Box::new(IssuerSettings { url, preset, fetches_keys: false, ca_pem: None, client_id: None, scopes: Vec::new() });
+            let published = IssuerKeys { keys: Vec::new(), endpoints: None };
+            world.root(CommandBody::PutIssuer { issuer: name_rule(preset).issuer, settings, published, replace: false }).result.unwrap();
+        }
+        world
+    }
+
+    /// Returns the name of the reason, or `done`.
+    fn attempt(&mut self, principal: Principal, body: CommandBody) -> String {
+        let applied = self.apply(principal, None, body);
+        if let Some(entry) = applied.audit {
+            assert_eq!(AuditEntry::decode(&entry.encode()), Ok(entry));
+        }
+        applied.result.map_or_else(|refusal| refusal.reason().unwrap().0, |_| "done".to_owned())
+    }
+
+    fn add_rule(&mut self, preset: Preset, claim: &str, result: RuleResult) -> String {
+        let claims = [(claim.to_owned(), "42".to_owned())].into();
+        self.attempt(operator("root"), CommandBody::CreateRule { rule: name_rule(preset), claims, result })
+    }
+
+    fn log_in(&mut self, name: &str) -> String {
+        let login = make_login(&self.state, name);
+        self.attempt(LEADER, login)
+    }
+
+    fn knows_login(&self, name: &str) -> bool {
+        self.state.operator(hash(name)).unwrap().is_some()
+    }
+}
+
+#[test]
+fn rule_on_names_or_addresses_alone_is_refused() {
+    let mut world = World::with_issuers();
+    for (preset, claim) in [
+        (Preset::Github, "/ref"),
+        (Preset::Github, "/sub"),
+        (Preset::Github, "/repository"),
+        (Preset::Gitlab, "/project_path"),
+        (Preset::Kubernetes, "/kubernetes.io/namespace"),
+        (Preset::Generic, "/aud"),
+        (Preset::Generic, "/email"),
+    ] {
+        assert_eq!(world.add_rule(preset, claim, give_logins(1, 1)), "rule_too_wide", "{claim}");
+    }
+}
+
+#[test]
+fn edges_hold_only_rules_for_lookups_and_those_end_with_their_consumer() {
+    let mut world = World::with_issuers();
+    let count = |world: &World| world.follower.records().filter(|(key, _)| key.keyspace() == Some(Keyspace::LookupRule)).count();
+    assert_eq!(world.add_rule(Preset::Github, "/repository_id", give_logins(1, 1)), "done");
+    assert_eq!(world.add_rule(Preset::Kubernetes, "/sub", RuleResult::Consumer(shop())), "done");
+    assert_eq!(count(&world), 1);
+    let edition = world.follower.issuers_edition().unwrap();
+    world.root(CommandBody::DeleteConsumer { consumer: shop() }).result.unwrap();
+    assert_eq!((count(&world), world.state.rule(&name_rule(Preset::Kubernetes))), (0, Ok(None)));
+    assert_ne!(world.follower.issuers_edition().unwrap(), edition);
+}
+
+#[test]
+fn logins_keep_to_the_rate_and_the_cap_of_their_rule() {
+    let mut world = World::with_issuers();
+    world.add_rule(Preset::Github, "/repository_id", give_logins(3, 2));
+    assert_eq!(["a", "b", "c"].map(|name| world.log_in(name)), ["done", "done", "logins_too_fast"]);
+    world.clock += 60_000;
+    assert_eq!(["c", "d"].map(|name| world.log_in(name)), ["done", "too_many_logins"]);
+    world.root(CommandBody::RevokeOperatorToken { token: token("a") }).result.unwrap();
+    assert_eq!(world.log_in("d"), "done");
+    assert_eq!(world.state.totals().unwrap().operator_tokens, 1);
+}
+
+#[test]
+fn login_makes_no_token_that_outlives_it_and_replaces_no_administrator() {
+    let mut world = World::with_issuers();
+    world.add_rule(Preset::Github, "/repository_id", give_logins(1, 1));
+    world.log_in("job");
+    let end = UnixMillis::new(world.clock + LIFETIME_MS);
+    let (token_id, hash) = (token("new"), hash("new"));
+    let for_shop = |expires| CommandBody::CreateConsumerToken { consumer: shop(), token: token_id, hash, expires };
+    let holder = TokenHolder::Member(member());
+    let roll = |name| CommandBody::RollOperatorToken { replaces: token(name), token: token_id, hash, expires: None, old_until: None };
+    for (body, outcome) in [
+        (for_shop(None), "token_outlives_login"),
+        (for_shop(Some(UnixMillis::new(end.get() + 1))), "token_outlives_login"),
+        (for_shop(Some(end)), "done"),
+        (
+            CommandBody::CreateToken { token: token_id, hash, holder, permission: Permission::Edit, reach: Vec::new(), expires: Some(end) },
+            "login_makes_no_token",
+        ),
+        (roll("root"), "login_makes_no_token"),
+        (CommandBody::RevokeOperatorToken { token: token("root") }, "last_administrator_token"),
+    ] {
+        assert_eq!(world.attempt(operator("job"), body), outcome);
+    }
+    assert_eq!(world.attempt(operator("root"), roll("job")), "login_cannot_be_rolled");
+}
+
+#[test]
+fn login_ends_with_its_rule_its_member_or_a_restore() {
+    let mut world = World::with_issuers();
+    world.add_rule(Preset::Github, "/repository_id", give_logins(1, 1));
+    world.log_in("old");
+    let late = make_login(&world.state, "late");
+    world.root(CommandBody::DeleteRule { rule: name_rule(Preset::Github) }).result.unwrap();
+    world.add_rule(Preset::Github, "/repository_id", give_logins(1, 1));
+    assert_eq!([world.attempt(LEADER, late), world.log_in("new")], ["no_rule", "done"]);
+    assert_eq!((world.knows_login("old"), world.knows_login("new")), (false, true));
+
+    let restored = begin_generation(&world.state, &beginning(), signature).unwrap().state;
+    assert_eq!(restored.operator(hash("new")), Ok(None));
+    assert!(restored.rule(&name_rule(Preset::Github)).unwrap().is_some());
+    world.root(CommandBody::DeleteMember { member: member() }).result.unwrap();
+    assert!(!world.knows_login("new"));
+}
+
+#[test]
+fn expired_logins_leave_nothing_behind() {
+    let logins: usize = std::env::var("CINNABAR_DRILL_LOGINS").map_or(300, |logins| logins.parse().unwrap());
+    let mut world = World::with_issuers();
+    world.add_rule(Preset::Github, "/repository_id", give_logins(LOGINS_MAX, LOGINS_MAX));
+    let list_records = |state: &State| -> Vec<_> {
+        state.records().filter(|(key, _)| !matches!(key.keyspace(), Some(Keyspace::Head | Keyspace::AuditHead))).collect()
+    };
+    let (mut state, tick) = (world.state.clone(), world.command(LEADER, None, CommandBody::Tick));
+    let apply = |state: &mut State, ms: u64, body| {
+        let (index, stamp) = (LogIndex::new(state.applied_index().get() + 1), UnixMillis::new(world.clock + ms));
+        state.apply(index, &Command { stamp, body, ..tick.clone() }).unwrap().result.unwrap();
+    };
+    for number in 0..logins {
+        let login = make_login(&state, &format!("job{number}"));
+        apply(&mut state, 0, login);
+    }
+    for _ in 0..logins.div_ceil(LOGINS_SWEPT_MAX) {
+        apply(&mut state, LIFETIME_MS, CommandBody::Tick);
+    }
+    assert_eq!(list_records(&state), list_records(&world.state));
+    assert_eq!(state.audit_head().unwrap().sequence, world.state.audit_head().unwrap().sequence + logins as u64);
+}
+
+#[test]
+fn pod_token_admits_one_edge_and_a_revoked_machine_none() {
+    let mut world = World::with_issuers();
+    world.add_rule(Preset::Kubernetes, "/sub", RuleResult::Edge([KeyDomain::global()].into()));
+    let (matched, expires) = (match_rule(&world.state, Preset::Kubernetes), UnixMillis::new(world.clock + 600_000));
+    let admit = |world: &mut World, node: u64, machine: &str, jti: &str| {
+        let node = new_node(node, "worker-1", NodeRole::Edge);
+        let enrol = Box::new(EnrolNode { token: hash(jti), node, envelopes: Vec::new(), authority: None, signer_set: None });
+        let admission = Box::new(Admission { matched: matched.clone(), machine: hash(machine), expires });
+        world.attempt(LEADER, CommandBody::AdmitEdge { admission, enrol })
+    };
+    assert_eq!(admit(&mut world, 3, "uid-a", "one"), "done");
+    assert_eq!(admit(&mut world, 3, "uid-a", "one"), "done", "the edge has missed its answer");
+    assert_eq!(admit(&mut world, 4, "uid-a", "one"), "pod_token_spent");
+    world.root(CommandBody::RemoveNode { node: NodeId::new(3) }).result.unwrap();
+    assert_eq!(admit(&mut world, 4, "uid-a", "two"), "done");
+    world.root(CommandBody::RevokeNode { node: NodeId::new(4), epochs: Vec::new(), signer_set: None }).result.unwrap();
+    assert_eq!(admit(&mut world, 5, "uid-a", "three"), "machine_revoked");
+    assert_eq!(admit(&mut world, 5, "uid-b", "three"), "done");
+
+    world.clock = expires.get();
+    world.apply(LEADER, None, CommandBody::Tick).result.unwrap();
+    assert!(world.state.records().all(|(key, _)| key.keyspace() != Some(Keyspace::SpentToken)));
+    assert_eq!(admit(&mut world, 6, "uid-c", "one"), "pod_token_spent");
+}

@@ -1,0 +1,41 @@
+//! Feeds the readers of what issuers and strangers send: signed tokens, sets of keys, and a provider's other documents.
+
+use oidc::{Discovery, SignedToken, TokenError};
+use state::record::{IssuerKeys, IssuerRecord, IssuerSettings, Preset};
+use types::UnixMillis;
+
+use super::{Seen, Target};
+
+pub(super) const TARGETS: &[Target] = &[Target::new("issuer_text", &["oidc/src/token.rs", "oidc/src/keys.rs"], seeds, read)
+    .with_words(&[".", "=", "\"", "null", "[", "http://", "\"d\":1,", "RSA"])
+    .up_to(2048, 1 << 20)];
+
+const URL: &str = "https://a.example";
+/// This key is no point of the curve, so it verifies nothing.
+const KEYS: &str = r#"{"keys":[{"kty":"EC","crv":"P-256","kid":"one",
+    "x":"AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA","y":"AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"}]}"#;
+/// This token names that key and the issuer.
+const TOKEN: &str = "eyJhbGciOiJFUzI1NiIsImtpZCI6Im9uZSJ9.eyJpc3MiOiJodHRwczovL2EuZXhhbXBsZSJ9.c2ln";
+
+fn seeds() -> Vec<Vec<u8>> {
+    let discovery = format!(r#"{{"issuer":"{URL}","jwks_uri":"{URL}/keys"}}"#);
+    [TOKEN, KEYS, discovery.as_str(), r#"{"id_token":"a"}"#].map(|text| text.as_bytes().to_vec()).into()
+}
+
+fn read(bytes: &[u8]) -> Seen {
+    if bytes.starts_with(b"{") {
+        let keys = oidc::read_keys(bytes).map(|_| "keys");
+        let discovery = Discovery::read(URL, bytes).map(|read| if read.sign_in_endpoints().is_ok() { "for people" } else { "discovery" });
+        let read = oidc::read_id_token(bytes).map(|_| "answer").or(discovery).or(keys);
+        return read.map_or_else(|error| Seen::Refused(error.to_string()), |what| Seen::Read(what.to_owned()));
+    }
+    let settings =
+        IssuerSettings { url: URL.into(), preset: Preset::Generic, fetches_keys: false, ca_pem: None, client_id: None, scopes: Vec::new() };
+    let published = IssuerKeys { keys: oidc::read_keys(KEYS.as_bytes()).expect("a set of keys"), endpoints: None };
+    let issuer = ("a".parse().expect("a name"), IssuerRecord { settings, published, modified: UnixMillis::new(0) });
+    match SignedToken::verify(&String::from_utf8_lossy(bytes), &[issuer]).err().expect("no token has a valid signature") {
+        TokenError::Signature => Seen::Read("token".to_owned()),
+        TokenError::UnknownIssuer { .. } => Seen::Refused("another issuer".to_owned()),
+        error => Seen::Refused(error.to_string()),
+    }
+}
