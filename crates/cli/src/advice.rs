@@ -67,9 +67,8 @@ fn choose_advice(error: &ClientError) -> &'static str {
             "The name comes from `-a`, CINNABAR_ACCOUNT, the context, or ROLE@ACCOUNT/STORE. `cinnabar account list` shows what there is, and `cinnabar account create NAME` creates one."
         }
         ErrorKind::AlreadyExists if error.call == "secrets.create" => "`cinnabar secret set` gives an existing secret a new value.",
-        ErrorKind::Unauthenticated | ErrorKind::Denied if error.call == "logins.create" => {
-            "An administrator can compare a token with the rules: `cinnabar issuer test`, `cinnabar issuer rule list`."
-        }
+        // The message says why the identity was refused. The context's token played no part.
+        ErrorKind::Unauthenticated if error.call == "logins.create" => "",
         ErrorKind::Unauthenticated if !is_lookup => {
             "`cinnabar login` stores a new token in the context, with --oidc one from your provider, and `cinnabar context list` shows which context this is."
         }

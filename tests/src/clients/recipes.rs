@@ -161,7 +161,7 @@ impl<'a> Pipeline<'a> {
         let signer = self.trust(&text, "gitlab").await;
         let claims = json!({
             "sub": "project_path:acme/shop:ref_type:branch:ref:main", "project_path": "acme/shop", "project_id": "7",
-            "ref_path": "refs/heads/main", "pipeline_id": "4712",
+            "ref_path": "refs/heads/main", "ref": "main", "job_id": "4712",
         });
         let (ca, vars) = (home.with_extension("ca"), home.with_extension("vars"));
         let shown = |path: &Path| path.display().to_string();

@@ -15,5 +15,5 @@ async fn recipes_for_ci_systems_write_secrets_and_write_them_again() {
     pipeline.github(&fleet.folder().join("github"), &["1", "2"]).await;
     pipeline.gitlab(&fleet.folder().join("gitlab"), &["3"]).await;
     let log = fleet.cli.ok(&["--format", "json", "audit", "list"]).await.stdout;
-    assert!(log.contains("acme/shop@refs/heads/main#4712"), "the audit log names repository, ref and run: {log}");
+    assert!(log.contains("acme/shop@main#4712"), "the audit log names repository, ref and run: {log}");
 }

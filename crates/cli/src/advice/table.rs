@@ -14,6 +14,12 @@ const ADVICE: &[(&[&str], &str)] = &[
     (&[reason::RECOVERY_TOKEN_TOO_LONG], "`cinnabar token create` makes a permanent token."),
     (&[reason::ACCOUNT_AMBIGUOUS], "Add `-a ACCOUNT` to the command."),
 
+    // Issuers and logins.
+    (&["no_issuer"], "`cinnabar issuer list` shows the issuers."),
+    (&["issuer_exists"], "Add --replace to change its keys and settings. Its rules stay."),
+    (&["no_rule", "rule_exists"], "`cinnabar issuer rule list` shows the rules."),
+    (&["too_many_logins", "logins_too_fast"], "An administrator can create the rule again, with a higher --logins-max or --logins-per-minute."),
+
     // Stores, secrets and bindings.
     (&["store_not_empty", "store_in_use", "secret_in_use", "nodes_lack_certificate"], "Add --force to do it all the same."),
     (&["deleted_store_name_taken"], "Add `--name NAME` to the command."),

@@ -47,7 +47,7 @@ pub(super) async fn fetch_token(audience: &str, timeout: Duration) -> Result<Opt
 
 /// The server chooses the audience. It must not get a token that a cloud would accept from this job.
 fn check_audience(audience: &str) -> Result<(), Failure> {
-    let cluster = audience.strip_prefix("cinnabar:").and_then(|rest| rest.strip_suffix(":login"));
+    let cluster = audience.strip_prefix(types::prefixes::AUDIENCE).and_then(|rest| rest.strip_suffix(":login"));
     match cluster.map(str::parse::<types::ClusterId>) {
         Some(Ok(_)) => Ok(()),
         _ => Err(Failure::failed("the control node asks for a token that is not meant for a login to Cinnabar, so it gets none")),
