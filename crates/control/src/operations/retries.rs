@@ -208,6 +208,10 @@ fn effect_holds(state: &State, evidence: &Evidence, record: &RequestRecord) -> R
         ) => Ok(*gone),
         (ReplyBody::PointersMoved { current, previous, .. }, Evidence::Versions(now)) => Ok(*now == Some((*current, *previous))),
         (ReplyBody::ValueSet { version }, Evidence::Versions(now)) => Ok(now.is_some_and(|(current, _)| current == *version)),
+        (ReplyBody::RolloutStarted { values, .. }, Evidence::Versions(Some((current, _)))) => {
+            let Some((secret, version)) = values.first() else { return Ok(false) };
+            Ok(current == version || state.staged(*secret).map_err(damaged)?.is_some_and(|staged| staged.version == *version))
+        }
         (ReplyBody::SecretUndeleted { .. }, Evidence::Versions(now)) => Ok(now.is_some()),
         _ => Ok(false),
     }

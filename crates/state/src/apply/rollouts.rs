@@ -16,7 +16,7 @@
 
 use std::collections::BTreeSet;
 
-use types::{AccountId, NodeId, Position, SecretId, StoreId, Version};
+use types::{AccountId, NodeId, SecretId, StoreId, Version};
 
 use super::{
     Halt, Verdict, View, refuse,
