@@ -12,7 +12,7 @@
 //! has missed an epoch that is destroyed by now, it gets a snapshot instead of the changes.
 
 use state::{
-    CommandBody, KekStep, NewEpoch, State,
+    CommandBody, KekStep, NewEpoch, RecordError, State,
     limits::DEPARTURES_SHARED_FOR,
     record::{KekEpochRecord, KekRotationRecord, KekState},
 };
@@ -120,7 +120,21 @@ fn request_if_due(core: &Core, state: &State, epochs: &[KekEpochRecord]) -> Resu
 
 /// Lists the times at which the leader will replace the active KEKs. The list is empty if it does not do that.
 pub(crate) fn list_due_times(state: &State, epochs: &[KekEpochRecord]) -> Result<Vec<(KeyDomain, UnixMillis)>, PublicError> {
-    let Some(every) = state.key_settings().map_err(damaged)?.kek_every_ms else { return Ok(Vec::new()) };
-    let active = epochs.iter().filter(|epoch| epoch.state == KekState::Active);
-    Ok(active.map(|epoch| (epoch.domain.clone(), UnixMillis::new(epoch.created.get().saturating_add(every)))).collect())
+    let settings = state.key_settings().map_err(damaged)?;
+    let Some(every) = settings.kek_every_ms else { return Ok(Vec::new()) };
+    // Departures and revocations bring new epochs without a reseal. They must not put off the rotation that brings one.
+    let resealed = if settings.reseal_after_rotation { find_last_reseal(state).map_err(damaged)? } else { None };
+    let find_due = |epoch: &KekEpochRecord| {
+        let since = resealed.map_or(epoch.created, |resealed| resealed.min(epoch.created));
+        (epoch.domain.clone(), UnixMillis::new(since.get().saturating_add(every)))
+    };
+    Ok(epochs.iter().filter(|epoch| epoch.state == KekState::Active).map(find_due).collect())
+}
+
+/// Returns when the last reseal of all values began. If there was none, the founding counts: the registry keeps the first control node.
+fn find_last_reseal(state: &State) -> Result<Option<UnixMillis>, RecordError> {
+    match state.reseals()?.first() {
+        Some((None, job)) => Ok(Some(job.began)),
+        _ => Ok(state.nodes(None, 1)?.items.first().map(|(_, first)| first.created)),
+    }
 }

@@ -68,7 +68,6 @@ async fn departures_share_one_epoch_that_the_leader_makes_within_an_hour_even_af
     register_edges(&cluster, last).await;
     let node = cluster.start(1).await;
     node.ready().await;
-    // This client tries again, because a status of the large fleet keeps a debug build busy for seconds.
     let client = cluster.client(&[1]);
     with_store(&client).await;
     client.create_secrets(create(vec![item("BEFORE", "one")])).await.unwrap();
@@ -113,6 +112,31 @@ async fn departures_share_one_epoch_that_the_leader_makes_within_an_hour_even_af
     let has_envelope = |node| state.envelope(&domain, KekEpoch::new(2), EnvelopeHolder::Node(NodeId::new(node))).unwrap().is_some();
     assert_eq!(state.active_kek_epoch(&domain).unwrap().unwrap().n, KekEpoch::new(2));
     assert_eq!((1..=last).filter(|node| !has_envelope(*node)).collect::<Vec<_>>(), [2, 3]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn epoch_of_a_departure_does_not_put_off_the_scheduled_reseal() {
+    let cluster = Cluster::new(1).await;
+    register_edges(&cluster, 3).await;
+    let node = cluster.start(1).await;
+    node.ready().await;
+    let client = node.operator();
+    let (kek_every_ms, reseal_after_rotation) = (Some(24 * 60 * 60_000), Some(true));
+    client.change_key_settings(v1::ChangeKeySettingsRequest { kek_every_ms, reseal_after_rotation, ..Default::default() }).await.unwrap();
+    let read_rotation = async || client.key_status(v1::KeyStatusRequest::default()).await.unwrap().rotation.unwrap();
+    until("edge-2 has its envelope", async || (find_active_epoch(&client).await.nodes == 3).then_some(())).await;
+    remove(&client, "edge-2").await;
+    let_pass(&cluster, MINUTE * 60, Duration::ZERO);
+    until("the departure has its epoch", async || (find_active_epoch(&client).await.epoch == 2).then_some(())).await;
+
+    let_pass(&cluster, MINUTE * (23 * 60 + 1), MINUTE * 60);
+    let (job, next_ms) = until("the reseal begins", async || {
+        let mut rotation = read_rotation().await;
+        Some((rotation.reseals.pop()?, rotation.next_rotation_ms))
+    })
+    .await;
+    assert!(next_ms > job.began_ms, "the next rotation is not due at once");
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
