@@ -168,6 +168,11 @@ impl Records {
         RecordIter::from(&self.root, start).take_while(move |(key, _)| key.as_bytes().starts_with(prefix))
     }
 
+    /// Counts the records from `first` up to just before `end`, without visiting them.
+    pub(crate) fn count_between(&self, first: &Key, end: &Key) -> usize {
+        self.root.count_below(end.as_bytes()).saturating_sub(self.root.count_below(first.as_bytes()))
+    }
+
     /// Like `scan`, but skips the first `skip` records. It also returns how many records it could skip.
     pub(crate) fn scan_skipping<'a>(&'a self, prefix: &'a [u8], skip: usize) -> (usize, impl Iterator<Item = (&'a Key, &'a Content)>) {
         reads::note(true, prefix);

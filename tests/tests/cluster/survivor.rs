@@ -213,7 +213,7 @@ async fn restore_keeps_what_was_withdrawn_and_a_revocation_brings_an_archive() {
         assert!(state.active_kek_epoch(&domain).unwrap().unwrap().n.get() > 1000, "{domain} has a new epoch");
     }
     for epoch in state.all_kek_epochs(None, 100).unwrap().items {
-        assert!(state.envelope_holders(&epoch.domain, epoch.n).iter().all(|holder| !shut_out.contains(holder)), "{epoch:?}");
+        assert!(shut_out.iter().all(|holder| state.envelope(&epoch.domain, epoch.n, *holder).unwrap().is_none()), "{epoch:?}");
     }
     assert!(last_of_lost.exists(), "the newest archive of the lost history stays");
 }

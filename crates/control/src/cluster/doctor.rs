@@ -31,7 +31,12 @@ use wire::{
 };
 
 use self::memory::{Progress, Stock};
-use crate::{cluster::bootstrap::FIRST_OPERATOR, core::Core, error::damaged, keys::exposure};
+use crate::{
+    cluster::bootstrap::FIRST_OPERATOR,
+    core::Core,
+    error::damaged,
+    keys::{exposure, run_blocking},
+};
 
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// A node whose voter has stopped stays this long, so that its last report reaches the others.
@@ -51,22 +56,31 @@ const COUNTED_MAX: usize = 10_000;
 /// These findings say that a member does not follow the log. Raft itself logs nothing about that.
 const LAGGING: [FindingKind; 2] = [FindingKind::ControlWentBack, FindingKind::ControlBehind];
 
-pub(crate) fn diagnose(core: &Core, state: &State, leader: Option<NodeId>) -> Result<v1::DiagnoseReply, PublicError> {
-    let survey = survey::take(core, state, leader)?;
-    Ok(v1::DiagnoseReply { node: core.name.to_string(), summary: Some(rules::summarize(&survey)), findings: rules::judge(&survey) })
+/// Works on a thread that may block, because it looks at every node.
+pub(crate) async fn diagnose(core: &Arc<Core>, state: State, leader: Option<NodeId>) -> Result<v1::DiagnoseReply, PublicError> {
+    let core = core.clone();
+    let work = move || -> Result<_, PublicError> {
+        let survey = survey::take(&core, &state, leader)?;
+        Ok(v1::DiagnoseReply { node: core.name.to_string(), summary: Some(rules::summarize(&survey)), findings: rules::judge(&survey) })
+    };
+    run_blocking(work).await?
 }
 
 /// Returns the findings about members that do not follow the log, and about too few voters.
-pub(crate) fn diagnose_voters(core: &Core, state: &State, leader: Option<NodeId>) -> Result<Vec<v1::Finding>, PublicError> {
-    let mut findings = diagnose(core, state, leader)?.findings;
+pub(crate) async fn diagnose_voters(core: &Arc<Core>, state: State, leader: Option<NodeId>) -> Result<Vec<v1::Finding>, PublicError> {
+    let mut findings = diagnose(core, state, leader).await?.findings;
     findings
         .retain(|finding| LAGGING.contains(&finding.kind()) || matches!(finding.kind(), FindingKind::NoSpareVoter | FindingKind::Removed));
     Ok(findings)
 }
 
 /// Takes stock again if that is cheap, so that an operator sees the effect of a repair at once.
-pub(crate) fn refresh_stock_if_quick(core: &Core, state: &State) -> Result<(), PublicError> {
-    if core.doctor.stock().took <= STOCK_QUICK { take_stock(core, state).map_err(damaged) } else { Ok(()) }
+pub(crate) async fn refresh_stock_if_quick(core: &Arc<Core>, state: &State) -> Result<(), PublicError> {
+    if core.doctor.stock().took > STOCK_QUICK {
+        return Ok(());
+    }
+    let (core, state) = (core.clone(), state.clone());
+    run_blocking(move || take_stock(&core, &state)).await?.map_err(damaged)
 }
 
 fn take_stock(core: &Core, state: &State) -> Result<(), state::RecordError> {
@@ -152,7 +166,7 @@ async fn publish_findings(core: Arc<Core>) {
         }
         let leader = core.leader().await;
         // `damaged` has logged the error.
-        let Ok(diagnosis) = diagnose(&core, &core.consensus.local_state(), leader) else { continue };
+        let Ok(diagnosis) = diagnose(&core, core.consensus.local_state(), leader).await else { continue };
         let leads = leader == Some(core.node);
         set_gauges(&diagnosis, leads);
         let edges = diagnosis.summary.as_ref().map_or(0, |summary| summary.edges);

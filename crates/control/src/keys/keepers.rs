@@ -8,10 +8,14 @@ use std::{path::PathBuf, sync::Arc};
 use enrol::{KeyUpkeep, UpkeepParts};
 use feed::AckRow;
 use runtime::health::Readiness;
-use state::{State, record::NodeRole};
+use state::{
+    RecordError, State,
+    record::{NodeRecord, NodeRole},
+};
+use types::NodeId;
 use wire::{PublicError, v1};
 
-use crate::{audit, core::Core, error::damaged};
+use crate::{audit, core::Core, error::damaged, keys::run_blocking};
 
 /// An overview names this many edges for each kind of trouble.
 const TROUBLED_SHOWN_MAX: u32 = 10;
@@ -39,12 +43,24 @@ pub(crate) fn start_upkeep(core: &Arc<Core>, readiness: Readiness, root_key: Pat
     core.spawn("look after keepers", upkeep.run(core.tasks.token().child_token()));
 }
 
-/// Lists the nodes that are not revoked, by rising id.
+/// Lists the nodes that are not revoked, by rising id. This reads the whole registry.
 pub(crate) fn list_nodes(core: &Core, state: &State) -> Result<Vec<v1::NodeKeepers>, PublicError> {
+    describe_nodes(core, state, state.each_node())
+}
+
+pub(crate) fn list_control_nodes(core: &Core, state: &State) -> Result<Vec<v1::NodeKeepers>, PublicError> {
+    describe_nodes(core, state, state.control_nodes().map_err(damaged)?.into_iter().map(Ok))
+}
+
+fn describe_nodes(
+    core: &Core,
+    state: &State,
+    records: impl Iterator<Item = Result<(NodeId, NodeRecord), RecordError>>,
+) -> Result<Vec<v1::NodeKeepers>, PublicError> {
     let rotation = state.root_rotation().map_err(damaged)?.map_or(0, |rotation| rotation.began.get());
     let (acks, mut nodes) = (core.publisher.acks(), Vec::new());
     let is_connected = |node| acks.row(node).is_some_and(|AckRow { connected, .. }| connected);
-    for node in state.each_node() {
+    for node in records {
         let (node, record) = node.map_err(damaged)?;
         let (role, connected, report) = match record.role {
             _ if record.revoked.is_some() => continue,
@@ -76,9 +92,15 @@ pub(crate) fn is_clear(node: &v1::NodeKeepers) -> bool {
     node.reported && node.keepers.is_empty()
 }
 
+/// Makes the overview on a thread that may block, because it looks at every node.
+pub(crate) async fn take_overview(core: &Arc<Core>, state: &State, all: bool) -> Result<v1::KeeperOverview, PublicError> {
+    let (core, state) = (core.clone(), state.clone());
+    run_blocking(move || list_nodes(&core, &state).map(|nodes| summarize(nodes, all))).await?
+}
+
 /// Counts the nodes by their trouble. Of a large cluster, it lists the control nodes and the first edges with each kind of trouble, unless
 /// `all` is set.
-pub(crate) fn summarize(nodes: Vec<v1::NodeKeepers>, all: bool) -> v1::KeeperOverview {
+fn summarize(nodes: Vec<v1::NodeKeepers>, all: bool) -> v1::KeeperOverview {
     let all = all || nodes.len() <= FEW_NODES;
     let mut overview = v1::KeeperOverview { total: nodes.len() as u32, ..Default::default() };
     for node in nodes {

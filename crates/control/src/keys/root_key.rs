@@ -5,7 +5,7 @@
 //! control node is running with keepers that work. `apply` then checks that no epoch needs the root key any more.
 
 use seal::FileRoot;
-use state::{CommandBody, CommandKind, EnvelopeHolder, Principal, State};
+use state::{CommandBody, CommandKind, Principal, State};
 use wire::{PublicError, v1};
 
 use crate::{
@@ -22,15 +22,13 @@ pub(crate) fn open_for_sealing(core: &Core, state: &State) -> Option<FileRoot> {
 
 /// Counts the epochs that a root key file opens.
 pub(crate) fn count_epochs(state: &State) -> Result<usize, PublicError> {
-    let is_root = |holder: &EnvelopeHolder| matches!(holder, EnvelopeHolder::Root(_));
     let epochs = keys::all_epochs(state).map_err(damaged)?;
-    Ok(epochs.iter().filter(|epoch| state.envelope_holders(&epoch.domain, epoch.n).iter().any(is_root)).count())
+    Ok(epochs.iter().filter(|epoch| state.has_root_envelope(&epoch.domain, epoch.n)).count())
 }
 
 /// Lists the reasons why the root key cannot be retired yet.
 pub(crate) fn list_blockers(core: &Core, state: &State) -> Result<Vec<String>, PublicError> {
-    let nodes = keepers::list_nodes(core, state)?;
-    let mut blockers: Vec<_> = nodes.iter().filter(|node| node.role() == v1::NodeRole::Control).filter_map(describe_blocker).collect();
+    let mut blockers: Vec<_> = keepers::list_control_nodes(core, state)?.iter().filter_map(describe_blocker).collect();
     let (level, needed) = (state.feature_level().map_err(damaged)?, CommandKind::RetireRootKey.level());
     if level < needed {
         blockers.push(format!("the feature level is {level}, not {needed}"));

@@ -136,6 +136,7 @@ async fn status(core: Arc<Core>, call: Call, _: v1::ClusterStatusRequest) -> Res
         // Without a leader, answer with what this node itself knows.
         None => (None, here.term, here.last_log, Vec::new()),
     };
+    let findings = doctor::diagnose_voters(&core, state.clone(), leader).await?;
     let status = |node: NodeId| {
         let progress = progress.iter().find(|row| row.node == node);
         v1::MemberStatus {
@@ -151,7 +152,7 @@ async fn status(core: Arc<Core>, call: Call, _: v1::ClusterStatusRequest) -> Res
         term,
         last_index: last_log.map_or(0, LogIndex::get),
         leaderless_ms: leader.is_none().then(|| to_millis(core.time_without_leader())),
-        findings: doctor::diagnose_voters(&core, &state, leader)?,
+        findings,
     })
 }
 

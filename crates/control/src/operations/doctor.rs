@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use state::{GrantScope, Right};
-use wire::{ErrorKind, PublicError, v1};
+use wire::{PublicError, v1};
 
 use crate::{
     api::{
@@ -23,9 +23,6 @@ async fn diagnose(core: Arc<Core>, call: Call, _: v1::DiagnoseRequest) -> Result
     caller.require(GrantScope::Cluster)?;
     core.refresh_receipts(state.position()).await;
     let leader = core.leader().await;
-    let diagnosis = tokio::task::spawn_blocking(move || {
-        doctor::refresh_stock_if_quick(&core, &state)?;
-        doctor::diagnose(&core, &state, leader)
-    });
-    diagnosis.await.unwrap_or_else(|_| Err(PublicError::new(ErrorKind::Unavailable, "the node is shutting down: ask another")))
+    doctor::refresh_stock_if_quick(&core, &state).await?;
+    doctor::diagnose(&core, state, leader).await
 }

@@ -7,7 +7,7 @@ mod rotation;
 use std::sync::Arc;
 
 use state::{
-    EnvelopeHolder, GrantScope, RecordError, Right, State,
+    GrantScope, RecordError, Right, State,
     record::{KekEpochRecord, KekState},
 };
 use wire::{PublicError, v1};
@@ -34,9 +34,10 @@ async fn status(core: Arc<Core>, call: Call, message: v1::KeyStatusRequest) -> R
     // Use this node's own view, which works without a majority. A dead keeper may be the reason why there is none.
     let (caller, state) = if message.newest { core.identify_on_newest(&call).await? } else { core.identify_here(&call).await? };
     caller.require(GrantScope::Cluster)?;
+    let keepers = keepers::take_overview(&core, &state, message.all_nodes).await?;
     Ok(v1::KeyStatusReply {
         domains: list_domains(&state).map_err(damaged)?,
-        keepers: Some(keepers::summarize(keepers::list_nodes(&core, &state)?, message.all_nodes)),
+        keepers: Some(keepers),
         root: Some(root::show_status(&core, &state)?),
         rotation: Some(rotation::show_status(&state)?),
         now_ms: keys::now(&core, &state).get(),
@@ -59,12 +60,11 @@ fn show_epoch(state: &State, epoch: &KekEpochRecord) -> Result<Option<v1::EpochS
         KekState::Retired => v1::EpochState::Retired,
         KekState::Destroyed => return Ok(None),
     };
-    let holders = state.envelope_holders(&epoch.domain, epoch.n);
     Ok(Some(v1::EpochStatus {
         epoch: epoch.n.get(),
         state: shown.into(),
         created_ms: epoch.created.get(),
         data_keys: state.epoch_uses(&epoch.domain, epoch.n)?,
-        nodes: holders.iter().filter(|holder| matches!(holder, EnvelopeHolder::Node(_))).count() as u32,
+        nodes: state.count_node_envelopes(&epoch.domain, epoch.n) as u32,
     }))
 }

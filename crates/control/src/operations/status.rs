@@ -19,7 +19,7 @@ use crate::{
     },
     core::Core,
     error::damaged,
-    keys::keepers,
+    keys::{keepers, run_blocking},
     node::snapshots,
 };
 
@@ -66,11 +66,13 @@ async fn show(core: Arc<Core>, call: Call, _: v1::ShowStatusRequest) -> Result<v
     let (caller, state) = core.identify_here(&call).await?;
     let edges = if caller.may(Right::ReadMetadata, GrantScope::Cluster) {
         core.refresh_receipts(state.position()).await;
-        list_edges(&core)?
+        let core = core.clone();
+        run_blocking(move || list_edges(&core)).await??
     } else {
         Vec::new()
     };
-    let nodes = caller.may(Right::ReadCluster, GrantScope::Cluster).then(|| keepers::list_nodes(&core, &state)).transpose()?;
+    let may_read_cluster = caller.may(Right::ReadCluster, GrantScope::Cluster);
+    let keepers = if may_read_cluster { Some(keepers::take_overview(&core, &state, false).await?) } else { None };
     let raft = core.consensus.status();
     let leader = core.leader().await.and_then(|leader| state.node(leader).ok().flatten()).map(|record| record.name.to_string());
     Ok(v1::NodeStatus {
@@ -85,8 +87,8 @@ async fn show(core: Arc<Core>, call: Call, _: v1::ShowStatusRequest) -> Result<v
         unlocked: !core.ring.is_locked(),
         feature_level: state.settings().map_err(damaged)?.map_or(0, |settings| settings.feature_level.get()),
         edges,
-        keepers: nodes.map(|nodes| keepers::summarize(nodes, false)),
-        archives: caller.may(Right::ReadCluster, GrantScope::Cluster).then(|| snapshots::describe(&core, &state)).transpose()?,
+        keepers,
+        archives: may_read_cluster.then(|| snapshots::describe(&core, &state)).transpose()?,
         age_ms: None,
         connected: true,
         problems: if core.ring.is_locked() {

@@ -96,8 +96,10 @@ pub struct NewNode {
     pub name: NodeName,
     pub role: NodeRole,
     /// Its identity key, as SubjectPublicKeyInfo.
+    #[serde(with = "crate::packed::vec")]
     pub public_key: Vec<u8>,
     /// Its public key for envelopes; empty for a relay.
+    #[serde(with = "crate::packed::vec")]
     pub envelope_key: Vec<u8>,
     pub labels: BTreeMap<String, String>,
     /// The address at which others reach it, `host:port`. Only control nodes have one.

@@ -1,8 +1,8 @@
 //! Reads who holds a key epoch, and whether root key files are still among them.
 
-use types::{KekEpoch, KeyDomain, UnixMillis};
+use types::{KekEpoch, KeyDomain, NodeId, UnixMillis};
 
-use crate::{EnvelopeHolder, Prefix, RecordError, State, key};
+use crate::{EnvelopeHolder, Prefix, RecordError, State, TypedKey, key};
 
 impl State {
     /// Since when the cluster no longer uses root key files; `None` if it still does.
@@ -10,9 +10,16 @@ impl State {
         Ok(self.read_control(key::RootKeyRetired)?.map(|record| record.since))
     }
 
-    /// Lists everybody for whom an epoch is sealed.
-    pub fn envelope_holders(&self, domain: &KeyDomain, epoch: KekEpoch) -> Vec<EnvelopeHolder> {
-        self.keys_of::<key::Envelope>(&Prefix::envelopes(domain, epoch)).map(|key| key.recipient).collect()
+    /// Returns true if a root key file opens an epoch. The envelopes of root keys sort first.
+    pub fn has_root_envelope(&self, domain: &KeyDomain, epoch: KekEpoch) -> bool {
+        let first = self.keys_of::<key::Envelope>(&Prefix::envelopes(domain, epoch)).next();
+        first.is_some_and(|key| matches!(key.recipient, EnvelopeHolder::Root(_)))
+    }
+
+    /// Counts the nodes for which an epoch is sealed. Their envelopes sort before that of the recovery key.
+    pub fn count_node_envelopes(&self, domain: &KeyDomain, epoch: KekEpoch) -> usize {
+        let encode = |recipient| TypedKey::Envelope { domain: domain.clone(), epoch, recipient }.encode();
+        self.control.count_between(&encode(EnvelopeHolder::Node(NodeId::new(0))), &encode(EnvelopeHolder::Recovery))
     }
 
     /// How many data keys an epoch wraps.

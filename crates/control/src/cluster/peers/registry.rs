@@ -77,8 +77,7 @@ impl Registry {
             return unknown("and its certificate is no longer valid");
         }
         let state = core.consensus.local_state();
-        let highest = state.each_node().last().transpose().map_err(|error| error.to_string())?;
-        if highest.is_some_and(|(highest, _)| node <= highest) {
+        if node <= state.highest_node().map_err(|error| error.to_string())? {
             return unknown("although it knows nodes with higher numbers, so that node may have been removed");
         }
         if state.trust().map_err(|error| error.to_string())?.is_some_and(|trust| trust.exposed.is_some()) {
