@@ -161,6 +161,13 @@ impl PreparedLookups {
     }
 }
 
+impl Drop for PreparedLookups {
+    /// Dropping a slot visits the readers of every thread, which takes seconds for all of them. An empty slot owns nothing, so forget it.
+    fn drop(&mut self) {
+        self.slots.take().into_iter().flatten().filter(|slot| slot.load().is_none()).for_each(std::mem::forget);
+    }
+}
+
 fn choose_slots<'a>(slots: &'a [Slot], caller: &Caller, target: RawTarget<'_>) -> [&'a Slot; 2] {
     let hash = hash_key(target) ^ caller.hash();
     let at = |hash: u64| &slots[hash as usize % SLOTS];
