@@ -49,7 +49,8 @@ impl FollowerStatus {
 
     /// Records and logs why a stream has ended.
     pub(super) fn record_loss(&mut self, core: &FollowerCore, error: &FeedError) {
-        let chain = types::with_causes(error);
+        // The error may quote an upstream, and a relay must not be able to write lines of its own into the log.
+        let chain = types::escape_invisible(&types::with_causes(error)).into_owned();
         if let FeedError::Fault(fault) = error {
             fault.count_refusal();
             if fault.alarms() {
