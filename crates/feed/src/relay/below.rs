@@ -27,7 +27,7 @@ use wire::internal as proto;
 
 use super::Relay;
 
-/// The most nodes below one relay.
+/// At most this many nodes can be below one relay.
 pub(crate) const NODES_BELOW_MAX: usize = 100_000;
 /// The keys of one node are far smaller, even with 64 epochs.
 const NODE_BYTES_MAX: usize = 128 << 10;
@@ -44,7 +44,7 @@ pub(super) struct KeysBelow {
     disk: Arc<dyn Disk>,
     folder: PathBuf,
     list: Mutex<List>,
-    /// Wakes the rider when the list has other nodes.
+    /// This wakes the rider when the list has other nodes.
     changed: Notify,
     /// This lock is held while the file is written. Take it before `list`.
     writing: Mutex<()>,
@@ -53,21 +53,22 @@ pub(super) struct KeysBelow {
 #[derive(Default)]
 struct List {
     nodes: BTreeMap<NodeId, Listed>,
-    /// The changes of `nodes` that the upstream does not know yet.
+    /// The upstream does not know of these changes to `nodes` yet.
     added: BTreeSet<NodeId>,
     dropped: BTreeSet<NodeId>,
     is_unsaved: bool,
-    /// Monotonic times.
+    /// These two are times of the monotonic clock.
     next_save: Duration,
     next_sweep: Duration,
 }
 
 #[derive(Default)]
 struct Listed {
-    /// None until the upstream has answered.
+    /// There are none until the upstream has answered.
     keys: Option<proto::NodeKeys>,
-    /// The number of streams that need these keys, and the monotonic time at which the last one ended.
+    /// This many streams need the keys.
     streams: usize,
+    /// The last stream ended at this monotonic time.
     idle_since: Duration,
 }
 
@@ -98,7 +99,7 @@ impl KeysBelow {
         proto::KeysWanted { added: list.nodes.keys().take(NODES_BELOW_MAX).map(|node| node.get()).collect(), dropped: Vec::new() }
     }
 
-    /// Waits until the list has changed, and returns the changes. Safe to cancel.
+    /// Waits until the list has changed, and returns the changes. It is safe to cancel this.
     pub(super) async fn next_request(&self) -> proto::KeysWanted {
         loop {
             if let Some(request) = self.take_changes() {

@@ -31,7 +31,7 @@ pub struct Reporter {
     sign: Option<SignReport>,
     /// This is set if the node is a relay.
     collector: Option<Arc<Collector>>,
-    /// A change of these counts as seen once it was sent.
+    /// A change of the keepers or the condition counts as seen once it was sent.
     keepers: Option<watch::Receiver<KeeperReport>>,
     condition: Option<watch::Receiver<NodeCondition>>,
     sequence: u64,
@@ -43,22 +43,22 @@ pub struct Reporter {
 struct Stream {
     id: u64,
     began: Duration,
-    /// The upstream and the messages that it takes, once it has welcomed this node.
+    /// The welcome names the upstream, and says which messages it takes.
     upstream: Option<(u64, ReportMode)>,
-    /// The position that the hello presented.
+    /// The hello presented this position.
     held: Option<ChainPoint>,
-    /// The newest position that counts for receipts.
+    /// Receipts count this node up to this position.
     shown: Option<ChainPoint>,
     is_ack_due: bool,
     /// This is true until a relay has told a control node that it is one.
     is_announcement_due: bool,
     is_roll_call_due: bool,
-    /// The last challenge, and the age of the stream when it came.
+    /// The last challenge came when the stream had this age.
     challenge: Option<(Bytes, Duration)>,
-    /// The lowest and the highest position that were asked for and not yet reported. Without the lowest, a node that is always a little
-    /// behind would never answer.
+    /// The open questions ask for positions between these two. Without the lower one, a node that is always a little behind would never
+    /// answer.
     wanted: Option<(Position, Position)>,
-    /// The condition in the last signed report.
+    /// The last signed report carried this condition.
     condition: Option<NodeCondition>,
 }
 
@@ -181,7 +181,7 @@ impl Reporter {
         is_due.then_some(Up::Reports(reports))
     }
 
-    /// Completes when reports from below wait for [`Reporter::take_message`]. Safe to cancel.
+    /// Completes when reports from below wait for [`Reporter::take_message`]. It is safe to cancel this.
     pub async fn until_due(&self) {
         match (&self.collector, self.stream.upstream) {
             (Some(collector), Some((_, ReportMode::Direct | ReportMode::Signed))) => collector.until_waiting().await,
