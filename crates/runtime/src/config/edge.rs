@@ -58,8 +58,8 @@ pub struct ControlPlane {
     /// The longest wait between two attempts.
     #[serde(with = "duration")]
     pub reconnect_max: Duration,
-    /// If a control node sends nothing new for this long, the edge moves to the next one. A healthy one sends a checkpoint every second;
-    /// one that has lost its majority does not.
+    /// The edge leaves a silent or late upstream within this time, if another one has newer data. A healthy one sends a checkpoint every
+    /// second.
     #[serde(with = "duration")]
     pub silence_max: Duration,
     /// The edge reports this often which consumer has read which secret. `"never"` turns the reports off.
