@@ -14,8 +14,10 @@
 //! 1. A relay offers only states that it has verified.
 //! 2. No node is both in a relay's path and one of its subscribers. One lock decides both, so of two relays that call each other at the
 //!    same moment, at most one gets a stream.
-//! 3. A change of the path goes down to all relays below. If three or more close a ring at the same moment, the first one that finds itself
-//!    in its path opens it again. No change can go round meanwhile, because a follower takes only what is new to it.
+//! 3. Three or more relays can close a ring at the same moment, because each knows an old path. No subscriber is ahead of its upstream, so
+//!    all of them then hold the same position, and the ring carries neither changes nor snapshots.
+//! 4. A change of the path goes down to all relays below, and in a ring it waits behind nothing. So within one round of messages,
+//!    a relay finds its own subscriber in one, and ends its stream.
 
 mod below;
 mod rider;

@@ -17,7 +17,7 @@ use wire::internal::{
 
 use crate::{
     following::{Running, start, start_relaying},
-    harness::{CLUSTER, CONTROL, EDGE, Edge, Plane, control_node, options, put, recovery_key, served, settle},
+    harness::{CLUSTER, CONTROL, EDGE, Edge, Plane, control_node, line, options, put, recovery_key, served, settle},
     serving::revoke,
 };
 
@@ -71,6 +71,13 @@ impl Relaying {
 
     async fn below(plane: &Plane, node: NodeId, upstream: impl Into<Source>) -> Self {
         Self::start(plane, &Edge::new(&plane.clock), node, Some(upstream.into())).await
+    }
+
+    /// Starts a relay that has a copy, but no upstream.
+    async fn alone(plane: &Plane, node: NodeId) -> Self {
+        let machine = Edge::new(&plane.clock);
+        Self::start(plane, &machine, node, Some(plane.publisher.clone().into())).await.running.end().await;
+        Self::start(plane, &machine, node, None).await
     }
 }
 
@@ -244,12 +251,7 @@ async fn relay_gets_the_keys_of_edges_only() {
 #[tokio::test]
 async fn relays_that_call_each_other_make_no_loop() {
     let plane = plane_with_relays();
-    let mut relays = Vec::new();
-    for node in [UPPER, LOWER] {
-        let machine = Edge::new(&plane.clock);
-        Relaying::start(&plane, &machine, node, Some(plane.publisher.clone().into())).await.running.end().await;
-        relays.push(Relaying::start(&plane, &machine, node, None).await);
-    }
+    let relays = [Relaying::alone(&plane, UPPER).await, Relaying::alone(&plane, LOWER).await];
     for _ in 0..3 {
         for (caller, called) in [(&relays[0], &relays[1]), (&relays[1], &relays[0])] {
             caller.running.dialer.add(served(&called.relay, caller.node, 64).0);
@@ -258,6 +260,36 @@ async fn relays_that_call_each_other_make_no_loop() {
     for _ in 0..20 {
         pass(&plane, 100).await;
         assert!(relays.iter().map(|relay| relay.relay.path().len()).sum::<usize>() <= 3, "at most one follows the other");
+    }
+}
+
+#[tokio::test]
+async fn ring_of_three_relays_carries_no_change_and_opens_with_the_next_message() {
+    let (mut plane, third) = (plane_with_relays(), NodeId::new(22));
+    register(&mut plane, third, NodeRole::Relay);
+    let relays = [Relaying::alone(&plane, UPPER).await, Relaying::alone(&plane, LOWER).await, Relaying::alone(&plane, third).await];
+    let mut wires = Vec::new();
+    for (caller, called) in relays.iter().zip(relays.iter().cycle().skip(1)) {
+        let (link, follower) = line(64);
+        caller.running.dialer.add(link);
+        wires.push((follower, served(&called.relay, caller.node, 64).0));
+    }
+    pass(&plane, 500).await;
+    for (follower, server) in &mut wires {
+        server.sender.send(follower.receiver.try_recv().unwrap()).await.unwrap();
+    }
+    // The test carries the messages, so that all three are welcomed before any of them knows it. Each round takes one step.
+    for path_length in [2, 1] {
+        let mut under_way = Vec::new();
+        for (_, server) in &mut wires {
+            under_way.push(drain(server).await);
+        }
+        assert!(!under_way.iter().flatten().any(|message| matches!(message, Message::Batch(_) | Message::SnapshotBegin(_))));
+        for ((follower, _), messages) in wires.iter().zip(under_way) {
+            wrap(messages).into_iter().for_each(|message| follower.sender.try_send(message).unwrap());
+        }
+        settle().await;
+        assert_eq!(relays.each_ref().map(|relay| relay.relay.path().len()), [path_length; 3]);
     }
 }
 
