@@ -12,11 +12,10 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use launch::prepare::FIRST_EDGE;
 use runtime::RealClock;
 use seams::Clock;
 use tokio::sync::Notify;
-use types::{NodeId, Position};
+use types::Position;
 
 /// A step of a change on its way to an edge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,12 +24,10 @@ pub(crate) enum Milestone {
     Verified,
     /// The change is durable in the edge's log, and lookups see it.
     Readable,
-    /// The control node has received the edge's acknowledgement.
-    Acknowledged,
 }
 
 impl Milestone {
-    pub(crate) const ALL: [Self; 3] = [Self::Verified, Self::Readable, Self::Acknowledged];
+    pub(crate) const ALL: [Self; 2] = [Self::Verified, Self::Readable];
 }
 
 /// The times at which changes got a mark, in nanoseconds. 0 means not yet. Changes are numbered from the first measured revision.
@@ -47,9 +44,9 @@ pub(crate) struct Milestones {
     base: AtomicU64,
     applied: Track,
     /// Each edge has one track for each [`Milestone`].
-    edges: Vec<[Track; 3]>,
-    /// The number of edges that have acknowledged each change.
-    acknowledged: Vec<AtomicU32>,
+    edges: Vec<[Track; 2]>,
+    /// The number of edges at which each change is readable.
+    readable: Vec<AtomicU32>,
     moved: Notify,
 }
 
@@ -82,8 +79,8 @@ impl Milestones {
             clock,
             base: AtomicU64::new(u64::MAX),
             applied: Track::new(changes),
-            edges: (0..edges).map(|_| [Track::new(changes), Track::new(changes), Track::new(changes)]).collect(),
-            acknowledged: (0..changes).map(|_| AtomicU32::new(0)).collect(),
+            edges: (0..edges).map(|_| [Track::new(changes), Track::new(changes)]).collect(),
+            readable: (0..changes).map(|_| AtomicU32::new(0)).collect(),
             moved: Notify::new(),
         })
     }
@@ -99,9 +96,9 @@ impl Milestones {
         position.revision.get().checked_sub(base)?.checked_sub(1)
     }
 
-    /// Waits until all edges have acknowledged the change with this number.
+    /// Waits until the change with this number is readable at all edges.
     pub(crate) async fn everywhere(&self, number: u64) -> Result<()> {
-        let count = self.acknowledged.get(number as usize).context("more changes came than were measured")?;
+        let count = self.readable.get(number as usize).context("more changes came than were measured")?;
         loop {
             let moved = self.moved.notified();
             if count.load(Ordering::Acquire) as usize >= self.edges.len() {
@@ -135,9 +132,9 @@ impl Milestones {
         let now = self.clock.monotonic();
         let (Some(number), Some(tracks)) = (self.number(position), self.edges.get(edge)) else { return };
         let marked = tracks[milestone as usize].milestone(number, now);
-        if milestone == Milestone::Acknowledged {
+        if milestone == Milestone::Readable {
             for number in marked {
-                let edges = self.acknowledged[number as usize].fetch_add(1, Ordering::AcqRel) + 1;
+                let edges = self.readable[number as usize].fetch_add(1, Ordering::AcqRel) + 1;
                 if edges as usize == self.edges.len() {
                     self.moved.notify_waiters();
                 }
@@ -153,12 +150,6 @@ impl control::ControlObserver for ControlWatcher {
         let now = self.0.clock.monotonic();
         if let Some(number) = self.0.number(position) {
             self.0.applied.milestone(number, now);
-        }
-    }
-
-    fn acknowledged(&self, node: NodeId, position: Position) {
-        if let Some(edge) = node.get().checked_sub(FIRST_EDGE) {
-            self.0.milestone(edge as usize, Milestone::Acknowledged, position);
         }
     }
 }
@@ -200,9 +191,9 @@ mod tests {
         edges[1].readable(at(8));
         assert_eq!(all.reached(Milestone::Readable, 0).unwrap().len(), 2);
         assert!(all.reached(Milestone::Readable, 1).is_err(), "edge 2 has not got there");
-        for node in [101, 102] {
-            control.acknowledged(NodeId::new(node), at(10));
-            control.acknowledged(NodeId::new(node), at(10));
+        for edge in &edges {
+            edge.readable(at(10));
+            edge.readable(at(10));
         }
         all.everywhere(2).await.unwrap();
         assert!(all.everywhere(3).await.is_err());

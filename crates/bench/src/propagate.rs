@@ -1,9 +1,8 @@
 //! Runs `cinnabar bench propagate`, which measures how long a write takes to reach every edge.
 //!
 //! The edges run in this process, each with its own connection, log and table. They share the cores and the disk, which real edges do not.
-//! The times are taken where things happen: at the control node when a change is committed and applied, at each edge when the change is
-//! verified in memory and when it is readable, and at the control node when the edge's acknowledgement arrives. A readable change is
-//! already durable at the edge.
+//! The times are taken where things happen: at the control node when a change is committed and applied, and at each edge when the change
+//! is verified in memory and when it is readable. A readable change is already durable at the edge.
 
 use std::time::Duration;
 
@@ -33,7 +32,7 @@ const LIVE_WITHIN: Duration = Duration::from_secs(30);
 
 pub(crate) async fn run(ground: &Ground, arguments: &BenchPropagate) -> Result<Report> {
     let pace = arguments.rate.map_or_else(
-        || "one at a time: the next is sent when every edge has acknowledged the one before".to_owned(),
+        || "one at a time: the next is sent when the one before is readable at every edge".to_owned(),
         |rate| format!("{rate} a second, whether or not the ones before have arrived"),
     );
     let mut report = ground.report([
@@ -122,7 +121,7 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// Sends each write only after every edge has acknowledged the one before.
+    /// Sends each write only after the one before is readable at every edge.
     async fn one_by_one(&self, numbers: std::ops::Range<u32>) -> Result<Vec<Write>> {
         let mut writes = Vec::new();
         for number in numbers {
@@ -191,8 +190,8 @@ impl Writer<'_> {
 fn summarise_round(edges: u16, writes: &[Write], milestones: &Milestones) -> Result<Vec<Measurement>> {
     let mut answered = Latencies::new()?;
     let mut committed = Latencies::new()?;
-    let mut each = [Latencies::new()?, Latencies::new()?, Latencies::new()?];
-    let mut last = [Latencies::new()?, Latencies::new()?, Latencies::new()?];
+    let mut each = [Latencies::new()?, Latencies::new()?];
+    let mut last = [Latencies::new()?, Latencies::new()?];
     let mut from_sent = Latencies::new()?;
     for write in writes {
         let number = write.number as usize;
@@ -216,9 +215,7 @@ fn summarise_round(edges: u16, writes: &[Write], milestones: &Milestones) -> Res
         row("write: sent to committed", &committed),
         row("committed to verified, each edge", &each[Milestone::Verified as usize]),
         row("committed to readable, each edge", &each[Milestone::Readable as usize]),
-        row("committed to acknowledged, each edge", &each[Milestone::Acknowledged as usize]),
         row("committed to readable, last edge", &last[Milestone::Readable as usize]),
-        row("committed to acknowledged, last edge", &last[Milestone::Acknowledged as usize]),
         row("sent to readable, last edge", &from_sent),
     ])
 }

@@ -3,8 +3,8 @@
 //! There is one row per node. It tells which position the node has on its disk, when the node was last seen, and which of its streams
 //! counts. A receipt such as "version 7 is live on 2 of 2 edges" is a count over the rows. A caller that waits for a receipt is woken by
 //! each acknowledgement. Control nodes tell each other about their own subscribers ([`Acks::own_reports`], [`Acks::merge`]), so each of
-//! them comes to the same count. A node behind a relay fills its row by signed reports (`relayed.rs`), and only when it is asked
-//! (`demand.rs`).
+//! them comes to the same count. A node behind a relay fills its row by signed reports (`relayed.rs`). Nodes report each change only
+//! while they are asked to (`demand.rs`).
 //!
 //! **Invariants**
 //! 1. A row has the position that the node's newest stream reported, at whichever control node that stream is. So an edge that lost its
@@ -145,8 +145,6 @@ struct Inner {
     changes: BTreeMap<u64, NodeId>,
     /// The number of open streams behind the relays of this process.
     relayed_here: usize,
-    /// This is true once a node behind a relay was heard of, at any control node.
-    has_relays: bool,
     demand: Demand,
     /// The node that [`Acks::find_behind`] found last.
     last_behind: NodeId,
@@ -196,11 +194,8 @@ pub struct Acks {
     /// Changes only with this process's own subscribers, so that reports from other control nodes are not sent on.
     own_changed: Changing<u64>,
     demand_changed: Changing<()>,
-    observer: OnceLock<Box<AckObserver>>,
     report_role: OnceLock<ReportRole>,
 }
-
-type AckObserver = dyn Fn(NodeId, Position) + Send + Sync;
 
 /// The claim of a stream to speak for its node. Dropping it marks the node as not connected here.
 pub struct StreamClaim {
@@ -219,7 +214,6 @@ impl Acks {
             changed: Changing::new(0),
             own_changed: Changing::new(0),
             demand_changed: Changing::new(()),
-            observer: OnceLock::new(),
             report_role: OnceLock::new(),
         })
     }
@@ -301,7 +295,7 @@ impl Acks {
         self.wake_waiters();
     }
 
-    /// Waits until at least one node counts and all that count have `position`. It asks the nodes behind relays for that. The caller sets
+    /// Waits until at least one node counts and all that count have `position`. It asks the nodes for that. The caller sets
     /// the deadline. Safe to cancel.
     pub async fn wait_live(&self, position: Position, counts: impl Fn(NodeId) -> bool) -> Liveness {
         let mut changed = self.changed.changes();
@@ -346,12 +340,6 @@ impl Acks {
 
     fn is_behind(&self, row: &NodeReports, position: Position, now: Moment) -> bool {
         row.durable() < Some(position) && self.is_active(row, now)
-    }
-
-    /// Sets a function that is called for each acknowledgement, to measure propagation. It runs on the stream's own task, so it must return
-    /// at once. Only the first call of `on_acknowledged` has an effect.
-    pub fn on_acknowledged(&self, observer: impl Fn(NodeId, Position) + Send + Sync + 'static) {
-        let _ = self.observer.set(Box::new(observer));
     }
 
     /// Returns all rows, in the order of node ids.
@@ -425,7 +413,6 @@ impl Acks {
         let mut inner = self.lock();
         let mut doubled = Vec::new();
         for report in reports {
-            inner.has_relays |= report.behind_relay.is_some();
             if inner.row(report.node, self.options.nodes_max).merge(reporter, report, now) {
                 doubled.push(report.node);
             }
@@ -519,9 +506,6 @@ impl StreamClaim {
 
     /// Records a position as durable. Returns false if the node has a newer stream; this one must then end.
     pub fn acknowledge(&self, durable: Position, level: FeatureLevel) -> bool {
-        if let Some(observer) = self.acks.observer.get() {
-            observer(self.node, durable);
-        }
         let now = self.acks.now();
         let mut inner = self.acks.lock();
         let Some(NodeReports { own: Some(own), highest, .. }) = inner.claimed_row(self) else { return false };

@@ -1,7 +1,7 @@
 //! Signed reports: how a control node learns what the nodes behind relays hold, without trusting the relays.
 //!
-//! A node that follows a control node acknowledges each change over its own TLS connection. A node behind a relay acknowledges nothing.
-//! It answers questions instead, and signs each answer with its registered key:
+//! A node that follows a control node acknowledges over its own TLS connection: at each checkpoint, and when it is asked. A node behind a
+//! relay acknowledges nothing. It answers questions instead, and signs each answer with its registered key:
 //!
 //! ```text
 //! control node                      relay                             edge

@@ -216,6 +216,7 @@ impl Follower {
                 Some(Message::Batch(batch)) if !batch.seal_encoded.is_empty() => self.accept_seal(&batch.seal_encoded)?,
                 Some(Message::SnapshotBegin(begin)) => snapshot_seal = begin.seal_encoded,
                 Some(Message::SnapshotEnd(_)) => self.accept_seal(&snapshot_seal)?,
+                Some(Message::Checkpoint(_)) => self.show_held(),
                 Some(Message::Refused(refused)) => bail!("refused: {}", refused.message),
                 _ => {}
             }
@@ -244,7 +245,14 @@ impl Follower {
     fn accept_seal(&mut self, encoded: &[u8]) -> Result<()> {
         let BatchStatement { position, chain_hash, .. } = Signed::decode(encoded).context("cannot read a seal")?.statement;
         *self.held.lock() = Some((position, chain_hash));
-        self.reporter.show(position, chain_hash);
+        self.show_held();
         Ok(())
+    }
+
+    fn show_held(&mut self) {
+        let held = *self.held.lock();
+        if let Some((position, chain_hash)) = held {
+            self.reporter.show(position, chain_hash);
+        }
     }
 }

@@ -55,7 +55,7 @@ use crate::core::Core;
 const ROWS_MAX: usize = 1000;
 /// Two messages with changes are at least this far apart.
 const EVERY: Duration = Duration::from_millis(100);
-/// The same while a receipt waits for nodes behind relays.
+/// The same while a receipt waits.
 const EVERY_IN_DEMAND: Duration = Duration::from_millis(3);
 /// A message is sent this often even if nothing has changed.
 const HEARTBEAT: Duration = Duration::from_secs(1);

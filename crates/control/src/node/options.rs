@@ -5,16 +5,12 @@ use std::sync::Arc;
 use keeper::NodeKeys;
 use runtime::{config::ControlConfig, telemetry::Metrics};
 use seams::{Clock, Disk, Entropy};
-use types::{FeatureLevel, NodeId, Position};
+use types::{FeatureLevel, Position};
 
-/// Hears of positions as they are applied and acknowledged, for measurements. Each call comes on the thread that does the work, so it must
-/// return at once.
+/// Hears of positions as they are applied, for measurements. Each call comes on the thread that does the work, so it must return at once.
 pub trait ControlObserver: Send + Sync + 'static {
     /// Everything up to `position` is committed and applied here. The feed and the lookups hear of it after this.
     fn applied(&self, position: Position);
-
-    /// `node` has said that it holds everything up to `position` durably.
-    fn acknowledged(&self, node: NodeId, position: Position);
 }
 
 /// The process itself handles logging, the recorder of metrics, and signals.

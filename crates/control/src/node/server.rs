@@ -132,9 +132,6 @@ impl Control {
         let recent = Arc::new(RecentChanges::default());
         let publisher = build_publisher(&config, (cluster, node), signing, &clock);
         publisher.acks().accept_reports(entropy.clone(), runtime::tls::is_signed_by_node);
-        if let Some(observer) = observer.clone() {
-            publisher.acks().on_acknowledged(move |node, position| observer.acknowledged(node, position));
-        }
         let lookups = config.lookups.enabled().then(|| Arc::new(Lookups::new(node, clock.clone(), ring.clone())));
         prepare_room(data);
         let kept = AuditOptions {

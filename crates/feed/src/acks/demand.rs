@@ -1,6 +1,7 @@
-//! The demand for receipts. Nodes behind relays report only when they are asked, so everything that needs their positions says so here.
+//! The demand for receipts. Unasked, a subscriber tells its position once a second, and a node behind a relay twice a minute. So everything
+//! that needs fresh positions says so here.
 //!
-//! The demand is one position that only rises. Each control node tells the others its own, and asks its relays for the highest of all.
+//! The demand is one position that only rises. Each control node tells the others its own, and asks its subscribers for the highest of all.
 
 use std::time::Duration;
 
@@ -42,7 +43,7 @@ struct Refresh {
 }
 
 impl Acks {
-    /// Has all nodes behind relays, at every control node, report as soon as they hold `position`.
+    /// Has all nodes, at every control node, report as soon as they hold `position`.
     pub fn want(&self, position: Position) {
         let mut inner = self.lock();
         if position <= inner.demand.own {
@@ -66,18 +67,18 @@ impl Acks {
         self.demand_changed.change(|()| ());
     }
 
-    /// Does the same as [`Acks::want`], but only if a node behind a relay is not known to hold `position`, and not too often.
+    /// Does the same as [`Acks::want`], but only if a connected node is not known to hold `position`, and not too often.
     pub fn want_sparingly(&self, position: Position) {
         let now = self.now();
         let mut inner = self.lock();
         let Demand { all: before, refresh, .. } = inner.demand;
-        if !inner.has_relays || position <= before || refresh.is_some_and(|last| now < last.next_from) {
+        if position <= before || refresh.is_some_and(|last| now < last.next_from) {
             return;
         }
         if !inner.rows.values().any(|row| owes_report(row, position)) {
             return;
         }
-        let asked = inner.rows.values().filter(|row| row.is_behind_relay()).count();
+        let asked = inner.rows.values().filter(|row| row.is_connected()).count();
         let pause = REFRESH_PAUSE_PER_NODE.saturating_mul(u32::try_from(asked).unwrap_or(u32::MAX)).max(REFRESH_PAUSE_MIN);
         let (answers_until, next_from) = (now.saturating_add(to_moment(REFRESH_WITHIN)), now.saturating_add(to_moment(pause)));
         inner.demand.refresh = Some(Refresh { position, before, answers_until, next_from });
@@ -86,7 +87,7 @@ impl Acks {
     }
 
     /// Brings the table up to date for a page that shows who holds `position`: asks sparingly, and waits a moment for the answers. It
-    /// returns at once if no node behind a relay needs to be asked. Safe to cancel.
+    /// returns at once if no node needs to be asked. Safe to cancel.
     pub async fn refresh(&self, position: Position) {
         self.want_sparingly(position);
         let Some(asked) = self.lock().demand.refresh else { return };
@@ -107,11 +108,10 @@ impl Acks {
         self.lock().demand.own
     }
 
-    /// Tells if a question or its answers are on their way through relays. Control nodes then tell each other without delay.
+    /// Tells if a question or its answers are on their way. Control nodes then tell each other without delay.
     pub fn is_in_demand(&self) -> bool {
         let now = self.now();
-        let inner = self.lock();
-        inner.has_relays && inner.demand.raised.is_some_and(|raised| since(now, raised) < ANSWERS_WITHIN)
+        self.lock().demand.raised.is_some_and(|raised| since(now, raised) < ANSWERS_WITHIN)
     }
 
     /// Returns a receiver that wakes whenever [`Acks::wanted`] rises.
@@ -121,5 +121,5 @@ impl Acks {
 }
 
 fn owes_report(row: &NodeReports, position: Position) -> bool {
-    row.is_behind_relay() && row.durable() < Some(position)
+    row.is_connected() && row.durable() < Some(position)
 }

@@ -92,16 +92,12 @@ impl Acks {
         let now = self.now();
         for relayed in reports {
             let (node, held) = (NodeId::new(relayed.report.node), relayed.report.position.map(Position::from));
-            if let Some((observer, durable)) = self.observer.get().zip(relayed.durable) {
-                observer(node, durable);
-            }
             let mut inner = self.lock();
             let row = inner.row(node, self.options.nodes_max);
             let was_open = row.is_relayed_here();
             let (is_doubled, went_back_from) = row.take_relayed(RelayedStream::new(carrier, relayed, now), held, now);
             let has_opened = !was_open && row.is_relayed_here();
             inner.relayed_here += usize::from(has_opened);
-            inner.has_relays = true;
             inner.touch(node);
             drop(inner);
             if is_doubled {

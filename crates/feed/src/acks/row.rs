@@ -164,9 +164,8 @@ impl NodeReports {
         })
     }
 
-    /// Tells if the stream that counts is open, and behind a relay.
-    pub(super) fn is_behind_relay(&self) -> bool {
-        self.newest().is_some_and(|(_, last)| last.connected && last.signed.is_some())
+    pub(super) fn is_connected(&self) -> bool {
+        self.via() != Via::Nowhere
     }
 
     pub(super) fn durable(&self) -> Option<Position> {

@@ -120,7 +120,6 @@ impl Intake {
     }
 
     pub(super) async fn until_question(&self) {
-        // Other subscribers do not listen for demand, so that it wakes only the relays.
         while self.find_due_time().is_none() {
             self.began_relaying.notified().await;
         }

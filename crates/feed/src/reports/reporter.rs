@@ -50,6 +50,11 @@ struct Stream {
     /// Receipts count this node up to this position.
     shown: Option<ChainPoint>,
     is_ack_due: bool,
+    /// If this is true, a due acknowledgement waits for a checkpoint, unless `acknowledged` is still below `asked`.
+    acks_on_demand: bool,
+    has_new_checkpoint: bool,
+    acknowledged: Option<Position>,
+    asked: Position,
     /// This is true until a relay has told a control node that it is one.
     is_announcement_due: bool,
     is_roll_call_due: bool,
@@ -60,6 +65,12 @@ struct Stream {
     wanted: Option<(Position, Position)>,
     /// The last signed report carried this condition.
     condition: Option<NodeCondition>,
+}
+
+impl Stream {
+    fn must_acknowledge(&self) -> bool {
+        self.is_ack_due && (!self.acks_on_demand || self.has_new_checkpoint || self.acknowledged < Some(self.asked))
+    }
 }
 
 impl Reporter {
@@ -105,6 +116,7 @@ impl Reporter {
         self.end();
         let id = self.entropy.number();
         hello.streams = Some(proto::StreamIds { id, earlier: self.earlier_streams.iter().copied().collect() });
+        hello.acks_on_demand = true;
         (hello.keepers, hello.condition) = (self.read_keepers(), self.read_condition());
         self.earlier_streams.truncate(EARLIER_STREAMS_MAX - 1);
         self.earlier_streams.push_front(id);
@@ -125,6 +137,7 @@ impl Reporter {
         match &message.message {
             Some(Down::Welcome(welcome)) if self.stream.upstream.is_none() => self.take_welcome(welcome),
             Some(Down::AckWanted(question)) if question.challenge.len() <= CHALLENGE_BYTES_MAX => self.take_question(question),
+            Some(Down::Checkpoint(_)) => self.stream.has_new_checkpoint = true,
             _ => {}
         }
     }
@@ -132,6 +145,7 @@ impl Reporter {
     fn take_welcome(&mut self, welcome: &proto::Welcome) {
         let mode = welcome.report_mode();
         self.stream.upstream = Some((welcome.node, mode));
+        self.stream.acks_on_demand = welcome.acks_on_demand;
         self.stream.is_announcement_due = self.collector.is_some() && mode == ReportMode::Direct;
         if self.collector.is_some() && mode == ReportMode::Unspecified {
             tracing::warn!(
@@ -142,6 +156,10 @@ impl Reporter {
     }
 
     fn take_question(&mut self, question: &proto::AckWanted) {
+        self.stream.asked = self.stream.asked.max(question.position.map(Position::from).unwrap_or_default());
+        if question.challenge.is_empty() {
+            return;
+        }
         if let Some(collector) = &self.collector {
             collector.pass_down(question);
         }
@@ -170,7 +188,9 @@ impl Reporter {
                 let condition = self.read_condition();
                 reports.signed.extend(self.sign_report(condition));
             }
-        } else if self.stream.shown.is_some() && (self.stream.is_ack_due || has_changed(&self.keepers) || has_changed(&self.condition)) {
+        } else if self.stream.shown.is_some()
+            && (self.stream.must_acknowledge() || has_changed(&self.keepers) || has_changed(&self.condition))
+        {
             let condition = if has_changed(&self.condition) { self.read_condition() } else { None };
             return self.make_ack(condition).map(Up::Ack);
         }
@@ -200,7 +220,7 @@ impl Reporter {
 
     fn make_ack(&mut self, condition: Option<NodeCondition>) -> Option<proto::Ack> {
         let (position, chain_hash) = self.stream.shown?;
-        self.stream.is_ack_due = false;
+        (self.stream.is_ack_due, self.stream.has_new_checkpoint, self.stream.acknowledged) = (false, false, Some(position));
         Some(proto::Ack {
             position: Some(position.into()),
             chain_hash: Bytes::copy_from_slice(chain_hash.as_bytes()),

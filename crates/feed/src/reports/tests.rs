@@ -156,6 +156,27 @@ fn edge_behind_a_relay_reports_nothing_until_a_receipt_is_wanted() {
 }
 
 #[test]
+fn direct_edge_acknowledges_at_checkpoints_and_as_far_as_it_is_asked() {
+    let down = |message| SubscribeDown { message: Some(message) };
+    let acknowledges = |edge: &mut Reporter, revision| {
+        edge.show(at(revision), Hash::ZERO);
+        edge.take_message().is_some()
+    };
+    let mut edge = Ground::new().make_reporter(EDGE);
+    follow(&mut edge, CONTROL, 1);
+    assert_eq!([2, 3].map(|revision| acknowledges(&mut edge, revision)), [true, true], "an older control node never asks");
+
+    edge.begin(&mut proto::Hello::default());
+    edge.observe(&down(Down::Welcome(proto::Welcome { acks_on_demand: true, ..Default::default() })));
+    assert_eq!([4, 5].map(|revision| acknowledges(&mut edge, revision)), [true, false]);
+    edge.observe(&down(Down::Checkpoint(proto::Checkpoint::default())));
+    assert_eq!([5, 6].map(|revision| acknowledges(&mut edge, revision)), [true, false]);
+    edge.observe(&down(Down::AckWanted(proto::AckWanted { position: Some(at(8).into()), ..Default::default() })));
+    assert!(matches!(edge.take_message(), Some(Up::Ack(ack)) if ack.position == Some(at(6).into())));
+    assert_eq!([7, 8, 9].map(|revision| acknowledges(&mut edge, revision)), [true, true, false]);
+}
+
+#[test]
 fn edge_behind_a_relay_reports_trouble_at_once_and_free_space_at_the_roll_call() {
     let ground = Ground::new();
     let control = ground.make_control();

@@ -1,8 +1,9 @@
 //! The messages that come up a stream: the subscriber says what it holds and how it is, and a relay passes that on for the nodes below it.
 
+use parking_lot::Mutex;
 use seams::mutation::{self, Mutation};
-use types::{FeatureLevel, NodeId, Position};
-use wire::internal::{self as proto, RefusedKind, subscribe_down::Message, subscribe_up::Message as Up};
+use types::{FeatureLevel, NodeId, Position, Revision};
+use wire::internal::{self as proto, RefusedKind, ReportMode, subscribe_down::Message, subscribe_up::Message as Up};
 
 use super::{
     session::{ServeEnd, refuse, refuse_fork},
@@ -13,13 +14,22 @@ use crate::{
     acks::{StreamClaim, raise_went_back_alarm},
     messages::hash_from_bytes,
     reports::{Inbox, Known},
+    sign::level_in_force,
 };
+
+/// From this level on, all control nodes tell each other which receipts they wait for.
+const ON_DEMAND_LEVEL: FeatureLevel = FeatureLevel::new(8);
+/// A subscriber is asked to acknowledge this many revisions beyond the demand. So a writer who waits for each change seldom costs a
+/// question.
+const ASKED_AHEAD: u64 = 16;
 
 /// Records what one subscriber reports.
 pub(super) struct Upward {
     source: Source,
     pub(super) claim: StreamClaim,
     inbox: Inbox,
+    /// The subscriber acknowledges each change up to this position. None if it acknowledges all changes unasked, or follows a relay.
+    asked: Option<Mutex<Position>>,
 }
 
 impl Upward {
@@ -37,11 +47,15 @@ impl Upward {
             metrics::counter!("cinnabar_feed_duplicate_streams_total").increment(1);
             tracing::error!(%node, "one node id opened a second stream, so this node closed the first one. If this repeats, two machines use the same identity");
         }
-        Self { source: source.clone(), claim, inbox: Inbox::open(acks, node, hello) }
+        let inbox = Inbox::open(acks, node, hello);
+        let is_on_demand =
+            hello.acks_on_demand && inbox.mode() == ReportMode::Direct && level_in_force(&source.outlet().state()) >= ON_DEMAND_LEVEL;
+        Self { source: source.clone(), claim, inbox, asked: is_on_demand.then(Mutex::default) }
     }
 
     pub(super) fn complete_welcome(&self, welcome: &mut proto::Welcome) {
         welcome.set_report_mode(self.inbox.mode());
+        welcome.acks_on_demand = self.asked.is_some();
     }
 
     /// Completes when the node has opened a newer stream.
@@ -60,14 +74,37 @@ impl Upward {
         }
     }
 
-    /// Returns the question for signed reports that should go down now.
+    /// Returns the question for signed reports or for acknowledgements that should go down now.
     pub(super) fn due_message(&self) -> Option<Frame> {
-        self.inbox.take_question(|| self.source.outlet().head()).map(|question| Message::AckWanted(question).into())
+        let question = self.inbox.take_question(|| self.source.outlet().head()).or_else(|| self.take_own_question());
+        question.map(|question| Message::AckWanted(question).into())
+    }
+
+    fn take_own_question(&self) -> Option<proto::AckWanted> {
+        let wanted = self.find_unasked_demand()?;
+        let ahead = Position::new(wanted.generation, Revision::new(wanted.revision.get().saturating_add(ASKED_AHEAD)));
+        *self.asked.as_ref()?.lock() = ahead;
+        Some(proto::AckWanted { position: Some(ahead.into()), ..Default::default() })
+    }
+
+    fn find_unasked_demand(&self) -> Option<Position> {
+        let asked = *self.asked.as_ref()?.lock();
+        Some(self.source.outlet().acks.wanted()).filter(|wanted| *wanted > asked)
     }
 
     /// Completes when [`Upward::due_message`] has something. Safe to cancel.
     pub(super) async fn until_due(&self) {
-        self.inbox.until_question().await;
+        if self.asked.is_none() {
+            return self.inbox.until_question().await;
+        }
+        let mut demand = self.source.outlet().acks.subscribe_demand();
+        while self.find_unasked_demand().is_none() {
+            tokio::select! {
+                biased;
+                () = demand.changed() => {}
+                () = self.inbox.until_question() => return,
+            }
+        }
     }
 
     pub(super) async fn receive(&self, message: Up) -> Result<(), ServeEnd> {

@@ -62,8 +62,6 @@ impl control::ControlObserver for Brake {
             tokio::task::block_in_place(|| drop(self.released.wait_while(on, |on| *on).unwrap()));
         }
     }
-
-    fn acknowledged(&self, _: NodeId, _: Position) {}
 }
 
 /// This machine's clock, for one node. A test can set its wall clock wrong, and can let extra time pass on its monotonic clock.
