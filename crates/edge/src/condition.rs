@@ -3,6 +3,7 @@
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use runtime::tls::ServerTls;
+use seams::sleep_to_beat;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use wire::internal::NodeCondition;
@@ -39,7 +40,7 @@ impl ConditionWatch {
     pub(crate) async fn run(self, reports: watch::Sender<NodeCondition>, stop: CancellationToken) {
         let clock = Arc::clone(self.source.lookup.serving().clock());
         let (mut told, mut unready_before) = (clock.wall().get(), None);
-        while stop.run_until_cancelled(clock.sleep(LOOK_EVERY)).await.is_some() {
+        while stop.run_until_cancelled(sleep_to_beat(&*clock, LOOK_EVERY)).await.is_some() {
             // A reason counts only if it lasts for two looks, so that a healthy start reports none.
             let unready = self.explain_unready();
             let lasting = std::mem::replace(&mut unready_before, unready).and(unready).unwrap_or_default();

@@ -14,6 +14,7 @@ use runtime::{
     health::{Check, Readiness},
     listen::{Entrance, Peer},
 };
+use seams::sleep_to_beat;
 use state::FEATURE_LEVEL_MAX;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
@@ -201,7 +202,7 @@ pub(crate) async fn watch(source: Arc<StatusSource>, checks: Arc<Checks>, cancel
         tokio::select! {
             biased;
             () = cancel.cancelled() => return,
-            () = clock.sleep(WATCH_INTERVAL) => {}
+            () = sleep_to_beat(&*clock, WATCH_INTERVAL) => {}
             // The first state makes the edge ready at once, without waiting for the interval. That is too soon for a second look.
             Ok(()) = positions.changed(), if status.position.is_none() => before.retain(|problem| logged.contains(problem)),
         }

@@ -22,7 +22,7 @@ use runtime::{
     health::{Check, Readiness},
     tls::{ClientTls, PeerCertificate, TlsError, TlsIdentity},
 };
-use seams::{Clock, Entropy};
+use seams::{Clock, Entropy, sleep_to_beat};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 use types::{Backoff, NodeName, UnixMillis};
@@ -177,7 +177,9 @@ impl Renewal {
         let rounds = async {
             loop {
                 let wait = self.renew_when_due(&mut memory).await;
-                self.clock.sleep(if self.trust.is_some() { wait.min(TRUST_EVERY) } else { wait }).await;
+                let looks_earlier = self.trust.is_some() && wait >= 2 * TRUST_EVERY;
+                let pause = if looks_earlier { sleep_to_beat(&*self.clock, TRUST_EVERY) } else { self.clock.sleep(wait) };
+                pause.await;
             }
         };
         cancel.run_until_cancelled(rounds).await;

@@ -14,7 +14,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use keeper::NodeKeys;
 use runtime::health::{Check, Readiness};
-use seams::{BoxFuture, Clock, Entropy, timeout};
+use seams::{BoxFuture, Clock, Entropy, sleep_to_beat};
 use state::record::RootRotationRecord;
 use tokio_util::sync::CancellationToken;
 use types::{Backoff, NodeName, jitter_between};
@@ -106,7 +106,7 @@ impl KeyUpkeep {
     pub fn run(mut self, stop: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             while stop.run_until_cancelled(self.do_due_work()).await.is_some() {
-                timeout(&*self.parts.clock, LOOK_EVERY, stop.cancelled()).await;
+                stop.run_until_cancelled(sleep_to_beat(&*self.parts.clock, LOOK_EVERY)).await;
             }
         })
     }

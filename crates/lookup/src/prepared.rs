@@ -36,7 +36,7 @@ const SLOTS: usize = 1 << 18;
 const VALUE_BYTES_MAX: usize = 1024;
 /// This many sweeps for useless entries cover all slots. Together they must take less than the half minute that P2 promises.
 const SWEEPS: usize = 32;
-pub(crate) const SWEEP_EVERY: Duration = Duration::from_millis(900);
+pub(crate) const SWEEP_EVERY: Duration = Duration::from_millis(500);
 
 /// All that is needed to repeat a lookup.
 pub(crate) struct Prepared {

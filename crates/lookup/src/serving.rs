@@ -16,7 +16,7 @@ use std::{
 
 use arc_swap::{ArcSwapOption, Guard};
 use seal::KeyRing;
-use seams::Clock;
+use seams::{Clock, sleep_to_beat};
 use state::{Propagated, ServedState, record::DomainSet};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -131,7 +131,7 @@ impl Serving {
     /// Wipes the keys of lookups that can no longer be repeated, until `stop` is cancelled. This goes by the clock, because tokens also
     /// expire while the node is cut off.
     pub async fn wipe_useless_keys(self: Arc<Self>, stop: CancellationToken) {
-        while stop.run_until_cancelled(self.clock.sleep(SWEEP_EVERY)).await.is_some() {
+        while stop.run_until_cancelled(sleep_to_beat(&*self.clock, SWEEP_EVERY)).await.is_some() {
             if let Some(view) = &*self.view.load() {
                 self.prepared.sweep(&self, view);
             }

@@ -24,6 +24,14 @@ pub async fn timeout<T>(clock: &dyn Clock, limit: Duration, work: impl Future<Ou
     }
 }
 
+/// Sleeps until the monotonic clock is at a multiple of `period`, which takes 0.8 to 1.8 periods. Loops that sleep like this wake their
+/// thread together. Waking a thread costs far more than most of their work.
+pub fn sleep_to_beat(clock: &dyn Clock, period: Duration) -> BoxFuture<'static, ()> {
+    let least = period * 4 / 5;
+    let past_beat = (clock.monotonic() + least).as_nanos() % period.as_nanos().max(1);
+    clock.sleep(least + period - Duration::from_nanos(u64::try_from(past_beat).unwrap_or_default()))
+}
+
 /// Starts background tasks and tracks them until they end.
 pub trait Spawn: Send + Sync + 'static {
     /// Runs `task` to its end. `name` is for logs and metrics.

@@ -17,7 +17,7 @@ mod transport;
 #[cfg(feature = "sim")]
 pub mod sim;
 
-pub use clock::{Clock, Spawn, timeout};
+pub use clock::{Clock, Spawn, sleep_to_beat, timeout};
 pub use contained::{contained, is_contained};
 pub use disk::{Disk, DiskFile, FileAccess, OpenMode, PendingFile};
 pub use entropy::Entropy;
