@@ -18,6 +18,7 @@
 use std::{collections::VecDeque, mem, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use metrics::{Gauge, Histogram};
 use seams::{
     TableError,
     mutation::{self, Mutation},
@@ -102,6 +103,28 @@ pub struct FollowerCore {
     pub(super) passed_floor: (UnixMillis, Duration),
     /// The monotonic time at which the mark was last written.
     pub(super) marked: Duration,
+    pub(super) meters: ChangeMeters,
+}
+
+/// The metrics that each change sets. Looking one up by its name costs more than setting it.
+pub(super) struct ChangeMeters {
+    index_bytes: Gauge,
+    verify_seconds: Histogram,
+    append_seconds: Histogram,
+    revision: Gauge,
+    values_waiting_bytes: Gauge,
+}
+
+impl ChangeMeters {
+    pub(super) fn register() -> Self {
+        Self {
+            index_bytes: metrics::gauge!("cinnabar_feed_index_bytes"),
+            verify_seconds: metrics::histogram!("cinnabar_feed_verify_seconds"),
+            append_seconds: metrics::histogram!("cinnabar_feed_append_seconds"),
+            revision: metrics::gauge!("cinnabar_feed_revision"),
+            values_waiting_bytes: metrics::gauge!("cinnabar_feed_values_waiting_bytes"),
+        }
+    }
 }
 
 /// The copy from which a start went on, before it replayed the log.
@@ -258,7 +281,7 @@ impl FollowerCore {
         // Without a table, large values stay in memory too.
         let large = if self.table.is_gone() { self.values.memory_bytes() } else { 0 };
         let (got, max) = (after.bytes() + large, self.options.index_bytes_max);
-        metrics::gauge!("cinnabar_feed_index_bytes").set(got as f64);
+        self.meters.index_bytes.set(got as f64);
         if got <= max || after.bytes() < before.bytes() {
             return Ok(());
         }
@@ -309,10 +332,10 @@ impl FollowerCore {
                 self.swap_state(&torn);
             }
             let verified = self.parts.clock.monotonic();
-            metrics::histogram!("cinnabar_feed_verify_seconds").record(verified.saturating_sub(began).as_secs_f64());
+            self.meters.verify_seconds.record(verified.saturating_sub(began).as_secs_f64());
             self.append_to_log(staged.entries)?;
             let durable = self.parts.clock.monotonic();
-            metrics::histogram!("cinnabar_feed_append_seconds").record(durable.saturating_sub(verified).as_secs_f64());
+            self.meters.append_seconds.record(durable.saturating_sub(verified).as_secs_f64());
             self.advance_held(staged.held, &staged.sets);
             self.save_past()?;
         }
@@ -334,7 +357,7 @@ impl FollowerCore {
         } else {
             self.table.remove_values();
         }
-        metrics::gauge!("cinnabar_feed_values_waiting_bytes").set(self.values.memory_bytes() as f64);
+        self.meters.values_waiting_bytes.set(self.values.memory_bytes() as f64);
         Ok(())
     }
 
@@ -378,7 +401,7 @@ impl FollowerCore {
         if self.published < Some(position) {
             self.swap_state(&self.held);
             self.published = Some(position);
-            metrics::gauge!("cinnabar_feed_revision").set(position.revision.get() as f64);
+            self.meters.revision.set(position.revision.get() as f64);
         }
         if checkpointed && let Some(checkpoint) = &self.checkpoint {
             let (position, time) = (checkpoint.statement.position, checkpoint.statement.time);

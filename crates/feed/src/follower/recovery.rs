@@ -20,7 +20,7 @@ use types::{Position, UnixMillis};
 
 use super::{
     CoreOptions, CoreParts, VerifiedCheckpoint,
-    core::{Base, FollowerCore, subtract_skew, wait_for_log},
+    core::{Base, ChangeMeters, FollowerCore, subtract_skew, wait_for_log},
     mark::{HighWaterMark, MarkFile, STRIDE, StoredMark},
     past::PastFile,
     record,
@@ -91,6 +91,7 @@ impl FollowerCore {
             wall_floor: (UnixMillis::default(), parts.clock.monotonic()),
             passed_floor: (UnixMillis::default(), parts.clock.monotonic()),
             marked: parts.clock.monotonic(),
+            meters: ChangeMeters::register(),
             options,
             parts,
         };

@@ -70,7 +70,7 @@ pub(super) fn open(disk: Arc<dyn Disk>, options: &LogOptions) -> Result<Recovere
     let mut log = SegmentLog {
         disk: disk.clone(),
         folder: folder.to_owned(),
-        name: options.name,
+        groups: metrics::counter!("cinnabar_log_groups_total", "log" => options.name),
         segment_bytes: options.segment_bytes,
         segments: replay.segments,
         offset: replay.offset,

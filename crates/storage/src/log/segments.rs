@@ -73,8 +73,7 @@ pub(super) struct Segment {
 pub(super) struct SegmentLog {
     pub(super) disk: Arc<dyn Disk>,
     pub(super) folder: PathBuf,
-    /// The value of the label `log` in metrics.
-    pub(super) name: &'static str,
+    pub(super) groups: metrics::Counter,
     pub(super) segment_bytes: u64,
     /// Oldest first. Only the last segment is written.
     pub(super) segments: VecDeque<Segment>,
@@ -215,7 +214,7 @@ impl SegmentLog {
         let (bytes, chain) = self.block.finish(segment.number, self.offset, self.chain);
         segment.file.write_all_at(bytes, self.offset).map_err(LogError::io("write", &segment.path))?;
         segment.file.sync_data().map_err(LogError::io("sync", &segment.path))?;
-        metrics::counter!("cinnabar_log_groups_total", "log" => self.name).increment(1);
+        self.groups.increment(1);
         self.offset += bytes.len() as u64;
         self.chain = chain;
         Ok(())

@@ -51,6 +51,7 @@ pub(super) struct Shared {
     inner: Mutex<Inner>,
     wake: Condvar,
     permits: Arc<Semaphore>,
+    operations: metrics::Counter,
     options: LogOptions,
     drive: Drive,
     cut: Option<TornEnd>,
@@ -138,7 +139,7 @@ impl Shared {
         }
         drop(inner);
 
-        metrics::counter!("cinnabar_log_operations_total", "log" => self.options.name).increment(operations.len() as u64);
+        self.operations.increment(operations.len() as u64);
         for (_, done, permit) in waiting {
             drop(permit);
             done(result.as_ref().map(|_| ()).map_err(Arc::clone));
@@ -247,6 +248,7 @@ impl LogWriter {
             inner: Mutex::new(inner),
             wake: Condvar::new(),
             permits: Arc::new(Semaphore::new(options.queue_bytes_max.clamp(SMALL_WEIGHT, u32::MAX as usize >> 1))),
+            operations: metrics::counter!("cinnabar_log_operations_total", "log" => options.name),
             options,
             drive,
             cut,
