@@ -34,7 +34,7 @@ const PORTS_PER_EDGE: u16 = 10;
 /// Relays take the second half of these ports, so that they stay clear of those of edges.
 const RELAY_PORT_SHIFT: u16 = 5;
 /// The numbers of registered edges begin here. An edge that joins gets its number from the control node.
-pub const FIRST_EDGE: u64 = 101;
+const FIRST_EDGE: u64 = 101;
 /// The numbers of registered relays begin here.
 pub const FIRST_RELAY: u64 = 11;
 /// The numbers below those of edges leave room for this many relays.
