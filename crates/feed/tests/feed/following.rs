@@ -88,6 +88,24 @@ async fn pass_until(plane: &Plane, running: &mut Running, what: &str, done: impl
 }
 
 #[tokio::test]
+async fn follower_acknowledges_a_change_when_a_receipt_waits_without_a_tick() {
+    let mut plane = Plane::new();
+    plane.ask_for_acks();
+    let edge = Edge::new(&plane.clock);
+    let mut running = start(&plane, edge.open(), EDGE);
+    let (link, _serving) = served(&plane.publisher, EDGE, 4);
+    running.dialer.add(link);
+    pass_until(&plane, &mut running, "the beginning", |status| status.published == Some(at(2))).await;
+    plane.write(1);
+    running.reaches(at(3)).await;
+    settle().await;
+    let acks = plane.publisher.acks();
+    assert_eq!(acks.row(EDGE).unwrap().durable, Some(at(2)));
+    let live = tokio::time::timeout(Duration::from_secs(20), acks.wait_live(at(3), |_| true)).await.unwrap();
+    assert_eq!(live, Liveness { live: 1, of: 1 });
+}
+
+#[tokio::test]
 async fn follower_gets_the_tail_as_it_is_written_and_receipts_count_it() {
     let mut plane = Plane::new();
     let edge = Edge::new(&plane.clock);

@@ -184,6 +184,13 @@ impl Plane {
         self.commit(changes);
     }
 
+    /// Lets edges acknowledge on demand, as they do in a cluster of the newest feature level.
+    pub fn ask_for_acks(&mut self) {
+        self.publisher.acks().accept_reports(Arc::new(SimEntropy::new(1)), feed::is_signed_by_ed25519);
+        let settings = SettingsRecord { feature_level: state::FEATURE_LEVEL_MAX, ..SettingsRecord::defaults(CLUSTER) };
+        self.commit(vec![record(TypedKey::Settings, settings.encode())]);
+    }
+
     /// Stores the recovery key in the state.
     pub fn name_recovery_key(&mut self, key: &SigningKey) {
         let recovery = RecoveryRecord { signing_key: key.public(), envelope_key: vec![], first_set: vec![] };
