@@ -3,6 +3,8 @@
 //! An empty entry of a list takes two bytes on the wire and about a hundred in memory. A limit on the size of a message therefore does not
 //! limit the memory that it needs. A limit on the number of its fields does.
 
+use std::marker::PhantomData;
+
 use prost::{
     Message,
     bytes::Buf,
@@ -18,12 +20,17 @@ use tonic_prost::ProstCodec;
 /// nearly as many.
 const FIELDS_MAX: usize = 50_000;
 
+/// Each call starts with a buffer of this size for each direction, at both ends. Most messages fit, and all of it is wiped afterwards.
+const BUFFER_BYTES: usize = 2 << 10;
+/// A stream sends its waiting messages once they have this many bytes.
+const SEND_BYTES: usize = 32 << 10;
+
 /// The codec of all services. The build script tells the generated code to use it.
-pub(crate) struct FieldLimitCodec<T, U>(ProstCodec<T, U>);
+pub(crate) struct FieldLimitCodec<T, U>(PhantomData<(T, U)>);
 
 impl<T, U> Default for FieldLimitCodec<T, U> {
     fn default() -> Self {
-        Self(ProstCodec::default())
+        Self(PhantomData)
     }
 }
 
@@ -38,11 +45,11 @@ where
     type Decoder = FieldLimitDecoder<<ProstCodec<T, U> as Codec>::Decoder>;
 
     fn encoder(&mut self) -> Self::Encoder {
-        self.0.encoder()
+        ProstCodec::<T, U>::raw_encoder(BufferSettings::new(BUFFER_BYTES, SEND_BYTES))
     }
 
     fn decoder(&mut self) -> Self::Decoder {
-        FieldLimitDecoder(self.0.decoder())
+        FieldLimitDecoder(ProstCodec::<T, U>::raw_decoder(BufferSettings::new(BUFFER_BYTES, SEND_BYTES)))
     }
 }
 
