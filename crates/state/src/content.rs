@@ -25,7 +25,7 @@ use crate::{
 };
 
 const HASH_BYTES: usize = 32;
-/// The last byte of the smallest room. It is 79 bytes behind the reference counts, in the cache line that has most of the hash.
+/// Every room has this byte. It is 79 bytes behind the reference counts, in the cache line that has most of the hash.
 const PREFETCHED: usize = 19;
 /// The bucket of a record that was not hashed. Its bucket and its hash are computed whenever somebody asks.
 const UNHASHED: u16 = u16::MAX;
@@ -113,8 +113,9 @@ impl Content {
                 })*
             };
         }
-        // With the 60 bytes before them, these are the sizes of the allocator's blocks.
-        smallest_of!(20, 36, 52, 68, 100, 132, 164, 196, 260, 324, 388, 452, 580, 708, 836, 964);
+        // With the 60 bytes before them, these fill the allocator's blocks. Unless the size of a block is a power of two, 8 bytes must stay
+        // free: mimalloc adds 7 for alignment, and would take the next larger block.
+        smallest_of!(28, 44, 68, 92, 124, 156, 196, 252, 316, 380, 452, 572, 700, 828, 964);
         Self(Repr::Long(Arc::new(Long {
             key,
             bucket: UNHASHED,
@@ -289,6 +290,6 @@ mod tests {
 
     #[test]
     fn content_fills_a_block_of_the_allocator() {
-        assert_eq!((size_of::<Content>(), 16 + size_of::<Short<[u8; 388]>>()), (16, 448));
+        assert_eq!((size_of::<Content>(), 16 + size_of::<Short<[u8; 380]>>()), (16, 448 - 8));
     }
 }
