@@ -20,8 +20,10 @@ pub enum FormatError {
     },
 }
 
-/// Most encodings fit into this many bytes. A buffer that grows has to be copied, and the allocator wipes the old one.
-const BUFFER_BYTES: usize = 512;
+/// Most commands fit into this many bytes. A buffer that grows has to be copied, and the allocator wipes the old one.
+const BUFFER_BYTES: usize = 768;
+/// Most records fit into this many bytes, even a secret with all its versions. A longer record is encoded twice.
+const STACK_BYTES: usize = 2560;
 
 /// The buffer that postcard writes to. Postcard's own vector starts empty and checks its capacity for every byte.
 struct Buffer(Vec<u8>);
@@ -48,7 +50,7 @@ impl Flavor for Buffer {
 
 /// Encodes a format byte and a postcard body. The result has no spare capacity, because `Bytes` would need a second allocation for that.
 pub(crate) fn encode<T: Serialize>(format: u8, value: &T) -> Bytes {
-    let mut short = [format; BUFFER_BYTES];
+    let mut short = [format; STACK_BYTES];
     match postcard::to_slice(value, &mut short[1..]).map(|body| body.len()) {
         Ok(len) => Bytes::copy_from_slice(&short[..=len]),
         Err(_) => encode_behind(&[format], value).into_boxed_slice().into(),

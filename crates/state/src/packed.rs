@@ -58,13 +58,13 @@ pub(crate) mod versions {
     const ENTRY_BYTES: usize = 32;
 
     pub(crate) fn serialize<S: Serializer>(entries: &[VersionEntry], serializer: S) -> Result<S::Ok, S::Error> {
-        let mut bytes = Vec::with_capacity(entries.len() * ENTRY_BYTES);
-        for entry in entries {
-            bytes.extend_from_slice(&entry.version.get().to_be_bytes());
-            bytes.extend_from_slice(entry.value_id.as_bytes());
-            bytes.extend_from_slice(&entry.created.get().to_be_bytes());
+        let mut packed = vec![[0_u8; ENTRY_BYTES]; entries.len()];
+        for (bytes, entry) in packed.iter_mut().zip(entries) {
+            bytes[..8].copy_from_slice(&entry.version.get().to_be_bytes());
+            bytes[8..24].copy_from_slice(entry.value_id.as_bytes());
+            bytes[24..].copy_from_slice(&entry.created.get().to_be_bytes());
         }
-        serializer.serialize_bytes(&bytes)
+        serializer.serialize_bytes(packed.as_flattened())
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<VersionEntry>, D::Error> {
