@@ -103,7 +103,8 @@ impl Registry {
         if !certificate.may_control() {
             return Err(format!("the CA certified node {node} for a role other than control node"));
         }
-        match (record, self.told.find(node).filter(|_| !self.has_caught_up())) {
+        let told = self.told.find(node).filter(|_| record.is_none() && !self.has_caught_up());
+        match (record, told) {
             (Some(record), _) if record.revoked.is_some() => Err(format!("node {node} was revoked")),
             (Some(record), _) if record.role != NodeRole::Control => Err(format!("node {node} is not a control node")),
             (Some(record), _) if record.public_key == certificate.public_key => Ok((node, Standing::Known)),

@@ -4,10 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 use consensus::{PeerError, PeerRpc};
-use futures::{
-    StreamExt,
-    stream::{self, BoxStream},
-};
+use futures::{StreamExt, stream::BoxStream};
 use parking_lot::Mutex;
 use runtime::{
     listen::Peer,
@@ -131,15 +128,13 @@ impl Raft for RaftService {
         // The stream ends at the first message that must not be accepted: the caller was revoked meanwhile, or the message is for another
         // node.
         let service = self.clone();
-        let requests = stream::unfold(request.into_inner(), move |mut incoming| {
-            let (service, certificate) = (service.clone(), certificate.clone());
-            async move {
-                let request = incoming.message().await.ok().flatten()?;
-                service.check(&certificate, Some(PeerRpc::Append)).ok()?;
-                service.check_addressee(&request).ok()?;
-                Some((request.body, incoming))
-            }
-        });
+        let accept = move |request: Result<RaftRequest, Status>| {
+            let request = request.ok()?;
+            service.check(&certificate, Some(PeerRpc::Append)).ok()?;
+            service.check_addressee(&request).ok()?;
+            Some(request.body)
+        };
+        let requests = tokio_stream::StreamExt::map_while(request.into_inner(), accept);
         let requests: BoxStream<'static, Bytes> = requests.boxed();
         let core = self.core.clone();
         let reply = move |body| RaftReply { body, commit_may_wait: !is_waiting_for_commits(&core) };
