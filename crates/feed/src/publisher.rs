@@ -43,6 +43,8 @@ pub struct PublisherOptions {
     pub turns_max: usize,
     /// The most streams at once.
     pub subscribers_max: usize,
+    /// Without streams, even a small state gets its root only at ticks. An edge that comes later then catches up in fewer, longer batches.
+    pub is_sealed_at_ticks_only: bool,
 }
 
 impl PublisherOptions {
@@ -57,6 +59,7 @@ impl PublisherOptions {
             cuts_max: 4,
             turns_max: 8,
             subscribers_max: 10_000,
+            is_sealed_at_ticks_only: false,
         }
     }
 }
@@ -117,7 +120,7 @@ struct Applied {
 /// The pause between two batches grows by this much with each stream. With few streams, a batch is too cheap to be worth a long wait.
 const PAUSE_PER_STREAM: Duration = Duration::from_micros(500);
 
-/// The state root of a state with fewer records is so cheap that it is computed even without streams.
+/// The state root of a state with fewer records is cheap enough to compute even without streams.
 const SMALL_STATE_RECORDS: usize = 10_000;
 
 /// This node signs no checkpoint for a tick that is further than this from its own clock.
@@ -199,7 +202,8 @@ impl Publisher {
     /// Hands everything that waits to the outlet.
     fn release(&self, applied: &mut Applied) {
         let state = applied.state.propagated();
-        let is_needed = self.subscribers() > 0 || state.len() < SMALL_STATE_RECORDS;
+        let is_due = applied.tick.is_some() || !self.outlet.options.is_sealed_at_ticks_only;
+        let is_needed = self.subscribers() > 0 || is_due && state.len() < SMALL_STATE_RECORDS;
         if !applied.waiting.is_empty() || applied.is_unsealed && is_needed {
             let sealing = if is_needed { Sealing::Own } else { Sealing::Skipped };
             self.outlet.advance(&applied.waiting, state, sealing, &Touched::by(&applied.waiting));
