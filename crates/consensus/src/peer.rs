@@ -99,7 +99,7 @@ pub trait PeerTransport: Send + Sync + 'static {
     }
 
     /// Tells whether the peer has said that nobody waits there for commits. In a stream of appends, a commit then waits a moment for the
-    /// next entry, which saves a message and its answer.
+    /// next entries, which saves a message and its answer, and lets the peer apply them together.
     fn commit_may_wait(&self, _to: NodeId) -> bool {
         false
     }
