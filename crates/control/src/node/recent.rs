@@ -36,8 +36,11 @@ impl RecentChanges {
                 Ok(TypedKey::Secret { secret, .. } | TypedKey::Value { secret, .. }) => secret,
                 _ => continue,
             };
-            if let Some(before) = inner.changed.insert(secret, position) {
-                inner.by_position.remove(&(before, secret));
+            match inner.changed.insert(secret, position) {
+                // A write changes up to three records of its secret.
+                Some(before) if before == position => continue,
+                Some(before) => _ = inner.by_position.remove(&(before, secret)),
+                None => {}
             }
             inner.by_position.insert((position, secret));
         }
