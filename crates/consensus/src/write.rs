@@ -164,9 +164,11 @@ impl<R: Runtime> Voter<R> {
         let (answer, answered) = oneshot::channel();
         if self.gather.push(Waiting { command, room: room.clone(), until, answer }) {
             let voter = self.clone();
-            // Nobody joins this carrier. It ends when nothing waits.
+            // Nobody joins this carrier. It ends when no group is due.
             drop(R::spawn(async move {
-                while let Some(group) = voter.gather.take_group() {
+                let mut finished = 0;
+                while let Some(group) = voter.gather.take_group(finished) {
+                    finished = group.len();
                     voter.append_group(group).await;
                 }
             }));
