@@ -30,5 +30,6 @@ async fn write_at_the_leader_allocates_little() {
         allocations = allocations.min(made.allocations + made.reallocations);
         bytes = bytes.min(made.bytes_allocated);
     }
-    assert!(allocations <= ALLOCATIONS_MAX && bytes <= BYTES_MAX, "a write takes {allocations} allocations with {bytes} bytes");
+    println!("a write takes {allocations} allocations with {bytes} bytes");
+    assert!(allocations <= ALLOCATIONS_MAX && bytes <= BYTES_MAX);
 }
