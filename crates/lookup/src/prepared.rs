@@ -29,9 +29,9 @@ use wire::parse::{LookupTarget, VersionChoice};
 
 use crate::{Caller, Serving, Tag, serving::View};
 
-/// The most lookups that are kept. Each takes about a kilobyte, and its sealed value. An entry
+/// The most lookups that a node keeps. Each takes about a kilobyte, and its sealed value. An entry
 /// may stand in one of two slots, so nearly all of 100,000 different lookups find room.
-const SLOTS: usize = 1 << 18;
+pub(crate) const SLOTS: usize = 1 << 18;
 /// Longer values are not kept: opening them takes longer than all other steps.
 const VALUE_BYTES_MAX: usize = 1024;
 /// This many sweeps for useless entries cover all slots. Together they must take less than the half minute that P2 promises.
@@ -97,8 +97,9 @@ impl<'a> From<&'a LookupTarget> for RawTarget<'a> {
 type Slot = ArcSwapOption<Prepared>;
 
 /// The lookups that a node has prepared.
-#[derive(Default)]
 pub(crate) struct PreparedLookups {
+    /// The number of slots is a power of two.
+    slot_count: usize,
     /// Made with the first entry.
     slots: OnceLock<Box<[Slot]>>,
     /// The next sweep begins here.
@@ -106,6 +107,10 @@ pub(crate) struct PreparedLookups {
 }
 
 impl PreparedLookups {
+    pub(crate) fn new(slots_min: usize) -> Self {
+        Self { slot_count: slots_min.max(SWEEPS).next_power_of_two(), slots: OnceLock::new(), sweep: AtomicUsize::new(0) }
+    }
+
     /// Finds what was prepared for the same lookup.
     pub(crate) fn find(&self, serving: &Serving, view: &View, caller: &Caller, target: RawTarget<'_>) -> Option<Arc<Prepared>> {
         for slot in choose_slots(self.slots.get()?, caller, target) {
@@ -127,7 +132,7 @@ impl PreparedLookups {
         if prepared.basis.is_none() || prepared.value.plaintext_len() > VALUE_BYTES_MAX {
             return prepared;
         }
-        let slots = self.slots.get_or_init(|| (0..SLOTS).map(|_| Slot::empty()).collect());
+        let slots = self.slots.get_or_init(|| (0..self.slot_count).map(|_| Slot::empty()).collect());
         let target = RawTarget::from(&prepared.wanted);
         let is_free = |slot: &&Slot| slot.load().as_ref().is_none_or(|kept| kept.is_for(&prepared.caller, target));
         // An entry that was used lately gets a second chance. Otherwise lookups that come in turn would push each other out.
@@ -142,8 +147,9 @@ impl PreparedLookups {
     /// Removes the useless entries of a part of all slots, so that their keys are wiped.
     pub(crate) fn sweep(&self, serving: &Serving, view: &View) {
         let Some(slots) = self.slots.get() else { return };
-        let begin = self.sweep.fetch_add(1, Ordering::Relaxed) % SWEEPS * (SLOTS / SWEEPS);
-        for slot in &slots[begin..begin + SLOTS / SWEEPS] {
+        let part = slots.len() / SWEEPS;
+        let begin = self.sweep.fetch_add(1, Ordering::Relaxed) % SWEEPS * part;
+        for slot in &slots[begin..begin + part] {
             if slot.load().as_ref().is_some_and(|kept| !kept.is_still_valid(serving, view)) {
                 slot.store(None);
             }
@@ -170,7 +176,7 @@ impl Drop for PreparedLookups {
 
 fn choose_slots<'a>(slots: &'a [Slot], caller: &Caller, target: RawTarget<'_>) -> [&'a Slot; 2] {
     let hash = hash_key(target) ^ caller.hash();
-    let at = |hash: u64| &slots[hash as usize % SLOTS];
+    let at = |hash: u64| &slots[hash as usize & (slots.len() - 1)];
     [at(hash), at(hash >> 32)]
 }
 

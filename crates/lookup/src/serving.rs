@@ -24,7 +24,7 @@ use types::{NodeId, Position, UnixMillis};
 
 use crate::{
     Age, Checkpoint,
-    prepared::{PreparedLookups, SWEEP_EVERY},
+    prepared::{PreparedLookups, SLOTS, SWEEP_EVERY},
 };
 
 /// This limit applies while the state has no settings record. A new cluster starts with the same value.
@@ -73,7 +73,7 @@ impl Serving {
             only_relays: false,
             view: ArcSwapOption::empty(),
             checkpoint: ArcSwapOption::empty(),
-            prepared: PreparedLookups::default(),
+            prepared: PreparedLookups::new(SLOTS),
             revoked: AtomicBool::new(false),
             position: watch::Sender::new(None),
         }
@@ -89,6 +89,12 @@ impl Serving {
     #[must_use]
     pub fn only_relaying(self, only_relays: bool) -> Self {
         Self { only_relays, ..self }
+    }
+
+    /// Keeps only about `count` prepared lookups. Tests that start many nodes would spend most of their time on the usual table.
+    #[must_use]
+    pub fn keeping_prepared(self, count: usize) -> Self {
+        Self { prepared: PreparedLookups::new(count), ..self }
     }
 
     /// Shows `served` to readers. If it is older than the current one, it is ignored and logged, because readers must never go back.

@@ -120,7 +120,7 @@ impl World {
         keys.install_kek(&domain(), epoch(), &announced, kek).unwrap();
         let dek = keys.mint_dek(&entropy, &domain(), epoch(), ACCOUNT).unwrap();
         let clock = Arc::new(ManualClock::at(START));
-        let serving = Arc::new(Serving::new(clock.clone(), keys));
+        let serving = Arc::new(Serving::new(clock.clone(), keys).keeping_prepared(4096));
         let lookup = Arc::new(Lookup::new(serving.clone(), Arc::new(ReaderTable::new(100)), &"edge-1".parse().unwrap()));
         let mut world = Self {
             clock,
