@@ -37,6 +37,8 @@ use super::{
 const REOPEN: Duration = Duration::from_secs(1);
 /// The number of secrets for which an edge counts lookups.
 const SERVED_ROWS: usize = 100;
+/// An edge keeps so few prepared lookups that they compete for their slots.
+const PREPARED_MAX: usize = 128;
 
 /// Sizes that are small enough for everything to happen in ten seconds.
 #[derive(Clone, Copy, Debug)]
@@ -305,7 +307,7 @@ impl Edge {
         self.shared.oracle.edge_starts(self.node);
         let process = Process::new();
         let clock = Arc::new(SimClock::new(self.skew.clone()));
-        let serving = Arc::new(Serving::new(clock.clone(), self.keys.clone()));
+        let serving = Arc::new(Serving::new(clock.clone(), self.keys.clone()).keeping_prepared(PREPARED_MAX));
         let name = format!("edge-{}", self.node).parse().expect("a name");
         let lookup = Arc::new(Lookup::new(serving.clone(), Arc::new(ReaderTable::new(SERVED_ROWS)), &name));
         let mut core = CoreOptions::new(CLUSTER, self.anchor, "edge");

@@ -1,5 +1,5 @@
 //! Draws the faults of a run and their times from the seed. There are four lanes of faults that run side by side. Each lane begins with
-//! the kinds of fault that every seed must have.
+//! the kinds of fault that every seed must have. A focused run has only one lane, which repeats the faults of its plan.
 
 mod relays;
 
@@ -12,7 +12,7 @@ use types::NodeId;
 
 use super::{
     World,
-    clock::until,
+    clock::{elapsed, until},
     edge::{Backup, Edge},
     net::Weather,
     operator::Step,
@@ -22,9 +22,17 @@ use super::{
     voter::{Change, Voter},
 };
 
+/// A fault that a focused run repeats.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Fault {
+    Voter(VoterFault),
+    Net(NetFault),
+    Edge(EdgeFault),
+}
+
 /// A fault of one voter, or of all of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum VoterFault {
+pub(crate) enum VoterFault {
     CrashLeader,
     Crash,
     /// The power goes while the voter writes, or only its process dies.
@@ -47,7 +55,7 @@ enum VoterFault {
 
 /// A fault of the network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum NetFault {
+pub(crate) enum NetFault {
     CutLeaderOneWay,
     CutPair,
     CutPairOneWay,
@@ -65,7 +73,7 @@ enum NetFault {
 
 /// A fault of an edge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum EdgeFault {
+pub(crate) enum EdgeFault {
     Crash,
     LosePower,
     Restart,
@@ -88,6 +96,8 @@ pub(super) struct Lane<'a> {
     /// Draws if the system dies with a process that is killed while it writes, and if disks are slow before all voters lose power.
     kills: SimEntropy,
     until: Duration,
+    /// The lane ends by this time, even if too little has happened.
+    latest: Duration,
     enough: &'a (dyn Fn() -> bool + Sync),
 }
 
@@ -96,24 +106,39 @@ const HEARD_MAX: Duration = Duration::from_secs(3);
 
 /// If too little has happened, the faults go on for up to this many times their usual length.
 const LONGEST: u32 = 4;
+/// After its usual length, a lane checks in this interval if it is over.
+const LOOK_EVERY: Duration = Duration::from_millis(100);
 
 impl<'a> Lane<'a> {
     /// Creates a lane with randomness of its own. It goes on for `least`, and then until `enough` has happened.
     pub(super) fn new(world: &'a World, seed: u64, least: Duration, enough: &'a (dyn Fn() -> bool + Sync)) -> Self {
         let (entropy, kills) = (SimEntropy::new(seed), SimEntropy::new(seed ^ 0x9_0000));
-        Self { world, entropy, kills, until: super::clock::elapsed() + least, enough }
+        Self { world, entropy, kills, until: elapsed() + least, latest: elapsed() + least * LONGEST, enough }
     }
 
-    fn over(&self, begun: Duration) -> bool {
-        let now = super::clock::elapsed();
-        let most = begun + (self.until - begun) * LONGEST;
-        self.world.history.violation().is_some() || now >= most || now >= self.until && (self.enough)()
+    fn over(&self) -> bool {
+        let now = elapsed();
+        self.world.history.violation().is_some() || now >= self.latest || now >= self.until && (self.enough)()
+    }
+
+    pub(super) async fn repeat(self, faults: &[Fault]) {
+        let mut faults = faults.iter().copied().cycle();
+        while !self.over() {
+            self.pause(400).await;
+            let Some(fault) = faults.next() else { continue };
+            self.world.history.event(format_args!("fault: {fault:?}"));
+            match fault {
+                Fault::Voter(fault) => self.strike_voter(fault).await,
+                Fault::Net(fault) => self.strike_network(fault).await,
+                Fault::Edge(fault) => self.strike_edge(fault, &self.edge(), &mut None).await,
+            }
+            self.world.still_up().await;
+        }
     }
 
     pub(super) async fn voters(self) {
-        let begun = super::clock::elapsed();
         let mut first = [VoterFault::CrashLeader, VoterFault::LosePower].into_iter();
-        while !self.over(begun) {
+        while !self.over() {
             self.pause(900).await;
             let fault = first.next().unwrap_or_else(|| self.next_of_voters());
             self.world.history.event(format_args!("fault: {fault:?}"));
@@ -123,9 +148,8 @@ impl<'a> Lane<'a> {
     }
 
     pub(super) async fn network(self) {
-        let begun = super::clock::elapsed();
         let mut first = [NetFault::CutPairOneWay, NetFault::IsolateLeader].into_iter();
-        while !self.over(begun) {
+        while !self.over() {
             self.pause(900).await;
             let fault = first.next().unwrap_or_else(|| self.next_of_network());
             self.world.history.event(format_args!("fault: {fault:?}"));
@@ -134,10 +158,9 @@ impl<'a> Lane<'a> {
     }
 
     pub(super) async fn edges(self) {
-        let begun = super::clock::elapsed();
         let mut backup = None;
         let mut first = [EdgeFault::Crash, EdgeFault::LosePower].into_iter();
-        while !self.over(begun) {
+        while !self.over() {
             self.pause(700).await;
             let fault = first.next().unwrap_or_else(|| self.next_of_edges());
             let edge = self.edge();
@@ -493,6 +516,7 @@ impl<'a> Lane<'a> {
     async fn comes_back_with_less(&self, edge: &Edge) {
         let world = self.world;
         let raised = world.alarms.went_back();
+        world.expects_alarms.store(true, Ordering::Relaxed);
         // Reports from before the loss may still be on their way through the tree.
         world.sever_relays();
         let acks = world.fleet.running().into_iter().filter_map(|voter| Some((voter.node, voter.acks()?)));
@@ -522,6 +546,7 @@ impl<'a> Lane<'a> {
         world.relays().filter_map(|relay| relay.relay()).for_each(|relay| relay.acks().forget(edge.node));
         world.oracle.edge_forgotten(edge.node);
         world.justified.fetch_add(world.alarms.went_back() - raised, Ordering::Relaxed);
+        world.expects_alarms.store(false, Ordering::Relaxed);
     }
 
     fn edge(&self) -> Arc<Edge> {
@@ -547,8 +572,13 @@ impl<'a> Lane<'a> {
         self.entropy.number() % below
     }
 
+    /// Waits for a random time, but only until the lane is over. Otherwise the last fault of one lane would keep a quiet cluster writing for
+    /// seconds, which is the costliest part of a run.
     async fn pause(&self, longest_ms: u64) {
-        SimRuntime::sleep(Duration::from_micros(1 + self.draw(longest_ms * 1_000))).await;
+        let end = elapsed() + Duration::from_micros(1 + self.draw(longest_ms * 1_000));
+        while elapsed() < end && !self.over() {
+            SimRuntime::sleep(end.min(self.until.max(elapsed() + LOOK_EVERY)) - elapsed()).await;
+        }
     }
 }
 

@@ -31,6 +31,7 @@ mod net;
 mod operator;
 mod oracle;
 mod peers;
+mod plan;
 mod readers;
 mod rotation;
 mod runtime;
@@ -44,7 +45,7 @@ use std::{
     pin::pin,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -74,14 +75,16 @@ use self::{
     shape::EDGES,
     voter::{Shared, Voter, VoterSizes},
 };
-pub use self::{liar::Lie, tamper::Trick};
+pub use self::{
+    liar::Lie,
+    plan::{Broken, Plan},
+    tamper::Trick,
+};
 
 /// The product uses the same allocator. With it, a run takes over a tenth less time than with the system's allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// The number of clients that write.
-const WRITERS: u8 = 6;
 /// A seed counts only with at least this many acknowledged writes.
 pub const ACKNOWLEDGED_MIN: u64 = 200;
 /// The faults of a run last at least this long.
@@ -91,20 +94,6 @@ const FAULTS: Duration = Duration::from_secs(10);
 const HEAL_MAX: Duration = Duration::from_secs(30);
 /// After the faults, the run checks in this interval that all processes are there.
 const KEPT_UP_EVERY: Duration = Duration::from_millis(200);
-
-/// Something in the world around the product that is broken on purpose, and must not go unnoticed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Broken {
-    Nothing,
-    /// The voters' disks do not sync their logs, so voters acknowledge before anything is durable. The run must find this.
-    VoterLogsNotSynced,
-    /// The edges' disks do not sync their logs, so edges show and acknowledge before anything is durable. The run must find this.
-    EdgeLogsNotSynced,
-    /// Somebody tampers with the messages to each edge all the time, with one trick for each edge. The edges must refuse the result.
-    InTheMiddle([Trick; 3]),
-    /// All relays tell this lie all the time. Nobody may believe it.
-    Liars(Lie),
-}
 
 /// The result of a run.
 #[derive(Clone, Debug)]
@@ -147,12 +136,12 @@ impl Report {
 }
 
 /// Runs one seed to its end.
-pub fn run(seed: u64, broken: Broken, trace: bool) -> Report {
+pub fn run(seed: u64, plan: Plan, trace: bool) -> Report {
     let mut runtime = NodeRuntime::with_seed(seed);
     let history = History::new(trace);
     let (inside, alarms) = (history.clone(), Alarms::default());
     let heard = alarms.clone();
-    let whole = async move { Box::pin(World::new(seed, inside, heard).run(seed, broken)).await };
+    let whole = async move { Box::pin(World::new(seed, plan, inside, heard).run(seed)).await };
     metrics::with_local_recorder(&alarms, || runtime.block_on(whole));
     // Take the hash now. Objects that are dropped after this are no part of the history.
     let (hash, events) = history.digest();
@@ -161,6 +150,7 @@ pub fn run(seed: u64, broken: Broken, trace: bool) -> Report {
 
 /// The nodes of a run, and everything around them.
 struct World {
+    plan: Plan,
     fleet: Fleet,
     /// The edges, and then the nodes with the role `relay`.
     edges: Vec<Arc<Edge>>,
@@ -170,6 +160,8 @@ struct World {
     alarms: Alarms,
     /// The number of alarms that were raised for a reason.
     justified: AtomicU64,
+    /// Set while an edge comes back with less than it had. The alarms of that time are counted as justified when it is over.
+    expects_alarms: AtomicBool,
     shared: Shared,
     keys: Arc<Keys>,
     /// The steps that the operator still has to take to change the members.
@@ -184,15 +176,16 @@ struct World {
 }
 
 impl World {
-    fn new(seed: u64, history: History, alarms: Alarms) -> Self {
+    fn new(seed: u64, plan: Plan, history: History, alarms: Alarms) -> Self {
         let draws = SimEntropy::new(seed ^ 0x5eed);
         let draw = |from: u64, below: u64| from + draws.number() % (below - from);
+        let draw_size = |from: u64, below: u64| if plan.focus.is_some() { from } else { draw(from, below) };
         let network = Network::new(draws.number(), draw(300, 6_000), history.clone());
         let offline_max = (draw(0, 2) == 0).then_some(Duration::from_secs(3));
         let clocks_jump = draw(0, 3) == 0;
         let oracle = Oracle::new(history.clone(), offline_max);
         let sizes = VoterSizes {
-            window_sets: draw(4, 100) as usize,
+            window_sets: draw_size(4, 100) as usize,
             snapshot_entries: draw(20, 150),
             keep_entries: draw(0, 40),
             segment_bytes: draw(16, 64) << 10,
@@ -214,15 +207,16 @@ impl World {
         oracle.anchored(anchor);
         let keys = Arc::new(Keys::new(draws.number(), oracle.clone()));
         let edge = |place| {
-            let sizes = EdgeSizes { segment_bytes: draw(16, 64) << 10, snapshot_every_bytes: draw(8, 100) << 10, serving: sizes };
+            let sizes = EdgeSizes { segment_bytes: draw(16, 64) << 10, snapshot_every_bytes: draw_size(8, 100) << 10, serving: sizes };
             Arc::new(Edge::new(place, draws.number(), sizes, anchor, skew(), (keys.ring.clone(), shared.clone())))
         };
-        let places = if seed % 2 == 1 { tree::lay_out_tree(seed % 4 == 3) } else { tree::lay_out_flat() };
+        let places = if plan.has_tree(seed) { tree::lay_out_tree(seed % 4 == 3) } else { tree::lay_out_flat() };
         let edges = places.into_iter().map(edge).collect();
         network.configure(nodes);
         let (todo, revoke) = (Mutex::default(), Mutex::default());
         let justified = AtomicU64::new(0);
         Self {
+            plan,
             fleet,
             edges,
             network,
@@ -230,6 +224,7 @@ impl World {
             history,
             alarms,
             justified,
+            expects_alarms: AtomicBool::new(false),
             shared,
             keys,
             todo,
@@ -241,9 +236,9 @@ impl World {
         }
     }
 
-    async fn run(self, seed: u64, broken: Broken) {
+    async fn run(self, seed: u64) {
         let world = Arc::new(self);
-        world.break_down(broken, seed);
+        world.break_down(seed);
         for voter in world.fleet.alive() {
             world.start_voter(&voter).await;
         }
@@ -256,12 +251,13 @@ impl World {
             oracle: world.oracle.clone(),
             history: world.history.clone(),
             keys: world.keys.clone(),
+            keyless_one_in: world.plan.keyless_one_in,
             known: Mutex::default(),
             stop: false.into(),
         });
         let client = |number: u8| Client::new(clients.clone(), seed ^ u64::from(number) << 40, number);
         operator::found(&world, &client(0), world.offline_max).await;
-        let mut working: Vec<_> = (1..=WRITERS).map(|number| NodeRuntime::spawn(client(number).write())).collect();
+        let mut working: Vec<_> = (1..=world.plan.writers()).map(|number| NodeRuntime::spawn(client(number).write())).collect();
         working.push(NodeRuntime::spawn(client(20).read()));
         working.push(NodeRuntime::spawn(readers::watch(client(21))));
         for (edge, number) in world.edges.iter().filter(|edge| edge.place.role == NodeRole::Edge).zip(30..) {
@@ -288,24 +284,31 @@ impl World {
 
     async fn faults(&self, seed: u64) {
         let (counted, leaders) = (|what| self.history.counted(what), self.history.counted("leader changes"));
-        let enough = || counted("acknowledged") >= ACKNOWLEDGED_MIN + 20 && counted("leader changes") > leaders;
+        let has_counted = || counted("acknowledged") >= ACKNOWLEDGED_MIN && counted("leader changes") > leaders;
+        let enough = || self.plan.focus.is_some() || has_counted();
         let lane = |number: u64| Lane::new(self, seed ^ 0xfa_017 ^ number << 50, FAULTS, &enough);
-        let lanes = futures::future::join4(lane(1).voters(), lane(2).network(), lane(3).edges(), lane(4).relays());
+        let lanes = async {
+            if let Some(faults) = self.plan.focus {
+                Box::pin(lane(1).repeat(faults)).await;
+            } else {
+                Box::pin(futures::future::join4(lane(1).voters(), lane(2).network(), lane(3).edges(), lane(4).relays())).await;
+            }
+        };
         let watch = async {
             loop {
                 SimRuntime::sleep(KEPT_UP_EVERY).await;
                 self.watch_tree();
             }
         };
-        futures::future::select(Box::pin(lanes), pin!(watch)).await;
+        futures::future::select(pin!(lanes), pin!(watch)).await;
     }
 
     fn begin_lie(&self, relay: NodeId, lie: Lie, seed: u64) {
         self.network.begin_lie(relay, Liar::new(lie, seed, self.oracle.clone(), self.history.clone()));
     }
 
-    fn break_down(&self, broken: Broken, seed: u64) {
-        match broken {
+    fn break_down(&self, seed: u64) {
+        match self.plan.broken {
             Broken::Nothing => {}
             Broken::VoterLogsNotSynced => self.fleet.alive().iter().for_each(|voter| voter.disk.lie()),
             Broken::EdgeLogsNotSynced => self.edges.iter().for_each(|edge| edge.lie()),
@@ -410,20 +413,27 @@ impl World {
             }
         }
         self.lacks_nothing(&state).await;
-        self.check_no_fork();
+        self.check_alarms();
         self.fleet.note_acknowledgements();
-        let (raised, justified) = (self.alarms.went_back(), self.justified.load(Ordering::Relaxed));
-        if raised != justified {
-            self.history.violated(
-                "P8",
-                format_args!("{raised} times an edge was said to have lost what it acknowledged, {justified} times it had"),
-            );
-        }
         for voter in self.fleet.alive() {
             voter.stop().await;
         }
         for edge in &self.edges {
             edge.stop().await;
+        }
+    }
+
+    /// Checks that no alarm was raised without a reason.
+    fn check_alarms(&self) {
+        if self.alarms.forks() > 0 {
+            self.history.violated("P3", format_args!("{} times an edge was said to have another history", self.alarms.forks()));
+        }
+        let (raised, justified) = (self.alarms.went_back(), self.justified.load(Ordering::Relaxed));
+        if raised != justified && !self.expects_alarms.load(Ordering::Relaxed) {
+            self.history.violated(
+                "P8",
+                format_args!("{raised} times an edge was said to have lost what it acknowledged, {justified} times it had"),
+            );
         }
     }
 

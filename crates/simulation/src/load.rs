@@ -43,8 +43,6 @@ pub(super) const TOKEN: [u8; 32] = [0x70; 32];
 const SLOTS: usize = 6;
 /// The most tokens that a writer makes for its consumer.
 const TOKENS: usize = 10;
-/// One write in this many has no request id, like the writes of simple clients.
-const KEYLESS_ONE_IN: u64 = 6;
 /// The longest pause of a writer between two writes.
 const PAUSE: Duration = Duration::from_millis(60);
 
@@ -60,6 +58,8 @@ pub(super) struct Clients {
     pub(super) history: History,
     /// The keys that they seal values with.
     pub(super) keys: Arc<Keys>,
+    /// One write in this many has no request id.
+    pub(super) keyless_one_in: u64,
     /// The things that lookups may ask for, by consumer.
     pub(super) known: Mutex<Vec<Known>>,
     /// Set when they should finish.
@@ -323,7 +323,7 @@ impl Client {
     pub(super) async fn submit(&self, wish: Wish, mut body: CommandBody, expect: Expect) -> Fate {
         let id = self.shared.oracle.sent(wish);
         // Without a request id, the cluster cannot tell a second try from a new write. So stop once the first try may have been done.
-        let keyless = self.draw(KEYLESS_ONE_IN) == 0;
+        let keyless = self.draw(self.shared.keyless_one_in) == 0;
         let request = RequestId::from_bytes(self.entropy.id());
         let request = (!keyless).then_some(request);
         let mut maybe_done = false;

@@ -1,45 +1,61 @@
 //! Lists the deliberate bugs of the product. Each is caught by a run of a whole cluster or by a test of the crate that has the bug.
 
-use seams::mutation::{Mutation, with};
+use seams::mutation::Mutation;
 
-use super::{Broken, Lie, Trick, run};
+use super::{
+    Broken, Lie, Plan, Report, Trick,
+    faults::{
+        EdgeFault,
+        Fault::{Edge, Net, Voter},
+        NetFault, VoterFault,
+    },
+    run,
+};
 
-/// The suite runs the seeds from 1 to this number. They miss hardly any deliberate bug, so they should not miss a real one that is as bad.
-pub const SEEDS: u64 = 6;
+/// A focused run finds its bug under nearly every seed. This many seeds are tried.
+const TRIES: u64 = 4;
 
-/// The bugs that runs of whole clusters catch. Some need something else to be broken beside them before they show. The number is a seed
-/// that finds the bug soon.
-pub const SEEN: &[(Mutation, Broken, u64)] = &[
-    (Mutation::VoteForgotten, Broken::Nothing, 2),
-    (Mutation::AppliedTwice, Broken::Nothing, 2),
-    (Mutation::ReadIndexSkipped, Broken::Nothing, 2),
-    (Mutation::LostProposalRepeated, Broken::Nothing, 10),
-    (Mutation::RevisionReused, Broken::Nothing, 2),
-    (Mutation::StaleGrantAccepted, Broken::Nothing, 2),
-    (Mutation::RequestForgotten, Broken::Nothing, 2),
-    (Mutation::ExpectationIgnored, Broken::Nothing, 2),
-    (Mutation::GraceEndless, Broken::Nothing, 2),
-    (Mutation::TickUncommitted, Broken::Nothing, 2),
-    (Mutation::ReceiptEarly, Broken::Nothing, 2),
-    (Mutation::ReportUnchecked, Broken::Liars(Lie::InflatesReports), 1),
-    (Mutation::ReportRepeated, Broken::Liars(Lie::RepeatsReports), 1),
-    (Mutation::LoopUnnoticed, Broken::Nothing, 1),
-    (Mutation::RevokedFed, Broken::Nothing, 5),
-    (Mutation::RelayPointsBelieved, Broken::Liars(Lie::InventsChainPoints), 3),
-    (Mutation::ChainUnchecked, Broken::InTheMiddle([Trick::DropsChangeSets; 3]), 2),
-    (Mutation::StatementUnchecked, Broken::Nothing, 2),
-    (Mutation::SignatureUnchecked, Broken::InTheMiddle([Trick::TurnsSignatures; 3]), 2),
-    (Mutation::HalfShown, Broken::Nothing, 2),
-    (Mutation::PublishedBeforeDurable, Broken::Nothing, 4),
-    (Mutation::AcknowledgedBeforeDurable, Broken::Nothing, 2),
-    (Mutation::SnapshotPutOnTop, Broken::Nothing, 4),
-    (Mutation::SnapshotUnproven, Broken::InTheMiddle([Trick::ChangesSnapshots; 3]), 2),
-    (Mutation::MarkForgotten, Broken::Nothing, 6),
-    (Mutation::CheckpointRepeated, Broken::InTheMiddle([Trick::RepeatsCheckpoints; 3]), 2),
-    (Mutation::AbsentWhenNotSynced, Broken::Nothing, 1),
-    (Mutation::RevocationIgnored, Broken::Nothing, 2),
-    (Mutation::MinPositionIgnored, Broken::Nothing, 2),
-    (Mutation::AgeUnbounded, Broken::Nothing, 2),
+const CALM: Plan = Plan::focus_on(&[]);
+const EDGES_CRASH: Plan = Plan::focus_on(&[Edge(EdgeFault::Crash)]);
+const EDGES_LOSE_DISKS: Plan = Plan::focus_on(&[Edge(EdgeFault::LoseDisk)]);
+
+/// This run must notice that the disks of voters only pretend to sync.
+pub const LYING_VOTER_DISKS: Plan = Plan::focus_on(&[Voter(VoterFault::CrashAll)]).with(Broken::VoterLogsNotSynced);
+/// This run must notice the same of the disks of edges.
+pub const LYING_EDGE_DISKS: Plan = EDGES_CRASH.with(Broken::EdgeLogsNotSynced);
+
+/// The bugs that runs of whole clusters catch, each with the run that provokes it.
+pub const SEEN: &[(Mutation, Plan)] = &[
+    (Mutation::VoteForgotten, Plan::focus_on(&[Voter(VoterFault::CrashLeader)])),
+    (Mutation::AppliedTwice, CALM),
+    (Mutation::ReadIndexSkipped, Plan::focus_on(&[Net(NetFault::Isolate)])),
+    (Mutation::LostProposalRepeated, Plan::focus_on(&[Net(NetFault::Loss)]).without_request_ids()),
+    (Mutation::RevisionReused, CALM),
+    (Mutation::StaleGrantAccepted, CALM),
+    (Mutation::RequestForgotten, CALM),
+    (Mutation::ExpectationIgnored, CALM),
+    (Mutation::GraceEndless, CALM),
+    (Mutation::TickUncommitted, CALM),
+    (Mutation::ReceiptEarly, Plan::focus_on(&[Net(NetFault::CutEdgeOneWay)])),
+    (Mutation::ReportUnchecked, CALM.in_tree().with(Broken::Liars(Lie::InflatesReports))),
+    (Mutation::ReportRepeated, CALM.in_tree().with(Broken::Liars(Lie::RepeatsReports))),
+    (Mutation::LoopUnnoticed, CALM.in_tree()),
+    (Mutation::RevokedFed, Plan::focus_on(&[Net(NetFault::Slow), Edge(EdgeFault::Revoke)]).in_tree()),
+    (Mutation::RelayPointsBelieved, EDGES_CRASH.in_tree().with(Broken::Liars(Lie::InventsChainPoints))),
+    (Mutation::ChainUnchecked, CALM.with(Broken::InTheMiddle([Trick::DropsChangeSets; 3]))),
+    (Mutation::StatementUnchecked, EDGES_CRASH),
+    (Mutation::SignatureUnchecked, CALM.with(Broken::InTheMiddle([Trick::TurnsSignatures; 3]))),
+    (Mutation::HalfShown, CALM),
+    (Mutation::PublishedBeforeDurable, Plan::focus_on(&[Edge(EdgeFault::LosePower)])),
+    (Mutation::AcknowledgedBeforeDurable, EDGES_CRASH),
+    (Mutation::SnapshotPutOnTop, EDGES_CRASH),
+    (Mutation::SnapshotUnproven, EDGES_CRASH.with(Broken::InTheMiddle([Trick::ChangesSnapshots; 3]))),
+    (Mutation::MarkForgotten, Plan::focus_on(&[Edge(EdgeFault::LoseLog)])),
+    (Mutation::CheckpointRepeated, CALM.with(Broken::InTheMiddle([Trick::RepeatsCheckpoints; 3]))),
+    (Mutation::AbsentWhenNotSynced, EDGES_LOSE_DISKS),
+    (Mutation::RevocationIgnored, CALM),
+    (Mutation::MinPositionIgnored, CALM),
+    (Mutation::AgeUnbounded, CALM),
 ];
 
 /// The other bugs, each with the crate and the test that catch it.
@@ -65,14 +81,12 @@ pub const SEEN_ELSEWHERE: &[(Mutation, &str, &str)] = &[
 /// A single test covers all rules of the API in a table.
 const RULES: &str = "rule_of_the_api_that_is_left_out_is_caught_by_the_test_of_what_it_protects";
 
-/// Returns the other fault that must be injected so that a run can see a deliberate bug.
-pub fn beside(mutation: Mutation) -> Broken {
-    SEEN.iter().find(|(seen, ..)| *seen == mutation).map_or(Broken::Nothing, |(_, broken, _)| *broken)
+/// Returns the run that provokes a deliberate bug, if the simulation can see it.
+pub fn find_plan(mutation: Mutation) -> Option<Plan> {
+    SEEN.iter().find(|(seen, _)| *seen == mutation).map(|(_, plan)| *plan)
 }
 
-/// Returns a seed that catches a deliberate bug, and the promise that it breaks. Tries `first` before the other seeds.
-pub fn caught(mutation: Mutation, first: u64) -> Option<(u64, String)> {
-    let broken = |seed| with(mutation, || run(seed, beside(mutation), false)).violation;
-    let others = (1..=SEEDS).filter(|seed| *seed != first);
-    std::iter::once(first).chain(others).find_map(|seed| Some((seed, broken(seed)?.lines().next().unwrap_or_default().to_owned())))
+/// Returns the first run of a plan that breaks a promise.
+pub fn find_violation(plan: Plan) -> Option<Report> {
+    (1..=TRIES).map(|seed| run(seed, plan, false)).find(|report| report.violation.is_some())
 }

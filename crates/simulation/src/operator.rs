@@ -94,6 +94,8 @@ pub(super) async fn found(world: &World, client: &Client, offline_max: Option<Du
 
 /// Works until the clients are told to stop and nothing is left to do.
 pub(super) async fn work(world: &World, client: Client) {
+    // Every run begins with a revoked token, a data key without grace, and a new KEK.
+    let mut first = [2, 0, 4].into_iter();
     while !client.shared.stopped() || !lock(&world.todo).is_empty() {
         client.pause(Duration::from_millis(120)).await;
         let step = lock(&world.todo).front().copied();
@@ -107,7 +109,7 @@ pub(super) async fn work(world: &World, client: Client) {
         } else if let Some(edge) = revoke {
             revoke_edge(&client, edge).await;
         } else if !client.shared.stopped() {
-            match client.draw(32) {
+            match first.next().unwrap_or_else(|| client.draw(32)) {
                 0 => replace_data_key(&client, false).await,
                 1 => replace_data_key(&client, true).await,
                 2 | 3 => try_revoked_token(&client).await,

@@ -1,6 +1,9 @@
 //! The clients of a run that read: consumers at the edges, and operators at the voters.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use lookup::{Lookup, LookupTarget, VersionChoice};
 use openraft::AsyncRuntime;
@@ -113,6 +116,7 @@ pub(super) async fn watch(client: Client) {
         SimRuntime::sleep(Duration::from_millis(20)).await;
         client.shared.fleet.note_acknowledgements();
         let Some((term, leader)) = client.shared.fleet.leader() else { continue };
+        leader.term_led.store(term, Ordering::Relaxed);
         match led {
             Some((before, _)) if term <= before => {}
             Some((_, node)) if node == leader.node => led = Some((term, node)),

@@ -1,6 +1,6 @@
 //! The tree of a run: which nodes relay, and whom each node prefers.
 //!
-//! Runs with an odd seed have a tree. Its relays prefer each other in a circle, so only the rules against loops keep one of them at a
+//! Mixed runs with an odd seed have a tree. Its relays prefer each other in a circle, so only the rules against loops keep one of them at a
 //! voter. Edge 52 can reach only relays.
 //!
 //! ```text

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -93,6 +93,8 @@ pub(super) struct Voter {
     gone: AtomicBool,
     /// Set when its disk was full or lost power. The voter may then stop by itself.
     pub(super) may_stop: AtomicBool,
+    /// The last term in which it was seen to lead. It had stored its vote in that term before.
+    pub(super) term_led: AtomicU64,
     running: Mutex<Option<Running>>,
 }
 
@@ -161,6 +163,7 @@ impl Voter {
             shared,
             gone: AtomicBool::new(false),
             may_stop: AtomicBool::new(false),
+            term_led: AtomicU64::new(0),
             running: Mutex::default(),
         }
     }
@@ -200,6 +203,10 @@ impl Voter {
                 return Err(error);
             }
         };
+        let (term, led) = (consensus.status().term, self.term_led.load(Ordering::Relaxed));
+        if term < led {
+            self.shared.history.violated("P1", format_args!("voter {} has led in term {led}, and begins in term {term}", self.node));
+        }
         let (owner, clocked) = (process.clone(), publisher);
         let accept = Arc::new(move |edge, link| {
             let publisher = clocked.clone();

@@ -1,7 +1,7 @@
 //! Seeded runs of whole clusters. The promises hold through crashes, cuts in the network, lost disks and changes of members, and the same
 //! seed always gives the same history. `docs/testing.md` explains the simulation.
 //!
-//! The suite runs the first [`SEEDS`] seeds. `scripts/simulate` runs any others on all cores, and replays one with its trace.
+//! The suite runs the first three seeds. `scripts/simulate` runs any others on all cores, and replays one with its trace.
 #![allow(
     clippy::print_stdout,
     clippy::panic,
@@ -14,18 +14,14 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use seams::mutation::Mutation;
-use simulation::{
-    Broken, Report, Trick,
-    mutants::{self, SEEDS},
-    run,
-};
+use seams::mutation::{Mutation, with};
+use simulation::{Broken, Plan, Report, Trick, mutants, run};
 
 /// At most this many seeds in a row may have too few faults to count.
 const IDLE_MAX: usize = 3;
 
 fn run_kept(seed: u64) -> Report {
-    let report = run(seed, Broken::Nothing, false);
+    let report = run(seed, Plan::MIXED, false);
     println!("{}", report.json());
     if let Some(violation) = &report.violation {
         panic!("seed {seed}: {violation}\nreplay: ./scripts/simulate --replay {seed}");
@@ -33,35 +29,21 @@ fn run_kept(seed: u64) -> Report {
     report
 }
 
-/// Runs a seed of the suite. If too little happens under it, another seed takes its place.
+/// Runs a seed of the suite. If too little happens under it, the next seed with the same shape takes its place.
 fn run_until_one_counts(seed: u64) {
-    let mut seeds = (seed..).step_by(SEEDS as usize).take(IDLE_MAX + 1);
+    let mut seeds = (seed..).step_by(4).take(IDLE_MAX + 1);
     assert!(seeds.any(|seed| run_kept(seed).counts()), "too little happens under seed {seed}, and those in its place");
 }
 
-macro_rules! seeds {
-    ($($name:ident: $seed:literal),* $(,)?) => {
-        $(
-            #[test]
-            fn $name() {
-                run_until_one_counts($seed);
-            }
-        )*
-
-        #[test]
-        fn seeds_of_the_suite_are_the_first() {
-            assert_eq!([1, $($seed),*].to_vec(), (1..=SEEDS).collect::<Vec<u64>>());
-        }
-    };
+// Seed 1 runs twice in a test of its own, below.
+#[test]
+fn simulation_keeps_its_promises_without_relays() {
+    run_until_one_counts(2);
 }
 
-// Seed 1 runs twice in a test of its own, below.
-seeds! {
-    simulation_keeps_its_promises_under_seed_2: 2,
-    simulation_keeps_its_promises_under_seed_3: 3,
-    simulation_keeps_its_promises_under_seed_4: 4,
-    simulation_keeps_its_promises_under_seed_5: 5,
-    simulation_keeps_its_promises_under_seed_6: 6,
+#[test]
+fn simulation_keeps_its_promises_with_a_long_circle_of_relays() {
+    run_until_one_counts(3);
 }
 
 #[test]
@@ -69,33 +51,29 @@ fn simulation_of_the_same_seed_has_the_same_history() {
     let (first, second) = (run_kept(1), run_kept(1));
     assert_eq!((&first.hash, first.events), (&second.hash, second.events), "a seed has two histories: something in it is not simulated");
     assert!(first.count("faults of relays") > 0 && first.count("times of a relay that lies") > 0, "the seed has no tree");
+    assert!(first.count("KEKs rotated") > 0 && first.count("reseals") > 0, "no keys were rotated");
 }
 
-#[test]
-fn simulation_rotates_keys_and_seals_values_again_among_its_faults() {
-    assert!((1..=SEEDS).map(run_kept).any(|report| report.count("KEKs rotated") > 0 && report.count("reseals") > 0));
-}
-
-/// Breaks something around the product on purpose. One of the suite's seeds must then break a promise.
-fn caught(broken: Broken) {
-    let found = (1..=SEEDS).find_map(|seed| Some((seed, run(seed, broken, false).violation?)));
-    let (seed, violation) = found.unwrap_or_else(|| panic!("the simulation is blind to {broken:?}"));
-    println!("{broken:?}, seed {seed}: {violation}");
+/// Runs a plan in which something is wrong on purpose. Returns whether a promise breaks, and prints how.
+fn is_caught(name: &str, plan: Plan) -> bool {
+    let Some(report) = mutants::find_violation(plan) else { return false };
+    println!("{name}: {}", report.json());
+    true
 }
 
 #[test]
 fn simulation_catches_disks_of_voters_that_lie() {
-    caught(Broken::VoterLogsNotSynced);
+    assert!(is_caught("voters", mutants::LYING_VOTER_DISKS));
 }
 
 #[test]
 fn simulation_catches_disks_of_edges_that_lie() {
-    caught(Broken::EdgeLogsNotSynced);
+    assert!(is_caught("edges", mutants::LYING_EDGE_DISKS));
 }
 
 /// Changes messages to the edges all the time. None of this may become visible, and all edges must heal when it ends.
 fn keeps_promises_with_somebody_in_the_middle(seed: u64, tricks: [Trick; 3]) {
-    let report = run(seed, Broken::InTheMiddle(tricks), false);
+    let report = run(seed, Plan::MIXED.with(Broken::InTheMiddle(tricks)), false);
     println!("{}", report.json());
     assert_eq!(report.violation, None, "{tricks:?}");
     assert!(report.count("messages tampered with") >= 2 && report.count("faults refused") >= 2, "{tricks:?} were not at work");
@@ -103,7 +81,7 @@ fn keeps_promises_with_somebody_in_the_middle(seed: u64, tricks: [Trick; 3]) {
 
 #[test]
 fn simulation_keeps_its_promises_with_somebody_who_drops_turns_and_repeats() {
-    keeps_promises_with_somebody_in_the_middle(1, [Trick::DropsChangeSets, Trick::TurnsBits, Trick::RepeatsCheckpoints]);
+    keeps_promises_with_somebody_in_the_middle(4, [Trick::DropsChangeSets, Trick::TurnsBits, Trick::RepeatsCheckpoints]);
 }
 
 #[test]
@@ -111,15 +89,10 @@ fn simulation_keeps_its_promises_with_somebody_who_forges_signatures_and_snapsho
     keeps_promises_with_somebody_in_the_middle(1, [Trick::TurnsSignatures, Trick::ChangesSnapshots, Trick::RepeatsBatches]);
 }
 
-/// Switches on every fourth deliberate bug, beginning with number `first`. Each must break a promise under one of the suite's seeds.
+/// Switches on every fourth deliberate bug, beginning with number `first`. Each must break a promise in the run that provokes it.
 fn mutations_are_caught(first: usize) {
-    let mut survivors = Vec::new();
-    for (mutation, beside, seed) in mutants::SEEN.iter().skip(first).step_by(4) {
-        match mutants::caught(*mutation, *seed) {
-            Some((seed, what)) => println!("{mutation:?} ({beside:?}), seed {seed}: {what}"),
-            None => survivors.push(mutation),
-        }
-    }
+    let survives = |(mutation, plan): &&(Mutation, Plan)| !with(*mutation, || is_caught(&format!("{mutation:?}"), *plan));
+    let survivors: Vec<_> = mutants::SEEN.iter().skip(first).step_by(4).filter(survives).map(|(mutation, _)| mutation).collect();
     assert!(survivors.is_empty(), "the simulation is blind to {survivors:?}");
 }
 

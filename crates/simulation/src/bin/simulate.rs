@@ -14,7 +14,7 @@ use std::{
 use clap::Parser;
 use runtime::config::{LogConfig, LogFormat};
 use seams::mutation::{self, Mutation};
-use simulation::{Broken, Report, mutants, run};
+use simulation::{Plan, Report, mutants, run};
 
 /// Runs seeds of the simulation.
 #[derive(Parser)]
@@ -34,6 +34,9 @@ struct Arguments {
     /// Run with this deliberate bug, named as in `types::mutation`, until a seed catches it.
     #[arg(long)]
     mutation: Option<String>,
+    /// Repeat only the faults that provoke the deliberate bug, as the tests do.
+    #[arg(long, requires = "mutation")]
+    focused: bool,
 }
 
 /// A seed needs a deep stack, because the futures of a whole cluster are polled on one thread.
@@ -47,16 +50,18 @@ fn main() -> ExitCode {
         eprintln!("there is no such mutation. Choose one of {:?}", Mutation::ALL);
         return ExitCode::from(2);
     }
+    let focused = mutation.and_then(mutants::find_plan).unwrap_or(Plan::MIXED);
+    let plan = if arguments.focused { focused } else { Plan::MIXED.with(focused.broken) };
     let good = match arguments.replay {
-        Some(seed) => replay(seed, mutation),
-        None => many(&arguments, mutation),
+        Some(seed) => replay(seed, plan, mutation),
+        None => many(&arguments, plan, mutation),
     };
     if good { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Runs one seed. A panic of the run itself counts as a broken promise too.
-fn one(seed: u64, mutation: Option<Mutation>, trace: bool) -> Report {
-    let seeded = || run(seed, mutation.map_or(Broken::Nothing, mutants::beside), trace);
+fn one(seed: u64, plan: Plan, mutation: Option<Mutation>, trace: bool) -> Report {
+    let seeded = || run(seed, plan, trace);
     let ran = catch_unwind(AssertUnwindSafe(|| mutation.map_or_else(seeded, |mutation| mutation::with(mutation, seeded))));
     ran.unwrap_or_else(|_| Report {
         seed,
@@ -68,10 +73,10 @@ fn one(seed: u64, mutation: Option<Mutation>, trace: bool) -> Report {
     })
 }
 
-fn replay(seed: u64, mutation: Option<Mutation>) -> bool {
+fn replay(seed: u64, plan: Plan, mutation: Option<Mutation>) -> bool {
     // The nodes' own warnings often say why a promise broke. They go to stderr while the run goes on.
     runtime::telemetry::init_logging(&LogConfig { format: LogFormat::Pretty, filter: "warn,openraft=off".into() }).expect("a logger");
-    let running = move || one(seed, mutation, true);
+    let running = move || one(seed, plan, mutation, true);
     let thread = std::thread::Builder::new().stack_size(STACK_BYTES).spawn(running).expect("a thread");
     let report = thread.join().expect("a panic is caught");
     for line in &report.trace {
@@ -95,7 +100,7 @@ struct Sum {
     counts: BTreeMap<&'static str, u64>,
 }
 
-fn many(arguments: &Arguments, mutation: Option<Mutation>) -> bool {
+fn many(arguments: &Arguments, plan: Plan, mutation: Option<Mutation>) -> bool {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let (next, end) = (AtomicU64::new(arguments.from), arguments.from + arguments.seeds);
     let sum = Mutex::new(Sum::default());
@@ -105,7 +110,7 @@ fn many(arguments: &Arguments, mutation: Option<Mutation>) -> bool {
             if seed >= end {
                 return;
             }
-            let report = one(seed, mutation, false);
+            let report = one(seed, plan, mutation, false);
             let mut sum = sum.lock().unwrap_or_else(PoisonError::into_inner);
             sum.seeds += 1;
             if let Some(violation) = &report.violation {

@@ -1,7 +1,7 @@
 //! The lane of faults for relays: they die, lose their tables and their disks' room, and lie.
 
 use super::{EdgeFault, Lane};
-use crate::{Lie, clock::elapsed, tree::RELAYS};
+use crate::{Lie, tree::RELAYS};
 
 const DEATHS: [EdgeFault; 6] =
     [EdgeFault::Crash, EdgeFault::LosePower, EdgeFault::Restart, EdgeFault::RestartAlone, EdgeFault::LoseTable, EdgeFault::FullDisk];
@@ -9,9 +9,9 @@ const DEATHS: [EdgeFault; 6] =
 impl Lane<'_> {
     /// Lets a relay die and a relay lie in turn. The edge that relays gets its other faults in the lane of the edges.
     pub(crate) async fn relays(self) {
-        let (world, begun) = (self.world, elapsed());
+        let world = self.world;
         let relays: Vec<_> = world.relays().map(|relay| relay.node).collect();
-        while !relays.is_empty() && !self.over(begun) {
+        while !relays.is_empty() && !self.over() {
             self.pause(2_000).await;
             let (node, fault) = (self.of(&RELAYS), DEATHS[self.draw(DEATHS.len() as u64) as usize]);
             let Some(relay) = world.relays().find(|relay| relay.node == node).cloned() else { return };

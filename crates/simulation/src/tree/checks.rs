@@ -37,14 +37,8 @@ impl World {
                 self.history.count("sightings of a relay below two others");
             }
         }
-        self.check_no_fork();
+        self.check_alarms();
         self.want_receipts(self.oracle.acknowledged().unwrap_or_default());
-    }
-
-    pub(crate) fn check_no_fork(&self) {
-        if self.alarms.forks() > 0 {
-            self.history.violated("P3", format_args!("{} times an edge was said to have another history", self.alarms.forks()));
-        }
     }
 
     fn want_receipts(&self, position: Position) {

@@ -1,0 +1,62 @@
+//! Describes what a run is made of, apart from its seed.
+//!
+//! A mixed run draws its faults from all kinds. It finds bugs that nobody has thought of, but each of them only under some seeds. A focused
+//! run repeats a few faults, with less load and the smallest windows. It finds one known bug within seconds, under nearly every seed.
+
+use super::{Lie, Trick, faults::Fault};
+
+/// Something in the world around the product that is broken on purpose, and must not go unnoticed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Broken {
+    Nothing,
+    /// The voters' disks do not sync their logs, so voters acknowledge before anything is durable. The run must find this.
+    VoterLogsNotSynced,
+    /// The edges' disks do not sync their logs, so edges show and acknowledge before anything is durable. The run must find this.
+    EdgeLogsNotSynced,
+    /// Somebody tampers with the messages to each edge all the time, with one trick for each edge. The edges must refuse the result.
+    InTheMiddle([Trick; 3]),
+    /// All relays tell this lie all the time. Nobody may believe it.
+    Liars(Lie),
+}
+
+/// The faults, the shape and the load of a run.
+#[derive(Clone, Copy, Debug)]
+pub struct Plan {
+    pub broken: Broken,
+    /// A focused run repeats these faults in turn.
+    pub(crate) focus: Option<&'static [Fault]>,
+    /// The run has a tree under every seed.
+    needs_tree: bool,
+    /// One write in this many has no request id, like the writes of simple clients.
+    pub(crate) keyless_one_in: u64,
+}
+
+impl Plan {
+    pub const MIXED: Self = Self { broken: Broken::Nothing, focus: None, needs_tree: false, keyless_one_in: 6 };
+
+    pub(crate) const fn focus_on(faults: &'static [Fault]) -> Self {
+        Self { focus: Some(faults), ..Self::MIXED }
+    }
+
+    #[must_use]
+    pub const fn with(self, broken: Broken) -> Self {
+        Self { broken, ..self }
+    }
+
+    pub(crate) const fn in_tree(self) -> Self {
+        Self { needs_tree: true, ..self }
+    }
+
+    pub(crate) const fn without_request_ids(self) -> Self {
+        Self { keyless_one_in: 1, ..self }
+    }
+
+    pub(crate) const fn has_tree(self, seed: u64) -> bool {
+        self.needs_tree || self.focus.is_none() && seed % 2 == 1
+    }
+
+    /// Returns the number of clients that write.
+    pub(crate) const fn writers(self) -> u8 {
+        if self.focus.is_some() { 2 } else { 6 }
+    }
+}
