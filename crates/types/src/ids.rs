@@ -50,7 +50,8 @@ macro_rules! bytes_id {
 
         impl fmt::Display for $name {
             fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+                const { assert!(usize::is_multiple_of($len, 16)) };
+                self.0.as_chunks::<16>().0.iter().try_for_each(|part| write!(f, "{:032x}", u128::from_be_bytes(*part)))
             }
         }
 
