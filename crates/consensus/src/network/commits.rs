@@ -17,8 +17,8 @@ use crate::{
     raft::{LogId, Types},
 };
 
-/// A commit waits this long for the next entry.
-const COMMIT_WAIT: Duration = Duration::from_millis(2);
+/// A commit waits this long for the next entry. The writers of a whole group need a few milliseconds to come back.
+const COMMIT_WAIT: Duration = Duration::from_millis(5);
 /// An append with entries names a new commit only if that is at least this many entries further.
 const COMMIT_STEP: u64 = 8;
 
