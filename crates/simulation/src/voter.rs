@@ -31,6 +31,8 @@ use super::{
 
 /// The longest time that a start may take.
 const START_MAX: Duration = Duration::from_secs(20);
+/// As in production, a voter stands for election after it has missed only a few heartbeats.
+const HEARTBEAT: Duration = Duration::from_millis(200);
 /// The longest time that a proposal, a read or a membership change waits, including the time for an election.
 const DEADLINE: Duration = Duration::from_secs(2);
 
@@ -236,7 +238,7 @@ impl Voter {
             applied: Arc::new(Listener { node: self.node, publisher, oracle: self.shared.oracle.clone() }),
             audit: Arc::new(audit),
             bootstrap: (!voters.is_empty()).then_some(Bootstrap { voters }),
-            timing: Timing { deadline: DEADLINE, tick: self.sizes.tick, drain: DEADLINE, ..Timing::default() },
+            timing: Timing { heartbeat: HEARTBEAT, deadline: DEADLINE, tick: self.sizes.tick, drain: DEADLINE, ..Timing::default() },
             limits: Limits {
                 snapshot_entries: self.sizes.snapshot_entries,
                 keep_entries: self.sizes.keep_entries,
