@@ -30,6 +30,8 @@ const ACCOUNT: &str = "5ca1ab1e5ca1ab1e5ca1ab1e5ca1ab1e";
 
 /// The deadline for asking who leads. It covers all control nodes together.
 const ASKED_FOR: Duration = Duration::from_secs(10);
+/// The deadline for a call of the operator. It is that of the command line, because the library's is too short for a busy machine.
+const OPERATOR_WAITS: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
@@ -608,7 +610,7 @@ impl Fleet {
         let addresses = names.iter().map(|name| self.nodes[*name].grpc.to_string());
         let (ca_pem, token) = self.credentials();
         let tls = Tls { ca_pem, identity: None, server_name: None };
-        Config::tls(addresses, tls).token(Token::new(token).expect("a token"))
+        Config::tls(addresses, tls).token(Token::new(token).expect("a token")).timeout(OPERATOR_WAITS)
     }
 
     /// Returns the usual consumer at an edge's socket. The edge knows it by this process's uid. Its client does not retry.
