@@ -4,9 +4,13 @@ use std::{
     fs,
     path::{Path, PathBuf},
     process::Command,
+    time::Duration,
 };
 
-use crate::process::{PATIENCE, Run, run, run_within};
+use crate::process::{PATIENCE, Run, run_within};
+
+/// Starting Node or Python with a large library takes seconds of processor time, which the other tests compete for.
+const SLOW_START_PATIENCE: Duration = PATIENCE.saturating_mul(4);
 
 /// The versions of wrangler that `scripts/clients` installs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +68,6 @@ impl Programs {
             ("HTTP_PROXY", "http://127.0.0.1:1"),
             ("HTTPS_PROXY", "http://127.0.0.1:1"),
             ("NO_PROXY", "127.0.0.1,localhost"),
-            ("PYTHONDONTWRITEBYTECODE", "1"),
             // Newer versions of Node start in two thirds of the time if they find the code that they compiled before.
             ("NODE_COMPILE_CACHE", &cache),
             ("NODE_EXTRA_CA_CERTS", &ca),
@@ -96,7 +99,7 @@ impl Programs {
     pub async fn wrangler(&self, which: Wrangler, stdin: &[u8], arguments: &[&str]) -> Run {
         let mut command = self.command(Path::new("node"));
         command.arg(wrangler(which)).args(arguments);
-        run(&mut command, &format!("{which:?} wrangler {}", arguments.join(" ")), stdin, &self.home).await
+        run_within(SLOW_START_PATIENCE, &mut command, &format!("{which:?} wrangler {}", arguments.join(" ")), stdin, &self.home).await
     }
 
     /// Runs a script in bash. In it, `wrangler` and `npx wrangler` run `program` with `arguments`.
@@ -109,7 +112,7 @@ impl Programs {
         let mut command = self.command(Path::new("bash"));
         let path = std::env::var("PATH").expect("programs are found by PATH");
         command.env("PATH", format!("{}:{path}", shims.path().display())).args(["-euo", "pipefail", "-c", script]);
-        run(&mut command, script, stdin, &self.home).await
+        run_within(SLOW_START_PATIENCE, &mut command, script, stdin, &self.home).await
     }
 
     /// Runs a script in Node. It can import Cloudflare's library.
@@ -127,7 +130,7 @@ impl Programs {
         if !modules.exists() {
             std::os::unix::fs::symlink(folder.join("node_modules"), &modules).expect("a link");
         }
-        run(self.command(Path::new("node")).arg(&file), "node", b"", &self.home).await
+        run_within(SLOW_START_PATIENCE, self.command(Path::new("node")).arg(&file), "node", b"", &self.home).await
     }
 
     /// Runs a program of `tests/browser`, which drives Chromium. It takes dozens of steps, and each has a deadline of its own.
@@ -144,8 +147,7 @@ impl Programs {
         let file = self.home.join(format!("script-{library}.py"));
         fs::write(&file, script).expect("a script");
         let mut command = self.command(Path::new("python3"));
-        // Importing a large library takes seconds of processor time, which the other tests compete for.
-        run_within(4 * PATIENCE, command.env("PYTHONPATH", folder).arg(&file), "python3", b"", &self.home).await
+        run_within(SLOW_START_PATIENCE, command.env("PYTHONPATH", folder).arg(&file), "python3", b"", &self.home).await
     }
 
     /// Prepares a program with the user's folder and environment, for tests that keep it running.

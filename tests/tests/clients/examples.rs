@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use super::{
-    ground::{Ground, rows, run_wrangler},
+    ground::{Ground, run_wrangler},
     workers::project,
 };
 
@@ -151,10 +151,8 @@ async fn examples_of_the_guides_work_in_a_deployed_worker() {
     let ground = Arc::new(Ground::new(1).await);
     let token = ground.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
     let user = ground.user("team", &token, Some(Fleet::ACCOUNT));
-    let listed = rows(&run_wrangler(NEW, &user, "", &["secrets-store", "store", "list", "--remote"]).await);
     for (name, value) in SECRETS {
-        let create = ["secrets-store", "secret", "create", &listed[0][1], "--name", name, "--scopes", "workers", "--remote"];
-        run_wrangler(NEW, &user, value, &create).await;
+        ground.fleet.operator().try_create(name, value.as_bytes()).await.unwrap();
     }
     let deploy = async |worker: &str, script: &str, secrets: &[(&str, &str)], more: &str| {
         let secret =

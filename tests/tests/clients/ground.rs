@@ -27,6 +27,11 @@ impl Ground {
         text(&made, "id")
     }
 
+    /// Returns the id of the operator's store. Asking wrangler for it would take seconds.
+    pub(crate) async fn store_id(&self) -> String {
+        text(&self.fleet.cli.ok(&["--format", "json", "-a", Fleet::ACCOUNT, "store", "show", "default"]).await.json(), "id")
+    }
+
     /// Creates a token with these roles.
     pub(crate) async fn token(&self, name: &str, grants: &[String]) -> String {
         let grants = grants.iter().flat_map(|grant| ["--grant", grant.as_str()]);

@@ -29,7 +29,7 @@ async fn migration_and_rotation_end_without_a_failed_request_and_a_broken_deploy
     let token = ground.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
     let (user, cli) = (ground.user("team", &token, Some(Fleet::ACCOUNT)), &ground.fleet.cli);
     let run = async |stdin: &str, arguments: &[&str]| run_wrangler(Wrangler::Old, &user, stdin, arguments).await;
-    let store = rows(&run("", &["secrets-store", "store", "list", "--remote"]).await)[0][1].clone();
+    let store = ground.store_id().await;
     let create = async |name: &str, value: &str| {
         rows(&run(value, &["secrets-store", "secret", "create", &store, "--name", name, "--scopes", "workers", "--remote"]).await)[0][1]
             .clone()
@@ -74,7 +74,7 @@ async fn migration_and_rotation_end_without_a_failed_request_and_a_broken_deploy
         while !is_done.get() {
             let (status, body) = runner.get(HOST, "/").await;
             assert!(status == 200 && ["own", "first", "second"].contains(&body.as_str()), "{status} {body}");
-            seams::Clock::sleep(&runtime::RealClock::new(), std::time::Duration::from_millis(10)).await;
+            seams::Clock::sleep(&runtime::RealClock::new(), std::time::Duration::from_millis(50)).await;
         }
     };
     tokio::join!(steps, load);

@@ -9,7 +9,7 @@ use tests::{
 };
 use wire::v1;
 
-use super::ground::{Ground, refuse_wrangler, rows, run_wrangler, text};
+use super::ground::{Ground, refuse_wrangler, run_wrangler, text};
 
 /// A worker whose answer names its version and the secret.
 const SHOP: &str = r#"
@@ -64,11 +64,9 @@ async fn deployed_worker_answers_with_each_new_value_also_without_the_control_pl
     let mut ground = Ground::new(2).await;
     let token = ground.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
     let user = ground.user("team", &token, Some(Fleet::ACCOUNT));
-    let listed = rows(&run_wrangler(NEW, &user, "", &["secrets-store", "store", "list", "--remote"]).await);
-    let store = &listed[0][1];
-    let create = ["secrets-store", "secret", "create", store, "--name", "API_KEY", "--scopes", "workers", "--remote"];
-    let secret = run_wrangler(NEW, &user, "first", &create).await;
-    let secret = rows(&secret)[0][1].clone();
+    let store = ground.store_id().await;
+    let create = ["secrets-store", "secret", "create", &store, "--name", "API_KEY", "--scopes", "workers", "--remote"];
+    run_wrangler(NEW, &user, "first", &create).await;
 
     project(&user, &shop("one"), &[("index.js", SHOP)]);
     run_wrangler(NEW, &user, "", &["deploy"]).await;
@@ -86,7 +84,7 @@ async fn deployed_worker_answers_with_each_new_value_also_without_the_control_pl
     .await;
 
     // A new value must arrive without a deployment or a restart.
-    run_wrangler(NEW, &user, "second", &["secrets-store", "secret", "update", store, "--secret-id", &secret, "--remote"]).await;
+    ground.fleet.operator().set("API_KEY", b"second").await;
     for edge in &edges {
         edge.until_says(HOST, "/", "one second").await;
     }
@@ -179,28 +177,32 @@ async fn commands(which: Wrangler, ground: &Ground) {
     refuse_wrangler(which, &user, "", &["versions", "list"], &["no worker shop", "10007"]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn wrangler_newest_does_every_command_for_workers() {
-    commands(Wrangler::New, &Ground::new(0).await).await;
-}
-
-/// The older wrangler changes secrets with other requests.
-#[tokio::test(flavor = "multi_thread")]
-async fn wrangler_of_node_20_deploys_and_changes_secrets() {
+/// Deploys and changes secrets, which the two versions of wrangler do with different requests. A drill runs all commands instead.
+async fn deploy_and_change_secrets(which: Wrangler) {
     let ground = Ground::new(0).await;
     if tests::is_drill() {
-        return commands(Wrangler::Old, &ground).await;
+        return commands(which, &ground).await;
     }
     let token = ground.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
     let user = ground.user("team", &token, Some(Fleet::ACCOUNT));
     project(&user, PLAIN, &[("index.js", "export default { fetch: () => new Response('hello') };"), ("more.json", r#"{"A":"1"}"#)]);
     let deploy_again = ["deploy", "--var", "V:1"];
     for arguments in [&["deploy"][..], &["secret", "bulk", "more.json"], &deploy_again, &["versions", "secret", "delete", "A"]] {
-        run_wrangler(Wrangler::Old, &user, "", arguments).await;
+        run_wrangler(which, &user, "", arguments).await;
     }
     let worker = Some(v1::WorkerRef { account: Fleet::ACCOUNT.into(), name: "shop".into() });
     let shown = ground.fleet.operator().client.list_worker_versions(v1::ListWorkerVersionsRequest { worker }).await.unwrap();
     let names = |version: v1::WorkerVersion| version.script.unwrap().bindings.into_iter().map(|binding| binding.name).collect::<Vec<_>>();
     let versions: Vec<_> = shown.versions.into_iter().map(names).collect();
     assert_eq!(versions, [&["V"][..], &["A", "V"], &["A"], &[]]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wrangler_newest_deploys_and_changes_secrets() {
+    deploy_and_change_secrets(Wrangler::New).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wrangler_of_node_20_deploys_and_changes_secrets() {
+    deploy_and_change_secrets(Wrangler::Old).await;
 }

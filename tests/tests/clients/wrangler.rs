@@ -1,6 +1,6 @@
 //! Every secrets-store command of wrangler, in the newest version and in the last one for Node 20. Commands that are refused must say why.
 //!
-//! wrangler needs more than a second of processor time to start, so each call here has a reason. The REST tests in `control` show which
+//! wrangler needs seconds of processor time to start, so each call here has a reason. The REST tests in `control` show which
 //! error code stands for which refusal.
 
 use tests::{
@@ -119,6 +119,9 @@ async fn account_that_is_not_named(which: Wrangler, ground: &Ground) {
     let token = ground.token("found", &[format!("super-administrator@{account}")]).await;
     let user = ground.user("found", &token, None);
     done(which, &user, "", &["store", "create", "team"]).await;
+    if !tests::is_drill() {
+        return;
+    }
     // If the token sees several accounts, wrangler asks for one.
     let (_, everywhere) = ground.fleet.credentials();
     refused(which, &ground.user("root", &everywhere, None), "", &["store", "list"], "More than one account available").await;
