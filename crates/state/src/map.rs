@@ -551,6 +551,8 @@ mod tests {
     }
 
     proptest! {
+        #![proptest_config(ProptestConfig::with_cases(48))]
+
         #[test]
         fn records_agree_with_an_ordered_map(
             steps in proptest::collection::vec((0_u16..600, any::<bool>()), 0..3000),

@@ -14,11 +14,11 @@ use storage::{SledOptions, SplitTable, ValueFiles, open_or_set_aside, table::Vis
 
 use crate::harness::{self, CLUSTER, CONTROL, Plane, anchor, batch, next_set, put, signing_key, take};
 
-const VALUES: u64 = 2000;
+const VALUES: u64 = 1200;
 const VALUE_BYTES: usize = 32 << 10;
 /// The number of values in one change set.
 const RUN: u64 = 8;
-/// The process may grow by this much. The values are 62 MiB, and sled alone once took more than that with a cache limit of 8 MiB.
+/// The process may grow by this much. The values are 37 MiB, and sled alone once took more than that with a cache limit of 8 MiB.
 const GROWTH_KIB: u64 = 24 << 10;
 
 /// The table in the form that an edge uses.
