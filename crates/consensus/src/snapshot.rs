@@ -69,6 +69,8 @@ impl Label {
     /// Builds the state from these records, if none is missing.
     pub(crate) fn build_state(&self, records: impl Iterator<Item = (Key, Bytes)>) -> Result<State, String> {
         let mut count = 0;
+        // The limit tells the loader how much room it needs. One more record shows that there are too many.
+        let records = records.take(usize::try_from(self.records).unwrap_or(usize::MAX).saturating_add(1));
         let state = State::from_records(records.inspect(|_| count += 1)).map_err(|error| types::with_causes(&error))?;
         if count != self.records {
             return Err(format!("it has {count} records instead of {}", self.records));
@@ -318,8 +320,9 @@ struct Contents {
 }
 
 impl Contents {
-    /// Builds the state chunk by chunk, so that the file is never in memory as a whole.
-    fn read(mut reader: SnapshotReader) -> Result<Self, SnapshotError> {
+    /// Builds the state chunk by chunk, so that the file is never in memory as a whole. The state root takes the place of the file's hash.
+    fn read(reader: SnapshotReader) -> Result<Self, SnapshotError> {
+        let mut reader = reader.without_hash();
         let (path, label) = (reader.path().to_owned(), Label::decode(reader.meta().clone()));
         let mut failure = None;
         let chunks = std::iter::from_fn(|| reader.next_chunk().unwrap_or_else(|error| failure.replace(error).and(None)));

@@ -214,7 +214,7 @@ impl Content {
 
     /// Brings records into the processor's cache. A loop that does nothing else waits for many of them at once. One that clones or hashes
     /// them waits for each in turn.
-    pub(crate) fn prefetch(records: &[Self]) {
+    pub(crate) fn prefetch<'a>(records: impl IntoIterator<Item = &'a Self>) {
         let mut seen = 0;
         for record in records {
             if let Repr::Short(short) = &record.0 {

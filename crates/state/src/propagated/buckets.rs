@@ -119,13 +119,15 @@ impl Buckets {
     /// Builds the tree over records that are sorted by key, and hashes it.
     pub(super) fn from_sorted(records: &[Content]) -> Self {
         let mut members = vec![Vec::new(); usize::from(BUCKETS)];
-        records.iter().for_each(|content| members[usize::from(content.bucket())].push(content.clone()));
+        // Note only the places of the members. That takes a quarter of the memory, which the allocator keeps after a start.
+        (0_u32..).zip(records).for_each(|(place, content)| members[usize::from(content.bucket())].push(place));
         let mut buckets = Self::default();
         let tops = buckets.0.part_mut().iter_mut().zip(members.chunks_mut(FAN * FAN));
         parallel::for_each(records.len(), tops, |(top, members)| {
             for (at, members) in members.iter_mut().map(mem::take).enumerate().filter(|(_, members)| !members.is_empty()) {
-                Content::prefetch(&members);
-                let bucket = Hashed::new(Records::from_sorted(members.into_iter()));
+                let members = members.iter().map(|place| &records[*place as usize]);
+                Content::prefetch(members.clone());
+                let bucket = Hashed::new(Records::from_sorted(members.cloned()));
                 // Hash it now, while its records are in the cache.
                 bucket.hash();
                 top.part_mut()[at / FAN].part_mut()[at % FAN] = bucket;

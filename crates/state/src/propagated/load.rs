@@ -10,6 +10,8 @@ use crate::{Content, Key, large::is_large, map::Records, parallel};
 
 /// A thread takes this many records at a time to hash them.
 const HASHED_TOGETHER: usize = 1024;
+/// Room for at most this many records is made in advance, because a file may claim any number.
+const RESERVED_MAX: usize = 1 << 22;
 
 /// A state that is being loaded. Records may come in any order, and the order of their keys is the fastest. Of two records with the
 /// same key, the later one counts.
@@ -22,8 +24,9 @@ impl Propagated {
     /// Builds the state at `head` from the records of a snapshot or a table, in any order. The caller must compare its
     /// [`Propagated::state_root`] with a verified signature. Only that shows that no record is missing or changed.
     pub fn from_records(head: ChainHead, records: impl IntoIterator<Item = (Key, Bytes)>) -> Self {
-        let mut loading = Self::empty().load();
-        records.into_iter().for_each(|(key, bytes)| loading.put_bytes(key, &bytes));
+        let (mut loading, records) = (Self::empty().load(), records.into_iter());
+        loading.records.reserve_exact(records.size_hint().1.unwrap_or(0).min(RESERVED_MAX));
+        records.for_each(|(key, bytes)| loading.put_bytes(key, &bytes));
         loading.finish(head)
     }
 

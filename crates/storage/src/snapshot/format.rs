@@ -114,7 +114,7 @@ impl ChunkHeader {
         if crc32c::crc32c_append(crc32c::crc32c(bytes.get(..16)?), payload) != self.crc {
             return None;
         }
-        let (mut records, mut rest) = (Vec::new(), payload.clone());
+        let (mut records, mut rest) = (Vec::with_capacity((self.records as usize).min(payload.len() / 8)), payload.clone());
         while !rest.is_empty() {
             let (key_len, value_len) = (rest.try_get_u32_le().ok()? as usize, rest.try_get_u32_le().ok()? as usize);
             if key_len.checked_add(value_len)? > rest.len() {

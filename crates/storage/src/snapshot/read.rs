@@ -20,7 +20,8 @@ pub struct SnapshotReader {
     at: u64,
     chunks: u32,
     records: u64,
-    hash: Sha256,
+    /// None if the checksums are enough.
+    hash: Option<Sha256>,
     verified_hash: Option<[u8; 32]>,
 }
 
@@ -39,7 +40,7 @@ impl SnapshotReader {
             at: 0,
             chunks: 0,
             records: 0,
-            hash: Sha256::new(),
+            hash: Some(Sha256::new()),
             verified_hash: None,
         };
         let fixed = reader.take(HEADER_BYTES)?;
@@ -54,6 +55,13 @@ impl SnapshotReader {
             found if found > FORMAT => Err(SnapshotError::Newer { file: path.to_owned(), found, known: FORMAT }),
             _ => Err(damaged("the header names an unknown format")),
         }
+    }
+
+    /// Does not compute the hash of the whole file. Every byte is still checked by a CRC, as in a log. This is for a caller that hashes the
+    /// records itself.
+    #[must_use]
+    pub fn without_hash(self) -> Self {
+        Self { hash: None, ..self }
     }
 
     pub fn path(&self) -> &Path {
@@ -103,16 +111,13 @@ impl SnapshotReader {
     fn check_footer(&mut self) -> Result<(), SnapshotError> {
         let mut bytes = vec![0; FOOTER_BYTES];
         self.file.read_exact_at(&mut bytes, self.end).map_err(SnapshotError::io("read", &self.path))?;
-        let hash = self.hash.hash();
-        let expected = Footer { chunks: self.chunks, records: self.records, len: self.end, hash };
-        match Footer::decode(&bytes) {
-            Some(footer) if footer == expected => {
-                self.verified_hash = Some(hash);
-                Ok(())
-            }
-            Some(_) => Err(self.damaged("the footer does not match what was read")),
-            None => Err(self.damaged("the footer is missing or fails its checksum")),
+        let footer = Footer::decode(&bytes).ok_or_else(|| self.damaged("the footer is missing or fails its checksum"))?;
+        let hash = self.hash.as_ref().map_or(footer.hash, Sha256::hash);
+        if footer != (Footer { chunks: self.chunks, records: self.records, len: self.end, hash }) {
+            return Err(self.damaged("the footer does not match what was read"));
         }
+        self.verified_hash = Some(hash);
+        Ok(())
     }
 
     fn take(&mut self, count: usize) -> Result<Bytes, SnapshotError> {
@@ -121,7 +126,9 @@ impl SnapshotReader {
         }
         let mut bytes = vec![0; count];
         self.file.read_exact_at(&mut bytes, self.at).map_err(SnapshotError::io("read", &self.path))?;
-        self.hash.update(&bytes);
+        if let Some(hash) = &mut self.hash {
+            hash.update(&bytes);
+        }
         self.at += count as u64;
         Ok(Bytes::from(bytes))
     }
