@@ -10,12 +10,12 @@ use crate::{
     etcd::Etcd,
     ours::Ours,
     plan::{OTHER_ETCD, Plan, key},
-    redis::Redis,
+    redis::{Connection, Redis},
     report::{By, Row, Section},
     writes,
 };
 
-/// This many callers fill etcd at the same time.
+/// This many callers fill etcd or Redis at the same time.
 const AT_ONCE: u32 = 64;
 /// Writes to a filled cluster are measured with these numbers of writers.
 const WRITERS: [u32; 2] = [1, 64];
@@ -116,10 +116,13 @@ async fn etcd(plan: &Plan, stored: u32, system: &'static str, programs: &Path) -
 async fn redis(plan: &Plan, stored: u32) -> Footprint {
     let folder = plan.folder();
     let mut redis = Redis::start(&plan.programs, folder.path(), true).await;
-    let mut connection = redis.connection().await;
-    for number in 0..stored {
-        connection.set(key(number), plan.value()).await;
-    }
+    let connection = redis.connection().await;
+    let fill = |(caller, mut connection): (u32, Connection)| async move {
+        for number in (caller..stored).step_by(AT_ONCE as usize) {
+            connection.set(key(number), plan.value()).await;
+        }
+    };
+    futures::future::join_all((0..AT_ONCE).map(|caller| (caller, connection.clone())).map(fill)).await;
     let (memory, disk) = (resident_bytes(&redis.pids()) as f64, disk_bytes(folder.path()) as f64);
     let clock = RealClock::new();
     let began = clock.monotonic();
