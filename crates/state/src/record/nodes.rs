@@ -70,10 +70,8 @@ pub struct NodeRecord {
     pub role: NodeRole,
     /// The public key of its TLS certificates, as SubjectPublicKeyInfo. This key is the node's identity.
     #[serde(with = "crate::packed::vec")]
-    #[serde(with = "crate::packed::vec")]
     pub public_key: Vec<u8>,
     /// The public key for envelopes of KEK epochs; empty for a relay.
-    #[serde(with = "crate::packed::vec")]
     #[serde(with = "crate::packed::vec")]
     pub envelope_key: Vec<u8>,
     /// Labels for people, which lists of nodes show.
