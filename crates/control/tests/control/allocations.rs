@@ -10,8 +10,8 @@ use crate::harness::{Ground, create, item, set, with_store};
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
 /// These are about a tenth above what a write takes. Everything that is freed is wiped first, so the bytes matter too.
-const ALLOCATIONS_MAX: usize = 430;
-const BYTES_MAX: usize = 115_000;
+const ALLOCATIONS_MAX: usize = 410;
+const BYTES_MAX: usize = 88_000;
 
 #[tokio::test]
 async fn write_at_the_leader_allocates_little() {
