@@ -17,7 +17,6 @@ const TRIES: u64 = 4;
 
 const CALM: Plan = Plan::focus_on(&[]);
 const EDGES_CRASH: Plan = Plan::focus_on(&[Edge(EdgeFault::Crash)]);
-const EDGES_LOSE_DISKS: Plan = Plan::focus_on(&[Edge(EdgeFault::LoseDisk)]);
 
 /// This run must notice that the disks of voters only pretend to sync.
 pub const LYING_VOTER_DISKS: Plan = Plan::focus_on(&[Voter(VoterFault::CrashAll)]).with(Broken::VoterLogsNotSynced);
@@ -39,11 +38,11 @@ pub const SEEN: &[(Mutation, Plan)] = &[
     (Mutation::ReceiptEarly, Plan::focus_on(&[Net(NetFault::CutEdgeOneWay)])),
     (Mutation::ReportUnchecked, CALM.in_tree().with(Broken::Liars(Lie::InflatesReports))),
     (Mutation::ReportRepeated, CALM.in_tree().with(Broken::Liars(Lie::RepeatsReports))),
-    (Mutation::LoopUnnoticed, CALM.in_tree()),
+    (Mutation::LoopUnnoticed, Plan::focus_on(&[Net(NetFault::Sever)]).in_tree()),
     (Mutation::RevokedFed, Plan::focus_on(&[Net(NetFault::Slow), Edge(EdgeFault::Revoke)]).in_tree()),
     (Mutation::RelayPointsBelieved, EDGES_CRASH.in_tree().with(Broken::Liars(Lie::InventsChainPoints))),
     (Mutation::ChainUnchecked, CALM.with(Broken::InTheMiddle([Trick::DropsChangeSets; 3]))),
-    (Mutation::StatementUnchecked, EDGES_CRASH),
+    (Mutation::StatementUnchecked, Plan::focus_on(&[Net(NetFault::Sever)])),
     (Mutation::SignatureUnchecked, CALM.with(Broken::InTheMiddle([Trick::TurnsSignatures; 3]))),
     (Mutation::HalfShown, CALM),
     (Mutation::PublishedBeforeDurable, Plan::focus_on(&[Edge(EdgeFault::LosePower)])),
@@ -52,7 +51,7 @@ pub const SEEN: &[(Mutation, Plan)] = &[
     (Mutation::SnapshotUnproven, EDGES_CRASH.with(Broken::InTheMiddle([Trick::ChangesSnapshots; 3]))),
     (Mutation::MarkForgotten, Plan::focus_on(&[Edge(EdgeFault::LoseLog)])),
     (Mutation::CheckpointRepeated, CALM.with(Broken::InTheMiddle([Trick::RepeatsCheckpoints; 3]))),
-    (Mutation::AbsentWhenNotSynced, EDGES_LOSE_DISKS),
+    (Mutation::AbsentWhenNotSynced, Plan::focus_on(&[Edge(EdgeFault::LoseDisk)])),
     (Mutation::RevocationIgnored, CALM),
     (Mutation::MinPositionIgnored, CALM),
     (Mutation::AgeUnbounded, CALM),

@@ -1,7 +1,7 @@
 //! Describes what a run is made of, apart from its seed.
 //!
 //! A mixed run draws its faults from all kinds. It finds bugs that nobody has thought of, but each of them only under some seeds. A focused
-//! run repeats a few faults, with less load and the smallest windows. It finds one known bug within seconds, under nearly every seed.
+//! run repeats a few faults, with less load and the smallest windows and batches. It finds one known bug within seconds, under nearly every seed.
 
 use super::{Lie, Trick, faults::Fault};
 
