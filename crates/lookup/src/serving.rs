@@ -16,7 +16,7 @@ use std::{
 
 use arc_swap::{ArcSwapOption, Guard};
 use seal::KeyRing;
-use seams::Clock;
+use seams::{Clock, sleep_to_beat};
 use state::{Propagated, ServedState, record::DomainSet};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -25,7 +25,7 @@ use types::{NodeId, Position, UnixMillis};
 use crate::{
     Age, Checkpoint,
     pods::PodTokens,
-    prepared::{PreparedLookups, SWEEP_EVERY},
+    prepared::{PreparedLookups, SLOTS, SWEEP_EVERY},
     trials::Trials,
 };
 
@@ -79,7 +79,7 @@ impl Serving {
             only_relays: false,
             view: ArcSwapOption::empty(),
             checkpoint: ArcSwapOption::empty(),
-            prepared: PreparedLookups::default(),
+            prepared: PreparedLookups::new(SLOTS),
             trials: Trials::default(),
             pod_tokens: PodTokens::default(),
             revoked: AtomicBool::new(false),
@@ -97,6 +97,12 @@ impl Serving {
     #[must_use]
     pub fn only_relaying(self, only_relays: bool) -> Self {
         Self { only_relays, ..self }
+    }
+
+    /// Keeps only about `count` prepared lookups. Tests that start many nodes would spend most of their time on the usual table.
+    #[must_use]
+    pub fn keeping_prepared(self, count: usize) -> Self {
+        Self { prepared: PreparedLookups::new(count), ..self }
     }
 
     /// Shows `served` to readers. If it is older than the current one, it is ignored and logged, because readers must never go back.
@@ -139,7 +145,7 @@ impl Serving {
     /// Wipes the keys of lookups that can no longer be repeated, until `stop` is cancelled. This goes by the clock, because tokens also
     /// expire while the node is cut off.
     pub async fn wipe_useless_keys(self: Arc<Self>, stop: CancellationToken) {
-        while stop.run_until_cancelled(self.clock.sleep(SWEEP_EVERY)).await.is_some() {
+        while stop.run_until_cancelled(sleep_to_beat(&*self.clock, SWEEP_EVERY)).await.is_some() {
             if let Some(view) = &*self.view.load() {
                 self.prepared.sweep(&self, view);
             }

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -31,6 +31,8 @@ use super::{
 
 /// The longest time that a start may take.
 const START_MAX: Duration = Duration::from_secs(20);
+/// As in production, a voter stands for election after it has missed only a few heartbeats.
+const HEARTBEAT: Duration = Duration::from_millis(200);
 /// The longest time that a proposal, a read or a membership change waits, including the time for an election.
 const DEADLINE: Duration = Duration::from_secs(2);
 
@@ -93,6 +95,8 @@ pub(super) struct Voter {
     gone: AtomicBool,
     /// Set when its disk was full or lost power. The voter may then stop by itself.
     pub(super) may_stop: AtomicBool,
+    /// The last term in which it was seen to lead. It had stored its vote in that term before.
+    pub(super) term_led: AtomicU64,
     running: Mutex<Option<Running>>,
 }
 
@@ -161,6 +165,7 @@ impl Voter {
             shared,
             gone: AtomicBool::new(false),
             may_stop: AtomicBool::new(false),
+            term_led: AtomicU64::new(0),
             running: Mutex::default(),
         }
     }
@@ -200,6 +205,10 @@ impl Voter {
                 return Err(error);
             }
         };
+        let (term, led) = (consensus.status().term, self.term_led.load(Ordering::Relaxed));
+        if term < led {
+            self.shared.history.violated("P1", format_args!("voter {} has led in term {led}, and begins in term {term}", self.node));
+        }
         let (owner, clocked) = (process.clone(), publisher);
         let accept = Arc::new(move |edge, link| {
             let publisher = clocked.clone();
@@ -229,7 +238,7 @@ impl Voter {
             applied: Arc::new(Listener { node: self.node, publisher, oracle: self.shared.oracle.clone() }),
             audit: Arc::new(audit),
             bootstrap: (!voters.is_empty()).then_some(Bootstrap { voters }),
-            timing: Timing { deadline: DEADLINE, tick: self.sizes.tick, drain: DEADLINE, ..Timing::default() },
+            timing: Timing { heartbeat: HEARTBEAT, deadline: DEADLINE, tick: self.sizes.tick, drain: DEADLINE, ..Timing::default() },
             limits: Limits {
                 snapshot_entries: self.sizes.snapshot_entries,
                 keep_entries: self.sizes.keep_entries,

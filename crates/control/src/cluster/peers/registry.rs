@@ -77,8 +77,7 @@ impl Registry {
             return unknown("and its certificate is no longer valid");
         }
         let state = core.consensus.local_state();
-        let highest = state.each_node().last().transpose().map_err(|error| error.to_string())?;
-        if highest.is_some_and(|(highest, _)| node <= highest) {
+        if node <= state.highest_node().map_err(|error| error.to_string())? {
             return unknown("although it knows nodes with higher numbers, so that node may have been removed");
         }
         if state.trust().map_err(|error| error.to_string())?.is_some_and(|trust| trust.exposed.is_some()) {
@@ -104,7 +103,8 @@ impl Registry {
         if !certificate.may_control() {
             return Err(format!("the CA certified node {node} for a role other than control node"));
         }
-        match (record, self.told.find(node).filter(|_| !self.has_caught_up())) {
+        let told = self.told.find(node).filter(|_| record.is_none() && !self.has_caught_up());
+        match (record, told) {
             (Some(record), _) if record.revoked.is_some() => Err(format!("node {node} was revoked")),
             (Some(record), _) if record.role != NodeRole::Control => Err(format!("node {node} is not a control node")),
             (Some(record), _) if record.public_key == certificate.public_key => Ok((node, Standing::Known)),
