@@ -217,7 +217,8 @@ pub(crate) struct Chosen {
 pub(crate) fn find_staged(view: &View, id: SecretId, secret: &SecretRecord) -> Result<Option<(Version, Position)>, LookupError> {
     let (Some(candidate), Some(edge)) = (secret.candidate, view.edge) else { return Ok(None) };
     let Some(staged) = view.state.staged(id)?.filter(|staged| staged.version == candidate) else { return Ok(None) };
-    Ok(view.state.is_reached(&staged.reach, edge)?.then_some((candidate, staged.rollout)))
+    let is_reached = view.state.is_reached(&staged.reach, edge)? || mutation::is_on(Mutation::StageIgnored);
+    Ok(is_reached.then_some((candidate, staged.rollout)))
 }
 
 /// Finds the requested version and the id of its value. An edge that a rollout has reached answers as if the candidate were promoted.

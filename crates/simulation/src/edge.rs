@@ -307,7 +307,7 @@ impl Edge {
         self.shared.oracle.edge_starts(self.node);
         let process = Process::new();
         let clock = Arc::new(SimClock::new(self.skew.clone()));
-        let serving = Arc::new(Serving::new(clock.clone(), self.keys.clone()).keeping_prepared(PREPARED_MAX));
+        let serving = Arc::new(Serving::new(clock.clone(), self.keys.clone()).for_edge(self.node).keeping_prepared(PREPARED_MAX));
         let name = format!("edge-{}", self.node).parse().expect("a name");
         let lookup = Arc::new(Lookup::new(serving.clone(), Arc::new(ReaderTable::new(SERVED_ROWS)), &name));
         let mut core = CoreOptions::new(CLUSTER, self.anchor, "edge");

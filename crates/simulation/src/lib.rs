@@ -33,6 +33,7 @@ mod oracle;
 mod peers;
 mod plan;
 mod readers;
+mod rollouts;
 mod rotation;
 mod runtime;
 mod shape;
@@ -260,6 +261,9 @@ impl World {
         let mut working: Vec<_> = (1..=world.plan.writers()).map(|number| NodeRuntime::spawn(client(number).write())).collect();
         working.push(NodeRuntime::spawn(client(20).read()));
         working.push(NodeRuntime::spawn(readers::watch(client(21))));
+        if world.plan.has_rollouts {
+            working.push(NodeRuntime::spawn(rollouts::roll_out(client(7), world.edges.clone())));
+        }
         for (edge, number) in world.edges.iter().filter(|edge| edge.place.role == NodeRole::Edge).zip(30..) {
             working.push(NodeRuntime::spawn(client(number).look_up(edge.clone())));
         }

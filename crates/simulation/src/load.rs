@@ -142,8 +142,8 @@ impl Client {
         Self { shared: self.shared.clone(), entropy, number: self.number, principal }
     }
 
-    /// Writes until it is told to stop.
-    pub(super) async fn write(self) {
+    /// Creates this client's store, and a consumer that is bound to it.
+    async fn open_store(&self) -> Own {
         let store = StoreId::from_bytes([0x50 | self.number; 16]);
         let name = format!("store-{}", self.number).parse().expect("a name");
         let consumer = ConsumerRef::parse(ACCOUNT, &format!("worker/w{}", self.number)).expect("a name");
@@ -154,7 +154,22 @@ impl Client {
         self.insist(CommandBody::Bind { consumer: consumer.clone(), name: bound.clone(), store, target, replace: false }).await;
         let known = Known { consumer: consumer.clone(), tokens: Vec::new(), store: bound, secrets: Vec::new(), bindings: Vec::new() };
         lock(&self.shared.known).push(known);
-        let mut own = Own { store, consumer, slots: Vec::new(), tokens: Vec::new(), made: 0, bound: Vec::new() };
+        Own { store, consumer, slots: Vec::new(), tokens: Vec::new(), made: 0, bound: Vec::new() }
+    }
+
+    /// Does the same, and makes the readers ask for these secrets with a token that stays valid.
+    pub(super) async fn open_store_with(&self, secrets: &[SecretName]) -> (StoreId, ConsumerRef) {
+        let mut own = self.open_store().await;
+        while own.tokens.is_empty() && own.made < TOKENS {
+            self.new_token(&mut own).await;
+        }
+        self.tell(&own, |known| known.secrets = secrets.to_vec());
+        (own.store, own.consumer)
+    }
+
+    /// Writes until it is told to stop.
+    pub(super) async fn write(self) {
+        let mut own = self.open_store().await;
         while !self.shared.stopped() {
             self.pause(PAUSE).await;
             let index = self.draw(own.slots.len().max(1) as u64) as usize;
@@ -309,7 +324,7 @@ impl Client {
         }
     }
 
-    fn sealed(&self, store: StoreId, secret: SecretId, name: &SecretName, value: ValueId) -> SealedInput {
+    pub(super) fn sealed(&self, store: StoreId, secret: SecretId, name: &SecretName, value: ValueId) -> SealedInput {
         self.shared.keys.seal(value, self.value(store, secret, name))
     }
 
@@ -387,6 +402,17 @@ impl Client {
         let fate = if maybe_done && asked_anew { Fate::Open } else { Fate::Void };
         self.shared.oracle.answered(id, fate);
         fate
+    }
+
+    /// Sends a command once. It may be refused for any reason.
+    pub(super) async fn attempt(&self, wish: Wish, body: CommandBody) {
+        let id = self.shared.oracle.sent(wish);
+        let fate = match self.send(&body, None).await {
+            Tried::Done(reply) => Fate::Acknowledged(reply.position, None),
+            Tried::Refused(..) | Tried::NotDone => Fate::Void,
+            Tried::Unknown => Fate::Open,
+        };
+        self.shared.oracle.answered(id, fate);
     }
 
     /// Sends a command until it is done.

@@ -55,6 +55,7 @@ pub const SEEN: &[(Mutation, Plan)] = &[
     (Mutation::RevocationIgnored, CALM),
     (Mutation::MinPositionIgnored, CALM),
     (Mutation::AgeUnbounded, CALM),
+    (Mutation::StageIgnored, CALM.with_rollouts()),
 ];
 
 /// The other bugs, each with the crate and the test that catch it.

@@ -27,15 +27,17 @@ pub struct Plan {
     pub(crate) focus: Option<&'static [Fault]>,
     /// The run has a tree under every seed.
     needs_tree: bool,
+    /// A client rolls values out in stages.
+    pub(crate) has_rollouts: bool,
     /// One write in this many has no request id, like the writes of simple clients.
     pub(crate) keyless_one_in: u64,
 }
 
 impl Plan {
-    pub const MIXED: Self = Self { broken: Broken::Nothing, focus: None, needs_tree: false, keyless_one_in: 6 };
+    pub const MIXED: Self = Self { broken: Broken::Nothing, focus: None, needs_tree: false, has_rollouts: true, keyless_one_in: 6 };
 
     pub(crate) const fn focus_on(faults: &'static [Fault]) -> Self {
-        Self { focus: Some(faults), ..Self::MIXED }
+        Self { focus: Some(faults), has_rollouts: false, ..Self::MIXED }
     }
 
     #[must_use]
@@ -45,6 +47,10 @@ impl Plan {
 
     pub(crate) const fn in_tree(self) -> Self {
         Self { needs_tree: true, ..self }
+    }
+
+    pub(crate) const fn with_rollouts(self) -> Self {
+        Self { has_rollouts: true, ..self }
     }
 
     pub(crate) const fn without_request_ids(self) -> Self {

@@ -10,3 +10,6 @@ pub(super) const EDGES: [NodeId; 3] = [NodeId::new(51), NodeId::new(52), NodeId:
 
 /// Voters and relays keep a chain point for each multiple of this revision.
 pub(super) const CHAIN_POINT_EVERY: u64 = 16;
+
+/// The names of the secrets that are rolled out together.
+pub(super) const STAGED: [&str; 2] = ["CERT", "KEY"];

@@ -103,6 +103,8 @@ pub enum Mutation {
     RevocationIgnored,
     /// A lookup ignores `min_position`.
     MinPositionIgnored,
+    /// An edge serves the candidate of a rollout that has not reached it.
+    StageIgnored,
     /// A lookup serves a copy of any age.
     AgeUnbounded,
 }
@@ -155,6 +157,7 @@ impl Mutation {
         Self::AbsentWhenNotSynced,
         Self::RevocationIgnored,
         Self::MinPositionIgnored,
+        Self::StageIgnored,
         Self::AgeUnbounded,
     ];
 }

@@ -5,16 +5,20 @@
 //!   demands, or refuses the lookup. It refuses a lookup for no other reason. The age that it reports is not younger than the oldest change
 //!   that it lacks.
 //! - P7: A revoked token and a revoked edge serve nothing after the bound in force, one second, and the skew of the clocks.
+//! - P9: An edge serves the candidate of a rollout if, and only if, one of the stages at that position has the edge.
 
 use std::time::Duration;
 
 use lookup::{Age, LookupError};
-use state::{Propagated, record::BindingTarget};
-use types::{BindingName, ConsumerRef, NodeId, Position, Scope, SecretName, Version};
+use state::{
+    Propagated, RecordError,
+    record::{BindingTarget, ReachedStage},
+};
+use types::{BindingName, ConsumerRef, NodeId, Position, Scope, SecretId, SecretName, Version};
 use wire::{ErrorKind, parse::FreshnessTarget};
 
 use super::{Books, Oracle};
-use crate::{clock::elapsed, runtime::lock};
+use crate::{clock::elapsed, runtime::lock, shape::STAGED};
 
 /// The skew between clocks that operators are promised.
 const SKEW: Duration = Duration::from_secs(2);
@@ -79,8 +83,11 @@ impl Books {
         if told.shown != Some(position) {
             return Err(("P3", format!("it answers from {position}")));
         }
-        match self.expected(ask, position) {
+        match self.expected(edge, ask, position) {
             Ok((wanted, at)) if (wanted, at) == (value, version) => {}
+            Ok((_, at)) if at != version && ask.secret.as_ref().is_some_and(|name| STAGED.contains(&name.as_str())) => {
+                return Err(("P9", format!("it answers with version {version}; at its stage, version {at} is right")));
+            }
             Ok((_, at)) => return Err(("P3", format!("it answers with version {version}, or other bytes; version {at} is right"))),
             Err(kind) => return Err(("P6", format!("it answers with a value; {kind:?} is right"))),
         }
@@ -141,7 +148,7 @@ impl Books {
                 if behind {
                     return wrong("it is behind what was demanded, and knows what is not there");
                 }
-                match self.expected(ask, at) {
+                match self.expected(edge, ask, at) {
                     Err(expected) if expected == kind => Ok(()),
                     Err(expected) => wrong(&format!("{expected:?} is right")),
                     Ok((_, version)) => wrong(&format!("version {version} is there")),
@@ -160,7 +167,7 @@ impl Books {
     }
 
     /// Returns the value that a lookup must get from the state at a position, or the kind of its refusal.
-    fn expected(&self, ask: &Ask, at: Position) -> Result<(&[u8], Version), ErrorKind> {
+    fn expected(&self, edge: NodeId, ask: &Ask, at: Position) -> Result<(&[u8], Version), ErrorKind> {
         let damaged = |_| ErrorKind::Internal;
         let state = self.known(at).ok_or(ErrorKind::Internal)?;
         let token = state.consumer_by_token(ask.token).map_err(damaged)?.ok_or(ErrorKind::Revoked)?;
@@ -169,18 +176,29 @@ impl Books {
         }
         let binding = state.binding(&ask.consumer, &ask.binding).map_err(damaged)?.ok_or(ErrorKind::NotBound)?;
         let (secret, named) = match (&binding.target, &ask.secret) {
-            (BindingTarget::Secret { store, secret, .. }, None) => (state.secret(*store, *secret).map_err(damaged)?, false),
-            (BindingTarget::Store { store, .. }, Some(name)) => {
-                (state.secret_by_name(*store, name).map_err(damaged)?.map(|(_, secret)| secret), true)
+            (BindingTarget::Secret { store, secret, .. }, None) => {
+                (state.secret(*store, *secret).map_err(damaged)?.map(|record| (*secret, record)), false)
             }
+            (BindingTarget::Store { store, .. }, Some(name)) => (state.secret_by_name(*store, name).map_err(damaged)?, true),
             _ => return Err(ErrorKind::InvalidArgument),
         };
-        let secret = secret.ok_or(ErrorKind::Absent)?;
+        let (id, secret) = secret.ok_or(ErrorKind::Absent)?;
         if !state.scopes_of(&secret).map_err(damaged)?.contains(Scope::of_kind(ask.consumer.kind)) {
             return Err(if named { ErrorKind::Absent } else { ErrorKind::ScopeNotAllowed });
         }
-        let current = secret.current_entry().ok_or(ErrorKind::Absent)?;
+        let current = find_candidate(state, id, edge).map_err(damaged)?.unwrap_or(secret.current);
+        let current = secret.version(current).ok_or(ErrorKind::Absent)?;
         let (_, value) = self.values.get(&current.value_id).ok_or(ErrorKind::Internal)?;
         Ok((value, current.version))
     }
+}
+
+/// Returns the candidate that an edge must serve. This reads the stages itself, and does not ask the product's rule.
+fn find_candidate(state: &Propagated, secret: SecretId, edge: NodeId) -> Result<Option<Version>, RecordError> {
+    let (Some(staged), Some(node)) = (state.staged(secret)?, state.node(edge)?) else { return Ok(None) };
+    let has_edge = |stage: &ReachedStage| match stage {
+        ReachedStage::Label { key, value } => node.labels.get(key) == Some(value),
+        ReachedStage::Places { last } => staged.reach.place_of(edge) <= *last,
+    };
+    Ok(staged.reach.stages.iter().any(has_edge).then_some(staged.version))
 }
