@@ -8,8 +8,9 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use lookup::Serving;
 use runtime::tls::ClientTls;
-use seams::timeout;
+use seams::{sleep_to_beat, timeout};
 use state::{Trial, limits::TRIALS_MAX, record::TrialOutcome};
+use types::Backoff;
 use wire::{
     PublicError,
     internal::{self, reads_client::ReadsClient},
@@ -18,20 +19,22 @@ use wire::{
 use crate::Upstreams;
 
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-const REPEAT_EVERY: Duration = Duration::from_secs(10);
-const RETRY_AFTER: Duration = Duration::from_secs(1);
+/// An edge looks less often while no rollout has reached it, or no control node answers.
+const IDLE_LOOK_EVERY: Duration = Duration::from_secs(1);
+/// The pauses before the same reports are sent again. They grow, because each costs a control node a handshake.
+const REPEAT: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
 /// A control node must take a report within this time.
 const TAKEN_WITHIN: Duration = Duration::from_secs(5);
 
 /// Sends reports until it is dropped.
 pub(crate) async fn report_trials(serving: Arc<Serving>, upstreams: Upstreams, tls: ClientTls) {
     let clock = serving.clock();
-    let (mut sent, mut sent_at, mut is_failing) = (Vec::new(), Duration::ZERO, false);
+    let (mut sent, mut repeat_at, mut pauses, mut is_failing) = (Vec::<Trial>::new(), Duration::ZERO, REPEAT, false);
     loop {
-        clock.sleep(if is_failing { RETRY_AFTER } else { LOOK_EVERY }).await;
+        sleep_to_beat(&**clock, if serving.has_trials() && !is_failing { LOOK_EVERY } else { IDLE_LOOK_EVERY }).await;
         // A damaged copy is logged where it is read.
         let due = serving.judge_trials().unwrap_or_default();
-        if due.is_empty() || (due == sent && clock.monotonic() < sent_at + REPEAT_EVERY) {
+        if due.is_empty() || (due == sent && clock.monotonic() < repeat_at) {
             continue;
         }
         let mut result = Err("no control node is configured".to_owned());
@@ -49,7 +52,10 @@ pub(crate) async fn report_trials(serving: Arc<Serving>, upstreams: Upstreams, t
         }
         is_failing = result.is_err();
         if !is_failing {
-            (sent, sent_at) = (due, clock.monotonic());
+            if due != sent {
+                pauses.reset();
+            }
+            (sent, repeat_at) = (due, clock.monotonic() + pauses.next_pause());
         }
     }
 }

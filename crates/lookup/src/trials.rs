@@ -73,6 +73,11 @@ impl Notes {
 }
 
 impl Serving {
+    /// Tells if this edge has notes on a rollout.
+    pub fn has_trials(&self) -> bool {
+        !self.trials.0.lock().is_empty()
+    }
+
     /// Returns what this edge has to report now, and forgets the rollouts that have ended. Call it often: the soak of a stage begins with the
     /// first call that sees it.
     ///
