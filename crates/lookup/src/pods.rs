@@ -6,7 +6,7 @@
 //! **Invariants**
 //! 1. A remembered token counts until it expires, and only while the state has the same [`IssuersEdition`]. A prepared lookup has read that
 //!    record too, so it ends with any change of an issuer or a rule.
-//! 2. Only valid tokens of an issuer are remembered. Strangers cannot push one out.
+//! 2. Only tokens that match a rule are remembered. Strangers cannot push one out, even with valid tokens of a public issuer.
 //!
 //! **Concurrency**: a repeated lookup does not come here. The lock is never held during the check of a signature.
 
@@ -81,6 +81,9 @@ impl PodTokens {
         }
         let (expires, consumers) = check_token(&token.text, state, now)?;
         let accepted = Arc::new(AcceptedToken { token: token.clone(), edition, expires, consumers });
+        if accepted.consumers.is_empty() {
+            return Ok(accepted);
+        }
         let mut all = self.0.write();
         if all.len() >= TOKENS_MAX {
             // The hashes are random, so this drops a token by chance.
