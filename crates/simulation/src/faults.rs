@@ -28,6 +28,8 @@ pub(crate) enum Fault {
     Voter(VoterFault),
     Net(NetFault),
     Edge(EdgeFault),
+    /// All relays crash and start at the same moment, so each calls the one that it prefers.
+    CrashAllRelays,
 }
 
 /// A fault of one voter, or of all of them.
@@ -131,6 +133,7 @@ impl<'a> Lane<'a> {
                 Fault::Voter(fault) => self.strike_voter(fault).await,
                 Fault::Net(fault) => self.strike_network(fault).await,
                 Fault::Edge(fault) => self.strike_edge(fault, &self.edge(), &mut None).await,
+                Fault::CrashAllRelays => self.crash_all_relays().await,
             }
             self.world.still_up().await;
         }

@@ -7,6 +7,13 @@ const DEATHS: [EdgeFault; 6] =
     [EdgeFault::Crash, EdgeFault::LosePower, EdgeFault::Restart, EdgeFault::RestartAlone, EdgeFault::LoseTable, EdgeFault::FullDisk];
 
 impl Lane<'_> {
+    pub(super) async fn crash_all_relays(&self) {
+        self.world.relays().for_each(|relay| self.world.crash_edge(relay, &self.entropy));
+        for relay in self.world.relays() {
+            self.world.start_edge(relay).await;
+        }
+    }
+
     /// Lets a relay die and a relay lie in turn. The edge that relays gets its other faults in the lane of the edges.
     pub(crate) async fn relays(self) {
         let world = self.world;
