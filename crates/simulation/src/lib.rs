@@ -189,7 +189,7 @@ impl World {
             snapshot_entries: draw(20, 150),
             keep_entries: draw(0, 40),
             segment_bytes: draw(16, 64) << 10,
-            batch_bytes: draw_size(600, 20_000) as usize,
+            batch_bytes: if plan.has_small_batches { 600 } else { draw(600, 20_000) as usize },
             chunk_bytes: draw(300, 8_000) as usize,
             tick: Duration::from_millis(draw(200, 1_000)),
             pipelines: draw(0, 3) > 0,

@@ -1,7 +1,7 @@
 //! Describes what a run is made of, apart from its seed.
 //!
 //! A mixed run draws its faults from all kinds. It finds bugs that nobody has thought of, but each of them only under some seeds. A focused
-//! run repeats a few faults, with less load and the smallest windows and batches. It finds one known bug within seconds, under nearly every seed.
+//! run repeats a few faults, with less load and the smallest windows. It finds one known bug within seconds, under nearly every seed.
 
 use super::{Lie, Trick, faults::Fault};
 
@@ -27,12 +27,14 @@ pub struct Plan {
     pub(crate) focus: Option<&'static [Fault]>,
     /// The run has a tree under every seed.
     needs_tree: bool,
+    /// Nearly each change set travels in a message of its own, ahead of the signature.
+    pub(crate) has_small_batches: bool,
     /// One write in this many has no request id, like the writes of simple clients.
     pub(crate) keyless_one_in: u64,
 }
 
 impl Plan {
-    pub const MIXED: Self = Self { broken: Broken::Nothing, focus: None, needs_tree: false, keyless_one_in: 6 };
+    pub const MIXED: Self = Self { broken: Broken::Nothing, focus: None, needs_tree: false, has_small_batches: false, keyless_one_in: 6 };
 
     pub(crate) const fn focus_on(faults: &'static [Fault]) -> Self {
         Self { focus: Some(faults), ..Self::MIXED }
@@ -45,6 +47,10 @@ impl Plan {
 
     pub(crate) const fn in_tree(self) -> Self {
         Self { needs_tree: true, ..self }
+    }
+
+    pub(crate) const fn in_small_batches(self) -> Self {
+        Self { has_small_batches: true, ..self }
     }
 
     pub(crate) const fn without_request_ids(self) -> Self {

@@ -1,13 +1,15 @@
 //! The lane of faults for relays: they die, lose their tables and their disks' room, and lie.
 
 use super::{EdgeFault, Lane};
-use crate::{Lie, tree::RELAYS};
+use crate::{FAULTS, Lie, clock::until, tree::RELAYS};
 
 const DEATHS: [EdgeFault; 6] =
     [EdgeFault::Crash, EdgeFault::LosePower, EdgeFault::Restart, EdgeFault::RestartAlone, EdgeFault::LoseTable, EdgeFault::FullDisk];
 
 impl Lane<'_> {
     pub(super) async fn crash_all_relays(&self) {
+        // A relay without a state feeds nobody.
+        until(|| self.world.relays().all(|relay| relay.status().is_some_and(|status| status.durable.is_some())), FAULTS).await;
         self.world.relays().for_each(|relay| self.world.crash_edge(relay, &self.entropy));
         for relay in self.world.relays() {
             self.world.start_edge(relay).await;
