@@ -3,7 +3,7 @@
 use axum::{
     Router,
     body::Body,
-    http::{HeaderValue, Request, Response, header},
+    http::{HeaderValue, Method, Request, Response, header},
 };
 use runtime::listen::Peer;
 
@@ -15,8 +15,8 @@ pub(crate) fn router(service: Service) -> Router {
         let service = service.clone();
         async move {
             let kind = request.headers().get(header::CONTENT_TYPE).map(HeaderValue::as_bytes).unwrap_or_default();
-            // A gRPC client only understands a gRPC status.
-            if kind.starts_with(b"application/grpc") {
+            // A gRPC client only understands a gRPC status. Any other would take its HTTP status, which is 200, for a value.
+            if request.method() == Method::POST && kind.starts_with(b"application/grpc") {
                 return tonic::Status::unimplemented("this node does not offer this gRPC call").into_http::<Body>();
             }
             let request = request.map(drop);

@@ -14,8 +14,8 @@
 //! 1. An answer with status 200 has the whole value. Errors have another status, and a body in JSON.
 //! 2. No cache may keep an answer, and scripts of other sites cannot read one.
 //!
-//! tonic ends a request after the `request_timeout` of its connection, with an empty answer and status 200. A service would take that for
-//! an empty secret. So each request ends earlier here, after [`ServiceOptions::patience_max`](super::ServiceOptions), with status 504.
+//! tonic ends a request after the `request_timeout` of its connection, or after its header `grpc-timeout`, with an empty answer and status
+//! 200. A service would take that for an empty secret. So each request ends earlier here, with status 504.
 
 use std::time::Duration;
 
@@ -70,7 +70,7 @@ impl Service {
     pub(crate) async fn answer_http<B>(&self, request: &http::Request<B>, proven: &(dyn Fn() + Sync)) -> http::Response<Body> {
         let credential = Credential::from_head(request.headers(), request.extensions());
         let call_id = CallId::from_headers(request.headers()).text();
-        let limit = self.options.patience_max;
+        let limit = wire::read_grpc_timeout(request.headers()).map_or(Duration::MAX, |timeout| timeout / 2).min(self.options.patience_max);
         let answer = tokio::select! {
             biased;
             answer = self.try_answer(request.method(), request.uri(), request.headers(), credential, proven) => answer,

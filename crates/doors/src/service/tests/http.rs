@@ -172,6 +172,16 @@ async fn stranger_gets_no_value_and_no_word_of_what_there_is() {
 }
 
 #[tokio::test]
+async fn waiting_caller_gets_an_error_before_its_grpc_timeout_would_bring_an_empty_answer() {
+    let http = Http::new(vec![LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any }]).await;
+    let headers = [("if-none-match", "*"), ("grpc-timeout", "2S")];
+    let mut waits = Box::pin(http.ask("/v1/secrets/API_KEY?wait=25s", &headers));
+    assert!(futures::FutureExt::now_or_never(&mut waits).is_none());
+    http.grpc.world.clock.advance(Duration::from_secs(1));
+    assert_eq!(waits.await.0, StatusCode::GATEWAY_TIMEOUT);
+}
+
+#[tokio::test]
 async fn waiting_caller_is_refused_when_its_rule_goes_and_answered_when_the_node_stops() {
     let rule = || vec![LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any }];
     let http = Http::new(rule()).await;
