@@ -1,7 +1,7 @@
 //! Describes what a run is made of, apart from its seed.
 //!
 //! A mixed run draws its faults from all kinds. It finds bugs that nobody has thought of, but each of them only under some seeds. A focused
-//! run repeats a few faults, with less load and the smallest windows and batches. It finds one known bug within seconds, under nearly every seed.
+//! run repeats a few faults, with less load and the smallest windows. It finds one known bug within seconds, under nearly every seed.
 
 use super::{Lie, Trick, faults::Fault};
 
@@ -29,12 +29,15 @@ pub struct Plan {
     needs_tree: bool,
     /// A client rolls values out in stages.
     pub(crate) has_rollouts: bool,
+    /// Nearly each change set travels in a message of its own, ahead of the signature.
+    pub(crate) has_small_batches: bool,
     /// One write in this many has no request id, like the writes of simple clients.
     pub(crate) keyless_one_in: u64,
 }
 
 impl Plan {
-    pub const MIXED: Self = Self { broken: Broken::Nothing, focus: None, needs_tree: false, has_rollouts: true, keyless_one_in: 6 };
+    pub const MIXED: Self =
+        Self { broken: Broken::Nothing, focus: None, needs_tree: false, has_small_batches: false, has_rollouts: true, keyless_one_in: 6 };
 
     pub(crate) const fn focus_on(faults: &'static [Fault]) -> Self {
         Self { focus: Some(faults), has_rollouts: false, ..Self::MIXED }
@@ -51,6 +54,10 @@ impl Plan {
 
     pub(crate) const fn with_rollouts(self) -> Self {
         Self { has_rollouts: true, ..self }
+    }
+
+    pub(crate) const fn in_small_batches(self) -> Self {
+        Self { has_small_batches: true, ..self }
     }
 
     pub(crate) const fn without_request_ids(self) -> Self {
