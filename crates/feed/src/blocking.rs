@@ -8,7 +8,7 @@ use std::{
     thread::{self, Thread},
 };
 
-use tokio::{runtime::Handle, sync::oneshot};
+use tokio::{runtime::Handle, sync::oneshot, task::coop::unconstrained};
 
 /// Runs blocking work on threads that may block. A simulation runs it at once.
 pub trait Offload: Send + Sync + 'static {
@@ -54,11 +54,30 @@ impl Wake for Unpark {
 pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
     let waker = Waker::from(Arc::new(Unpark(thread::current())));
     let mut context = Context::from_waker(&waker);
-    let mut future = pin!(future);
+    // Once a task of tokio has used up its budget, tokio's channels refuse to work until the task yields. This thread would never yield.
+    let mut future = pin!(unconstrained(future));
     loop {
         if let Poll::Ready(value) = future.as_mut().poll(&mut context) {
             return value;
         }
         thread::park();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{future::poll_fn, pin::Pin};
+
+    use tokio::task::coop::{consume_budget, has_budget_remaining};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn blocking_goes_on_in_a_task_that_has_used_up_its_budget() {
+        while has_budget_remaining() {
+            consume_budget().await;
+        }
+        let mut answer = run_blocking(&Inline, || 7);
+        assert_eq!(block_on(poll_fn(|context| Poll::Ready(Pin::new(&mut answer).poll(context)))), Poll::Ready(Ok(7)));
     }
 }
