@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use bench::disk_bytes;
+use bench::{coarse_processor_time, disk_bytes};
 use runtime::RealClock;
 use seams::Clock;
 
@@ -19,6 +19,8 @@ use crate::{
 const AT_ONCE: u32 = 64;
 /// Writes to a filled cluster are measured with these numbers of writers.
 const WRITERS: [u32; 2] = [1, 64];
+/// A cluster that is still busy after this many looks is measured as it is.
+const IDLE_TRIES: u32 = 20;
 
 /// The measured figures of one system. Memory and disk are for each node.
 struct Footprint {
@@ -35,27 +37,44 @@ pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> Vec<Section> {
     let (mut sections, mut rounds) = (Vec::new(), Vec::new());
     let name_size = |stored: u32| format!("{stored} secrets");
     for &stored in &plan.stored {
-        let mut all = Vec::new();
-        for (system, programs) in [("etcd", Some(&plan.programs)), (OTHER_ETCD, plan.other_etcd.as_ref())] {
-            let Some(programs) = programs else { continue };
-            said(&format!("footprint of {stored}: {system}"));
-            all.push(etcd(plan, stored, system, programs).await);
-        }
-        said(&format!("footprint of {stored}: Redis"));
-        all.push(redis(plan, stored).await);
+        let mut all = if plan.alone { Vec::new() } else { measure_others(plan, stored, said).await };
         said(&format!("footprint of {stored}: cinnabar"));
         let mut cluster = Ours::start(plan, stored).await;
         all.push(ours(&mut cluster).await);
         sections.extend(summarise(plan, stored, &all).map(|section| section.with_ratios_to(OTHER_ETCD)));
+        wait_until_idle(plan, &cluster.voters().await).await;
         for _ in 0..plan.rounds {
             rounds.push(writes::measure_ours(plan, &cluster, &name_size(stored), &WRITERS, Some(stored)).await);
         }
     }
-    let note =
-        "Cinnabar alone, after that restart. Each write goes to a secret that is chosen at random. Server cpu is that of all three nodes.";
+    let note = "Cinnabar alone, when it is idle after that restart. Each write goes to a secret that is chosen at random. Server cpu is that of all three nodes.";
     let smallest = name_size(plan.stored.iter().copied().min().unwrap_or_default());
     sections.push(Section::of("Durable writes to a filled cluster", note, By::Rate, &smallest, &rounds));
     sections
+}
+
+async fn measure_others(plan: &Plan, stored: u32, said: &impl Fn(&str)) -> Vec<Footprint> {
+    let mut all = Vec::new();
+    for (system, programs) in [("etcd", Some(&plan.programs)), (OTHER_ETCD, plan.other_etcd.as_ref())] {
+        let Some(programs) = programs else { continue };
+        said(&format!("footprint of {stored}: {system}"));
+        all.push(etcd(plan, stored, system, programs).await);
+    }
+    said(&format!("footprint of {stored}: Redis"));
+    all.push(redis(plan, stored).await);
+    all
+}
+
+/// Waits for the work that follows a start, such as a snapshot file. It would be counted as the cost of the first few writes.
+async fn wait_until_idle(plan: &Plan, pids: &[u32]) {
+    let (clock, span) = (RealClock::new(), 2 * plan.duration);
+    for _ in 0..IDLE_TRIES {
+        let before = coarse_processor_time(pids);
+        clock.sleep(span).await;
+        if coarse_processor_time(pids).saturating_sub(before) < span / 5 {
+            return;
+        }
+    }
 }
 
 fn summarise(plan: &Plan, stored: u32, all: &[Footprint]) -> [Section; 2] {

@@ -77,6 +77,9 @@ struct Arguments {
     /// Secrets that are stored to measure memory, disk, a start and writes. With several numbers, each is measured.
     #[arg(long, value_delimiter = ',', default_value = "100000", value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     stored: Vec<u32>,
+    /// Measures the footprint of Cinnabar alone. Filling etcd with a million keys takes ten minutes.
+    #[arg(long)]
+    alone: bool,
     /// Measures only these sections.
     #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(["writes", "reads", "propagation", "footprint"]))]
     only: Vec<String>,
@@ -98,6 +101,7 @@ fn main() -> ExitCode {
     let mut plan = Plan {
         programs: arguments.programs,
         other_etcd: arguments.other_etcd,
+        alone: arguments.alone,
         cinnabar: arguments.cinnabar,
         data: std::env::temp_dir(),
         duration: Duration::from_secs_f64(arguments.seconds.clamp(0.05, 600.0)),

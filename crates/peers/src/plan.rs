@@ -16,6 +16,8 @@ pub(crate) struct Plan {
     pub(crate) programs: PathBuf,
     /// The folder with another version of etcd.
     pub(crate) other_etcd: Option<PathBuf>,
+    /// The footprints of the other systems are left out.
+    pub(crate) alone: bool,
     pub(crate) cinnabar: PathBuf,
     /// All systems keep their data below this folder.
     pub(crate) data: PathBuf,
