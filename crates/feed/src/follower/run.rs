@@ -179,8 +179,10 @@ impl Follower {
             if let Err(error) = self.core.write_mark_if_due() {
                 return error;
             }
-            self.turns.resize(self.parts.dial.peers());
-            let peer = chosen.take().unwrap_or_else(|| self.turns.choose(self.parts.clock.monotonic()));
+            let peers = self.parts.dial.peers();
+            self.turns.resize(peers);
+            // The list may have become shorter since the choice.
+            let peer = chosen.take().filter(|peer| *peer < peers).unwrap_or_else(|| self.turns.choose(self.parts.clock.monotonic()));
             let (end, record) = self.run_stream(peer).await;
             self.core.forget_stream();
             let error = match end {
