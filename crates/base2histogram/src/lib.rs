@@ -1,6 +1,6 @@
-//! Histograms that record nothing. They take the place of openraft's library of the same name, through `[patch]` in the root manifest.
+//! These histograms record nothing. They replace openraft's library of the same name, through `[patch]` in the root manifest.
 //!
-//! That library builds 22 MiB of tables when the first histogram is made, and keeps them for the life of the process. But openraft shows
+//! The real one builds 22 MiB of tables when the first histogram is made, and keeps them for the life of the process. But openraft shows
 //! its histograms only with the feature `runtime-stats`, which Cinnabar leaves off. Delete this crate once the library builds only the
 //! table that is used.
 

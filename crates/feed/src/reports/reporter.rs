@@ -60,8 +60,8 @@ struct Stream {
     is_roll_call_due: bool,
     /// The last challenge came when the stream had this age.
     challenge: Option<(Bytes, Duration)>,
-    /// The open questions ask for positions between these two. Without the lower one, a node that is always a little behind would never
-    /// answer.
+    /// The open questions ask for positions between these two.
+    /// Without the lower one, a node that is always a little behind would never answer.
     wanted: Option<(Position, Position)>,
     /// The last signed report carried this condition.
     condition: Option<NodeCondition>,

@@ -19,8 +19,8 @@ use crate::{
 
 /// From this level on, all control nodes tell each other which receipts they wait for.
 const ON_DEMAND_LEVEL: FeatureLevel = FeatureLevel::new(8);
-/// A subscriber is asked to acknowledge this many revisions beyond the demand. So a writer who waits for each change seldom costs a
-/// question.
+/// A subscriber is asked to acknowledge this many revisions beyond the demand.
+/// So a writer who waits for each change seldom costs a question.
 const ASKED_AHEAD: u64 = 16;
 
 /// Records what one subscriber reports.

@@ -57,8 +57,8 @@ impl SnapshotReader {
         }
     }
 
-    /// Does not compute the hash of the whole file. Every byte is still checked by a CRC, as in a log. This is for a caller that hashes the
-    /// records itself.
+    /// Does not compute the hash of the whole file. Every byte is still checked by a CRC, as in a log.
+    /// This is for a caller that hashes the records itself.
     #[must_use]
     pub fn without_hash(self) -> Self {
         Self { hash: None, ..self }
