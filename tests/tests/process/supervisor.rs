@@ -222,4 +222,16 @@ async fn supervisor_waits_for_orphans_and_keeps_a_command_that_could_not_start_a
     assert_eq!(bench.read("log"), "one");
     fs::rename(&away, &start).unwrap();
     bench.until_logged("one two").await;
+
+    // A value that is taken back before the restart causes none.
+    let until_said = async |text: &str, times: usize| {
+        until(text, async || Some(bench.read("said")).filter(|said| said.matches(text).count() < times).map_or(Ok(()), Err)).await;
+    };
+    fs::rename(&start, &away).unwrap();
+    bench.cluster.operator().set("KEY", b"three").await;
+    until_said("continues with the old ones", 2).await;
+    bench.cluster.cli().await.ok(&["secret", "rollback", "default/KEY", "--wait"]).await;
+    fs::rename(&away, &start).unwrap();
+    until_said("is not restarted", 1).await;
+    assert_eq!(bench.read("log"), "one two");
 }

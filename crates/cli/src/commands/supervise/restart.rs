@@ -38,12 +38,19 @@ pub(super) async fn prepare_next(
         let delay = draw_delay(arguments.spread);
         out.say(&format!("new values ({}): the command will be restarted in {} s", changed.join(", "), delay.as_secs()));
         pause(delay).await;
-        if let Ok(launch) = read_launch(edge, arguments, held, trials).await {
+        let launch = if let Ok(launch) = read_launch(edge, arguments, held, trials).await {
+            launch
+        } else {
+            // A service that runs with old values is better than one that cannot start with the new ones.
+            out.warn("the command could not start with its new values, so it continues with the old ones");
+            keep_reading(edge, following, arguments, held, trials).await
+        };
+        let mut next = launch.variables();
+        next.sort_by(|one, other| one.name.cmp(&other.name));
+        if !list_changed(held, &next).is_empty() {
             return launch;
         }
-        // A service that runs with old values is better than one that cannot start with the new ones.
-        out.warn("the command could not start with its new values, so it continues with the old ones");
-        return keep_reading(edge, following, arguments, held, trials).await;
+        out.say("the new values were taken back, so the command is not restarted");
     }
 }
 
