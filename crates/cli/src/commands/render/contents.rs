@@ -19,7 +19,11 @@ use super::{
 };
 use crate::{
     Failure,
-    commands::{candidate::Candidate, edge_reader::EdgeReader, variables::parse_path},
+    commands::{
+        candidate::{Candidate, Standing},
+        edge_reader::EdgeReader,
+        variables::parse_path,
+    },
 };
 
 /// The bytes of a file, or the reason why it cannot be made.
@@ -35,6 +39,16 @@ pub(super) struct Basis {
 }
 
 impl Basis {
+    /// This reads the candidates again. An edge that restarts forgets who has them, and their rollout would wait for ever.
+    pub(super) async fn has_trial_ended(&self, edge: &EdgeReader) -> Result<bool, Failure> {
+        for candidate in self.candidates.iter().flatten() {
+            if candidate.ask_standing(edge).await? != Standing::OnTrial {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     pub(super) fn is_outdated_by(&self, now: &v1::ListBoundReply) -> bool {
         now.bound != self.listed.bound || (self.follows_position && now.position != self.listed.position)
     }
