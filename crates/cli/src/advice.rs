@@ -111,6 +111,7 @@ fn name_argument(path: &str) -> Option<&'static str> {
         ["ca_pem"] => "--ca",
         ["client_id"] => "--client-id",
         [.., "claims"] | [.., "claims", _] => "--claim",
+        ["plan", "stages"] => "each of --stages",
         ["cursor"] => "--cursor",
         ["expires_in_ms"] | [.., "lifetime_ms"] => "--expires-in",
         ["grace_ms"] => "--grace",

@@ -191,7 +191,8 @@ async fn follow(session: &Session, client: &Client, request: v1::ShowRolloutRequ
     });
     let mut said = String::new();
     loop {
-        let rollout = client.show_rollout(request.clone()).await.inspect_err(|_| bar.finish_and_clear())?;
+        let shown = client.show_rollout(request.clone()).await.inspect_err(|_| bar.finish_and_clear());
+        let rollout = shown.map_err(|error| Failure::from(error).prefixed("cannot follow the rollout, which may still be running: "))?;
         if rollout.ended_ms != 0 {
             bar.finish_and_clear();
             return Ok(rollout);
@@ -214,8 +215,8 @@ async fn follow(session: &Session, client: &Client, request: v1::ShowRolloutRequ
 async fn confirm_promotion(session: &Session, client: &Client, rollout: &v1::Rollout) -> Result<(), Failure> {
     let (name, took) = (name_secrets(rollout), words::format_duration(rollout.ended_ms.saturating_sub(rollout.began_ms)));
     if rollout.state() != RolloutState::Promoted {
-        let (state, stage, reason) = (name_state(rollout.state()), describe_stage(rollout), escape_invisible(&rollout.reason));
-        return Err(Failure::failed(format!("the new value of {name} was taken back after {took}, at stage {stage}. {state}: {reason}")));
+        let (stage, reason) = (describe_stage(rollout), escape_invisible(&rollout.reason));
+        return Err(Failure::failed(format!("the new value of {name} was taken back after {took}, at stage {stage}: {reason}")));
     }
     session.out.say(&format!("the new value of {name} was promoted after {took}"));
     let store = session.store(&rollout.store_id)?;

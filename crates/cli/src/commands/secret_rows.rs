@@ -20,6 +20,7 @@ pub(super) struct SecretRow {
     pub(super) status: &'static str,
     pub(super) version: u64,
     pub(super) tag: String,
+    candidate: Option<u64>,
     pub(super) created: String,
     pub(super) modified: String,
     pub(super) expires: Option<String>,
@@ -51,6 +52,7 @@ impl From<v1::Secret> for SecretRow {
             status,
             version: secret.current_version,
             tag: format!("{:016x}", secret.tag),
+            candidate: (secret.candidate_version != 0).then_some(secret.candidate_version),
             created: format_time(secret.created_ms),
             modified: format_time(secret.modified_ms),
             expires: time_or_none(secret.expires_ms),
@@ -77,6 +79,7 @@ impl SecretRow {
             ("modified", self.modified.clone()),
         ];
         // Few secrets have these fields, so the others get no empty lines for them.
+        fields.extend(self.candidate.map(|version| ("candidate", format!("version {version}, which is not current everywhere yet"))));
         fields.extend(self.last_read.clone().map(|day| ("last read", day)));
         fields.extend(self.expires.clone().map(|expires| ("expires", expires)));
         fields.extend(self.rotate_every_ms.map(|every| ("rotate every", format_duration(every))));
