@@ -163,7 +163,7 @@ async function renewRegions() {
       const fresh = answer.status === 200 ? answer.responseXML?.getElementById(region.id) : null;
       region.classList.toggle("stale", !fresh);
       const selection = getSelection();
-      if (!fresh || region.querySelector(":focus-visible, :active") || (!selection?.isCollapsed && selection?.containsNode(region, true))) continue;
+      if (!fresh || region.querySelector(":focus-visible, :active, dialog[open]") || (!selection?.isCollapsed && selection?.containsNode(region, true))) continue;
       for (const details of fresh.querySelectorAll("details")) {
         const before = document.getElementById(details.id);
         if (before instanceof HTMLDetailsElement) details.open = before.open;

@@ -100,6 +100,33 @@ async fn dashboard_protects_every_answer_and_takes_forms_only_from_itself_and_on
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn rollouts_are_started_and_steered_by_commands_and_forms() {
+    let fleet = start(1, 1, None).await;
+    let (cli, pages) = (&fleet.cli, sign_in(&fleet, &fleet.credentials().1).await);
+    let rollout = async |word: &str| cli.ok(&["--format", "json", "rollout", word, "default/TAKEN"]).await.json();
+    let page = in_account("/stores/default/secrets/TAKEN");
+
+    cli.ok(&["rollout", "default", "default", "--stages", "50%", "--soak", "1h"]).await;
+    assert_eq!(pages.post(&format!("{page}/value"), &[("value", "first")]).await.status, 303);
+    assert_eq!(rollout("pause").await["state"], "paused");
+    assert_eq!(rollout("resume").await["state"], "soaking");
+    assert_eq!(cli.ok(&["--format", "json", "secret", "show", "default/TAKEN"]).await.json()["candidate"], 2);
+    let first = rollout("abort").await;
+    assert!(cli.expect(1, &["rollout", "show", "default/TAKEN", "--wait"]).await.stderr.contains("aborted"));
+
+    cli.ok(&["rollout", "default", "default", "--none"]).await;
+    let import = cli.pipe(b"TAKEN=second\n", &["secret", "import", "default", "-", "--update", "--stages", "100%"]).await;
+    assert_eq!(import.code, 0, "{import:?}");
+    // A page that still shows the first rollout must not promote the second.
+    for (shown, status) in [(first, 409), (rollout("show").await, 303)] {
+        let form = [("step", "promote"), ("rollout", shown["id"].as_str().unwrap())];
+        assert_eq!(pages.post(&format!("{page}/rollout"), &form).await.status, status);
+    }
+    cli.ok(&["rollout", "show", "default/TAKEN", "--wait"]).await;
+    assert_eq!(fleet.reader("edge-1").get(TAKEN).await.unwrap().value, b"second");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn dashboard_loses_no_binding_of_people_at_different_nodes_and_no_session_with_a_node() {
     const URL: &str = "https://secrets.example";
     let mut fleet = start(3, 0, Some(URL)).await;

@@ -105,7 +105,7 @@ async fn steer(core: Arc<Core>, call: Call, message: v1::SteerRolloutRequest) ->
             return Err(FieldError::new("action", "must be pause, resume, promote or abort").into());
         }
     };
-    let note = message.reason;
+    let (note, expected) = (message.reason, message.id.map(Position::from));
     if note.len() > ROLLOUT_TEXT_BYTES_MAX {
         return Err(FieldError::too_large("reason", format_args!("has more than {ROLLOUT_TEXT_BYTES_MAX} bytes")).into());
     }
@@ -117,6 +117,10 @@ async fn steer(core: Arc<Core>, call: Call, message: v1::SteerRolloutRequest) ->
     let plan = |state: &State, _: Principal, secret: &ResolvedSecret| {
         let not_running = || PublicError::new(ErrorKind::Precondition, format!("{} has no running rollout", secret.record.name));
         let staged = state.staged(secret.id).map_err(damaged)?.ok_or_else(not_running)?;
+        if expected.is_some_and(|id| id != staged.rollout) {
+            let message = format!("that rollout has ended, and a newer value of {} is being rolled out", secret.record.name);
+            return Err(PublicError::new(ErrorKind::Precondition, message));
+        }
         Ok(CommandBody::SteerRollout { account: staged.account, store: staged.store, rollout: staged.rollout, action, note: note.clone() })
     };
     // Only the newest state knows which rollout is running.

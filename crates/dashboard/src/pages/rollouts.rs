@@ -67,7 +67,7 @@ pub(crate) async fn render_card(visit: &Visit, secret_id: &str) -> Result<Markup
                 @let label = ui::capitalise(word);
                 @let form = Form::new(visit.secret_url("/rollout"), visit.command(format!("rollout {word} {}", visit.secret_path())));
                 @let fields = html! { p { (effect) } (input("Reason", "reason").hint("Optional. It goes into the audit log.")) };
-                (form.with("id", secret_id).with("step", word).dialog((label.as_str(), "small"), &format!("{label} the rollout"), fields, submit(&label)))
+                (form.with("id", secret_id).with("rollout", words::format_position(rollout.id)).with("step", word).dialog((label.as_str(), "small"), &format!("{label} the rollout"), fields, submit(&label)))
             }
         }
     };
@@ -81,24 +81,24 @@ pub(crate) async fn render_card(visit: &Visit, secret_id: &str) -> Result<Markup
     ];
     let reached: u32 = rollout.stages.iter().map(|stage| stage.edges).sum();
     let body = html! {
-        div #rollout data-renewed[is_running] {
-            @if is_running {
-                div.hero { div.live.warn {
-                    progress value=(reached) max=(rollout.edges.max(1)) aria-label="Edges that serve the new value" {}
-                    span { (describe_edges(&rollout)) }
-                } }
-            }
-            (ui::facts(&facts))
+        @if is_running {
+            div.hero { div.live.warn {
+                progress value=(reached) max=(rollout.edges.max(1)) aria-label="Edges that serve the new value" {}
+                span { (describe_edges(&rollout)) }
+            } }
         }
+        (ui::facts(&facts))
     };
-    Ok(ui::card("Rollout", actions, body))
+    Ok(html! { div #rollout data-renewed[is_running] { (ui::card("Rollout", actions, body)) } })
 }
 
 pub(crate) async fn steer(visit: &Visit) -> Answer {
     let form = &visit.form;
     let action = ACTIONS.iter().find(|(_, word, _)| *word == form.text("step")).map_or(RolloutAction::Unspecified, |(action, ..)| *action);
     let (secret, reason, request_id) = (visit.secret_in_form(), form.text("reason"), form.request_id());
-    let reply = visit.call(v1::SteerRolloutRequest { secret, action: action.into(), reason, request_id }).await?;
+    // The visitor has judged the rollout on the page, and must not promote a value that was written since.
+    let id = form.text("rollout").parse::<types::Position>().ok().map(v1::Position::from);
+    let reply = visit.call(v1::SteerRolloutRequest { secret, action: action.into(), reason, request_id, id }).await?;
     finish(&visit.secret_url(""), "saved", reply.receipt)
 }
 

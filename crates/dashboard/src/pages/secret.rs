@@ -25,6 +25,7 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
     )?;
     let live = live::describe(visit, secret.changed.unwrap_or_default().into(), Some(visit.store()), 0).await?;
     let rollout = rollouts::render_card(visit, &secret.id).await?;
+    let has_candidate = secret.candidate_version != 0;
     let actions = html! {
         @if visit.may("secrets.delete") { a.button href=(visit.secret_url("/delete")) { "Delete" } }
         @if visit.may("secrets.duplicate") { (render_duplicate(visit, &secret, &store)) }
@@ -51,12 +52,12 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
         .command(visit.command(format!("secret show {}", visit.secret_path())))
         .show(html! {
             div.card {
-                div.hero { p.figure { "Version " (secret.current_version) } (live) }
+                div.hero { p.figure #version data-renewed[has_candidate] { "Version " (secret.current_version) } (live) }
                 (ui::facts(&facts))
             }
             (rollout)
             (ui::card("Used by", html! {}, render_usage(visit, &usage, &readers.readers)))
-            (ui::card("Versions", history, render_versions(visit, &secret.id, &versions.versions)))
+            div #versions data-renewed[has_candidate] { (ui::card("Versions", history, render_versions(visit, &secret.id, &versions.versions))) }
         })
 }
 
