@@ -4,7 +4,7 @@
 //! 1. A login counts only against the limits of its rule. So pipelines cannot use up the tokens of a member, an account or the cluster.
 //! 2. A login ends with its rule, and with a restore. Both delete the [`RuleLoginsRecord`] that counts it.
 //! 3. Soon after a login has expired, none of its records is left.
-//! 4. A login makes no token that outlives it.
+//! 4. A login makes no token that outlives it, and nothing that could give such a token later.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::{Halt, Verdict, View, refuse};
 use crate::{
     CommandBody, Keyspace, NewLogin, Permission, Prefix, Reason, ReplyBody, RuleMatch, RuleRef, key,
     limits::LOGINS_SWEPT_MAX,
-    record::{LoginRecord, LoginTerms, OperatorTokenRecord, RuleLoginsRecord, RuleResult, TokenTermsRecord},
+    record::{LoginRecord, LoginTerms, NodeRole, OperatorTokenRecord, RuleLoginsRecord, RuleResult, TokenTermsRecord},
 };
 
 const MINUTE: Duration = Duration::from_secs(60);
@@ -92,11 +92,18 @@ pub(super) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
 }
 
 /// Refuses a command by which a login would make a token that outlives it. It may make no operator's token at all, because even a short-lived
-/// one could make the next.
+/// one could make the next. So could an issuer, a rule or a control node.
 pub(super) fn check_new_token(view: &View<'_>, caller: TokenId, body: &CommandBody) -> Verdict<()> {
+    let refuse_login = |reason: Reason| if view.has(key::Login { token: caller }) { refuse(reason) } else { Ok(()) };
     let expires: Option<UnixMillis> = match body {
         CommandBody::CreateOperatorToken { .. } | CommandBody::CreateToken { .. } | CommandBody::RollOperatorToken { .. } => {
-            return if view.has(key::Login { token: caller }) { refuse(Reason::LoginMakesNoToken) } else { Ok(()) };
+            return refuse_login(Reason::LoginMakesNoToken);
+        }
+        CommandBody::PutIssuer { .. } | CommandBody::CreateRule { .. } => return refuse_login(Reason::LoginMakesNoRule),
+        CommandBody::CreateJoinToken { token, .. } | CommandBody::CreateJoinTokenForDomains { token, .. }
+            if token.role == NodeRole::Control =>
+        {
+            return refuse_login(Reason::LoginAdmitsNoControlNode);
         }
         CommandBody::CreateConsumerToken { expires, .. } | CommandBody::RollConsumerToken { expires, .. } => *expires,
         CommandBody::CreateJoinToken { token, .. } | CommandBody::CreateJoinTokenForDomains { token, .. } => Some(token.expires),

@@ -240,6 +240,8 @@ reasons! {
     540 ControlNodeCannotLeave { node: NodeName }: Precondition, "{node} is a control node, and those can only be revoked";
 
     // Issuers, rules, logins and admissions.
+    548 LoginMakesNoRule: Denied, "a login cannot add or replace issuers and rules, because their tokens would outlive it: use an ordinary token";
+    549 LoginAdmitsNoControlNode: Denied, "a login cannot let a control node join, because that can make tokens: use an ordinary token";
     550 NoIssuer { issuer: IssuerName }: NotFound, "no issuer {issuer}";
     551 IssuerExists { issuer: IssuerName }: AlreadyExists, "the issuer {issuer} exists already";
     552 IssuerDiffers { issuer: IssuerName }: Precondition, "the issuer {issuer} has another URL or preset, and these cannot change";

@@ -1,10 +1,10 @@
 //! Rules, and the life of the logins and admissions that they give.
 
 use state::{
-    Admission, AuditEntry, Command, CommandBody, EnrolNode, FEATURE_LEVEL_MAX, Grant, GrantScope, Keyspace, MemberRef, NewLogin,
-    Permission, Principal, Role, RuleMatch, RuleRef, State, TokenHolder, begin_generation,
+    Admission, AuditEntry, Command, CommandBody, EnrolNode, FEATURE_LEVEL_MAX, Grant, GrantScope, Keyspace, MemberRef, NewJoinToken,
+    NewLogin, Permission, Principal, Role, RuleMatch, RuleRef, State, TokenHolder, begin_generation,
     limits::{LOGINS_MAX, LOGINS_SWEPT_MAX},
-    record::{IssuerKeys, IssuerSettings, LoginTerms, NodeRole, Preset, RuleResult},
+    record::{IssuerKeys, IssuerRecord, IssuerSettings, LoginTerms, NodeRole, Preset, RuleResult},
 };
 use types::{ConsumerRef, KeyDomain, LogIndex, NodeId, UnixMillis};
 
@@ -136,7 +136,18 @@ fn login_makes_no_token_that_outlives_it_and_replaces_no_administrator() {
     let for_shop = |expires| CommandBody::CreateConsumerToken { consumer: shop(), token: token_id, hash, expires };
     let holder = TokenHolder::Member(member());
     let roll = |name| CommandBody::RollOperatorToken { replaces: token(name), token: token_id, hash, expires: None, old_until: None };
+    let let_join = |role| CommandBody::CreateJoinToken {
+        hash,
+        token: NewJoinToken { id: token_id, role, name: None, labels: Default::default(), uses: 1, expires: end },
+    };
+    let (rule, claims) = (name_rule(Preset::Generic), [("/sub".to_owned(), "me".to_owned())].into());
+    let IssuerRecord { settings, published, .. } = world.state.issuer(&rule.issuer).unwrap().unwrap();
+    let replace_keys = CommandBody::PutIssuer { issuer: rule.issuer.clone(), settings: Box::new(settings), published, replace: true };
     for (body, outcome) in [
+        (replace_keys, "login_makes_no_rule"),
+        (CommandBody::CreateRule { rule, claims, result: give_logins(1, 1) }, "login_makes_no_rule"),
+        (let_join(NodeRole::Control), "login_admits_no_control_node"),
+        (let_join(NodeRole::Edge), "done"),
         (for_shop(None), "token_outlives_login"),
         (for_shop(Some(UnixMillis::new(end.get() + 1))), "token_outlives_login"),
         (for_shop(Some(end)), "done"),
