@@ -3,9 +3,11 @@
 use std::time::Duration;
 
 use enrol::NodeKey;
+use oidc::{LocalIssuer, Purpose};
 use runtime::{config::TlsFiles, tls::PeerCertificate};
 use seal::{JoinToken, NodeKeyPair};
 use seams::{Clock, Entropy};
+use serde_json::json;
 use state::{CommandBody, KekStep, Principal, Statement, record::KekState};
 use tonic::{Request, metadata::MetadataValue, transport::Channel};
 use types::{Hash, KekEpoch, KeyDomain, NodeId, UnixMillis};
@@ -452,5 +454,38 @@ async fn new_edge_takes_the_name_of_a_silent_one_only_if_it_asks_and_is_alike() 
     assert_eq!(try_join(&unlike, true).await, Err(ErrorKind::AlreadyExists));
     assert_eq!(try_join(&token, true).await, Ok(3));
     assert_eq!(operator.nodes().await.iter().map(|node| node.left).collect::<Vec<_>>(), [false, true, false]);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pod_takes_the_name_of_a_silent_edge_that_was_labelled() {
+    const LATER: Duration = Duration::from_secs(11 * 60);
+    const URL: &str = "https://kubernetes.example";
+    let cluster = Cluster::new(1).await;
+    cluster.register_edges(&[2]).await;
+    let node = cluster.start(1).await;
+    node.ready().await;
+    let (client, signer) = (node.operator(), LocalIssuer::es256("one").unwrap());
+    let (name, url, preset, keys_json) = ("pods".into(), URL.into(), "kubernetes".into(), signer.keys_json());
+    client.create_issuer(v1::CreateIssuerRequest { name, url, preset, keys_json, ..Default::default() }).await.unwrap();
+    let claims = vec![v1::Claim { name: "sub".into(), value: "edge".into() }];
+    let gives = Some(v1::rule::Gives::Admission(v1::AdmissionRule::default()));
+    let rule = Some(v1::Rule { issuer: "pods".into(), name: "edges".into(), claims, gives, ..Default::default() });
+    client.create_rule(v1::CreateRuleRequest { rule, ..Default::default() }).await.unwrap();
+    let labels = [("ring".to_owned(), "canary".to_owned())].into();
+    client.label_node(v1::LabelNodeRequest { node: "edge-2".into(), set: labels, ..Default::default() }).await.unwrap();
+
+    let now = runtime::RealClock::wall_millis() / 1000;
+    let claims = json!({
+        "iss": URL, "sub": "edge", "aud": Purpose::Admission.audience(CLUSTER), "iat": now, "exp": now + 3600, "jti": "1",
+        "kubernetes.io": {"node": {"name": "edge.2", "uid": "new"}},
+    });
+    let unused = Operator(&node).edge_token().await;
+    let (pod_token, role) = (signer.sign(&claims).unwrap(), EnrolledRole::Edge.into());
+    let request = internal::JoinRequest { token: Vec::new(), pod_token, role, ..Newcomer::new().request(&unused, "any") };
+    assert_eq!(join(&node, request.clone()).await.map(drop).map_err(|error| error.kind), Err(ErrorKind::Busy));
+    cluster.set_clock(1, LATER.as_millis() as i64);
+    cluster.let_pass(1, LATER);
+    assert_eq!(join(&node, request).await.unwrap().name, "edge-2");
     node.stop().await;
 }

@@ -62,7 +62,7 @@ pub(crate) async fn join(core: &Core, call: &Call, proof: &Proof, message: JoinR
         let (node, role) = (enrol.node.id, enrol.node.role);
         let name = enrol.node.name.clone();
         if visitor.replace || proof.is_of_pod() {
-            leave::remove_predecessor(core, call, &state, &terms, &name).await?;
+            leave::remove_predecessor(core, call, &state, (proof, &terms), &name).await?;
         }
         match core.propose(call, Principal::Node { node: core.node }, proof.make_command(enrol)).await {
             // Another node took the number, or the signer set or a key epoch has changed.

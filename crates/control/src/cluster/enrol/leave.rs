@@ -8,7 +8,7 @@ use state::{CommandBody, CommandKind, Principal, State, record::NodeRole};
 use types::NodeName;
 use wire::{ErrorKind, PublicError, internal::LeaveReply};
 
-use super::terms::Terms;
+use super::terms::{Proof, Terms};
 use crate::{api::call::Call, core::Core, error::damaged};
 
 /// An edge that was heard within this time may only be restarting.
@@ -40,10 +40,17 @@ pub(crate) async fn leave(core: &Core, call: &Call, peer: Option<&Peer>) -> Resu
 
 /// Frees the name for a new edge. A token can displace only an edge like those that it admits, and never one that runs. If the name stays
 /// taken, `apply` refuses the new edge.
-pub(super) async fn remove_predecessor(core: &Core, call: &Call, state: &State, terms: &Terms, name: &NodeName) -> Result<(), PublicError> {
+pub(super) async fn remove_predecessor(
+    core: &Core,
+    call: &Call,
+    state: &State,
+    (proof, terms): (&Proof, &Terms),
+    name: &NodeName,
+) -> Result<(), PublicError> {
     let Some((node, record)) = state.member_named(name).map_err(damaged)? else { return Ok(()) };
+    // A rule gives no labels, so an operator has added those. A pod's token can claim only the name of its own machine.
     let is_alike = (terms.role, record.role) == (NodeRole::Edge, NodeRole::Edge)
-        && record.labels == terms.labels
+        && (proof.is_of_pod() || record.labels == terms.labels)
         && state.domains_of_node(node).map_err(damaged)? == terms.domains;
     if !is_alike || state.feature_level().map_err(damaged)? < CommandKind::RemoveNode.level() {
         return Ok(());
