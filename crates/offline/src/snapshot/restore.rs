@@ -295,6 +295,7 @@ fn make_node(plan: &Plan<'_>, opened: &OpenedArchive, withdrawals: &mut Withdraw
     let of_join_tokens =
         |key: &Key| matches!(key.keyspace(), Some(Keyspace::JoinToken | Keyspace::JoinTokenId | Keyspace::JoinTokenDomains));
     writes.extend(state.records().filter(|(key, _)| of_join_tokens(key)).map(|(key, _)| Write { key, value: None }));
+    writes.extend(withdrawals.forget_machines());
     let way_in = WayIn::make(&OsEntropy, plan.now, state).context("cannot make an operator's token")?;
     writes.extend(way_in.writes.clone());
     if plan.new_cluster {

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, bail};
 use state::{
-    AuditEntry, Command, CommandBody, CommandKind, Origin, Principal, RefusalKind, RuleRef, State,
+    AuditEntry, Command, CommandBody, CommandKind, Origin, Principal, RefusalKind, RuleRef, State, TypedKey, Write,
     record::{BoundTo, NodeRole},
 };
 use types::{ConsumerRef, LogIndex, NodeId, TokenId, UnixMillis};
@@ -25,6 +25,8 @@ use super::{
 pub(super) struct Withdrawals {
     /// The edges and relays that must get no new key.
     pub(super) nodes: BTreeSet<NodeId>,
+    /// These nodes were revoked. The others have only left, or were removed.
+    revoked: BTreeSet<NodeId>,
     /// The other withdrawals, in their order.
     commands: Vec<CommandBody>,
     /// The changes that the operator has to repeat or check, one sentence each.
@@ -46,7 +48,7 @@ impl Withdrawals {
             if named.peek().is_none() {
                 bail!("--revoke: the archive has no node {name}. A node that joined later is shut out anyway. --dry-run lists the edges");
             }
-            named.try_for_each(|(node, _)| self.add_node(state, *node))?;
+            named.try_for_each(|(node, _)| self.add_revoked_node(state, *node))?;
         }
         Ok(())
     }
@@ -56,6 +58,16 @@ impl Withdrawals {
             self.nodes.insert(node);
         }
         Ok(())
+    }
+
+    fn add_revoked_node(&mut self, state: &State, node: NodeId) -> Result<()> {
+        self.revoked.insert(node);
+        self.add_node(state, node)
+    }
+
+    /// A restore also revokes the edges that have only left. That must not bar their machines, so it forgets those first.
+    pub(super) fn forget_machines(&self) -> impl Iterator<Item = Write> {
+        self.nodes.difference(&self.revoked).map(|node| Write { key: TypedKey::NodeMachine { node: *node }.encode(), value: None })
     }
 
     /// Adds the tokens that `--revoke-token` names. An error does not repeat the argument, which may be the token itself.
@@ -106,7 +118,8 @@ impl Withdrawals {
         let (target, detail) = (&entry.target, entry.detail.clone().unwrap_or_default());
         let (consumer, role) = (target.consumer.clone(), detail.member.clone().zip(detail.grant));
         let body = match entry.action {
-            CommandKind::RevokeNode | CommandKind::RemoveNode | CommandKind::LeaveCluster => {
+            CommandKind::RevokeNode => return target.node.map_or(Ok(()), |node| self.add_revoked_node(state, node)),
+            CommandKind::RemoveNode | CommandKind::LeaveCluster => {
                 return target.node.map_or(Ok(()), |node| self.add_node(state, node));
             }
             CommandKind::RevokeOperatorToken => target.token.map(|token| CommandBody::RevokeOperatorToken { token }),
