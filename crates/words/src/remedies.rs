@@ -41,6 +41,7 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
         FindingKind::NoRecentArchive => "`cinnabar snapshot save FILE`, and set snapshots.every on all control nodes.",
         FindingKind::ArchiveOutdated => "`cinnabar snapshot save FILE`",
         FindingKind::ReloadFailed => "Do not restart it. On it, `journalctl -u 'cinnabar-*' -g reload` names the mistake. Mend the file, and reload again.",
+        FindingKind::IssuerFails => "Open the way from NODE to the issuer. For a new --ca or other --keys, run `cinnabar issuer create` with --replace. The node tries again each minute.",
         FindingKind::LinkCut => "Open the way between these nodes, in both directions. `cinnabar cluster members` shows their addresses.",
         FindingKind::SingleVoter => "Add two control nodes: `cinnabar node token create control`",
         FindingKind::NotVoting => "`cinnabar cluster add NODE` and `cinnabar cluster promote NODE`, or, once it is no member, `cinnabar node revoke NODE`",

@@ -1,6 +1,7 @@
 //! Checks the signed identities of strangers, and keeps the keys of their issuers current.
 //!
-//! The leader fetches each issuer's keys once a minute. A node that meets an unknown key fetches them at once.
+//! Each control node fetches each issuer's keys once a minute, and at once when it meets an unknown key. So the keys stay current while any
+//! node reaches the issuer, and each knows whether it does.
 //!
 //! **Invariants**
 //! 1. A failed fetch changes nothing, so the last good keys stay in force while a provider is down.
@@ -9,7 +10,7 @@
 
 pub(crate) mod provider;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::join_all};
 use oidc::{SignedToken, TokenError, ValidToken};
@@ -22,12 +23,13 @@ use wire::{ErrorKind, PublicError};
 
 use crate::{
     api::{call::Call, operation::run_detached},
+    cluster::doctor::memory::FetchFailures,
     core::Core,
     error::damaged,
 };
 
 const FETCH_EVERY: Duration = Duration::from_secs(60);
-/// A new leader begins within this time.
+/// A round begins at most this long after it is due.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
@@ -112,6 +114,7 @@ async fn fetch_for_unknown_key(core: Arc<Core>, issuers: Vec<IssuerName>) -> Res
     Ok(())
 }
 
+/// Fails only if the issuer does.
 async fn refresh_keys(core: &Core, issuer: &IssuerName, record: &IssuerRecord) -> Result<(), PublicError> {
     if !record.settings.fetches_keys {
         return Ok(());
@@ -121,30 +124,38 @@ async fn refresh_keys(core: &Core, issuer: &IssuerName, record: &IssuerRecord) -
     metrics::counter!("cinnabar_control_key_fetches_total", "issuer" => issuer.to_string(), "outcome" => outcome).increment(1);
     let published = fetched?;
     if published != record.published {
-        core.propose_own(CommandBody::NoteIssuerKeys { issuer: issuer.clone(), published, modified: record.modified }).await?;
+        let note = CommandBody::NoteIssuerKeys { issuer: issuer.clone(), published, modified: record.modified };
+        if let Err(error) = core.propose_own(note).await {
+            tracing::info!(%issuer, reason = error.message, "an issuer's new keys were not stored; the next round compares them again");
+        }
     }
     Ok(())
 }
 
 /// Runs until the node stops. This is how edges get new keys, and how keys end that an issuer has withdrawn.
 pub(crate) async fn follow_keys(core: Arc<Core>) {
-    let (mut failing, mut due) = (BTreeSet::new(), core.clock.monotonic() + FETCH_EVERY);
+    // After a restore or a long stop, the stored keys may be old.
+    let has_issuers = core.consensus.local_state().issuers().is_ok_and(|issuers| !issuers.is_empty());
+    let mut due = core.clock.monotonic() + if has_issuers { Duration::ZERO } else { FETCH_EVERY };
     while core.pause(LOOK_EVERY).await {
-        if !core.is_leader() || core.clock.monotonic() < due {
+        if core.clock.monotonic() < due {
             continue;
         }
         due = core.clock.monotonic() + FETCH_EVERY;
         let issuers = core.consensus.local_state().issuers().map_err(damaged).unwrap_or_default();
         let round = join_all(issuers.iter().map(|(issuer, record)| refresh_keys(&core, issuer, record)).collect::<Vec<_>>());
         let Some(outcomes) = core.tasks.token().run_until_cancelled(round).await else { return };
-        for ((issuer, _), outcome) in issuers.iter().zip(outcomes) {
-            match outcome {
-                Err(error) if failing.insert(issuer.clone()) => {
+        let (before, mut failures) = (core.doctor.fetch_failures(), FetchFailures::new());
+        for ((issuer, record), outcome) in issuers.iter().zip(outcomes) {
+            match (&outcome, before.contains_key(issuer)) {
+                (Err(error), false) => {
                     tracing::warn!(%issuer, reason = error.message, "cannot fetch an issuer's keys; the last ones stay in force");
                 }
-                Ok(()) if failing.remove(issuer) => tracing::info!(%issuer, "the issuer's keys can be fetched again"),
+                (Ok(()), true) => tracing::info!(%issuer, "the issuer's keys can be fetched again"),
                 _ => {}
             }
+            failures.extend(outcome.err().map(|error| (issuer.clone(), (record.modified, error.message))));
         }
+        core.doctor.record_fetch_failures(failures);
     }
 }

@@ -170,7 +170,7 @@ async fn provider_that_is_down_or_slow_leaves_its_last_keys_in_force() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn leader_follows_the_keys_without_being_asked() {
+async fn node_follows_the_keys_without_being_asked_and_the_doctor_shows_a_failure() {
     let (cluster, provider) = (Cluster::new(1).await, Provider::start().await);
     let node = cluster.start(1).await;
     node.ready().await;
@@ -181,6 +181,14 @@ async fn leader_follows_the_keys_without_being_asked() {
     cluster.let_pass(1, Duration::from_secs(60));
     let has_new_key = async || (operator.list_issuers(v1::ListIssuersRequest {}).await.ok()?.issuers[0].key_ids == ["new"]).then_some(());
     until("the new key is stored", has_new_key).await;
+
+    let find_failure = async || {
+        let findings = operator.diagnose(v1::DiagnoseRequest {}).await.ok()?.findings;
+        findings.into_iter().find(|finding| finding.kind() == v1::FindingKind::IssuerFails)
+    };
+    *provider.keys.lock() = Keys::Failing;
+    cluster.let_pass(1, Duration::from_secs(60));
+    assert!(until("the doctor warns", find_failure).await.cases[0].seen.contains("503"));
     node.stop().await;
 }
 

@@ -46,6 +46,7 @@ pub(super) const KINDS: &[Kind] = &[
     warning(FindingKind::NoRecentArchive, "No schedule saves archives. If all control nodes are lost, so is everything since the last one."),
     warning(FindingKind::ArchiveOutdated, "A restore from it would undo a withdrawal of access, or a change of the keys or the certificate authority."),
     warning(FindingKind::ReloadFailed, "Its configuration file has a mistake. The old rules stay in force, and its next start will fail."),
+    warning(FindingKind::IssuerFails, "Its server is down, has a new certificate authority or sends no usable key, or a firewall is in the way. Its new keys are refused, and those that it has withdrawn still count."),
     warning(FindingKind::LinkCut, "A firewall or a route fails between two running nodes, or one of them has only just started."),
     warning(FindingKind::SingleVoter, "No further control nodes were added. That is enough only for trying things out."),
     warning(FindingKind::NotVoting, "Adding the node was not finished, or it was removed and not revoked. It still holds the cluster's keys."),

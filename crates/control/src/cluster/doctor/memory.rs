@@ -1,4 +1,4 @@
-//! Keeps the facts that one look cannot give: how far the cluster was a while ago, and the counts that take long.
+//! Keeps the facts that one look cannot give: how far the cluster was a while ago, the counts that take long, and failed fetches.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -6,7 +6,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use types::{NodeId, Position};
+use types::{IssuerName, NodeId, Position, UnixMillis};
 
 /// A node is behind if it lacks something that is this old. A number of entries would not do, because it depends on the load.
 pub(super) const BEHIND_AFTER: Duration = Duration::from_secs(10);
@@ -18,7 +18,11 @@ pub(crate) struct Memory {
     /// The oldest comes first. At most one is older than [`BEHIND_RELAY_AFTER`].
     progress: Mutex<VecDeque<(Duration, Progress)>>,
     stock: Mutex<Stock>,
+    fetch_failures: Mutex<FetchFailures>,
 }
+
+/// The issuers whose keys could not be fetched in the last round, each with the time of its record and the reason.
+pub(crate) type FetchFailures = BTreeMap<IssuerName, (UnixMillis, String)>;
 
 /// The newest entry of the log that any member had applied, and the position here.
 #[derive(Clone, Copy)]
@@ -62,5 +66,13 @@ impl Memory {
 
     pub(super) fn stock(&self) -> Stock {
         self.stock.lock().clone()
+    }
+
+    pub(crate) fn record_fetch_failures(&self, failures: FetchFailures) {
+        *self.fetch_failures.lock() = failures;
+    }
+
+    pub(crate) fn fetch_failures(&self) -> FetchFailures {
+        self.fetch_failures.lock().clone()
     }
 }

@@ -246,6 +246,9 @@ fn judge_secrets(survey: &Survey, cases: &mut Cases) {
     if survey.is_authority_exposed {
         cases.add(FindingKind::AuthorityExposed, "", "a revoked node could open the key of the certificate authority");
     }
+    for (issuer, reason) in &survey.failing_issuers {
+        cases.add(FindingKind::IssuerFails, &survey.own, format!("cannot fetch the keys of the issuer {issuer}: {reason}"));
+    }
     if survey.stock.is_first_token_valid {
         cases.add(FindingKind::FirstTokenValid, "", "the token first-operator still works");
     }

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use consensus::{Clocks, Membership};
 use state::{CommandKind, State, record::NodeRole};
-use types::{FeatureLevel, NodeId, Position, UnixMillis};
+use types::{FeatureLevel, IssuerName, NodeId, Position, UnixMillis};
 use wire::{
     PublicError,
     internal::{KeeperReport, NodeCondition},
@@ -34,6 +34,8 @@ pub(super) struct Survey {
     pub(super) archive: Option<v1::ArchiveStatus>,
     pub(super) archive_age: Option<Duration>,
     pub(super) unregistered: Vec<v1::UnregisteredNode>,
+    /// The issuers whose keys this node cannot fetch, each with the reason.
+    pub(super) failing_issuers: Vec<(IssuerName, String)>,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -126,7 +128,15 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
     let (level, archive) = (state.feature_level().map_err(damaged)?, snapshots::describe(core, state)?);
     // At lower levels each node knows only the archives that it has saved itself, and the schedule runs at the leader.
     let knows_archives = level >= CommandKind::NoteArchive.level() || leader == Some(core.node);
+    let mut failing_issuers = Vec::new();
+    for (issuer, (modified, reason)) in core.doctor.fetch_failures() {
+        // An issuer that was replaced or deleted since is mended.
+        if state.issuer(&issuer).map_err(damaged)?.is_some_and(|record| record.modified == modified) {
+            failing_issuers.push((issuer, reason));
+        }
+    }
     Ok(Survey {
+        failing_issuers,
         archive_age: (archive.saved_ms != 0).then(|| surveyor.now.since(UnixMillis::new(archive.saved_ms))),
         archive: knows_archives.then_some(archive),
         unregistered: core.unregistered.list_unknown_to(state, core.clock.wall()),
