@@ -16,12 +16,20 @@ use axum::{
 use client::{Client, ClientError};
 use oidc::{LocalIssuer, Purpose};
 use parking_lot::Mutex;
-use runtime::RealClock;
+use runtime::{RealClock, config::TlsFiles};
+use rustls::{
+    ServerConfig,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+};
 use serde_json::{Value, json};
-use tokio::net::TcpListener;
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpStream},
+};
+use tokio_rustls::TlsAcceptor;
 use wire::{ErrorKind, v1};
 
-use crate::harness::{ACCOUNT, CLUSTER, Cluster, Ground, refused, until, with_store};
+use crate::harness::{ACCOUNT, CLUSTER, Cluster, EDGE, Ground, refused, until, with_store};
 
 #[derive(Clone, Default)]
 enum Keys {
@@ -45,6 +53,26 @@ impl Provider {
     async fn start() -> Arc<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
+        Self::serve(listener, url)
+    }
+
+    async fn start_behind_tls(files: &TlsFiles) -> Arc<Self> {
+        let (front, back) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let (url, plain) = (format!("https://{}", front.local_addr().unwrap()), back.local_addr().unwrap());
+        let (chain, key) = (vec![CertificateDer::from_pem_file(&files.cert).unwrap()], PrivateKeyDer::from_pem_file(&files.key).unwrap());
+        let config = ServerConfig::builder_with_provider(runtime::tls::provider()).with_safe_default_protocol_versions().unwrap();
+        let acceptor = TlsAcceptor::from(Arc::new(config.with_no_client_auth().with_single_cert(chain, key).unwrap()));
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = front.accept().await {
+                let Ok(mut outer) = acceptor.accept(stream).await else { continue };
+                let mut inner = TcpStream::connect(plain).await.unwrap();
+                tokio::spawn(async move { copy_bidirectional(&mut outer, &mut inner).await });
+            }
+        });
+        Self::serve(back, url)
+    }
+
+    fn serve(listener: TcpListener, url: String) -> Arc<Self> {
         let at = |path: &str| format!("{url}/{path}");
         let discovery = json!({"issuer": url, "jwks_uri": at("keys"), "authorization_endpoint": at("ask"), "token_endpoint": at("token")});
         let provider = Arc::new(Self { url, ..Self::default() });
@@ -212,5 +240,19 @@ async fn sign_in_ends_only_for_whoever_began_it() {
     refused(stranger.login(end("mine", "other")).await, ErrorKind::Unauthenticated);
     refused(log_in(&stranger, id_token).await, ErrorKind::Unauthenticated);
     assert_eq!(stranger.login(end("mine", "mine")).await.unwrap().name, "ci/ana");
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn provider_behind_tls_is_believed_only_with_its_authority() {
+    let ground = Ground::new();
+    let (node, provider) = (ground.start().await, Provider::start_behind_tls(&ground.pki.node(EDGE).unwrap()).await);
+    let (operator, signer) = (node.operator(), provider.change_key("one"));
+    let without_authority = v1::CreateIssuerRequest { name: "idp".into(), url: provider.url.clone(), ..like_github() };
+    refused(operator.create_issuer(without_authority).await, ErrorKind::Precondition);
+    assert_eq!(provider.count_fetches(), 0);
+    let ca_pem = std::fs::read_to_string(ground.pki.ca()).unwrap();
+    provider.register(&operator, v1::CreateIssuerRequest { ca_pem, ..like_github() }, "repository_id").await;
+    log_in(&node.client("nobody"), provider.sign_job(&signer, "42")).await.unwrap();
     node.stop().await;
 }
