@@ -22,12 +22,12 @@ pub enum DocumentError {
     KeyCount { count: usize },
     #[error("it has a private key: give only public ones")]
     PrivateKey,
-    #[error("it describes the issuer {issuer}")]
+    #[error("it calls the issuer {issuer}, and the issuer's URL must be exactly that")]
     OtherIssuer { issuer: String },
     #[error("{name} must begin with https://, or with http:// for a loopback address, and have at most {URL_BYTES_MAX} plain characters")]
     Url { name: &'static str },
-    #[error("the provider refused the code: {code}")]
-    Refused { code: String },
+    #[error("the provider refused the code: {reason}")]
+    Refused { reason: String },
 }
 
 /// The addresses in an issuer's `.well-known/openid-configuration`.
@@ -116,7 +116,10 @@ fn read_key(key: &Value) -> Option<IssuerKey> {
 pub fn read_id_token(document: &[u8]) -> Result<String, DocumentError> {
     let answer: Value = serde_json::from_slice(document).unwrap_or_default();
     match (answer["id_token"].as_str(), answer["error"].as_str()) {
-        (_, Some(code)) => Err(DocumentError::Refused { code: show(code) }),
+        (_, Some(code)) => {
+            let detail = answer["error_description"].as_str().map(|text| format!(" ({text})")).unwrap_or_default();
+            Err(DocumentError::Refused { reason: show(&format!("{code}{detail}")) })
+        }
         (Some(token), None) => Ok(token.to_owned()),
         (None, None) => Err(DocumentError::Malformed { what: "an answer with an ID token" }),
     }

@@ -114,6 +114,17 @@ fn issuers_with_one_url_are_told_apart_by_key_and_client() {
 }
 
 #[test]
+fn token_of_a_person_may_have_further_audiences_unless_another_client_has_asked() {
+    let signer = LocalIssuer::es256("one").unwrap();
+    let sign_in = |audiences: &[&str], party: Option<&str>| {
+        let text = signer.sign(&claims_with(&json!({"aud": audiences, "azp": party, "nonce": "mine"}))).unwrap();
+        SignedToken::verify(&text, &[register("people", &signer, Some("app"))]).unwrap().accept_sign_in("mine", CLUSTER, NOW).is_ok()
+    };
+    assert!(sign_in(&["project", "app"], Some("app")) && sign_in(&["project", "app"], None));
+    assert!(!sign_in(&["project", "app"], Some("other")) && !sign_in(&["project", "other"], Some("app")));
+}
+
+#[test]
 fn repository_that_took_a_freed_name_has_another_id() {
     let rule = [("/repository_id", "42"), ("/repository", "acme/shop")];
     assert_eq!(compare(&json!({"repository": "acme/shop", "repository_id": 42}), &rule), None);

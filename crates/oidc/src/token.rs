@@ -121,7 +121,7 @@ impl SignedToken {
         }
         // One server may be an issuer for pipelines, and another one for people.
         candidates.sort_by_key(|(_, record)| match record.settings.client_id.as_deref() {
-            Some(client) if read_audience(&claims) == Some(client) => 0,
+            Some(client) if is_for_client(&claims, client) => 0,
             None => 1,
             Some(_) => 2,
         });
@@ -140,11 +140,11 @@ impl SignedToken {
 
     /// Returns the purpose that the audience names.
     pub fn purpose(&self, cluster: ClusterId) -> Option<Purpose> {
-        let audience = read_audience(&self.claims)?;
-        match &self.client_id {
-            Some(client) => (audience == client).then_some(Purpose::Login),
-            None => Purpose::ALL.into_iter().find(|purpose| purpose.audience(cluster) == audience),
+        if let Some(client) = &self.client_id {
+            return is_for_client(&self.claims, client).then_some(Purpose::Login);
         }
+        let audience = read_audience(&self.claims)?;
+        Purpose::ALL.into_iter().find(|purpose| purpose.audience(cluster) == audience)
     }
 
     /// Accepts a token that a caller has shown.
@@ -215,6 +215,14 @@ impl SignedToken {
             _ => show(read(&["/sub"]).unwrap_or_default()),
         }
     }
+
+    /// Shows the groups of a person, and returns none for other holders. Only a control node sees a person's token, so nobody can test it.
+    pub fn describe_groups(&self) -> Option<String> {
+        self.client_id.as_ref()?;
+        let all = self.claims.as_object()?.iter().map(|(name, value)| format!("{name}={value}"));
+        let groups: Vec<_> = all.filter(|claim| claim.contains("groups") || claim.contains("roles")).collect();
+        Some(if groups.is_empty() { "no groups or roles".to_owned() } else { show(&groups.join(" ")) })
+    }
 }
 
 impl Deref for ValidToken {
@@ -244,6 +252,13 @@ fn read_audience(claims: &Value) -> Option<&str> {
         Value::Array(all) if all.len() == 1 => all.first()?.as_str(),
         one => one.as_str(),
     }
+}
+
+/// Tells if a person's token was made for this client. Some providers list further audiences, and then say in `azp` who has asked.
+fn is_for_client(claims: &Value, client: &str) -> bool {
+    let is_client = |value: &Value| value.as_str() == Some(client);
+    let is_listed = claims["aud"].as_array().is_some_and(|all| all.iter().any(is_client));
+    read_audience(claims) == Some(client) || is_listed && claims.get("azp").is_none_or(is_client)
 }
 
 /// Makes a stranger's text safe for a terminal, and short.

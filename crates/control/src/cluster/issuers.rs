@@ -74,7 +74,11 @@ pub(crate) async fn identify_holder(
             // Do not say what the rules ask for: anybody can get a valid token from a public issuer.
             Identified { token, .. } => {
                 let (issuer, holder) = (&token.issuer, token.describe_holder());
-                format!("no rule of the issuer {issuer} matches {holder}. An administrator sees why with `cinnabar issuer test`")
+                let help = match token.describe_groups() {
+                    Some(groups) => format!("The provider has sent {groups}"),
+                    None => "An administrator sees why with `cinnabar issuer test`".to_owned(),
+                };
+                format!("no rule of the issuer {issuer} matches {holder}. {help}")
             }
         },
         Err(error) => error.to_string(),
