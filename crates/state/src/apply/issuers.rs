@@ -93,10 +93,17 @@ fn check_claims(preset: Preset, claims: &Claims) -> Verdict<()> {
         return refuse(Reason::ClaimsMalformed { max: CLAIMS_MAX, max_bytes: CLAIM_BYTES_MAX });
     }
     let needed = preset.identifying_claims();
-    if !needed.iter().any(|name| claims.contains_key(*name)) {
+    let has_groups = preset == Preset::Generic && claims.keys().any(|pointer| names_groups(pointer));
+    if !has_groups && !needed.iter().any(|name| claims.contains_key(*name)) {
         return refuse(Reason::RuleTooWide { claims: List::new(needed.iter().map(|name| name_claim(name))) });
     }
     Ok(())
+}
+
+/// Providers have many names for a person's groups, such as `cognito:groups` and `/realm_access/roles`.
+fn names_groups(pointer: &str) -> bool {
+    let path = pointer.replace("~1", "/");
+    path.split(|character: char| !character.is_ascii_alphanumeric()).any(|word| matches!(word, "groups" | "roles"))
 }
 
 fn check_result(view: &View<'_>, preset: Preset, result: &RuleResult) -> Verdict<()> {

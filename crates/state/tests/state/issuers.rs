@@ -96,9 +96,11 @@ fn rule_on_names_or_addresses_alone_is_refused() {
         (Preset::Kubernetes, "/kubernetes.io/namespace"),
         (Preset::Generic, "/aud"),
         (Preset::Generic, "/email"),
+        (Preset::Generic, "/hasgroups"),
     ] {
         assert_eq!(world.add_rule(preset, claim, give_logins(1, 1)), "rule_too_wide", "{claim}");
     }
+    assert_eq!(world.add_rule(Preset::Generic, "/https:~1~1example.com~1groups", give_logins(1, 1)), "done");
 }
 
 #[test]
