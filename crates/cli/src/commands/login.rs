@@ -4,15 +4,20 @@ mod browser;
 mod pipeline;
 
 use client::Token;
-use wire::v1;
+use runtime::RealClock;
+use wire::{ErrorKind, v1};
 
-use super::{Session, status};
+use super::{Session, edge_reader::refuses_caller, status};
 use crate::{Contexts, Failure, LoginArgs, value};
+
+/// A login lasts a day at most. One more hour allows for clocks that differ.
+const LOGIN_MS_MAX: u64 = 25 * 60 * 60 * 1000;
 
 /// Stores the token only after the cluster has accepted it. If anything fails, the context stays as it was.
 pub(super) async fn run(session: &Session, arguments: LoginArgs) -> Result<(), Failure> {
     let name = session.context_name()?;
     let text = if arguments.oidc {
+        protect_lasting_token(session, &name).await?;
         exchange_identity(session, &arguments).await?
     } else {
         value::read_token(arguments.token_stdin, &format!("token for context {name}"), session.global.timeout)?.to_string()
@@ -27,9 +32,26 @@ pub(super) async fn run(session: &Session, arguments: LoginArgs) -> Result<(), F
     status::print_caller(session, reply)
 }
 
+/// Refuses to replace a token that outlasts any login. The context may have the only copy of the cluster's first one.
+async fn protect_lasting_token(session: &Session, name: &str) -> Result<(), Failure> {
+    // A context without a token makes no client.
+    let Ok(client) = session.control() else { return Ok(()) };
+    match client.who_am_i(v1::WhoAmIRequest {}).await {
+        Ok(caller) if caller.expires_ms == 0 || caller.expires_ms > RealClock::wall_millis() + LOGIN_MS_MAX => {
+            let message = format!(
+                "context {name} has a lasting token, which a login would replace. Add a context for logins with \
+                 `cinnabar context add NAME --control HOST:PORT --ca FILE --no-token`, and run `cinnabar -c NAME login --oidc`"
+            );
+            Err(Failure::with_kind(ErrorKind::Precondition, message))
+        }
+        Err(error) if !refuses_caller(error.kind()) => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
 /// Returns the token that the cluster gives for the identity of this job, or else of the person.
 async fn exchange_identity(session: &Session, arguments: &LoginArgs) -> Result<String, Failure> {
-    // The context's token has often expired, and must not count as a failed login.
+    // The context's token has often expired.
     let client = session.control_as(None)?;
     let described = client.describe_login(v1::DescribeLoginRequest {}).await?;
     let token = match &arguments.id_token_file {
