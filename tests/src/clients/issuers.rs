@@ -96,6 +96,8 @@ impl Signer {
             async move { Ok::<_, Infallible>(Response::new(Full::<Bytes>::from(body))) }
         });
         tokio::spawn(async move {
+            // The first request fails, so the job has to ask again.
+            drop(listener.accept().await);
             while let Ok((stream, _)) = listener.accept().await {
                 tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), answer.clone()));
             }

@@ -13,6 +13,9 @@ use crate::Failure;
 /// Any CI system may put the job's token here.
 const TOKEN_VARIABLE: &str = "CINNABAR_ID_TOKEN";
 const ANSWER_BYTES_MAX: usize = 64 << 10;
+/// GitHub's service fails or stalls now and then, and that must not end a job.
+const TRIES: u32 = 3;
+const RETRY_AFTER: Duration = Duration::from_millis(500);
 
 #[derive(Deserialize)]
 struct GitHubAnswer {
@@ -26,8 +29,16 @@ pub(super) async fn fetch_token(audience: &str, timeout: Duration) -> Result<Opt
     }
     if let Some((url, credential)) = text_variable("ACTIONS_ID_TOKEN_REQUEST_URL").zip(text_variable("ACTIONS_ID_TOKEN_REQUEST_TOKEN")) {
         check_audience(audience)?;
-        let asked = tokio::time::timeout(timeout, ask_github(&url, &credential, audience)).await;
-        return match asked.unwrap_or_else(|_| Err(format!("no answer within {timeout:?}").into())) {
+        let within = timeout / TRIES;
+        let ask = || tokio::time::timeout(within, ask_github(&url, &credential, audience));
+        for _ in 1..TRIES {
+            if let Ok(Ok(token)) = ask().await {
+                return Ok(Some(token));
+            }
+            #[expect(clippy::disallowed_methods, reason = "a command is never simulated")]
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
+        return match ask().await.unwrap_or_else(|_| Err(format!("no answer within {within:?}").into())) {
             Ok(token) => Ok(Some(token)),
             Err(error) => {
                 let message = format!("cannot get the job's token from GitHub: {}", types::with_causes(&*error));
