@@ -225,7 +225,6 @@ async function provider() {
     await follow(link("Access"), link("Issuers"));
     await button("Add issuer").click();
     await inDialog("Name").fill("company");
-    await inDialog("Preset").selectOption("generic");
     await inDialog("URL").fill(process.env.PROVIDER ?? "");
     await inDialog("Client id").fill("cinnabar");
     await inDialog("Scopes").fill("groups");

@@ -152,6 +152,10 @@ pub(crate) async fn create(visit: &Visit) -> Answer {
         request.ca_pem = form.text("ca_pem");
         request.client_id = form.text("client_id");
         request.scopes = split_words(&form.text("scopes"));
+        // An issuer for people has only one preset, so nobody needs to choose it.
+        if !request.client_id.is_empty() {
+            request.preset.clear();
+        }
     }
     finish(&visit.url("/issuers"), "issuer-created", visit.call(request).await?.receipt)
 }
