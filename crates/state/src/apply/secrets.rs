@@ -344,7 +344,8 @@ pub(super) fn move_pointer(view: &mut View<'_>, at: SecretRef, to: PointerMove, 
         PointerMove::Rollback { .. } | PointerMove::Revert => RolloutEnd::RolledBack,
         PointerMove::DropCandidate => RolloutEnd::Aborted { note: String::new() },
     };
-    if rollouts::overtake(view, at, end.clone())? && end == RolloutEnd::RolledBack {
+    let had_rollout = rollouts::overtake(view, at, end.clone())?;
+    if had_rollout && end == RolloutEnd::RolledBack {
         drop_candidate(view, at, &mut record)?;
     }
     match to {
@@ -363,6 +364,8 @@ pub(super) fn move_pointer(view: &mut View<'_>, at: SecretRef, to: PointerMove, 
             Some(candidate) => set_current(&mut record, candidate),
             None => return refuse(Reason::NothingToPromote { secret: record.name.clone() }),
         },
+        // The last write is undone already. One more step would give all edges a value that was replaced before it.
+        PointerMove::Revert if had_rollout => {}
         PointerMove::Revert => match record.previous {
             Some(previous) => set_current(&mut record, previous),
             None => return refuse(Reason::NothingToRevertTo { secret: record.name.clone() }),

@@ -86,7 +86,7 @@ pub enum PointerMove {
     Rollback { to: Version },
     /// The candidate becomes current.
     Promote,
-    /// The current and the previous version change places.
+    /// The current and the previous version change places. During a rollout, only its candidates are dropped.
     Revert,
     /// The candidate is dropped. Since feature level 5, its value is deleted if it was never live.
     DropCandidate,

@@ -197,6 +197,7 @@ fn change_of_one_secret_overtakes_the_whole_rollout() {
     let (dropped, promoted) = (Some((1, 1)), Some((2, 2)));
     assert_eq!(overtake(&|world| make_write(world, &["CERT"], RolloutPlan::default())), (RolloutEnd::Replaced, dropped));
     assert_eq!(overtake(&|_| pointer(PointerMove::Rollback { to: Version::new(1) })), (RolloutEnd::RolledBack, dropped));
+    assert_eq!(overtake(&|_| pointer(PointerMove::Revert)), (RolloutEnd::RolledBack, dropped), "there is no previous version");
     assert_eq!(overtake(&|_| pointer(PointerMove::DropCandidate)), (RolloutEnd::Aborted { note: note() }, dropped));
     assert_eq!(overtake(&|_| pointer(PointerMove::Promote)), (RolloutEnd::Promoted { note: note() }, promoted));
     let version = Some(Version::new(2));
