@@ -62,6 +62,9 @@ pub const READER_NODES_MAX: usize = 3;
 pub const READS_NOTED_MAX: usize = 256;
 /// The most stages of a rollout's plan.
 pub const STAGES_MAX: usize = 8;
+/// The most secrets of one store in running rollouts. Dropping a candidate takes three changes, and all of them must fit into one change
+/// set with a deletion or a write of [`ITEMS_MAX`] secrets.
+pub const STAGED_PER_STORE_MAX: usize = 300;
 /// The longest soak time of a stage.
 pub const SOAK_MAX_DAYS: u64 = 7;
 /// The most reports about rollouts in one command.

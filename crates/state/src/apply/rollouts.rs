@@ -12,7 +12,8 @@
 //! 1. A secret has such a record only while its rollout runs, and the record names the secret's candidate. The secrets of a deleted store
 //!    lose theirs when they are cleared away.
 //! 2. The secrets of one rollout reach each stage in one change set, and are promoted or dropped in one.
-//! 3. No change waits for a rollout. One that touches the pointers of a secret ends the rollout first.
+//! 3. No change waits for a rollout. One that touches the pointers of a secret ends the rollout first. A store has so few staged
+//!    secrets that there is always room for that in the change set.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +25,7 @@ use super::{
 };
 use crate::{
     Prefix, Reason, ReplyBody, RolloutAction, RolloutStep, Trial, key,
-    limits::{ENDED_ROLLOUTS_KEPT, LABEL_BYTES_MAX, ROLLOUT_TEXT_BYTES_MAX, SOAK_MAX_DAYS, STAGES_MAX, TRIALS_MAX},
+    limits::{ENDED_ROLLOUTS_KEPT, LABEL_BYTES_MAX, ROLLOUT_TEXT_BYTES_MAX, SOAK_MAX_DAYS, STAGED_PER_STORE_MAX, STAGES_MAX, TRIALS_MAX},
     record::{
         Failures, PlanStage, Reach, ReachedStage, RolloutEnd, RolloutEvent, RolloutPlan, RolloutRecord, StagedRecord, TrialOutcome,
         TrialRecord,
@@ -90,12 +91,25 @@ pub(super) fn start(
     (account, store): (AccountId, StoreId),
     secrets: Vec<(SecretId, Version)>,
     plan: RolloutPlan,
-) -> Result<(), Halt> {
+) -> Verdict<()> {
+    let count = secrets.len() + list_running(view, account, store)?.iter().map(|(_, other)| other.secrets.len()).sum::<usize>();
+    if count > STAGED_PER_STORE_MAX {
+        return refuse(Reason::TooManyStaged { count, max: STAGED_PER_STORE_MAX });
+    }
     let seed = secrets.iter().map(|(secret, _)| *secret).min().ok_or(Halt::Broken { what: "a rollout has no secrets" })?;
     let reach = Reach { domain: view.state.domain_of_store(store)?, seed, stages: Vec::new() };
     let (rollout, began) = (view.next_position()?, view.time);
     let record = RolloutRecord { store, secrets, plan, reach, began, stage_began: began, is_paused: false, failures: None, end: None };
-    move_on(view, key::Rollout { account, rollout }, record)
+    Ok(move_on(view, key::Rollout { account, rollout }, record)?)
+}
+
+/// Lists the rollouts of a store that were running before this command, and still are.
+fn list_running(view: &View<'_>, account: AccountId, store: StoreId) -> Result<Vec<(key::Rollout, RolloutRecord)>, Halt> {
+    let (all, mut running) = (Prefix::rollouts(account), Vec::new());
+    for at in view.state.keys_of::<key::Rollout>(&all) {
+        running.extend(view.read(at.clone())?.filter(|record| record.store == store).map(|record| (at, record)));
+    }
+    Ok(running)
 }
 
 /// Begins the next stage, or promotes the candidates after the last one.
@@ -170,13 +184,7 @@ pub(super) fn overtake(view: &mut View<'_>, at: SecretRef, why: RolloutEnd) -> R
 
 /// Ends all rollouts of a store.
 pub(super) fn overtake_all(view: &mut View<'_>, account: AccountId, store: StoreId, why: &RolloutEnd) -> Result<(), Halt> {
-    let running: Vec<key::Rollout> = view.state.keys_of(&Prefix::rollouts(account)).collect();
-    for at in running {
-        if let Some(record) = view.read(at.clone())?.filter(|record| record.store == store) {
-            end(view, at, record, why.clone(), None)?;
-        }
-    }
-    Ok(())
+    list_running(view, account, store)?.into_iter().try_for_each(|(at, record)| end(view, at, record, why.clone(), None))
 }
 
 pub(super) fn steer(view: &mut View<'_>, at: key::Rollout, store: StoreId, action: RolloutAction, note: &str) -> Verdict<ReplyBody> {

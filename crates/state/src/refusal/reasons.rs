@@ -276,6 +276,8 @@ reasons! {
     575 RolloutNotRunning { rollout: Position }: Precondition, "the rollout {rollout} is not running";
     576 RolloutNotDue { rollout: Position }: Precondition, "the rollout {rollout} has no step to take now";
     577 TooManyTrials { count: usize, max: usize }: InvalidArgument, "{count} reports in one command; at most {max} are allowed";
+    578 TooManyStaged { count: usize, max: usize }: QuotaExceeded,
+        "{count} secrets of this store would be in rollouts; at most {max} are allowed: end some rollouts, or write without a plan";
 
     // Joining, and the certificate authority.
     600 JoinTokenNeedsOperator: Denied, "join tokens are made by people";

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use state::{
     Applied, AuditEntry, CommandBody, FEATURE_LEVEL_MAX, Keyspace, NewEpoch, NewValue, PointerMove, Principal, ReplyBody, RolloutAction,
     RolloutStep, SealedInput, Stage, Trial,
+    limits::{ITEMS_MAX, STAGED_PER_STORE_MAX},
     record::{NodeRole, PlanStage, RolloutEnd, RolloutEvent, RolloutPlan, TrialOutcome},
 };
 use types::{ConsumerRef, KekEpoch, NodeId, Position, UnixMillis, Version};
@@ -217,6 +218,24 @@ fn change_of_one_secret_overtakes_the_whole_rollout() {
         CommandBody::MoveStore { account, store, domain: "eu".parse().unwrap() }
     };
     assert_eq!(overtake(&move_store), (RolloutEnd::Moved, dropped));
+}
+
+#[test]
+fn largest_deletion_has_room_to_end_all_rollouts_of_a_store() {
+    let (mut world, account, store) = (found(), account("acme"), store("main"));
+    world.root(CommandBody::EditQuota { account, stores: None, secrets: Some(2000), value_bytes: None }).result.unwrap();
+    let names: Vec<String> = (1..ITEMS_MAX + STAGED_PER_STORE_MAX).map(|number| format!("S{number}")).collect();
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    for part in names.chunks(ITEMS_MAX) {
+        let items = part.iter().map(|name| new_secret(name, "workers", seal(&mut world))).collect();
+        world.root(CommandBody::CreateSecrets { account, store, items, new_dek: None }).result.unwrap();
+    }
+    let id = start(&mut world, &names[ITEMS_MAX - 1..], plan(&[canary()]));
+    let one_more = make_write(&mut world, &["CERT"], plan(&[canary()]));
+    assert_eq!(world.root(one_more).result.unwrap_err().reason().unwrap().0, "too_many_staged");
+    let secrets = names[..ITEMS_MAX].iter().map(|name| secret(name)).collect();
+    world.root(CommandBody::DeleteSecrets { account, store, secrets, force: true }).result.unwrap();
+    assert_eq!(read_end(&world, id), RolloutEnd::Deleted);
 }
 
 #[test]
