@@ -156,8 +156,8 @@ pub enum ReplyBody {
     NodeRemoved { node: NodeId },
     /// This many former nodes were deleted from the registry.
     NodesUnlisted { count: u32 },
-    /// Like `ValuesSet`, but the new versions are candidates. The position of this reply is the id of their rollout.
-    RolloutStarted { values: Vec<(SecretId, Version)>, created: Vec<(SecretId, Version)> },
+    /// Like `ValuesSet`, but the new versions are candidates. Their rollout may have been running already.
+    RolloutStarted { rollout: Position, values: Vec<(SecretId, Version)>, created: Vec<(SecretId, Version)>, modified: bool },
     /// The rollout was paused, resumed or ended, or has reached another stage.
     RolloutChanged { rollout: Position },
     /// The reports that were new are recorded.

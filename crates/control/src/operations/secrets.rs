@@ -201,12 +201,13 @@ async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) ->
     let find = |state: &State, caller: &Caller| {
         let found = changeable_secret(state, caller, &target)?;
         let is_expected = matches!(stage, Stage::Current) && expect.is_none_or(|expect| expect == found.record.current);
-        let is_same = is_expected && has_value(&core, state, caller, &found.store, (found.id, &found.record), &value);
-        Ok((found, is_same))
+        let same_as =
+            if is_expected { find_same_version(&core, state, caller, &found.store, (found.id, &found.record), &value) } else { None };
+        Ok((found, same_as))
     };
-    let plan = |state: &State, writer: Principal, (found, is_same): &(ResolvedSecret, bool)| {
+    let plan = |state: &State, writer: Principal, (found, same_as): &(ResolvedSecret, Option<Version>)| {
         // Even the value that the secret has already ends a rollout, because some edges serve another one.
-        if *is_same && state.staged(found.id).map_err(damaged)?.is_none() {
+        if *same_as == Some(found.record.current) && state.staged(found.id).map_err(damaged)?.is_none() {
             return edits::make_command(state, found, &other_edits);
         }
         let (account, store, secret, comment) = (found.store.account, found.store.id, found.id, comment.clone());
@@ -216,16 +217,16 @@ async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) ->
         // Below the level of rollouts, every value is current at once.
         let has_rollouts = state.feature_level().map_err(damaged)? >= CommandKind::SetValuesByPlan.level();
         let own_plan = own_plan.as_ref().filter(|_| has_stages || has_rollouts);
-        if *is_same || own_plan.is_some() {
-            let new = NewValue { secret, value, same_as: is_same.then_some(found.record.current), expect, scopes, comment };
+        if same_as.is_some() || own_plan.is_some() {
+            let new = NewValue { secret, value, same_as: *same_as, expect, scopes, comment };
             return Ok(together::make_command(&found.store, vec![new], Vec::new(), key.new_dek, own_plan));
         }
         Ok(CommandBody::SetValue { account, store, secret, value, expect, stage, scopes, comment, new_dek: key.new_dek })
     };
     // Only the newest state can show that the value is the same: this write may have to replace a newer one.
-    let (found, reply) = commit_confirmed(&core, &call, find, |(_, is_same)| *is_same, plan).await?;
+    let (found, reply) = commit_confirmed(&core, &call, find, |(_, same_as)| same_as.is_some(), plan).await?;
     let secret = found.map(|(secret, _)| secret);
-    let rollout = matches!(reply.body, ReplyBody::RolloutStarted { .. }).then_some(reply.position);
+    let rollout = if let ReplyBody::RolloutStarted { rollout, .. } = reply.body { Some(rollout) } else { None };
     let version = match reply.body {
         ReplyBody::ValueSet { version } => version,
         ReplyBody::ValuesSet { values, .. } | ReplyBody::RolloutStarted { values, .. } => values.first().ok_or_else(unexpected)?.1,
@@ -242,26 +243,29 @@ async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) ->
     Ok(v1::SetValueReply { secret, version: version.get(), receipt: Some(reply.position.into()), rollout: rollout.map(Into::into) })
 }
 
-/// Returns true if the secret's current version already has this value. The value is not written again then. Otherwise a job that sets the
-/// same value every night would push out the versions that a rollback needs.
+/// Finds this value in the secret's current version, or in the candidate of its rollout. The value is not written again then. Otherwise a
+/// job that sets the same value every night would push out the versions that a rollback needs.
 ///
-/// A caller who may write but not read could use this to guess a value. So values are compared only for callers who wrote the current one,
+/// A caller who may write but not read could use this to guess a value. So values are compared only for callers who wrote the stored one,
 /// or who could read it by binding it to a consumer of their own.
-fn has_value(
+fn find_same_version(
     core: &Core,
     state: &State,
     caller: &Caller,
     store: &ResolvedStore,
     (id, record): (SecretId, &SecretRecord),
     value: &[u8],
-) -> bool {
-    let Some(current) = record.current_entry() else { return false };
+) -> Option<Version> {
+    let staged = record.candidate.filter(|_| state.staged(id).is_ok_and(|staged| staged.is_some()));
     let may_read = || {
         caller.may(CommandKind::Bind.right(), store.reach())
             && caller.may(CommandKind::CreateConsumerToken.right(), GrantScope::Account(store.account))
     };
-    (value_ids::is_written_by(current.value_id, id, caller.principal()) || may_read())
-        && keys::open_value(core, state, id, record, current.value_id).is_ok_and(|held| held.expose() == value)
+    let has_value = |stored: ValueId| {
+        (value_ids::is_written_by(stored, id, caller.principal()) || may_read())
+            && keys::open_value(core, state, id, record, stored).is_ok_and(|held| held.expose() == value)
+    };
+    std::iter::once(record.current).chain(staged).find(|version| record.version(*version).is_some_and(|entry| has_value(entry.value_id)))
 }
 
 pub(crate) static LIST: Operation<v1::ListSecretsRequest, v1::ListSecretsReply> =

@@ -84,7 +84,9 @@ async fn rollout_waits_for_reports_goes_on_under_another_leader_and_is_taken_bac
 
     let abort = || v1::SteerRolloutRequest { secret: secret("A"), action: RolloutAction::Abort.into(), ..Default::default() };
     refused(client.steer_rollout(abort()).await, ErrorKind::Precondition);
-    client.set_value(set("A", "doubtful")).await.unwrap();
+    let first = client.set_value(set("A", "doubtful")).await.unwrap();
+    let again = client.set_value(set("A", "doubtful")).await.unwrap();
+    assert_eq!((again.version, again.rollout), (first.version, first.rollout), "a repeated write leaves its rollout alone");
     assert_eq!(client.steer_rollout(abort()).await.unwrap().rollout.unwrap().state(), RolloutState::Aborted);
     client.set_value(set("A", "doubtful")).await.unwrap();
     let same = client.set_value(v1::SetValueRequest { plan: Some(v1::RolloutPlan::default()), ..set("A", "two") }).await.unwrap();

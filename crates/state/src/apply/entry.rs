@@ -115,11 +115,8 @@ fn describe_caller(view: &View<'_>, identity: Option<&Identity>, command: &Comma
 }
 
 fn modifies_value(body: &CommandBody, reply: &Reply) -> bool {
-    if let ReplyBody::ValuesSet { modified, .. } = reply.body {
+    if let ReplyBody::ValuesSet { modified, .. } | ReplyBody::RolloutStarted { modified, .. } = reply.body {
         return modified;
-    }
-    if let ReplyBody::RolloutStarted { .. } = reply.body {
-        return true;
     }
     if let CommandBody::ChangeWorker { upload, .. } = body {
         return upload.written_secrets().next().is_some();

@@ -17,14 +17,14 @@
 
 use std::collections::BTreeSet;
 
-use types::{AccountId, NodeId, SecretId, StoreId, Version};
+use types::{AccountId, NodeId, Position, SecretId, StoreId, Version};
 
 use super::{
     Halt, Verdict, View, refuse,
     secrets::{self, SecretRef},
 };
 use crate::{
-    Prefix, Reason, ReplyBody, RolloutAction, RolloutStep, Trial, key,
+    NewValue, Prefix, Reason, ReplyBody, RolloutAction, RolloutStep, Trial, key,
     limits::{ENDED_ROLLOUTS_KEPT, LABEL_BYTES_MAX, ROLLOUT_TEXT_BYTES_MAX, SOAK_MAX_DAYS, STAGED_PER_STORE_MAX, STAGES_MAX, TRIALS_MAX},
     record::{
         Failures, PlanStage, Reach, ReachedStage, RolloutEnd, RolloutEvent, RolloutPlan, RolloutRecord, StagedRecord, TrialOutcome,
@@ -85,13 +85,35 @@ pub(super) fn set_default(view: &mut View<'_>, account: AccountId, store: StoreI
     Ok(ReplyBody::StoreEdited)
 }
 
-/// Starts the rollout of the candidates that this command has written.
+/// Finds the rollout that has these values and this plan already. A job that repeats its write must not send it back to the first stage.
+pub(super) fn find_repeated(
+    view: &View<'_>,
+    (account, store): (AccountId, StoreId),
+    values: &[NewValue],
+    plan: Option<&RolloutPlan>,
+) -> Result<Option<Position>, Halt> {
+    let Some(plan) = plan else { return Ok(None) };
+    let mut found = None;
+    for new in values {
+        let is_same = match view.read(key::Staged { secret: new.secret })? {
+            Some(staged) => new.same_as == Some(staged.version) && *found.get_or_insert(staged.rollout) == staged.rollout,
+            None => view.live_secret(store, new.secret)?.is_some_and(|record| new.same_as == Some(record.current)),
+        };
+        if !is_same {
+            return Ok(None);
+        }
+    }
+    let Some(rollout) = found else { return Ok(None) };
+    Ok(view.read(key::Rollout { account, rollout })?.filter(|record| record.store == store && record.plan == *plan).map(|_| rollout))
+}
+
+/// Starts the rollout of the candidates that this command has written, and returns its id.
 pub(super) fn start(
     view: &mut View<'_>,
     (account, store): (AccountId, StoreId),
     secrets: Vec<(SecretId, Version)>,
     plan: RolloutPlan,
-) -> Verdict<()> {
+) -> Verdict<Position> {
     let count = secrets.len() + list_running(view, account, store)?.iter().map(|(_, other)| other.secrets.len()).sum::<usize>();
     if count > STAGED_PER_STORE_MAX {
         return refuse(Reason::TooManyStaged { count, max: STAGED_PER_STORE_MAX });
@@ -100,7 +122,8 @@ pub(super) fn start(
     let reach = Reach { domain: view.state.domain_of_store(store)?, seed, stages: Vec::new() };
     let (rollout, began) = (view.next_position()?, view.time);
     let record = RolloutRecord { store, secrets, plan, reach, began, stage_began: began, is_paused: false, failures: None, end: None };
-    Ok(move_on(view, key::Rollout { account, rollout }, record)?)
+    move_on(view, key::Rollout { account, rollout }, record)?;
+    Ok(rollout)
 }
 
 /// Lists the rollouts of a store that were running before this command, and still are.

@@ -177,6 +177,7 @@ pub(super) fn set_values(
     check_count(values.len() + create.len())?;
     let plan = rollouts::choose_plan(view, store, plan)?;
     let stage = if plan.is_some() { Stage::Candidate } else { Stage::Current };
+    let repeated = rollouts::find_repeated(view, (account, store), values, plan.as_ref())?;
     // An account that is over its quota may still change the secrets that it has.
     if !create.is_empty() {
         reserve_quota(view, account, create.len())?;
@@ -190,15 +191,14 @@ pub(super) fn set_values(
             return refuse(Reason::SecretNamedTwice { secret: record.name.clone() });
         }
         let edits = SecretEdit::from_fields(new.scopes, new.comment.as_ref());
-        let version = if new.same_as == Some(record.current) {
+        let version = if let Some(same) = new.same_as.filter(|same| *same == record.current || repeated.is_some()) {
             check_expected_version(&record, new.expect)?;
-            let current = record.current;
-            // Edges that serve a candidate must return to this value.
-            if rollouts::overtake(view, at, RolloutEnd::Replaced)? {
+            // Edges that serve another value must return to this one.
+            if repeated.is_none() && rollouts::overtake(view, at, RolloutEnd::Replaced)? {
                 end_candidate(view, at, record, false)?;
             }
             secret_edits::edit(view, at, &edits)?;
-            current
+            same
         } else {
             let version = set_value(view, at, &new.value, new.expect, stage, &edits)?;
             written.push((new.secret, version));
@@ -207,11 +207,13 @@ pub(super) fn set_values(
         versions.push((new.secret, version));
     }
     let created = insert_all(view, account, store, create)?;
-    let Some(plan) = plan.filter(|_| !written.is_empty()) else {
-        return Ok(ReplyBody::ValuesSet { values: versions, created, modified: !written.is_empty() || !create.is_empty() });
+    let modified = !written.is_empty() || !create.is_empty();
+    let rollout = match (repeated, plan) {
+        (Some(running), _) => running,
+        (None, Some(plan)) if !written.is_empty() => rollouts::start(view, (account, store), written, plan)?,
+        _ => return Ok(ReplyBody::ValuesSet { values: versions, created, modified }),
     };
-    rollouts::start(view, (account, store), written, plan)?;
-    Ok(ReplyBody::RolloutStarted { values: versions, created })
+    Ok(ReplyBody::RolloutStarted { rollout, values: versions, created, modified })
 }
 
 /// Does the same as [`set_value`], but a value that is to become current follows the store's default plan.
@@ -227,8 +229,8 @@ pub(super) fn set_value_by_default_plan(
         return Ok(ReplyBody::ValueSet { version: set_value(view, at, value, expect, stage, edits)? });
     };
     let values = vec![(at.secret, set_value(view, at, value, expect, Stage::Candidate, edits)?)];
-    rollouts::start(view, (at.account, at.store), values.clone(), plan)?;
-    Ok(ReplyBody::RolloutStarted { values, created: Vec::new() })
+    let rollout = rollouts::start(view, (at.account, at.store), values.clone(), plan)?;
+    Ok(ReplyBody::RolloutStarted { rollout, values, created: Vec::new(), modified: true })
 }
 
 /// Adds a version, and returns its number.

@@ -62,6 +62,7 @@ pub struct NewValue {
     pub secret: SecretId,
     pub value: SealedInput,
     /// The proposer found the same plaintext in this version. If it is still the current one, the secret gets no new version.
+    /// The same holds for the candidate of a rollout, if the command only repeats the write that started it.
     pub same_as: Option<Version>,
     /// The command is refused if this is not the current version.
     pub expect: Option<Version>,

@@ -14,7 +14,7 @@ use wire::{
 };
 use zeroize::Zeroizing;
 
-use super::{NewItem, changeable_store, check_count, has_value};
+use super::{NewItem, changeable_store, check_count, find_same_version};
 use crate::{
     api::{
         call::Call,
@@ -80,7 +80,7 @@ async fn set_values(core: Arc<Core>, call: Call, message: v1::SetValuesRequest) 
     let (found, reply) = commit(&core, &call, find, plan).await?;
     let (values, created, rollout) = match reply.body {
         ReplyBody::ValuesSet { values, created, .. } => (values, created, None),
-        ReplyBody::RolloutStarted { values, created } => (values, created, Some(v1::Position::from(reply.position))),
+        ReplyBody::RolloutStarted { rollout, values, created, .. } => (values, created, Some(v1::Position::from(rollout))),
         _ => return Err(unexpected()),
     };
 
@@ -144,6 +144,6 @@ fn check_level(state: &State) -> Result<(), PublicError> {
 
 fn find_secret(core: &Core, state: &State, caller: &Caller, store: &ResolvedStore, new: &WantedValue) -> Result<FoundSecret, PublicError> {
     let (id, record) = resolve::secret_in_store(state, store, &new.secret)?;
-    let same_as = has_value(core, state, caller, store, (id, &record), &new.value).then_some(record.current);
+    let same_as = find_same_version(core, state, caller, store, (id, &record), &new.value);
     Ok(FoundSecret { id, name: record.name, same_as })
 }
