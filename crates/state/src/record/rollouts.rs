@@ -117,6 +117,13 @@ pub struct RolloutRecord {
 }
 stored!(RolloutRecord, "a rollout record");
 
+impl RolloutRecord {
+    /// Returns true if the candidates have failed at as many edges as the plan names.
+    pub fn has_failed(&self) -> bool {
+        self.failures.as_ref().is_some_and(|failures| failures.edges >= self.plan.failures)
+    }
+}
+
 /// The number of edges at which a candidate has failed, and the first of these failures.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failures {

@@ -15,7 +15,7 @@ use crate::{
 /// The next step of a running rollout, or the reason why there is none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RolloutStep {
-    /// Enough edges have failed, so the candidates are dropped.
+    /// Enough edges have failed, or all of a stage, so the candidates are dropped.
     Drop(Failures),
     /// The next stage begins. After the last one, the candidates are promoted.
     MoveOn,
@@ -126,7 +126,7 @@ impl State {
 
     /// Decides the next step of a running rollout. Once the soak time has passed, this reads the whole registry.
     pub fn find_rollout_step(&self, rollout: Position, record: &RolloutRecord, now: UnixMillis) -> Result<RolloutStep, RecordError> {
-        if let Some(failures) = record.failures.as_ref().filter(|failures| failures.edges >= record.plan.failures) {
+        if let Some(failures) = record.failures.as_ref().filter(|_| record.has_failed()) {
             return Ok(RolloutStep::Drop(failures.clone()));
         }
         if record.is_paused {
@@ -140,12 +140,16 @@ impl State {
             let is_share = matches!(record.reach.stages.last(), Some(ReachedStage::Places { .. }));
             return Ok(if is_share && survey.edges > 0 { RolloutStep::ChooseAgain } else { RolloutStep::NoEdges });
         }
+        // In a small fleet, a stage may add no edge. The last stage that has added some then speaks for it.
+        let newest = survey.stages.iter().rfind(|stage| stage.edges > 0).copied().unwrap_or_default();
+        // Such a stage can never become healthy, and may be too small for as many failures as the plan names.
+        if let Some(failures) = record.failures.as_ref().filter(|_| newest.failed == newest.edges) {
+            return Ok(RolloutStep::Drop(failures.clone()));
+        }
         if survey.silent.len() > record.plan.silent_edges as usize {
             return Ok(RolloutStep::Silent(survey.silent));
         }
-        // In a small fleet, a stage may add no edge. The last stage that has added some then speaks for it.
-        let is_healthy = survey.stages.iter().rfind(|stage| stage.edges > 0).is_some_and(|stage| stage.healthy > 0);
-        Ok(if is_healthy { RolloutStep::MoveOn } else { RolloutStep::Unread })
+        Ok(if newest.healthy > 0 { RolloutStep::MoveOn } else { RolloutStep::Unread })
     }
 
     /// Counts the edges of a running rollout. This reads the whole registry.

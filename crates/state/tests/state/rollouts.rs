@@ -153,6 +153,14 @@ fn enough_failures_drop_all_candidates_and_the_audit_entry_says_why() {
 }
 
 #[test]
+fn stage_that_has_failed_at_all_its_edges_ends_a_plan_that_allows_more_failures() {
+    let mut world = found();
+    let id = start(&mut world, &PAIR, RolloutPlan { failures: 2, ..plan(&[canary(), share(50)]) });
+    report(&mut world, id, 1, &[2], &failure());
+    assert!(matches!(soak(&mut world, id), RolloutStep::Drop(_)));
+}
+
+#[test]
 fn share_has_exactly_its_edges_which_stay_and_differ_between_secrets() {
     let mut world = found();
     let mut choose = |name: &str, percent: u8| -> BTreeSet<u64> {
