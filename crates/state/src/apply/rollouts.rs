@@ -62,11 +62,10 @@ pub(super) fn choose_plan(view: &View<'_>, store: StoreId, own: Option<&RolloutP
     }
     check_plan(plan)?;
     let domain = view.state.domain_of_store(store)?;
-    let edges = view.state.list_edges_of(&domain)?;
     for stage in &plan.stages {
-        if let PlanStage::Label { key, value } = stage
-            && edges.iter().all(|(_, edge)| edge.labels.get(key) != Some(value))
-        {
+        let PlanStage::Label { key, value } = stage else { continue };
+        let first = view.state.each_edge_of(&domain).find(|found| !matches!(found, Ok((_, edge)) if edge.labels.get(key) != Some(value)));
+        if first.transpose()?.is_none() {
             return refuse(Reason::NoEdgeWithLabel { label: stage.to_string(), domain });
         }
     }
@@ -163,7 +162,8 @@ fn move_on(view: &mut View<'_>, at: key::Rollout, mut record: RolloutRecord) -> 
 
 /// Finds the place of the last edge in a share. A fixed fraction of all places would often hold no edge of a small fleet, or too many.
 fn find_last_place(view: &View<'_>, reach: &Reach, percent: u8) -> Result<u64, Halt> {
-    let mut places: Vec<u64> = view.state.list_edges_of(&reach.domain)?.iter().map(|(edge, _)| reach.place_of(*edge)).collect();
+    let places = view.state.each_edge_of(&reach.domain).map(|found| found.map(|(edge, _)| reach.place_of(edge)));
+    let mut places = places.collect::<Result<Vec<u64>, _>>()?;
     places.sort_unstable();
     places.truncate((places.len() * usize::from(percent)).div_ceil(100));
     Ok(places.last().copied().unwrap_or_default())

@@ -156,7 +156,8 @@ impl State {
     pub fn survey_rollout(&self, rollout: Position, record: &RolloutRecord) -> Result<RolloutSurvey, RecordError> {
         let reach = &record.reach;
         let mut survey = RolloutSurvey { stages: vec![StageCount::default(); reach.stages.len()], ..RolloutSurvey::default() };
-        for (node, edge) in self.list_edges_of(&reach.domain)? {
+        for found in self.each_edge_of(&reach.domain) {
+            let (node, edge) = found?;
             survey.edges += 1;
             let matches: Vec<bool> = reach.match_stages(node, &edge.labels).collect();
             let Some((count, _)) = survey.stages.iter_mut().zip(&matches).find(|(_, has_edge)| **has_edge) else { continue };
@@ -175,14 +176,11 @@ impl State {
     }
 
     /// Lists the edges in good standing that hold a key domain.
-    pub(crate) fn list_edges_of(&self, domain: &KeyDomain) -> Result<Vec<(NodeId, NodeRecord)>, RecordError> {
-        let mut edges = Vec::new();
-        for node in self.each_node() {
-            let (node, record) = node?;
-            if self.is_edge_of(domain, node, &record)? {
-                edges.push((node, record));
-            }
-        }
-        Ok(edges)
+    pub(crate) fn each_edge_of(&self, domain: &KeyDomain) -> impl Iterator<Item = Result<(NodeId, NodeRecord), RecordError>> {
+        let keep_edge = move |found: Result<(NodeId, NodeRecord), RecordError>| -> Result<_, RecordError> {
+            let (node, record) = found?;
+            Ok(self.is_edge_of(domain, node, &record)?.then_some((node, record)))
+        };
+        self.each_node().map(keep_edge).filter_map(Result::transpose)
     }
 }
