@@ -16,15 +16,20 @@ const EVERY: Duration = Duration::from_millis(200);
 /// A look may read the registry of a large fleet for each rollout. The leader rests this many times as long as the last look took.
 const REST_FACTOR: u32 = 4;
 
-/// Runs until the node stops.
+/// Runs until the node stops. Failed rollouts have a loop of their own, so they never wait for the slow looks at the others.
 pub(crate) async fn run(core: Arc<Core>) {
+    tokio::join!(Box::pin(watch_rollouts(&core, true)), Box::pin(watch_rollouts(&core, false)));
+}
+
+/// Looks after the rollouts that have failed, or after the others.
+async fn watch_rollouts(core: &Core, have_failed: bool) {
     let (mut rest, mut is_failing) = (EVERY, false);
     while core.pause(rest).await {
         rest = EVERY;
         if !core.is_leader() {
             continue;
         }
-        let result = take_due_steps(&core).await;
+        let result = take_due_steps(core, have_failed).await;
         match (&result, is_failing) {
             (Err(error), false) => tracing::warn!(reason = error.message, "cannot move rollouts on; the leader will try again"),
             (Ok(_), true) => tracing::info!("rollouts move on again"),
@@ -36,13 +41,13 @@ pub(crate) async fn run(core: Arc<Core>) {
 }
 
 /// Returns how long it took to find the steps.
-async fn take_due_steps(core: &Core) -> Result<Duration, PublicError> {
+async fn take_due_steps(core: &Core, have_failed: bool) -> Result<Duration, PublicError> {
     let state = core.consensus.local_state();
     if state.list_running_rollouts().is_empty() {
         return Ok(Duration::ZERO);
     }
     let (began, now) = (core.clock.monotonic(), keys::now(core, &state));
-    let steps = keys::run_blocking(move || list_due_steps(&state, now)).await?.map_err(damaged)?;
+    let steps = keys::run_blocking(move || list_due_steps(&state, have_failed, now)).await?.map_err(damaged)?;
     let mut result = Ok(core.clock.monotonic().saturating_sub(began));
     for step in steps {
         // A step that fails must not hold up the others. A precondition fails if somebody has changed the rollout meanwhile.
@@ -55,10 +60,11 @@ async fn take_due_steps(core: &Core) -> Result<Duration, PublicError> {
     result
 }
 
-fn list_due_steps(state: &State, now: UnixMillis) -> Result<Vec<CommandBody>, RecordError> {
+fn list_due_steps(state: &State, have_failed: bool, now: UnixMillis) -> Result<Vec<CommandBody>, RecordError> {
     let mut steps = Vec::new();
     for (account, rollout) in state.list_running_rollouts() {
         if let Some(record) = state.rollout(account, rollout)?
+            && record.has_failed() == have_failed
             && state.find_rollout_step(rollout, &record, now)?.is_due()
         {
             steps.push(CommandBody::StepRollout { account, rollout });
