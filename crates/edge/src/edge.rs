@@ -175,7 +175,7 @@ impl Edge {
             core: CoreOptions { level_max, ..core_options(&config, cluster, anchor, data.join("feed")) },
             options: FollowerOptions { level: level_max, ..follower_options(&config, cluster, node) },
             clock: Arc::clone(&clock),
-            entropy,
+            entropy: Arc::clone(&entropy),
             disk,
             dial: Arc::new(FeedDial::new(upstreams.clone(), client_tls.clone(), relay_tls)),
             relay: relay.clone(),
@@ -192,7 +192,7 @@ impl Edge {
             let reporter = Reporter { served, upstreams, tls: client_tls.clone(), every, clock: Arc::clone(&clock) };
             tasks.spawn("report reads", Box::pin(reporter.run(tasks.token().child_token())));
         }
-        let reporting = report_trials(Arc::clone(lookup.serving()), upstreams.clone(), client_tls.clone());
+        let reporting = report_trials(Arc::clone(lookup.serving()), upstreams.clone(), client_tls.clone(), entropy);
         tasks.spawn("report trials", Box::pin(tasks.token().child_token().run_until_cancelled_owned(reporting).map(drop)));
         let follower = following.open().await?;
         if let (Some(wanted), Some(listener), Some(tls), Some(relay)) = (&config.relay, relay_listener, port_tls, relay) {

@@ -8,9 +8,9 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use lookup::Serving;
 use runtime::tls::ClientTls;
-use seams::{sleep_to_beat, timeout};
+use seams::{Entropy, sleep_to_beat, timeout};
 use state::{Trial, limits::TRIALS_MAX, record::TrialOutcome};
-use types::Backoff;
+use types::{Backoff, jitter_between};
 use wire::{
     PublicError,
     internal::{self, reads_client::ReadsClient},
@@ -23,11 +23,13 @@ const LOOK_EVERY: Duration = Duration::from_millis(250);
 const IDLE_LOOK_EVERY: Duration = Duration::from_secs(1);
 /// The pauses before the same reports are sent again. They grow, because each costs a control node a handshake.
 const REPEAT: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
+/// The longest pause after a report that no control node took. A failure is sent again at the next look.
+const RETRY_WITHIN: Duration = Duration::from_secs(10);
 /// A control node must take a report within this time.
 const TAKEN_WITHIN: Duration = Duration::from_secs(5);
 
 /// Sends reports until it is dropped.
-pub(crate) async fn report_trials(serving: Arc<Serving>, upstreams: Upstreams, tls: ClientTls) {
+pub(crate) async fn report_trials(serving: Arc<Serving>, upstreams: Upstreams, tls: ClientTls, entropy: Arc<dyn Entropy>) {
     let clock = serving.clock();
     let (mut sent, mut repeat_at, mut pauses, mut is_failing) = (Vec::<Trial>::new(), Duration::ZERO, REPEAT, false);
     loop {
@@ -50,13 +52,17 @@ pub(crate) async fn report_trials(serving: Arc<Serving>, upstreams: Upstreams, t
             (Ok(()), true) => tracing::info!("the control plane hears again how rollouts fare here"),
             _ => {}
         }
-        is_failing = result.is_err();
-        if !is_failing {
-            if due != sent {
-                pauses.reset();
-            }
-            (sent, repeat_at) = (due, clock.monotonic() + pauses.next_pause());
+        if due != sent || is_failing != result.is_err() {
+            pauses.reset();
         }
+        is_failing = result.is_err();
+        let pause = match is_failing {
+            true if due.iter().any(|trial| matches!(trial.outcome, TrialOutcome::Failed { .. })) => Duration::ZERO,
+            true => pauses.next_pause().min(RETRY_WITHIN),
+            false => pauses.next_pause(),
+        };
+        // All edges of a stage end their soak at the same time.
+        (sent, repeat_at) = (due, clock.monotonic() + jitter_between(pause / 2, pause, entropy.number()));
     }
 }
 
