@@ -11,8 +11,8 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, bail};
 use state::{
-    AuditEntry, Command, CommandBody, CommandKind, Origin, Principal, RefusalKind, RuleRef, State, TypedKey, Write,
-    record::{BoundTo, NodeRole},
+    AuditEntry, Command, CommandBody, CommandKind, Origin, Principal, RefusalKind, RolloutAction, RuleRef, State, TypedKey, Write,
+    record::{BoundTo, NodeRole, RolloutEvent},
 };
 use types::{ConsumerRef, LogIndex, NodeId, TokenId, UnixMillis};
 
@@ -109,6 +109,7 @@ impl Withdrawals {
         for entry in later.done.values() {
             self.is_forked = later.fork.is_some_and(|fork| entry.sequence >= fork);
             self.add_withdrawal(state, entry)?;
+            self.add_rollout_stops(state, entry)?;
             self.note_for_operator(state, entry)?;
         }
         Ok(())
@@ -169,6 +170,38 @@ impl Withdrawals {
         Ok(())
     }
 
+    /// Stops the archive's rollouts that were taken back or paused later. Otherwise they would go on, and promote their values.
+    fn add_rollout_stops(&mut self, state: &State, entry: &AuditEntry) -> Result<()> {
+        let Some(account) = entry.target.account else { return Ok(()) };
+        for event in entry.detail.iter().flat_map(|detail| &detail.rollouts) {
+            let (rollout, action, holds) = match event {
+                RolloutEvent::Ended { rollout, end } if !end.is_promotion() => (*rollout, RolloutAction::Abort, true),
+                RolloutEvent::Paused { rollout, .. } => (*rollout, RolloutAction::Pause, true),
+                RolloutEvent::Resumed { rollout, .. } | RolloutEvent::Ended { rollout, .. } => (*rollout, RolloutAction::Pause, false),
+                _ => continue,
+            };
+            let Some(record) = state.rollout(account, rollout)? else { continue };
+            let note = "repeated by a restore".to_owned();
+            let stop = CommandBody::SteerRollout { account, store: record.store, rollout, action, note };
+            if holds {
+                self.commands.push(stop);
+            } else {
+                self.cancel(Some(&stop));
+            }
+        }
+        Ok(())
+    }
+
+    /// Lists the rollouts of the restored state. Any of them may have been stopped at a time that no export covers.
+    fn note_running_rollouts(&mut self, state: &State) -> Result<()> {
+        for (account, rollout) in state.list_running_rollouts() {
+            let Some(record) = state.rollout(account, rollout)? else { continue };
+            let place = Names(state).place(record.store, record.secrets.first().map(|(secret, _)| *secret))?;
+            self.left.extend(place.map(|place| format!("{place} is in a rollout: abort it if its value was taken back later")));
+        }
+        Ok(())
+    }
+
     /// Drops a withdrawal, because the same access was given again later. One history must not cancel a withdrawal of another.
     fn cancel(&mut self, withdrawal: Option<&CommandBody>) {
         if !self.is_forked {
@@ -201,9 +234,7 @@ impl Withdrawals {
             CommandKind::SetValue | CommandKind::SetValues | CommandKind::SetValuesByPlan | CommandKind::MovePointer => {
                 "changed: check its value and scopes"
             }
-            CommandKind::SteerRollout | CommandKind::StepRollout => {
-                "had a rollout that went on or ended: check it with `cinnabar rollout show`"
-            }
+            CommandKind::SetDefaultPlan => "got another default plan: set it again before you write to it",
             CommandKind::DeleteSecrets | CommandKind::DeleteStore => "was deleted, and is back",
             CommandKind::Destroy => "was destroyed, or a version of it, and is back",
             CommandKind::MoveStore => "was moved to another key domain: move it again before you write to it",
@@ -254,6 +285,8 @@ impl Withdrawals {
                 Ok(()) => {}
                 // It came after the archive, or an earlier withdrawal has taken it along.
                 Err(refusal) if refusal.kind == RefusalKind::NotFound => continue,
+                // Another history has ended the rollout, too.
+                Err(refusal) if refusal.kind == RefusalKind::Precondition && body.kind() == CommandKind::SteerRollout => continue,
                 Err(refusal) => bail!("cannot repeat {}: {refusal}", body.kind()),
             }
             let origin = Origin { peer: "offline".to_owned(), request: String::new() };
@@ -262,6 +295,7 @@ impl Withdrawals {
             applied.result.ok().with_context(|| format!("cannot repeat {}", command.body.kind()))?;
             entries.extend(applied.audit);
         }
+        self.note_running_rollouts(state)?;
         Ok(entries)
     }
 }

@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use types::{AccountId, NodeId, Position, SecretId, StoreId, Version};
 
 use super::{
-    Halt, Verdict, View, refuse,
+    Halt, Verdict, View, archives, refuse,
     secrets::{self, SecretRef},
 };
 use crate::{
@@ -185,6 +185,10 @@ fn end(view: &mut View<'_>, at: key::Rollout, record: RolloutRecord, why: Rollou
     let ended: Vec<_> = state.keys(&Prefix::ended_rollouts(account)).collect();
     for old in ended.into_iter().rev().skip(ENDED_ROLLOUTS_KEPT - 1) {
         view.delete(old);
+    }
+    // A restore of an archive that has this rollout would let it go on.
+    if !why.is_promotion() && view.read(key::LastArchive)?.is_some_and(|last| last.saved >= record.began) {
+        archives::outdate(view)?;
     }
     view.delete(at);
     let record = RolloutRecord { end: Some((view.time, why.clone())), ..record };
