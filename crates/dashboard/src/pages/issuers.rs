@@ -20,7 +20,7 @@ use crate::{
 };
 
 const PRESETS: [(&str, &str); 4] =
-    [("github", "GitHub Actions"), ("gitlab", "GitLab CI"), ("kubernetes", "Kubernetes"), ("generic", "Another, or a sign-in for people")];
+    [("github", "GitHub Actions"), ("gitlab", "GitLab CI"), ("kubernetes", "Kubernetes"), ("generic", "Another provider")];
 
 pub(crate) async fn list(visit: &Visit) -> Answer {
     let rules = visit.call(v1::ListRulesRequest { issuer: String::new(), page: visit.select_page() });
