@@ -68,7 +68,10 @@ fn choose_advice(error: &ClientError) -> &'static str {
         }
         ErrorKind::AlreadyExists if error.call == "secrets.create" => "`cinnabar secret set` gives an existing secret a new value.",
         // The message says why the identity was refused. The context's token played no part.
-        ErrorKind::Unauthenticated if error.call == "logins.create" => "",
+        ErrorKind::Unauthenticated | ErrorKind::Precondition if error.call == "logins.create" => "",
+        ErrorKind::Precondition if error.call == "issuers.create" && public.reason.is_empty() => {
+            "Control nodes call the issuer without a proxy. --ca names the authority of a private server, and with --keys they need not call it."
+        }
         ErrorKind::Unauthenticated if !is_lookup => {
             "`cinnabar login` stores a new token in the context, with --oidc one from your provider, and `cinnabar context list` shows which context this is."
         }
