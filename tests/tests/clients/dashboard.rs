@@ -106,6 +106,7 @@ async fn rollouts_are_started_and_steered_by_commands_and_forms() {
     let rollout = async |word: &str| cli.ok(&["--format", "json", "rollout", word, "default/TAKEN"]).await.json();
     let page = in_account("/stores/default/secrets/TAKEN");
 
+    cli.expect(5, &["rollout", "default", "default", "--stages", "canary=typo"]).await;
     cli.ok(&["rollout", "default", "default", "--stages", "50%", "--soak", "1h"]).await;
     assert_eq!(pages.post(&format!("{page}/value"), &[("value", "first")]).await.status, 303);
     assert_eq!(rollout("pause").await["state"], "paused");

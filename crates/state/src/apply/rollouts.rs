@@ -55,7 +55,7 @@ fn check_plan(plan: &RolloutPlan) -> Verdict<()> {
 
 /// Returns the plan that a write follows, or `None` if its values become current at once.
 pub(super) fn choose_plan(view: &View<'_>, store: StoreId, own: Option<&RolloutPlan>) -> Verdict<Option<RolloutPlan>> {
-    // A default plan is not checked against the labels. Its rollouts wait for the edges, and the writes do not fail.
+    // The labels of a default plan were checked when it was set. If their edges have left, its rollouts wait, and the writes do not fail.
     let Some(plan) = own else { return Ok(view.read(key::DefaultPlan { store })?) };
     if plan.stages.is_empty() {
         return Ok(None);
@@ -74,8 +74,7 @@ pub(super) fn choose_plan(view: &View<'_>, store: StoreId, own: Option<&RolloutP
 
 pub(super) fn set_default(view: &mut View<'_>, account: AccountId, store: StoreId, plan: &RolloutPlan) -> Verdict<ReplyBody> {
     view.store(account, store)?;
-    check_plan(plan)?;
-    if plan.stages.is_empty() {
+    if choose_plan(view, store, Some(plan))?.is_none() {
         view.delete(key::DefaultPlan { store });
     } else {
         view.put(key::DefaultPlan { store }, plan);
