@@ -186,7 +186,7 @@ pub(super) async fn attend(
 /// Returns the rollout once it has ended. `--timeout` limits each call and not the whole, because a rollout may take days.
 async fn follow(session: &Session, client: &Client, request: v1::ShowRolloutRequest) -> Result<v1::Rollout, Failure> {
     let bar = session.out.show_progress(|| {
-        let style = ProgressStyle::with_template("{bar:20} {elapsed} {wide_msg}");
+        let style = ProgressStyle::with_template("{bar:20} {elapsed} {prefix}\n{msg}");
         ProgressBar::no_length().with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()))
     });
     let mut said = String::new();
@@ -198,10 +198,12 @@ async fn follow(session: &Session, client: &Client, request: v1::ShowRolloutRequ
             return Ok(rollout);
         }
         let state = if rollout.state() == RolloutState::Waiting { rollout.reason.as_str() } else { name_state(rollout.state()) };
-        let line = format!("stage {}, {}: {}", describe_stage(&rollout), describe_edges(&rollout), escape_invisible(state));
+        let (progress, state) = (format!("stage {}, {}", describe_stage(&rollout), describe_edges(&rollout)), escape_invisible(state));
+        let line = format!("{progress}: {state}");
         bar.set_length(list_stages(&rollout).len() as u64 + 1);
         bar.set_position(rollout.stage.into());
-        bar.set_message(line.clone());
+        bar.set_prefix(progress);
+        bar.set_message(state.into_owned());
         if bar.is_hidden() && line != said {
             session.out.say(&line);
             said = line;

@@ -41,8 +41,7 @@ pub(super) fn split_into_calls(store: &v1::StoreRef, fresh: Vec<v1::NewSecret>, 
 pub(super) fn add_plan(calls: &mut [v1::SetValuesRequest], staging: &StagingArgs) -> Result<(), Failure> {
     let plan = rollouts::choose_plan(staging);
     if calls.len() > 1 && rollouts::has_stages(plan.as_ref()) {
-        let most = format!("{CALL_SECRETS_MAX} secrets and {} MiB of values", CALL_BYTES_MAX >> 20);
-        return Err(Failure::usage(format!("one rollout holds at most {most}, so nothing was written: import a smaller file")));
+        return Err(Failure::usage("the file is too large for one rollout, so nothing was written: import a smaller one"));
     }
     calls.iter_mut().for_each(|call| call.plan.clone_from(&plan));
     Ok(())
@@ -186,7 +185,10 @@ impl Writer<'_> {
     }
 
     fn note_written(&mut self, secrets: Vec<v1::Secret>, action: Action, receipt: Option<v1::Receipt>) {
-        self.rows.extend(secrets.into_iter().map(|secret| make_row(secret, action)));
+        // In a rollout, the version that was written is the candidate.
+        let as_written =
+            |secret: v1::Secret| v1::Secret { current_version: secret.current_version.max(secret.candidate_version), ..secret };
+        self.rows.extend(secrets.into_iter().map(|secret| make_row(as_written(secret), action)));
         self.receipt = receipt.or(self.receipt);
         self.bar.set_position(self.rows.len() as u64);
     }

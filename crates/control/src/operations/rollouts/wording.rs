@@ -23,7 +23,7 @@ pub(crate) fn describe_step(step: &RolloutStep, record: &RolloutRecord, now: Uni
             let names: Vec<String> = edges.iter().map(ToString::to_string).collect();
             format!("waiting for a report from {}", join_first(&names, EDGES_NAMED))
         }
-        RolloutStep::Unread => format!("nobody has read the value at the edges of this stage and then worked for {}", roughly(soak)),
+        RolloutStep::Unread => format!("nobody has read the value at the edges of this stage, or only in the last {}", roughly(soak)),
     };
     match &record.failures {
         Some(failures) => format!("{described}; {}", describe_failures(failures)),
