@@ -82,10 +82,13 @@ pub(crate) async fn render_card(visit: &Visit, secret_id: &str) -> Result<Markup
     let reached: u32 = rollout.stages.iter().map(|stage| stage.edges).sum();
     let body = html! {
         @if is_running {
-            div.hero { div.live.warn {
-                progress value=(reached) max=(rollout.edges.max(1)) aria-label="Edges that serve the new value" {}
-                span { (describe_edges(&rollout)) }
-            } }
+            div.hero {
+                p.figure { "New value" }
+                div.live.warn {
+                    progress value=(reached) max=(rollout.edges.max(1)) aria-label="Edges that serve the new value" {}
+                    span { (describe_edges(&rollout)) }
+                }
+            }
         }
         (ui::facts(&facts))
     };
