@@ -75,3 +75,48 @@ async fn edge_joins_by_its_pod_and_programs_beside_it_follow_their_token_files()
     project(&gate, "lookup", "new");
     until_readiness(&gateway, 200).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_bars_the_machine_of_a_revoked_edge_and_not_that_of_a_removed_one() {
+    let (mut fleet, mut ports) = (Fleet::start(1, 0).await, Ports::default());
+    let kubernetes = Signer::register(&fleet.cli, "kubernetes").await;
+    fleet.cli.ok(&["issuer", "rule", "create", "kubernetes/edges", "--service-account", "shop/edge", "--edge"]).await;
+    let folder = fleet.folder().to_owned();
+    let mut start_edge = async |fleet: &Fleet, machine: &str, pod: &str| {
+        let [data, config, token, pin] = ["data", "toml", "jwt", "pin"].map(|kind| folder.join(format!("{machine}-{pod}.{kind}")));
+        let audiences = fleet.cli.ok(&["--format", "json", "issuer", "audiences"]).await.json();
+        let claims = json!({ "sub": "system:serviceaccount:shop:edge", "kubernetes.io": { "node": { "name": machine, "uid": machine } } });
+        runtime::write_secret_file(&token, kubernetes.sign(&text(&audiences, "admission"), &claims).as_bytes()).unwrap();
+        fs::write(&pin, text(&audiences, "pin")).unwrap();
+        let (control, grpc, health) = (fleet.address("control-1"), ports.claim(), ports.claim());
+        let settings = format!(
+            "[node]\nname = '{machine}'\ndata_dir = {data:?}\n[control]\nendpoints = ['{control}']\n\
+             [listen]\ngrpc = '{grpc}'\nhealth = '{health}'\n[join]\npod_token_file = {token:?}\npin_file = {pin:?}\n"
+        );
+        fs::write(&config, settings).unwrap();
+        let log = fleet.logs().join(format!("{machine}-{pod}.log"));
+        Server::start(machine, &["edge", "--config", config.to_str().unwrap()], &[], &log, Some(health))
+    };
+    for machine in ["removed", "revoked"] {
+        until_readiness(&start_edge(&fleet, machine, "first").await, 200).await;
+    }
+
+    let [archive, export, config, recovery] =
+        [folder.join("saved.cbsnap"), folder.join("audit.jsonl"), fleet.config("control-1"), fleet.recovery_key()]
+            .map(|path| path.display().to_string());
+    fleet.cli.ok(&["snapshot", "save", &archive]).await;
+    fleet.cli.ok(&["node", "remove", "removed", "--yes"]).await;
+    fleet.cli.ok(&["node", "revoke", "revoked", "--yes"]).await;
+    fleet.cli.ok(&["audit", "export", &export]).await;
+    fleet.kill("control-1");
+    fleet.lose_disk("control-1");
+    fleet.cli.ok(&["snapshot", "restore", &archive, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export]).await;
+    fleet.start_node("control-1").await;
+
+    let barred = start_edge(&fleet, "revoked", "second").await;
+    until_readiness(&start_edge(&fleet, "removed", "second").await, 200).await;
+    until("the revoked machine to be refused", async || {
+        if barred.log().contains("only a new Kubernetes node can join") { Ok(()) } else { Err(barred.log()) }
+    })
+    .await;
+}

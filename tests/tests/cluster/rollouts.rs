@@ -120,3 +120,28 @@ async fn failures_of_exec_render_and_other_programs_take_the_value_back() {
     assert_eq!([post_failure(&fleet, "idle"), post_failure(&fleet, "web")], ["409", "204"]);
     until_rollout(&fleet, RolloutState::Failed, 1, "login refused").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_repeats_the_abort_and_the_pause_that_came_after_its_archive() {
+    let mut fleet = Fleet::start(1, 1).await;
+    let [archive, export] = ["saved.cbsnap", "audit.jsonl"].map(|name| text(&fleet.folder().join(name)));
+    let (config, recovery) = (text(&fleet.config("control-1")), text(&fleet.recovery_key()));
+    for name in ["DB", "API"] {
+        fleet.operator().create_bound(name, b"old").await;
+        let run = fleet.cli.pipe(b"wrong", &["secret", "set", &format!("default/{name}"), "--stages", "50%", "--soak", "1h"]).await;
+        assert_eq!(run.code, 0, "{run:?}");
+    }
+    fleet.cli.ok(&["snapshot", "save", &archive]).await;
+    fleet.cli.ok(&["rollout", "abort", "default/DB"]).await;
+    fleet.cli.ok(&["rollout", "pause", "default/API"]).await;
+    fleet.cli.ok(&["audit", "export", &export]).await;
+    fleet.kill("control-1");
+    fleet.lose_disk("control-1");
+
+    fleet.cli.ok(&["snapshot", "restore", &archive, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export]).await;
+    fleet.start_node("control-1").await;
+    until_rollout(&fleet, RolloutState::Aborted, 1, "repeated by a restore").await;
+    let operator = fleet.operator();
+    let other = operator.client.show_rollout(v1::ShowRolloutRequest { secret: Some(operator.secret("API")), id: None }).await.unwrap();
+    assert_eq!(other.state(), RolloutState::Paused);
+}
