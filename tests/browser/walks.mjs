@@ -244,6 +244,8 @@ async function provider() {
     await page.getByPlaceholder("and password").fill("any");
     await follow(button("Sign-in"), button("Continue"));
     await page.getByRole("banner").getByText("reporter").waitFor();
+    // The page may ask for news between the end of its session and its own.
+    assert.deepEqual(problems.splice(0).filter((problem) => !/\/live\?.* status of 401/.test(problem)), []);
 }
 
 const walks = { guide: [keyboard, mouse], values: [values, marker], provider: [provider] };
