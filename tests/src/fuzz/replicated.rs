@@ -14,7 +14,7 @@ use super::{Seen, Target, reread};
 pub(super) const TARGETS: &[Target] = &[
     Target::new("command", &["state/src/command.rs", "state/src/format.rs"], || history().commands.clone(), command),
     Target::new("change_set", &["state/src/change_set.rs"], || history().change_sets.clone(), change_set),
-    Target::new("record", &["state/src/format.rs", "state/src/propagated/readers.rs"], records, record),
+    Target::new("record", &["state/src/format.rs", "state/src/propagated/readers.rs", "state/src/state/issuers.rs"], records, record),
     Target::new("key", &["state/src/key.rs", "state/src/key/codec.rs"], keys, key),
     Target::new(
         "audit_entry",
@@ -27,7 +27,7 @@ pub(super) const TARGETS: &[Target] = &[
     Target::new("sealed_value", &["types/src/sealed.rs"], || vec![sealed()], sealed_value),
 ];
 
-/// Everything that the golden logs of all feature levels produce. It serves as valid input.
+/// Everything that the golden logs produce. It serves as valid input.
 pub(super) struct History {
     pub(super) commands: Vec<Vec<u8>>,
     pub(super) change_sets: Vec<Vec<u8>>,
@@ -48,6 +48,8 @@ pub(super) fn history() -> &'static History {
             &include_bytes!("../../../crates/state/tests/fixtures/level-2.log")[..],
             &include_bytes!("../../../crates/state/tests/fixtures/level-3.log")[..],
             &include_bytes!("../../../crates/state/tests/fixtures/level-4.log")[..],
+            &include_bytes!("../../../crates/state/tests/fixtures/level-8-issuers.log")[..],
+            &include_bytes!("../../../crates/state/tests/fixtures/level-8-rollouts.log")[..],
         ] {
             history.replay(log);
         }
