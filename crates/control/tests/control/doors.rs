@@ -13,11 +13,11 @@ use crate::harness::{
     ACCOUNT, CONTROL, EDGE, Ground, Node, PATIENCE, create, create_store, item, refused, secret, set, show, store, with_store,
 };
 
-/// The path of every method of the public API except those that only edges serve, and also of the feed and of reflection.
+/// The path of every method of the public API, and also of the feed and of reflection. Only edges serve lookups, and logins are for strangers.
 fn methods() -> Vec<PathAndQuery> {
     let schema = prost_types::FileDescriptorSet::decode(wire::DESCRIPTORS).unwrap();
     let services = schema.file.iter().flat_map(|file| file.service.iter().map(|service| (file.package(), service)));
-    let public = |package, service| package == "cinnabar.v1" && service != "Lookup";
+    let public = |package, service: &str| package == "cinnabar.v1" && !["Lookup", "Logins"].contains(&service);
     let own = services.filter(|(package, service)| public(*package, service.name()) || service.name() == "Feed");
     let paths = own.flat_map(|(package, service)| {
         service.method.iter().map(move |method| format!("/{package}.{}/{}", service.name(), method.name()).parse().unwrap())

@@ -47,7 +47,9 @@ fn keys_of(text: &str) -> BTreeSet<String> {
 #[test]
 fn sample_control_equals_the_defaults_and_holds_every_key() {
     assert_eq!(parsed::<ControlConfig>(CONTROL).unwrap(), ControlConfig::default());
-    let full: ControlConfig = parsed(&uncommented(CONTROL)).unwrap();
+    // `[join]` also shows the keys for a pod's token, which a control node refuses.
+    assert!(parsed::<ControlConfig>(&uncommented(CONTROL)).unwrap_err().contains("admits only edges"));
+    let full: ControlConfig = toml::from_str(&uncommented(CONTROL)).unwrap();
     assert!(full.node.cluster.is_some());
     assert_eq!(keys_of(&uncommented(CONTROL)), keys_of(&render(&full).unwrap()));
 }
