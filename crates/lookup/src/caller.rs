@@ -224,6 +224,12 @@ impl Caller {
         self.hash
     }
 
+    /// Returns an equal caller that is cheap to keep. Otherwise each prepared lookup of a pod would hold its own copy of the token.
+    pub(crate) fn copy_to_keep(&self, serving: &Serving) -> Self {
+        let Proof::Pod(token) = &self.proof else { return self.clone() };
+        Self { hash: self.hash, proof: Proof::Pod(serving.pod_tokens.share(token)), wanted: self.wanted.clone() }
+    }
+
     /// Returns the consumer that the proof stands for in `state` now.
     pub(crate) fn consumer(&self, serving: &Serving, state: &Propagated) -> Result<ConsumerRef, LookupError> {
         let now = serving.now();

@@ -93,6 +93,11 @@ impl PodTokens {
         Ok(accepted)
     }
 
+    /// Returns the remembered copy of a token, if there is one.
+    pub(crate) fn share(&self, token: &PodToken) -> PodToken {
+        self.0.read().get(&token.hash).map(|known| &known.token).filter(|known| *known == token).unwrap_or(token).clone()
+    }
+
     pub(crate) fn forget_expired(&self, now: UnixMillis) {
         let expired: Vec<u64> = self.0.read().iter().filter(|(_, known)| known.expires <= now).map(|(hash, _)| *hash).collect();
         for hash in expired {

@@ -67,7 +67,7 @@ pub(crate) fn prepare(serving: &Serving, view: &View, query: &Query<'_>, disk: D
     }
     let read = ReadBy { store, secret: id, reader, noted: AtomicU64::new(0) };
     Ok(Some(Prepared {
-        caller: caller.clone(),
+        caller: caller.copy_to_keep(serving),
         wanted: wanted.clone(),
         basis,
         removals,
