@@ -83,7 +83,8 @@ async fn restore_bars_the_machine_of_a_revoked_edge_and_not_that_of_a_removed_on
     fleet.cli.ok(&["issuer", "rule", "create", "kubernetes/edges", "--service-account", "shop/edge", "--edge"]).await;
     let folder = fleet.folder().to_owned();
     let mut start_edge = async |fleet: &Fleet, machine: &str, pod: &str| {
-        let [data, config, token, pin] = ["data", "toml", "jwt", "pin"].map(|kind| folder.join(format!("{machine}-{pod}.{kind}")));
+        let [data, socket, config, token, pin] =
+            ["data", "sock", "toml", "jwt", "pin"].map(|kind| folder.join(format!("{machine}-{pod}.{kind}")));
         let audiences = fleet.cli.ok(&["--format", "json", "issuer", "audiences"]).await.json();
         let claims = json!({ "sub": "system:serviceaccount:shop:edge", "kubernetes.io": { "node": { "name": machine, "uid": machine } } });
         runtime::write_secret_file(&token, kubernetes.sign(&text(&audiences, "admission"), &claims).as_bytes()).unwrap();
@@ -91,7 +92,8 @@ async fn restore_bars_the_machine_of_a_revoked_edge_and_not_that_of_a_removed_on
         let (control, grpc, health) = (fleet.address("control-1"), ports.claim(), ports.claim());
         let settings = format!(
             "[node]\nname = '{machine}'\ndata_dir = {data:?}\n[control]\nendpoints = ['{control}']\n\
-             [listen]\ngrpc = '{grpc}'\nhealth = '{health}'\n[join]\npod_token_file = {token:?}\npin_file = {pin:?}\n"
+             [listen]\ngrpc = '{grpc}'\nhealth = '{health}'\nunix.path = {socket:?}\n\
+             [join]\npod_token_file = {token:?}\npin_file = {pin:?}\n"
         );
         fs::write(&config, settings).unwrap();
         let log = fleet.logs().join(format!("{machine}-{pod}.log"));
