@@ -42,26 +42,26 @@ pub(super) async fn own_view(operator: &Client) -> Vec<Option<(ErrorKind, String
 }
 
 /// Creates a token that may read its account, but may not ask for the members of the cluster.
-async fn reporter(operator: &Client) -> String {
+async fn reporter(operator: &Client, name: &str) -> String {
     let grant = v1::TokenGrant { role: "reporter".into(), ..Default::default() };
-    operator.create_token(v1::CreateTokenRequest { name: "nosy".into(), grants: vec![grant], ..Default::default() }).await.unwrap().token
+    operator.create_token(v1::CreateTokenRequest { name: name.into(), grants: vec![grant], ..Default::default() }).await.unwrap().token
 }
 
-/// Waits until a refused call is on the node's disk. The node keeps it there for the audit log, because no majority can write that now.
-async fn until_noted(cluster: &Cluster, node: u64, call: &str) {
+/// Waits until a call of this principal is on the node's disk. The node keeps it there for the audit log, because no majority can write now.
+async fn until_noted(cluster: &Cluster, node: u64, principal: &str) {
     let folder = cluster.ground(node).data().join("notes");
-    let holds = |(_, content): &(_, Vec<u8>)| content.windows(call.len()).any(|part| part == call.as_bytes());
+    let holds = |(_, content): &(_, Vec<u8>)| content.windows(principal.len()).any(|part| part == principal.as_bytes());
     until("the refusal is on the disk", async || files(&folder).iter().any(holds).then_some(())).await;
 }
 
-/// Waits until the audit log counts this number of refused calls by a token's holder.
-async fn until_audited(operator: &Client, principal: &str, call: &str, count: u64) {
+/// Waits until the audit log counts exactly one refused call by a token's holder.
+async fn until_audited(operator: &Client, principal: &str, call: &str) {
     let filter = v1::AuditFilter { principal: principal.into(), outcome: "noted".into(), ..Default::default() };
     until("the audit log has the refusals", async || {
         let request = v1::ListAuditRequest { filter: Some(filter.clone()), ..Default::default() };
         let rows = operator.list_audit(request).await.ok()?.entries.into_iter().flat_map(|entry| entry.calls);
         let found: u64 = rows.filter(|row| row.call == call && row.refusal == "denied").map(|row| row.count).sum();
-        (found == count).then_some(())
+        (found == 1).then_some(())
     })
     .await;
 }
@@ -80,9 +80,11 @@ async fn node_without_a_majority_names_no_leader_and_answers_from_its_own_view_u
     let mut nodes: Vec<Option<Node<'_>>> = cluster.three().await.into_iter().map(Some).collect();
     with_store(&cluster.client(&[1])).await;
     create_secret(&cluster.client(&[1]), "A").await;
-    let nosy = reporter(&cluster.client(&[1])).await;
     // Two of three nodes are killed and come back. The node that is left was the leader in the first round, and a follower in the second.
-    for as_leader in [true, false] {
+    // Each round has its own token, because a note of the first round may still be on the same disk in the second.
+    let rounds = [(true, "first-nosy"), (false, "second-nosy")];
+    for (as_leader, name) in rounds {
+        let nosy = reporter(&cluster.client(&[1, 2, 3]), name).await;
         let leads = leader(&cluster.client(&[1, 2, 3])).await;
         let left = if as_leader { leads } else { leads % 3 + 1 };
         let operator = cluster.once(left);
@@ -129,7 +131,7 @@ async fn node_without_a_majority_names_no_leader_and_answers_from_its_own_view_u
         until_reported(&node, &format!("; this node has not heard from: {missing}")).await;
 
         // The refusals must survive a kill.
-        until_noted(&cluster, left, "cluster.members").await;
+        until_noted(&cluster, left, name).await;
         node.kill();
         for node in 1..=3 {
             nodes[node as usize - 1] = Some(cluster.start(node).await);
@@ -139,7 +141,9 @@ async fn node_without_a_majority_names_no_leader_and_answers_from_its_own_view_u
         }
         assert_eq!(own_view(&operator).await, vec![None; 4]);
     }
-    until_audited(&cluster.client(&[1, 2, 3]), "nosy", "cluster.members", 2).await;
+    for (_, name) in rounds {
+        until_audited(&cluster.client(&[1, 2, 3]), name, "cluster.members").await;
+    }
 
     // Two of four are no majority either, though the follower still hears the leader.
     nodes.push(Some(cluster.start(4).await));
