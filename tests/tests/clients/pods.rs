@@ -114,6 +114,12 @@ async fn restore_bars_the_machine_of_a_revoked_edge_and_not_that_of_a_removed_on
     fleet.lose_disk("control-1");
     fleet.cli.ok(&["snapshot", "restore", &archive, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export]).await;
     fleet.start_node("control-1").await;
+    // A restore replaces the certificate authority, and with it the pin.
+    until("the old authority to go", async || {
+        let shown = fleet.cli.ok(&["--format", "json", "cluster", "ca", "show"]).await.json();
+        if shown["exposed"] == false && shown["authorities"].as_array().unwrap().len() == 1 { Ok(()) } else { Err(shown.to_string()) }
+    })
+    .await;
 
     let barred = start_edge(&fleet, "revoked", "second").await;
     until_readiness(&start_edge(&fleet, "removed", "second").await, 200).await;
