@@ -266,8 +266,8 @@ pub enum Right {
     /// Create and delete consumers and their tokens. A consumer's token can read every value that is bound to the consumer. So Admin
     /// may not do this, just as it may not bind.
     ManageConsumers,
-    /// Create, roll and revoke operators' tokens; create members, and grant and revoke their roles. In the whole cluster, also manage issuers
-    /// and their rules.
+    /// Create, roll and revoke operators' tokens; create members, and grant and revoke their roles.
+    /// In the whole cluster, this right also manages issuers and their rules.
     ManageTokens,
     /// Change an account's quota.
     SetQuota,

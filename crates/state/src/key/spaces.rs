@@ -296,7 +296,7 @@ keyspaces! {
     0xdb => NodeMachine { node: NodeId }: [u8; 32],
     /// The machines that are not admitted again, each with the edge that was revoked there.
     0xdc => BarredMachine { machine: [u8; 32] }: NodeId,
-    /// Running rollouts.
+    /// The rollouts that are running. The id of each is the position of the write that started it.
     0xe0 => Rollout { account: AccountId, rollout: Position }: record::RolloutRecord,
     /// The last rollouts of an account that have ended.
     0xe1 => EndedRollout { account: AccountId, rollout: Position }: record::RolloutRecord,
