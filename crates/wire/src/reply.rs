@@ -41,6 +41,13 @@ impl From<ConsumerRef> for v1::ConsumerRef {
     }
 }
 
+impl v1::Secret {
+    /// Returns the version that a new value would replace, and that its write must expect: that of a running rollout, or the current one.
+    pub const fn version_to_replace(&self) -> u64 {
+        if self.staged_version == 0 { self.current_version } else { self.staged_version }
+    }
+}
+
 impl v1::WaitLiveReply {
     /// Tells if every edge has the position. It is false when there is no edge, and when a control node did not answer, because its edges
     /// are then unknown.

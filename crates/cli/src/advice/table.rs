@@ -28,6 +28,7 @@ const ADVICE: &[(&[&str], &str)] = &[
     (&["secret_not_deleted"], "`cinnabar secret delete STORE/{secret}` deletes it."),
     (&["no_version"], "`cinnabar secret versions STORE/{secret}` lists the versions."),
     (&["version_not_expected"], "Check it with `cinnabar secret show STORE/{secret}`."),
+    (&["staged_version_not_expected"], "`cinnabar rollout show STORE/{secret} --wait` follows that rollout to its end. `--cas {staged}` replaces its value."),
     (&["scope_missing"], "Allow this and keep the current scopes: `cinnabar secret edit STORE/{secret} --add-scope {scope}`"),
     (&[reason::SCOPE_NEEDED], "Allow this and keep the current scopes: `cinnabar secret edit {store}/{secret} --add-scope {scope}`"),
     (&["no_edge_with_label"], "`cinnabar node label NODE {label}` gives it to an edge, and `cinnabar node list` shows the labels."),

@@ -306,7 +306,7 @@ fn new_value(entry: &Entry, seen: &v1::Secret) -> v1::NewValue {
     v1::NewValue {
         secret: seen.id.clone(),
         value: entry.value.to_vec(),
-        expect_version: Some(seen.current_version),
+        expect_version: Some(seen.version_to_replace()),
         // The new value gets the scopes that the file gives it. With the old ones, more consumers could read it than the file allows.
         scopes: entry.scopes.clone().map(|scopes| v1::ScopeList { scopes: to_request_scopes(scopes) }),
         comment: entry.comment.clone(),

@@ -41,7 +41,7 @@ pub enum SecretCommand {
         /// The secret, by store and name or by id
         #[arg(value_name = "STORE/NAME")]
         secret: String,
-        /// Write only if this version is the current one
+        /// Write only if this version is the current one. During a rollout, name the version that is being rolled out
         #[arg(long, value_name = "VERSION")]
         cas: Option<u64>,
         /// Also replace the scopes, in the same step. Give all of them. `none` means nowhere, `store` follows the store

@@ -200,7 +200,9 @@ async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) ->
     let _turn = edits::wait_for_turn(&core, &call, &other_edits).await?;
     let find = |state: &State, caller: &Caller| {
         let found = changeable_secret(state, caller, &target)?;
-        let is_expected = matches!(stage, Stage::Current) && expect.is_none_or(|expect| expect == found.record.current);
+        // During a rollout, `apply` alone judges the expected version.
+        let is_staged = state.staged(found.id).map_err(damaged)?.is_some();
+        let is_expected = matches!(stage, Stage::Current) && (is_staged || expect.is_none_or(|expect| expect == found.record.current));
         let same_as =
             if is_expected { find_same_version(&core, state, caller, &found.store, (found.id, &found.record), &value) } else { None };
         Ok((found, same_as))

@@ -97,6 +97,7 @@ fn common_fields(
     store: Option<StoreRecord>,
     reminder: Reminder,
 ) -> Result<v1::Secret, PublicError> {
+    let staged = record.candidate.and_then(|_| state.staged(id).transpose()).transpose().map_err(damaged)?;
     Ok(v1::Secret {
         id: id.to_string(),
         store_id: record.store.to_string(),
@@ -109,6 +110,7 @@ fn common_fields(
         current_version: record.current.get(),
         previous_version: record.previous.map_or(0, Version::get),
         candidate_version: record.candidate.map_or(0, Version::get),
+        staged_version: staged.map_or(0, |staged| staged.version.get()),
         store_name: store.map(|store| store.name.to_string()).unwrap_or_default(),
         tag: record.current_entry().map_or(0, |entry| entry.value_id.tag()),
         expires_ms: reminder.expires.map_or(0, UnixMillis::get),

@@ -85,7 +85,9 @@ async fn rollout_waits_for_reports_goes_on_under_another_leader_and_is_taken_bac
     let abort = || v1::SteerRolloutRequest { secret: secret("A"), action: RolloutAction::Abort.into(), ..Default::default() };
     refused(client.steer_rollout(abort()).await, ErrorKind::Precondition);
     let first = client.set_value(set("A", "doubtful")).await.unwrap();
-    let again = client.set_value(set("A", "doubtful")).await.unwrap();
+    let expecting = |version, value| v1::SetValueRequest { expect_version: Some(version), ..set("A", value) };
+    refused(client.set_value(expecting(2, "of a second writer")).await, ErrorKind::Precondition);
+    let again = client.set_value(expecting(show(&client, "A").await.unwrap().staged_version, "doubtful")).await.unwrap();
     assert_eq!((again.version, again.rollout), (first.version, first.rollout), "a repeated write leaves its rollout alone");
     assert_eq!(client.steer_rollout(abort()).await.unwrap().rollout.unwrap().state(), RolloutState::Aborted);
     client.set_value(set("A", "doubtful")).await.unwrap();

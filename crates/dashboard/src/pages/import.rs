@@ -97,7 +97,7 @@ async fn preview(visit: &Visit, entries: &[Entry]) -> Answer {
                 td {
                     @match existing.get(name) {
                         None => (ui::badge(Tone::Good, "New")),
-                        Some(secret) if updates => (ui::badge(Tone::Warn, format!("Replaces v{}", secret.current_version))),
+                        Some(secret) if updates => (ui::badge(Tone::Warn, format!("Replaces v{}", secret.version_to_replace()))),
                         Some(_) => (ui::badge(Tone::Plain, "Exists, left alone")),
                     }
                     @if let Some(&lost) = lost.get(name).filter(|lost| **lost > 0) { " " (ui::badge(Tone::Bad, format!("Cuts off {}", ui::count(lost, "binding")))) }
@@ -108,7 +108,7 @@ async fn preview(visit: &Visit, entries: &[Entry]) -> Answer {
     let one_credential = "This looks like one credential that a service reads as a whole. If so, use Create secret with the file.";
     let warning =
         locked::explain_locked_values(entries).or_else(|| import_file::is_one_credential(entries).then(|| one_credential.to_owned()));
-    let seen: Vec<_> = existing.iter().map(|(name, secret)| format!("{name}={}={}", secret.id, secret.current_version)).collect();
+    let seen: Vec<_> = existing.iter().map(|(name, secret)| format!("{name}={}={}", secret.id, secret.version_to_replace())).collect();
     let outcome = html! {
         div.preview data-preview {
             @if let Some(warning) = warning { (ui::callout(Tone::Warn, html! { p { (ui::with_code(&warning)) } })) }

@@ -56,12 +56,16 @@ pub(crate) async fn create(visit: &Visit) -> Answer {
 }
 
 pub(crate) async fn show_value(visit: &Visit) -> Answer {
-    let v1::Secret { id, current_version: current, .. } = visit.call(v1::ShowSecretRequest { secret: Some(visit.secret()) }).await?;
-    let command = visit.command(format!("secret set {} --cas {current}", visit.secret_path()));
-    let form = Form::new(visit.secret_url("/value"), command).with("id", id).with("expect_version", current);
+    let secret = visit.call(v1::ShowSecretRequest { secret: Some(visit.secret()) }).await?;
+    let replaced = secret.version_to_replace();
+    let command = visit.command(format!("secret set {} --cas {replaced}", visit.secret_path()));
+    let form = Form::new(visit.secret_url("/value"), command).with("id", secret.id).with("expect_version", replaced);
     let plan = visit.call(v1::ShowStoreRequest { store: Some(visit.store()) }).await?.default_plan;
     let how = plan.map_or_else(|| "at every edge".to_owned(), |plan| format!("in stages ({})", words::rollouts::describe_plan(&plan)));
-    let lead = html! { "It replaces version " (current) " " (how) ". You can roll back afterwards." };
+    let lead = html! {
+        "It replaces version " (secret.current_version) " " (how) ". You can roll back afterwards."
+        @if secret.staged_version != 0 { " It also ends the rollout of version " (secret.staged_version) "." }
+    };
     let page = Page::in_store(visit, "New value").below(visit.secret().secret, visit.secret_url("")).lead(lead);
     page.show(form.card(value_fields(), submit("Save"), &visit.secret_url("")))
 }
@@ -71,10 +75,15 @@ pub(crate) async fn set_value(visit: &Visit) -> Answer {
     let (value, expect_version, request_id) = (read_value(form)?, form.number("expect_version")?, form.request_id());
     match visit.api.call(v1::SetValueRequest { secret: secret.clone(), value, expect_version, request_id, ..Default::default() }).await {
         Ok(reply) => finish(&visit.secret_url(""), if reply.rollout.is_some() { "staged" } else { "value" }, None),
-        Err(error) if error.reason == "version_not_expected" => {
-            let current = visit.call(v1::ShowSecretRequest { secret }).await?.current_version;
-            let message = format!("Somebody else has made version {current} current since you opened this page. Your value is not saved.");
-            let offer = checkbox(format!("Replace version {current} all the same"), "expect_version", current, false);
+        Err(error) if ["version_not_expected", "staged_version_not_expected"].contains(&error.reason.as_str()) => {
+            let secret = visit.call(v1::ShowSecretRequest { secret }).await?;
+            let version = secret.version_to_replace();
+            let change = match secret.staged_version {
+                0 => format!("Version {version} has become current"),
+                _ => format!("Somebody else has begun to roll out version {version}"),
+            };
+            let message = format!("{change} since you opened this page. Your value is not saved.");
+            let offer = checkbox(format!("Replace version {version} all the same"), "expect_version", version, false);
             Err(Problem::new(error.kind, message).with_offer(offer))
         }
         Err(error) if error.kind == ErrorKind::NotFound => {

@@ -164,6 +164,17 @@ fn check_expected_version(record: &SecretRecord, expect: Option<Version>) -> Ver
     }
 }
 
+/// A write that would end a rollout must expect the rollout's version. Otherwise two writers who both expect the current version would both
+/// succeed, and the value of the first would be lost.
+fn check_replaced_version(view: &View<'_>, at: SecretRef, record: &SecretRecord, expect: Option<Version>) -> Verdict<()> {
+    let Some(expected) = expect else { return Ok(()) };
+    match view.read(key::Staged { secret: at.secret })? {
+        None => check_expected_version(record, expect),
+        Some(staged) if staged.version == expected => Ok(()),
+        Some(staged) => refuse(Reason::StagedVersionNotExpected { staged: staged.version, secret: record.name.clone(), expected }),
+    }
+}
+
 /// Gives secrets new values and creates others. Each follows the rules of its own command, and one refusal discards them all.
 pub(super) fn set_values(
     view: &mut View<'_>,
@@ -192,7 +203,10 @@ pub(super) fn set_values(
         }
         let edits = SecretEdit::from_fields(new.scopes, new.comment.as_ref());
         let version = if let Some(same) = new.same_as.filter(|same| *same == record.current || repeated.is_some()) {
-            check_expected_version(&record, new.expect)?;
+            // A repeated write replaces nothing, so it may still expect the version that its first run has seen.
+            if repeated.is_none() || new.expect != Some(record.current) {
+                check_replaced_version(view, at, &record, new.expect)?;
+            }
             // Edges that serve another value must return to this one.
             if repeated.is_none() && rollouts::overtake(view, at, RolloutEnd::Replaced)? {
                 end_candidate(view, at, record, false)?;
@@ -243,7 +257,7 @@ pub(super) fn set_value(
     edits: &[SecretEdit],
 ) -> Verdict<Version> {
     let mut record = find_secret(view, at)?;
-    check_expected_version(&record, expect)?;
+    check_replaced_version(view, at, &record, expect)?;
     if record.candidate.is_some() && rollouts::overtake(view, at, RolloutEnd::Replaced)? {
         drop_candidate(view, at, &mut record)?;
     }

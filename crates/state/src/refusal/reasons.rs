@@ -278,6 +278,8 @@ reasons! {
     577 TooManyTrials { count: usize, max: usize }: InvalidArgument, "{count} reports in one command; at most {max} are allowed";
     578 TooManyStaged { count: usize, max: usize }: QuotaExceeded,
         "{count} secrets of this store would be in rollouts; at most {max} are allowed: end some rollouts, or write without a plan";
+    579 StagedVersionNotExpected { staged: Version, secret: SecretName, expected: Version }: Precondition,
+        "version {staged} of {secret} is being rolled out, and this write expects version {expected}: somebody may have changed it";
 
     // Joining, and the certificate authority.
     600 JoinTokenNeedsOperator: Denied, "join tokens are made by people";

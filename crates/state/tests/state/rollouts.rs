@@ -248,6 +248,31 @@ fn change_of_one_secret_overtakes_the_whole_rollout() {
 }
 
 #[test]
+fn conditional_write_replaces_a_rollout_only_if_it_expects_its_version() {
+    let mut world = found();
+    let mut write = |same_as: Option<u64>, expect: u64, plan: RolloutPlan| {
+        let (same_as, expect) = (same_as.map(Version::new), Some(Version::new(expect)));
+        let values = vec![NewValue { secret: secret("CERT"), value: seal(&mut world), same_as, expect, scopes: None, comment: None }];
+        let (account, store) = (account("acme"), store("main"));
+        let applied = world.root(CommandBody::SetValuesByPlan { account, store, values, create: Vec::new(), new_dek: None, plan });
+        let staged = world.follower.staged(secret("CERT")).unwrap().map(|staged| staged.version.get());
+        (applied.result.err().map(|refusal| refusal.reason().unwrap().0), staged)
+    };
+    let (in_stages, at_once) = (|| plan(&[canary()]), RolloutPlan::default);
+    let refused = (Some("staged_version_not_expected".to_owned()), Some(2));
+    assert_eq!(write(None, 1, in_stages()), (None, Some(2)));
+    assert_eq!(write(None, 1, in_stages()), refused);
+    assert_eq!(write(None, 1, at_once()), refused);
+    assert_eq!(write(Some(1), 1, at_once()), refused, "the old value would replace the candidate, too");
+    for expect in [1, 2] {
+        assert_eq!(write(Some(2), expect, in_stages()), (None, Some(2)), "a repeated write replaces nothing");
+    }
+    assert_eq!(write(Some(2), 7, in_stages()), refused);
+    assert_eq!(write(None, 2, in_stages()), (None, Some(3)));
+    assert_eq!(write(Some(1), 3, at_once()), (None, None));
+}
+
+#[test]
 fn largest_deletion_has_room_to_end_all_rollouts_of_a_store() {
     let (mut world, account, store) = (found(), account("acme"), store("main"));
     world.root(CommandBody::EditQuota { account, stores: None, secrets: Some(2000), value_bytes: None }).result.unwrap();

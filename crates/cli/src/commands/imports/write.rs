@@ -138,7 +138,7 @@ impl Writer<'_> {
             }
             match self.client.set_values(call.clone()).await {
                 Ok(reply) => {
-                    self.started.extend(reply.rollout.zip(reply.secrets.iter().max_by_key(|secret| secret.candidate_version).cloned()));
+                    self.started.extend(reply.rollout.zip(reply.secrets.iter().max_by_key(|secret| secret.staged_version).cloned()));
                     self.note_written(reply.created, Action::Create, None);
                     self.note_written(reply.secrets, Action::Set, reply.receipt);
                 }
@@ -186,8 +186,7 @@ impl Writer<'_> {
 
     fn note_written(&mut self, secrets: Vec<v1::Secret>, action: Action, receipt: Option<v1::Receipt>) {
         // In a rollout, the version that was written is the candidate.
-        let as_written =
-            |secret: v1::Secret| v1::Secret { current_version: secret.current_version.max(secret.candidate_version), ..secret };
+        let as_written = |secret: v1::Secret| v1::Secret { current_version: secret.version_to_replace(), ..secret };
         self.rows.extend(secrets.into_iter().map(|secret| make_row(as_written(secret), action)));
         self.receipt = receipt.or(self.receipt);
         self.bar.set_position(self.rows.len() as u64);

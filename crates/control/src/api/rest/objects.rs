@@ -53,6 +53,10 @@ pub(super) struct Secret {
     modified: String,
     /// The number of the current version. This field and those below are not in Cloudflare's API.
     version: u64,
+    /// The number of the version that a rollout is trying, if there is one. It is current only at some edges.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    staged_version: Option<u64>,
     /// Identifies the value, even after a restore, when a version number can be used again.
     tag: String,
     /// When the value expires, if that was set. This is only a reminder.
@@ -98,6 +102,7 @@ impl From<v1::Secret> for Secret {
             created: time(secret.created_ms),
             modified: time(secret.modified_ms),
             version: secret.current_version,
+            staged_version: (secret.staged_version > 0).then_some(secret.staged_version),
             tag: format!("{:016x}", secret.tag),
             expires: noted(secret.expires_ms),
             rotate_every_ms: (secret.rotate_every_ms > 0).then_some(secret.rotate_every_ms),

@@ -59,7 +59,8 @@ pub(super) struct Edits {
     /// A new value, which becomes the current version.
     #[schema(value_type = Option<String>, format = Password, max_length = 65536)]
     value: Option<PlaintextValue>,
-    /// Sets the value only if this version is current. Otherwise the answer is 409, and nothing changes. Not in Cloudflare's API.
+    /// Sets the value only if this is the secret's `staged_version`, or without one its `version`. Otherwise the answer is 409, and nothing
+    /// changes. Not in Cloudflare's API.
     pub(super) expect_version: Option<u64>,
     /// A reminder of when the value expires: a date, or RFC 3339. Empty removes it. Not together with a value. Not in Cloudflare's API.
     pub(super) expires: Option<String>,
