@@ -90,6 +90,11 @@ pub(super) async fn run(session: &Session, command: RolloutCommand) -> Result<()
         RolloutCommand::List { running } => {
             let request = v1::ListRolloutsRequest { account: session.account()?, only_running: running };
             let listed = client.list_rollouts(request).await.map_err(|error| fetch::explain_old_node(error, "know rollouts"))?;
+            if listed.left_out > 0 {
+                session
+                    .out
+                    .warn(&format!("{} older rollouts are left out: `cinnabar rollout show STORE/NAME` finds each", listed.left_out));
+            }
             let rows: Vec<RolloutRow> = listed.rollouts.into_iter().map(RolloutRow::from).collect();
             session.out.rows(&["secret", "state", "stage", "began"], &rows, |row| {
                 vec![name_secrets(&row.message), row.state.to_owned(), describe_stage(&row.message), row.began.clone()]

@@ -45,15 +45,20 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListRolloutsRequest) -> 
     let account = resolve::account(&state, &caller, target.as_ref())?;
     let now = keys::now(&core, &state);
     lists::run_aside(move || {
-        let mut rollouts = Vec::new();
+        let mut reply = v1::ListRolloutsReply::default();
         for id in state.list_rollouts(account) {
             let Some(mut record) = state.rollout(account, id).map_err(damaged)? else { continue };
-            if rollouts.len() < PAGE_MAX && caller.sees_store(account, record.store) && (record.end.is_none() || !only_running) {
-                record.secrets.truncate(SECRETS_LISTED);
-                rollouts.push(show_rollout(&state, id, &record, now)?);
+            if !caller.sees_store(account, record.store) || (only_running && record.end.is_some()) {
+                continue;
             }
+            if reply.rollouts.len() == PAGE_MAX {
+                reply.left_out += 1;
+                continue;
+            }
+            record.secrets.truncate(SECRETS_LISTED);
+            reply.rollouts.push(show_rollout(&state, id, &record, now)?);
         }
-        Ok(v1::ListRolloutsReply { rollouts })
+        Ok(reply)
     })
     .await
 }

@@ -26,7 +26,8 @@ const ACTIONS: [(RolloutAction, &str, &str); 4] = [
 ];
 
 pub(crate) async fn list(visit: &Visit) -> Answer {
-    let rollouts = visit.call(v1::ListRolloutsRequest { account: visit.account_id(), only_running: false }).await?.rollouts;
+    let request = v1::ListRolloutsRequest { account: visit.account_id(), only_running: false };
+    let v1::ListRolloutsReply { rollouts, left_out } = visit.call(request).await?;
     let rows = html! {
         @for rollout in &rollouts {
             @let first = rollout.secrets.first().map_or("", |secret| secret.name.as_str());
@@ -41,6 +42,7 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
     };
     let advice = ui::with_code("`cinnabar secret set STORE/NAME --stages 10%,50%` tries a new value at a few edges first.");
     Page::new(visit, Section::Rollouts, "Rollouts").command(visit.command("rollout list")).show(html! {
+        @if left_out > 0 { (ui::callout(Tone::Plain, html! { p { (left_out) " older rollouts are left out. The page of each secret shows its own." } })) }
         div.card #rollouts data-renewed[rollouts.iter().any(|rollout| rollout.ended_ms == 0)] {
             @if rollouts.is_empty() {
                 (ui::empty("No rollouts yet", advice, html! {}))
