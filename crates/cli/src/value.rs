@@ -108,9 +108,12 @@ pub(crate) fn read_token(from_stdin: bool, prompt: &str, timeout: Duration) -> R
 
 /// Reads a token that an issuer has signed from a file, a pipe or a hidden prompt.
 pub(crate) fn read_signed_token(file: Option<&Path>, timeout: Duration) -> Result<String, Failure> {
-    let bytes = read(file, "signed token", timeout)?;
-    // Another secret that was pasted by mistake must not be sent to a server.
-    let text = std::str::from_utf8(&bytes).map(str::trim).ok().filter(|text| text.starts_with(prefixes::SIGNED_TOKEN));
+    check_signed_token(&read(file, "signed token", timeout)?)
+}
+
+/// Another secret that was given by mistake must not be sent to a server.
+pub(crate) fn check_signed_token(bytes: &[u8]) -> Result<String, Failure> {
+    let text = std::str::from_utf8(bytes).map(str::trim).ok().filter(|text| text.starts_with(prefixes::SIGNED_TOKEN));
     text.map(str::to_owned).ok_or_else(|| Failure::usage(format!("this is no signed token: those begin with {}", prefixes::SIGNED_TOKEN)))
 }
 

@@ -8,7 +8,7 @@ use runtime::{http::pooled_client, text_variable};
 use serde::Deserialize;
 use wire::ErrorKind;
 
-use crate::Failure;
+use crate::{Failure, value::check_signed_token};
 
 /// Any CI system may put the job's token here.
 const TOKEN_VARIABLE: &str = "CINNABAR_ID_TOKEN";
@@ -25,7 +25,7 @@ struct GitHubAnswer {
 /// Returns none outside a job. A job without a token fails at once, because nobody would come with a browser.
 pub(super) async fn fetch_token(audience: &str, timeout: Duration) -> Result<Option<String>, Failure> {
     if let Some(token) = text_variable(TOKEN_VARIABLE) {
-        return Ok(Some(token.trim().to_owned()));
+        return check_signed_token(token.as_bytes()).map(Some).map_err(|failure| failure.prefixed(&format!("{TOKEN_VARIABLE}: ")));
     }
     if let Some((url, credential)) = text_variable("ACTIONS_ID_TOKEN_REQUEST_URL").zip(text_variable("ACTIONS_ID_TOKEN_REQUEST_TOKEN")) {
         check_audience(audience)?;
