@@ -3,7 +3,9 @@
 mod browser;
 mod pipeline;
 
-use client::Token;
+use std::time::Duration;
+
+use client::{ClientError, Token};
 use runtime::RealClock;
 use wire::{ErrorKind, v1};
 
@@ -12,6 +14,9 @@ use crate::{Contexts, Failure, LoginArgs, value};
 
 /// A login lasts a day at most. One more hour allows for clocks that differ.
 const LOGIN_MS_MAX: u64 = 25 * 60 * 60 * 1000;
+/// A job waits this long and this often for its rule's rate. That reaches into the next two minutes, and a job's token lasts five.
+const TURN_PAUSE: Duration = Duration::from_secs(10);
+const TURN_PAUSES_MAX: u32 = 13;
 
 /// Stores the token only after the cluster has accepted it. If anything fails, the context stays as it was.
 pub(super) async fn run(session: &Session, arguments: LoginArgs) -> Result<(), Failure> {
@@ -63,10 +68,58 @@ async fn exchange_identity(session: &Session, arguments: &LoginArgs) -> Result<S
         Some(token) => v1::LoginRequest { token, ..Default::default() },
         None => browser::sign_in(session.out, &described.providers, arguments).await?,
     };
-    let login = client.login(v1::LoginRequest { rule: arguments.rule.clone().unwrap_or_default(), ..request }).await?;
+    let request = v1::LoginRequest { rule: arguments.rule.clone().unwrap_or_default(), ..request };
+    let log_in = async || client.login(request.clone()).await;
+    let announce = || session.out.say("the rule allows no more logins in this minute; waiting for the next one");
+    // A person's code works only once.
+    let login = if request.code.is_empty() { wait_for_turn(TURN_PAUSE, announce, log_in).await } else { log_in().await }?;
     session.out.say(&format!("logged in by the rule {}/{}", login.issuer, login.rule));
     if arguments.rule.is_none() && !login.other_rules.is_empty() {
         session.out.say(&format!("--rule can choose another one that matches: {}", login.other_rules.join(", ")));
     }
     Ok(login.token)
+}
+
+/// Repeats a login while its rule's rate refuses it. One workflow can start hundreds of jobs at once.
+async fn wait_for_turn<T>(
+    pause: Duration,
+    announce: impl Fn(),
+    log_in: impl AsyncFn() -> Result<T, ClientError>,
+) -> Result<T, ClientError> {
+    for pauses in 0..TURN_PAUSES_MAX {
+        match log_in().await {
+            Err(failed) if failed.error.reason != "logins_too_fast" => return Err(failed),
+            Err(_) if pauses == 0 => announce(),
+            Err(_) => {}
+            Ok(login) => return Ok(login),
+        }
+        #[expect(clippy::disallowed_methods, reason = "a command is never simulated")]
+        tokio::time::sleep(pause).await;
+    }
+    log_in().await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use wire::PublicError;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn job_waits_for_the_rate_of_its_rule_but_not_for_ever_nor_for_other_refusals() {
+        let count_calls = async |reason: &str, refusals: u32| {
+            let calls = Cell::new(0);
+            let log_in = async || {
+                let error = PublicError::new(ErrorKind::QuotaExceeded, "no").with_reason(reason);
+                let refusal = ClientError { call: "logins.create", server: String::new(), error, attempts: 1, is_change: true };
+                if calls.replace(calls.get() + 1) < refusals { Err(refusal) } else { Ok(()) }
+            };
+            (wait_for_turn(Duration::ZERO, || {}, log_in).await.is_ok(), calls.get())
+        };
+        assert_eq!(count_calls("logins_too_fast", 2).await, (true, 3));
+        assert_eq!(count_calls("logins_too_fast", 100).await, (false, TURN_PAUSES_MAX + 1));
+        assert_eq!(count_calls("too_many_logins", 2).await, (false, 1));
+    }
 }
