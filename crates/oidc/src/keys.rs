@@ -1,8 +1,9 @@
 //! Reads the documents that an issuer's server sends: its description, its keys, and its answer to the code of a sign-in.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use http::Uri;
 use serde::Deserialize;
 use serde_json::Value;
 use state::record::{IssuerKey, PublicKey, SignInEndpoints};
@@ -72,13 +73,13 @@ impl Discovery {
 
 /// Checks that nobody on the network can answer in the place of this URL. An error calls it `name`.
 pub fn check_url(name: &'static str, url: &str) -> Result<(), DocumentError> {
-    let (scheme, rest) = url.split_once("://").unwrap_or_default();
-    let authority = rest.split(['/', '?']).next().unwrap_or_default();
-    let address = authority.parse::<SocketAddr>().map(|address| address.ip()).or_else(|_| authority.parse::<IpAddr>());
-    let is_local = address.is_ok_and(|address| address.is_loopback()) || authority.split(':').next() == Some("localhost");
+    // The HTTP client uses the same parser, so it cannot find another host in the text.
+    let uri: Uri = url.parse().unwrap_or_default();
+    let host = uri.authority().filter(|authority| !authority.as_str().contains('@')).map_or("", |authority| authority.host());
+    let is_local = host == "localhost" || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
     let is_plain = url.len() <= URL_BYTES_MAX && url.bytes().all(|byte| byte.is_ascii_graphic() && !b"#\\\"<>".contains(&byte));
-    let is_safe = scheme == "https" || scheme == "http" && is_local;
-    if is_safe && is_plain && !authority.is_empty() && !authority.contains('@') { Ok(()) } else { Err(DocumentError::Url { name }) }
+    let is_safe = url.starts_with("https://") || url.starts_with("http://") && is_local;
+    if is_safe && is_plain && !host.is_empty() { Ok(()) } else { Err(DocumentError::Url { name }) }
 }
 
 /// Reads a JSON Web Key Set. Keys of other kinds, and keys for encryption, are left out.
