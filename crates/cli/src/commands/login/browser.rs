@@ -4,6 +4,7 @@
 //! and web pages can call the port too, but cannot end the wait. They get only fixed sentences in plain text.
 
 use std::{
+    future::ready,
     io::{self, IsTerminal},
     net::Ipv4Addr,
     process::Stdio,
@@ -11,8 +12,16 @@ use std::{
 };
 
 use futures::{StreamExt, stream::FuturesUnordered};
+use hyper::{
+    Request, Response, StatusCode,
+    body::Incoming,
+    header::{CACHE_CONTROL, CONTENT_TYPE},
+    server::conn::http1,
+    service::service_fn,
+};
+use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::{
-    io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader},
     net::{TcpListener, TcpStream},
     process::Command,
     time::timeout,
@@ -26,8 +35,8 @@ const PATH: &str = "/callback";
 /// Browsers open connections in advance, and may never use them. So several are read at once, each for a limited time.
 const CONNECTIONS_MAX: usize = 32;
 const REQUEST_WITHIN: Duration = Duration::from_secs(10);
-/// A browser sends the cookies of all ports of 127.0.0.1.
-const HEAD_BYTES_MAX: u64 = 64 << 10;
+
+type Answer = Result<v1::LoginRequest, SignInError>;
 
 pub(super) async fn sign_in(out: Output, providers: &[v1::LoginProvider], arguments: &LoginArgs) -> Result<v1::LoginRequest, Failure> {
     let provider = choose_provider(providers, arguments.issuer.as_deref())?;
@@ -72,42 +81,37 @@ fn open_page(out: Output, url: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn await_answer(
-    listener: &TcpListener,
-    read_answer: impl Fn(&str) -> Result<v1::LoginRequest, SignInError>,
-) -> Result<v1::LoginRequest, Failure> {
-    let mut reading = FuturesUnordered::new();
+async fn await_answer(listener: &TcpListener, read_answer: impl Fn(&str) -> Answer) -> Result<v1::LoginRequest, Failure> {
+    let mut serving = FuturesUnordered::new();
     loop {
         tokio::select! {
-            accepted = listener.accept(), if reading.len() < CONNECTIONS_MAX => {
-                reading.push(timeout(REQUEST_WITHIN, read_query(accepted.map_err(failed)?.0)));
+            accepted = listener.accept(), if serving.len() < CONNECTIONS_MAX => {
+                serving.push(serve_request(accepted.map_err(failed)?.0, &read_answer));
             }
-            Some(read) = reading.next() => {
-                let Ok(Some((stream, query))) = read else { continue };
-                match read_answer(&query) {
-                    Err(SignInError::NotOurs) => respond(stream, "400 Bad Request", "This sign-in was not begun here.").await,
-                    answer => {
-                        respond(stream, "200 OK", "You can close this page. Your terminal shows the result.").await;
-                        return answer.map_err(|error| Failure::with_kind(ErrorKind::Unauthenticated, error.to_string()));
-                    }
+            Some(answer) = serving.next() => {
+                if answer != Err(SignInError::NotOurs) {
+                    return answer.map_err(|error| Failure::with_kind(ErrorKind::Unauthenticated, error.to_string()));
                 }
             }
         }
     }
 }
 
-/// Reads the head of a request, and returns its query. That is empty for any other path than ours.
-async fn read_query(mut stream: TcpStream) -> Option<(TcpStream, String)> {
-    let mut lines = BufReader::new((&mut stream).take(HEAD_BYTES_MAX)).split(b'\n');
-    let first = String::from_utf8(lines.next_segment().await.ok()??).ok()?;
-    // If bytes are left unread, closing resets the connection, and the browser shows an error in place of the answer.
-    while !lines.next_segment().await.ok()??.trim_ascii().is_empty() {}
-    let query = first.split(' ').nth(1)?.strip_prefix(PATH).and_then(|rest| rest.strip_prefix('?')).unwrap_or_default().to_owned();
-    Some((stream, query))
-}
-
-async fn respond(mut stream: TcpStream, status: &str, text: &str) {
-    let headers = "content-type: text/plain; charset=utf-8\r\ncache-control: no-store\r\nconnection: close";
-    // The sign-in does not depend on this page.
-    let _ = stream.write_all(format!("HTTP/1.1 {status}\r\n{headers}\r\ncontent-length: {}\r\n\r\n{text}", text.len()).as_bytes()).await;
+/// Answers the one request of a connection, and returns what it has brought.
+async fn serve_request(stream: TcpStream, read_answer: impl Fn(&str) -> Answer) -> Answer {
+    let brought = Mutex::new(Err(SignInError::NotOurs));
+    let respond = |request: Request<Incoming>| {
+        let answer = read_answer(request.uri().query().filter(|_| request.uri().path() == PATH).unwrap_or_default());
+        let (status, text) = match answer {
+            Err(SignInError::NotOurs) => (StatusCode::BAD_REQUEST, "This sign-in was not begun here."),
+            _ => (StatusCode::OK, "You can close this page. Your terminal shows the result."),
+        };
+        *brought.lock() = answer;
+        let page = Response::builder().status(status).header(CONTENT_TYPE, "text/plain; charset=utf-8").header(CACHE_CONTROL, "no-store");
+        ready(page.body(text.to_owned()))
+    };
+    let serving = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service_fn(respond));
+    // The sign-in does not depend on the page.
+    let _ = timeout(REQUEST_WITHIN, serving).await;
+    brought.into_inner()
 }
