@@ -2,7 +2,7 @@
 
 use std::{fs, process::Command};
 
-use tests::process::{Extra, Fleet, Role, Tier, until};
+use tests::process::{Extra, Fleet, Role, Server, Tier, until};
 use wire::v1::{self, RolloutState};
 
 use super::ground::text;
@@ -144,4 +144,26 @@ async fn restore_repeats_the_abort_and_the_pause_that_came_after_its_archive() {
     let operator = fleet.operator();
     let other = operator.client.show_rollout(v1::ShowRolloutRequest { secret: Some(operator.secret("API")), id: None }).await.unwrap();
     assert_eq!(other.state(), RolloutState::Paused);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn render_still_counts_as_a_reader_after_its_edge_has_restarted() {
+    let mut fleet = start(1).await;
+    // The second stage adds no edge, but the canary must report its health once more.
+    roll_out(&fleet, "new", "canary=true,100%", "100ms").await;
+    fleet.cli.ok(&["rollout", "pause", "default/DB"]).await;
+    let [plan, file] = ["render.toml", "db"].map(|name| fleet.folder().join(name));
+    let socket = fleet.socket("edge-1");
+    fs::write(&plan, format!("consumer = 'worker/web'\nedge = {socket:?}\n[[file]]\npath = {file:?}\nsecret = 'DB'\n")).unwrap();
+    let _render = Server::start("render", &["render", &text(&plan), "--watch"], &[], &fleet.logs().join("render.log"), None);
+    until("the file to hold the candidate", async || match fs::read_to_string(&file) {
+        Ok(content) if content == "new" => Ok(()),
+        other => Err(format!("{other:?}")),
+    })
+    .await;
+
+    fleet.kill("edge-1");
+    fleet.start_node("edge-1").await;
+    fleet.cli.ok(&["rollout", "resume", "default/DB"]).await;
+    until_rollout(&fleet, RolloutState::Promoted, 2, "").await;
 }
