@@ -7,7 +7,7 @@ use cli::{ConfigCommand, ControlArgs, Failure, Global, Output, ServerArgs, faile
 use control::{Control, ControlOptions};
 use edge::{Edge, EdgeOptions};
 use keeper::KeyStore;
-use launch::joining;
+use launch::{joining, rejoining};
 use offline::snapshot::read_recovery_key;
 use runtime::{
     RealClock,
@@ -72,7 +72,7 @@ pub(crate) async fn control(global: &Global, arguments: &ControlArgs) -> Result<
     }
 }
 
-/// Runs an edge until a signal comes.
+/// Runs an edge until a signal comes, or until it has to join again.
 pub(crate) async fn edge(arguments: &ServerArgs, passed: PassedSockets) -> Result<(), Failure> {
     let mut hangups = Hangups::listen().map_err(failed)?;
     let config: EdgeConfig = turn_away_on_failure(config::load(&arguments.config).map_err(misused), &passed).await?;
@@ -100,11 +100,22 @@ pub(crate) async fn edge(arguments: &ServerArgs, passed: PassedSockets) -> Resul
     };
     let Some(edge) = started else { return Ok(()) };
     process::notify_ready(&format!("serving at {}", edge.addresses().grpc));
-    while signals.run_until_cancelled(hangups.wait()).await.is_some() {
-        config::reload(&arguments.config, &config, |new| edge.rules().replace(&new.peer, &new.unit));
-    }
+    let may_rejoin = rejoining::is_possible(&config);
+    let is_shut_out = loop {
+        tokio::select! {
+            biased;
+            () = signals.cancelled() => break false,
+            () = edge.wait_until_shut_out(), if may_rejoin => break true,
+            () = hangups.wait() => config::reload(&arguments.config, &config, |new| edge.rules().replace(&new.peer, &new.unit)),
+        }
+    };
     process::notify_stopping();
-    edge.shutdown(config.shutdown.deadline).await.map_err(failed)
+    let drained = edge.shutdown(config.shutdown.deadline).await;
+    if is_shut_out {
+        rejoining::order_for_next_start(&config)?;
+        return Err(Failure::failed("this edge was removed or revoked. At its next start, it asks to join again with its pod's token"));
+    }
+    drained.map_err(failed)
 }
 
 /// An edge that fails at every start must not leave callers waiting at the sockets that systemd holds.

@@ -63,6 +63,7 @@ pub struct Edge {
     checks: Arc<Checks>,
     source: Arc<StatusSource>,
     rules: Rules,
+    shut_out: CancellationToken,
     tasks: TokioSpawn,
     _lock: runtime::DataLock,
 }
@@ -128,7 +129,15 @@ impl Edge {
             keys.forget();
         }
         let revocation_flag = Arc::new(RevocationFlag::new(Arc::clone(&disk), data));
-        let glue = Glue { node, serving, keys: Arc::clone(&keys), revocation_flag: Arc::clone(&revocation_flag), observer };
+        let shut_out = CancellationToken::new();
+        let glue = Glue {
+            node,
+            serving,
+            keys: Arc::clone(&keys),
+            revocation_flag: Arc::clone(&revocation_flag),
+            shut_out: shut_out.clone(),
+            observer,
+        };
         if revocation_flag.is_set()? {
             glue.revoke_node("an earlier run recorded the revocation");
         }
@@ -151,7 +160,7 @@ impl Edge {
         });
 
         let users = list_certificate_users([Some(&server_tls), port_tls.as_ref()], [&client_tls, &relay_tls, &renewing_tls]);
-        let shared = (Arc::clone(lookup.serving()), upstreams.clone(), readiness.clone());
+        let shared = (Arc::clone(lookup.serving()), upstreams.clone(), readiness.clone(), shut_out.clone());
         let renewal = renewal(&config, identity, (users, renewing_tls), shared, Arc::clone(&clock), Arc::clone(&entropy));
         tasks.spawn("renew", Box::pin(renewal.run(tasks.token().child_token())));
         let (reports, keepers) = watch::channel(KeeperReport::default());
@@ -224,7 +233,7 @@ impl Edge {
             status::wait_until_answering(&source).await;
         }
         doors.open(offer, &config.connections, server_tls, &tasks, &clock);
-        let edge = Self { addresses, lookup, checks, source, rules, tasks, _lock: lock };
+        let edge = Self { addresses, lookup, checks, source, rules, shut_out, tasks, _lock: lock };
         let status = edge.status();
         tracing::info!(node = %config.node.name, id = %node, position = ?status.position, age_ms = status.age_ms, grpc = %edge.addresses.grpc, health = %edge.addresses.health, "edge started");
         Ok(edge)
@@ -254,6 +263,11 @@ impl Edge {
         self.source.read_status()
     }
 
+    /// Completes once the control plane has said that this node was revoked or removed.
+    pub async fn wait_until_shut_out(&self) {
+        self.shut_out.cancelled().await;
+    }
+
     /// Refuses new work, lets open calls end, and closes all files. It drops whatever still runs at `deadline`.
     ///
     /// # Errors
@@ -276,12 +290,12 @@ fn renewal(
     config: &EdgeConfig,
     identity: TlsIdentity,
     (users, tls): (Vec<Reload>, ClientTls),
-    (serving, upstreams, readiness): (Arc<Serving>, Upstreams, Readiness),
+    (serving, upstreams, readiness, shut_out): (Arc<Serving>, Upstreams, Readiness, CancellationToken),
     clock: Arc<dyn seams::Clock>,
     entropy: Arc<dyn seams::Entropy>,
 ) -> Renewal {
     let doubted = upstreams.doubted();
-    let source = Remote::new(move || upstreams.list_for_calls(), tls, Arc::clone(&clock));
+    let source = Remote::new(move || upstreams.list_for_calls(), tls, Arc::clone(&clock)).notifying(shut_out);
     Renewal {
         layout: Layout::edge(config),
         identity,

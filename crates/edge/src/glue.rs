@@ -5,6 +5,7 @@ use std::sync::Arc;
 use feed::{Publish, VerifiedCheckpoint};
 use lookup::{Checkpoint, Serving};
 use state::ServedState;
+use tokio_util::sync::CancellationToken;
 use types::{NodeId, Position};
 
 use crate::{EdgeObserver, keys::EdgeKeys, revoked::RevocationFlag};
@@ -15,6 +16,7 @@ pub(crate) struct Glue {
     pub(crate) serving: Arc<Serving>,
     pub(crate) keys: Arc<EdgeKeys>,
     pub(crate) revocation_flag: Arc<RevocationFlag>,
+    pub(crate) shut_out: CancellationToken,
     pub(crate) observer: Option<Arc<dyn EdgeObserver>>,
 }
 
@@ -32,6 +34,7 @@ impl Glue {
         if let Err(error) = &flagged {
             tracing::error!(%error, "cannot write the file that keeps this revoked node from serving after a restart; will try again");
         }
+        self.shut_out.cancel();
         erased && flagged.is_ok()
     }
 }

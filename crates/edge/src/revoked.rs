@@ -19,6 +19,13 @@ const FILE: &str = "revoked";
 const TEXT: &[u8] =
     b"The control plane has revoked this edge, with a signature that this edge verified. It serves nothing while this file is here.\n";
 
+/// Tells if an entry of the data folder belongs to the edge's copy of the state, its envelopes or its flag. An edge that joins again begins
+/// without these.
+pub fn is_part_of_copy(name: &str) -> bool {
+    // A table that was found damaged is set aside under a longer name.
+    matches!(name.split('.').next(), Some("feed" | "keks" | "scripts" | "table" | "values" | FILE))
+}
+
 pub(crate) struct RevocationFlag {
     disk: Arc<dyn Disk>,
     folder: PathBuf,

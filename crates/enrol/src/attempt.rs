@@ -17,14 +17,14 @@ pub(crate) enum AttemptError {
     /// The endpoint and this node do not trust each other.
     NotBelieved(String),
     /// The endpoint refused, and every other one would refuse, too.
-    Refused(String),
+    Refused(wire::ErrorKind, String),
 }
 
 impl AttemptError {
     /// Describes the failure, with the name of the endpoint.
     pub(crate) fn describe(&self, endpoint: &dyn Display) -> String {
         match self {
-            Self::Later(what) | Self::NotBelieved(what) | Self::Refused(what) => format!("{endpoint}: {what}"),
+            Self::Later(what) | Self::NotBelieved(what) | Self::Refused(_, what) => format!("{endpoint}: {what}"),
         }
     }
 }
@@ -59,7 +59,7 @@ fn classify_failure(status: &Status) -> AttemptError {
     }
     // The message of a refusal says what to do next.
     let request = if public.request_id.is_empty() { String::new() } else { format!(" (request {})", public.request_id) };
-    AttemptError::Refused(format!("{}{request}", public.message))
+    AttemptError::Refused(public.kind, format!("{}{request}", public.message))
 }
 
 /// Returns a random wait between half of `about` and one and a half times `about`.

@@ -131,7 +131,7 @@ async fn ask_until_admitted<'a>(
             let mut client = EnrolClient::new(tls.channel(endpoint));
             match await_answer(options.clock, client.join(request.clone())).await {
                 Ok(reply) => return Ok((endpoint, reply)),
-                Err(AttemptError::Refused(message)) => return Err(EnrolError::Refused { endpoint: endpoint.to_string(), message }),
+                Err(AttemptError::Refused(_, message)) => return Err(EnrolError::Refused { endpoint: endpoint.to_string(), message }),
                 Err(failed) => {
                     believed |= !matches!(failed, AttemptError::NotBelieved(_));
                     attempts.push(failed.describe(endpoint));

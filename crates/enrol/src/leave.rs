@@ -42,7 +42,9 @@ pub async fn leave(
             let mut client = EnrolClient::new(tls.channel(endpoint));
             match timeout(clock, ATTEMPT_WITHIN.min(within), await_answer(clock, client.leave(LeaveRequest {}))).await {
                 Some(Ok(reply)) => return Ok(reply.name),
-                Some(Err(AttemptError::Refused(message))) => return Err(EnrolError::Refused { endpoint: endpoint.to_string(), message }),
+                Some(Err(AttemptError::Refused(_, message))) => {
+                    return Err(EnrolError::Refused { endpoint: endpoint.to_string(), message });
+                }
                 Some(Err(failed)) => attempts.push(failed.describe(endpoint)),
                 None => attempts.push(format!("{endpoint}: no answer in time")),
             }

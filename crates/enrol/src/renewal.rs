@@ -70,6 +70,7 @@ pub trait Source: Send + Sync {
 pub struct Remote {
     channels: Box<dyn Fn() -> Vec<(String, Channel)> + Send + Sync>,
     clock: Arc<dyn Clock>,
+    shut_out: CancellationToken,
 }
 
 impl Remote {
@@ -81,7 +82,14 @@ impl Remote {
 
     /// Asks over these channels in turn. Each comes with the name of its endpoint.
     pub fn over(channels: impl Fn() -> Vec<(String, Channel)> + Send + Sync + 'static, clock: Arc<dyn Clock>) -> Self {
-        Self { channels: Box::new(channels), clock }
+        Self { channels: Box::new(channels), clock, shut_out: CancellationToken::new() }
+    }
+
+    /// Cancels `shut_out` when a control node answers that this node was revoked or removed. A node whose certificate has expired hears it
+    /// nowhere else.
+    #[must_use]
+    pub fn notifying(self, shut_out: CancellationToken) -> Self {
+        Self { shut_out, ..self }
     }
 
     async fn ask_each_endpoint(&self, request: Vec<u8>) -> Result<Renewed, EnrolError> {
@@ -101,7 +109,12 @@ impl Remote {
                     let trust = Trust::from_reply(reply.trust_version, authorities);
                     return Ok(Renewed { certificates, peers, trust });
                 }
-                Err(AttemptError::Refused(message)) => return Err(EnrolError::Refused { endpoint, message }),
+                Err(AttemptError::Refused(kind, message)) => {
+                    if kind == wire::ErrorKind::Revoked {
+                        self.shut_out.cancel();
+                    }
+                    return Err(EnrolError::Refused { endpoint, message });
+                }
                 Err(failed) => attempts.push(failed.describe(&endpoint)),
             }
         }

@@ -21,7 +21,10 @@ use state::record::NodeRole;
 use types::Backoff;
 use zeroize::Zeroizing;
 
-use crate::opening::{open_keys, warn_if_left};
+use crate::{
+    opening::{open_keys, warn_if_left},
+    rejoining,
+};
 
 /// This variable names the file of the join token. It overrides `join.token_file`.
 const TOKEN_FILE_VARIABLE: &str = "CINNABAR_JOIN_TOKEN_FILE";
@@ -76,12 +79,18 @@ pub async fn control(config: &ControlConfig, store: KeyStore, metrics: &Metrics)
 pub async fn edge(config: &EdgeConfig, store: KeyStore, metrics: &Metrics) -> Result<NodeKeys, Failure> {
     let layout = Layout::edge(config);
     check_visible(&layout.tls.cert)?;
+    if rejoining::is_ordered(config) {
+        let _lock = lock(&config.node.data_dir)?;
+        rejoining::erase_former_node(config)?;
+    }
     let keys = if layout.is_enrolled() {
         let _lock = lock(&config.node.data_dir)?;
         open_keys(&store, config.listen.health, metrics).await?
     } else if let Some((token_file, pin_file)) = choose_pod_files(&config.join) {
         let pin = wait_for_pin(pin_file).await?;
-        edge_with_proof(config, store, metrics, Proof::Pod { token_file, pin }).await?
+        let keys = edge_with_proof(config, store, metrics, Proof::Pod { token_file, pin }).await?;
+        rejoining::mark_as_joined_by_pod(config)?;
+        keys
     } else {
         let role = if config.only_relays() { "relay" } else { "edge" };
         let token = wait_for_token(&token_file(&config.join, &config.join_endpoints(), &layout, role)?).await?;

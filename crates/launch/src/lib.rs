@@ -5,3 +5,4 @@ pub mod cluster;
 pub mod joining;
 mod opening;
 pub mod prepare;
+pub mod rejoining;

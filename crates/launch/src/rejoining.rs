@@ -1,0 +1,80 @@
+//! An edge that has joined by its pod's token joins again by itself after it was removed, as happens to a machine that is off for a night.
+//! It ends, Kubernetes restarts it, and that start deletes the old identity. The control plane refuses the machine if its edge was revoked.
+//!
+//! ```text
+//! identity/joined-by-pod   the control plane knows this edge's machine
+//! starting-over            the next start deletes the identity and the copy
+//! ```
+//!
+//! **Invariants**
+//! 1. An edge that has joined by a join token never does this. Its machine is unknown, so it would undo its own revocation.
+//! 2. `starting-over` is deleted last. So after a crash, no half of an identity is used.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use cli::Failure;
+use enrol::Layout;
+use keeper::KeyFiles;
+use runtime::{
+    RealDisk,
+    config::{EdgeConfig, IDENTITY_FOLDER},
+};
+use seams::Disk;
+
+const JOINED_BY_POD: &str = "joined-by-pod";
+const STARTING_OVER: &str = "starting-over";
+
+fn locate_pod_mark(config: &EdgeConfig) -> PathBuf {
+    config.node.data_dir.join(IDENTITY_FOLDER).join(JOINED_BY_POD)
+}
+
+pub(crate) fn mark_as_joined_by_pod(config: &EdgeConfig) -> Result<(), Failure> {
+    write_mark(&locate_pod_mark(config))
+}
+
+/// Tells if this edge should start over once it is shut out.
+pub fn is_possible(config: &EdgeConfig) -> bool {
+    config.join.pod_token_file.is_some() && locate_pod_mark(config).exists()
+}
+
+/// Makes the next start delete this edge's identity and copy.
+pub fn order_for_next_start(config: &EdgeConfig) -> Result<(), Failure> {
+    write_mark(&config.node.data_dir.join(STARTING_OVER))
+}
+
+pub(crate) fn is_ordered(config: &EdgeConfig) -> bool {
+    config.node.data_dir.join(STARTING_OVER).exists()
+}
+
+/// Deletes the identity and the copy. Other files stay. The caller holds the lock of the data folder.
+pub(crate) fn erase_former_node(config: &EdgeConfig) -> Result<(), Failure> {
+    let data = &config.node.data_dir;
+    let order = data.join(STARTING_OVER);
+    let names = RealDisk.list(data).map_err(|error| describe_failure("list", data, &error))?;
+    let copy = names.iter().filter(|name| edge::is_part_of_copy(name)).map(|name| data.join(name));
+    let Layout { tls, envelope_key, signers, peers, .. } = Layout::edge(config);
+    let locked_keys = KeyFiles::edge(config).locked().to_owned();
+    for path in copy.chain([tls.cert, tls.key, tls.ca, envelope_key, signers, peers, locked_keys, locate_pod_mark(config), order]) {
+        erase_durably(&path).map_err(|error| describe_failure("delete", &path, &error))?;
+    }
+    tracing::info!("this edge was removed or revoked, so it has deleted its identity and its copy, and joins again");
+    Ok(())
+}
+
+fn erase_durably(path: &Path) -> io::Result<()> {
+    match if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        erased => erased.and_then(|()| path.parent().map_or(Ok(()), |folder| RealDisk.sync_dir(folder))),
+    }
+}
+
+fn write_mark(path: &Path) -> Result<(), Failure> {
+    RealDisk.replace(path, b"").map_err(|error| describe_failure("write", path, &error))
+}
+
+fn describe_failure(action: &str, path: &Path, error: &io::Error) -> Failure {
+    Failure::failed(format!("cannot {action} {}: {error}", path.display()))
+}
