@@ -307,6 +307,10 @@ async fn revoke(session: &Session, node: String, keep_authority: bool, yes: bool
         let tokens = reply.join_tokens.join(", ");
         session.out.say(&format!("the join token of this node no longer works: {tokens}. If other nodes should join with it, create a new one with `cinnabar node token create`"));
     }
+    if !reply.open_rules.is_empty() {
+        let rules = reply.open_rules.join(", ");
+        session.out.warn(&format!("this edge did not join by a pod's token, so its machine is not barred. If it belongs to a Kubernetes cluster, take its access there: otherwise it can join again by {rules}"));
+    }
     if had_keys {
         let node = row.node_id;
         session.out.say(&format!("`cinnabar node exposure {node}` lists the secrets that this node could open. Give them new values"));

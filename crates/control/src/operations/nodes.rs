@@ -231,7 +231,9 @@ async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeNodeRequest) -> 
     let record = state.node_even_former(node).map_err(damaged)?.ok_or_else(unexpected)?;
     let void = revoke::list_join_tokens(&state, node, &record)?.into_iter().filter(|token| token.revoked.is_some());
     let join_tokens = void.map(|token| token.token_id.to_string()).collect();
-    Ok(v1::RevokeNodeReply { node: Some(show_node(&state, node, record)?), receipt: Some(reply.position.into()), join_tokens })
+    let open_rules = if record.role == NodeRole::Edge { state.list_rules_open_to(node).map_err(damaged)? } else { Vec::new() };
+    let open_rules = open_rules.iter().map(ToString::to_string).collect();
+    Ok(v1::RevokeNodeReply { node: Some(show_node(&state, node, record)?), receipt: Some(reply.position.into()), join_tokens, open_rules })
 }
 
 pub(crate) static EXPOSURE: Operation<v1::ExposureRequest, v1::ExposureReply> =

@@ -6,7 +6,7 @@ use super::{Page, State, lists::page};
 use crate::{
     Content, Key, Keyspace, Prefix, Propagated, RecordError, RuleRef, TypedKey, key,
     propagated::decode_content as decode,
-    record::{IssuerRecord, RuleRecord},
+    record::{IssuerRecord, RuleRecord, RuleResult},
 };
 
 fn decode_rule(key: &Key, content: &Content) -> Result<Option<(RuleRef, RuleRecord)>, RecordError> {
@@ -63,6 +63,20 @@ impl State {
     pub(super) fn is_ended_login(&self, token: TokenId) -> Result<bool, RecordError> {
         let Some(login) = self.read_control(key::Login { token })? else { return Ok(false) };
         Ok(!self.read_control(key::RuleLogins { rule: login.rule.clone() })?.is_some_and(|logins| logins.counts(&login)))
+    }
+
+    /// Lists the rules that may still admit the machine of a revoked edge. A revocation bars only a machine that a rule has admitted before.
+    pub fn list_rules_open_to(&self, edge: NodeId) -> Result<Vec<RuleRef>, RecordError> {
+        if self.read_control(key::NodeMachine { node: edge })?.is_some() {
+            return Ok(Vec::new());
+        }
+        let mut open = Vec::new();
+        for (key, content) in self.scan_control(&Prefix::keyspace(Keyspace::Rule)) {
+            open.extend(
+                decode_rule(key, content)?.filter(|(_, record)| matches!(record.result, RuleResult::Edge(_))).map(|(rule, _)| rule),
+            );
+        }
+        Ok(open)
     }
 
     /// Finds the edge in good standing that was admitted on this machine with this identity key.
