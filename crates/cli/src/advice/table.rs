@@ -17,6 +17,7 @@ const ADVICE: &[(&[&str], &str)] = &[
     // Issuers and logins.
     (&["no_issuer"], "`cinnabar issuer list` shows the issuers."),
     (&["issuer_exists"], "Add --replace to change its keys and settings. Its rules stay."),
+    (&["issuer_has_twin"], "Check that these are the keys you meant. If so, add the rules to {issuer}."),
     (&["no_rule", "rule_exists"], "`cinnabar issuer rule list` shows the rules."),
     (&["login_makes_no_token", "login_makes_no_rule", "login_admits_no_control_node"], "`cinnabar context list` shows your contexts. Choose one with an ordinary token: `-c NAME`."),
     (&["token_outlives_login"], "Add --expires-in with less than {seconds}s, or choose a context with an ordinary token: `-c NAME`."),

@@ -24,6 +24,7 @@ struct IssuerRow {
     url: String,
     preset: String,
     client_id: Option<String>,
+    scopes: Vec<String>,
     #[serde(skip)]
     keys: String,
     fetches_keys: bool,
@@ -40,6 +41,7 @@ impl From<v1::Issuer> for IssuerRow {
             url: issuer.url,
             preset: issuer.preset,
             client_id: non_empty(issuer.client_id),
+            scopes: issuer.scopes,
             fetches_keys: issuer.fetches_keys,
             key_ids: issuer.key_ids,
             rules: issuer.rules,
@@ -151,7 +153,11 @@ async fn create_issuer(session: &Session, client: &Client, arguments: IssuerCrea
     let reply = client.create_issuer(request).await?;
     let row = IssuerRow::from(reply.issuer.unwrap_or_default());
     let fields = [("name", &row.name), ("url", &row.url), ("preset", &row.preset), ("keys", &row.keys)];
-    session.out.record(&row, &fields.map(|(name, text)| (name, text.clone())))?;
+    let mut fields = fields.map(|(name, text)| (name, text.clone())).to_vec();
+    if let Some(client_id) = row.client_id.clone() {
+        fields.extend([("client id", client_id), ("scopes", or_dash(&row.scopes.join(" ")))]);
+    }
+    session.out.record(&row, &fields)?;
     if row.rules == 0 {
         session.out.say(&format!("its tokens get nothing yet: `cinnabar issuer rule create {}/NAME` adds a rule", row.name));
     }

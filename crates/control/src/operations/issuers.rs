@@ -40,6 +40,7 @@ fn show_issuer(state: &State, name: &IssuerName, record: IssuerRecord) -> Result
         url: settings.url,
         preset: settings.preset.name().to_owned(),
         client_id: settings.client_id.unwrap_or_default(),
+        scopes: settings.scopes,
         fetches_keys: settings.fetches_keys,
         key_ids: published.keys.into_iter().map(|key| key.id).collect(),
         modified_ms: modified.get(),

@@ -20,35 +20,33 @@ pub(super) fn put(
     (settings, published): (&IssuerSettings, &IssuerKeys),
     replace: bool,
 ) -> Verdict<ReplyBody> {
-    let key = key::Issuer { issuer: issuer.clone() };
-    match view.read(key.clone())? {
+    let describe_use = |settings: &IssuerSettings| (settings.url.clone(), settings.preset, settings.client_id.is_some());
+    let all = view.state.issuers()?;
+    match view.read(key::Issuer { issuer: issuer.clone() })? {
         Some(_) if !replace => return refuse(Reason::IssuerExists { issuer: issuer.clone() }),
         // The rules were written for the claims of the former one.
-        Some(old) if old.settings.url != settings.url || old.settings.preset != settings.preset => {
+        Some(old) if describe_use(&old.settings) != describe_use(settings) => {
             return refuse(Reason::IssuerDiffers { issuer: issuer.clone() });
         }
-        Some(_) => {}
-        None => check_new(view, settings, published)?,
+        None if all.len() >= ISSUERS_MAX => return refuse(Reason::TooManyIssuers { max: ISSUERS_MAX }),
+        _ => {}
     }
-    view.put(key, &IssuerRecord { settings: settings.clone(), published: published.clone(), modified: view.time });
-    begin_edition(view);
-    Ok(ReplyBody::IssuersChanged)
-}
-
-/// Refuses a twin of another issuer. A token finds only one of them, so the rules of the other would never match.
-fn check_new(view: &View<'_>, settings: &IssuerSettings, published: &IssuerKeys) -> Verdict<()> {
-    let others = view.state.issuers()?;
-    if others.len() >= ISSUERS_MAX {
-        return refuse(Reason::TooManyIssuers { max: ISSUERS_MAX });
-    }
+    // A token finds only one of two twins. So the holders of one would be judged by the rules of the other.
     let is_twin = |other: &IssuerRecord| {
         (&other.settings.url, &other.settings.client_id) == (&settings.url, &settings.client_id)
             && other.published.keys.iter().any(|key| published.keys.contains(key))
     };
-    match others.into_iter().find(|(_, other)| is_twin(other)) {
-        Some((issuer, _)) => refuse(Reason::IssuerHasTwin { issuer }),
-        None => Ok(()),
+    if let Some((issuer, _)) = all.into_iter().find(|(name, other)| name != issuer && is_twin(other)) {
+        return refuse(Reason::IssuerHasTwin { issuer });
     }
+    Ok(write_issuer(view, issuer, settings, published))
+}
+
+fn write_issuer(view: &mut View<'_>, issuer: &IssuerName, settings: &IssuerSettings, published: &IssuerKeys) -> ReplyBody {
+    let record = IssuerRecord { settings: settings.clone(), published: published.clone(), modified: view.time };
+    view.put(key::Issuer { issuer: issuer.clone() }, &record);
+    begin_edition(view);
+    ReplyBody::IssuersChanged
 }
 
 /// Stores keys that a node has fetched. A slow fetch must not undo a later change, so the command names the record that it began with.
@@ -57,7 +55,7 @@ pub(super) fn note_keys(view: &mut View<'_>, issuer: &IssuerName, published: &Is
     if record.modified != modified {
         return refuse(Reason::IssuerChanged { issuer: issuer.clone() });
     }
-    put(view, issuer, (&record.settings, published), true)
+    Ok(write_issuer(view, issuer, &record.settings, published))
 }
 
 pub(super) fn delete(view: &mut View<'_>, issuer: &IssuerName) -> Verdict<ReplyBody> {

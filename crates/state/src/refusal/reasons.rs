@@ -244,7 +244,8 @@ reasons! {
     549 LoginAdmitsNoControlNode: Denied, "a login cannot let a control node join, because that can make tokens: use an ordinary token";
     550 NoIssuer { issuer: IssuerName }: NotFound, "no issuer {issuer}";
     551 IssuerExists { issuer: IssuerName }: AlreadyExists, "the issuer {issuer} exists already";
-    552 IssuerDiffers { issuer: IssuerName }: Precondition, "the issuer {issuer} has another URL or preset, and these cannot change";
+    552 IssuerDiffers { issuer: IssuerName }: Precondition,
+        "the issuer {issuer} must keep its URL and its preset, and cannot gain or lose a client id";
     553 IssuerChanged { issuer: IssuerName }: Precondition, "the issuer {issuer} was changed while its keys were being fetched";
     554 TooManyIssuers { max: usize }: QuotaExceeded, "the cluster has {max} issuers, the most that it can have";
     555 NoRule { rule: RuleRef }: NotFound, "no rule {rule}";
@@ -264,7 +265,7 @@ reasons! {
     566 MachineRevoked { node: NodeId }: Denied, "the edge of this machine, node {node}, was revoked: only a new Kubernetes node can join";
     567 PodTokenSpent: Unauthenticated, "the pod's token has expired, or has admitted an edge already: the next one will work";
     568 LoginCannotBeRolled: Precondition, "this token is a login, and cannot be rolled: revoke it, or let it expire";
-    569 IssuerHasTwin { issuer: IssuerName }: AlreadyExists, "the issuer {issuer} has the same URL and keys: add the rules to that one";
+    569 IssuerHasTwin { issuer: IssuerName }: AlreadyExists, "the issuer {issuer} has the same URL and keys";
 
     // Rollouts.
     570 TooManyStages { max: usize }: InvalidArgument, "a plan has at most {max} stages";

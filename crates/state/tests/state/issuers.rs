@@ -123,6 +123,22 @@ fn rule_on_names_or_addresses_alone_is_refused() {
 }
 
 #[test]
+fn replaced_issuer_keeps_its_use_and_takes_no_keys_of_another_with_its_url() {
+    let mut world = World::with_issuers();
+    let mut put = |issuer: &str, key: &str, client_id: Option<&str>| {
+        let (url, client_id) = ("https://kubernetes.default".to_owned(), client_id.map(str::to_owned));
+        let settings =
+            Box::new(IssuerSettings { url, preset: Preset::Generic, fetches_keys: false, ca_pem: None, client_id, scopes: vec![] });
+        let keys = vec![IssuerKey { id: key.into(), public: PublicKey::Es256 { x: key.into(), y: key.into() } }];
+        let published = IssuerKeys { keys, endpoints: None };
+        world.attempt(operator("root"), CommandBody::PutIssuer { issuer: issuer.parse().unwrap(), settings, published, replace: true })
+    };
+    assert_eq!([put("prod", "one", None), put("stage", "two", None), put("prod", "one", None)], ["done"; 3]);
+    assert_eq!([put("third", "two", None), put("prod", "two", None)], ["issuer_has_twin"; 2]);
+    assert_eq!(put("prod", "one", Some("people")), "issuer_differs");
+}
+
+#[test]
 fn edges_hold_only_rules_for_lookups_and_those_end_with_their_consumer() {
     let mut world = World::with_issuers();
     let count = |world: &World| world.follower.records().filter(|(key, _)| key.keyspace() == Some(Keyspace::LookupRule)).count();
