@@ -335,7 +335,7 @@ pub enum ContextCommand {
         /// The file with the cluster's CA certificate
         #[arg(long, value_name = "FILE")]
         ca: PathBuf,
-        /// Ask for no token, because `cinnabar login --oidc` will get one
+        /// Ask for no token, because `cinnabar login --oidc` will get one. A context that exists keeps its token
         #[arg(long)]
         no_token: bool,
     },

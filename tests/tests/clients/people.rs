@@ -30,7 +30,9 @@ async fn person_signs_in_on_the_command_line_and_across_two_dashboards_and_gets_
         printf '#!/bin/sh\nexec node "$PROGRAM" visit "$1"\n' >browser && chmod +x browser
         "$CINNABAR" context add work --control "$CONTROL" --ca cluster.pem --no-token
         PERSON=eve "$CINNABAR" login --oidc || echo "eve gets $?" >&2
-        "$CINNABAR" --format json login --oidc"#;
+        "$CINNABAR" login --oidc >&2
+        "$CINNABAR" context add work --control "$CONTROL" --ca cluster.pem --no-token
+        "$CINNABAR" --format json whoami"#;
     let run = shell(script).await;
     assert!(run.json()["roles"][0] == "reporter" && run.stderr.contains("eve gets 4"), "{run:?}");
     assert!(run.stderr.contains(r#"has sent groups=["guests"]"#), "{run:?}");

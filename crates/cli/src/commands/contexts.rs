@@ -58,6 +58,15 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
                 let done = if replaced.is_some() { "replaced" } else { "added" };
                 // People add the edges to the file by hand, so a replaced context keeps them. Its account is one of the same cluster.
                 if let Some(replaced) = replaced {
+                    // The old token may be the only copy, but must not be sent to another cluster.
+                    if no_token && !replaced.token.is_empty() {
+                        if replaced.ca != context.ca && replaced.control != context.control {
+                            return Err(Failure::usage(format!(
+                                "context {name} has a token for another cluster. Choose another name, or drop it with `cinnabar context remove {name}`"
+                            )));
+                        }
+                        context.token = replaced.token;
+                    }
                     context.edges = replaced.edges;
                     context.account = context.account.take().or(replaced.account.filter(|_| replaced.ca == context.ca));
                 }
