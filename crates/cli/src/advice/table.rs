@@ -21,7 +21,7 @@ const ADVICE: &[(&[&str], &str)] = &[
     (&["no_rule", "rule_exists"], "`cinnabar issuer rule list` shows the rules."),
     (&["login_makes_no_token", "login_makes_no_rule", "login_admits_no_control_node"], "`cinnabar context list` shows your contexts. Choose one with an ordinary token: `-c NAME`."),
     (&["token_outlives_login"], "Add --expires-in with less than {seconds}s, or choose a context with an ordinary token: `-c NAME`."),
-    (&["too_many_logins", "logins_too_fast"], "An administrator can create the rule again, with a higher --logins-max or --logins-per-minute."),
+    (&["too_many_logins", "logins_too_fast"], "An administrator can add a rule with a higher --logins-max or --logins-per-minute under another name, and then delete this one."),
 
     // Stores, secrets and bindings.
     (&["store_not_empty", "store_in_use", "secret_in_use", "nodes_lack_certificate"], "Add --force to do it all the same."),

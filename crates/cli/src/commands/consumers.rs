@@ -47,7 +47,10 @@ pub(super) async fn run(session: &Session, command: ConsumerCommand) -> Result<(
             session.out.rows(&["consumer", "created"], &rows, |row| vec![row.consumer.clone(), row.created.clone()])
         }
         ConsumerCommand::Delete { consumer, yes, wait } => {
-            session.confirm(&format!("deleting consumer {consumer} with its bindings and tokens"), yes)?;
+            session.confirm(
+                &format!("deleting consumer {consumer} with its bindings and tokens, and the rules of issuers that give it"),
+                yes,
+            )?;
             let request = v1::DeleteConsumerRequest { consumer: Some(session.consumer(&consumer)?), ..Default::default() };
             let reply = client.delete_consumer(request).await?;
             session.out.say(&format!("deleted {consumer}"));

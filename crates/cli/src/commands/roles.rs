@@ -98,7 +98,7 @@ pub(super) async fn run(session: &Session, command: RoleCommand) -> Result<(), F
             MemberRow::new(session.out, reply.member.unwrap_or_default()).print(session)
         }
         RoleCommand::Revoke { member: name, role: None, yes, .. } => {
-            session.confirm(&format!("deleting member {name} with its tokens"), yes)?;
+            session.confirm(&format!("deleting member {name} with its tokens, and the rules of issuers that give it"), yes)?;
             let request = v1::DeleteMemberRequest { member: Some(make_member_ref(session, name.clone())), ..Default::default() };
             let reply = client.delete_member(request).await?;
             session.out.say(&format!("deleted {name} and revoked its tokens: {}", reply.tokens));

@@ -34,7 +34,7 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
     let delete = html! {
         @if visit.may("consumers.delete") {
             @let form = Form::new(make_url(visit, "/delete"), visit.command(format!("consumer delete {name}")));
-            @let text = html! { p { "Its bindings and tokens go with it, and it can read nothing afterwards. This cannot be undone." } };
+            @let text = html! { p { "Its bindings, tokens and the rules of issuers that give it go with it, and it can read nothing afterwards. This cannot be undone." } };
             (form.dialog(("Delete", ""), &format!("Delete {name}?"), text, html! { button.danger { "Delete" } }))
         }
     };

@@ -107,7 +107,7 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
                 td.wide { (member.token_ids.len()) }
                 td.buttons {
                     @if visit.may("members.delete") {
-                        @let consequence = format!("This also revokes {}.", ui::count(member.token_ids.len() as u64, "token"));
+                        @let consequence = format!("This also revokes {}, and deletes the rules of issuers that give this member.", ui::count(member.token_ids.len() as u64, "token"));
                         (form(member, "/members/delete", " --all").confirm("Delete", &format!("Delete {}?", types::escape_invisible(&member.name)), consequence))
                     }
                 }

@@ -248,6 +248,19 @@ impl Withdrawals {
                 self.left.extend(issuer.map(|issuer| format!("the issuer {issuer} was added or replaced: check its keys")));
                 return Ok(());
             }
+            CommandKind::CreateRule | CommandKind::DeleteRule => {
+                let identity = entry.detail.as_ref().and_then(|detail| detail.identity.as_ref());
+                let Some((issuer, rule)) = identity.and_then(|identity| Some((&identity.issuer, identity.rule.as_ref()?))) else {
+                    return Ok(());
+                };
+                let note = format!("the rule {issuer}/{rule} was created later: create it again");
+                if entry.action == CommandKind::CreateRule {
+                    self.left.insert(note);
+                } else {
+                    self.left.remove(&note);
+                }
+                return Ok(());
+            }
             CommandKind::EnrolNode | CommandKind::AdmitEdge | CommandKind::RegisterNode => {
                 self.left.extend(target.node.map(describe_join));
                 return Ok(());
