@@ -4,7 +4,7 @@
 # Tell the cluster once which repository and branch may write. `gh api repos/OWNER/NAME --jq .id` shows the id:
 #   cinnabar issuer create github
 #   cinnabar role grant ci admin@ACCOUNT/STORE
-#   cinnabar issuer rule create github/ci --claim repository_id=ID --claim ref=refs/heads/main --member ci
+#   cinnabar issuer rule create github/ci --claim repository_id=ID --claim ref=refs/heads/main --claim event_name=push --member ci
 #
 # Set these in the repository's settings:
 #   variables  CINNABAR_CONTROL   HOST:PORT of a control node

@@ -17,7 +17,7 @@ const SHOWN_BYTES_MAX: usize = 255;
 const NODE_NAME: &str = "/kubernetes.io/node/name";
 const NODE_UID: &str = "/kubernetes.io/node/uid";
 /// The audit log keeps these claims, if a token has them.
-const AUDITED: [&str; 14] = [
+const AUDITED: [&str; 15] = [
     "/sub",
     "/email",
     "/repository",
@@ -25,6 +25,7 @@ const AUDITED: [&str; 14] = [
     "/ref",
     "/sha",
     "/environment",
+    "/event_name",
     "/run_id",
     "/job_id",
     "/actor",
@@ -264,5 +265,8 @@ fn is_for_client(claims: &Value, client: &str) -> bool {
 /// Makes a stranger's text safe for a terminal, and short.
 pub(crate) fn show(text: &str) -> String {
     let text = escape_invisible(text);
-    text[..text.floor_char_boundary(SHOWN_BYTES_MAX)].to_owned()
+    match text.len() {
+        ..=SHOWN_BYTES_MAX => text.into_owned(),
+        _ => format!("{}…", &text[..text.floor_char_boundary(SHOWN_BYTES_MAX - '…'.len_utf8())]),
+    }
 }

@@ -59,7 +59,10 @@ async fn create(core: Arc<Core>, call: Call, message: v1::LoginRequest) -> Resul
         }
     };
     let chosen = identified.rules.iter().find(|(rule, _)| wanted.as_ref().is_none_or(|wanted| rule.name == *wanted));
-    let chosen = chosen.ok_or_else(|| PublicError::new(ErrorKind::Unauthenticated, "the token matches other rules, but not this one"))?;
+    let chosen = chosen.ok_or_else(|| {
+        let names: Vec<_> = identified.rules.iter().map(|(rule, _)| rule.name.as_str()).collect();
+        PublicError::new(ErrorKind::Unauthenticated, format!("the token does not match this rule, but only {}", names.join(", ")))
+    })?;
     let (rule, RuleResult::Login(terms)) = (&chosen.0, &chosen.1.result) else { return Err(unexpected()) };
     let (id, token) = (TokenId::from_bytes(core.entropy.id()), OperatorToken::generate(&*core.entropy));
     let name = name_login(&terms.member, &identified.token.describe_holder())?;
