@@ -2,10 +2,12 @@
 
 use std::{fs, path::Path};
 
+use runtime::{RealClock, tls::PeerCertificate};
+use seams::Clock;
 use serde_json::json;
 use tests::{
     clients::Signer,
-    process::{Fleet, Ports, Server, until},
+    process::{Extra, Fleet, Ports, Server, until},
 };
 
 use super::ground::text;
@@ -76,29 +78,74 @@ async fn edge_joins_by_its_pod_and_programs_beside_it_follow_their_token_files()
     until_readiness(&gateway, 200).await;
 }
 
+/// Starts an edge with a fresh token of its pod. Edges with the same name and `disk` share their data folder.
+async fn start_edge(fleet: &Fleet, kubernetes: &Signer, ports: &mut Ports, (name, uid): (&str, &str), disk: &str) -> Server {
+    let [data, socket, config, token, pin] =
+        ["data", "sock", "toml", "jwt", "pin"].map(|kind| fleet.folder().join(format!("{name}-{disk}.{kind}")));
+    let audiences = fleet.cli.ok(&["--format", "json", "issuer", "audiences"]).await.json();
+    let claims = json!({ "sub": "system:serviceaccount:shop:edge", "kubernetes.io": { "node": { "name": name, "uid": uid } } });
+    runtime::write_secret_file(&token, kubernetes.sign(&text(&audiences, "admission"), &claims).as_bytes()).unwrap();
+    fs::write(&pin, text(&audiences, "pin")).unwrap();
+    let (control, grpc, health) = (fleet.address("control-1"), ports.claim(), ports.claim());
+    let settings = format!(
+        "[node]\nname = '{name}'\ndata_dir = {data:?}\n[control]\nendpoints = ['{control}']\n\
+         [listen]\ngrpc = '{grpc}'\nhealth = '{health}'\nunix.path = {socket:?}\n\
+         [join]\npod_token_file = {token:?}\npin_file = {pin:?}\n"
+    );
+    fs::write(&config, settings).unwrap();
+    let log = fleet.logs().join(format!("{name}-{disk}-{}.log", health.port()));
+    Server::start(name, &["edge", "--config", config.to_str().unwrap()], &[], &log, Some(health))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn edge_of_a_pod_joins_again_from_its_old_disk_unless_its_machine_is_barred() {
+    let extra = Extra { control: "\n[certificates]\nlifetime = '5s'\n".to_owned(), direct: true, ..Extra::default() };
+    let (fleet, mut ports) = (Fleet::start_with(1, 0, extra).await, Ports::default());
+    let kubernetes = Signer::register(&fleet.cli, "kubernetes").await;
+    fleet.cli.ok(&["issuer", "rule", "create", "kubernetes/edges", "--service-account", "shop/edge", "--edge"]).await;
+    let mut start = async |uid: &str| start_edge(&fleet, &kubernetes, &mut ports, ("machine", uid), "kept").await;
+    let expect_end = async |mut edge: Server, reason: &str| {
+        assert!(!edge.ended().await.success() && edge.log().contains(reason), "{}", edge.log());
+    };
+
+    // The machine is off until its certificate has expired, so the feed cannot tell it of its removal.
+    let edge = start("first").await;
+    until_readiness(&edge, 200).await;
+    edge.kill();
+    fleet.cli.ok(&["node", "remove", "machine", "--yes"]).await;
+    let certificate = PeerCertificate::read_pem(&fleet.folder().join("machine-kept.data/identity/node.pem")).unwrap();
+    until("the certificate to expire", async || {
+        certificate.is_expired(RealClock::new().wall()).then_some(()).ok_or_else(|| "it is valid".to_owned())
+    })
+    .await;
+    expect_end(start("first").await, "asks to join again").await;
+    let edge = start("first").await;
+    until_readiness(&edge, 200).await;
+
+    let revoked = fleet.cli.ok(&["node", "revoke", "machine", "--yes"]).await;
+    assert!(!revoked.stderr.contains("not barred"), "{revoked:?}");
+    expect_end(edge, "asks to join again").await;
+    expect_end(start("first").await, "only a new Kubernetes node can join").await;
+    until_readiness(&start("second").await, 200).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn revocation_names_the_rule_that_could_admit_the_machine_of_an_edge_with_a_join_token() {
+    let fleet = Fleet::start(1, 1).await;
+    Signer::register(&fleet.cli, "kubernetes").await;
+    fleet.cli.ok(&["issuer", "rule", "create", "kubernetes/edges", "--service-account", "shop/edge", "--edge"]).await;
+    let revoked = fleet.cli.ok(&["node", "revoke", "edge-1", "--yes"]).await;
+    assert!(revoked.stderr.contains("can join again by kubernetes/edges"), "{revoked:?}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_bars_the_machine_of_a_revoked_edge_and_not_that_of_a_removed_one() {
     let (mut fleet, mut ports) = (Fleet::start(1, 0).await, Ports::default());
     let kubernetes = Signer::register(&fleet.cli, "kubernetes").await;
     fleet.cli.ok(&["issuer", "rule", "create", "kubernetes/edges", "--service-account", "shop/edge", "--edge"]).await;
     let folder = fleet.folder().to_owned();
-    let mut start_edge = async |fleet: &Fleet, machine: &str, pod: &str| {
-        let [data, socket, config, token, pin] =
-            ["data", "sock", "toml", "jwt", "pin"].map(|kind| folder.join(format!("{machine}-{pod}.{kind}")));
-        let audiences = fleet.cli.ok(&["--format", "json", "issuer", "audiences"]).await.json();
-        let claims = json!({ "sub": "system:serviceaccount:shop:edge", "kubernetes.io": { "node": { "name": machine, "uid": machine } } });
-        runtime::write_secret_file(&token, kubernetes.sign(&text(&audiences, "admission"), &claims).as_bytes()).unwrap();
-        fs::write(&pin, text(&audiences, "pin")).unwrap();
-        let (control, grpc, health) = (fleet.address("control-1"), ports.claim(), ports.claim());
-        let settings = format!(
-            "[node]\nname = '{machine}'\ndata_dir = {data:?}\n[control]\nendpoints = ['{control}']\n\
-             [listen]\ngrpc = '{grpc}'\nhealth = '{health}'\nunix.path = {socket:?}\n\
-             [join]\npod_token_file = {token:?}\npin_file = {pin:?}\n"
-        );
-        fs::write(&config, settings).unwrap();
-        let log = fleet.logs().join(format!("{machine}-{pod}.log"));
-        Server::start(machine, &["edge", "--config", config.to_str().unwrap()], &[], &log, Some(health))
-    };
+    let mut start_edge =
+        async |fleet: &Fleet, machine: &str, disk: &str| start_edge(fleet, &kubernetes, &mut ports, (machine, machine), disk).await;
     for machine in ["removed", "revoked"] {
         until_readiness(&start_edge(&fleet, machine, "first").await, 200).await;
     }
@@ -109,10 +156,13 @@ async fn restore_bars_the_machine_of_a_revoked_edge_and_not_that_of_a_removed_on
     fleet.cli.ok(&["snapshot", "save", &archive]).await;
     fleet.cli.ok(&["node", "remove", "removed", "--yes"]).await;
     fleet.cli.ok(&["node", "revoke", "revoked", "--yes"]).await;
+    fleet.cli.ok(&["issuer", "rule", "create", "kubernetes/later", "--service-account", "shop/other", "--edge"]).await;
     fleet.cli.ok(&["audit", "export", &export]).await;
     fleet.kill("control-1");
     fleet.lose_disk("control-1");
-    fleet.cli.ok(&["snapshot", "restore", &archive, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export]).await;
+    let restored =
+        fleet.cli.ok(&["snapshot", "restore", &archive, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export]).await;
+    assert!(format!("{restored:?}").contains("the rule kubernetes/later was created later"), "{restored:?}");
     fleet.start_node("control-1").await;
     // A restore replaces the certificate authority, and with it the pin.
     until("the old authority to go", async || {
