@@ -47,6 +47,13 @@ pub struct RolloutSurvey {
     last_stage_has_edges: bool,
 }
 
+impl RolloutSurvey {
+    /// In a small fleet, a stage may add no edge. The last stage that has added some then speaks for it.
+    fn newest_stage(&self) -> Option<&StageCount> {
+        self.stages.iter().rfind(|stage| stage.edges > 0)
+    }
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StageCount {
     pub edges: u32,
@@ -124,9 +131,13 @@ impl State {
         Ok(is_new && self.is_reached(&record.reach, node)?)
     }
 
-    /// Decides the next step of a running rollout. Once the soak time has passed, this reads the whole registry.
+    /// Decides the next step of a running rollout. After a failure or the soak time, this reads the whole registry.
     pub fn find_rollout_step(&self, rollout: Position, record: &RolloutRecord, now: UnixMillis) -> Result<RolloutStep, RecordError> {
-        if let Some(failures) = record.failures.as_ref().filter(|_| record.has_failed()) {
+        // A stage that has failed at all its edges can never become healthy, and may be too small for as many failures as the plan names.
+        let has_stage_failed = |survey: RolloutSurvey| survey.newest_stage().is_some_and(|newest| newest.failed == newest.edges);
+        if let Some(failures) = &record.failures
+            && (record.has_failed() || has_stage_failed(self.survey_rollout(rollout, record)?))
+        {
             return Ok(RolloutStep::Drop(failures.clone()));
         }
         if record.is_paused {
@@ -140,16 +151,10 @@ impl State {
             let is_share = matches!(record.reach.stages.last(), Some(ReachedStage::Places { .. }));
             return Ok(if is_share && survey.edges > 0 { RolloutStep::ChooseAgain } else { RolloutStep::NoEdges });
         }
-        // In a small fleet, a stage may add no edge. The last stage that has added some then speaks for it.
-        let newest = survey.stages.iter().rfind(|stage| stage.edges > 0).copied().unwrap_or_default();
-        // Such a stage can never become healthy, and may be too small for as many failures as the plan names.
-        if let Some(failures) = record.failures.as_ref().filter(|_| newest.failed == newest.edges) {
-            return Ok(RolloutStep::Drop(failures.clone()));
-        }
         if survey.silent.len() > record.plan.silent_edges as usize {
             return Ok(RolloutStep::Silent(survey.silent));
         }
-        Ok(if newest.healthy > 0 { RolloutStep::MoveOn } else { RolloutStep::Unread })
+        Ok(if survey.newest_stage().is_some_and(|newest| newest.healthy > 0) { RolloutStep::MoveOn } else { RolloutStep::Unread })
     }
 
     /// Counts the edges of a running rollout. This reads the whole registry.

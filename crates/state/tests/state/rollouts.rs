@@ -175,8 +175,10 @@ fn enough_failures_drop_all_candidates_and_the_audit_entry_says_why() {
 fn stage_that_has_failed_at_all_its_edges_ends_a_plan_that_allows_more_failures() {
     let mut world = found();
     let id = start(&mut world, &PAIR, RolloutPlan { failures: 2, ..plan(&[canary(), share(50)]) });
+    world.root(steer(id, RolloutAction::Pause)).result.unwrap();
     report(&mut world, id, 1, &[2], &failure());
-    assert!(matches!(soak(&mut world, id), RolloutStep::Drop(_)));
+    step(&mut world, id).result.expect("neither the soak nor the pause holds it up");
+    assert!(matches!(read_end(&world, id), RolloutEnd::Failed(_)));
 }
 
 #[test]
