@@ -181,10 +181,7 @@ fn end(view: &mut View<'_>, at: key::Rollout, record: RolloutRecord, why: Rollou
     for trial in state.keys(&Prefix::trials(rollout)) {
         view.delete(trial);
     }
-    let ended: Vec<_> = state.keys(&Prefix::ended_rollouts(account)).collect();
-    for old in ended.into_iter().rev().skip(ENDED_ROLLOUTS_KEPT - 1) {
-        view.delete(old);
-    }
+    forget_oldest_ends(view, account)?;
     // A restore of an archive that has this rollout would let it go on.
     if !why.is_promotion() && view.read(key::LastArchive)?.is_some_and(|last| last.saved >= record.began) {
         archives::outdate(view)?;
@@ -193,6 +190,17 @@ fn end(view: &mut View<'_>, at: key::Rollout, record: RolloutRecord, why: Rollou
     let record = RolloutRecord { end: Some((view.time, why.clone())), ..record };
     view.put(key::EndedRollout { account, rollout }, &record);
     view.rollout_events.push(RolloutEvent::Ended { rollout, end: why });
+    Ok(())
+}
+
+/// Makes room for one more ended rollout. This goes by their ends, because somebody may be waiting for the result of one that began long ago.
+fn forget_oldest_ends(view: &mut View<'_>, account: AccountId) -> Result<(), Halt> {
+    let (all, mut ended) = (Prefix::ended_rollouts(account), Vec::new());
+    for at in view.state.keys_of::<key::EndedRollout>(&all) {
+        ended.extend(view.read(at.clone())?.and_then(|record| record.end).map(|(time, _)| (time, at.rollout)));
+    }
+    ended.sort_unstable();
+    ended.into_iter().rev().skip(ENDED_ROLLOUTS_KEPT - 1).for_each(|(_, rollout)| view.delete(key::EndedRollout { account, rollout }));
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use state::{
     Applied, AuditEntry, Command, CommandBody, FEATURE_LEVEL_MAX, Keyspace, NewEpoch, NewValue, PointerMove, Principal, ReplyBody,
     RolloutAction, RolloutStep, SealedInput, Stage, Trial,
-    limits::{ITEMS_MAX, STAGED_PER_STORE_MAX},
+    limits::{ENDED_ROLLOUTS_KEPT, ITEMS_MAX, STAGED_PER_STORE_MAX},
     record::{NodeRole, PlanStage, RolloutEnd, RolloutEvent, RolloutPlan, TrialOutcome},
 };
 use types::{ConsumerRef, KekEpoch, NodeId, Position, UnixMillis, Version};
@@ -321,6 +321,19 @@ fn rollout_that_is_taken_back_outdates_only_an_archive_that_has_it() {
         world.root(steer(id, RolloutAction::Abort)).result.unwrap();
         assert_eq!(world.state.last_outdating().unwrap().is_some(), is_saved);
     }
+}
+
+#[test]
+fn account_forgets_the_rollouts_that_have_ended_first() {
+    let mut world = found();
+    let long = start(&mut world, &["KEY"], plan(&[canary()]));
+    let short: Vec<_> = (0..=ENDED_ROLLOUTS_KEPT).map(|_| start(&mut world, &["CERT"], plan(&[canary()]))).collect();
+    for id in [long, short[ENDED_ROLLOUTS_KEPT]] {
+        world.clock += 1;
+        world.root(steer(id, RolloutAction::Promote)).result.unwrap();
+    }
+    let kept = world.state.list_rollouts(account("acme"));
+    assert_eq!((kept.len(), kept.contains(&long), kept.contains(&short[1])), (ENDED_ROLLOUTS_KEPT, true, false));
 }
 
 #[test]
