@@ -165,13 +165,13 @@ fn show_rollout(state: &State, id: Position, record: &RolloutRecord, now: UnixMi
             None => state.deleted_secret(record.store, secret).map_err(damaged)?.map(|deleted| deleted.secret),
             found => found,
         };
-        let name = found.map(|found| found.name.to_string()).unwrap_or_default();
+        let name = found.map_or_else(|| secret.to_string(), |found| found.name.to_string());
         Ok(v1::RolloutSecret { id: secret.to_string(), name, version: version.get() })
     };
     let mut shown = v1::Rollout {
         id: Some(id.into()),
         store_id: record.store.to_string(),
-        store_name: state.store(record.store).map_err(damaged)?.map(|store| store.name.to_string()).unwrap_or_default(),
+        store_name: state.store(record.store).map_err(damaged)?.map_or_else(|| record.store.to_string(), |store| store.name.to_string()),
         secrets: record.secrets.iter().map(show_secret).collect::<Result<_, _>>()?,
         plan: Some(plans::show_plan(&record.plan)),
         stage: record.reach.stage(),

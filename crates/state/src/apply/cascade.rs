@@ -206,7 +206,11 @@ fn release_secret(view: &mut View<'_>, at: SecretRef, record: &SecretRecord, tra
     view.delete(key::SecretName { store: at.store, name: record.name.clone() });
     let reminder = reminders::take(view, at)?;
     readers::forget(view, at);
-    // The copy keeps the candidate, which nobody can read without a plan.
-    rollouts::overtake(view, at, RolloutEnd::Deleted)?;
-    trash.map_or(Ok(()), |trash| trash.keep_secret(view, at, record, reminder))
+    let mut copy = record.clone();
+    if rollouts::overtake(view, at, RolloutEnd::Deleted)?
+        && let Some(dropped) = copy.candidate.take()
+    {
+        copy.versions.retain(|entry| entry.version != dropped);
+    }
+    trash.map_or(Ok(()), |trash| trash.keep_secret(view, at, &copy, reminder))
 }

@@ -337,6 +337,16 @@ fn account_forgets_the_rollouts_that_have_ended_first() {
 }
 
 #[test]
+fn deleted_secret_is_kept_without_the_candidate_of_its_rollout() {
+    let mut world = found();
+    start(&mut world, &PAIR, plan(&[canary()]));
+    let (account, store, secrets) = (account("acme"), store("main"), vec![secret("CERT")]);
+    world.root(CommandBody::DeleteSecrets { account, store, secrets, force: true }).result.unwrap();
+    let kept = world.state.deleted_secret(store, secret("CERT")).unwrap().unwrap().secret;
+    assert_eq!((kept.candidate, kept.versions.len()), (None, 1));
+}
+
+#[test]
 fn bad_plan_is_refused() {
     let mut world = found();
     let unknown = PlanStage::Label { key: "canary".into(), value: "yes".into() };
