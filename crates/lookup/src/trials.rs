@@ -97,6 +97,9 @@ impl Serving {
                 let (account, stage) = (staged.account, staged.reach.stage());
                 let outcome = trials.entry(rollout).or_default().judge(stage, Duration::from_millis(staged.soak_ms), now);
                 due.extend(outcome.map(|outcome| Trial { account, rollout, stage, outcome }));
+            } else if let Some(notes) = trials.get_mut(&rollout).filter(|notes| notes.stage.is_some()) {
+                // The edge has lost its label. If it gets that back, the time in between is no soak.
+                *notes = Notes { failure: notes.failure.take(), ..Notes::default() };
             }
         }
         Ok(due)

@@ -1,8 +1,8 @@
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use state::{
     TypedKey,
-    record::{NodeRecord, NodeRole, Reach, ReachedStage, StagedRecord},
+    record::{NodeRecord, NodeRole, Reach, ReachedStage, StagedRecord, TrialOutcome},
 };
 use types::{FeatureLevel, NodeId, Version};
 
@@ -35,15 +35,39 @@ fn stage(world: &mut World, stages: &[ReachedStage]) {
     );
 }
 
-#[test]
-fn kept_lookups_lists_and_watches_have_the_candidate_only_while_a_stage_has_their_edge() {
+/// Makes an edge whose first secret has version 2 as its candidate.
+fn make_edge() -> World {
     let mut world = World::new();
     world.serving = Arc::new(Serving::new(world.clock.clone(), world.serving.keys().clone()).for_edge(EDGE));
     world.lookup = Arc::new(Lookup::new(world.serving.clone(), Arc::new(ReaderTable::new(100)), &"edge-7".parse().unwrap()));
     world.checkpoint();
-    let (secret, caller) = (world.first(), certified("worker/web"));
+    let secret = world.first();
     let candidate = world.set(secret, "second");
     world.edit(secret, |record| (record.current, record.previous, record.candidate) = (Version::new(1), None, Some(candidate)));
+    world
+}
+
+#[test]
+fn edge_that_gets_its_label_back_soaks_again_and_needs_a_new_reader() {
+    let mut world = make_edge();
+    stage(&mut world, &[ReachedStage::Label { key: "canary".into(), value: "true".into() }]);
+    let mut judge_after_soak = |canary: &str, is_read: bool| {
+        label_edge(&mut world, canary);
+        world.publish();
+        assert!(!is_read || world.get().is_ok());
+        assert_eq!(world.serving.judge_trials().unwrap(), []);
+        world.advance(Duration::from_millis(1));
+        world.serving.judge_trials().unwrap().pop().map(|trial| trial.outcome)
+    };
+    assert_eq!(judge_after_soak("true", true), Some(TrialOutcome::Healthy));
+    assert_eq!(judge_after_soak("false", false), None);
+    assert_eq!(judge_after_soak("true", false), Some(TrialOutcome::Unread));
+}
+
+#[test]
+fn kept_lookups_lists_and_watches_have_the_candidate_only_while_a_stage_has_their_edge() {
+    let mut world = make_edge();
+    let (secret, candidate, caller) = (world.first(), Version::new(2), certified("worker/web"));
     let mut watch = Watch::new(world.lookup.clone(), caller.clone(), wanted("API_KEY"), unbounded());
     let mut expect_change_to = |world: &mut World, value: &str, version: u64| {
         world.publish();
