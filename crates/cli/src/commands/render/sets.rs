@@ -106,10 +106,10 @@ impl<'a> Sets<'a> {
                 self.note_candidates(set, candidates);
             }
         }
-        for (content, candidates) in contents.iter().zip(candidates) {
-            if content.is_err() {
-                self.report_failure(candidates.clone(), "render cannot make a file of the value".to_owned());
-            }
+        // The edge has served these candidates, and would take silence for health, although no program gets them.
+        for set in self.sets.iter().filter(|set| set.problem.failure.is_some() && !set.was_skipped) {
+            let untried = set.files.iter().flat_map(|(place, _)| &candidates[*place]).cloned().collect();
+            self.report_failure(untried, "render cannot write the files that have the value".to_owned());
         }
     }
 
