@@ -43,6 +43,7 @@ const NOT_FOUND: u8 = 127;
 const NOT_RUNNABLE: u8 = 126;
 
 /// The variables of one start with their values, and the reasons why the command does not get the other secrets.
+#[derive(Default)]
 pub(super) struct Launch {
     values: Vec<(Variable, Zeroizing<Vec<u8>>)>,
     left_out: Vec<String>,
@@ -66,16 +67,43 @@ impl Launch {
     }
 
     /// Reads the values from one state. It fails unless there is one for each variable in `held`. In place of the candidates in
-    /// `failed`, it reads the versions before them.
+    /// `failed`, it reads the versions before them. It does the same for a candidate that the command cannot get, and reports that one,
+    /// because the edge would take silence for health.
     pub(super) async fn read(edge: &EdgeReader, arguments: &ExecArgs, held: &[Variable], failed: &[Candidate]) -> Result<Self, Failure> {
+        let mut first = Self::default();
+        let outcome = first.fill(edge, arguments, held, failed).await;
+        let unused: Vec<_> = first.candidates.iter().filter(|(name, _)| outcome.is_err() || !first.has_variable(name)).collect();
+        if unused.is_empty() {
+            return outcome.map(|()| first);
+        }
+        let avoided: Vec<_> = failed.iter().chain(unused.iter().map(|(_, candidate)| candidate)).cloned().collect();
+        let mut second = Self::default();
+        let second_outcome = second.fill(edge, arguments, held, &avoided).await;
+        for (name, candidate) in unused {
+            // If the old value is left out too, the secret is meant for another reader.
+            if outcome.is_err() || second.has_variable(name) {
+                candidate.report_failure(edge, "exec cannot pass the value in an environment variable").await?;
+                second
+                    .left_out
+                    .push(format!("{name} keeps its old value, because the command cannot get the one that a rollout is trying"));
+            }
+        }
+        second_outcome.map(|()| second)
+    }
+
+    /// After a failure, `candidates` still has all that the edge has served.
+    async fn fill(&mut self, edge: &EdgeReader, arguments: &ExecArgs, held: &[Variable], failed: &[Candidate]) -> Result<(), Failure> {
         let VariableChoice { variables, left_out, .. } = choose_variables(edge, arguments, held).await?;
         let wanted = variables.iter().map(|one| v1::Wanted { binding: one.binding.clone(), secret: one.secret.clone(), which: None });
         let wanted: Vec<_> = wanted.map(|wanted| failed.iter().find_map(|candidate| candidate.avoid(&wanted)).unwrap_or(wanted)).collect();
         let outcomes = edge.get_many(wanted.clone()).await?;
-        let mut launch = Self { values: Vec::new(), left_out, candidates: Vec::new() };
-        for ((variable, wanted), outcome) in variables.into_iter().zip(&wanted).zip(outcomes) {
-            let name = &variable.name;
+        self.left_out = left_out;
+        for ((variable, wanted), outcome) in variables.iter().zip(&wanted).zip(&outcomes) {
             let candidate = outcome.as_ref().ok().and_then(|found| Candidate::recognise(wanted, found));
+            self.candidates.extend(candidate.map(|candidate| (variable.name.clone(), candidate)));
+        }
+        for (variable, outcome) in variables.into_iter().zip(outcomes) {
+            let name = &variable.name;
             let (tag, value) = match outcome {
                 Ok(found) => (found.tag, Zeroizing::new(found.value)),
                 // The secret was deleted or unbound since it was listed.
@@ -83,24 +111,22 @@ impl Launch {
                 Err(error) => return Err(Failure::for_value(&name, &error)),
             };
             if !value.contains(&0) {
-                launch.candidates.extend(candidate.map(|candidate| (name.clone(), candidate)));
-                launch.values.push((Variable { tag, ..variable }, value));
+                self.values.push((Variable { tag, ..variable }, value));
                 continue;
             }
             let reason = format!(
                 "{name} is binary, so it cannot be an environment variable: read it with `cinnabar get --raw`, or write it to a file with `cinnabar render`"
             );
             if variable.is_wanted {
-                // The edge has served it, and would otherwise take the silence for health.
-                if let Some(candidate) = candidate {
-                    candidate.report_failure(edge, "the value is binary, so it cannot be an environment variable").await?;
-                }
                 return Err(Failure::usage(reason));
             }
-            launch.left_out.push(format!("left out: {reason}"));
+            self.left_out.push(format!("left out: {reason}"));
         }
-        launch.fit_into(&Room::measure(&arguments.command))?;
-        Ok(launch)
+        self.fit_into(&Room::measure(&arguments.command))
+    }
+
+    fn has_variable(&self, name: &str) -> bool {
+        self.values.iter().any(|(variable, _)| variable.name == name)
     }
 
     /// Leaves out the largest secrets that nobody asked for, until the rest fits.
@@ -163,8 +189,7 @@ impl Launch {
 
     /// Lists the candidates that the command gets.
     pub(super) fn list_candidates(&self) -> Vec<Candidate> {
-        let is_passed = |name: &str| self.values.iter().any(|(variable, _)| variable.name == name);
-        self.candidates.iter().filter(|(name, _)| is_passed(name)).map(|(_, candidate)| candidate.clone()).collect()
+        self.candidates.iter().filter(|(name, _)| self.has_variable(name)).map(|(_, candidate)| candidate.clone()).collect()
     }
 
     pub(super) fn environment(&self) -> impl Iterator<Item = (&OsStr, &OsStr)> {

@@ -93,7 +93,13 @@ async fn read_launch(edge: &EdgeReader, arguments: &ExecArgs, held: &[Variable],
         pause(LOOK_EVERY).await;
     }
     let launch = Launch::read(edge, arguments, held, &trials.failed).await?;
-    launch.check_program(&arguments.command)?;
+    if let Err(failure) = launch.check_program(&arguments.command) {
+        // The edge has served them, and would take silence for health.
+        for candidate in launch.list_candidates() {
+            candidate.report_failure(edge, "exec cannot start its program, so the value was not tried").await?;
+        }
+        return Err(failure);
+    }
     Ok(launch)
 }
 
