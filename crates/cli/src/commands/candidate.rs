@@ -1,6 +1,6 @@
 //! A candidate is a new value that a rollout tries at this edge. `exec` and `render` tell the edge when one makes their command fail.
 
-use wire::v1;
+use wire::{ErrorKind, v1};
 use zeroize::Zeroize;
 
 use super::edge_reader::EdgeReader;
@@ -20,6 +20,8 @@ pub(super) enum Standing {
     Promoted,
     /// The edge serves another value now.
     Withdrawn,
+    /// The consumer has lost the secret, so there is no old value to go back to.
+    Unbound,
 }
 
 impl Candidate {
@@ -37,6 +39,9 @@ impl Candidate {
     /// This reads the value again, so an edge that has restarted learns that the consumer has it.
     pub(super) async fn ask_standing(&self, edge: &EdgeReader) -> Result<Standing, Failure> {
         let outcome = edge.get_many(vec![self.wanted.clone()]).await?.pop().transpose();
+        if outcome.as_ref().is_err_and(|error| matches!(error.kind, ErrorKind::Absent | ErrorKind::NotBound)) {
+            return Ok(Standing::Unbound);
+        }
         let mut found = outcome.map_err(|error| Failure::for_value(&self.wanted.binding, &error))?.unwrap_or_default();
         found.value.zeroize();
         Ok(match found.fallback_version {

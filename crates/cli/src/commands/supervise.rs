@@ -26,10 +26,10 @@ mod signals;
 mod tree;
 mod trials;
 
-use std::{ffi::OsStr, io, time::Duration};
+use std::{convert::Infallible, ffi::OsStr, io, time::Duration};
 
 use rustix::process::{Signal, WaitStatus};
-use tokio::time::Instant;
+use tokio::{sync::oneshot, time::Instant};
 
 pub use self::handover::read_command_line;
 use self::{
@@ -38,7 +38,7 @@ use self::{
     tree::{END_WITHIN, ProcessTree},
     trials::Trials,
 };
-use super::{Session, launch::Launch};
+use super::{Session, edge_reader::EdgeReader, launch::Launch};
 use crate::{ExecArgs, Failure, Output};
 
 /// Ask the edge for new values this often.
@@ -73,8 +73,14 @@ async fn supervise(session: &Session, arguments: &ExecArgs, handover: Handover) 
         let held = launch.variables();
         trials.running = launch.list_candidates();
         supervisor.start_command(arguments, launch).map_err(explain)?;
+        let (tell_of_end, child_ended) = oneshot::channel();
+        let early_report = Box::pin(report_early(&edge, trials.clone(), child_ended));
         let next_start = Box::pin(restart::prepare_next(session.out, &edge, &mut following, arguments, &held, &mut trials));
-        let ended = supervisor.attend_command(next_start).await;
+        let ended = tokio::select! {
+            biased;
+            ended = supervisor.attend_command(next_start, tell_of_end) => ended,
+            never = early_report => match never {},
+        };
         launch = match ended {
             Ok(next) => next,
             Err(status) if supervisor.is_told_to_end() => return Ok(status),
@@ -89,6 +95,15 @@ async fn supervise(session: &Session, arguments: &ExecArgs, handover: Handover) 
             }
         };
     }
+}
+
+/// Reports a failed command while its other processes are still ending. That may take longer than a rollout's soak.
+async fn report_early(edge: &EdgeReader, mut trials: Trials, child_ended: oneshot::Receiver<WaitStatus>) -> Infallible {
+    if child_ended.await.is_ok_and(|status| trials.blame(status).is_some()) {
+        // The report is repeated before the next start, which also tells of an error.
+        let _ = trials.exchange_news(edge).await;
+    }
+    std::future::pending().await
 }
 
 struct Supervisor {
@@ -143,10 +158,19 @@ impl Supervisor {
     }
 
     /// Passes signals on, and ends the command's processes once `next_start` is prepared. When none is left, it returns the next start, or
-    /// how the command ended if there is to be none.
-    async fn attend_command(&mut self, mut next_start: impl Future<Output = Launch> + Unpin) -> Result<Launch, WaitStatus> {
-        let mut prepared = None;
+    /// how the command ended if there is to be none. If the command ends by itself and leaves processes, `tell_of_end` learns of that at once.
+    async fn attend_command(
+        &mut self,
+        mut next_start: impl Future<Output = Launch> + Unpin,
+        tell_of_end: oneshot::Sender<WaitStatus>,
+    ) -> Result<Launch, WaitStatus> {
+        let (mut prepared, mut tell_of_end) = (None, Some(tell_of_end));
         loop {
+            if let Some(status) = self.tree.child_status().filter(|_| prepared.is_none() && !self.is_told_to_end())
+                && let Some(tell) = tell_of_end.take()
+            {
+                let _ = tell.send(status);
+            }
             let may_restart = self.wish == Wish::Run && !self.tree.is_ending();
             let lapse = match self.wish {
                 Wish::Interrupted { until } if !self.tree.is_ending() => Some(until),

@@ -13,7 +13,7 @@ use crate::{
     },
 };
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Trials {
     /// The running command has these candidates.
     pub(super) running: Vec<Candidate>,
@@ -44,7 +44,7 @@ impl Trials {
         }
         for candidate in self.running.clone() {
             // A withdrawn candidate stays, because the command may still die of it before its restart.
-            if candidate.ask_standing(edge).await? == Standing::Promoted {
+            if matches!(candidate.ask_standing(edge).await?, Standing::Promoted | Standing::Unbound) {
                 self.running.retain(|other| other.tag != candidate.tag);
             }
         }
