@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::Client;
+use client::{Client, ClientError};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use types::{Position, escape_invisible, to_millis};
@@ -196,7 +196,7 @@ async fn follow(session: &Session, client: &Client, request: v1::ShowRolloutRequ
     });
     let mut said = String::new();
     loop {
-        let shown = client.show_rollout(request.clone()).await.inspect_err(|_| bar.finish_and_clear());
+        let shown = ask_through_outages(session, client, &request, &bar).await.inspect_err(|_| bar.finish_and_clear());
         let rollout = shown.map_err(|error| Failure::from(error).prefixed("cannot follow the rollout, which may still be running: "))?;
         if rollout.ended_ms != 0 {
             bar.finish_and_clear();
@@ -213,9 +213,35 @@ async fn follow(session: &Session, client: &Client, request: v1::ShowRolloutRequ
             session.out.say(&line);
             said = line;
         }
-        #[expect(clippy::disallowed_methods, reason = "a command is never simulated")]
-        tokio::time::sleep(ASK_EVERY).await;
+        pause().await;
     }
+}
+
+/// A rollout outlives an outage of the control plane, so waiting for it does too.
+async fn ask_through_outages(
+    session: &Session,
+    client: &Client,
+    request: &v1::ShowRolloutRequest,
+    bar: &ProgressBar,
+) -> Result<v1::Rollout, ClientError> {
+    let mut is_told = false;
+    loop {
+        match client.show_rollout(request.clone()).await {
+            Err(error) if error.kind().retryable() => {
+                if !std::mem::replace(&mut is_told, true) {
+                    let cause = escape_invisible(&error.error.message);
+                    bar.suspend(|| session.out.warn(&format!("cannot follow the rollout, and will keep trying: {cause}")));
+                }
+                pause().await;
+            }
+            answer => return answer,
+        }
+    }
+}
+
+#[expect(clippy::disallowed_methods, reason = "a command is never simulated")]
+async fn pause() {
+    tokio::time::sleep(ASK_EVERY).await;
 }
 
 /// Fails unless the rollout was promoted, and otherwise waits until the edges know that.
@@ -229,5 +255,12 @@ async fn confirm_promotion(session: &Session, client: &Client, rollout: &v1::Rol
     let store = session.store(&rollout.store_id)?;
     let secret = rollout.secrets.first().map(|secret| secret.id.clone()).unwrap_or_default();
     let promoted = fetch::secret(client, v1::SecretRef { account: store.account.clone(), store: store.store.clone(), secret }).await?;
-    session.wait_live(client, Some(store), Some(Position::from(promoted.changed.unwrap_or_default()).into())).await
+    match session.wait_live(client, Some(store), Some(Position::from(promoted.changed.unwrap_or_default()).into())).await {
+        // Such a plan expects that some edges are away.
+        Err(failure) if rollout.plan.as_ref().is_some_and(|plan| plan.silent_edges > 0) => {
+            session.out.warn(&failure.to_string());
+            Ok(())
+        }
+        live => live,
+    }
 }
