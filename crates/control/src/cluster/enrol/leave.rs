@@ -49,11 +49,17 @@ pub(super) async fn remove_predecessor(
 ) -> Result<(), PublicError> {
     let Some((node, record)) = state.member_named(name).map_err(damaged)? else { return Ok(()) };
     // A rule gives no labels, so an operator has added those. A pod's token can claim only the name of its own machine.
-    let is_alike = (terms.role, record.role) == (NodeRole::Edge, NodeRole::Edge)
-        && (proof.is_of_pod() || record.labels == terms.labels)
-        && state.domains_of_node(node).map_err(damaged)? == terms.domains;
-    if !is_alike || state.feature_level().map_err(damaged)? < CommandKind::RemoveNode.level() {
+    let is_alike = (proof.is_of_pod() || record.labels == terms.labels) && state.domains_of_node(node).map_err(damaged)? == terms.domains;
+    if (terms.role, record.role) != (NodeRole::Edge, NodeRole::Edge)
+        || state.feature_level().map_err(damaged)? < CommandKind::RemoveNode.level()
+    {
         return Ok(());
+    }
+    if !is_alike {
+        let message = format!(
+            "the edge {name} is already registered, with other labels or key domains than this one would get. If it is gone, run `cinnabar node remove {name}`"
+        );
+        return Err(PublicError::new(ErrorKind::AlreadyExists, message));
     }
     // After the control nodes have started, an edge counts as active although nobody has seen it yet.
     let is_silent = core.publisher.acks().row(node).is_none_or(|row| row.unseen_for.map_or(!row.active, |unseen| unseen >= SILENT_FOR));
