@@ -70,7 +70,7 @@ impl NewItem {
     /// Gives the secret an id, and seals its value.
     fn seal(&self, core: &Core, state: &State, key: &SealingKey, store: StoreId, writer: Principal) -> Result<NewSecret, PublicError> {
         let id = SecretId::from_bytes(core.entropy.id());
-        let value = key.seal(core, (store, id, &self.name), value_ids::generate(core, id, writer), &self.value)?;
+        let value = key.seal(core, (store, id, &self.name), value_ids::generate(core, state, id, writer), &self.value)?;
         Ok(NewSecret { id, name: self.name.clone(), scopes: scopes_for_level(state, self.scopes)?, comment: self.comment.clone(), value })
     }
 
@@ -215,7 +215,7 @@ async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) ->
         let (account, store, secret, comment) = (found.store.account, found.store.id, found.id, comment.clone());
         let scopes = scopes.map(|scopes| scopes_for_level(state, scopes)).transpose()?;
         let key = SealingKey::for_store(&core, state, account, store, 1)?;
-        let value = key.seal(&core, (store, secret, &found.record.name), value_ids::generate(&core, secret, writer), &value)?;
+        let value = key.seal(&core, (store, secret, &found.record.name), value_ids::generate(&core, state, secret, writer), &value)?;
         // Below the level of rollouts, every value is current at once.
         let has_rollouts = state.feature_level().map_err(damaged)? >= CommandKind::SetValuesByPlan.level();
         let own_plan = own_plan.as_ref().filter(|_| has_stages || has_rollouts);
@@ -264,7 +264,7 @@ fn find_same_version(
             && caller.may(CommandKind::CreateConsumerToken.right(), GrantScope::Account(store.account))
     };
     let has_value = |stored: ValueId| {
-        (value_ids::is_written_by(stored, id, caller.principal()) || may_read())
+        (value_ids::is_written_by(state, stored, id, caller.principal()) || may_read())
             && keys::open_value(core, state, id, record, stored).is_ok_and(|held| held.expose() == value)
     };
     std::iter::once(record.current).chain(staged).find(|version| record.version(*version).is_some_and(|entry| has_value(entry.value_id)))

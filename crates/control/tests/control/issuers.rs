@@ -29,7 +29,7 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 use wire::{ErrorKind, v1};
 
-use crate::harness::{ACCOUNT, CLUSTER, Cluster, EDGE, Ground, refused, until, with_store};
+use crate::harness::{ACCOUNT, CLUSTER, Cluster, EDGE, Ground, create, item, refused, set, until, with_store};
 
 #[derive(Clone, Default)]
 enum Keys {
@@ -170,6 +170,20 @@ async fn pipeline_logs_in_is_audited_and_follows_a_new_key_at_once() {
     log_in(&stranger, provider.sign_job(&new, "42")).await.unwrap();
     refused(log_in(&stranger, provider.sign_job(&old, "42")).await, ErrorKind::Unauthenticated);
     assert_eq!(provider.count_fetches(), 2, "a second unknown key within a minute fetches nothing");
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn next_run_of_a_job_recognises_its_value_and_cannot_guess_that_of_another_writer() {
+    let (ground, provider) = (Ground::new(), Provider::start().await);
+    let (node, signer) = (ground.start().await, provider.change_key("only"));
+    let (operator, stranger) = (node.operator(), node.client("nobody"));
+    provider.register(&operator, like_github(), "repository_id").await;
+    operator.create_secrets(create(vec![item("A", "same")])).await.unwrap();
+    for _ in 0..2 {
+        let login = log_in(&stranger, provider.sign_job(&signer, "42")).await.unwrap();
+        assert_eq!(node.client(&login.token).set_value(set("A", "same")).await.unwrap().version, 2);
+    }
     node.stop().await;
 }
 

@@ -59,6 +59,12 @@ impl State {
         Ok(self.read_control(key::RuleLogins { rule: rule.clone() })?.map_or(0, |logins| logins.held))
     }
 
+    /// Finds the rule that has given the token with this hash, if that is a login.
+    pub fn rule_of_login(&self, hash: [u8; 32]) -> Result<Option<RuleRecord>, RecordError> {
+        let Some(token) = self.operator_by_token(hash)? else { return Ok(None) };
+        self.read_control(key::Login { token: token.token_id })?.map_or(Ok(None), |login| self.rule(&login.rule))
+    }
+
     /// Returns true if the token is a login that has ended with its rule, or with a restore.
     pub(super) fn is_ended_login(&self, token: TokenId) -> Result<bool, RecordError> {
         let Some(login) = self.read_control(key::Login { token })? else { return Ok(false) };

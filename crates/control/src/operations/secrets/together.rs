@@ -70,7 +70,7 @@ async fn set_values(core: Arc<Core>, call: Call, message: v1::SetValuesRequest) 
     let plan = |state: &State, writer: Principal, (store, found): &(ResolvedStore, Vec<FoundSecret>)| {
         let key = SealingKey::for_store(&core, state, store.account, store.id, wanted.len() + items.len())?;
         let seal = |(new, FoundSecret { id, name, same_as }): (&WantedValue, &FoundSecret)| {
-            let value = key.seal(&core, (store.id, *id, name), value_ids::generate(&core, *id, writer), &new.value)?;
+            let value = key.seal(&core, (store.id, *id, name), value_ids::generate(&core, state, *id, writer), &new.value)?;
             Ok(NewValue { secret: *id, value, same_as: *same_as, expect: new.expect, scopes: new.scopes, comment: new.comment.clone() })
         };
         let values = wanted.iter().zip(found).map(seal).collect::<Result<_, PublicError>>()?;

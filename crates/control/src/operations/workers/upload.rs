@@ -222,8 +222,12 @@ impl Planner<'_> {
         let name = name_own_secret(self.worker, binding)?;
         let known = self.state.secret_id(self.store, &name).map_err(damaged)?;
         let secret = known.unwrap_or_else(|| SecretId::from_bytes(self.core.entropy.id()));
-        let value =
-            key.seal(self.core, (self.store, secret, &name), value_ids::generate(self.core, secret, self.caller.principal()), value)?;
+        let value = key.seal(
+            self.core,
+            (self.store, secret, &name),
+            value_ids::generate(self.core, self.state, secret, self.caller.principal()),
+            value,
+        )?;
         Ok(BindingSource::Value { store: self.store, secret, name, value })
     }
 
