@@ -167,3 +167,40 @@ async fn render_still_counts_as_a_reader_after_its_edge_has_restarted() {
     fleet.cli.ok(&["rollout", "resume", "default/DB"]).await;
     until_rollout(&fleet, RolloutState::Promoted, 2, "").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn candidate_that_never_reaches_a_program_is_no_healthy_one() {
+    let fleet = start(1).await;
+    let socket = text(&fleet.socket("edge-1"));
+
+    roll_out(&fleet, "bin\0ary", "canary=true", "1h").await;
+    until_read(&fleet, "edge-1", "bin\0ary").await;
+    let run = fleet.cli.ok(&["exec", "worker/web", "--edge", &socket, "--", "/bin/sh", "-c", "printf %s \"$DB\""]).await;
+    assert!(run.stdout == "old" && run.stderr.contains("DB keeps its old value"), "{run:?}");
+    until_rollout(&fleet, RolloutState::Failed, 1, "cannot pass the value").await;
+
+    // Two files with one command are replaced together, or not at all.
+    roll_out(&fleet, "held back", "canary=true", "1h").await;
+    until_read(&fleet, "edge-1", "held back").await;
+    let plan = fleet.folder().join("render.toml");
+    let files = ["DB", "UNBOUND"]
+        .map(|name| format!("[[file]]\npath = {:?}\nsecret = '{name}'\non_change = ['/bin/true']\n", fleet.folder().join(name)));
+    fs::write(&plan, format!("consumer = 'worker/web'\nedge = {socket:?}\n{}", files.concat())).unwrap();
+    assert_ne!(fleet.cli.pipe(b"", &["render", &text(&plan)]).await.code, 0);
+    until_rollout(&fleet, RolloutState::Failed, 1, "cannot write the files").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn crash_is_reported_while_a_process_of_the_command_lingers() {
+    let fleet = start(1).await;
+    roll_out(&fleet, "wrong", "canary=true", "1h").await;
+    until_read(&fleet, "edge-1", "wrong").await;
+    let (socket, gate) = (text(&fleet.socket("edge-1")), text(&fleet.folder().join("gate")));
+    let script = r#"[ "$DB" != old ] || exit 0; trap '' TERM; (until [ -e "$0" ]; do sleep 0.1; done; echo lingered) & exit 3"#;
+    let command = ["exec", "worker/web", "--edge", &socket, "--on-change", "restart", "--", "/bin/sh", "-c", script, &gate];
+    let open_gate = async {
+        until_rollout(&fleet, RolloutState::Failed, 1, "exit code 3").await;
+        fs::write(&gate, "").unwrap();
+    };
+    assert_eq!(tokio::join!(fleet.cli.ok(&command), open_gate).0.stdout, "lingered\n");
+}
