@@ -19,9 +19,9 @@ pub enum NodeKind {
 
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {
-    /// List the nodes, with the edges that left or were revoked within the last day
+    /// List the nodes, with all that were revoked, and the edges that left within the last day
     List {
-        /// List the edges and relays that left or were revoked before that
+        /// List the edges and relays that left or were revoked more than a day ago
         #[arg(long)]
         former: bool,
     },

@@ -149,11 +149,15 @@ pub(crate) static LIST: Operation<v1::ListNodesRequest, v1::ListNodesReply> =
 
 async fn list(core: Arc<Core>, call: Call, message: v1::ListNodesRequest) -> Result<v1::ListNodesReply, PublicError> {
     let (after, size) = parse_page(message.page)?;
-    let (_, state) = &core.require_everywhere(&call).await?;
-    let found = if message.former { state.unlisted_nodes(after.as_ref(), size) } else { state.nodes(after.as_ref(), size) };
-    let found = found.map_err(damaged)?;
-    let nodes = found.items.into_iter().map(|(node, record)| show_node(state, node, record)).collect::<Result<_, _>>()?;
-    Ok(v1::ListNodesReply { nodes, next_page: page_token(found.next) })
+    let (_, state) = core.require_everywhere(&call).await?;
+    let read_page = if message.former { State::unlisted_nodes } else { State::nodes_with_all_revoked };
+    // A page may have to skip very many nodes that have left.
+    keys::run_blocking(move || {
+        let found = read_page(&state, after.as_ref(), size).map_err(damaged)?;
+        let nodes = found.items.into_iter().map(|(node, record)| show_node(&state, node, record)).collect::<Result<_, _>>()?;
+        Ok(v1::ListNodesReply { nodes, next_page: page_token(found.next) })
+    })
+    .await?
 }
 
 pub(crate) static CREATE_JOIN_TOKEN: Operation<v1::CreateJoinTokenRequest, v1::JoinTokenReply> =

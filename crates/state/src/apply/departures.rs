@@ -56,7 +56,8 @@ pub(super) fn remove(view: &mut View<'_>, node: NodeId) -> Verdict<ReplyBody> {
 }
 
 fn put_former(view: &mut View<'_>, node: NodeId, record: NodeRecord, departure: Option<Departure>) -> Result<(), Halt> {
-    let kept = NodeRecord { envelope_key: Vec::new(), labels: BTreeMap::new(), ..record };
+    let labels = if departure.is_none() { record.labels } else { BTreeMap::new() };
+    let kept = NodeRecord { envelope_key: Vec::new(), labels, ..record };
     let domains = view.state.domains_of_node(node)?;
     view.put(key::FormerNode { node }, &FormerNodeRecord { node: kept, domains, departure });
     Ok(())

@@ -33,7 +33,8 @@ stored!(NodeKeyRecord, "a record of a node's key");
 /// An edge or relay that has left, or that was revoked and is no longer in the registry. It is stored under the node's id for ever.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerNodeRecord {
-    /// Its last record in the registry, without envelope key and labels. `revoked` says when its identity ended.
+    /// Its last record in the registry, without its envelope key. A node that has left also loses its labels. `revoked` says when its
+    /// identity ended.
     pub node: NodeRecord,
     pub domains: DomainSet,
     /// `None` if the node was revoked while it was a member.

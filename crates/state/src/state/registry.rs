@@ -1,4 +1,4 @@
-//! Reads about a fleet that changes. None of them grows with the number of former nodes, except their list.
+//! Reads about a fleet that changes. None of them grows with the number of former nodes, except the lists of nodes.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +9,7 @@ use crate::{
     Key, Keyspace, Prefix, RecordError, TypedKey,
     digest::hash_parts,
     key,
+    limits::PAGE_MAX,
     propagated::decode_content as decode,
     record::{DeparturesRecord, DomainSet, FormerNodeRecord, JoinTokenRecord, LastRevokedRecord, NodeRecord},
 };
@@ -45,6 +46,32 @@ impl State {
             }
             _ => Ok(None),
         })
+    }
+
+    /// The nodes of the registry by id, and among them those that it has dropped after their revocation. Programs rely on finding every
+    /// revoked node here. Nodes that have left are not added, because an autoscaler makes millions of them.
+    pub fn nodes_with_all_revoked(&self, after: Option<&Key>, limit: usize) -> Result<Page<(NodeId, NodeRecord)>, RecordError> {
+        let Page { mut items, mut next } = self.nodes(after, limit)?;
+        let (last, limit) = (next.as_ref().and(items.last()).map(|(node, _)| *node), limit.clamp(1, PAGE_MAX));
+        let after = match after.map(Key::decode) {
+            Some(Ok(TypedKey::Node { node })) => Some(TypedKey::FormerNode { node }.encode()),
+            _ => None,
+        };
+        for (key, content) in self.scan_control_after(&Prefix::keyspace(Keyspace::FormerNode), after.as_ref()) {
+            let Ok(TypedKey::FormerNode { node }) = key.decode() else { continue };
+            if last.is_some_and(|last| node > last) || items.len() > 2 * limit {
+                break;
+            }
+            // Only a node that has left can be in the registry and have such a record.
+            let former: FormerNodeRecord = decode(key, content)?;
+            items.extend(former.departure.is_none().then_some((node, former.node)));
+        }
+        items.sort_by_key(|(node, _)| *node);
+        if items.len() > limit {
+            items.truncate(limit);
+            next = items.last().map(|(node, _)| key_of_node(*node));
+        }
+        Ok(Page { items, next })
     }
 
     /// The ids in the registry, in rising order.

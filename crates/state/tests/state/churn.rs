@@ -6,6 +6,7 @@ use state::{
     Command, CommandBody, EnrolNode, FEATURE_LEVEL_MAX, KekStep, Keyspace, NewJoinToken, NewNode, NodeEnvelope, Origin, Prefix, Principal,
     Refusal, State,
     limits::{DESTROYED_EPOCHS_KEPT, ENVELOPES_MAX, JOIN_TOKEN_NODES_LISTED},
+    read_all_pages,
     record::NodeRole,
 };
 use types::{KekEpoch, KeyDomain, LogIndex, NodeId, UnixMillis};
@@ -90,6 +91,26 @@ fn edges_join_and_leave_for_two_weeks_and_the_copy_of_an_edge_does_not_grow() {
     let with_old_key = NewNode { id: NodeId::new(numbers.start), ..first };
     let refusal = cluster.apply(LEADER, enrol(with_old_key, DAYS + 1)).unwrap_err();
     assert_eq!(refusal.reason().unwrap().0, "node_key_taken");
+}
+
+#[test]
+fn list_of_nodes_keeps_the_revoked_ones_that_the_registry_has_dropped() {
+    let mut cluster = Cluster::found();
+    for number in 3..=12 {
+        cluster.apply(LEADER, CommandBody::RegisterNode { node: new_edge(number, &format!("edge-{number}")) }).unwrap();
+    }
+    for node in [3, 4, 5, 6, 7, 11].map(NodeId::new) {
+        cluster.apply(operator("root"), CommandBody::RevokeNode { node, epochs: Vec::new(), signer_set: None }).unwrap();
+    }
+    cluster.apply(LEADER, CommandBody::LeaveCluster { node: NodeId::new(9) }).unwrap();
+    cluster.now = cluster.now.plus(Duration::from_secs(86_400));
+    cluster.apply(LEADER, CommandBody::UnlistNodes { nodes: cluster.state.list_node_ids(None) }).unwrap();
+    assert_eq!(cluster.count(Keyspace::Node), 5);
+    for size in 1..=12 {
+        let all: Vec<_> = read_all_pages(|after| cluster.state.nodes_with_all_revoked(after, size)).map(Result::unwrap).collect();
+        assert_eq!(Vec::from_iter(all.iter().map(|(node, _)| node.get())), [1, 2, 3, 4, 5, 6, 7, 8, 10, 11, 12], "pages of {size}");
+        assert!(all[2].1.revoked.is_some() && !all[2].1.labels.is_empty());
+    }
 }
 
 #[test]
