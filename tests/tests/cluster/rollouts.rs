@@ -179,6 +179,14 @@ async fn candidate_that_never_reaches_a_program_is_no_healthy_one() {
     assert!(run.stdout == "old" && run.stderr.contains("DB keeps its old value"), "{run:?}");
     until_rollout(&fleet, RolloutState::Failed, 1, "cannot pass the value").await;
 
+    // The fault of another secret is not held against a candidate. So the program's own report is the first.
+    fleet.operator().create_bound("BINARY", b"\0").await;
+    roll_out(&fleet, "innocent", "canary=true", "1h").await;
+    until_read(&fleet, "edge-1", "innocent").await;
+    fleet.cli.expect(2, &["exec", "worker/web", "--edge", &socket, "--only", "DB,BINARY", "--", "/bin/true"]).await;
+    assert_eq!(post_failure(&fleet, "web"), "204");
+    until_rollout(&fleet, RolloutState::Failed, 1, "login refused").await;
+
     // Two files with one command are replaced together, or not at all.
     roll_out(&fleet, "held back", "canary=true", "1h").await;
     until_read(&fleet, "edge-1", "held back").await;

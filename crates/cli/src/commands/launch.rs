@@ -56,7 +56,8 @@ impl Launch {
     pub(super) async fn connect_and_read(session: &Session, arguments: &ExecArgs) -> Result<(EdgeReader, Self), Failure> {
         let consumer = session.consumer_at_edge(&arguments.consumer)?;
         let edge = EdgeReader::new(session, consumer, arguments.edge.as_deref(), arguments.token_file.as_deref())?;
-        let launch = Self::read(&edge, arguments, &[], &[]).await?;
+        let mut launch = Self::default();
+        launch.fill_with_usable(&edge, arguments, &[], &[]).await?;
         if launch.values.is_empty() && launch.left_out.is_empty() {
             session.out.say(&format!(
                 "{0} may not read any secret, so the command gets none: `cinnabar bind {0} VAR=STORE/NAME` gives it one",
@@ -66,50 +67,73 @@ impl Launch {
         Ok((edge, launch))
     }
 
-    /// Reads the values from one state. It fails unless there is one for each variable in `held`. In place of the candidates in
-    /// `failed`, it reads the versions before them. It does the same for a candidate that the command cannot get, and reports that one,
-    /// because the edge would take silence for health.
-    pub(super) async fn read(edge: &EdgeReader, arguments: &ExecArgs, held: &[Variable], failed: &[Candidate]) -> Result<Self, Failure> {
-        let mut first = Self::default();
-        let outcome = first.fill(edge, arguments, held, failed).await;
-        let unused: Vec<_> = first.candidates.iter().filter(|(name, _)| outcome.is_err() || !first.has_variable(name)).collect();
-        if unused.is_empty() {
-            return outcome.map(|()| first);
-        }
-        let avoided: Vec<_> = failed.iter().chain(unused.iter().map(|(_, candidate)| candidate)).cloned().collect();
-        let mut second = Self::default();
-        let second_outcome = second.fill(edge, arguments, held, &avoided).await;
-        for (name, candidate) in unused {
-            // If the old value is left out too, the secret is meant for another reader.
-            if outcome.is_err() || second.has_variable(name) {
-                candidate.report_failure(edge, "exec cannot pass the value in an environment variable").await?;
-                second
-                    .left_out
-                    .push(format!("{name} keeps its old value, because the command cannot get the one that a rollout is trying"));
+    /// Prepares the next start of a supervised command. It fails unless there is a value for each variable in `held`, and the program can
+    /// still be started. In place of the candidates in `failed`, it reads the versions before them.
+    pub(super) async fn read_again(
+        edge: &EdgeReader,
+        arguments: &ExecArgs,
+        held: &[Variable],
+        failed: &[Candidate],
+    ) -> Result<Self, Failure> {
+        let mut launch = Self::default();
+        let read = launch.fill_with_usable(edge, arguments, held, failed).await;
+        let Err(failure) = read.and_then(|()| launch.check_program(&arguments.command)) else { return Ok(launch) };
+        for (name, candidate) in &launch.candidates {
+            // The command goes on without this candidate, and the edge would take silence for health.
+            if held.iter().any(|variable| variable.name == *name && variable.tag != candidate.tag) {
+                candidate.report_failure(edge, "exec cannot start its command again, so the value was not tried").await?;
             }
         }
-        second_outcome.map(|()| second)
+        Err(failure)
     }
 
-    /// After a failure, `candidates` still has all that the edge has served.
+    /// Reports each candidate that no variable can hold, and takes the version before it.
+    async fn fill_with_usable(
+        &mut self,
+        edge: &EdgeReader,
+        arguments: &ExecArgs,
+        held: &[Variable],
+        failed: &[Candidate],
+    ) -> Result<(), Failure> {
+        let outcome = self.fill(edge, arguments, held, failed).await;
+        let unfit: Vec<_> = self.candidates.iter().filter(|(name, _)| !self.has_variable(name)).cloned().collect();
+        if unfit.is_empty() {
+            return outcome;
+        }
+        let avoided: Vec<_> = failed.iter().chain(unfit.iter().map(|(_, candidate)| candidate)).cloned().collect();
+        *self = Self::default();
+        let outcome = self.fill(edge, arguments, held, &avoided).await;
+        for (name, candidate) in unfit {
+            // If the old value does not fit either, the candidate is not to blame. The secret may be meant for another reader.
+            if self.has_variable(&name) {
+                candidate.report_failure(edge, "exec cannot pass the value in an environment variable").await?;
+                self.left_out.push(format!("{name} keeps its old value, because the command cannot get the one that a rollout is trying"));
+            }
+        }
+        outcome
+    }
+
+    /// Reads the values from one state. Even after a failure, `values` has all that the command could get.
     async fn fill(&mut self, edge: &EdgeReader, arguments: &ExecArgs, held: &[Variable], failed: &[Candidate]) -> Result<(), Failure> {
         let VariableChoice { variables, left_out, .. } = choose_variables(edge, arguments, held).await?;
         let wanted = variables.iter().map(|one| v1::Wanted { binding: one.binding.clone(), secret: one.secret.clone(), which: None });
         let wanted: Vec<_> = wanted.map(|wanted| failed.iter().find_map(|candidate| candidate.avoid(&wanted)).unwrap_or(wanted)).collect();
         let outcomes = edge.get_many(wanted.clone()).await?;
         self.left_out = left_out;
-        for ((variable, wanted), outcome) in variables.iter().zip(&wanted).zip(&outcomes) {
-            let candidate = outcome.as_ref().ok().and_then(|found| Candidate::recognise(wanted, found));
-            self.candidates.extend(candidate.map(|candidate| (variable.name.clone(), candidate)));
-        }
-        for (variable, outcome) in variables.into_iter().zip(outcomes) {
+        let mut first_failure = None;
+        for ((variable, wanted), outcome) in variables.into_iter().zip(&wanted).zip(outcomes) {
             let name = &variable.name;
-            let (tag, value) = match outcome {
-                Ok(found) => (found.tag, Zeroizing::new(found.value)),
+            let found = match outcome {
+                Ok(found) => found,
                 // The secret was deleted or unbound since it was listed.
                 Err(error) if !variable.is_wanted && matches!(error.kind, ErrorKind::Absent | ErrorKind::NotBound) => continue,
-                Err(error) => return Err(Failure::for_value(&name, &error)),
+                Err(error) => {
+                    first_failure.get_or_insert(Failure::for_value(&name, &error));
+                    continue;
+                }
             };
+            self.candidates.extend(Candidate::recognise(wanted, &found).map(|candidate| (name.clone(), candidate)));
+            let (tag, value) = (found.tag, Zeroizing::new(found.value));
             if !value.contains(&0) {
                 self.values.push((Variable { tag, ..variable }, value));
                 continue;
@@ -118,11 +142,13 @@ impl Launch {
                 "{name} is binary, so it cannot be an environment variable: read it with `cinnabar get --raw`, or write it to a file with `cinnabar render`"
             );
             if variable.is_wanted {
-                return Err(Failure::usage(reason));
+                first_failure.get_or_insert(Failure::usage(reason));
+            } else {
+                self.left_out.push(format!("left out: {reason}"));
             }
-            self.left_out.push(format!("left out: {reason}"));
         }
-        self.fit_into(&Room::measure(&arguments.command))
+        let fitted = self.fit_into(&Room::measure(&arguments.command)).inspect_err(|_| self.values.clear());
+        first_failure.map_or(fitted, Err)
     }
 
     fn has_variable(&self, name: &str) -> bool {
@@ -163,7 +189,7 @@ impl Launch {
     }
 
     /// Checks that the program is still there and may be run, and also the interpreter of a script.
-    pub(super) fn check_program(&self, command: &[OsString]) -> Result<(), Failure> {
+    fn check_program(&self, command: &[OsString]) -> Result<(), Failure> {
         let program = command.first().map_or(OsStr::new(""), OsString::as_os_str);
         let mapped = self.environment().find(|(name, _)| *name == "PATH").map(|(_, value)| value.to_owned());
         // Without the variable, the C library looks in these folders.

@@ -92,15 +92,7 @@ async fn read_launch(edge: &EdgeReader, arguments: &ExecArgs, held: &[Variable],
     while tree::is_parent_stopped() {
         pause(LOOK_EVERY).await;
     }
-    let launch = Launch::read(edge, arguments, held, &trials.failed).await?;
-    if let Err(failure) = launch.check_program(&arguments.command) {
-        // The edge has served them, and would take silence for health.
-        for candidate in launch.list_candidates() {
-            candidate.report_failure(edge, "exec cannot start its program, so the value was not tried").await?;
-        }
-        return Err(failure);
-    }
-    Ok(launch)
+    Launch::read_again(edge, arguments, held, &trials.failed).await
 }
 
 /// Names the variables that have another value now. New secrets do not count, because the command gets them at its next start.
