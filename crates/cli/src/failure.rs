@@ -79,6 +79,11 @@ impl Failure {
         Self { message, ..self }
     }
 
+    /// Tells if the same call may succeed later, without anybody mending something.
+    pub(crate) fn may_pass(&self) -> bool {
+        self.kind.is_some_and(ErrorKind::retryable)
+    }
+
     /// Returns whether there is no message to print.
     pub fn is_silent(&self) -> bool {
         self.code == READER_GONE || self.message.is_empty()

@@ -212,3 +212,19 @@ async fn crash_is_reported_while_a_process_of_the_command_lingers() {
     };
     assert_eq!(tokio::join!(fleet.cli.ok(&command), open_gate).0.stdout, "lingered\n");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exec_ends_if_its_command_dies_of_a_candidate_and_has_no_value_to_go_back_to() {
+    let fleet = start(1).await;
+    roll_out(&fleet, "wrong", "canary=true", "1h").await;
+    until_read(&fleet, "edge-1", "wrong").await;
+    let (socket, running) = (text(&fleet.socket("edge-1")), fleet.folder().join("running"));
+    let (script, file) = (r#": >"$0"; while [ -e "$0" ]; do sleep 0.1; done; exit 3"#, text(&running));
+    let command = ["exec", "worker/web", "--edge", &socket, "--on-change", "restart", "--", "/bin/sh", "-c", script, &file];
+    let unbind = async {
+        until("the command to run", async || running.exists().then_some(()).ok_or_else(|| "it has not started".to_owned())).await;
+        fleet.cli.ok(&["unbind", "worker/web", "DB", "--wait"]).await;
+        fs::remove_file(&running).unwrap();
+    };
+    tokio::join!(fleet.cli.expect(3, &command), unbind);
+}

@@ -18,10 +18,8 @@ pub(super) struct Candidate {
 pub(super) enum Standing {
     OnTrial,
     Promoted,
-    /// The edge serves another value now.
+    /// The edge serves this consumer another value now, or none.
     Withdrawn,
-    /// The consumer has lost the secret, so there is no old value to go back to.
-    Unbound,
 }
 
 impl Candidate {
@@ -40,7 +38,7 @@ impl Candidate {
     pub(super) async fn ask_standing(&self, edge: &EdgeReader) -> Result<Standing, Failure> {
         let outcome = edge.get_many(vec![self.wanted.clone()]).await?.pop().transpose();
         if outcome.as_ref().is_err_and(|error| matches!(error.kind, ErrorKind::Absent | ErrorKind::NotBound)) {
-            return Ok(Standing::Unbound);
+            return Ok(Standing::Withdrawn);
         }
         let mut found = outcome.map_err(|error| Failure::for_value(&self.wanted.binding, &error))?.unwrap_or_default();
         found.value.zeroize();

@@ -87,11 +87,16 @@ async fn supervise(session: &Session, arguments: &ExecArgs, handover: Handover) 
             Err(status) => {
                 let Some(reason) = trials.blame(status) else { return Ok(status) };
                 session.out.warn(&format!("{reason} while a rollout tried a new value here, so it starts again with the old one"));
-                tokio::select! {
+                let fallback = tokio::select! {
                     biased;
                     failure = supervisor.wait_for_fatal_signal() => return Err(failure),
                     next = Box::pin(restart::prepare_fallback(session.out, &edge, &mut following, arguments, &held, &mut trials)) => next,
-                }
+                };
+                let Ok(next) = fallback.inspect_err(|failure| session.out.warn(&format!("the command cannot start again: {failure}")))
+                else {
+                    return Ok(status);
+                };
+                next
             }
         };
     }

@@ -55,6 +55,7 @@ pub(super) async fn prepare_next(
 }
 
 /// Reports the candidates that the command has died of, and prepares a start without them. The service is down, so there is no delay.
+/// It fails if waiting would not help, as when a secret is no longer bound.
 pub(super) async fn prepare_fallback(
     out: Output,
     edge: &EdgeReader,
@@ -62,13 +63,17 @@ pub(super) async fn prepare_fallback(
     arguments: &ExecArgs,
     held: &[Variable],
     trials: &mut Trials,
-) -> Launch {
+) -> Result<Launch, Failure> {
     if let Err(failure) = trials.exchange_news(edge).await {
         out.warn(&format!("cannot report the failure, and will keep trying: {failure}"));
     }
-    match read_launch(edge, arguments, held, trials).await {
-        Ok(launch) => launch,
-        Err(_) => keep_reading(edge, following, arguments, held, trials).await,
+    let try_once = async || match read_launch(edge, arguments, held, trials).await {
+        Err(failure) if failure.may_pass() => Err(failure),
+        lasting => Ok(lasting),
+    };
+    match try_once().await {
+        Ok(lasting) => lasting,
+        Err(_) => following.next(try_once).await,
     }
 }
 

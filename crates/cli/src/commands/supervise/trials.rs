@@ -44,7 +44,7 @@ impl Trials {
         }
         for candidate in self.running.clone() {
             // A withdrawn candidate stays, because the command may still die of it before its restart.
-            if matches!(candidate.ask_standing(edge).await?, Standing::Promoted | Standing::Unbound) {
+            if candidate.ask_standing(edge).await? == Standing::Promoted {
                 self.running.retain(|other| other.tag != candidate.tag);
             }
         }
