@@ -52,6 +52,8 @@ struct FileSet<'a> {
     was_skipped: bool,
     /// The set is held back while it has a problem.
     problem: Problem,
+    /// The tags of the candidates that the files hold.
+    written_tags: Vec<u64>,
 }
 
 /// An `on_change` command, and the files that have it.
@@ -77,7 +79,7 @@ struct Problem {
 
 impl<'a> Sets<'a> {
     pub(super) fn new(plan: &'a Plan, edge: &'a EdgeReader, out: Output, is_watching: bool) -> Self {
-        let make_set = |files| FileSet { files, left: Vec::new(), was_skipped: false, problem: Problem::NONE };
+        let make_set = |files| FileSet { files, left: Vec::new(), was_skipped: false, problem: Problem::NONE, written_tags: Vec::new() };
         let sets: Vec<_> = plan.group_files().into_iter().map(make_set).collect();
         let mut files: Vec<_> = sets.iter().enumerate().flat_map(|(set, one)| one.files.iter().map(move |file| (*file, set))).collect();
         files.sort_by_key(|((place, _), _)| *place);
@@ -106,14 +108,16 @@ impl<'a> Sets<'a> {
                 self.note_candidates(set, candidates);
             }
         }
-        // The edge has served these candidates, and would take silence for health, although no program gets them.
-        for set in self.sets.iter().filter(|set| set.problem.failure.is_some() && !set.was_skipped) {
-            let untried = set.files.iter().flat_map(|(place, _)| &candidates[*place]).cloned().collect();
-            self.report_failure(untried, "render cannot write the files that have the value".to_owned());
-        }
     }
 
     fn note_candidates(&mut self, set: usize, candidates: &[Vec<Candidate>]) {
+        let read = self.sets[set].files.iter().flat_map(|(place, _)| &candidates[*place]);
+        if self.sets[set].problem.failure.is_some() {
+            // The edge has served them, and would take silence for health, although no program gets them.
+            let untried = read.filter(|candidate| !self.sets[set].written_tags.contains(&candidate.tag)).cloned().collect();
+            return self.report_failure(untried, "render cannot write the files that have the value".to_owned());
+        }
+        self.sets[set].written_tags = read.map(|candidate| candidate.tag).collect();
         for reload in self.reloads.iter_mut().filter(|reload| reload.set == set) {
             let files = self.sets[set].files.iter().filter(|(_, target)| target.on_change == reload.words);
             reload.candidates = files.flat_map(|(place, _)| &candidates[*place]).cloned().collect();
