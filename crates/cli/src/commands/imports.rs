@@ -314,14 +314,9 @@ fn new_value(entry: &Entry, seen: &v1::Secret) -> v1::NewValue {
 }
 
 fn make_row(secret: v1::Secret, action: Action) -> ImportRow {
-    ImportRow {
-        name: secret.name,
-        action,
-        scopes: secret.scopes,
-        comment: secret.comment,
-        id: non_empty(secret.id),
-        version: (secret.current_version != 0).then_some(secret.current_version),
-    }
+    // During a rollout, this is the version that was written, or that a write would end.
+    let version = Some(secret.version_to_replace()).filter(|version| *version != 0);
+    ImportRow { name: secret.name, action, scopes: secret.scopes, comment: secret.comment, id: non_empty(secret.id), version }
 }
 
 fn show_plan(

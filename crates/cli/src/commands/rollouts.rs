@@ -6,7 +6,10 @@ use client::{Client, ClientError};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use types::{Position, escape_invisible, to_millis};
-use wire::v1::{self, RolloutAction, RolloutState};
+use wire::{
+    ErrorKind,
+    v1::{self, RolloutAction, RolloutState},
+};
 use words::{
     format_time, non_empty, or_dash,
     rollouts::{describe_edges, describe_plan, describe_stage, list_stages, name_secrets, name_state},
@@ -255,9 +258,10 @@ async fn confirm_promotion(session: &Session, client: &Client, rollout: &v1::Rol
     let store = session.store(&rollout.store_id)?;
     let secret = rollout.secrets.first().map(|secret| secret.id.clone()).unwrap_or_default();
     let promoted = fetch::secret(client, v1::SecretRef { account: store.account.clone(), store: store.store.clone(), secret }).await?;
+    let allows_silence = rollout.plan.as_ref().is_some_and(|plan| plan.silent_edges > 0);
     match session.wait_live(client, Some(store), Some(Position::from(promoted.changed.unwrap_or_default()).into())).await {
         // Such a plan expects that some edges are away.
-        Err(failure) if rollout.plan.as_ref().is_some_and(|plan| plan.silent_edges > 0) => {
+        Err(failure) if allows_silence && failure.code() == ErrorKind::DeadlineExceeded.exit_code() => {
             session.out.warn(&failure.to_string());
             Ok(())
         }

@@ -185,9 +185,7 @@ impl Writer<'_> {
     }
 
     fn note_written(&mut self, secrets: Vec<v1::Secret>, action: Action, receipt: Option<v1::Receipt>) {
-        // In a rollout, the version that was written is the candidate.
-        let as_written = |secret: v1::Secret| v1::Secret { current_version: secret.version_to_replace(), ..secret };
-        self.rows.extend(secrets.into_iter().map(|secret| make_row(as_written(secret), action)));
+        self.rows.extend(secrets.into_iter().map(|secret| make_row(secret, action)));
         self.receipt = receipt.or(self.receipt);
         self.bar.set_position(self.rows.len() as u64);
     }
