@@ -171,7 +171,7 @@ pub(super) fn choose(bound: &[v1::Bound], only: &[String], map: &[String], held:
     let gone: Vec<&str> = held.into_keys().filter(|name| !unique.contains_key(*name)).collect();
     if !gone.is_empty() {
         return Err(Failure::failed(format!(
-            "{} can no longer be read: the command keeps its values, and is not restarted until all of them can be read again",
+            "{} can no longer be read, and the command is restarted only with all of its secrets",
             gone.join(", ")
         )));
     }
