@@ -122,8 +122,9 @@ async fn edge_of_a_pod_joins_again_from_its_old_disk_unless_its_machine_is_barre
     let edge = start("first").await;
     until_readiness(&edge, 200).await;
 
-    let revoked = fleet.cli.ok(&["node", "revoke", "machine", "--yes"]).await;
-    assert!(!revoked.stderr.contains("not barred"), "{revoked:?}");
+    // The number is that of the removed edge, whose machine is back under another one.
+    let revoked = fleet.cli.ok(&["node", "revoke", "2", "--yes"]).await;
+    assert!(revoked.stderr.contains("joined again as number 3") && !revoked.stderr.contains("not barred"), "{revoked:?}");
     expect_end(edge, "asks to join again").await;
     expect_end(start("first").await, "only a new Kubernetes node can join").await;
     until_readiness(&start("second").await, 200).await;

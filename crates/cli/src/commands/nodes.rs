@@ -307,6 +307,11 @@ async fn revoke(session: &Session, node: String, keep_authority: bool, yes: bool
         let tokens = reply.join_tokens.join(", ");
         session.out.say(&format!("the join token of this node no longer works: {tokens}. If other nodes should join with it, create a new one with `cinnabar node token create`"));
     }
+    if let successor @ 1.. = reply.successor_id {
+        session.out.warn(&format!(
+            "its machine had joined again as number {successor}, which is revoked too: see `cinnabar node exposure {successor}`"
+        ));
+    }
     if !reply.open_rules.is_empty() {
         let rules = reply.open_rules.join(", ");
         session.out.warn(&format!("this edge did not join by a pod's token, so its machine is not barred. If it belongs to a Kubernetes cluster, take its access there: otherwise it can join again by {rules}"));

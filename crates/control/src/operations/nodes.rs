@@ -231,13 +231,20 @@ pub(crate) static REVOKE: Operation<v1::RevokeNodeRequest, v1::RevokeNodeReply> 
 
 async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeNodeRequest) -> Result<v1::RevokeNodeReply, PublicError> {
     let (node, reply) = revoke::revoke(&core, &call, &IdOrName::parse("node", message.node)?, message.keep_authority).await?;
+    let successor_id = Box::pin(revoke::revoke_successor(&core, &call, node)).await?.map_or(0, NodeId::get);
     let state = core.consensus.local_state();
     let record = state.node_even_former(node).map_err(damaged)?.ok_or_else(unexpected)?;
     let void = revoke::list_join_tokens(&state, node, &record)?.into_iter().filter(|token| token.revoked.is_some());
     let join_tokens = void.map(|token| token.token_id.to_string()).collect();
     let open_rules = if record.role == NodeRole::Edge { state.list_rules_open_to(node).map_err(damaged)? } else { Vec::new() };
     let open_rules = open_rules.iter().map(ToString::to_string).collect();
-    Ok(v1::RevokeNodeReply { node: Some(show_node(&state, node, record)?), receipt: Some(reply.position.into()), join_tokens, open_rules })
+    Ok(v1::RevokeNodeReply {
+        node: Some(show_node(&state, node, record)?),
+        receipt: Some(reply.position.into()),
+        join_tokens,
+        open_rules,
+        successor_id,
+    })
 }
 
 pub(crate) static EXPOSURE: Operation<v1::ExposureRequest, v1::ExposureReply> =

@@ -1,6 +1,6 @@
 //! Reads about issuers, rules, logins and admitted edges.
 
-use types::{IssuerName, NodeId, TokenId};
+use types::{IssuerName, NodeId, NodeName, TokenId};
 
 use super::{Page, State, lists::page};
 use crate::{
@@ -83,6 +83,13 @@ impl State {
             );
         }
         Ok(open)
+    }
+
+    /// Finds the edge in good standing that has joined on the machine of a former one. An edge is named after its machine.
+    pub fn find_successor(&self, former: NodeId, name: &NodeName) -> Result<Option<NodeId>, RecordError> {
+        let Some(machine) = self.read_control(key::NodeMachine { node: former })? else { return Ok(None) };
+        let Some((node, _)) = self.member_named(name)?.filter(|(node, _)| *node != former) else { return Ok(None) };
+        Ok((self.read_control(key::NodeMachine { node })? == Some(machine)).then_some(node))
     }
 
     /// Finds the edge in good standing that was admitted on this machine with this identity key.

@@ -91,6 +91,17 @@ pub(crate) async fn revoke(
     Err(PublicError::new(ErrorKind::Busy, "other changes to keys or nodes kept interfering: try again"))
 }
 
+/// Revokes the edge that the machine of a revoked one has joined as since its removal. The machine is barred by now, so no other can follow.
+pub(crate) async fn revoke_successor(core: &Core, call: &Call, former: NodeId) -> Result<Option<NodeId>, PublicError> {
+    let state = core.newest_state().await?;
+    let Some(record) = state.node_even_former(former).map_err(damaged)? else { return Ok(None) };
+    let Some(successor) = state.find_successor(former, &record.name).map_err(damaged)? else { return Ok(None) };
+    drop(state);
+    // The request id belongs to the first revocation.
+    revoke(core, &Call { sent: None, ..call.clone() }, &IdOrName::parse("node", successor.to_string())?, false).await?;
+    Ok(Some(successor))
+}
+
 /// Lists the join tokens with which a node has joined. Whoever has its disk may have these tokens, too.
 pub(crate) fn list_join_tokens(state: &State, node: NodeId, record: &NodeRecord) -> Result<Vec<JoinTokenRecord>, PublicError> {
     let mut found = Vec::new();
