@@ -295,7 +295,14 @@ fn renewal(
     entropy: Arc<dyn seams::Entropy>,
 ) -> Renewal {
     let doubted = upstreams.doubted();
-    let source = Remote::new(move || upstreams.list_for_calls(), tls, Arc::clone(&clock)).notifying(shut_out);
+    let (layout, wall_clock) = (Layout::edge(config), Arc::clone(&clock));
+    // This answer has no signature. It counts only once the certificate has expired, because the feed can then no longer send its proof.
+    let on_revoked = move || {
+        if layout.certificate().is_ok_and(|own| own.is_expired(wall_clock.wall())) {
+            shut_out.cancel();
+        }
+    };
+    let source = Remote::new(move || upstreams.list_for_calls(), tls, Arc::clone(&clock)).notifying(on_revoked);
     Renewal {
         layout: Layout::edge(config),
         identity,

@@ -182,7 +182,7 @@ impl CheckedReply {
         check_clock(options.clock, &leaf, endpoint)?;
         // Take the last one with this fingerprint. Those before it lead to it from former CAs, and have the same key.
         let authority = certificates.iter().rfind(|der| authority_fingerprint(der) == Some(pin.ca));
-        let authority = authority.ok_or_else(|| wrong("it does not contain the CA that the token names"))?.clone();
+        let authority = authority.ok_or_else(|| wrong("it does not contain the CA that the token or join.pin_file names"))?.clone();
         let signers = SignerSetRecord::decode(&reply.signer_set_encoded).map_err(|error| wrong(&error.to_string()))?;
         if signers.hash(cluster) != pin.signers {
             return Err(wrong("its signer set is not the one that the token pins"));

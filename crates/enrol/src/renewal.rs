@@ -70,7 +70,7 @@ pub trait Source: Send + Sync {
 pub struct Remote {
     channels: Box<dyn Fn() -> Vec<(String, Channel)> + Send + Sync>,
     clock: Arc<dyn Clock>,
-    shut_out: CancellationToken,
+    on_revoked: Box<dyn Fn() + Send + Sync>,
 }
 
 impl Remote {
@@ -82,14 +82,13 @@ impl Remote {
 
     /// Asks over these channels in turn. Each comes with the name of its endpoint.
     pub fn over(channels: impl Fn() -> Vec<(String, Channel)> + Send + Sync + 'static, clock: Arc<dyn Clock>) -> Self {
-        Self { channels: Box::new(channels), clock, shut_out: CancellationToken::new() }
+        Self { channels: Box::new(channels), clock, on_revoked: Box::new(|| {}) }
     }
 
-    /// Cancels `shut_out` when a control node answers that this node was revoked or removed. A node whose certificate has expired hears it
-    /// nowhere else.
+    /// Calls `on_revoked` whenever a control node answers that this node was revoked or removed.
     #[must_use]
-    pub fn notifying(self, shut_out: CancellationToken) -> Self {
-        Self { shut_out, ..self }
+    pub fn notifying(self, on_revoked: impl Fn() + Send + Sync + 'static) -> Self {
+        Self { on_revoked: Box::new(on_revoked), ..self }
     }
 
     async fn ask_each_endpoint(&self, request: Vec<u8>) -> Result<Renewed, EnrolError> {
@@ -111,7 +110,7 @@ impl Remote {
                 }
                 Err(AttemptError::Refused(kind, message)) => {
                     if kind == wire::ErrorKind::Revoked {
-                        self.shut_out.cancel();
+                        (self.on_revoked)();
                     }
                     return Err(EnrolError::Refused { endpoint, message });
                 }

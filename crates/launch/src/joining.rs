@@ -86,11 +86,9 @@ pub async fn edge(config: &EdgeConfig, store: KeyStore, metrics: &Metrics) -> Re
     let keys = if layout.is_enrolled() {
         let _lock = lock(&config.node.data_dir)?;
         open_keys(&store, config.listen.health, metrics).await?
-    } else if let Some((token_file, pin_file)) = choose_pod_files(&config.join) {
+    } else if let Some((token_file, pin_file)) = choose_pod_files(config) {
         let pin = wait_for_pin(pin_file).await?;
-        let keys = edge_with_proof(config, store, metrics, Proof::Pod { token_file, pin }).await?;
-        rejoining::mark_as_joined_by_pod(config)?;
-        keys
+        edge_with_proof(config, store, metrics, Proof::Pod { token_file, pin }).await?
     } else {
         let role = if config.only_relays() { "relay" } else { "edge" };
         let token = wait_for_token(&token_file(&config.join, &config.join_endpoints(), &layout, role)?).await?;
@@ -103,6 +101,7 @@ pub async fn edge(config: &EdgeConfig, store: KeyStore, metrics: &Metrics) -> Re
 /// Makes the keys that an edge lacks, and joins it.
 pub async fn edge_with_proof(config: &EdgeConfig, store: KeyStore, metrics: &Metrics, proof: Proof<'_>) -> Result<NodeKeys, Failure> {
     let _lock = lock(&config.node.data_dir)?;
+    rejoining::record_proof(config, proof)?;
     let store = store.with_new_keys(OwnKeys::generate().map_err(failed)?.encode_for_edge());
     let keys = open_keys(&store, config.listen.health, metrics).await?;
     let options = JoinOptions {
@@ -137,9 +136,10 @@ fn check_visible(certificate: &Path) -> Result<(), Failure> {
 
 /// Returns the files of the pod's token and of the pin, unless the edge must use a join token. So one manifest also serves a cluster that
 /// has no rule for edges yet.
-fn choose_pod_files(join: &Join) -> Option<(&Path, &Path)> {
+fn choose_pod_files(config: &EdgeConfig) -> Option<(&Path, &Path)> {
+    let join = &config.join;
     let (token_file, pin_file) = join.pod_token_file.as_deref().zip(join.pin_file.as_deref())?;
-    (pin_file.exists() || named_token_file(join).is_none()).then_some((token_file, pin_file))
+    (pin_file.exists() || named_token_file(join).is_none() || rejoining::is_possible(config)).then_some((token_file, pin_file))
 }
 
 async fn wait_for_pin(file: &Path) -> Result<JoinPin, Failure> {

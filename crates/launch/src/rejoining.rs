@@ -2,12 +2,13 @@
 //! It ends, Kubernetes restarts it, and that start deletes the old identity. The control plane refuses the machine if its edge was revoked.
 //!
 //! ```text
-//! identity/joined-by-pod   the control plane knows this edge's machine
-//! starting-over            the next start deletes the identity and the copy
+//! joins-by-pod    this edge joins by its pod's token, so the control plane knows its machine
+//! starting-over   the next start deletes the identity and the copy
 //! ```
 //!
 //! **Invariants**
 //! 1. An edge that has joined by a join token never does this. Its machine is unknown, so it would undo its own revocation.
+//!    For the same reason, an edge that has used its pod's token does not fall back to a join token.
 //! 2. `starting-over` is deleted last. So after a crash, no half of an identity is used.
 
 use std::{
@@ -16,23 +17,25 @@ use std::{
 };
 
 use cli::Failure;
-use enrol::Layout;
+use enrol::{Layout, Proof};
 use keeper::KeyFiles;
-use runtime::{
-    RealDisk,
-    config::{EdgeConfig, IDENTITY_FOLDER},
-};
+use runtime::{RealDisk, config::EdgeConfig};
 use seams::Disk;
 
-const JOINED_BY_POD: &str = "joined-by-pod";
+const JOINS_BY_POD: &str = "joins-by-pod";
 const STARTING_OVER: &str = "starting-over";
 
 fn locate_pod_mark(config: &EdgeConfig) -> PathBuf {
-    config.node.data_dir.join(IDENTITY_FOLDER).join(JOINED_BY_POD)
+    config.node.data_dir.join(JOINS_BY_POD)
 }
 
-pub(crate) fn mark_as_joined_by_pod(config: &EdgeConfig) -> Result<(), Failure> {
-    write_mark(&locate_pod_mark(config))
+/// Records how the edge is about to join. The caller holds the lock of the data folder.
+pub(crate) fn record_proof(config: &EdgeConfig, proof: Proof<'_>) -> Result<(), Failure> {
+    let mark = locate_pod_mark(config);
+    match proof {
+        Proof::Pod { .. } => write_mark(&mark),
+        Proof::JoinToken(_) => erase_durably(&mark).map_err(|error| describe_failure("delete", &mark, &error)),
+    }
 }
 
 /// Tells if this edge should start over once it is shut out.
@@ -57,7 +60,7 @@ pub(crate) fn erase_former_node(config: &EdgeConfig) -> Result<(), Failure> {
     let copy = names.iter().filter(|name| edge::is_part_of_copy(name)).map(|name| data.join(name));
     let Layout { tls, envelope_key, signers, peers, .. } = Layout::edge(config);
     let locked_keys = KeyFiles::edge(config).locked().to_owned();
-    for path in copy.chain([tls.cert, tls.key, tls.ca, envelope_key, signers, peers, locked_keys, locate_pod_mark(config), order]) {
+    for path in copy.chain([tls.cert, tls.key, tls.ca, envelope_key, signers, peers, locked_keys, order]) {
         erase_durably(&path).map_err(|error| describe_failure("delete", &path, &error))?;
     }
     tracing::info!("this edge was removed or revoked, so it has deleted its identity and its copy, and joins again");
