@@ -155,6 +155,8 @@ async fn restore_bars_the_machine_of_a_revoked_edge_and_not_that_of_a_removed_on
         [folder.join("saved.cbsnap"), folder.join("audit.jsonl"), fleet.config("control-1"), fleet.recovery_key()]
             .map(|path| path.display().to_string());
     fleet.cli.ok(&["snapshot", "save", &archive]).await;
+    until_readiness(&start_edge(&fleet, "late", "first").await, 200).await;
+    fleet.cli.ok(&["node", "revoke", "late", "--yes"]).await;
     fleet.cli.ok(&["node", "remove", "removed", "--yes"]).await;
     fleet.cli.ok(&["node", "revoke", "revoked", "--yes"]).await;
     fleet.cli.ok(&["issuer", "rule", "create", "kubernetes/later", "--service-account", "shop/other", "--edge"]).await;
@@ -163,7 +165,8 @@ async fn restore_bars_the_machine_of_a_revoked_edge_and_not_that_of_a_removed_on
     fleet.lose_disk("control-1");
     let restored =
         fleet.cli.ok(&["snapshot", "restore", &archive, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export]).await;
-    assert!(format!("{restored:?}").contains("the rule kubernetes/later was created later"), "{restored:?}");
+    let (told, lost) = (format!("{restored:?}"), ["the rule kubernetes/later was created later", "its machine can join again"]);
+    assert!(lost.iter().all(|line| told.contains(line)), "{told}");
     fleet.start_node("control-1").await;
     // A restore replaces the certificate authority, and with it the pin.
     until("the old authority to go", async || {

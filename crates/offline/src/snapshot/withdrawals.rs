@@ -35,6 +35,8 @@ pub(super) struct Withdrawals {
     pub(super) left_of_secrets: BTreeSet<String>,
     /// The consumers that got a token after the archive.
     with_new_tokens: BTreeSet<ConsumerRef>,
+    /// These edges have joined by a pod's token after the archive, so the restored state does not know their machines.
+    admitted_later: BTreeSet<NodeId>,
     /// This is true from the entry on at which the exports differ. The next entry may then be of another history than the last.
     is_forked: bool,
 }
@@ -263,11 +265,17 @@ impl Withdrawals {
             }
             CommandKind::EnrolNode | CommandKind::AdmitEdge | CommandKind::RegisterNode => {
                 self.left.extend(target.node.map(describe_join));
+                self.admitted_later.extend(target.node.filter(|_| entry.action == CommandKind::AdmitEdge));
                 return Ok(());
             }
             CommandKind::RevokeNode | CommandKind::RevokeLostNode | CommandKind::RemoveNode | CommandKind::LeaveCluster => {
                 if let Some(node) = target.node {
                     self.left.remove(&describe_join(node));
+                    if entry.action == CommandKind::RevokeNode && self.admitted_later.contains(&node) {
+                        self.left.insert(format!(
+                            "node {node} joined later and was revoked, but its machine can join again: delete its node in Kubernetes"
+                        ));
+                    }
                 }
                 return Ok(());
             }
