@@ -31,6 +31,7 @@ async fn person_signs_in_on_the_command_line_and_across_two_dashboards_and_gets_
         "$CINNABAR" context add work --control "$CONTROL" --ca cluster.pem --no-token
         PERSON=eve "$CINNABAR" login --oidc || echo "eve gets $?" >&2
         "$CINNABAR" login --oidc >&2
+        echo 'a line beside the certificate' >>cluster.pem
         "$CINNABAR" context add work --control "$CONTROL" --ca cluster.pem --no-token
         "$CINNABAR" --format json whoami"#;
     let run = shell(script).await;

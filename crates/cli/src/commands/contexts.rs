@@ -1,5 +1,6 @@
 //! Runs `context list|use|add|ca|remove`.
 
+use rustls::pki_types::{CertificateDer, pem::PemObject};
 use serde::Serialize;
 use wire::v1;
 use words::or_dash;
@@ -60,9 +61,9 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
                 if let Some(replaced) = replaced {
                     // The old token may be the only copy, but must not be sent to another cluster.
                     if no_token && !replaced.token.is_empty() {
-                        if replaced.ca != context.ca && replaced.control != context.control {
+                        if !share_authority(&replaced.ca, &context.ca) {
                             return Err(Failure::usage(format!(
-                                "context {name} has a token for another cluster. Choose another name, or drop it with `cinnabar context remove {name}`"
+                                "context {name} has a token, and another certificate authority. Choose another name, or drop it with `cinnabar context remove {name}`"
                             )));
                         }
                         context.token = replaced.token;
@@ -107,4 +108,11 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
         ContextCommand::Env => environment::print(session).await,
         ContextCommand::Exec { command } => environment::exec(session, command).await,
     }
+}
+
+/// Tells if two texts in PEM form have a certificate in common. Either may hold several, and other lines.
+fn share_authority(one: &str, other: &str) -> bool {
+    let read = |text: &str| CertificateDer::pem_slice_iter(text.as_bytes()).flatten().collect::<Vec<_>>();
+    let others = read(other);
+    read(one).iter().any(|certificate| others.contains(certificate))
 }
