@@ -34,7 +34,7 @@ pub(super) fn put(
     // A token finds only one of two twins. So the holders of one would be judged by the rules of the other.
     let is_twin = |other: &IssuerRecord| {
         (&other.settings.url, &other.settings.client_id) == (&settings.url, &settings.client_id)
-            && other.published.keys.iter().any(|key| published.keys.contains(key))
+            && other.published.keys.iter().any(|theirs| published.keys.iter().any(|ours| ours.public == theirs.public))
     };
     if let Some((issuer, _)) = all.into_iter().find(|(name, other)| name != issuer && is_twin(other)) {
         return refuse(Reason::IssuerHasTwin { issuer });
