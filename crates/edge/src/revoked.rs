@@ -23,7 +23,7 @@ const TEXT: &[u8] =
 /// without these.
 pub fn is_part_of_copy(name: &str) -> bool {
     // A table that was found damaged is set aside under a longer name.
-    matches!(name.split('.').next(), Some("feed" | "keks" | "scripts" | "table" | "values" | FILE))
+    matches!(name, "feed" | "keks" | "scripts" | "table" | "values" | FILE) || name.starts_with("table.")
 }
 
 pub(crate) struct RevocationFlag {
