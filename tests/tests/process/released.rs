@@ -14,11 +14,16 @@ use std::{
     process::Command,
 };
 
+use gateway::GatewayConfig;
 use runtime::config::{self, ControlConfig, EdgeConfig, WorkersConfig};
 use serde_json::{Value, json};
 use tests::process::{Ports, until};
 
-use self::{answers::parse_answers, cluster::Cluster, workers::check_workers};
+use self::{
+    answers::parse_answers,
+    cluster::{Cluster, RELEASED_KEEPER},
+    workers::check_workers,
+};
 use crate::first_minutes::Dev;
 
 /// A folder of `tests/released`.
@@ -111,17 +116,23 @@ async fn data_of_every_release_rises_to_the_highest_level_and_clients_see_the_sa
 async fn data_of_every_release_takes_a_keeper_and_rotates_and_clients_see_the_same() {
     for release in releases() {
         let cluster = Cluster::unpack(&release);
-        // The edge starts without a keeper, and takes its first one in the rotation.
-        let (control, edge) = (cluster.start_control().await, cluster.start_edge().await);
-        control.kill();
-        cluster.set_keeper("old");
-        let control = cluster.start_control().await;
-        let before = wait_for_keys(&cluster, |status| status["keepers"]["in_use"] == json!({"old": 1})).await;
-        assert!(before["root"]["root_key_epochs"] != 0, "the root key stays below level 8: {before}");
+        let (mut control, edge) = (cluster.start_control().await, cluster.start_edge().await);
+        let old_roots = if cluster.has_released_keeper() {
+            cluster.raise_to_highest_level().await;
+            vec![RELEASED_KEEPER]
+        } else {
+            // The edge starts without a keeper, and takes its first one in the rotation.
+            control.kill();
+            cluster.set_keeper("old");
+            control = cluster.start_control().await;
+            let before = wait_for_keys(&cluster, |status| status["keepers"]["in_use"] == json!({"old": 1})).await;
+            assert!(before["root"]["root_key_epochs"] != 0, "the root key stays below level 8: {before}");
 
-        cluster.raise_to_highest_level().await;
-        wait_for_keys(&cluster, |status| status["root"]["root_key_epochs"] == 0).await;
-        assert!(cluster.cli.ok(&["key", "status"]).await.stdout.contains("destroy it on control-1"));
+            cluster.raise_to_highest_level().await;
+            wait_for_keys(&cluster, |status| status["root"]["root_key_epochs"] == 0).await;
+            assert!(cluster.cli.ok(&["key", "status"]).await.stdout.contains("destroy it on control-1"));
+            vec!["old", "control/identity/root.key"]
+        };
         cluster.set_keeper("new");
         let rotated = cluster.cli.ok(&["key", "rotate", "root", "--format", "json"]).await.json();
         assert_eq!(rotated["keepers"]["in_use"], json!({"new": 2}));
@@ -131,7 +142,7 @@ async fn data_of_every_release_takes_a_keeper_and_rotates_and_clients_see_the_sa
 
         edge.kill();
         control.kill();
-        for old_root in ["old", "control/identity/root.key"] {
+        for old_root in old_roots {
             fs::remove_file(cluster.path(old_root)).unwrap();
         }
         let (control, _edge) = (cluster.start_control().await, cluster.start_edge().await);
@@ -214,15 +225,28 @@ fn move_ports(file: &Path, ports: &mut Ports) {
 fn configuration_files_of_every_release_are_accepted() {
     for release in releases() {
         for set_optional_keys in [false, true] {
-            let read = |file| if set_optional_keys { uncomment(&release.read(file)) } else { release.read(file) };
-            let control = config::parse::<ControlConfig>(Path::new("control.toml"), &read("control.toml")).err();
-            let edge = config::parse::<EdgeConfig>(Path::new("edge.toml"), &read("edge.toml")).err();
-            let workers = release.has_workers().then(|| config::parse::<WorkersConfig>(Path::new("workers.toml"), &read("workers.toml")));
-            let refusals: Vec<_> =
-                control.into_iter().chain(edge).chain(workers.and_then(Result::err)).map(|error| error.to_string()).collect();
+            let errors = [
+                check_sample::<ControlConfig>(&release, "control.toml", set_optional_keys),
+                check_sample::<EdgeConfig>(&release, "edge.toml", set_optional_keys),
+                check_sample::<EdgeConfig>(&release, "relay.toml", set_optional_keys),
+                check_sample::<WorkersConfig>(&release, "workers.toml", set_optional_keys),
+                check_sample::<GatewayConfig>(&release, "gateway.toml", set_optional_keys),
+            ];
+            let refusals: Vec<_> = errors.into_iter().flatten().collect();
             assert!(refusals.is_empty(), "nodes do not start with the old configuration: {}", refusals.join("; "));
         }
     }
+}
+
+/// Returns the error, if the release has this sample and it no longer parses.
+fn check_sample<C: config::Checks>(release: &Release, file: &str, set_optional_keys: bool) -> Option<String> {
+    let sample = release.folder.join(file).exists().then(|| release.read(file))?;
+    let text = if set_optional_keys { uncomment(&sample) } else { sample };
+    if set_optional_keys && text.contains("[[keeper]]") {
+        // The keys of different keepers exclude each other, so only their names and types can be checked together.
+        return toml::from_str::<C>(&text).err().map(|error| format!("{file}: {error}"));
+    }
+    config::parse::<C>(Path::new(file), &text).err().map(|error| error.to_string())
 }
 
 /// Sets the optional keys of a sample. They stand there as comments without a space after the `#`.

@@ -6,11 +6,10 @@
 //! | `level-1` to `level-4` | clusters of the first release, begun at level 1 (with `CINNABAR_LEVEL_MAX`), that rise to that level |
 //! | `level-5` to `level-8` | clusters that begin one level lower and rise to that level, with each command that is new there |
 //! | `level-8-workers` | the commands of the script `worker_changes`: workers of level 7 rise to level 8, and change there |
-//! | `level-8-issuers`, `level-8-rollouts` | each command about these, from `make_log` beside their tests |
+//! | `level-8-issuers`, `level-8-rollouts` | each command about these |
 //!
-//! Never write those of a released level anew. Level 8 is not released, so `CINNABAR_REGENERATE=1` writes its answers and the last two logs
-//! again. For a new level, add another log and its answers. [`encode`] and [`outcome`] make them from the commands of a cluster that rises
-//! to this level.
+//! Never regenerate the files of a released level. For a new level, add another log and its results. [`encode`] and [`outcome`] make them
+//! from the commands of a cluster that rises to this level.
 
 use std::{fmt::Write as _, path::Path};
 
@@ -66,18 +65,10 @@ fn outcome(log: &[Command]) -> String {
 #[test]
 fn stored_logs_keep_their_answers_and_hashes() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
-    let regenerates = std::env::var_os("CINNABAR_REGENERATE").is_some();
-    if regenerates {
-        std::fs::write(folder.join("level-8-issuers.log"), encode(&crate::issuers::make_log())).unwrap();
-        std::fs::write(folder.join("level-8-rollouts.log"), encode(&crate::rollouts::make_log())).unwrap();
-    }
     let released = ["founded-at-4", "level-1", "level-2", "level-3", "level-4", "level-5", "level-6", "level-7"];
     for name in released.into_iter().chain(["level-8", "level-8-workers", "level-8-issuers", "level-8-rollouts"]) {
         let stored = std::fs::read(folder.join(format!("{name}.log"))).unwrap();
         let (commands, answers) = (decode(&stored), folder.join(format!("{name}.txt")));
-        if name.starts_with("level-8") && regenerates {
-            std::fs::write(&answers, outcome(&commands)).unwrap();
-        }
         let expected = std::fs::read_to_string(answers).unwrap();
         assert_eq!(outcome(&commands), expected, "{name}");
         // Commands are still encoded in the same way.

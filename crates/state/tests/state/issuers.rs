@@ -85,25 +85,6 @@ impl World {
     }
 }
 
-/// Makes the stored log `level-8-issuers`.
-pub(crate) fn make_log() -> Vec<Command> {
-    let (mut world, pods) = (World::with_issuers(), name_rule(Preset::Kubernetes));
-    let keys = vec![IssuerKey { id: "one".into(), public: PublicKey::Es256 { x: "eA".into(), y: "eQ".into() } }];
-    let (published, modified) = (IssuerKeys { keys, endpoints: None }, UnixMillis::new(world.clock));
-    world.apply(LEADER, None, CommandBody::NoteIssuerKeys { issuer: pods.issuer.clone(), published, modified });
-    world.add_rule(Preset::Github, "/repository_id", give_logins(1, 1));
-    world.log_in("job");
-    world.add_rule(Preset::Kubernetes, "/sub", RuleResult::Edge([KeyDomain::global()].into()));
-    let (matched, expires) = (match_rule(&world.state, Preset::Kubernetes), UnixMillis::new(world.clock + 600_000));
-    let node = new_node(3, "worker-1", NodeRole::Edge);
-    let enrol = Box::new(EnrolNode { token: hash("one"), node, envelopes: Vec::new(), authority: None, signer_set: None });
-    world.attempt(LEADER, CommandBody::AdmitEdge { admission: Box::new(Admission { matched, machine: hash("uid-a"), expires }), enrol });
-    world.root(CommandBody::DeleteRule { rule: pods });
-    world.add_rule(Preset::Kubernetes, "/sub", RuleResult::Consumer(shop()));
-    world.root(CommandBody::DeleteIssuer { issuer: name_rule(Preset::Gitlab).issuer });
-    world.log
-}
-
 #[test]
 fn rule_on_names_or_addresses_alone_is_refused() {
     let mut world = World::with_issuers();

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use state::{
-    Applied, AuditEntry, Command, CommandBody, FEATURE_LEVEL_MAX, Keyspace, NewEpoch, NewValue, PointerMove, Principal, ReplyBody,
-    RolloutAction, RolloutStep, SealedInput, Stage, Trial,
+    Applied, AuditEntry, CommandBody, FEATURE_LEVEL_MAX, Keyspace, NewEpoch, NewValue, PointerMove, Principal, ReplyBody, RolloutAction,
+    RolloutStep, SealedInput, Stage, Trial,
     limits::{ENDED_ROLLOUTS_KEPT, ITEMS_MAX, STAGED_PER_STORE_MAX},
     record::{NodeRole, PlanStage, RolloutEnd, RolloutEvent, RolloutPlan, TrialOutcome},
 };
@@ -103,25 +103,6 @@ fn read_end(world: &World, rollout: Position) -> RolloutEnd {
     use Keyspace::{Rollout, Staged, Trial};
     assert!(!world.state.records().any(|(key, _)| matches!(key.keyspace(), Some(Rollout | Staged | Trial))));
     world.state.rollout(account("acme"), rollout).unwrap().unwrap().end.unwrap().1
-}
-
-/// Makes the stored log `level-8-rollouts`. One rollout completes, one fails, and one still runs at the end.
-pub(crate) fn make_log() -> Vec<Command> {
-    let (mut world, stages) = (found(), [canary(), share(100)]);
-    world.root(CommandBody::SetDefaultPlan { account: account("acme"), store: store("main"), plan: plan(&stages) }).result.unwrap();
-    for outcome in [TrialOutcome::Healthy, failure()] {
-        let id = start(&mut world, &PAIR, plan(&stages));
-        world.root(steer(id, RolloutAction::Pause)).result.unwrap();
-        world.root(steer(id, RolloutAction::Resume)).result.unwrap();
-        for (stage, outcome) in [(1, TrialOutcome::Healthy), (2, outcome)] {
-            report(&mut world, id, stage, &Vec::from_iter(2..=11), &outcome);
-            world.clock += SOAK_MS;
-            step(&mut world, id).result.unwrap();
-        }
-    }
-    let id = start(&mut world, &PAIR, plan(&[share(50)]));
-    report(&mut world, id, 1, &Vec::from_iter(2..=11), &TrialOutcome::Unread);
-    world.log
 }
 
 #[test]

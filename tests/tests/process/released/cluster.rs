@@ -11,6 +11,8 @@ use super::Release;
 
 /// The clock starts a minute after the data was stored, as in an upgrade. It must never show a time before the last write of the nodes.
 const UPGRADED_AFTER_SECONDS: i64 = 60;
+/// The name of the keeper in a release's data, and of its key file.
+pub(super) const RELEASED_KEEPER: &str = "keeper";
 
 /// The addresses of the two nodes. Their ports stay claimed while this value lives.
 struct Addresses {
@@ -49,6 +51,9 @@ impl Cluster {
         let addresses = Addresses { control, control_health, edge, edge_health, _ports: ports };
         let cluster = Self { cli, addresses, clock, folder };
         cluster.configure();
+        if cluster.has_released_keeper() {
+            cluster.configure_keeper(RELEASED_KEEPER);
+        }
         cluster
     }
 
@@ -81,10 +86,18 @@ impl Cluster {
         contexts.save(&file).unwrap();
     }
 
+    pub(super) fn has_released_keeper(&self) -> bool {
+        self.path(RELEASED_KEEPER).exists()
+    }
+
     /// Makes a key file with this name the only keeper of both nodes.
     pub(super) fn set_keeper(&self, name: &str) {
+        runtime::write_secret_file(&self.path(name), name.repeat(32).as_bytes()).unwrap();
+        self.configure_keeper(name);
+    }
+
+    fn configure_keeper(&self, name: &str) {
         let key = self.path(name);
-        runtime::write_secret_file(&key, name.repeat(32).as_bytes()).unwrap();
         for file in ["control.toml", "edge.toml"].map(|file| self.path(file)) {
             let text = fs::read_to_string(&file).unwrap();
             let rest = text.split("[[keeper]]").next().unwrap();
