@@ -93,7 +93,8 @@ use types::FeatureLevel;
 /// | 6 | a list of the consumers that read a secret lately |
 /// | 7 | workers: versions and deployments |
 /// | 8 | [`CommandBody::SetValues`], which changes several secrets together; workers change in one command, and own their secrets; refusals are stored as [`Reason`]s; key domains; sessions in the dashboard; edges that leave; issuers and logins; rollouts |
+/// | 9 | not released yet: all new commands and formats |
 ///
 /// A new cluster starts at this level, or at a lower one if `CINNABAR_LEVEL_MAX` limits its first node. Every build must be able
 /// to replay the logs of older clusters, so `apply` keeps the behaviour of each older level.
-pub const FEATURE_LEVEL_MAX: FeatureLevel = FeatureLevel::new(8);
+pub const FEATURE_LEVEL_MAX: FeatureLevel = FeatureLevel::new(9);

@@ -9,7 +9,7 @@ use types::KeyDomain;
 use super::WorkerLimitsEdit;
 
 /// One change of an account's settings. The position of a variant is stored, so add new ones at the end. Older nodes cannot decode a new
-/// variant: once level 8 is released, propose it only at a higher feature level.
+/// variant: propose it only at the feature level that adds it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccountEdit {
     /// Sets the most bytes of all modules of one version of a worker.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use types::{Comment, ScopeSet, SecretScopes, UnixMillis};
 
 /// One change of a secret's metadata. The position of a variant is stored, so add new ones at the end. Older nodes cannot decode a new
-/// variant: once level 8 is released, propose it only at a higher feature level.
+/// variant: propose it only at the feature level that adds it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SecretEdit {
     SetScopes(SecretScopes),

@@ -242,13 +242,16 @@ fn command_of_a_newer_level_kind_or_format_is_told_apart() {
         bytes[place] = byte;
         Command::decode(&bytes).unwrap_err()
     };
-    assert_eq!(with(4, 9), CommandError::Level { got: FeatureLevel::new(9) });
+    assert_eq!(with(4, 99), CommandError::Level { got: FeatureLevel::new(99) });
     assert_eq!(with(6, 200), CommandError::Kind { number: 200 });
     assert_eq!(with(6, 30).to_string(), format!("a command of {} bytes is damaged: its head says step, its body is tick", bytes.len()));
     assert_eq!(with(0, 2).to_string(), "a command of format 2, newest known is 1; a newer Cinnabar wrote it");
     assert_eq!(
-        with(4, 9).to_string(),
-        "the log has a command of feature level 9, but this node knows levels only up to 8: update this node"
+        with(4, 99).to_string(),
+        format!(
+            "the log has a command of feature level 99, but this node knows levels only up to {}: update this node",
+            state::FEATURE_LEVEL_MAX
+        )
     );
 }
 

@@ -148,7 +148,7 @@ fn apply_of_a_newer_level_halts_and_changes_nothing() {
     assert_eq!(world.state.apply(index, &newer).unwrap_err(), Halt::Level { index, level, known });
     // A level that is not the next one is refused. That takes no knowledge of the level.
     let raise = |to| world.command(operator("root"), None, CommandBody::RaiseFeatureLevel { to });
-    assert_eq!(world.state.check_level(index, &raise(FeatureLevel::new(9)), known), Ok(()));
+    assert_eq!(world.state.check_level(index, &raise(level), known), Ok(()));
     // A node that is held at a lower level stops at the same command as an older build.
     let held = FeatureLevel::new(1);
     let edit = CommandBody::EditQuota { account: account("acme"), stores: None, secrets: Some(1), value_bytes: None };
