@@ -5,7 +5,7 @@ use std::{
     path::PathBuf,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU32},
+        atomic::{AtomicBool, AtomicU32, AtomicU64},
     },
     time::Duration,
 };
@@ -100,6 +100,7 @@ pub struct Config {
     pub(crate) changes_seen: Option<Arc<AtomicBool>>,
     pub(crate) connections: usize,
     pub(crate) trust_seen: Option<Arc<AtomicU32>>,
+    pub(crate) expiry_seen: Option<Arc<AtomicU64>>,
     pub(crate) trust_file: Option<PathBuf>,
     pub(crate) trust_asked_every: Option<Duration>,
     pub(crate) control_only: bool,
@@ -126,6 +127,7 @@ impl Config {
             changes_seen: None,
             connections: 1,
             trust_seen: None,
+            expiry_seen: None,
             trust_file: None,
             trust_asked_every: None,
             control_only: false,
@@ -174,6 +176,13 @@ impl Config {
     #[must_use]
     pub fn trust_seen(mut self, seen: Arc<AtomicU32>) -> Self {
         self.trust_seen = Some(seen);
+        self
+    }
+
+    /// Stores the milliseconds until the token expires here, once a control node says that it is due for replacement.
+    #[must_use]
+    pub fn expiry_seen(mut self, seen: Arc<AtomicU64>) -> Self {
+        self.expiry_seen = Some(seen);
         self
     }
 

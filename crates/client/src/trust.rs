@@ -135,8 +135,17 @@ pub(crate) fn read_version(metadata: &MetadataMap) -> u32 {
 }
 
 impl Client {
+    fn note_token_expiry(&self, metadata: &MetadataMap) {
+        if let Some(left) = metadata.get(wire::TOKEN_EXPIRY_METADATA).and_then(|left| left.to_str().ok()?.parse().ok())
+            && let Some(seen) = &self.trust().config.read().expiry_seen
+        {
+            seen.store(left, Ordering::Relaxed);
+        }
+    }
+
     /// Looks at the version that a reply names, and starts an update if it is newer than the current list.
     pub(crate) fn note_trust<A>(&self, response: &Response<A>) {
+        self.note_token_expiry(response.metadata());
         let named = read_version(response.metadata());
         if named == 0 {
             return;

@@ -237,7 +237,7 @@ impl Caller {
         let consumer = match &self.proof {
             Proof::Consumer { consumer, not_after, .. } => {
                 if not_after.is_some_and(|end| end <= now) {
-                    return Err(revoked("the certificate of this connection has expired".to_owned()));
+                    return Err(LookupError::Expired { what: "the certificate of this connection" });
                 }
                 consumer.clone()
             }
@@ -247,7 +247,7 @@ impl Caller {
                     return self.named().filter(|_| ignored).ok_or_else(|| revoked("this token is unknown".to_owned()));
                 };
                 if token.expires.is_some_and(|expires| expires <= now) && !ignored {
-                    return Err(revoked("this token has expired".to_owned()));
+                    return Err(LookupError::Expired { what: "this token" });
                 }
                 token.consumer
             }

@@ -53,13 +53,15 @@ pub enum LookupError {
         describe_target(wanted)
     )]
     OtherConsumer { proven: ConsumerRef, wanted: Box<ConsumerTarget> },
-    /// The credential stands for nobody in this copy. It was revoked or has expired, or the copy is too old to know it.
+    /// The credential stands for nobody in this copy. It was revoked, or the copy is too old to know it.
     #[error("{what} (at position {position}). {MAY_BE_NEW}")]
     Revoked {
         /// Says what is wrong, such as "this token is unknown".
         what: String,
         position: Position,
     },
+    #[error("{what} has expired: replace it")]
+    Expired { what: &'static str },
     /// The credential names a consumer that this copy does not have.
     #[error("{consumer} does not exist in account {} (at position {position}). {MAY_BE_NEW}", consumer.account)]
     NoConsumer { consumer: ConsumerRef, position: Position },
@@ -165,7 +167,7 @@ impl LookupError {
             Self::Unauthenticated | Self::NotAToken { .. } => ErrorKind::Unauthenticated,
             Self::PeerNotMapped { .. } | Self::OtherConsumer { .. } => ErrorKind::Denied,
             Self::PeerAmbiguous { .. } | Self::BadFrame { .. } | Self::Invalid(_) => ErrorKind::InvalidArgument,
-            Self::Revoked { .. } | Self::NoConsumer { .. } => ErrorKind::Revoked,
+            Self::Revoked { .. } | Self::Expired { .. } | Self::NoConsumer { .. } => ErrorKind::Revoked,
             Self::NotBound { .. } => ErrorKind::NotBound,
             Self::ScopeNotAllowed { .. } => ErrorKind::ScopeNotAllowed,
             Self::Deleted { .. } | Self::NoSuchSecret { .. } | Self::NoSuchVersion { .. } => ErrorKind::Absent,

@@ -20,6 +20,9 @@ pub const REQUEST_ID_METADATA: &str = "cinnabar-request-id";
 /// A reply has this metadata once a certificate authority was replaced: the version of the list of trusted authorities.
 pub const TRUST_METADATA: &str = "cinnabar-trust";
 
+/// A reply has this metadata if the caller's token is due for replacement: the milliseconds until it expires.
+pub const TOKEN_EXPIRY_METADATA: &str = "cinnabar-token-expires-in-ms";
+
 /// The longest message in bytes. It travels in a header, and all headers together have 16 KiB.
 const MESSAGE_BYTES_MAX: usize = 2048;
 

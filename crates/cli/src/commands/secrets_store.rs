@@ -32,7 +32,11 @@ pub(super) async fn run(session: &Session, command: SecretsStoreCommand) -> Resu
 /// Returns the session for the chosen cluster. Refuses if that should be `cinnabar dev`, but it is not running.
 async fn open_session(session: &Session, place: RemoteArgs) -> Result<Session, Failure> {
     if place.remote {
-        let here = Session { trust: session.trust.clone(), ..Session::new(&session.global) };
+        let here = Session {
+            trust: session.trust.clone(),
+            token_expires_in_ms: session.token_expires_in_ms.clone(),
+            ..Session::new(&session.global)
+        };
         if let Ok((name, context)) = here.contexts()?.choose(here.global.context.as_deref()) {
             here.out.say(&format!("context {name}, {}", context.control));
         }

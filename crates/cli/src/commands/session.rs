@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU32, Ordering},
+        atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -48,6 +48,8 @@ pub(crate) struct Session {
     pub(super) trust: Arc<AtomicU32>,
     /// True once a control node has carried out a change.
     pub(super) changed: Arc<AtomicBool>,
+    /// Zero unless a control node has said that the token expires soon.
+    pub(super) token_expires_in_ms: Arc<AtomicU64>,
 }
 
 impl Session {
@@ -83,7 +85,13 @@ impl Session {
     }
 
     pub(super) fn new(global: &Global) -> Self {
-        Self { global: global.clone(), out: Output::new(global), trust: Arc::default(), changed: Arc::default() }
+        Self {
+            global: global.clone(),
+            out: Output::new(global),
+            trust: Arc::default(),
+            changed: Arc::default(),
+            token_expires_in_ms: Arc::default(),
+        }
     }
 
     /// Makes a client of the context's control nodes.
@@ -111,7 +119,7 @@ impl Session {
         let (name, context) = contexts.choose(self.global.context.as_deref())?;
         let config = configure(context, context.addresses(), token).trust_seen(self.trust.clone()).control_only();
         let config = self.add_patience(config, format!("the control node of context {name}")).changes_seen(self.changed.clone());
-        Client::new(config).map_err(explain_bad_context)
+        Client::new(config.expiry_seen(self.token_expires_in_ms.clone())).map_err(explain_bad_context)
     }
 
     /// Makes a client for each control node of the context, by address. It makes one attempt, of at most `within`.
@@ -143,6 +151,13 @@ impl Session {
             }
             !is_final
         })
+    }
+
+    pub(super) fn warn_of_token_expiry(&self) {
+        let left = Duration::from_millis(self.token_expires_in_ms.load(Ordering::Relaxed));
+        if !left.is_zero() {
+            self.out.warn(&format!("your token expires in {}: get a new one, and use it with `cinnabar login`", types::roughly(left)));
+        }
     }
 
     /// Says which cluster a command has changed, if the person has several.

@@ -13,7 +13,11 @@ use wire::v1;
 
 pub(crate) use self::feed::serve_in_frames;
 use crate::{
-    api::{call::Call, operation::Operation},
+    api::{
+        call::{Call, Credential},
+        operation::Operation,
+    },
+    cluster::doctor::expiry,
     core::Core,
     operations,
 };
@@ -31,9 +35,16 @@ async fn answer_grpc<M: Send, R: Send>(
     let call = request.extensions_mut().remove::<Call>();
     let call = call.unwrap_or_else(|| Call::from_grpc(core, request.metadata().as_ref(), request.extensions().get()));
     let label = call.origin.request.parse();
+    let token = match call.credential {
+        Credential::Token(hash) => core.consensus.local_state().operator_by_token(hash).ok().flatten(),
+        _ => None,
+    };
     let mut response = Response::new(operation.run(core, call, request.into_inner()).await?);
     if let Ok(label) = label {
         response.metadata_mut().insert(wire::REQUEST_ID_METADATA, label);
+    }
+    if let Some(left) = token.and_then(|token| expiry::check_long_lived(token.created, token.expires, core.now())) {
+        response.metadata_mut().insert(wire::TOKEN_EXPIRY_METADATA, types::to_millis(left).into());
     }
     // A client with an older list of authorities fetches the new one while the old one is still valid.
     if let Ok(Some(trust)) = core.consensus.local_state().trust() {

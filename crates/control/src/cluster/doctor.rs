@@ -7,6 +7,7 @@
 //! 1. A diagnosis uses the reports that nodes have sent, so it works without a majority and never waits.
 //! 2. Nothing in the cluster acts on a finding.
 
+pub(crate) mod expiry;
 mod kinds;
 pub(crate) mod memory;
 mod rules;
@@ -91,7 +92,14 @@ fn take_stock(core: &Core, state: &State) -> Result<(), state::RecordError> {
     let is_first_token_valid = state::read_all_pages(|after| state.operators(after, PAGE_MAX, is_first)).next().transpose()?.is_some();
     let exposed = exposure::count_exposed(state, COUNTED_MAX)?;
     let overdue = state.overdue(now, COUNTED_MAX).iter().map(|(_, count)| count).sum();
-    core.doctor.record_stock(Stock { is_first_token_valid, exposed, overdue, took: core.clock.monotonic().saturating_sub(started) });
+    let expiring = expiry::find_expiring_tokens(state, now.max(state.last_time()))?;
+    core.doctor.record_stock(Stock {
+        is_first_token_valid,
+        expiring,
+        exposed,
+        overdue,
+        took: core.clock.monotonic().saturating_sub(started),
+    });
     Ok(())
 }
 

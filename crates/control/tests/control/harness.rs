@@ -16,10 +16,10 @@ use seams::Clock;
 use wire::{ErrorKind, v1};
 
 pub(crate) use self::{
-    cluster::{Cluster, leader},
+    cluster::{Cluster, clock_behind, leader},
     ground::{CLUSTER, CONTROL, EDGE, Ground, files},
     log::Log,
-    node::Node,
+    node::{Node, reaching},
 };
 
 /// The account that the tests work in.

@@ -9,6 +9,7 @@ mod cluster;
 mod deleted;
 mod departures;
 mod description;
+mod doctor;
 mod doors;
 mod enrolment;
 mod harness;

@@ -32,7 +32,7 @@ pub(super) fn token_ends_by_the_later_of_wall_clock_and_checkpoint() {
     world.advance(Duration::from_secs(59));
     assert!(get(&world, &caller).is_ok());
     world.advance(Duration::from_secs(1));
-    assert!(matches!(get(&world, &caller), Err(LookupError::Revoked { what, .. }) if what == "this token has expired"));
+    assert_eq!(get(&world, &caller), Err(LookupError::Expired { what: "this token" }));
     world.checkpoint();
     world.clock.set_wall(START);
     assert!(get(&world, &caller).is_err(), "a clock set back revives nothing that a checkpoint has seen end");
@@ -92,7 +92,7 @@ fn certificate_reads_no_longer_than_it_lasts_though_its_connection_does() {
     assert!(get(&world, &caller).is_ok());
     assert_eq!(world.lookup.whoami(&caller).unwrap().1, not_after);
     world.advance(Duration::from_secs(60));
-    assert!(matches!(get(&world, &caller), Err(LookupError::Revoked { .. })));
+    assert!(matches!(get(&world, &caller), Err(LookupError::Expired { .. })));
 }
 
 #[test]

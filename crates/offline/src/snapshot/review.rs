@@ -139,13 +139,7 @@ pub(super) fn list_operators(state: &State) -> Result<Vec<Operator>> {
 }
 
 pub(super) fn list_consumer_tokens(state: &State) -> Result<Vec<ConsumerTokenRecord>> {
-    let mut tokens = Vec::new();
-    for key in list_keys(state, Keyspace::Consumer) {
-        if let TypedKey::Consumer { consumer } = key {
-            tokens.extend(state.consumer_tokens(&consumer)?);
-        }
-    }
-    Ok(tokens)
+    Ok(state::read_all_pages(|after| state.all_consumer_tokens(after, PAGE_MAX)).collect::<Result<_, _>>()?)
 }
 
 /// Finds the names that people know things by. An id stands in for a name that the state lacks.

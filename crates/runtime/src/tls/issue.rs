@@ -44,6 +44,13 @@ pub const AUTHORITY_LIFETIME: Duration = Duration::from_secs(30 * 365 * 86_400);
 const BACKDATED_MAX: Duration = Duration::from_secs(3600);
 
 impl Validity {
+    /// Reads the validity period of a DER certificate.
+    pub fn read(certificate: &[u8]) -> Option<Self> {
+        let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
+        let convert = |time: x509_parser::time::ASN1Time| UnixMillis::new(u64::try_from(time.timestamp()).unwrap_or(0) * 1000);
+        Some(Self { not_before: convert(certificate.validity().not_before), not_after: convert(certificate.validity().not_after) })
+    }
+
     /// Starts now and lasts for `lifetime`. Because clocks differ, the start is moved back by a tenth of the lifetime, but at most by an
     /// hour.
     pub fn lease(now: UnixMillis, lifetime: Duration) -> Self {

@@ -65,6 +65,10 @@ impl State {
         self.read_control(key::Login { token: token.token_id })?.map_or(Ok(None), |login| self.rule(&login.rule))
     }
 
+    pub fn is_login(&self, token: TokenId) -> Result<bool, RecordError> {
+        Ok(self.read_control(key::Login { token })?.is_some())
+    }
+
     /// Returns true if the token is a login that has ended with its rule, or with a restore.
     pub(super) fn is_ended_login(&self, token: TokenId) -> Result<bool, RecordError> {
         let Some(login) = self.read_control(key::Login { token })? else { return Ok(false) };

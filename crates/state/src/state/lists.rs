@@ -285,6 +285,12 @@ impl State {
         page(self.scan_control_after(&all, after), limit, |key, content| self.join_token(decode(key, content)?))
     }
 
+    /// The tokens of all consumers, including expired ones.
+    pub fn all_consumer_tokens(&self, after: Option<&Key>, limit: usize) -> Result<Page<ConsumerTokenRecord>, RecordError> {
+        let all = Prefix::keyspace(Keyspace::ConsumerTokenId);
+        page(self.scan_control_after(&all, after), limit, |key, content| self.consumer_by_token(decode(key, content)?))
+    }
+
     /// Tokens of a consumer, by public id.
     pub fn consumer_tokens(&self, consumer: &ConsumerRef) -> Result<Vec<ConsumerTokenRecord>, RecordError> {
         let all = Prefix::consumer_tokens(consumer);

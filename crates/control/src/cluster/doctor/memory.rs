@@ -8,6 +8,8 @@ use std::{
 use parking_lot::Mutex;
 use types::{IssuerName, NodeId, Position, UnixMillis};
 
+use super::expiry::ExpiringTokens;
+
 /// A node is behind if it lacks something that is this old. A number of entries would not do, because it depends on the load.
 pub(super) const BEHIND_AFTER: Duration = Duration::from_secs(10);
 /// A node behind a relay reports a change that nobody has asked for only at the next roll call.
@@ -37,6 +39,7 @@ pub(super) struct Progress {
 #[derive(Clone, Default)]
 pub(super) struct Stock {
     pub(super) is_first_token_valid: bool,
+    pub(super) expiring: ExpiringTokens,
     /// The number of secrets that each revoked node could open, unless a node that was revoked later could, too.
     pub(super) exposed: BTreeMap<NodeId, usize>,
     pub(super) overdue: usize,

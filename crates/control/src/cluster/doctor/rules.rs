@@ -27,6 +27,8 @@ const EDGE_CLOCK_ERROR_MS_MAX: u64 = 10_000;
 const DISK_FULL_BYTES: u64 = 1 << 20;
 /// A disk is low if less than a tenth is free, and also less than this.
 const DISK_LOW_BYTES: u64 = 5 << 30;
+/// Every outside client needs the new CA certificate, which takes time.
+const AUTHORITY_NOTICE: Duration = Duration::from_secs(90 * 86_400);
 
 #[derive(Default)]
 struct Cases(BTreeMap<FindingKind, Vec<v1::FindingCase>>);
@@ -55,6 +57,7 @@ pub(super) fn judge(survey: &Survey) -> Vec<v1::Finding> {
         judge_versions(survey, &mut cases);
         judge_archive(survey, &mut cases);
         judge_secrets(survey, &mut cases);
+        judge_expiry(survey, &mut cases);
     }
     let found = KINDS.iter().filter_map(|kind| {
         let mut cases = cases.0.remove(&kind.kind)?;
@@ -191,8 +194,7 @@ fn judge_machine(survey: &Survey, node: &Node, cases: &mut Cases) {
     }
     // A node renews its certificate when a third of the lifetime is left.
     if let Some(left) = node.certificate_ends_in.filter(|left| *left < survey.certificate_lifetime / 6) {
-        let end = if left.is_zero() { "has expired".to_owned() } else { format!("expires in {}", roughly(left)) };
-        cases.add(FindingKind::CertificateEnds, name, format!("has a certificate that {end}"));
+        cases.add(FindingKind::CertificateEnds, name, format!("has a certificate that {}", describe_expiry(left)));
     }
     if machine.refuses_callers {
         cases.add(FindingKind::CallersRefused, name, "has run out of connections or file descriptors");
@@ -239,6 +241,22 @@ fn judge_archive(survey: &Survey, cases: &mut Cases) {
     } else if archive.outdated {
         cases.add(FindingKind::ArchiveOutdated, "", format!("{seen}, and access or keys have changed since"));
     }
+}
+
+fn judge_expiry(survey: &Survey, cases: &mut Cases) {
+    for token in &survey.stock.expiring.long_lived {
+        cases.add(FindingKind::TokenExpires, "", token);
+    }
+    if let Some(token) = &survey.stock.expiring.last_administrator {
+        cases.add(FindingKind::AdminTokenExpires, "", token);
+    }
+    if let Some(left) = survey.authority_expires_in.filter(|left| *left < AUTHORITY_NOTICE) {
+        cases.add(FindingKind::AuthorityExpires, "", format!("the CA certificate {}", describe_expiry(left)));
+    }
+}
+
+fn describe_expiry(left: Duration) -> String {
+    if left.is_zero() { "has expired".to_owned() } else { format!("expires in {}", roughly(left)) }
 }
 
 fn judge_secrets(survey: &Survey, cases: &mut Cases) {
@@ -318,6 +336,7 @@ mod tests {
             (|survey| survey.nodes[3].certificate_ends_in = Some(HOUR), "certificate_ends:n3"),
             (|survey| survey.nodes[3].machine.refuses_callers = true, "callers_refused:n3"),
             (|survey| survey.nodes[3].machine.unready = "no socket".into(), "edge_not_ready:n3"),
+            (|survey| survey.authority_expires_in = Some(2000 * HOUR), "authority_expires:"),
             (|survey| survey.nodes[3].machine.reload_failed = true, "reload_failed:n3"),
             (|survey| survey.nodes[3].keepers = Some(Arc::default()), "keys_in_the_clear:n3"),
             (

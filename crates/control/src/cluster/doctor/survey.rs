@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use consensus::{Clocks, Membership};
+use runtime::tls::Validity;
 use state::{CommandKind, State, record::NodeRole};
 use types::{FeatureLevel, IssuerName, NodeId, Position, UnixMillis};
 use wire::{
@@ -27,6 +28,7 @@ pub(super) struct Survey {
     pub(super) level: FeatureLevel,
     pub(super) certificate_lifetime: Duration,
     pub(super) is_authority_exposed: bool,
+    pub(super) authority_expires_in: Option<Duration>,
     pub(super) stock: Stock,
     /// The number, the name and the count of each node in [`Stock::exposed`].
     pub(super) exposed: Vec<(NodeId, String, usize)>,
@@ -135,7 +137,9 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
             failing_issuers.push((issuer, reason));
         }
     }
+    let authority = state.authority().map_err(damaged)?.and_then(|authority| Validity::read(&authority.certificate));
     Ok(Survey {
+        authority_expires_in: authority.map(|validity| validity.not_after.since(surveyor.now)),
         failing_issuers,
         archive_age: (archive.saved_ms != 0).then(|| surveyor.now.since(UnixMillis::new(archive.saved_ms))),
         archive: knows_archives.then_some(archive),

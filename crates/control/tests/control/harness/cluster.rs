@@ -79,6 +79,11 @@ impl NodeClock {
 
 struct Shared(Arc<NodeClock>);
 
+/// Returns a clock that is this far behind the machine's.
+pub(crate) fn clock_behind(by: Duration) -> Arc<dyn Clock> {
+    Arc::new(Shared(Arc::new(NodeClock { ahead_ms: AtomicI64::new(-(by.as_millis() as i64)), ..NodeClock::new() })))
+}
+
 impl Clock for Shared {
     fn wall(&self) -> UnixMillis {
         UnixMillis::new(self.0.real.wall().get().saturating_add_signed(self.0.ahead_ms.load(Ordering::Relaxed)))

@@ -1,0 +1,56 @@
+//! Findings that depend on a node's state and files.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use client::Client;
+use control::{Control, ControlOptions};
+use wire::v1::{self, FindingKind};
+
+use crate::harness::{Ground, clock_behind, create_consumer, metrics, reaching, with_store, worker};
+
+const DAY_MS: u64 = 86_400_000;
+
+async fn list_cases(client: &Client, kind: FindingKind) -> Vec<String> {
+    let findings = client.diagnose(v1::DiagnoseRequest {}).await.unwrap().findings;
+    findings.into_iter().filter(|finding| finding.kind() == kind).flat_map(|finding| finding.cases).map(|case| case.seen).collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tokens_near_expiry_are_findings_and_the_last_administrator_is_a_fault() {
+    let ground = Ground::new();
+    let clock = clock_behind(Duration::from_millis(25 * DAY_MS));
+    let node = ground.node(Control::start(ControlOptions { clock, ..ControlOptions::new(ground.config(), metrics()) }).await.unwrap());
+    let first = node.operator();
+    with_store(&first).await;
+    create_consumer(&first, "shop").await;
+    let grants = vec![v1::TokenGrant { role: "super-administrator".into(), ..Default::default() }];
+    let request = v1::CreateTokenRequest { name: "ana".into(), grants, expires_in_ms: 28 * DAY_MS, ..Default::default() };
+    let token = first.create_token(request).await.unwrap().token.clone();
+    for days in [2, 29, 90] {
+        let request = v1::CreateConsumerTokenRequest { consumer: worker("shop"), lifetime_ms: days * DAY_MS, ..Default::default() };
+        first.create_consumer_token(request).await.unwrap();
+    }
+    let request = v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), uses: 9, expires_in_ms: 30 * DAY_MS, ..Default::default() };
+    first.create_join_token(request).await.unwrap();
+    assert_eq!(list_cases(&first, FindingKind::TokenExpires).await, [""; 0]);
+    node.stop().await;
+
+    let (node, left) = (ground.start().await, Arc::new(AtomicU64::new(0)));
+    let ana = Client::new(reaching(&ground.pki, [node.control.address().to_string()], &token).expiry_seen(left.clone())).unwrap();
+    let cases = list_cases(&ana, FindingKind::TokenExpires).await;
+    assert!(
+        cases.len() == 3 && cases.iter().zip(["ana", "worker/shop", "join token"]).all(|(case, name)| case.contains(name)),
+        "{cases:?}"
+    );
+    assert_eq!(left.load(Ordering::Relaxed).div_ceil(DAY_MS), 3);
+    assert_eq!(list_cases(&ana, FindingKind::AdminTokenExpires).await, [""; 0]);
+    ana.revoke_token(v1::RevokeTokenRequest { token_id: "first-operator".into(), ..Default::default() }).await.unwrap();
+    assert_eq!(list_cases(&ana, FindingKind::AdminTokenExpires).await.len(), 1);
+    node.stop().await;
+}
