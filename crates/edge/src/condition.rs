@@ -8,11 +8,13 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use wire::internal::NodeCondition;
 
-use crate::status::StatusSource;
+use crate::status::{EdgeStatus, StatusSource};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Free space changes all the time, so it is reported only this often. The wall clock counts, so that a step of it is reported at once.
 const REPEAT_EVERY_MS: u64 = 30_000;
+/// After a restart, the age is high until the first checkpoint arrives.
+const STALE_AFTER_LOOKS: u32 = 3;
 
 pub(crate) struct ConditionWatch {
     pub(crate) source: Arc<StatusSource>,
@@ -26,8 +28,7 @@ impl ConditionWatch {
     }
 
     /// Says why lookups fail here. An edge without a copy is reported as behind instead.
-    fn explain_unready(&self) -> Option<&'static str> {
-        let status = self.source.read_status();
+    fn explain_unready(status: &EdgeStatus) -> Option<&'static str> {
         match status.position {
             _ if status.lost => Some("the file of a UNIX socket is gone and cannot be created again"),
             Some(_) if !status.serving => Some("its copy is too old"),
@@ -39,12 +40,15 @@ impl ConditionWatch {
     /// Keeps `reports` up to date until `stop` is cancelled. The follower is told only of changes that matter, and twice a minute.
     pub(crate) async fn run(self, reports: watch::Sender<NodeCondition>, stop: CancellationToken) {
         let clock = Arc::clone(self.source.lookup.serving().clock());
-        let (mut told, mut unready_before) = (clock.wall().get(), None);
+        let (mut told, mut unready_before, mut stale_looks) = (clock.wall().get(), None, 0);
         while stop.run_until_cancelled(sleep_to_beat(&*clock, LOOK_EVERY)).await.is_some() {
+            let status = self.source.read_status();
             // A reason counts only if it lasts for two looks, so that a healthy start reports none.
-            let unready = self.explain_unready();
+            let unready = Self::explain_unready(&status);
             let lasting = std::mem::replace(&mut unready_before, unready).and(unready).unwrap_or_default();
-            let (condition, now) = (NodeCondition { unready: lasting.to_owned(), ..self.measure() }, clock.wall().get());
+            stale_looks = if status.position.is_none() || status.has_recent_checkpoint() { 0 } else { stale_looks + 1 };
+            let stale = stale_looks >= STALE_AFTER_LOOKS;
+            let (condition, now) = (NodeCondition { unready: lasting.to_owned(), stale, ..self.measure() }, clock.wall().get());
             reports.send_if_modified(|last| {
                 (last.disk_free_bytes, last.disk_bytes) = (condition.disk_free_bytes, condition.disk_bytes);
                 let is_news = *last != condition || now.abs_diff(told) >= REPEAT_EVERY_MS;

@@ -33,6 +33,9 @@ const ANSWERING_LOOK_EVERY: Duration = Duration::from_millis(20);
 /// If this node's clock is further behind, it is wrong.
 const CLOCK_BEHIND_MAX: Duration = Duration::from_secs(2);
 
+/// Checkpoints come every second, and a failover takes less than this.
+const RECENT_MS: u64 = 10_000;
+
 /// The state of an edge at one moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EdgeStatus {
@@ -59,6 +62,12 @@ pub struct EdgeStatus {
     pub lost: bool,
     /// The problems in plain words, or nothing if all is well.
     pub problems: Vec<String>,
+}
+
+impl EdgeStatus {
+    pub(crate) fn has_recent_checkpoint(&self) -> bool {
+        self.age_ms.is_some_and(|age| age <= RECENT_MS)
+    }
 }
 
 /// The parts from which the status is read.

@@ -11,13 +11,12 @@ pub fn measure_condition(data_dir: &Path, tls: &ServerTls, entrance: &Entrance, 
     let room = runtime::measure_room(data_dir).unwrap_or_default();
     NodeCondition {
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        wall_ms: 0,
         disk_free_bytes: room.free_bytes,
         disk_bytes: room.bytes,
         cannot_store: has_write_failed || room.is_read_only,
         refuses_callers: entrance.describe_recent_refusals().is_some(),
         certificate_ends_ms: tls.own_certificate().not_after.get(),
-        unready: String::new(),
         reload_failed: runtime::config::has_reload_failed(),
+        ..NodeCondition::default()
     }
 }

@@ -45,6 +45,7 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
         FindingKind::TokenExpires => "Create and deploy a replacement, then revoke the old one: `cinnabar token revoke ID`, `cinnabar consumer token revoke KIND/NAME ID` or `cinnabar node token revoke ID`",
         FindingKind::AdminTokenExpires => "Create another with `cinnabar token create NAME --grant super-administrator`, and use it with `cinnabar login`",
         FindingKind::AuthorityExpires => "`cinnabar cluster ca rotate`",
+        FindingKind::EdgeStale => "Fix any finding about clocks first. On it, `curl -s 127.0.0.1:7501/readyz` and `journalctl -u cinnabar-edge -n 20` name the cause.",
         FindingKind::LinkCut => "Open the way between these nodes, in both directions. `cinnabar cluster members` shows their addresses.",
         FindingKind::SingleVoter => "Add two control nodes: `cinnabar node token create control`",
         FindingKind::NotVoting => "`cinnabar cluster add NODE` and `cinnabar cluster promote NODE`, or, once it is no member, `cinnabar node revoke NODE`",

@@ -44,6 +44,7 @@ pub(super) const KINDS: &[Kind] = &[
     fault(FindingKind::NodeUnregistered, "It joined after the archive from which the cluster was restored. It still serves the lost history."),
     fault(FindingKind::ArchiveOverdue, "The folder for archives is missing, full or not writable at the leader, or the leader has no schedule."),
     fault(FindingKind::AdminTokenExpires, "No Super Administrator token outlasts this one. Afterwards, administering the cluster takes SSO or the recovery key."),
+    fault(FindingKind::EdgeStale, "It gets no checkpoints that it accepts: its clock is wrong, the cluster's time is ahead, or a relay above it is cut off. Lookups with max_age fail there."),
     warning(FindingKind::NoRecentArchive, "No schedule saves archives. If all control nodes are lost, so is everything since the last one."),
     warning(FindingKind::ArchiveOutdated, "A restore from it would undo a withdrawal of access, or a change of the keys or the certificate authority."),
     warning(FindingKind::ReloadFailed, "Its configuration file has a mistake. The old rules stay in force, and its next start will fail."),

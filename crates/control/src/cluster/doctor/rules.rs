@@ -97,7 +97,9 @@ pub(super) fn summarize(survey: &Survey) -> v1::ClusterSummary {
 /// Counts the nodes in a place, and those of them that are up to date. As in receipts, a node with the role `relay` is no edge.
 fn count_nodes(survey: &Survey, place: Place) -> (u32, u32) {
     let nodes = || survey.nodes.iter().filter(move |node| node.place == place && !node.has_relay_role);
-    let follows = |node: &&Node| matches!(node.contact, Contact::Heard | Contact::HeardElsewhere) && node.lag.is_none() && !node.went_back;
+    let follows = |node: &&Node| {
+        matches!(node.contact, Contact::Heard | Contact::HeardElsewhere) && node.lag.is_none() && !node.went_back && !node.machine.stale
+    };
     (nodes().count() as u32, nodes().filter(follows).count() as u32)
 }
 
@@ -133,6 +135,11 @@ fn judge_contact(survey: &Survey, node: &Node, affected: usize, cases: &mut Case
         Place::Outside => return cases.add(FindingKind::NotVoting, name, "is registered, but is no member"),
         Place::Learner => cases.add(FindingKind::NotVoting, name, "is a learner"),
         Place::Voter | Place::Edge => {}
+    }
+    // An edge without checkpoints keeps reconnecting, so its last report counts between two streams, too.
+    let is_gone = matches!(node.contact, Contact::Silent(time) if time.is_none_or(|time| time >= EDGE_SILENT_AFTER));
+    if node.machine.stale && survey.leader.is_some() && !is_gone && node.lag.is_none() {
+        cases.add(FindingKind::EdgeStale, name, add_affected("has a copy whose age is high or unknown".to_owned()));
     }
     if let Contact::Silent(time) = node.contact {
         let grace = if survey.leader.is_some() { EDGE_SILENT_AFTER } else { EDGE_SILENT_WITHOUT_LEADER_AFTER };
@@ -337,6 +344,9 @@ mod tests {
             (|survey| survey.nodes[3].machine.refuses_callers = true, "callers_refused:n3"),
             (|survey| survey.nodes[3].machine.unready = "no socket".into(), "edge_not_ready:n3"),
             (|survey| survey.authority_expires_in = Some(2000 * HOUR), "authority_expires:"),
+            (|survey| survey.nodes[3].machine.stale = true, "edge_stale:n3"),
+            (|survey| (survey.nodes[3].machine.stale, survey.nodes[3].contact) = (true, Contact::Silent(Some(HOUR))), "edge_silent:n3"),
+            (|survey| (survey.nodes[3].machine.stale, survey.leader) = (true, None), "no_majority:n0"),
             (|survey| survey.nodes[3].machine.reload_failed = true, "reload_failed:n3"),
             (|survey| survey.nodes[3].keepers = Some(Arc::default()), "keys_in_the_clear:n3"),
             (

@@ -40,6 +40,7 @@ fn shares_trouble(node: &Node, relay: &Node) -> bool {
     match (node.contact, relay.contact) {
         (Contact::Silent(Some(own)), Contact::Silent(Some(above))) => own <= above + TOGETHER_WITHIN,
         (Contact::Silent(_), Contact::Silent(_)) => true,
+        (Contact::Heard, _) if node.lag.is_none() => node.machine.stale && relay.machine.stale,
         _ => node.lag.is_some() && relay.lag.is_some(),
     }
 }
