@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use runtime::tls::ServerTls;
+use runtime::{config::Join, tls::ServerTls};
 use seams::sleep_to_beat;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -19,12 +19,13 @@ const STALE_AFTER_LOOKS: u32 = 3;
 pub(crate) struct ConditionWatch {
     pub(crate) source: Arc<StatusSource>,
     pub(crate) data: PathBuf,
+    pub(crate) join: Join,
     pub(crate) tls: ServerTls,
 }
 
 impl ConditionWatch {
     pub(crate) fn measure(&self) -> NodeCondition {
-        enrol::measure_condition(&self.data, &self.tls, &self.source.entrance, !self.source.read_status().keeping)
+        enrol::measure_condition(&self.data, &self.join, &self.tls, &self.source.entrance, !self.source.read_status().keeping)
     }
 
     /// Says why lookups fail here. An edge without a copy is reported as behind instead.

@@ -176,7 +176,8 @@ impl Edge {
             publish: Box::new(move |report| drop(reports.send_replace(report))),
         });
         tasks.spawn("look after keepers", upkeep.run(tasks.token().child_token()));
-        let machine = ConditionWatch { source: Arc::clone(&source), data: data.clone(), tls: server_tls.clone() };
+        let machine =
+            ConditionWatch { source: Arc::clone(&source), data: data.clone(), join: config.join.clone(), tls: server_tls.clone() };
         let (conditions, condition) = watch::channel(machine.measure());
         tasks.spawn("watch the machine", Box::pin(machine.run(conditions, tasks.token().child_token())));
         let script_files = ScriptFiles::new(Arc::clone(&disk), data.join("scripts"));

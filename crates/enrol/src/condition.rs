@@ -2,11 +2,14 @@
 
 use std::path::Path;
 
-use runtime::{listen::Entrance, tls::ServerTls};
+use runtime::{config::Join, listen::Entrance, tls::ServerTls};
 use wire::internal::NodeCondition;
 
+/// A restore writes a new operator token to this file in the data directory.
+pub const OPERATOR_TOKEN_FILE: &str = "operator.token";
+
 /// Measures the condition now. The sender sets `wall_ms`.
-pub fn measure_condition(data_dir: &Path, tls: &ServerTls, entrance: &Entrance, has_write_failed: bool) -> NodeCondition {
+pub fn measure_condition(data_dir: &Path, join: &Join, tls: &ServerTls, entrance: &Entrance, has_write_failed: bool) -> NodeCondition {
     // Zeros say that the size is not known.
     let room = runtime::measure_room(data_dir).unwrap_or_default();
     NodeCondition {
@@ -17,6 +20,8 @@ pub fn measure_condition(data_dir: &Path, tls: &ServerTls, entrance: &Entrance, 
         refuses_callers: entrance.describe_recent_refusals().is_some(),
         certificate_ends_ms: tls.own_certificate().not_after.get(),
         reload_failed: runtime::config::has_reload_failed(),
+        has_join_token: join.locate_token().is_some_and(|file| runtime::is_stored_on_disk(&file)),
+        has_operator_token: runtime::is_stored_on_disk(&data_dir.join(OPERATOR_TOKEN_FILE)),
         ..NodeCondition::default()
     }
 }

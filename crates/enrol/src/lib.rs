@@ -29,7 +29,7 @@ mod renewal;
 mod trust;
 mod upkeep;
 
-pub use condition::measure_condition;
+pub use condition::{OPERATOR_TOKEN_FILE, measure_condition};
 pub use error::EnrolError;
 pub use founding::{Founding, RecoveryKeys};
 pub use join::{JoinOptions, Joined, envelope_key, join, read_token};

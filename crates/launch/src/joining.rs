@@ -6,10 +6,10 @@ use std::{
 };
 
 use cli::{Failure, failed};
-use enrol::{JoinOptions, JoinPin, Layout, NodeKey, Proof};
+use enrol::{JoinOptions, JoinPin, Layout, NodeKey, OPERATOR_TOKEN_FILE, Proof};
 use feed::SigningKey;
 use keeper::{KeyName, KeyStore, NodeKeys};
-use offline::{identity::OwnKeys, snapshot::OPERATOR_TOKEN_FILE};
+use offline::identity::OwnKeys;
 use runtime::{
     DataLock, OsEntropy, RealClock, RealDisk,
     config::{ControlConfig, EdgeConfig, HostPort, Join},
@@ -26,8 +26,6 @@ use crate::{
     rejoining,
 };
 
-/// This variable names the file of the join token. It overrides `join.token_file`.
-const TOKEN_FILE_VARIABLE: &str = "CINNABAR_JOIN_TOKEN_FILE";
 /// Pauses between two looks for the token's file. Each is twice as long as the one before.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
@@ -69,7 +67,7 @@ pub async fn control(config: &ControlConfig, store: KeyStore, metrics: &Metrics)
         Box::pin(enrol::join(&options)).await.map_err(failed)?;
         keys
     };
-    warn_if_left(&keys, named_token_file(&config.join).as_deref(), JOIN_TOKEN_LEFT);
+    warn_if_left(&keys, config.join.locate_token().as_deref(), JOIN_TOKEN_LEFT);
     warn_if_left(&keys, Some(&config.keys.root), ROOT_KEY_LEFT);
     warn_if_left(&keys, Some(&data.join(OPERATOR_TOKEN_FILE)), OPERATOR_TOKEN_LEFT);
     Ok(keys)
@@ -94,7 +92,7 @@ pub async fn edge(config: &EdgeConfig, store: KeyStore, metrics: &Metrics) -> Re
         let token = wait_for_token(&token_file(&config.join, &config.join_endpoints(), &layout, role)?).await?;
         edge_with_proof(config, store, metrics, Proof::JoinToken(&token)).await?
     };
-    warn_if_left(&keys, named_token_file(&config.join).as_deref(), JOIN_TOKEN_LEFT);
+    warn_if_left(&keys, config.join.locate_token().as_deref(), JOIN_TOKEN_LEFT);
     Ok(keys)
 }
 
@@ -139,7 +137,7 @@ fn check_visible(certificate: &Path) -> Result<(), Failure> {
 fn choose_pod_files(config: &EdgeConfig) -> Option<(&Path, &Path)> {
     let join = &config.join;
     let (token_file, pin_file) = join.pod_token_file.as_deref().zip(join.pin_file.as_deref())?;
-    (pin_file.exists() || named_token_file(join).is_none() || rejoining::is_possible(config)).then_some((token_file, pin_file))
+    (pin_file.exists() || join.locate_token().is_none() || rejoining::is_possible(config)).then_some((token_file, pin_file))
 }
 
 async fn wait_for_pin(file: &Path) -> Result<JoinPin, Failure> {
@@ -151,21 +149,18 @@ async fn wait_for_pin(file: &Path) -> Result<JoinPin, Failure> {
     JoinPin::read(file).map_err(failed)
 }
 
-fn named_token_file(join: &Join) -> Option<PathBuf> {
-    runtime::variable(TOKEN_FILE_VARIABLE).map(PathBuf::from).or_else(|| join.token_file.clone())
-}
-
 /// Returns the file of the join token. The error says what to do if none is named.
 fn token_file(join: &Join, endpoints: &[HostPort], layout: &Layout, role: &str) -> Result<PathBuf, Failure> {
     let no_certificate = format!("this node has no certificate yet ({} does not exist)", layout.tls.cert.display());
-    let Some(file) = named_token_file(join) else {
+    let Some(file) = join.locate_token() else {
         let first = if role == "control" {
             "run `cinnabar cluster init --config FILE` only if this is the first node of a new cluster. To join an existing cluster, even to replace a node that lost its disk, "
         } else {
             ""
         };
         return Err(Failure::failed(format!(
-            "{no_certificate}: {first}make a join token with `cinnabar node token create {role}`, put it into a file of mode 0600, and name that file in join.token_file or {TOKEN_FILE_VARIABLE}"
+            "{no_certificate}: {first}make a join token with `cinnabar node token create {role}`, put it into a file of mode 0600, and name that file in join.token_file or {}",
+            Join::TOKEN_FILE_VARIABLE
         )));
     };
     if endpoints.is_empty() {

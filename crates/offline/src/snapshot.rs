@@ -8,7 +8,6 @@ mod way_in;
 mod withdrawals;
 
 pub use crate::key_files::read_recovery_key;
-pub use way_in::FILE as OPERATOR_TOKEN_FILE;
 
 use std::{
     fs::File,

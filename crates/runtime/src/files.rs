@@ -40,6 +40,13 @@ pub fn first_entry(folder: &Path) -> io::Result<Option<PathBuf>> {
     Ok(None)
 }
 
+/// Returns true if a file has content, unless it is on a read-only tmpfs, where Kubernetes and systemd mount secrets.
+pub fn is_stored_on_disk(path: &Path) -> bool {
+    const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
+    let is_in_memory = || rustix::fs::statfs(path).is_ok_and(|found| found.f_type == TMPFS_MAGIC);
+    path.metadata().is_ok_and(|found| found.len() > 0) && !(is_in_memory() && crate::measure_room(path).unwrap_or_default().is_read_only)
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum SecretFileError {
     #[error("cannot {operation} {path}")]

@@ -14,15 +14,10 @@ mod rules;
 mod survey;
 mod tree;
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{fs, path::Path, sync::Arc, time::Duration};
 
 use futures::FutureExt;
-use runtime::{listen::Entrance, tls::ServerTls};
+use runtime::{config::ControlConfig, listen::Entrance, tls::ServerTls};
 use state::{State, limits::PAGE_MAX};
 use types::{LogIndex, NodeId};
 use wire::{
@@ -104,22 +99,22 @@ fn take_stock(core: &Core, state: &State) -> Result<(), state::RecordError> {
 }
 
 /// Starts to report this node's condition to the others, and to show the findings as metrics.
-pub(crate) fn start(core: &Arc<Core>, data_dir: PathBuf, tls: ServerTls, entrance: Entrance) {
-    core.spawn("report this node's condition", report_condition(core.clone(), data_dir, tls, entrance));
+pub(crate) fn start(core: &Arc<Core>, config: &ControlConfig, tls: ServerTls, entrance: Entrance) {
+    core.spawn("report this node's condition", report_condition(core.clone(), config.clone(), tls, entrance));
     core.spawn("take stock", keep_stock(core.clone()));
     core.spawn("publish findings", publish_findings(core.clone()));
 }
 
 /// Runs even before the node serves, because a node that went back never gets that far.
-async fn report_condition(core: Arc<Core>, data_dir: PathBuf, tls: ServerTls, entrance: Entrance) {
+async fn report_condition(core: Arc<Core>, config: ControlConfig, tls: ServerTls, entrance: Entrance) {
     let (started_ms, mut stop_reason) = (core.clock.wall().get(), None);
     loop {
         let status = core.consensus.status();
         let members: Vec<NodeId> = status.voters.iter().chain(&status.learners).map(|(node, _)| *node).collect();
-        let has_write_failed = status.snapshot_trouble.is_some() || stop_reason.is_some() && !is_writable(&data_dir);
+        let has_write_failed = status.snapshot_trouble.is_some() || stop_reason.is_some() && !is_writable(&config.node.data_dir);
         let kept_end = status.durable_end.min(status.applied.map_or(0, |applied| applied.get() + 1));
         let condition = ControlCondition {
-            machine: Some(enrol::measure_condition(&data_dir, &tls, &entrance, has_write_failed)),
+            machine: Some(enrol::measure_condition(&config.node.data_dir, &config.join, &tls, &entrance, has_write_failed)),
             stop_reason: stop_reason.clone().unwrap_or_default(),
             disk: Some(DiskRecord { started_ms, end_at_start: status.durable_end_at_start, kept_end }),
             rolled_back: core.standings.list_rolled_back().into_iter().map(NodeId::get).collect(),

@@ -3,6 +3,7 @@
 //! A root key file (`keys.root`) lies on a control node's disk and opens every epoch, so it defeats that node's keeper. But a cluster
 //! without keepers relies on it as a spare, which unlocks a node that lacks an envelope. So the leader retires the root key only when every
 //! control node is running with keepers that work. `apply` then checks that no epoch needs the root key any more.
+//! The log still holds the envelopes for the root key, so [`rotate`](super::rotate) then replaces the KEKs.
 
 use seal::FileRoot;
 use state::{CommandBody, CommandKind, Principal, State};
@@ -61,7 +62,7 @@ async fn propose_if_due(core: &Core) -> Result<(), PublicError> {
     let state = core.consensus.local_state();
     // Look at this node first, because a cluster without keepers comes here twice a second for ever.
     let has_keeper = core.standings.keepers(core.node).is_some_and(|report| !report.keepers.is_empty());
-    if !has_keeper || state.root_key_retired().map_err(damaged)?.is_some() || !list_blockers(core, &state)?.is_empty() {
+    if !has_keeper || count_epochs(&state)? == 0 || !list_blockers(core, &state)?.is_empty() {
         return Ok(());
     }
     drop(state);

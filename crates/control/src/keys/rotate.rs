@@ -1,4 +1,5 @@
-//! Replaces KEKs while the cluster serves: when an operator asks for it, when a KEK has reached its age, and after edges have left.
+//! Replaces KEKs while the cluster serves: when an operator asks for it, when a KEK has reached its age, after edges have left, and after
+//! the root key was retired.
 //!
 //! 1. The leader announces a new epoch, with envelopes. [`epochs`](super::epochs) adds those that did not fit.
 //! 2. When every node has an envelope, and has had the time to open it, the leader activates the epoch. From then on, values get new data
@@ -114,7 +115,11 @@ async fn continue_rotation(
 fn request_if_due(core: &Core, state: &State, epochs: &[KekEpochRecord]) -> Result<Option<CommandBody>, PublicError> {
     let now = keys::now(core, state);
     let due = list_due_times(state, epochs)?.into_iter().filter(|(_, at)| *at <= now);
-    let domains: Vec<_> = due.map(|(domain, _)| domain).collect();
+    let mut domains: Vec<_> = due.map(|(domain, _)| domain).collect();
+    if let Some(retired) = state.root_key_retired().map_err(damaged)?.filter(|retired| domains.is_empty() && *retired <= now) {
+        let exposed = epochs.iter().filter(|epoch| epoch.state == KekState::Active && epoch.created <= retired);
+        domains.extend(exposed.map(|epoch| epoch.domain.clone()));
+    }
     Ok((!domains.is_empty()).then_some(CommandBody::RotateKek { domains, reseal: false }))
 }
 

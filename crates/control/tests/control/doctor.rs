@@ -12,7 +12,7 @@ use client::Client;
 use control::{Control, ControlOptions};
 use wire::v1::{self, FindingKind};
 
-use crate::harness::{Ground, clock_behind, create_consumer, metrics, reaching, with_store, worker};
+use crate::harness::{Ground, clock_behind, create_consumer, metrics, reaching, until, with_store, worker};
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -52,5 +52,31 @@ async fn tokens_near_expiry_are_findings_and_the_last_administrator_is_a_fault()
     assert_eq!(list_cases(&ana, FindingKind::AdminTokenExpires).await, [""; 0]);
     ana.revoke_token(v1::RevokeTokenRequest { token_id: "first-operator".into(), ..Default::default() }).await.unwrap();
     assert_eq!(list_cases(&ana, FindingKind::AdminTokenExpires).await.len(), 1);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn files_that_defeat_a_keeper_are_findings_and_retiring_the_root_key_replaces_the_kek() {
+    let ground = Ground::new();
+    let mut config = ground.config();
+    let (key, join, operator) = (ground.at("keeper.key"), ground.at("join.token"), ground.data().join("operator.token"));
+    for file in [&key, &join, &operator] {
+        runtime::write_secret_file(file, &[7; 32]).unwrap();
+    }
+    config.keeper = vec![serde_json::from_value(serde_json::json!({"name": "f", "kind": "file", "path": key})).unwrap()];
+    config.join.token_file = Some(join.clone());
+    let node = ground.start_with(config).await;
+    let client = node.operator();
+    until("three files to be found", async || (list_cases(&client, FindingKind::SecretFileLeft).await.len() == 3).then_some(())).await;
+    until("a KEK that the root key never wrapped", async || {
+        let status = client.key_status(Default::default()).await.unwrap();
+        let has_new = status.domains[0].epochs.iter().any(|epoch| epoch.epoch > 1 && epoch.state() == v1::EpochState::Active);
+        (has_new && status.root.unwrap().root_key_epochs == 0).then_some(())
+    })
+    .await;
+    for file in [ground.at("root.key"), join, operator] {
+        std::fs::remove_file(file).unwrap();
+    }
+    until("the finding to clear", async || list_cases(&client, FindingKind::SecretFileLeft).await.is_empty().then_some(())).await;
     node.stop().await;
 }

@@ -139,7 +139,7 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
         root_key: config.keys.root.exists().then(|| config.keys.root.display().to_string()),
         signers: made.begun.signed.statement.signer_set_hash.to_string(),
         new_cluster: arguments.new_cluster,
-        operator_token_file: config.node.data_dir.join(way_in::FILE).display().to_string(),
+        operator_token_file: config.node.data_dir.join(enrol::OPERATOR_TOKEN_FILE).display().to_string(),
         review,
     };
     let fields = [
@@ -239,7 +239,7 @@ fn check_nothing_is_overwritten(config: &ControlConfig, layout: &Layout) -> Resu
     let shown = data.display();
     let entry = runtime::first_entry(data).map_err(|error| Failure::usage(format!("cannot read {shown}: {error}")))?;
     // A restore writes the token early, and the certificate last.
-    if data.join(way_in::FILE).exists() && !layout.tls.cert.exists() {
+    if data.join(enrol::OPERATOR_TOKEN_FILE).exists() && !layout.tls.cert.exists() {
         return Err(Failure::usage(format!("{shown} is not empty: a restore into it was cut short. Move it away, and restore again")));
     }
     if let Some(entry) = entry {

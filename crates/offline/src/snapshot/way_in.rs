@@ -11,8 +11,6 @@ use types::{TokenId, UnixMillis};
 
 /// The new token works for a day.
 const LIFETIME: Duration = Duration::from_secs(86_400);
-/// The token is written to this file in the data folder.
-pub const FILE: &str = "operator.token";
 
 /// A new token with the role Super Administrator for the whole cluster.
 pub(super) struct WayIn {
@@ -43,7 +41,7 @@ impl WayIn {
 
     /// Writes the token into the data folder. Only this user can read the file.
     pub(super) fn write(&self, data: &Path) -> Result<(), runtime::SecretFileError> {
-        runtime::write_secret_file(&data.join(FILE), format!("{}\n", self.token.text().expose()).as_bytes())
+        runtime::write_secret_file(&data.join(enrol::OPERATOR_TOKEN_FILE), format!("{}\n", self.token.text().expose()).as_bytes())
     }
 }
 

@@ -140,6 +140,13 @@ pub struct Join {
 }
 
 impl Join {
+    /// Overrides `join.token_file`.
+    pub const TOKEN_FILE_VARIABLE: &str = "CINNABAR_JOIN_TOKEN_FILE";
+
+    pub fn locate_token(&self) -> Option<PathBuf> {
+        crate::variable(Self::TOKEN_FILE_VARIABLE).map(PathBuf::from).or_else(|| self.token_file.clone())
+    }
+
     /// Checks the keys for a pod's token, which can admit only an edge.
     pub(super) fn check(&self, is_edge: bool) -> Result<(), Fault> {
         match (&self.pod_token_file, &self.pin_file) {

@@ -51,6 +51,7 @@ pub(super) const KINDS: &[Kind] = &[
     warning(FindingKind::IssuerFails, "Its server is down, has a new certificate authority or sends no usable key, or a firewall is in the way. Its new keys are refused, and those that it has withdrawn still count."),
     warning(FindingKind::TokenExpires, "Tokens are not renewed automatically. Whoever uses this one loses access when it expires."),
     warning(FindingKind::AuthorityExpires, "The CA is not rotated automatically. Clients such as curl reject an expired one."),
+    warning(FindingKind::SecretFileLeft, "A copy of the disk includes this file, and no keeper protects it."),
     warning(FindingKind::LinkCut, "A firewall or a route fails between two running nodes, or one of them has only just started."),
     warning(FindingKind::SingleVoter, "No further control nodes were added. That is enough only for trying things out."),
     warning(FindingKind::NotVoting, "Adding the node was not finished, or it was removed and not revoked. It still holds the cluster's keys."),

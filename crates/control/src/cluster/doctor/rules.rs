@@ -53,6 +53,7 @@ pub(super) fn judge(survey: &Survey) -> Vec<v1::Finding> {
                 judge_contact(survey, node, blame.affected.get(&node.id).copied().unwrap_or(0), &mut cases);
             }
             judge_machine(survey, node, &mut cases);
+            judge_files(node, &mut cases);
         }
         judge_versions(survey, &mut cases);
         judge_archive(survey, &mut cases);
@@ -214,6 +215,19 @@ fn judge_machine(survey: &Survey, node: &Node, cases: &mut Cases) {
     }
 }
 
+fn judge_files(node: &Node, cases: &mut Cases) {
+    // Without a keeper, the disk holds the node's own keys anyway.
+    let keepers = node.keepers.as_ref().filter(|report| !report.keepers.is_empty());
+    let files = [
+        (keepers.is_some_and(|report| report.has_root_key), "its root key file (keys.root, by default identity/root.key)"),
+        (keepers.is_some() && node.machine.has_join_token, "its join token (join.token_file)"),
+        (node.machine.has_operator_token, "operator.token in its data directory"),
+    ];
+    for (_, file) in files.iter().filter(|(is_left, _)| *is_left) {
+        cases.add(FindingKind::SecretFileLeft, &node.name, format!("still has {file}"));
+    }
+}
+
 fn judge_versions(survey: &Survey, cases: &mut Cases) {
     let rank = |node: &Node| (node.level, node.machine.version.split(['.', '-']).map_while(|part| part.parse().ok()).collect::<Vec<u32>>());
     let describe = |node: &Node| match node.machine.version.as_str() {
@@ -347,6 +361,8 @@ mod tests {
             (|survey| survey.nodes[3].machine.stale = true, "edge_stale:n3"),
             (|survey| (survey.nodes[3].machine.stale, survey.nodes[3].contact) = (true, Contact::Silent(Some(HOUR))), "edge_silent:n3"),
             (|survey| (survey.nodes[3].machine.stale, survey.leader) = (true, None), "no_majority:n0"),
+            (|survey| survey.nodes[0].machine.has_operator_token = true, "secret_file_left:n0"),
+            (|survey| survey.nodes[3].machine.has_join_token = true, ""),
             (|survey| survey.nodes[3].machine.reload_failed = true, "reload_failed:n3"),
             (|survey| survey.nodes[3].keepers = Some(Arc::default()), "keys_in_the_clear:n3"),
             (
