@@ -38,12 +38,13 @@ pub(crate) async fn control(global: &Global, arguments: &ControlArgs) -> Result<
     } else if arguments.recovery_key_file.is_some() {
         tracing::warn!("the recovery key was not needed, because this node's keys were not locked: take it offline again");
     }
-    let listener = match &config.dashboard {
-        Some(wanted) => Some(dashboard::Listener::bind(wanted).await.map_err(failed)?),
-        None => None,
-    };
     let options = ControlOptions { keys: Some(keys), ..ControlOptions::new(config.clone(), metrics) };
     let control = Box::pin(Control::start(options)).await.map_err(failed)?;
+    let log_failure = |error| tracing::error!(error = types::with_causes(&error), "this node runs without its dashboard");
+    let listener = match &config.dashboard {
+        Some(wanted) => dashboard::Listener::bind(wanted).await.map_err(log_failure).ok(),
+        None => None,
+    };
     let dashboard = listener.map(|listener| {
         let operations = control.open_to_dashboard(listener.origin());
         listener.serve(operations, &config.connections)

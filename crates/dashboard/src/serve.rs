@@ -40,7 +40,7 @@ pub enum ListenError {
     Config { key: &'static str, problem: String },
 }
 
-/// A dashboard that has its port and its certificate, but does not answer yet. So a mistake in either is found before the node starts.
+/// A dashboard that has its port, but does not serve yet.
 pub struct Listener {
     socket: TcpListener,
     address: SocketAddr,
@@ -56,7 +56,7 @@ pub struct Server {
 
 impl Listener {
     pub async fn bind(config: &DashboardConfig) -> Result<Self, ListenError> {
-        let tls = config.cert.as_deref().zip(config.key.as_deref()).map(|(cert, key)| BrowserTls::load(cert, key)).transpose()?;
+        let tls = config.cert.as_deref().zip(config.key.as_deref()).map(|(cert, key)| BrowserTls::new(cert, key)).transpose()?;
         let unbound = |source| ListenError::Bind { address: config.listen, source };
         let socket = TcpListener::bind(config.listen).await.map_err(unbound)?;
         let address = socket.local_addr().map_err(unbound)?;
@@ -76,7 +76,8 @@ impl Listener {
         let keep_callers = KeepCallers { connection_age_max: limits.connection_age_max, stop: stop.clone() };
         let pages = crate::router(&self.origin, operations.layer(keep_callers));
         if let Some(tls) = self.tls.clone() {
-            tasks.spawn("follow the certificate", Box::pin(follow_certificate(tls, stop.clone())));
+            let is_failing = reload_certificate(&tls, false);
+            tasks.spawn("follow the certificate", Box::pin(follow_certificate(tls, is_failing, stop.clone())));
         }
         let mut connections = accept_browsers(self.socket, self.tls, AcceptLimits::from(limits), &tasks);
         let (spawner, limits) = (tasks.clone(), limits.clone());
@@ -127,17 +128,21 @@ fn limit_arrival(body: Body, within: Duration) -> Body {
 }
 
 /// Loads the certificate when it is renewed. Its key may be written a moment later, so a failure is tried again.
-async fn follow_certificate(tls: BrowserTls, stop: CancellationToken) {
-    let mut was_failing = false;
+async fn follow_certificate(tls: BrowserTls, mut is_failing: bool, stop: CancellationToken) {
     while timeout(LOOK_EVERY, stop.cancelled()).await.is_err() {
-        let loaded = tls.reload_if_renewed();
-        match &loaded {
-            Ok(is_renewed) if *is_renewed || was_failing => tracing::info!("the dashboard uses the certificate in dashboard.cert"),
-            Err(error) if !was_failing => {
-                tracing::error!(error = types::with_causes(error), "cannot load the dashboard's certificate; the old one stays in use");
-            }
-            _ => {}
-        }
-        was_failing = loaded.is_err();
+        is_failing = reload_certificate(&tls, is_failing);
     }
+}
+
+/// Returns true if it failed.
+fn reload_certificate(tls: &BrowserTls, was_failing: bool) -> bool {
+    let loaded = tls.reload_if_renewed();
+    match &loaded {
+        Ok(is_renewed) if *is_renewed || was_failing => tracing::info!("the dashboard uses the certificate in dashboard.cert"),
+        Err(error) if !was_failing => {
+            tracing::error!(error = types::with_causes(error), "cannot load the dashboard's certificate; will retry");
+        }
+        _ => {}
+    }
+    loaded.is_err()
 }

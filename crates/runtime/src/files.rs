@@ -10,12 +10,14 @@
 //! 2). A file without it was written by another program, and is accepted as it is.
 
 use std::{
+    collections::BTreeSet,
     fs,
     io::{self, Read},
     os::unix::fs::{FileTypeExt, MetadataExt},
     path::{Path, PathBuf},
 };
 
+use parking_lot::Mutex;
 use seams::Disk;
 use sha2::{Digest, Sha256};
 use types::Hash;
@@ -38,6 +40,16 @@ pub fn first_entry(folder: &Path) -> io::Result<Option<PathBuf>> {
         }
     }
     Ok(None)
+}
+
+/// Checks that this user can write to a directory, or create it. Changes nothing.
+pub fn check_writable(directory: &Path) -> io::Result<()> {
+    use rustix::fs::{Access, access};
+    // The trailing dot makes the call fail for anything but a directory.
+    match (access(directory.join("."), Access::WRITE_OK | Access::EXEC_OK), directory.parent()) {
+        (Err(rustix::io::Errno::NOENT), Some(parent)) if !directory.is_symlink() => check_writable(parent),
+        (result, _) => Ok(result?),
+    }
 }
 
 /// Returns true if a file has content, unless it is on a read-only tmpfs, where Kubernetes and systemd mount secrets.
@@ -102,7 +114,11 @@ fn check_mode(path: &Path, mode: u32, can_change: impl FnOnce() -> bool) -> Resu
     if mode & 0o037 != 0 {
         return Err(SecretFileError::Mounted { path: path.to_owned(), mode });
     }
-    tracing::warn!(path = %path.display(), "a group can read this file with a secret, and this user cannot change that: check who is in the group");
+    // Some files are checked every few seconds.
+    static WARNED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
+    if WARNED.lock().insert(path.to_owned()) {
+        tracing::warn!(path = %path.display(), "a group can read this file with a secret, and this user cannot change that: check who is in the group");
+    }
     Ok(())
 }
 

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fs, process::Command};
 
 use tests::process::{Fleet, Role, until};
 
-use super::ground::{log, metric, others, text, until_diagnosed};
+use super::ground::{find_seen, log, metric, others, text, until_diagnosed};
 
 async fn until_ready_page_says(fleet: &mut Fleet, node: &str, words: &str) {
     until(&format!("{node} to say: {words}"), async || match fleet.server(node).health("/readyz") {
@@ -83,4 +83,20 @@ async fn doctor_names_each_failing_node_until_no_control_node_is_left() {
     fleet.launch(&survivor);
     let addresses: BTreeMap<_, _> = fleet.names(Role::Control).into_iter().zip(fleet.endpoints()).collect();
     until_diagnosed(&fleet, &[("control_not_serving", &addresses[&survivor]), ("control_unreachable", &addresses[&leader])]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn node_with_an_unusable_dashboard_or_backup_directory_starts_and_doctor_says_why() {
+    let mut fleet = Fleet::start(1, 0).await;
+    let file = fleet.config("control-1");
+    let (usual, taken) = (fs::read_to_string(&file).unwrap(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let no_files = "listen = '127.0.0.1:0'\nurl = 'https://secrets.example'\ncert = '/none.pem'\nkey = '/none.key'".to_owned();
+    for (dashboard, cause) in [(no_files, "/none.pem"), (format!("listen = '{}'", taken.local_addr().unwrap()), "dashboard.listen")] {
+        fleet.stop("control-1").await;
+        fs::write(&file, format!("{usual}\n[dashboard]\n{dashboard}\n[snapshots]\nevery = '1h'\nfolder = {:?}\n", file.join("below")))
+            .unwrap();
+        fleet.start_node("control-1").await;
+        let report = until_diagnosed(&fleet, &[("dashboard_fails", "control-1"), ("backup_fails", "control-1")]).await;
+        assert!(find_seen(&report, "dashboard_fails", "control-1").unwrap().contains(cause), "{report}");
+    }
 }

@@ -11,6 +11,7 @@ pub(crate) mod expiry;
 mod kinds;
 pub(crate) mod memory;
 mod rules;
+mod setup;
 mod survey;
 mod tree;
 
@@ -101,6 +102,7 @@ fn take_stock(core: &Core, state: &State) -> Result<(), state::RecordError> {
 /// Starts to report this node's condition to the others, and to show the findings as metrics.
 pub(crate) fn start(core: &Arc<Core>, config: &ControlConfig, tls: ServerTls, entrance: Entrance) {
     core.spawn("report this node's condition", report_condition(core.clone(), config.clone(), tls, entrance));
+    core.spawn("check the setup", setup::watch(core.clone(), Arc::new(config.clone())));
     core.spawn("take stock", keep_stock(core.clone()));
     core.spawn("publish findings", publish_findings(core.clone()));
 }
@@ -119,6 +121,7 @@ async fn report_condition(core: Arc<Core>, config: ControlConfig, tls: ServerTls
             disk: Some(DiskRecord { started_ms, end_at_start: status.durable_end_at_start, kept_end }),
             rolled_back: core.standings.list_rolled_back().into_iter().map(NodeId::get).collect(),
             applied_index: status.applied.map_or(0, LogIndex::get),
+            setup: core.doctor.setup.lock().clone(),
             went_back: status.went_back,
             members: members.iter().map(|node| node.get()).collect(),
         };

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use arc_swap::ArcSwap;
+use arc_swap::ArcSwapOption;
 use rustls::{
     ServerConfig,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
@@ -14,9 +14,10 @@ use rustls::{
     sign::CertifiedKey,
 };
 use tokio_rustls::TlsAcceptor;
+use types::UnixMillis;
 use zeroize::Zeroizing;
 
-use super::{TlsError, material::load_certificates, provider};
+use super::{TlsError, Validity, material::load_certificates, provider};
 use crate::read_secret_file;
 
 /// The configuration of a TLS listener for browsers. Clones share the certificate, even after it was reloaded.
@@ -30,14 +31,24 @@ pub struct BrowserTls {
 struct Files {
     cert: PathBuf,
     key: PathBuf,
-    loaded: ArcSwap<CertifiedKey>,
+    loaded: ArcSwapOption<CertifiedKey>,
 }
 
 impl BrowserTls {
-    /// Reads a certificate with its chain, and checks that the key belongs to it.
-    pub fn load(cert: &Path, key: &Path) -> Result<Self, TlsError> {
-        let loaded = ArcSwap::from_pointee(add_key(read_chain(cert)?, key)?);
-        let files = Arc::new(Files { cert: cert.to_owned(), key: key.to_owned(), loaded });
+    /// Checks that the files can be loaded, and that the certificate is valid now.
+    pub fn check_files(cert: &Path, key: &Path, now: UnixMillis) -> Result<Validity, TlsError> {
+        let problem = match Validity::read(&add_key(read_chain(cert)?, key)?.cert[0]) {
+            None => "holds no X.509 certificate",
+            Some(validity) if now < validity.not_before => "holds a certificate that is not valid yet",
+            Some(validity) if now >= validity.not_after => "holds a certificate that has expired",
+            Some(validity) => return Ok(validity),
+        };
+        Err(TlsError::OwnFile { path: cert.to_owned(), problem, source: None })
+    }
+
+    /// Reads no file yet. Handshakes fail until [`Self::reload_if_renewed`] has succeeded.
+    pub fn new(cert: &Path, key: &Path) -> Result<Self, TlsError> {
+        let files = Arc::new(Files { cert: cert.to_owned(), key: key.to_owned(), loaded: ArcSwapOption::empty() });
         let builder = ServerConfig::builder_with_provider(provider());
         let builder = builder.with_protocol_versions(&[&rustls::version::TLS13]).map_err(TlsError::unusable(cert))?;
         let mut config = builder.with_no_client_auth().with_cert_resolver(files.clone());
@@ -50,10 +61,10 @@ impl BrowserTls {
     /// Reads both files again if the certificate has changed, and returns true if it has. After an error, the old one stays in use.
     pub fn reload_if_renewed(&self) -> Result<bool, TlsError> {
         let chain = read_chain(&self.files.cert)?;
-        if chain == self.files.loaded.load().cert {
+        if self.files.loaded.load().as_ref().is_some_and(|loaded| loaded.cert == chain) {
             return Ok(false);
         }
-        self.files.loaded.store(Arc::new(add_key(chain, &self.files.key)?));
+        self.files.loaded.store(Some(Arc::new(add_key(chain, &self.files.key)?)));
         Ok(true)
     }
 
@@ -64,7 +75,7 @@ impl BrowserTls {
 
 impl ResolvesServerCert for Files {
     fn resolve(&self, _hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.loaded.load_full())
+        self.loaded.load_full()
     }
 }
 
@@ -129,9 +140,13 @@ mod tests {
         let (cert, key) = (folder.path().join("a.pem"), folder.path().join("a.key"));
         let write = |path: &Path, text: &str| write_secret_file(path, text.as_bytes()).unwrap();
         let (old_root, chain, private) = issue(&rcgen::PKCS_RSA_SHA256);
+        let tls = BrowserTls::new(&cert, &key).unwrap();
+        assert!(tls.reload_if_renewed().is_err() && !is_accepted(&tls, &old_root).await);
         write(&cert, &chain);
         write(&key, &private);
-        let tls = BrowserTls::load(&cert, &key).unwrap();
+        let is_valid_at = |ms| BrowserTls::check_files(&cert, &key, UnixMillis::new(ms)).is_ok();
+        assert_eq!([0, 1_800_000_000_000, u64::MAX].map(is_valid_at), [false, true, false]);
+        assert!(tls.reload_if_renewed().unwrap());
         assert!(!tls.reload_if_renewed().unwrap());
 
         let (new_root, chain, private) = issue(&rcgen::PKCS_ECDSA_P256_SHA256);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use state::{GrantScope, RecordError, Right, State, limits::PAGE_MAX, read_all_pages};
 use types::{UnixMillis, roughly};
 
-const NOTICE_MAX: Duration = Duration::from_secs(14 * 86_400);
+pub(super) const NOTICE_MAX: Duration = Duration::from_secs(14 * 86_400);
 /// A token with this lifetime or less is meant to expire.
 const SHORT_LIVED: Duration = Duration::from_secs(86_400);
 

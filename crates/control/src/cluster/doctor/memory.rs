@@ -7,6 +7,7 @@ use std::{
 
 use parking_lot::Mutex;
 use types::{IssuerName, NodeId, Position, UnixMillis};
+use wire::internal::SetupReport;
 
 use super::expiry::ExpiringTokens;
 
@@ -20,6 +21,7 @@ pub(crate) struct Memory {
     /// The oldest comes first. At most one is older than [`BEHIND_RELAY_AFTER`].
     progress: Mutex<VecDeque<(Duration, Progress)>>,
     stock: Mutex<Stock>,
+    pub(super) setup: Mutex<Option<SetupReport>>,
     fetch_failures: Mutex<FetchFailures>,
 }
 

@@ -55,6 +55,7 @@ pub(super) fn judge(survey: &Survey) -> Vec<v1::Finding> {
             judge_machine(survey, node, &mut cases);
             judge_files(node, &mut cases);
         }
+        judge_setup(survey, &mut cases);
         judge_versions(survey, &mut cases);
         judge_archive(survey, &mut cases);
         judge_secrets(survey, &mut cases);
@@ -228,6 +229,25 @@ fn judge_files(node: &Node, cases: &mut Cases) {
     }
 }
 
+fn judge_setup(survey: &Survey, cases: &mut Cases) {
+    let reports = || survey.nodes.iter().filter_map(|node| Some((node, node.setup.as_ref()?)));
+    let is_scheduled = reports().any(|(_, setup)| setup.has_backup_schedule);
+    for (node, setup) in reports() {
+        for (kind, problem) in [(FindingKind::DashboardFails, &setup.dashboard_problem), (FindingKind::BackupFails, &setup.backup_problem)]
+        {
+            if !problem.is_empty() {
+                cases.add(kind, &node.name, problem);
+            }
+        }
+        if let Some(expiry) = setup.dashboard_expires_in_ms.map(Duration::from_millis).map(describe_expiry) {
+            cases.add(FindingKind::DashboardCertificateExpires, &node.name, format!("has a dashboard certificate that {expiry}"));
+        }
+        if is_scheduled && !setup.has_backup_schedule && node.place == Place::Voter {
+            cases.add(FindingKind::BackupUnscheduled, &node.name, "has no backup schedule");
+        }
+    }
+}
+
 fn judge_versions(survey: &Survey, cases: &mut Cases) {
     let rank = |node: &Node| (node.level, node.machine.version.split(['.', '-']).map_while(|part| part.parse().ok()).collect::<Vec<u32>>());
     let describe = |node: &Node| match node.machine.version.as_str() {
@@ -363,6 +383,11 @@ mod tests {
             (|survey| (survey.nodes[3].machine.stale, survey.leader) = (true, None), "no_majority:n0"),
             (|survey| survey.nodes[0].machine.has_operator_token = true, "secret_file_left:n0"),
             (|survey| survey.nodes[3].machine.has_join_token = true, ""),
+            (|survey| survey.nodes[1].setup.get_or_insert_default().dashboard_expires_in_ms = Some(1), "dashboard_certificate_expires:n1"),
+            (
+                |survey| (0..2).for_each(|n| survey.nodes[n].setup.get_or_insert_default().has_backup_schedule = n == 0),
+                "backup_unscheduled:n1",
+            ),
             (|survey| survey.nodes[3].machine.reload_failed = true, "reload_failed:n3"),
             (|survey| survey.nodes[3].keepers = Some(Arc::default()), "keys_in_the_clear:n3"),
             (

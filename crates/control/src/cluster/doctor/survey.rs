@@ -8,7 +8,7 @@ use state::{CommandKind, State, record::NodeRole};
 use types::{FeatureLevel, IssuerName, NodeId, Position, UnixMillis};
 use wire::{
     PublicError,
-    internal::{KeeperReport, NodeCondition},
+    internal::{KeeperReport, NodeCondition, SetupReport},
     v1,
 };
 
@@ -85,6 +85,7 @@ pub(super) struct Node {
     pub(super) clock_ahead_ms: Option<i64>,
     pub(super) certificate_ends_in: Option<Duration>,
     pub(super) machine: NodeCondition,
+    pub(super) setup: Option<SetupReport>,
     pub(super) keepers: Option<Arc<KeeperReport>>,
 }
 
@@ -189,6 +190,7 @@ impl Surveyor<'_> {
             return;
         }
         node.is_locked = if id == core.node { core.ring.is_locked() } else { report.is_some_and(|report| !report.standing.unlocked) };
+        node.setup = condition.as_ref().and_then(|condition| condition.setup.clone());
         node.went_back = condition.as_ref().is_some_and(|condition| condition.went_back);
         node.lag = match (condition, self.due) {
             (Some(condition), Some(due)) if condition.applied_index < due.index => {

@@ -1,0 +1,48 @@
+//! Checks the dashboard's certificate and the backup directory. A node runs without either, so a problem would otherwise show only at the
+//! next restart or failover.
+
+use std::{sync::Arc, time::Duration};
+
+use runtime::{RealDisk, config::ControlConfig, tls::BrowserTls};
+use seams::Disk;
+use types::{to_millis, with_causes};
+use wire::internal::SetupReport;
+
+use super::expiry::NOTICE_MAX;
+use crate::{core::Core, keys::run_blocking};
+
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+
+pub(super) async fn watch(core: Arc<Core>, config: Arc<ControlConfig>) {
+    while core.pause(CHECK_EVERY).await {
+        let (checking, config) = (core.clone(), config.clone());
+        // Backups often go to a network mount, which can hang.
+        let report = core.tasks.token().run_until_cancelled(run_blocking(move || check_setup(&checking, &config))).await;
+        *core.doctor.setup.lock() = report.and_then(Result::ok);
+    }
+}
+
+fn check_setup(core: &Core, config: &ControlConfig) -> SetupReport {
+    let mut report = SetupReport { has_backup_schedule: core.archives.every.is_some(), ..SetupReport::default() };
+    let (directory, now) = (&config.snapshots.folder, core.now());
+    let create = || if directory.is_dir() { Ok(()) } else { RealDisk.create_dir_all(directory) };
+    if report.has_backup_schedule
+        && let Err(error) = create().and_then(|()| runtime::check_writable(directory))
+    {
+        report.backup_problem = format!("cannot write to {}: {error}", directory.display());
+    }
+    let Some(dashboard) = &config.dashboard else { return report };
+    if core.is_open() && core.dashboard.get().is_none() {
+        report.dashboard_problem = format!("could not listen at {} (dashboard.listen)", dashboard.listen);
+    } else if let Some((cert, key)) = dashboard.cert.as_ref().zip(dashboard.key.as_ref()) {
+        match BrowserTls::check_files(cert, key, now) {
+            Ok(validity) => {
+                // ACME clients usually renew when a third of the lifetime is left.
+                let (left, notice) = (validity.not_after.since(now), NOTICE_MAX.min(validity.not_after.since(validity.not_before) / 4));
+                report.dashboard_expires_in_ms = (left < notice).then(|| to_millis(left));
+            }
+            Err(error) => report.dashboard_problem = format!("cannot use its dashboard certificate: {}", with_causes(&error)),
+        }
+    }
+    report
+}
