@@ -1,13 +1,17 @@
 //! Runs `control`, `edge` and `config`. A server loads its configuration, opens its keys, joins its cluster if necessary, runs, and drains.
 //! SIGHUP makes it load its rules anew.
 
-use std::{convert::Infallible, path::Path, time::Duration};
+use std::{convert::Infallible, time::Duration};
 
 use cli::{ConfigCommand, ControlArgs, Failure, Global, Output, ServerArgs, failed, misused};
 use control::{Control, ControlOptions};
 use edge::{Edge, EdgeOptions};
 use keeper::KeyStore;
-use launch::{joining, rejoining};
+use launch::{
+    joining,
+    preflight::{Preflight, find_program, require_socket},
+    rejoining,
+};
 use offline::snapshot::read_recovery_key;
 use runtime::{
     RealClock,
@@ -137,28 +141,43 @@ async fn turn_away_after(patience: Duration, passed: &PassedSockets) -> Infallib
 
 /// Checks or shows a configuration. This changes nothing.
 pub(crate) fn config(global: &Global, command: ConfigCommand) -> Result<(), Failure> {
-    let (ConfigCommand::Check { file, role } | ConfigCommand::Show { file, role }) = &command;
-    let (shown, doubts, kind) = match role.as_str() {
-        "control" => render_config::<ControlConfig>(file, "a control node")?,
-        "workers" => render_config::<WorkersConfig>(file, "`cinnabar worker run`")?,
-        "gateway" => render_config::<gateway::GatewayConfig>(file, "`cinnabar gateway run`")?,
-        _ => render_config::<EdgeConfig>(file, "an edge node")?,
-    };
+    let (ConfigCommand::Check { role, .. } | ConfigCommand::Show { role, .. }) = &command;
     let output = Output::new(global);
-    match command {
-        ConfigCommand::Check { .. } => {
-            doubts.iter().for_each(|doubt| output.say(doubt));
-            output.line(&format!("{} is a valid configuration of {kind}", file.display()))
-        }
-        ConfigCommand::Show { .. } => output.line(shown.trim_end()),
+    match role.as_str() {
+        "control" => inspect_config(output, &command, "a control node", Preflight::check_control),
+        "workers" => inspect_config(output, &command, "`cinnabar worker run`", check_workers_files),
+        "gateway" => inspect_config(output, &command, "`cinnabar gateway run`", check_gateway_files),
+        _ => inspect_config(output, &command, "an edge node", Preflight::check_edge),
     }
 }
 
-/// Returns the configuration in force, what may be missing in it, and the name of its kind.
-fn render_config<C: Checks>(file: &Path, kind: &'static str) -> Result<(String, Vec<String>, &'static str), Failure> {
+fn inspect_config<C: Checks>(output: Output, command: &ConfigCommand, kind: &str, check: fn(&mut Preflight, &C)) -> Result<(), Failure> {
+    let (ConfigCommand::Check { file, .. } | ConfigCommand::Show { file, .. }) = command;
     let config = config::load::<C>(file).map_err(misused)?;
-    let shown = config::render(&config).map_err(failed)?;
-    Ok((shown, config.doubts(), kind))
+    if matches!(command, ConfigCommand::Show { .. }) {
+        return output.line(config::render(&config).map_err(failed)?.trim_end());
+    }
+    let mut files = Preflight::default();
+    check(&mut files, &config);
+    config.doubts().iter().chain(&files.notes).for_each(|note| output.say(note));
+    files.problems.iter().for_each(|problem| output.warn(problem));
+    // The exit code stays 0: the systemd units run this before each start, and a server can wait for some files or do without them.
+    if !files.problems.is_empty() {
+        return output.line(&format!("{} is well-formed, but names files that {kind} cannot use", file.display()));
+    }
+    output.line(&format!("{} is a valid configuration of {kind}", file.display()))
+}
+
+fn check_workers_files(files: &mut Preflight, config: &WorkersConfig) {
+    files.check("edge.socket", Some(&config.edge.socket), require_socket);
+    files.check("workerd.program", Some(&config.workerd.program), |path| find_program(path, None));
+}
+
+fn check_gateway_files(files: &mut Preflight, config: &gateway::GatewayConfig) {
+    files.check("edge", Some(&config.edge), require_socket);
+    files.check("token_file", config.token_file.as_ref(), |path| Ok(std::fs::read_to_string(path)?));
+    files.check("ca_file", config.ca_file.as_ref(), |path| Ok(runtime::http::pooled_client::<String>(Some(path))?));
+    config.upstream.iter().for_each(|upstream| files.check_socket("upstream.socket", upstream.socket.as_deref()));
 }
 
 /// Sets up structured logs and the recorder of metrics for this process.

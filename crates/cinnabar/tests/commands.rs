@@ -139,6 +139,32 @@ fn config_check_names_file_line_and_what_is_wrong() {
 }
 
 #[test]
+fn config_check_warns_of_each_unusable_file_and_exits_0() {
+    let folder = tempfile::tempdir().unwrap();
+    runtime::write_secret_file(&folder.path().join("junk"), b"junk").unwrap();
+    for (role, key, lines) in [
+        ("control", "dashboard.cert", "[dashboard]\nlisten = '127.0.0.1:1'\nurl = 'https://a.example'\ncert = '~/junk'\nkey = '~/junk'"),
+        ("control", "snapshots.folder", "[snapshots]\nevery = '1h'\nfolder = '~/junk/below'"),
+        ("control", "keys.root", "[keys]\nroot = '~/junk'"),
+        ("control", "tls.cert", "[tls]\ncert = '~/junk'"),
+        ("edge", "keeper.path", "[[keeper]]\nname = 'k'\nkind = 'file'\npath = '~/junk'"),
+        ("edge", "keeper.command", "[[keeper]]\nname = 'k'\nkind = 'command'\ncommand = ['~/junk']"),
+        ("edge", "join.token_file", "[join]\ntoken_file = '~/absent'"),
+        ("edge", "listen.unix.path", "[listen.unix]\npath = '~/absent/edge.sock'"),
+        ("workers", "workerd.program", "[workerd]\nprogram = '~/absent'"),
+        ("gateway", "ca_file", "account = '0123456789abcdef0123456789abcdef'\nname = 'g'\nstore = 's'\nca_file = '~/junk'"),
+    ] {
+        let node = if matches!(role, "control" | "edge") { "[node]\nname = 'n'\ndata_dir = '~/data'\n" } else { "" };
+        fs::write(folder.path().join("a.toml"), format!("{node}{lines}").replace('~', folder.path().to_str().unwrap())).unwrap();
+        let output = cinnabar(folder.path(), &["config", "check", "a.toml", "--role", role]);
+        assert!(
+            output.status.success() && text(&output.stderr).contains(key) && !text(&output.stdout).contains("valid"),
+            "{key}: {output:?}"
+        );
+    }
+}
+
+#[test]
 fn config_show_prints_what_check_accepts() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("control.toml");

@@ -39,6 +39,7 @@ mod trials;
 mod upstream;
 mod workers;
 
+pub use anchor::load_anchor;
 pub use dial::{FeedDial, Upstreams};
 pub use edge::{Addresses, Edge};
 pub use error::EdgeError;

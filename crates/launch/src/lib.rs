@@ -4,5 +4,6 @@
 pub mod cluster;
 pub mod joining;
 mod opening;
+pub mod preflight;
 pub mod prepare;
 pub mod rejoining;
