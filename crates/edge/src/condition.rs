@@ -1,6 +1,10 @@
 //! Hands the condition of this machine to the follower, which reports it to the control plane.
 
-use std::{path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    path::PathBuf,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use runtime::{config::Join, tls::ServerTls};
 use seams::sleep_to_beat;
@@ -8,7 +12,10 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use wire::internal::NodeCondition;
 
-use crate::status::{EdgeStatus, StatusSource};
+use crate::{
+    Upstreams,
+    status::{EdgeStatus, StatusSource},
+};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Free space changes all the time, so it is reported only this often. The wall clock counts, so that a step of it is reported at once.
@@ -20,6 +27,7 @@ pub(crate) struct ConditionWatch {
     pub(crate) source: Arc<StatusSource>,
     pub(crate) data: PathBuf,
     pub(crate) join: Join,
+    pub(crate) upstreams: Upstreams,
     pub(crate) tls: ServerTls,
 }
 
@@ -48,8 +56,10 @@ impl ConditionWatch {
             let unready = Self::explain_unready(&status);
             let lasting = std::mem::replace(&mut unready_before, unready).and(unready).unwrap_or_default();
             stale_looks = if status.position.is_none() || status.has_recent_checkpoint() { 0 } else { stale_looks + 1 };
+            let cannot_call = self.upstreams.probe().is_failing.load(Ordering::Relaxed);
             let stale = stale_looks >= STALE_AFTER_LOOKS;
-            let (condition, now) = (NodeCondition { unready: lasting.to_owned(), stale, ..self.measure() }, clock.wall().get());
+            let (condition, now) =
+                (NodeCondition { unready: lasting.to_owned(), stale, cannot_call, ..self.measure() }, clock.wall().get());
             reports.send_if_modified(|last| {
                 (last.disk_free_bytes, last.disk_bytes) = (condition.disk_free_bytes, condition.disk_bytes);
                 let is_news = *last != condition || now.abs_diff(told) >= REPEAT_EVERY_MS;

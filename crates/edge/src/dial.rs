@@ -41,13 +41,29 @@ struct UpstreamList {
     working: AtomicUsize,
     /// Set to true when an upstream does not accept this edge's certificate.
     doubted: Arc<AtomicBool>,
+    probe: Probe,
+}
+
+/// Says whether calls get through the relays.
+#[derive(Default)]
+pub(crate) struct Probe {
+    /// Set when a stream opens or a call fails.
+    pub(crate) is_wanted: AtomicBool,
+    /// True if the last two probes failed. One may fail because a control node restarts.
+    pub(crate) is_failing: AtomicBool,
 }
 
 impl Upstreams {
     /// Takes relays in order of preference, and control nodes.
     pub fn new(relays: Vec<HostPort>, endpoints: Vec<HostPort>) -> Self {
         let (count, addresses) = (relays.len(), [relays, endpoints].concat());
-        Self(Arc::new(UpstreamList { addresses, relays: count, working: AtomicUsize::new(0), doubted: Arc::default() }))
+        Self(Arc::new(UpstreamList {
+            addresses,
+            relays: count,
+            working: AtomicUsize::new(0),
+            doubted: Arc::default(),
+            probe: Probe::default(),
+        }))
     }
 
     /// Lists the addresses for a call to a control node. The upstream whose feed works comes first. A relay passes the call on.
@@ -57,6 +73,10 @@ impl Upstreams {
             until_working.rotate_right(1);
         }
         addresses
+    }
+
+    pub(crate) fn probe(&self) -> &Probe {
+        &self.0.probe
     }
 
     pub(crate) fn doubted(&self) -> Arc<AtomicBool> {
@@ -147,6 +167,7 @@ impl RecvHalf<SubscribeDown> for Watched {
                         reason: format!("the server says that it is node {}, but its certificate does not", welcome.node),
                     });
                 }
+                Some(Message::Welcome(_)) => self.upstreams.probe().is_wanted.store(true, Ordering::Relaxed),
                 Some(Message::Checkpoint(_)) => self.upstreams.0.working.store(self.peer, Ordering::Relaxed),
                 Some(Message::Refused(refused)) if refused.kind() == RefusedKind::Expired => {
                     self.upstreams.0.doubted.store(true, Ordering::Relaxed);

@@ -10,7 +10,7 @@ use keeper::{KeyName, KeyStore};
 use lookup::{Lookup, ReaderTable, Serving};
 use runtime::{
     TokioSpawn, Undrained,
-    config::EdgeConfig,
+    config::{EdgeConfig, RelayConfig},
     health::{self, Readiness},
     listen::AcceptLimits,
     tls::{CertifiedRole, ClientCertificates, ClientTls, Expect, NodeSigner, PeerIdentity, ServerTls, TlsIdentity},
@@ -31,6 +31,7 @@ use crate::{
     follow::FollowerTask,
     glue::Glue,
     keys::EdgeKeys,
+    probe::probe_tunnel,
     reads::{self, Reporter},
     relay::{self, RelayPort},
     revoked::RevocationFlag,
@@ -117,6 +118,7 @@ impl Edge {
         let serving = Arc::new(Serving::new(Arc::clone(&clock), Arc::clone(&ring)).for_edge(node).only_relaying(config.only_relays()));
         let load_client = |judge: fn(ClusterId, Arc<Serving>, Peers) -> Upstream| {
             ClientTls::load(&identity, Expect::AcceptedBy(Arc::new(judge(cluster, Arc::clone(&serving), peers.clone()))))
+                .map(ClientTls::for_node_calls)
         };
         let (client_tls, relay_tls, renewing_tls) =
             (load_client(Upstream::control)?, load_client(Upstream::relay)?, load_client(Upstream::renewal)?);
@@ -176,8 +178,13 @@ impl Edge {
             publish: Box::new(move |report| drop(reports.send_replace(report))),
         });
         tasks.spawn("look after keepers", upkeep.run(tasks.token().child_token()));
-        let machine =
-            ConditionWatch { source: Arc::clone(&source), data: data.clone(), join: config.join.clone(), tls: server_tls.clone() };
+        let machine = ConditionWatch {
+            source: Arc::clone(&source),
+            data: data.clone(),
+            join: config.join.clone(),
+            upstreams: upstreams.clone(),
+            tls: server_tls.clone(),
+        };
         let (conditions, condition) = watch::channel(machine.measure());
         tasks.spawn("watch the machine", Box::pin(machine.run(conditions, tasks.token().child_token())));
         let script_files = ScriptFiles::new(Arc::clone(&disk), data.join("scripts"));
@@ -202,13 +209,18 @@ impl Edge {
             let reporter = Reporter { served, upstreams, tls: client_tls.clone(), every, clock: Arc::clone(&clock) };
             tasks.spawn("report reads", Box::pin(reporter.run(tasks.token().child_token())));
         }
+        if !config.control.relays.is_empty() {
+            let probing = probe_tunnel(Arc::clone(&source), upstreams.clone(), client_tls.clone(), Arc::clone(&entropy));
+            tasks.spawn("probe the tunnel", Box::pin(tasks.token().child_token().run_until_cancelled_owned(probing).map(drop)));
+        }
         let reporting = report_trials(Arc::clone(lookup.serving()), upstreams.clone(), client_tls.clone(), entropy);
         tasks.spawn("report trials", Box::pin(tasks.token().child_token().run_until_cancelled_owned(reporting).map(drop)));
         let follower = following.open().await?;
         if let (Some(wanted), Some(listener), Some(tls), Some(relay)) = (&config.relay, relay_listener, port_tls, relay) {
             let limits = AcceptLimits { entrance: doors.entrance(), ..AcceptLimits::from(&config.connections) };
             let (serving, upstreams) = (Arc::clone(lookup.serving()), upstreams.clone());
-            let port = RelayPort { listener, tls: tls.with_feed(), limits, tunnels_max: wanted.tunnels_max, relay, serving, upstreams };
+            let RelayConfig { tunnels_max, nodes_only, .. } = *wanted;
+            let port = RelayPort { listener, tls: tls.with_feed(), limits, tunnels_max, nodes_only, relay, serving, upstreams };
             tasks.spawn("relay", Box::pin(port.serve(tasks.token().child_token())));
         }
         tasks.spawn("follow", Box::pin(following.run(follower, tasks.token().child_token())));

@@ -29,6 +29,7 @@ mod follow;
 mod glue;
 mod keys;
 mod options;
+mod probe;
 mod reads;
 mod relay;
 mod revoked;

@@ -49,6 +49,7 @@ pub(crate) struct RelayPort {
     pub(crate) tls: ServerTls,
     pub(crate) limits: AcceptLimits,
     pub(crate) tunnels_max: usize,
+    pub(crate) nodes_only: bool,
     pub(crate) relay: Arc<Relay>,
     pub(crate) serving: Arc<Serving>,
     pub(crate) upstreams: Upstreams,
@@ -58,9 +59,9 @@ impl RelayPort {
     /// Serves until `stop` is cancelled, or this node is revoked. It cancels `stop` itself then.
     pub(crate) async fn serve(self, stop: CancellationToken) {
         let tasks = TokioSpawn::new(Handle::current(), stop);
-        let Self { listener, tls, limits, tunnels_max, relay, serving, upstreams } = self;
+        let Self { listener, tls, limits, tunnels_max, nodes_only, relay, serving, upstreams } = self;
         tls.set_registry(Arc::new(Registry(Arc::clone(&serving))));
-        let tunnels = Tunnels { max: tunnels_max, list_upstreams: Box::new(move || upstreams.list_for_calls()) };
+        let tunnels = Tunnels { max: tunnels_max, nodes_only, list_upstreams: Box::new(move || upstreams.list_for_calls()) };
         let mut subscribers = accept_at_relay(listener, tls, limits, tunnels, &tasks);
         let accepting = async {
             while let Some(connection) = subscribers.next().await {

@@ -3,12 +3,15 @@
 //! The call has TLS from here to a control node, also through relays, so a relay can neither read nor change it. Reports are repeated for as
 //! long as their rollout runs: the control node that took one may have been behind, and a restore forgets them.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use lookup::Serving;
 use runtime::tls::ClientTls;
-use seams::{Entropy, sleep_to_beat, timeout};
+use seams::{Clock, Entropy, sleep_to_beat, timeout};
 use state::{Trial, limits::TRIALS_MAX, record::TrialOutcome};
 use types::{Backoff, jitter_between};
 use wire::{
@@ -39,14 +42,8 @@ pub(crate) async fn report_trials(serving: Arc<Serving>, upstreams: Upstreams, t
         if due.is_empty() || (due == sent && clock.monotonic() < repeat_at) {
             continue;
         }
-        let mut result = Err("no control node is configured".to_owned());
-        for endpoint in upstreams.list_for_calls() {
-            let sending = send_all(ReadsClient::new(tls.channel(&endpoint)), &due);
-            result = timeout(&**clock, TAKEN_WITHIN, sending).await.unwrap_or_else(|| Err("no answer in time".to_owned()));
-            if result.is_ok() {
-                break;
-            }
-        }
+        let result = send_to_any(&**clock, &upstreams, &tls, &due).await;
+        upstreams.probe().is_wanted.fetch_or(result.is_err() != is_failing, Ordering::Relaxed);
         match (&result, is_failing) {
             (Err(reason), false) => tracing::warn!(reason, "cannot tell the control plane how rollouts fare here; will try again"),
             (Ok(()), true) => tracing::info!("the control plane hears again how rollouts fare here"),
@@ -66,8 +63,21 @@ pub(crate) async fn report_trials(serving: Arc<Serving>, upstreams: Upstreams, t
     }
 }
 
+/// Tries each upstream in turn. Without trials, it sends one empty report, which changes nothing.
+pub(crate) async fn send_to_any(clock: &dyn Clock, upstreams: &Upstreams, tls: &ClientTls, trials: &[Trial]) -> Result<(), String> {
+    let mut result = Err("no control node is configured".to_owned());
+    for endpoint in upstreams.list_for_calls() {
+        let sending = send_all(ReadsClient::new(tls.channel(&endpoint)), trials);
+        result = timeout(clock, TAKEN_WITHIN, sending).await.unwrap_or_else(|| Err("no answer in time".to_owned()));
+        if result.is_ok() {
+            break;
+        }
+    }
+    result
+}
+
 async fn send_all(mut client: ReadsClient<tonic::transport::Channel>, trials: &[Trial]) -> Result<(), String> {
-    for part in trials.chunks(TRIALS_MAX) {
+    for part in trials.chunks(TRIALS_MAX).chain(trials.is_empty().then_some(trials)) {
         let report = internal::TrialsReport { trials: part.iter().map(encode_trial).collect() };
         client.report_trials(report).await.map_err(|status| PublicError::from_status(&status).message)?;
     }

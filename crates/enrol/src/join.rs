@@ -109,7 +109,7 @@ pub async fn join(options: &JoinOptions<'_>) -> Result<Joined, EnrolError> {
         ..Default::default()
     };
     let pin = options.proof.pin();
-    let tls = ClientTls::joining(pin.cluster, pin.ca)?;
+    let tls = ClientTls::joining(pin.cluster, pin.ca)?.for_node_calls();
     let (endpoint, reply) = ask_until_admitted(options, &tls, &request).await?;
     let came = CheckedReply::check(options, endpoint, &reply)?;
     came.write_files(layout)?;

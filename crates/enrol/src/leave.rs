@@ -34,7 +34,7 @@ pub async fn leave(
     within: Duration,
 ) -> Result<String, EnrolError> {
     let judge = AnyControlNode { cluster: layout.certificate()?.identity.cluster(), peers: Peers::read(&layout.peers)? };
-    let tls = ClientTls::load(identity, Expect::AcceptedBy(Arc::new(judge)))?;
+    let tls = ClientTls::load(identity, Expect::AcceptedBy(Arc::new(judge)))?.for_node_calls();
     let (end, mut backoff) = (clock.monotonic().saturating_add(within), Backoff::new(RETRY_MIN, RETRY_MAX));
     loop {
         let mut attempts = Vec::new();

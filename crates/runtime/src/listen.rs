@@ -170,7 +170,8 @@ fn identify_connection(stream: TlsStream<TcpStream>, tls: &ServerTls, address: S
     let client = tls.identify_client(certificates).map_err(io::Error::other)?;
     let (certificate, dropped) = client.map_or((None, None), |client| (Some(client.certificate), client.dropped));
     slot.finish_handshake();
-    Ok(Connection::new(stream, Transport::Tcp { address, certificate }, slot, dropped))
+    let is_nodes_only = stream.get_ref().1.alpn_protocol() == Some(crate::tls::ALPN_NODE);
+    Ok(Connection::new(stream, Transport::Tcp { address, certificate, is_nodes_only }, slot, dropped))
 }
 
 async fn greet_browser(stream: TcpStream, tls: Option<BrowserTls>, address: SocketAddr, slot: Slot) -> io::Result<BrowserConnection> {
@@ -182,7 +183,7 @@ async fn greet_browser(stream: TcpStream, tls: Option<BrowserTls>, address: Sock
         None => Either::Right(stream),
     };
     slot.finish_handshake();
-    Ok(Connection::new(stream, Transport::Tcp { address, certificate: None }, slot, None))
+    Ok(Connection::new(stream, Transport::Tcp { address, certificate: None, is_nodes_only: false }, slot, None))
 }
 
 /// Logs refused connections only at debug level, because strangers must not fill the log. The metric is for alarms.

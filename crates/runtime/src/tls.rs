@@ -48,6 +48,8 @@ pub use signature::{NodeSigner, is_signed_by_node};
 const ALPN_H2: &[u8] = b"h2";
 /// The protocol name of the feed in frames.
 pub const ALPN_FEED: &[u8] = b"cinnabar-feed/1";
+/// The protocol name of gRPC that is restricted to the calls of nodes. A relay can see it, and the control node enforces it.
+pub(crate) const ALPN_NODE: &[u8] = b"cinnabar-node/1";
 
 /// The provider for servers. It prefers the hybrid key exchange, and accepts X25519 from clients that lack it.
 pub fn provider() -> Arc<CryptoProvider> {

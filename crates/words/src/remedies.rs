@@ -51,6 +51,7 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
         FindingKind::DashboardCertificateExpires => "Renew dashboard.cert and dashboard.key on it. It needs no restart.",
         FindingKind::BackupFails => "On it, make snapshots.folder writable for the node's user. `cinnabar config check --role control FILE` tests that.",
         FindingKind::BackupUnscheduled => "Copy [snapshots] from another control node's configuration, and restart the node.",
+        FindingKind::EdgeCannotCall => "`cinnabar fleet --tree` shows its relays. There, replace relay.tunnels_max = 0 by relay.nodes_only = true, which needs upgraded control nodes.",
         FindingKind::LinkCut => "Open the way between these nodes, in both directions. `cinnabar cluster members` shows their addresses.",
         FindingKind::SingleVoter => "Add two control nodes: `cinnabar node token create control`",
         FindingKind::NotVoting => "`cinnabar cluster add NODE` and `cinnabar cluster promote NODE`, or, once it is no member, `cinnabar node revoke NODE`",

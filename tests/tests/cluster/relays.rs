@@ -7,7 +7,7 @@ use seams::Clock;
 use tests::process::{Extra, Fleet, Tier, until};
 use wire::v1;
 
-use super::ground::{followed_by, log};
+use super::ground::{followed_by, log, until_diagnosed, until_no_fault};
 use crate::process::released::workers::fetch;
 
 const SHORT_CERTIFICATES: &str = "\n[certificates]\nlifetime = \"3s\"\n";
@@ -118,4 +118,22 @@ async fn edge_leaves_a_relay_that_dies_and_returns_when_it_is_back() {
     fleet.kill("far");
     operator.set("DB", b"third").await;
     until_read(&fleet, "edge-1", "DB", b"third").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn closed_tunnel_is_a_finding_and_a_nodes_only_tunnel_clears_it() {
+    let mut fleet = start_control_node().await;
+    fleet.add_to_tree("top", Tier::Relay, &[]).await;
+    let usual = fs::read_to_string(fleet.config("top")).unwrap();
+    let restart_relay = async |fleet: &mut Fleet, line: &str| {
+        fleet.stop("top").await;
+        fs::write(fleet.config("top"), format!("{usual}{line}\n")).unwrap();
+        fleet.start_node("top").await;
+    };
+    fleet.add_to_tree("edge-1", Tier::Edge, &["top"]).await;
+    restart_relay(&mut fleet, "tunnels_max = 0").await;
+    until_diagnosed(&fleet, &[("edge_cannot_call", "edge-1")]).await;
+    restart_relay(&mut fleet, "nodes_only = true").await;
+    fleet.add_to_tree("edge-2", Tier::Edge, &["top"]).await;
+    until_no_fault(&fleet).await;
 }

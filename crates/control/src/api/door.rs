@@ -11,7 +11,7 @@ use axum::{
     body::Body,
     extract::{Request, State},
     middleware::{self, Next},
-    response::Response,
+    response::{IntoResponse, Response},
 };
 use futures::stream;
 use http::{Extensions, HeaderMap, request::Parts};
@@ -35,6 +35,8 @@ use crate::{
 const STREAMS: [&str; 2] = ["/cinnabar.internal.v1.Feed/Subscribe", "/cinnabar.internal.v1.Raft/Append"];
 /// A browser makes these calls before it has a credential.
 const SIGN_IN: [&str; 3] = ["/cinnabar.v1.Sessions/Start", "/cinnabar.v1.Logins/Describe", "/cinnabar.v1.Logins/Create"];
+/// The internal services that edges call. A relay with `nodes_only` exposes nothing else.
+const NODE_SERVICES: [&str; 5] = ["Enrol", "Feed", "Reads", "Runners", "Scripts"];
 
 /// The senders that the door lets through to a service.
 #[derive(Clone, Copy)]
@@ -76,6 +78,10 @@ pub(crate) fn guard_routes(core: &Arc<Core>, access: Access, routes: Router) -> 
 
 async fn admit(State((core, access)): State<(Arc<Core>, Access)>, request: Request, next: Next) -> Response {
     let (mut head, body) = request.into_parts();
+    if head.extensions.get().is_some_and(Peer::is_nodes_only) && !is_node_call(head.uri.path()) {
+        // gRPC clients read this as PERMISSION_DENIED.
+        return http::StatusCode::FORBIDDEN.into_response();
+    }
     if let Some(call) = read_call_of_known_caller(&core, access, &head) {
         head.extensions.insert(call);
     } else {
@@ -90,6 +96,11 @@ async fn admit(State((core, access)): State<(Arc<Core>, Access)>, request: Reque
     let limits_itself = matches!(access, Access::Rest) || STREAMS.contains(&head.uri.path());
     let body = if limits_itself { body } else { limit_arrival(&core, body) };
     next.run(Request::from_parts(head, body)).await
+}
+
+fn is_node_call(path: &str) -> bool {
+    let call = path.strip_prefix("/cinnabar.internal.v1.").and_then(|rest| rest.split_once('/'));
+    call.is_some_and(|call| NODE_SERVICES.contains(&call.0) && call != ("Enrol", "Recover"))
 }
 
 /// Takes the first two steps at once for nearly all calls, so that their token is hashed and looked up only once.

@@ -248,7 +248,7 @@ impl Control {
         let limits = AcceptLimits::from(&config.connections);
         let entrance = limits.entrance.clone();
         doctor::start(&core, &config, tls.clone(), entrance.clone());
-        let connections = accept_tls(listener, tls.with_http1().with_feed(), limits, &core.tasks);
+        let connections = accept_tls(listener, tls.with_http1().with_feed().with_node_calls(), limits, &core.tasks);
         let server = serve(core.clone(), raft, PeersService { core: core.clone(), exchange }, connections, config.connections.clone());
         core.spawn("grpc", async move { log_end("gRPC", server.await) });
         let serving = readiness.check("serving");

@@ -264,3 +264,27 @@ async fn bare_id_is_never_taken_for_a_name() {
     assert_eq!(client.list_versions(v1::ListVersionsRequest { secret: secret(&same.id) }).await.unwrap().versions.len(), 1);
     node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn connection_for_node_calls_reaches_no_other_route_even_with_a_valid_token() {
+    use runtime::tls::{ClientTls, Expect};
+    use tower::ServiceExt;
+
+    let ground = Ground::new();
+    let node = ground.start().await;
+    let tls = ClientTls::without_certificate(&ground.pki.ca(), Expect::Host { cluster: None }).unwrap().for_node_calls();
+    let channel = tls.channel(&node.control.address().into());
+    for (path, status) in [
+        ("/cinnabar.internal.v1.Enrol/Join", 200),
+        ("/cinnabar.internal.v1.Enrol/Recover", 403),
+        ("/cinnabar.internal.v1.Raft/Append", 403),
+        ("/cinnabar.v1.Status/WhoAmI", 403),
+        ("/cinnabar.v1.Logins/Create", 403),
+        ("/client/v4/accounts", 403),
+        ("/unknown", 403),
+    ] {
+        let request = ::http::Request::post(path).header("authorization", node.bearer()).body(tonic::body::Body::empty()).unwrap();
+        assert_eq!(channel.clone().oneshot(request).await.unwrap().status(), status, "{path}");
+    }
+    node.stop().await;
+}

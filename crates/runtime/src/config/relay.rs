@@ -10,7 +10,7 @@ use super::{ByteSize, EdgeConfig, Fault, check_range, control::CHANGE_SET_BYTES_
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RelayConfig {
-    /// The port that other edges name in `control.relays`. Whoever reaches it also reaches the port of a control node.
+    /// The port that other edges name in `control.relays`. Without `nodes_only`, it also exposes the API of the control nodes.
     ///
     /// Example: `"0.0.0.0:7600"`
     pub listen: SocketAddr,
@@ -25,9 +25,13 @@ pub struct RelayConfig {
     #[serde(default = "window_bytes")]
     pub window_bytes: ByteSize,
     /// The most connections that are passed on to control nodes at a time. When all are in use, a new one replaces the oldest. With 0, the
-    /// edges below need their own way to the control nodes, or their certificates expire.
+    /// edges below need their own way to the control nodes, or their certificates expire and rollouts stall.
     #[serde(default = "tunnels_max")]
     pub tunnels_max: usize,
+    /// Pass on only the calls of nodes, and not the gRPC and REST API for operators. The control nodes and the edges below must run a
+    /// release that knows this key.
+    #[serde(default)]
+    pub nodes_only: bool,
 }
 
 const RELAY_PORT: u16 = 7600;
@@ -51,7 +55,14 @@ impl RelayConfig {
 
     /// Listens at this address, with the usual limits.
     pub const fn at(listen: SocketAddr) -> Self {
-        Self { listen, only: false, subscribers_max: subscribers_max(), window_bytes: window_bytes(), tunnels_max: tunnels_max() }
+        Self {
+            listen,
+            only: false,
+            subscribers_max: subscribers_max(),
+            window_bytes: window_bytes(),
+            tunnels_max: tunnels_max(),
+            nodes_only: false,
+        }
     }
 
     pub(super) fn check(&self, edge: &EdgeConfig) -> Result<(), Fault> {

@@ -37,7 +37,7 @@ pub struct Peer(Arc<(Transport, SlotHandle)>);
 
 #[derive(Debug)]
 pub(super) enum Transport {
-    Tcp { address: SocketAddr, certificate: Option<PeerCertificate> },
+    Tcp { address: SocketAddr, certificate: Option<PeerCertificate>, is_nodes_only: bool },
     Unix { uid: u32, pid: Option<i32> },
 }
 
@@ -72,6 +72,11 @@ impl Peer {
             Transport::Tcp { certificate, .. } => certificate.as_ref(),
             Transport::Unix { .. } => None,
         }
+    }
+
+    /// True if the handshake has restricted the connection to the calls of nodes. That does not prove that the peer is a node.
+    pub fn is_nodes_only(&self) -> bool {
+        matches!(self.0.0, Transport::Tcp { is_nodes_only: true, .. })
     }
 
     /// The peer's address. There is none on a UNIX socket.

@@ -9,6 +9,8 @@
 //! 2. A connection passes each relay at most once, however the relays are configured. A ClientHello holds random bytes, and a relay refuses
 //!    one that it has passed on before.
 //! 3. The number of tunnels is limited. When all are in use, a new one replaces the oldest, by the rules for strangers in `slots.rs`.
+//! 4. With `nodes_only`, the ClientHello offers no protocol but that for the calls of nodes. A control node that is too old to enforce the
+//!    restriction does not know that protocol, and rejects the handshake.
 //!
 //! **Failure**: a client sends nothing more until its ClientHello is answered. So if an upstream is silent or closes, the relay tries the
 //! next one with the same bytes.
@@ -28,7 +30,7 @@ use parking_lot::Mutex;
 use rustls::server::{Accepted, Acceptor};
 use seams::Spawn;
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
     net::{
         TcpListener, TcpStream,
         tcp::{ReadHalf, WriteHalf},
@@ -46,7 +48,7 @@ use crate::{
     TokioSpawn,
     config::HostPort,
     files::sha256,
-    tls::{ALPN_FEED, ServerTls},
+    tls::{ALPN_FEED, ALPN_NODE, ServerTls},
 };
 
 /// A ClientHello with a hybrid key share has less than 2 KiB.
@@ -65,6 +67,7 @@ const HELLOS_REMEMBERED: usize = 16_384;
 pub struct Tunnels {
     /// The most open tunnels. With 0, there are none.
     pub max: usize,
+    pub nodes_only: bool,
     /// Lists the upstreams, the most promising one first.
     pub list_upstreams: Box<dyn Fn() -> Vec<HostPort> + Send + Sync>,
 }
@@ -110,6 +113,8 @@ impl RelayPort {
         slot.finish_handshake();
         if self.tunnels.max == 0 {
             count_tunnel("off");
+        } else if self.tunnels.nodes_only && !accepted.client_hello().alpn().is_some_and(|offered| offered.eq([ALPN_NODE])) {
+            count_tunnel("denied");
         } else if !self.hellos.lock().add(sha256(&hello)) {
             count_tunnel("loop");
         } else if let Some(place) = self.slots.admit(Holder::from_address(address)).await {
@@ -121,6 +126,11 @@ impl RelayPort {
     async fn run_tunnel(self: Arc<Self>, mut client: TcpStream, hello: Vec<u8>, place: Slot) {
         let passing = async {
             let Some(mut upstream) = self.find_upstream(hello).await else { return };
+            if self.tunnels.nodes_only
+                && !matches!(timeout(LAST_ANSWER_WITHIN, pass_server_hello(&mut upstream, &mut client)).await, Ok(Ok(())))
+            {
+                return count_tunnel("denied");
+            }
             if let Err(error) = pass_both_ways(&mut client, &mut upstream).await {
                 tracing::debug!(%error, "a tunnel ended");
             }
@@ -186,6 +196,17 @@ async fn send_hello(to: &HostPort, hello: &[u8]) -> io::Result<TcpStream> {
         0 => Err(io::Error::other("it closed the connection without an answer")),
         _ => Ok(upstream),
     }
+}
+
+/// Passes the start of the server's response on, unless it is a HelloRetryRequest: a second ClientHello could offer other protocols.
+async fn pass_server_hello(upstream: &mut (impl AsyncRead + Unpin), client: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+    // Record header (5), handshake header (4), version (2) and the random field (32), which marks a retry (RFC 8446, section 4.1.3).
+    let mut start = [0; 43];
+    upstream.read_exact(&mut start).await?;
+    if start.ends_with(sha256(b"HelloRetryRequest").as_bytes()) {
+        return Err(io::ErrorKind::PermissionDenied.into());
+    }
+    client.write_all(&start).await
 }
 
 /// Copies until both sides have closed, one has failed, or the tunnel is idle.

@@ -22,7 +22,7 @@ use tonic::transport::{Channel, Endpoint, Uri};
 use types::{ClusterId, Hash, NodeId};
 
 use super::{
-    ALPN_FEED, ALPN_H2, CertifiedRole, PeerCertificate, TlsError, TlsIdentity, authority_fingerprint, client_provider,
+    ALPN_FEED, ALPN_H2, ALPN_NODE, CertifiedRole, PeerCertificate, TlsError, TlsIdentity, authority_fingerprint, client_provider,
     expiry::{has_expired, last_moment, millis},
     material,
 };
@@ -110,6 +110,7 @@ impl ConnectError {
 pub struct ClientTls {
     current: Arc<ArcSwap<Material>>,
     config: Arc<ClientConfig>,
+    is_nodes_only: bool,
 }
 
 struct Material {
@@ -150,7 +151,13 @@ impl ClientTls {
         let builder = builder.dangerous().with_custom_certificate_verifier(handshaker.clone());
         let mut config = builder.with_client_cert_resolver(handshaker);
         config.resumption = Resumption::disabled();
-        Ok(Self { current, config: Arc::new(config) })
+        Ok(Self { current, config: Arc::new(config), is_nodes_only: false })
+    }
+
+    /// Restricts connections to the calls of nodes, so that a relay with `nodes_only` passes them on.
+    #[must_use]
+    pub fn for_node_calls(self) -> Self {
+        Self { is_nodes_only: true, ..self }
     }
 
     /// Reads the files again. New connections use them.
@@ -162,6 +169,15 @@ impl ClientTls {
 
     /// Opens a connection, within 5 s.
     pub async fn connect(&self, to: &HostPort) -> Result<ClientTlsStream, ConnectError> {
+        if self.is_nodes_only {
+            let unknown = Error::AlertReceived(rustls::AlertDescription::NoApplicationProtocol);
+            match self.connect_within(to, &[ALPN_NODE], CONNECT_TIMEOUT).await {
+                // The control node runs an older release.
+                Err(ConnectError::Handshake { source, .. })
+                    if source.get_ref().and_then(|inner| inner.downcast_ref()) == Some(&unknown) => {}
+                result => return result,
+            }
+        }
         self.connect_within(to, &[ALPN_H2], CONNECT_TIMEOUT).await
     }
 

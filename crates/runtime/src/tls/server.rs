@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 use types::{Hash, UnixMillis};
 
 use super::{
-    ALPN_FEED, ALPN_H2, PeerCertificate, TlsError, TlsIdentity, authority_fingerprint,
+    ALPN_FEED, ALPN_H2, ALPN_NODE, PeerCertificate, TlsError, TlsIdentity, authority_fingerprint,
     expiry::{has_expired, last_moment},
     material, provider,
 };
@@ -77,6 +77,13 @@ impl ServerTls {
     #[must_use]
     pub fn with_http1(mut self) -> Self {
         Arc::make_mut(&mut self.config).alpn_protocols.push(b"http/1.1".to_vec());
+        self
+    }
+
+    /// Accepts connections that are restricted to the calls of nodes. The server must enforce [`crate::listen::Peer::is_nodes_only`].
+    #[must_use]
+    pub fn with_node_calls(mut self) -> Self {
+        Arc::make_mut(&mut self.config).alpn_protocols.push(ALPN_NODE.to_vec());
         self
     }
 

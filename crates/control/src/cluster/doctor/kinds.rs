@@ -47,6 +47,7 @@ pub(super) const KINDS: &[Kind] = &[
     fault(FindingKind::EdgeStale, "It gets no checkpoints that it accepts: its clock is wrong, the cluster's time is ahead, or a relay above it is cut off. Lookups with max_age fail there."),
     fault(FindingKind::DashboardFails, "Its certificate or key is missing, unreadable or out of date, or its port was taken at startup. The API is not affected."),
     fault(FindingKind::BackupFails, "The directory's disk is not mounted, belongs to another user, or is missing from ReadWritePaths= of the unit. No backup is saved while this node leads."),
+    fault(FindingKind::EdgeCannotCall, "A relay above it has relay.tunnels_max = 0 or reaches no control node. It cannot report on rollouts, fetch scripts or renew its certificate."),
     warning(FindingKind::NoRecentArchive, "No schedule saves archives. If all control nodes are lost, so is everything since the last one."),
     warning(FindingKind::ArchiveOutdated, "A restore from it would undo a withdrawal of access, or a change of the keys or the certificate authority."),
     warning(FindingKind::ReloadFailed, "Its configuration file has a mistake. The old rules stay in force, and its next start will fail."),

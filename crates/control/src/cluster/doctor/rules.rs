@@ -211,6 +211,9 @@ fn judge_machine(survey: &Survey, node: &Node, cases: &mut Cases) {
     if !machine.unready.is_empty() {
         cases.add(FindingKind::EdgeNotReady, name, format!("is not ready: {}", machine.unready));
     }
+    if machine.cannot_call {
+        cases.add(FindingKind::EdgeCannotCall, name, "has a feed, but cannot call a control node");
+    }
     if machine.reload_failed {
         cases.add(FindingKind::ReloadFailed, name, "has refused its configuration at the last reload");
     }

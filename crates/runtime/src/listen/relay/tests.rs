@@ -28,11 +28,11 @@ async fn relays_that_name_each_other_pass_a_call_on_once_and_end_tls_only_for_th
     };
     let ((control, at_control), (first, at_first), (second, at_second)) = (bind().await, bind().await, bind().await);
     let mut calls = accept_tls(at_control, tls(1), limits.clone(), &tasks);
-    let tunnels = |upstreams: Vec<HostPort>| Tunnels { max: 1, list_upstreams: Box::new(move || upstreams.clone()) };
+    let tunnels = |upstreams: Vec<HostPort>| Tunnels { max: 1, nodes_only: false, list_upstreams: Box::new(move || upstreams.clone()) };
     let mut subscribers = accept_at_relay(at_first, tls(2), limits.clone(), tunnels(vec![second.clone(), control]), &tasks);
     let _second = accept_at_relay(at_second, tls(3), limits, tunnels(vec![second, first.clone()]), &tasks);
 
-    let edge = ClientTls::load(&files(4), Expect::Host { cluster: None }).unwrap();
+    let edge = ClientTls::load(&files(4), Expect::Host { cluster: None }).unwrap().for_node_calls();
     let mut call = edge.connect(&first).await.unwrap();
     let served = calls.next().await.unwrap().unwrap();
     assert_eq!((name_server(&call), served.peer().identity().unwrap().node()), (1, Some(NodeId::new(4))));
@@ -44,4 +44,27 @@ async fn relays_that_name_each_other_pass_a_call_on_once_and_end_tls_only_for_th
     let _next = edge.connect(&first).await.unwrap();
     assert!(call.read_u8().await.is_err());
     tasks.drain(LAST_ANSWER_WITHIN).await.unwrap();
+}
+
+#[tokio::test]
+async fn nodes_only_tunnel_opens_only_if_the_server_enforces_the_restriction() {
+    let folder = tempfile::tempdir().unwrap();
+    let pki = TestPki::ensure(folder.path(), ClusterId::from_bytes([1; 16]), seams::Clock::wall(&RealClock::new())).unwrap();
+    let files = pki.node(NodeId::new(1)).unwrap();
+    let (tasks, limits) = (TokioSpawn::new(Handle::current(), CancellationToken::new()), AcceptLimits::from(&ConnectionLimits::default()));
+    let older = ServerTls::load(&files, ClientCertificates::Optional).unwrap();
+    for (server, is_enforced) in [(older.clone().with_node_calls(), true), (older, false)] {
+        let (at_control, at_relay) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let [control, relay] = [&at_control, &at_relay].map(|listener| HostPort::from(listener.local_addr().unwrap()));
+        let mut calls = accept_tls(at_control, server.clone(), limits.clone(), &tasks);
+        let tunnels = Tunnels { max: 8, nodes_only: true, list_upstreams: Box::new(move || vec![control.clone()]) };
+        let _relay = accept_at_relay(at_relay, server.with_feed(), limits.clone(), tunnels, &tasks);
+        let client = ClientTls::load(&files, Expect::Host { cluster: None }).unwrap();
+        assert!(client.connect(&relay).await.is_err());
+        let call = client.for_node_calls().connect(&relay).await;
+        assert_eq!(call.is_ok(), is_enforced);
+        assert!(!is_enforced || calls.next().await.unwrap().unwrap().peer().is_nodes_only());
+    }
+    let retry = [&[22, 3, 3, 0, 88, 2, 0, 0, 84, 3, 3][..], sha256(b"HelloRetryRequest").as_bytes()].concat();
+    assert!(pass_server_hello(&mut &retry[..], &mut Vec::new()).await.is_err());
 }

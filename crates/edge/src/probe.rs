@@ -1,0 +1,36 @@
+//! Tests that calls get through the relays to a control node. A working feed does not prove that, and real calls are rare: a closed tunnel
+//! would first show as a stalled rollout or an expired certificate.
+
+use std::{
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
+
+use runtime::tls::ClientTls;
+use seams::{Entropy, sleep_to_beat};
+use types::{Backoff, jitter_between};
+
+use crate::{Upstreams, status::StatusSource, trials::send_to_any};
+
+const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// Each probe costs a control node a handshake.
+const PROBE_EVERY: Duration = Duration::from_secs(600);
+const RETRY: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(30));
+
+/// Runs until it is dropped.
+pub(crate) async fn probe_tunnel(source: Arc<StatusSource>, upstreams: Upstreams, tls: ClientTls, entropy: Arc<dyn Entropy>) {
+    let (clock, probe) = (source.lookup.serving().clock(), upstreams.probe());
+    let (mut due, mut failures) = (Duration::ZERO, 0);
+    loop {
+        sleep_to_beat(&**clock, LOOK_EVERY).await;
+        // Without a feed, the whole control plane may be down.
+        if !source.read_status().has_recent_checkpoint() {
+            (due, failures) = (Duration::ZERO, 0);
+        } else if probe.is_wanted.swap(false, Ordering::Relaxed) || clock.monotonic() >= due {
+            failures = if send_to_any(&**clock, &upstreams, &tls, &[]).await.is_ok() { 0 } else { failures + 1 };
+            let pause = if failures == 0 { PROBE_EVERY } else { RETRY.pause_after(failures.min(8) - 1) };
+            due = clock.monotonic() + jitter_between(pause / 2, pause, entropy.number());
+        }
+        probe.is_failing.store(failures >= 2, Ordering::Relaxed);
+    }
+}
