@@ -101,7 +101,7 @@ impl Upstream {
         }
         match known_key {
             Some(key) if *key != server.public_key => Err(format!(
-                "the server's key is not the one registered for node {node}. If the control plane was restored twice, or as a new cluster, empty this edge's data folder, and let it join again"
+                "the server's key is not the one registered for node {node}. If the control plane was restored twice, restore it again with --supersede. If it is a new cluster, empty this edge's data folder, and let it join again"
             )),
             Some(_) if expired && !self.expired => Err(format!(
                 "the certificate of node {node} has expired, or its CA is not trusted here. If this lasts longer than a few minutes, compare the clocks of both nodes with `chronyc tracking`"

@@ -155,6 +155,8 @@ pub struct GenerationPlan {
     /// The highest revision that any edge may hold. The new generation begins above it and above the restored revision. If nobody
     /// knows this revision, take the restored one plus [`REVISIONS_SPARED`].
     pub above: Revision,
+    /// The newest generation that edges may have followed, if an earlier restore began one above the restored state.
+    pub supersedes: Generation,
     /// Nodes to register.
     pub nodes: Vec<NewNode>,
     /// Nodes to remove. They are marked as revoked, and their envelopes are deleted.
@@ -224,7 +226,7 @@ pub fn begin_generation(
     }
     let from = restored.head();
     let exhausted = || GenerationError::Exhausted(from.position);
-    let generation = from.position.generation.next().ok_or_else(exhausted)?;
+    let generation = from.position.generation.max(beginning.supersedes).next().ok_or_else(exhausted)?;
     let first = from.position.revision.max(beginning.above).next().ok_or_else(exhausted)?;
     let second = first.next().ok_or_else(exhausted)?;
     let time = restored.last_time().max(beginning.time);

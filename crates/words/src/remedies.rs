@@ -27,7 +27,7 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
         FindingKind::ControlBehind => "On it, read `curl -s 127.0.0.1:7401/readyz`. If it stays behind: `cinnabar cluster remove NODE`, and add a new node.",
         FindingKind::ControlLocked => "On it, read `journalctl -u cinnabar-control -g locked`. `cinnabar key status` shows the keys.",
         FindingKind::RelaySilent => "On it, read `journalctl -u 'cinnabar-*' -n 20` and start it. `cinnabar fleet --tree` shows the nodes behind it. Give them a second relay in `control.relays`",
-        FindingKind::EdgeSilent => "On it, read `journalctl -u cinnabar-edge -n 20` and start it. If it is gone for good: `cinnabar node remove NODE`. After a second restore, also empty its data folder, and let it join again.",
+        FindingKind::EdgeSilent => "On it, read `journalctl -u cinnabar-edge -n 20` and start it. If it is gone for good: `cinnabar node remove NODE`. If it follows an earlier restore, restore again with --supersede.",
         FindingKind::EdgeBehind => "On it, `curl -s 127.0.0.1:7501/readyz` and `journalctl -u cinnabar-edge -g problem` name the cause. A relay has the port 7611 and the unit cinnabar-relay.",
         FindingKind::EdgeNotReady => "On it, read `curl -s 127.0.0.1:7501/readyz` and `journalctl -u cinnabar-edge -n 20`. Restart it if its socket is gone.",
         FindingKind::DiskFailing => "If `df -h /var/lib/cinnabar` shows it full, free space, but never below that folder. Otherwise read `journalctl -k`, and repair the disk. Then start the node, if it has ended.",

@@ -289,3 +289,38 @@ async fn control_plane_of_before_and_one_restored_apart_are_followed_by_no_edge(
     assert_eq!(fleet.reader("edge-2").get("KEPT").await.unwrap().value, b"as it was saved");
     assert_eq!(edge.get("NEXT").await.unwrap().value, b"and on");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn second_restore_that_supersedes_the_first_is_followed_and_keeps_its_revocations() {
+    let mut fleet = Fleet::start(1, 2).await;
+    fleet.operator().create_bound("DB", b"saved").await;
+    let [file, first] = ["a.cbsnap", "first.cbsnap"].map(|name| text(&fleet.folder().join(name)));
+    let (config, recovery) = (text(&fleet.config("control-1")), text(&fleet.recovery_key()));
+    let restore = ["snapshot", "restore", &file, "--config", &config, "--recovery-key-file", &recovery];
+    fleet.cli.ok(&["snapshot", "save", &file]).await;
+    fleet.cli.expect(2, &[&restore[..], &["--supersede", &file, "--dry-run"]].concat()).await;
+    fleet.kill("edge-2");
+    for (generation, options) in [(2, ["--revoke", "edge-2"]), (3, ["--supersede", &first])] {
+        fleet.kill("control-1");
+        fleet.lose_disk("control-1");
+        fleet.cli.ok(&[&restore[..], &options].concat()).await;
+        fleet.start_node("control-1").await;
+        // This would wait for edge-2 if it were trusted again.
+        until("a new CA to be the only one", async || {
+            let shown = fleet.cli.ok(&["--format", "json", "cluster", "ca", "show"]).await.json();
+            if shown["authorities"][0]["number"] == generation && shown["authorities"][1].is_null() {
+                Ok(())
+            } else {
+                Err(shown.to_string())
+            }
+        })
+        .await;
+        let position = fleet.operator().create_bound("NEW", b"written after").await;
+        fleet.operator().live(position).await;
+        assert_eq!(position.generation, Generation::new(generation));
+        assert_eq!(fleet.reader("edge-1").get_at("DB", position).await.unwrap().value, b"saved");
+        let (_, changed) = fleet.operator().set("DB", b"changed").await;
+        assert_eq!(fleet.reader("edge-1").get_at("DB", changed).await.unwrap().value, b"changed");
+        fleet.cli.ok(&["snapshot", "save", &first, "--force"]).await;
+    }
+}

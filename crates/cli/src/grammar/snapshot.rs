@@ -86,6 +86,9 @@ pub struct SnapshotRestore {
     /// Start a separate copy of the cluster, with a new certificate authority and none of the former nodes
     #[arg(long)]
     pub new_cluster: bool,
+    /// Take the edges over from an earlier restore. ARCHIVE is a current backup of the control plane that they follow now
+    #[arg(long, value_name = "ARCHIVE", conflicts_with = "new_cluster")]
+    pub supersede: Option<PathBuf>,
     /// Trust the cluster with this hash of its first signer set, instead of the recovery key's signature
     #[arg(long, value_name = "HASH")]
     pub signers: Option<String>,

@@ -12,6 +12,9 @@
 //! Edges that are [shut out](super::withdrawals) get none of the new epochs. They and the other withdrawals are applied last, as the first
 //! commands of the new generation.
 //!
+//! After an earlier restore, edges are in a generation and trust a CA that the archive does not know. `--supersede` names a backup of that
+//! control plane. It supplies the CA, the revoked nodes, and the numbers that are used up, but no secrets or tokens.
+//!
 //! `--new-cluster` makes a separate copy of a cluster that may still run. The copy has another certificate authority and none of the former
 //! nodes. It keeps the cluster's id, because all wrapped data keys and all commitments are bound to it. The former edges can neither reach
 //! nor trust the new control plane.
@@ -88,7 +91,7 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
     let out = Output::new(global);
     // Without a file, the recovery key comes from stdin, too.
     let key_file = arguments.recovery_key_file.as_deref().unwrap_or(Path::new("-"));
-    let exports = arguments.audit.iter().map(PathBuf::as_path);
+    let exports = arguments.audit.iter().chain(&arguments.supersede).map(PathBuf::as_path);
     check_stdin_is_used_once([arguments.file.as_path(), &arguments.config, key_file].into_iter().chain(exports))?;
     let config: ControlConfig = config::load(&arguments.config).map_err(misused)?;
     let layout = Layout::control(&config);
@@ -104,8 +107,19 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
         .map_err(|error| explain_refusal(&arguments.file, &error))?;
     check_recovery_key(&opened.state, &recovery).map_err(failed)?;
     let (cluster, now) = (opened.checked.header.cluster, RealClock::new().wall());
-    let plan = Plan { config: &config, recovery: &recovery, new_cluster: arguments.new_cluster, is_dry: arguments.dry_run, cluster, now };
+    let superseded = arguments.supersede.as_deref().map(|file| open_superseded(file, arguments, &recovery, &opened)).transpose()?;
+    let followed = superseded.as_ref().unwrap_or(&opened.state);
+    let plan = Plan {
+        config: &config,
+        followed,
+        recovery: &recovery,
+        new_cluster: arguments.new_cluster,
+        is_dry: arguments.dry_run,
+        cluster,
+        now,
+    };
     let (mut withdrawals, known_until) = gather_withdrawals(&opened, arguments)?;
+    withdrawals.add_nodes_revoked_in(&opened.state, followed).map_err(failed)?;
     let made = make_node(&plan, &opened, &mut withdrawals).map_err(failed)?;
     let to_check = describe_newer_archive(&config, &opened).into_iter().chain(withdrawals.left).chain(withdrawals.left_of_secrets);
     let review = Review::new(&opened.state, &made.begun.state, to_check.collect(), now).map_err(failed)?;
@@ -115,7 +129,7 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
             runtime::date(known_until.get())
         ));
         if !arguments.new_cluster {
-            out.warn("edges follow only one restore of this history. If you restore again after this node has started, empty those that followed it, and let them join again");
+            out.warn("edges that have followed one restore follow another only with --supersede ARCHIVE. Before you discard a restored node's data, make that archive: `cinnabar snapshot save ARCHIVE --from-data DIR --config FILE`");
         }
     };
     if arguments.dry_run {
@@ -186,6 +200,15 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
     Ok(())
 }
 
+fn open_superseded(file: &Path, arguments: &SnapshotRestore, recovery: &RecoveryKey, restored: &OpenedArchive) -> Result<State, Failure> {
+    let origin = choose_origin(None, arguments.trust_archive, Some(recovery.public().signing))?;
+    let opened = archive::open(open_archive(file)?, recovery.opening(), origin).map_err(|error| explain_refusal(file, &error))?;
+    if opened.checked.header.cluster != restored.checked.header.cluster || opened.state.position() <= restored.state.position() {
+        return Err(Failure::usage(format!("--supersede: {} is not a later backup of the same cluster", file.display())));
+    }
+    Ok(opened.state)
+}
+
 /// Names an archive of the node's schedule that is newer than the chosen one.
 fn describe_newer_archive(config: &ControlConfig, opened: &OpenedArchive) -> Option<String> {
     let header = &opened.checked.header;
@@ -210,6 +233,8 @@ fn gather_withdrawals(opened: &OpenedArchive, arguments: &SnapshotRestore) -> Re
 /// The choices of the operator, the cluster of the archive, and the time of the restore.
 struct Plan<'a> {
     config: &'a ControlConfig,
+    /// The newest known state of the control plane that edges follow. Without `--supersede`, this is the restored state.
+    followed: &'a State,
     recovery: &'a RecoveryKey,
     new_cluster: bool,
     /// A dry run does not even make the root key's file.
@@ -244,7 +269,7 @@ fn check_nothing_is_overwritten(config: &ControlConfig, layout: &Layout) -> Resu
     }
     if let Some(entry) = entry {
         return Err(Failure::usage(format!(
-            "{shown} is not empty: it contains {}, which may be newer than the archive. Choose an empty folder, or move the old data away",
+            "{shown} is not empty: it contains {}, which may be newer than the archive. Choose an empty folder, or move the old data away. If it is from an earlier restore, save it first with `cinnabar snapshot save ARCHIVE --from-data {shown} --config FILE`, and add --supersede ARCHIVE",
             entry.display()
         )));
     }
@@ -274,10 +299,10 @@ fn check_recovery_key(state: &State, recovery: &RecoveryKey) -> Result<()> {
 fn make_node(plan: &Plan<'_>, opened: &OpenedArchive, withdrawals: &mut Withdrawals) -> Result<RestoredNode> {
     let state = &opened.state;
     let registry: Vec<_> = state.each_node().collect::<Result<_, _>>().context("cannot read the registry")?;
-    let node = next_id(&registry)?;
+    let node = next_id(&registry)?.max(next_id(&plan.followed.each_node().collect::<Result<Vec<_>, _>>()?)?);
     let keys = OwnKeys::generate()?;
     let OwnKeys { identity: tls_key, envelope: envelope_key, signing: signing_key } = &keys;
-    let authority = if plan.new_cluster { Authority::create(plan.cluster)? } else { open_authority(plan, state)? };
+    let authority = if plan.new_cluster { Authority::create(plan.cluster)? } else { open_authority(plan, plan.followed)? };
     let certificate = authority.certify_control(plan.config, plan.cluster, node, tls_key)?;
     // Open the key epochs before the root key's file is made, because that file stays behind after an error.
     let mut epochs = open_epochs(plan, state).context("cannot open the key epochs with the recovery key")?;
@@ -304,12 +329,13 @@ fn make_node(plan: &Plan<'_>, opened: &OpenedArchive, withdrawals: &mut Withdraw
         let of_authorities = |key: &Key| matches!(key.keyspace(), Some(Keyspace::Trust | Keyspace::Certified));
         writes.extend(state.records().filter(|(key, _)| of_authorities(key)).map(|(key, _)| Write { key, value: None }));
     } else {
-        writes.extend(mark_authority_exposed(plan, &registry, &authority, state)?);
+        writes.extend(mark_authority_exposed(plan, &registry, &authority, plan.followed)?);
     }
     let gone = |record: &NodeRecord| record.revoked.is_none() && (plan.new_cluster || record.role == NodeRole::Control);
     let beginning = GenerationPlan {
         time: plan.now,
-        above: Revision::new(state.position().revision.get().saturating_add(REVISIONS_SPARED)),
+        above: Revision::new(plan.followed.position().revision.get().saturating_add(REVISIONS_SPARED)),
+        supersedes: plan.followed.generation(),
         nodes: vec![NewNode {
             id: node,
             name: plan.config.node.name.clone(),
@@ -459,7 +485,8 @@ fn replace_active_epochs(
             continue;
         }
         let newest = epochs.iter().filter(|epoch| epoch.record.domain == before.domain).map(|epoch| epoch.record.n.get()).max();
-        let n = newest.unwrap_or_default().checked_add(spared).context("there are no key epoch numbers left")?;
+        let followed = plan.followed.active_kek_epoch(&before.domain)?.map(|epoch| epoch.n.get());
+        let n = newest.max(followed).unwrap_or_default().checked_add(spared).context("there are no key epoch numbers left")?;
         let n = KekEpoch::new(n);
         let kek = seal::Kek::generate(&OsEntropy);
         let name = KekName { cluster: plan.cluster, domain: &before.domain, epoch: n };

@@ -55,6 +55,18 @@ impl Withdrawals {
         Ok(())
     }
 
+    /// Adds the nodes that a later state has revoked or removed. An audit export knows which of the two it was, so it takes precedence.
+    pub(super) fn add_nodes_revoked_in(&mut self, state: &State, later: &State) -> Result<()> {
+        for node in state.each_node() {
+            let (node, record) = node?;
+            let is_revoked = later.node_even_former(node)?.is_some_and(|later| later.revoked.is_some());
+            if is_revoked && record.revoked.is_none() && !self.nodes.contains(&node) {
+                self.add_revoked_node(state, node)?;
+            }
+        }
+        Ok(())
+    }
+
     fn add_node(&mut self, state: &State, node: NodeId) -> Result<()> {
         if state.node(node)?.is_some_and(|record| record.role != NodeRole::Control && record.revoked.is_none()) {
             self.nodes.insert(node);

@@ -26,6 +26,7 @@ pub(crate) fn beginning() -> GenerationPlan {
     GenerationPlan {
         time: UnixMillis::new(5000),
         above: Revision::new(70),
+        supersedes: Generation::default(),
         nodes: vec![new_node(9, "control-9", NodeRole::Control)],
         remove: vec![NodeId::new(1)],
         signers: vec![MemberKey { node: NEW, key: [5; 32] }],

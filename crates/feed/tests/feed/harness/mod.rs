@@ -217,7 +217,7 @@ impl Plane {
             remove: vec![CONTROL],
             signers: vec![MemberKey { node, key: key_of(node).public() }],
             threshold: 1,
-            writes: vec![],
+            ..GenerationPlan::default()
         };
         let begun = begin_generation(&restored, &beginning, |bytes| recovery.sign_bytes(bytes)).unwrap();
         self.state = begun.state;
