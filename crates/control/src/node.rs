@@ -7,6 +7,7 @@ pub(crate) mod clock;
 pub(crate) mod error;
 pub(crate) mod glue;
 pub(crate) mod housekeeping;
+mod level_file;
 pub(crate) mod lookups;
 pub(crate) mod options;
 pub(crate) mod recent;

@@ -20,6 +20,8 @@ pub enum ControlError {
     /// The environment limits the node to a feature level that does not exist.
     #[error("cannot limit the feature level")]
     Level(#[from] runtime::LevelMaxError),
+    #[error("this program is too old for the node's data, which is at feature level {level}: install the newer release again")]
+    TooOld { level: types::FeatureLevel },
     #[error("cannot use this node's keys")]
     Keeper(#[from] keeper::KeeperError),
     /// A key file is damaged.

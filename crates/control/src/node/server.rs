@@ -55,6 +55,7 @@ use crate::{
         bring_up::{Checks, Startup, bring_up},
         error::ControlError,
         glue::{AppliedFanOut, build_publisher},
+        level_file,
         lookups::{self, Lookups},
         options::ControlOptions,
         recent::RecentChanges,
@@ -104,6 +105,7 @@ impl Control {
         let data = &config.node.data_dir;
         disk.create_dir_all(data).map_err(|source| ControlError::Io { operation: "create", what: data.display().to_string(), source })?;
         let lock = DataLock::acquire(data)?;
+        level_file::require_supported(data)?;
         let node_keys = match keys {
             Some(keys) => keys,
             None => Box::pin(KeyStore::control(&config).open()).await?,
@@ -227,6 +229,7 @@ impl Control {
             lookups::open(&core, serves, doors, &config, tls.clone(), &readiness).await;
         }
         core.spawn("follow runners", runners::follow_reports(core.clone()));
+        core.spawn("record the feature level", level_file::keep_current(core.clone(), data.clone()));
         core.spawn("keep scripts", scripts::follow_state(core.clone()));
         keepers::start_upkeep(&core, readiness.clone(), config.keys.root.clone());
         let exchange = Exchange::new(&core, tls.clone());

@@ -326,3 +326,14 @@ async fn values_and_tokens_are_in_no_error_and_no_file() {
         assert!(!needles.iter().any(|needle| holds(needle)), "{}", path.display());
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn data_of_a_higher_feature_level_is_rejected_as_too_new() {
+    let ground = Ground::new();
+    let (node, file) = (ground.start().await, ground.data().join("level"));
+    let expected = format!("{}\n", state::FEATURE_LEVEL_MAX).into_bytes();
+    until("the level to be recorded", async || runtime::read_checked_file(&file).ok().filter(|level| *level == expected)).await;
+    node.stop().await;
+    runtime::write_checked_file(&file, b"999\n").unwrap();
+    assert!(matches!(ground.try_start(ground.config()).await, Err(control::ControlError::TooOld { .. })));
+}
