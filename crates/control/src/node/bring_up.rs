@@ -7,7 +7,11 @@
 use std::{sync::Arc, time::Duration};
 
 use consensus::ReadError;
-use runtime::{config::ControlConfig, health::Check, listen::Entrance};
+use runtime::{
+    config::{ControlConfig, NewCluster},
+    health::Check,
+    listen::Entrance,
+};
 use seal::{FileRoot, NodePublicKey, RootProvider};
 use state::{
     NewNode, State,
@@ -76,7 +80,12 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
             let path = config.node.data_dir.clone();
             return Err(ControlError::OtherCluster { path, held: settings.cluster, certificate: core.cluster });
         }
-        Some(_) => core.node_keys.forget_founding().await?,
+        Some(settings) => {
+            for (key, in_force) in list_ignored_settings(&config.cluster, &settings) {
+                tracing::warn!(key, in_force, "this setting is ignored: it applies only when a cluster is created");
+            }
+            core.node_keys.forget_founding().await?;
+        }
         None => {
             let settings = SettingsRecord {
                 edge_offline_max_ms: config.cluster.edge_offline_max.duration().map(|duration| duration.as_millis() as u64),
@@ -129,6 +138,17 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
     Ok(())
 }
 
+/// Lists the keys of `[cluster]` that differ from both their default and the value in force, with that value.
+fn list_ignored_settings(config: &NewCluster, settings: &SettingsRecord) -> Vec<(&'static str, String)> {
+    let usual = NewCluster::default();
+    let keys = [
+        ("cluster.edge_offline_max", config.edge_offline_max.duration(), usual.edge_offline_max.duration(), settings.edge_offline_max_ms),
+        ("cluster.lease", Some(config.lease), Some(usual.lease), Some(settings.lease_ms)),
+    ];
+    let ignored = keys.into_iter().filter(|(_, set, usual, in_force)| set != usual && set.map(types::to_millis) != *in_force);
+    ignored.map(|(key, .., in_force)| (key, in_force.map(Duration::from_millis).map_or("never".to_owned(), types::roughly))).collect()
+}
+
 /// Lets the recovery key open this node's locked keys. A node that has joined, or has just got a keeper, finds that key only in the state.
 async fn add_recovery_slot(core: &Core) {
     let add = async || -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
@@ -161,4 +181,16 @@ async fn watch_trouble(core: Arc<Core>, (accepting, entrance): (Check, Entrance)
 fn list_subscribers(state: &State) -> Result<Vec<NodeId>, state::RecordError> {
     let nodes: Vec<_> = state.each_node().collect::<Result<_, _>>()?;
     Ok(nodes.into_iter().filter(|(_, record)| record.revoked.is_none() && record.role != NodeRole::Control).map(|(node, _)| node).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changed_cluster_setting_is_listed_and_an_omitted_one_is_not() {
+        let settings = SettingsRecord { lease_ms: 5000, ..SettingsRecord::defaults(types::ClusterId::from_bytes([1; 16])) };
+        let config = NewCluster { edge_offline_max: "30d".parse().unwrap(), ..NewCluster::default() };
+        assert_eq!(list_ignored_settings(&config, &settings), [("cluster.edge_offline_max", "7 days".to_owned())]);
+    }
 }
