@@ -30,6 +30,13 @@ impl<R: Runtime> Voter<R> {
             if is_still_due && let Err(fatal) = self.raft.trigger().snapshot().await {
                 return self.record_fatal(&fatal);
             }
+            // openraft purges no further than its newest snapshot.
+            let purgeable = self.core.retention.lock().purgeable.take();
+            if let Some(index) = purgeable
+                && let Err(fatal) = self.raft.trigger().purge_log(index).await
+            {
+                return self.record_fatal(&fatal);
+            }
             R::sleep(LOOK_EVERY).await;
         }
     }

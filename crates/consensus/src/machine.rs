@@ -39,7 +39,7 @@ use crate::{
     offload::Offload,
     options::Applied,
     raft::{Answer, EntryResponder, Proposal, Snapshot, SnapshotMeta, StoredMembership, Types},
-    replay::Replay,
+    replay::{Replay, Retention},
     snapshot::{LogPosition, SnapshotFile, Snapshots},
 };
 
@@ -60,6 +60,7 @@ pub(crate) struct Shared {
     pub(crate) file_wanted: AtomicBool,
     /// The log above the newest snapshot file.
     pub(crate) replay: Mutex<Replay>,
+    pub(crate) retention: Mutex<Retention>,
     /// Wakes the task that asks openraft for a snapshot file.
     pub(crate) file_due: Notify,
     /// The reason why the last snapshot file could not be written. The log keeps the entries that the file would have covered, so the voter
@@ -186,6 +187,7 @@ impl<R: Runtime> Machine<R> {
         metrics::histogram!("cinnabar_consensus_apply_batch_entries").record(batch.entries as f64);
         if let Some(id) = self.standing.applied {
             metrics::gauge!("cinnabar_consensus_applied_index").set(id.index as f64);
+            self.core.retention.lock().add(id.index, batch.bytes, self.state.stored_bytes());
         }
         let records = batch.sets.iter().map(|set| set.changes.len()).sum();
         let mut replay = self.core.replay.lock();

@@ -14,6 +14,7 @@ const AT_REST: (u64, u64) = (1 << 20, 16);
 const QUIET_TICKS: u32 = 3;
 /// A file also pays after this many times `snapshot_entries` entries, which bounds the replay when entries are tiny.
 const ENTRIES_TIMES: u64 = 8;
+const RETAINED_BYTES_MIN: u64 = 32 << 20;
 
 /// Measures the log above the newest snapshot file.
 #[derive(Clone, Copy, Default)]
@@ -49,12 +50,41 @@ impl Replay {
     }
 }
 
+/// Bounds the log by size. openraft keeps a fixed number of entries below a snapshot, however large they are.
+#[derive(Default)]
+pub(crate) struct Retention {
+    mark: Option<u64>,
+    bytes_above_mark: u64,
+    /// The entries up to this index can go once a snapshot file covers them.
+    pub(crate) purgeable: Option<u64>,
+}
+
+impl Retention {
+    /// Adds a batch that ends at `index`. A follower that lacks more bytes than the state has is better served by a snapshot.
+    pub(crate) fn add(&mut self, index: u64, bytes: usize, state_bytes: u64) {
+        self.bytes_above_mark += bytes as u64;
+        if self.bytes_above_mark >= RETAINED_BYTES_MIN.max(state_bytes) {
+            *self = Self { purgeable: self.mark, mark: Some(index), bytes_above_mark: 0 };
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn write(replay: &mut Replay) {
         replay.add(1, 256, 3, false);
+    }
+
+    #[test]
+    fn large_entries_become_purgeable_by_size() {
+        let purgeable = |bytes, state_bytes| {
+            let mut retention = Retention::default();
+            (1..=200).for_each(|index| retention.add(index, bytes, state_bytes));
+            retention.purgeable
+        };
+        assert_eq!([purgeable(1 << 10, 0), purgeable(1 << 20, 0), purgeable(1 << 20, 100 << 20)], [None, Some(160), Some(100)]);
     }
 
     #[test]

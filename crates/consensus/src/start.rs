@@ -85,6 +85,7 @@ pub(crate) async fn start<R: Runtime>(options: Options) -> Result<Arc<dyn Engine
         stopped: SetOnce::new(),
         file_wanted: AtomicBool::new(false),
         replay: Mutex::default(),
+        retention: Mutex::default(),
         file_due: Notify::new(),
         file_trouble: Mutex::default(),
     });

@@ -66,6 +66,7 @@ fn storage(disk: Arc<dyn Disk>, folder: &std::path::Path, drive: Drive) -> (Raft
         stopped: Default::default(),
         file_wanted: false.into(),
         replay: Default::default(),
+        retention: Default::default(),
         file_due: Default::default(),
         file_trouble: Default::default(),
     };
