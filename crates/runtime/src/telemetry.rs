@@ -1,15 +1,24 @@
 //! Sets up the logs and metrics of a process.
 
 use std::{
+    collections::HashMap,
     os::fd::AsFd,
-    sync::atomic::{AtomicBool, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
 use metrics_exporter_prometheus::{BuildError, Matcher, PrometheusBuilder, PrometheusHandle};
 use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
-use tracing_subscriber::{EnvFilter, filter::ParseError, util::TryInitError};
+use tracing_subscriber::{
+    EnvFilter, Layer,
+    filter::ParseError,
+    layer::{Context, SubscriberExt},
+    util::TryInitError,
+};
 
 use crate::config::{LogConfig, LogFormat};
 
@@ -33,14 +42,36 @@ pub fn init_logging(config: &LogConfig) -> Result<(), TelemetryError> {
     // When the library cannot write a line, it reports that to standard error by default, and panics if that fails too.
     let builder =
         tracing_subscriber::fmt().with_env_filter(filter).log_internal_errors(false).with_writer(|| Lossy(std::io::stderr().lock()));
+    let throttle = RaftThrottle { clock: Arc::new(crate::RealClock::new()), quiet_until: Mutex::default() };
     match config.format {
-        LogFormat::Json => builder.json().flatten_event(true).finish().try_init(),
+        LogFormat::Json => builder.json().flatten_event(true).finish().with(throttle).try_init(),
         LogFormat::Pretty => {
             let colours = std::io::IsTerminal::is_terminal(&std::io::stderr());
-            builder.with_ansi(colours).compact().finish().try_init()
+            builder.with_ansi(colours).compact().finish().with(throttle).try_init()
         }
     }
     .map_err(TelemetryError::Twice)
+}
+
+/// Lets each warning or error of openraft through once a minute. It repeats them at every heartbeat while a voter is down.
+struct RaftThrottle {
+    clock: Arc<dyn seams::Clock>,
+    quiet_until: Mutex<HashMap<tracing::callsite::Identifier, Duration>>,
+}
+
+impl<S: tracing::Subscriber> Layer<S> for RaftThrottle {
+    fn event_enabled(&self, event: &tracing::Event<'_>, _: Context<'_, S>) -> bool {
+        let source = event.metadata();
+        if *source.level() > tracing::Level::WARN || !source.target().starts_with("openraft") {
+            return true;
+        }
+        let (now, mut quiet_until) = (self.clock.monotonic(), self.quiet_until.lock());
+        let is_due = quiet_until.get(&source.callsite()).is_none_or(|until| now >= *until);
+        if is_due {
+            quiet_until.insert(source.callsite(), now + Duration::from_secs(60));
+        }
+        is_due
+    }
 }
 
 /// Writes log lines. A line that cannot be written is dropped and counted, for example on a full disk, or if the reader of a pipe hangs. The
@@ -200,6 +231,21 @@ mod tests {
             log.write_all(&[b'x'; 2000]).unwrap();
         }
         assert!(!metrics.render().contains("cinnabar_log_lines_dropped_total 1\n"), "{}", metrics.render());
+    }
+
+    #[test]
+    fn repeated_raft_warning_is_logged_once_a_minute() {
+        let (clock, log) = (Arc::new(seams::sim::ManualClock::default()), tempfile::NamedTempFile::new().unwrap());
+        let throttle = RaftThrottle { clock: clock.clone(), quiet_until: Mutex::default() };
+        tracing::subscriber::with_default(tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish().with(throttle), || {
+            for _ in 0..90 {
+                tracing::warn!(target: "openraft::replication", "unreachable");
+                tracing::warn!("ours");
+                clock.advance(Duration::from_secs(1));
+            }
+        });
+        let text = std::fs::read_to_string(log.path()).unwrap();
+        assert_eq!(["unreachable", "ours"].map(|line| text.matches(line).count()), [2, 90]);
     }
 
     #[test]
