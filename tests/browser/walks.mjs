@@ -162,6 +162,28 @@ async function values() {
     }
 }
 
+/** Copies and cuts in the masked field, and then tries to save a mask and a reference. */
+async function clipboard() {
+    const area = field("Value as text");
+    await follow(link("Secrets"), link("Create secret"));
+    await field("Name").fill("PASTED");
+    await area.fill("one\ntwo");
+    for (const key of ["Control+a", "Control+c", "Delete", "Control+v"]) await area.press(key);
+    assert.equal(await area.inputValue(), "one\ntwo");
+    for (const key of ["Shift+ArrowLeft", "Control+x", "Control+Home", "Control+v"]) await area.press(key);
+    assert.equal(await area.inputValue(), "oone\ntw");
+
+    for (const [value, warning] of [["op://prod/db/password", "a reference to 1Password"], ["app:••••@db", "mask characters"]]) {
+        await area.fill(value);
+        await button("Save").click();
+        await see(warning);
+        await field("Save this value anyway").check();
+    }
+    await follow(button("Save"));
+    await see("The secret is saved");
+    assert.deepEqual(problems.splice(0).filter((problem) => !/status of 400/.test(problem)), []);
+}
+
 /** Goes back to a form, which must be empty by then. */
 async function goBackToEmptyForm() {
     await page.evaluate(() => history.back());
@@ -248,7 +270,7 @@ async function provider() {
     assert.deepEqual(problems.splice(0).filter((problem) => !/\/live\?.* status of 401/.test(problem)), []);
 }
 
-const walks = { guide: [keyboard, mouse], values: [values, marker], provider: [provider] };
+const walks = { guide: [keyboard, mouse], values: [values, clipboard, marker], provider: [provider] };
 
 try {
     for (const part of walks[/** @type {keyof typeof walks} */ (walk)] ?? assert.fail("there is no such walk")) await part();

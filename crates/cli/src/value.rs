@@ -28,8 +28,8 @@ pub(crate) fn read_or_generate(
     match arguments.generate {
         Some(length) => Ok(words::generate_value(length.into())),
         None => read_secret(arguments.file.as_deref(), arguments.raw, prompt, timeout, &say).inspect(|value| {
-            if let Some(tool) = locked::find_tool(value) {
-                say(&format!("the value seems to be still {}. It is stored as it is", tool.state));
+            if let Some(warning) = locked::describe_locked(value) {
+                say(&format!("{warning}. It is stored as it is"));
             }
         }),
     }
@@ -174,6 +174,9 @@ pub(crate) fn find_hidden_part(value: &[u8]) -> Option<String> {
         let advice = "the value looks like text in Latin-1, which most services cannot read. Save the file as UTF-8";
         return (is_latin && is_mostly_ascii).then(|| advice.to_owned());
     };
+    if let Some(warning) = locked::describe_mask(value) {
+        return Some(warning);
+    }
     let hidden = |(_, c): &(usize, char)| !is_visible(*c) && !matches!(c, '\t' | '\r' | '\n');
     // Bytes of a binary key may happen to be text, but then have many such characters.
     if text.chars().enumerate().filter(hidden).count() * 4 > text.chars().count() {

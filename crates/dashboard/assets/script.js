@@ -33,12 +33,16 @@ function send(url, form) {
  */
 function liftPart(answer) {
   const part = answer.responseXML?.getElementById("part");
-  if (part) return [...part.children];
+  return part ? [...part.children] : [makeAlert("The dashboard does not answer. What you typed is still here, and it is safe to try again.")];
+}
+
+/** @param {string} text */
+function makeAlert(text) {
   const message = document.createElement("p");
   message.className = "callout bad";
   message.setAttribute("role", "alert");
-  message.textContent = "The dashboard does not answer. What you typed is still here, and it is safe to try again.";
-  return [message];
+  message.textContent = text;
+  return message;
 }
 
 /** @param {number} milliseconds */
@@ -94,12 +98,13 @@ async function submit(form, button) {
 function showOutcome(form, parts) {
   const outcome = form.querySelector(".outcome");
   outcome?.replaceChildren(...parts);
-  outcome?.scrollIntoView({ block: "nearest" });
   for (const field of findAll(form, "[aria-invalid]")) field.ariaInvalid = null;
   // The cluster remembers a refusal under its request id. If the outcome is unknown, the id must stay, so that a retry changes nothing twice.
   if (form.querySelector("[data-refused]")) renewRequestId(form);
   const wrong = findField(form, findAll(form, "[data-field]")[0]?.dataset.field ?? "");
   if (wrong) wrong.ariaInvalid = "true";
+  wrong?.closest("[data-override]")?.removeAttribute("hidden");
+  outcome?.scrollIntoView({ block: "nearest" });
   (wrong ?? findAll(form, ".outcome button, .outcome [type=checkbox]")[0])?.focus();
 }
 
@@ -197,6 +202,31 @@ async function copy(button) {
   }
 }
 
+/**
+ * Browsers copy and drag the bullets of a masked textarea. This hands over the real text.
+ * @param {ClipboardEvent | DragEvent} event
+ */
+function transferUnmasked(event) {
+  const area = event.target;
+  if (!(area instanceof HTMLTextAreaElement) || !area.closest(".masked") || area.selectionStart === area.selectionEnd) return;
+  const data = event instanceof DragEvent ? event.dataTransfer : event.clipboardData;
+  data?.clearData();
+  data?.setData("text/plain", area.value.slice(area.selectionStart, area.selectionEnd));
+  if (event.type !== "dragstart") event.preventDefault();
+  // Unlike `setRangeText`, this can be undone.
+  if (event.type === "cut") document.execCommand("delete");
+}
+
+document.addEventListener("copy", transferUnmasked);
+document.addEventListener("cut", transferUnmasked);
+document.addEventListener("dragstart", transferUnmasked);
+
+// In a password field, browsers ignore these keys silently, and the clipboard keeps its previous content.
+document.addEventListener("keydown", ({ target, key, ctrlKey, metaKey }) => {
+  if (!(target instanceof HTMLInputElement) || target.type !== "password" || !(ctrlKey || metaKey) || !/^[cx]$/i.test(key)) return;
+  target.form?.querySelector(".outcome")?.replaceChildren(makeAlert("Nothing was copied: browsers do not copy from a password field."));
+});
+
 document.addEventListener("submit", (event) => {
   if (!(event.target instanceof HTMLFormElement) || event.target.getAttribute("method") !== "post") return;
   event.preventDefault();
@@ -229,7 +259,9 @@ document.addEventListener("input", ({ target }) => {
   if (target.matches("[data-submit]")) target.form.submit();
   if (target.name === "store") void searchChoices(target.form);
   if (target.matches("[data-name] input")) for (const hint of findAll(target.form, "[data-pasted]")) hint.hidden = !target.value.includes("=");
-  // A preview is of the text as it was.
+  // A confirmation or a preview is of the text as it was.
+  const override = findField(target.form, "verbatim");
+  if (override && target.matches("[data-value]")) override.checked = false;
   target.form.querySelector("[data-preview]")?.remove();
 });
 

@@ -8,11 +8,11 @@ use types::join_first;
 use crate::Entry;
 
 /// A tool whose output is not the secret yet.
-pub struct Tool {
+struct Tool {
     /// Its values or files begin with one of these.
     marks: &'static [&'static str],
     /// Completes "the value is …".
-    pub state: &'static str,
+    state: &'static str,
     /// This command prints the file with the real values.
     unlock: Option<&'static str>,
 }
@@ -46,10 +46,27 @@ const TOOLS: &[Tool] = &[
 const NAMES_SHOWN: usize = 5;
 
 /// Returns the tool whose mark stands at the start of a value or a file.
-pub fn find_tool(text: &[u8]) -> Option<&'static Tool> {
+fn find_tool(text: &[u8]) -> Option<&'static Tool> {
     // A file for `docker run` keeps its quotes in the value.
     let start = text.iter().position(|byte| !b" \t\r\n\"'".contains(byte))?;
     TOOLS.iter().find(|tool| tool.marks.iter().any(|mark| text[start..].starts_with(mark.as_bytes())))
+}
+
+/// Warns of a value that was copied from a masked field, as a whole or in part: `postgres://app:••••@db`, `sk-****abcd`.
+pub fn describe_mask(value: &[u8]) -> Option<String> {
+    const BULLETS: [char; 6] = ['•', '●', '∙', '·', '▪', '∗'];
+    let text = std::str::from_utf8(value).ok()?.trim();
+    let has_run = |masks: &[char], length| {
+        text.split(|c| !masks.contains(&c)).any(|run| run.chars().count() >= length || !run.is_empty() && run == text)
+    };
+    // Multi-line files often have rows of asterisks in their comments.
+    let is_masked = has_run(&BULLETS, 3) || !text.contains('\n') && text.len() > 2 && has_run(&['*'], 4);
+    is_masked.then(|| "the value has a run of mask characters (bullets or asterisks), as if copied from a masked field".to_owned())
+}
+
+/// Warns of a value that is a ciphertext or a reference.
+pub fn describe_locked(value: &[u8]) -> Option<String> {
+    find_tool(value).map(|tool| format!("the value seems to be still {}", tool.state))
 }
 
 impl Tool {
@@ -107,6 +124,17 @@ mod tests {
         ] {
             let refusal = find_refusal(&file).unwrap_or_else(|| panic!("accepted: {file}"));
             assert!(refusal.contains(way_out) && !refusal.contains("c2VjcmV0"), "{refusal}");
+        }
+    }
+
+    #[test]
+    fn masked_values_are_recognised_and_ordinary_ones_are_not() {
+        for value in ["••", "••••••\n••••", "postgres://app:•••••••@db/shop", "●●●●1234", "sk-****abcd\n", "***"]
+        {
+            assert!(describe_mask(value.as_bytes()).is_some(), "{value}");
+        }
+        for value in ["", "*", "* * * * *", "a**b•c", "• one\n• two", "/******/\nkey = 1"] {
+            assert_eq!(describe_mask(value.as_bytes()), None, "{value}");
         }
     }
 

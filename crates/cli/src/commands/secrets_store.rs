@@ -189,6 +189,11 @@ async fn update(
 /// Reads a value from the argument, with a warning, or from a file, stdin or a prompt. Like wrangler, it removes blanks and line breaks at
 /// the end of a text that does not come from the argument.
 fn read_value(session: &Session, arguments: &ValueArgs, name: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
+    let warn_of_mistake = |value: &[u8]| {
+        if let Some(warning) = value::find_hidden_part(value).or_else(|| import_file::locked::describe_locked(value)) {
+            session.out.say(&format!("{warning}. It is stored as it is"));
+        }
+    };
     if let Some(value) = &arguments.value {
         session.out.say(
             "warning: the value is now in the shell's history and in the list of processes; pipe it in instead: `printf %s \"$VALUE\" | cinnabar secrets-store …`",
@@ -196,6 +201,7 @@ fn read_value(session: &Session, arguments: &ValueArgs, name: &str) -> Result<Ze
         if value.is_empty() {
             return Err(Failure::usage("the value is empty"));
         }
+        warn_of_mistake(value.as_bytes());
         return Ok(Zeroizing::new(value.clone().into_bytes()));
     }
     let mut value = value::read(arguments.file.as_deref(), &format!("value of {name}"), session.global.timeout)?;
@@ -206,9 +212,7 @@ fn read_value(session: &Session, arguments: &ValueArgs, name: &str) -> Result<Ze
             value.truncate(length);
         }
     }
-    if let Some(warning) = value::find_hidden_part(&value) {
-        session.out.say(&format!("{warning}. It is stored as it is"));
-    }
+    warn_of_mistake(&value);
     if value.is_empty() { Err(Failure::usage("the value is empty: the input had only spaces and line breaks")) } else { Ok(value) }
 }
 

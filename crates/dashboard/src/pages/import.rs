@@ -108,10 +108,11 @@ async fn preview(visit: &Visit, entries: &[Entry]) -> Answer {
     let one_credential = "This looks like one credential that a service reads as a whole. If so, use Create secret with the file.";
     let warning =
         locked::explain_locked_values(entries).or_else(|| import_file::is_one_credential(entries).then(|| one_credential.to_owned()));
+    let masked = entries.iter().filter_map(|entry| Some(format!("{}: {}.", entry.name, locked::describe_mask(&entry.value)?)));
     let seen: Vec<_> = existing.iter().map(|(name, secret)| format!("{name}={}={}", secret.id, secret.version_to_replace())).collect();
     let outcome = html! {
         div.preview data-preview {
-            @if let Some(warning) = warning { (ui::callout(Tone::Warn, html! { p { (ui::with_code(&warning)) } })) }
+            @for warning in warning.into_iter().chain(masked) { (ui::callout(Tone::Warn, html! { p { (ui::with_code(&warning)) } })) }
             div.inset { (ui::table(&["Line", "Name", "Result"], rows)) }
             input type="hidden" name="seen" value=(seen.join(" "));
             @if written == 0 {

@@ -1,5 +1,6 @@
 //! The fields for a secret's value and scopes, and how to read them.
 
+use import_file::locked;
 use maud::{Markup, html};
 use types::Scope;
 use wire::parse::{SCOPES_NONE, SCOPES_OF_STORE};
@@ -39,7 +40,11 @@ pub(crate) fn value_fields() -> Markup {
         ("file", "File", file("Value from a file", "Every byte is kept, up to 65,536.")),
         ("generate", "Generate", html! { (generator) }),
     ];
-    switch("Value", "source", "text", &ways)
+    html! {
+        (switch("Value", "source", "text", &ways))
+        // This is no part of the error message, so that it stays ticked when another error replaces that.
+        div data-override hidden { (checkbox("Save this value anyway", "verbatim", "yes", false)) }
+    }
 }
 
 /// A value is never trimmed: an SSH key, for example, needs its last line break.
@@ -49,7 +54,13 @@ pub(crate) fn read_value(form: &Fields) -> Result<Vec<u8>, Problem> {
             length if LENGTHS.contains(&length) => Ok(words::generate_value(length).to_vec()),
             _ => Err(Problem::invalid("length", format!("Choose a length from {} to {}.", LENGTHS.start(), LENGTHS.end()))),
         },
-        _ => read_text_or_file(form),
+        _ => {
+            let value = read_text_or_file(form)?;
+            match locked::describe_mask(&value).or_else(|| locked::describe_locked(&value)) {
+                Some(warning) if !form.has("verbatim") => Err(Problem::invalid("verbatim", format!("Nothing is saved yet: {warning}."))),
+                _ => Ok(value),
+            }
+        }
     }
 }
 
