@@ -3,12 +3,16 @@
 
 mod link;
 
+use futures::future::try_join_all;
 use types::{ConsumerKind, ConsumerRef, SecretName};
 use wire::{ErrorKind, PublicError, frames::TOKEN_BYTES_MAX, parse, v1};
 use zeroize::Zeroizing;
 
 use self::link::Link;
 use crate::{GatewayConfig, answer::Refusal, key::Key};
+
+/// The lookups of a request are pipelined, so a change rarely falls between them twice in a row.
+const READ_ATTEMPTS_MAX: usize = 16;
 
 pub(crate) struct Edge {
     link: Link,
@@ -46,7 +50,18 @@ impl Edge {
         read_consumer(owner).ok_or_else(|| Refusal::from_edge(report_other_version()))
     }
 
-    pub(crate) async fn read_key(&self, secret: &SecretName) -> Result<Key, Refusal> {
+    /// Reads all keys from one state of the edge, so that secrets that changed together are never mixed.
+    pub(crate) async fn read_keys(&self, secrets: &[SecretName]) -> Result<Vec<Key>, Refusal> {
+        for _ in 0..READ_ATTEMPTS_MAX {
+            let read = try_join_all(secrets.iter().map(|secret| self.read_key(secret))).await?;
+            if read.iter().all(|(_, position)| *position == read[0].1) {
+                return Ok(read.into_iter().map(|(key, _)| key).collect());
+            }
+        }
+        Err(Refusal::EdgeAway { message: "its state kept changing while the keys were read".to_owned() })
+    }
+
+    async fn read_key(&self, secret: &SecretName) -> Result<(Key, Option<v1::Position>), Refusal> {
         let select = |which| {
             let wanted = v1::Wanted { binding: self.binding.clone(), secret: secret.to_string(), which };
             v1::GetRequest { consumer: Some(self.own.clone()), wanted: Some(wanted), freshness: None }
@@ -54,14 +69,14 @@ impl Edge {
         let reply = self.link.ask(v1::StreamRequest { get: Some(select(None)), ..Default::default() }).await;
         let secret = || format!("{}/{secret}", self.store);
         match reply.and_then(|reply| reply.outcome.unwrap_or_default().into_result()) {
-            Ok(v1::Found { value, version, fallback_version, .. }) => {
+            Ok(v1::Found { value, version, fallback_version, position, .. }) => {
                 let candidate = (fallback_version != 0).then(|| Box::new(select(Some(v1::wanted::Which::Version(version)))));
                 let Some(mut key) = Key::new(&Zeroizing::new(value), version) else {
                     self.report_failure(candidate.as_deref(), "the value cannot be sent as a key").await;
                     return Err(Refusal::KeyUnusable { secret: secret() });
                 };
                 key.candidate = candidate;
-                Ok(key)
+                Ok((key, position))
             }
             Err(error) if error.kind == ErrorKind::Absent => Err(Refusal::KeyMissing { secret: secret() }),
             Err(error) if error.kind == ErrorKind::NotBound => {

@@ -3,7 +3,6 @@
 use std::{borrow::Cow, sync::Arc};
 
 use bytes::Bytes;
-use futures::future::try_join_all;
 use http_body_util::{Either, Full};
 use hyper::{
     HeaderMap, Request, Response, StatusCode, Uri, Version,
@@ -153,7 +152,7 @@ impl Gateway {
             return Ok(Vec::new());
         }
         let secrets = upstream.headers.list_secrets(headers.get(ALIAS)).ok_or(Refusal::UnknownAlias)?;
-        let keys = try_join_all(secrets.iter().map(|secret| self.edge.read_key(secret))).await?;
+        let keys = self.edge.read_keys(secrets).await?;
         clean_headers(headers, if upstream.takes_own_keys { KeyHeaders::Removed } else { KeyHeaders::Kept });
         upstream.headers.set_headers(&keys, headers).map_err(|_| Refusal::KeyUnusable { secret: format!("of {}", upstream.name) })?;
         Ok(keys)

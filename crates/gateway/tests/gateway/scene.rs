@@ -20,6 +20,8 @@ pub(crate) const CHAT: &str = "POST /openai/chat/completions";
 pub(crate) const CHUNKED: &str = "transfer-encoding: chunked\r\n";
 /// The stand-in serves this key as the candidate of a rollout, and puts [`KEY`] back when its failure is reported.
 pub(crate) const CANDIDATE: &str = "sk-candidate-Zr8mWq3T";
+/// Once the stand-in has served this value, it replaces it with [`KEY`] in all secrets, as one change.
+pub(crate) const OUTGOING: &str = "sk-outgoing-Lm4xT9";
 const PATIENCE: Duration = Duration::from_secs(60);
 
 type Secrets = Arc<Mutex<HashMap<String, String>>>;
@@ -170,6 +172,7 @@ async fn play_edge(listener: UnixListener, secrets: Secrets) {
 
 async fn answer_gateway(mut stream: UnixStream, secrets: Secrets) {
     stream.read_exact(&mut [0; 8]).await.unwrap();
+    let mut position = v1::Position::default();
     while let Some(request) = read_frame(&mut stream).await {
         let mut reply = v1::StreamReply { tag: request.tag, ..Default::default() };
         if let Some(v1::IdentifyRequest { consumer, token }) = request.identify {
@@ -181,8 +184,17 @@ async fn answer_gateway(mut stream: UnixStream, secrets: Secrets) {
         } else {
             let value = secrets.lock().get(&request.get.unwrap().wanted.unwrap().secret).cloned();
             let fallback_version = u64::from(value.as_deref() == Some(CANDIDATE));
-            let found =
-                value.map(|value| v1::Found { value: value.into(), version: 1 + fallback_version, fallback_version, ..Default::default() });
+            let found = value.map(|value| v1::Found {
+                value: value.into(),
+                version: 1 + fallback_version,
+                fallback_version,
+                position: Some(position),
+                ..Default::default()
+            });
+            if found.as_ref().is_some_and(|found| found.value == OUTGOING.as_bytes()) {
+                secrets.lock().values_mut().filter(|value| *value == OUTGOING).for_each(|value| KEY.clone_into(value));
+                position.revision += 1;
+            }
             reply.outcome = Some(found.ok_or_else(|| PublicError::new(ErrorKind::Absent, "absent")).into());
         }
         let mut bytes = Vec::new();

@@ -3,7 +3,7 @@
 use futures::FutureExt;
 use tokio::net::TcpListener;
 
-use crate::scene::{CANDIDATE, CHAT, CHUNKED, KEY, SHOP, Scene, assert_refusal};
+use crate::scene::{CANDIDATE, CHAT, CHUNKED, KEY, OUTGOING, SHOP, Scene, assert_refusal};
 
 fn has_piece_of_key(text: &str) -> bool {
     let (text, key) = (text.to_lowercase(), KEY.to_lowercase());
@@ -304,4 +304,15 @@ async fn permanent_fault_has_a_status_that_clients_do_not_retry() {
     drop(scene.accept().await);
     assert!(!caller.expect_refusal(502, "unreachable").await.contains("x-should-retry"), "this fault may pass");
     scene.assert_upstream_untouched().await;
+}
+
+#[tokio::test]
+async fn secrets_that_change_between_two_lookups_are_not_mixed() {
+    let rule = "headers = { id = '{ID}', secret = '{SECRET}' }\nallow = ['GET /']\ncallers = ['*']";
+    let scene = Scene::start(&format!("[[upstream]]\nname = 'pair'\nurl = 'http://127.0.0.1:PORT'\n{rule}")).await;
+    scene.store("ID", OUTGOING);
+    scene.store("SECRET", OUTGOING);
+    let _caller = scene.call("GET /pair/", "").await;
+    let (_, head) = scene.accept().await;
+    assert_eq!(head.matches(KEY).count(), 2, "{head}");
 }
