@@ -1,9 +1,10 @@
 //! The way back: decides if an upstream's answer may pass, and takes the keys out of it.
 //!
 //! Upstreams echo keys. An error of authentication often has a part of the key, so it is withheld. That depends on its status alone, because
-//! its text may be the caller's guess. In all other answers, the whole key is masked.
+//! its text may be the caller's guess. Only its error code passes. In all other answers, the whole key is masked.
 
 mod download;
+mod error_code;
 mod mask;
 mod refusal;
 
@@ -23,11 +24,13 @@ pub(crate) struct Filtered {
     pub(crate) masker: Masker,
 }
 
-pub(crate) fn filter_answer(answer: Response<Incoming>, keys: Vec<Key>, record: &mut Record) -> Result<Filtered, Refusal> {
+pub(crate) async fn filter_answer(answer: Response<Incoming>, keys: Vec<Key>, record: &mut Record) -> Result<Filtered, Refusal> {
     let (head, body) = answer.into_parts();
     let (status, mut headers) = (head.status, head.headers);
     if matches!(status.as_u16(), 401 | 403 | 407) && !keys.is_empty() {
-        return Err(Refusal::KeyRefused { status });
+        let code = error_code::read_error_code(body).await.filter(|code| Masker::new(keys).mask_text(code.as_bytes()).is_none());
+        record.cause.clone_from(&code);
+        return Err(Refusal::KeyRefused { status, code });
     }
     if status.is_informational() || (status.is_redirection() && status != StatusCode::NOT_MODIFIED) {
         return Err(Refusal::Redirected { status });

@@ -108,7 +108,7 @@ impl Gateway {
                 self.edge.report_failure(key.candidate.as_deref(), "the upstream answered 401").await;
             }
         }
-        filter_answer(answer, keys, record)
+        filter_answer(answer, keys, record).await
     }
 
     /// The token comes first, so that a stranger learns nothing about the upstreams.

@@ -1,7 +1,7 @@
 //! The gateway's own errors, in the one form whose message all official SDKs print.
 //!
 //! The SDKs repeat a request after 429 and after any 5xx. So a fault that only a person can mend has another status, or tells them not to.
-//! No message repeats a part of the request or of the upstream's answer.
+//! No message repeats a part of the request or of the upstream's response, except for a vetted error code.
 
 use std::time::Duration;
 
@@ -62,10 +62,8 @@ pub(crate) enum Refusal {
     EdgeRefuses { message: String },
     #[error("the gateway's edge cannot answer now: {message}")]
     EdgeAway { message: String },
-    #[error(
-        "the upstream refused the stored key with {status}. Its answer is withheld, because it may repeat a part of the key: store one that is valid and may do this"
-    )]
-    KeyRefused { status: StatusCode },
+    #[error("{}. The rest of its response is withheld, because it may repeat a part of the key", describe_denial(*status, code.as_deref()))]
+    KeyRefused { status: StatusCode, code: Option<String> },
     #[error(
         "the upstream answered {status}, which the gateway neither follows nor passes on: check the path, and `url` in its configuration"
     )]
@@ -111,7 +109,7 @@ impl Refusal {
             Self::KeyUnusable { .. } => (StatusCode::FAILED_DEPENDENCY, "key_unusable"),
             Self::EdgeRefuses { .. } => (StatusCode::FAILED_DEPENDENCY, "edge_refuses"),
             Self::EdgeAway { .. } => (StatusCode::SERVICE_UNAVAILABLE, "edge_away"),
-            Self::KeyRefused { status } => (*status, "key_refused"),
+            Self::KeyRefused { status, .. } => (*status, "key_refused"),
             Self::Redirected { .. } => (StatusCode::BAD_GATEWAY, "redirected"),
             Self::Encoded => (StatusCode::BAD_GATEWAY, "encoded"),
             Self::Unreachable => (StatusCode::BAD_GATEWAY, "unreachable"),
@@ -123,7 +121,10 @@ impl Refusal {
 
     pub(crate) fn into_response(self) -> Response<Full<Bytes>> {
         let (status, code) = self.classify();
-        let error = serde_json::json!({ "type": name_type(status), "code": code, "message": self.to_string() });
+        let mut error = serde_json::json!({ "type": name_type(status), "code": code, "message": self.to_string() });
+        if let Self::KeyRefused { code: Some(code), .. } = &self {
+            error["upstream_code"] = code.as_str().into();
+        }
         let mut response = Response::new(Full::from(format!("{}\n", serde_json::json!({ "type": "error", "error": error }))));
         *response.status_mut() = status;
         let headers = response.headers_mut();
@@ -135,6 +136,15 @@ impl Refusal {
             _ => headers.insert("x-should-retry", HeaderValue::from_static("false")),
         };
         response
+    }
+}
+
+fn describe_denial(status: StatusCode, code: Option<&str>) -> String {
+    let code = code.map(|code| format!(" ({code})")).unwrap_or_default();
+    if status == StatusCode::FORBIDDEN {
+        format!("the upstream denied this request with {status}{code}: check your permissions for this model or resource at the provider")
+    } else {
+        format!("the upstream refused the stored key with {status}{code}: store a valid one")
     }
 }
 

@@ -316,3 +316,20 @@ async fn secrets_that_change_between_two_lookups_are_not_mixed() {
     let (_, head) = scene.accept().await;
     assert_eq!(head.matches(KEY).count(), 2, "{head}");
 }
+
+#[tokio::test]
+async fn error_code_of_a_denial_passes_only_if_it_consists_of_known_words() {
+    let scene = Scene::start("").await;
+    for (error, code) in [
+        (r#""code": "model_not_found", "type": "invalid_request_error""#, "model_not_found"),
+        (r#""code": 403, "status": "PERMISSION_DENIED""#, "PERMISSION_DENIED"),
+        (r#""code": "AuthenticationTypeDisabled""#, "AuthenticationTypeDisabled"),
+        (r#""code": "invalid_key_H8mB", "type": "permission_error""#, "permission_error"),
+        (r#""code": "invalid_key_wxyz", "type": "permission_error""#, "permission_error"),
+    ] {
+        let answer = scene.relay("403 Forbidden", "", &format!(r#"{{"error": {{{error}, "message": "sk-...H8mB"}}}}"#)).await;
+        assert_refusal(&answer, 403, "key_refused");
+        assert!(answer.contains(&format!(r#""upstream_code":"{code}""#)) && answer.contains(&format!("({code})")), "{answer}");
+        assert!(!answer.contains("H8mB") && !answer.contains("stored key"), "{answer}");
+    }
+}
