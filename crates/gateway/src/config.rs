@@ -78,6 +78,9 @@ pub struct UpstreamConfig {
     /// Example: `["POST /invoices", "GET /invoices/*"]`
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub allow: Option<Vec<String>>,
+    /// These requests pass too. Use this to extend a preset, whose rules `allow` would replace.
+    #[serde(default)]
+    pub allow_extra: Vec<String>,
     /// The header `cf-aig-byok-alias` may choose these aliases for `{key}`. Without the header, the alias is `default`.
     #[serde(default)]
     pub aliases: Vec<String>,

@@ -25,7 +25,7 @@ use crate::{
         ALIAS, Callers, KeyHeaders, SafePath, Upload, clean_headers, find_token, has_override, has_own_key, has_token, split_address,
     },
     send::send_once,
-    upstream::{Socket, Upstream, Upstreams},
+    upstream::{HeaderRule, Socket, Upstream, Upstreams},
 };
 
 /// Each thread answers requests with one of these. All threads share the upstreams and the limits of callers.
@@ -98,9 +98,10 @@ impl Gateway {
         if head.headers.get(header::UPGRADE).is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket")) {
             return Err(Refusal::WebSocket);
         }
-        head.uri = route(&upstream, &head, path)?;
+        let rule = upstream.choose_headers(path);
+        head.uri = route(&upstream, &head, path, record)?;
         let body = self.apply_limits(&caller, body, &origin.activity, record)?;
-        let keys = self.replace_credentials(&upstream, origin, &mut head.headers).await?;
+        let keys = self.replace_credentials(&upstream, rule, origin, &mut head.headers).await?;
         record.key_version = keys.first().map(|key| key.version);
         let answer = send_once(&self.client, &self.limits, Request::from_parts(head, body), &origin.activity, record).await?;
         if answer.status() == StatusCode::UNAUTHORIZED {
@@ -146,23 +147,30 @@ impl Gateway {
     }
 
     /// Removes what identifies the caller, and adds the stored keys as they are now. It returns them, so that they can be masked.
-    async fn replace_credentials(&self, upstream: &Upstream, origin: &Origin, headers: &mut HeaderMap) -> Result<Vec<Key>, Refusal> {
+    async fn replace_credentials(
+        &self,
+        upstream: &Upstream,
+        rule: &HeaderRule,
+        origin: &Origin,
+        headers: &mut HeaderMap,
+    ) -> Result<Vec<Key>, Refusal> {
         if upstream.takes_own_keys && origin.socket.is_none() && has_own_key(headers) {
             clean_headers(headers, KeyHeaders::OwnKey);
             return Ok(Vec::new());
         }
-        let secrets = upstream.headers.list_secrets(headers.get(ALIAS)).ok_or(Refusal::UnknownAlias)?;
+        let secrets = rule.list_secrets(headers.get(ALIAS)).ok_or(Refusal::UnknownAlias)?;
         let keys = self.edge.read_keys(secrets).await?;
         clean_headers(headers, if upstream.takes_own_keys { KeyHeaders::Removed } else { KeyHeaders::Kept });
-        upstream.headers.set_headers(&keys, headers).map_err(|_| Refusal::KeyUnusable { secret: format!("of {}", upstream.name) })?;
+        rule.set_headers(&keys, headers).map_err(|_| Refusal::KeyUnusable { secret: format!("of {}", upstream.name) })?;
         Ok(keys)
     }
 }
 
 /// Checks method and path against the upstream's rules, and returns the URI to call.
-fn route(upstream: &Upstream, head: &Parts, path: &str) -> Result<Uri, Refusal> {
+fn route(upstream: &Upstream, head: &Parts, path: &str, record: &mut Record) -> Result<Uri, Refusal> {
     let (path, query) = (SafePath::check(upstream.shorten(path)).ok_or(Refusal::BadPath)?, head.uri.query());
     if !upstream.allows(&head.method, &path) {
+        record.note_denied_path(head.method.as_str(), path.raw());
         return Err(Refusal::PathNotAllowed);
     }
     if [path.raw(), query.unwrap_or_default()].iter().any(|part| has_token(&Cow::from(percent_decode_str(part)))) {
@@ -171,5 +179,5 @@ fn route(upstream: &Upstream, head: &Parts, path: &str) -> Result<Uri, Refusal> 
     if query.is_some_and(has_override) {
         return Err(Refusal::OverrideInQuery);
     }
-    upstream.locate(&path, query).map_err(|_| Refusal::BadPath)
+    upstream.locate(&head.method, &path, query).map_err(|_| Refusal::BadPath)
 }

@@ -1,7 +1,7 @@
 //! The log line and the metrics of one request. They are written when the request is dropped, so every way to end is counted.
 //!
-//! They hold only names from the edge and from the configuration, and numbers. They hold no path, query or header, because a caller may
-//! put anything there.
+//! They hold only names from the edge and from the configuration, and numbers. They hold no query or header, because a caller may put
+//! anything there. A path is logged only if it is denied, and without segments that could be credentials.
 
 use std::sync::Arc;
 
@@ -10,6 +10,10 @@ use runtime::RealClock;
 use seams::Clock;
 
 use crate::request::OpenRequest;
+
+const SEGMENTS_LOGGED_MAX: usize = 12;
+/// Tokens and the keys of providers are longer.
+const SEGMENT_BYTES_MAX: usize = 26;
 
 pub(crate) struct Record {
     /// `KIND/NAME` or `socket/UPSTREAM`. Unknown callers have none.
@@ -20,7 +24,7 @@ pub(crate) struct Record {
     pub(crate) status: Option<StatusCode>,
     /// `answered`, `caller_left`, `upstream_broke`, `idle`, or the code of a refusal.
     pub(crate) outcome: &'static str,
-    /// Says why the upstream failed.
+    /// Says why the upstream failed, or which request `allow` lacks.
     pub(crate) cause: Option<String>,
     pub(crate) has_masked: bool,
     /// The upload shares it, because that may go on after the answer.
@@ -42,6 +46,12 @@ impl Record {
             place: None,
             clock: RealClock::new(),
         }
+    }
+
+    pub(crate) fn note_denied_path(&mut self, method: &str, path: &str) {
+        let request = format!("{method} {path}");
+        let segments = request.split('/').take(SEGMENTS_LOGGED_MAX).map(|part| if part.len() > SEGMENT_BYTES_MAX { "*" } else { part });
+        self.cause = Some(segments.collect::<Vec<_>>().join("/"));
     }
 
     /// Notes that the upstream has begun its answer.
@@ -68,5 +78,15 @@ impl Drop for Record {
         let status = status.map(|status| status.to_string()).unwrap_or_default();
         metrics::counter!("cinnabar_gateway_requests_total", "caller" => caller, "upstream" => upstream, "status" => status, "outcome" => outcome)
             .increment(1);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn denied_path_is_logged_without_credentials() {
+        let mut record = super::Record::begin();
+        record.note_denied_path("GET", "/files/0123456789abcdef0123456789abcdef/content");
+        assert_eq!(record.cause.as_deref(), Some("GET /files/*/content"));
     }
 }

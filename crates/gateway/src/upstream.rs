@@ -14,14 +14,19 @@ use runtime::config::{ConsumerPattern, Fault, FileMode, UnixListen};
 use types::{ConsumerRef, NodeName};
 
 pub(crate) use self::template::HeaderRule;
-use self::{allow::AllowRule, presets::Preset};
+use self::{
+    allow::AllowRule,
+    presets::{AZURE_DEPLOYMENTS, BEARER, GOOGLE_OPENAI, Preset},
+};
 use crate::{GatewayConfig, UpstreamConfig, request::SafePath};
 
 pub(crate) struct Upstreams(Vec<Arc<Upstream>>);
 
 pub(crate) struct Upstream {
     pub(crate) name: Arc<str>,
-    pub(crate) headers: HeaderRule,
+    headers: HeaderRule,
+    /// Replaces `headers` below [`GOOGLE_OPENAI`].
+    bearer_headers: Option<HeaderRule>,
     /// The headers are those of a preset. So they carry only the provider's key, and a caller's own key can take their place.
     pub(crate) takes_own_keys: bool,
     pub(crate) socket: Option<Socket>,
@@ -84,18 +89,23 @@ impl Upstream {
         let missing = |key| (key, format!("this is missing, and no preset has it. The presets are {}", Preset::list_names()));
         let url = table.url.as_deref().or(preset.and_then(|preset| preset.url)).ok_or_else(|| missing("upstream.url"))?;
         let (scheme, authority, base) = parse_url(url).map_err(|message| ("upstream.url", message.to_owned()))?;
-        let of_preset = preset.map(|preset| BTreeMap::from([(preset.header.0.to_owned(), preset.header.1.to_owned())]));
+        let to_map = |(name, template): (&str, &str)| BTreeMap::from([(name.to_owned(), template.to_owned())]);
+        let make_rule = |headers| HeaderRule::new(&headers, &format!("{gateway}_{}", table.name), &table.aliases);
+        let has_bearer_paths = table.name == "google-ai-studio" && table.headers.is_none();
+        let of_preset = preset.map(|preset| to_map(preset.header));
         let headers = table.headers.clone().or(of_preset).ok_or_else(|| missing("upstream.headers"))?;
-        let of_preset = preset.map(|preset| preset.allow.iter().map(|rule| (*rule).to_owned()).collect());
+        let of_preset = preset.map(Preset::list_rules);
         let allow: Vec<String> = table.allow.clone().or(of_preset).ok_or_else(|| missing("upstream.allow"))?;
         let allow = allow.iter().map(|rule| AllowRule::parse(rule).map_err(|message| ("upstream.allow", message)));
+        let extra = table.allow_extra.iter().map(|rule| AllowRule::parse(rule).map_err(|message| ("upstream.allow_extra", message)));
         Ok(Self {
             name: table.name.as_str().into(),
-            headers: HeaderRule::new(&headers, &format!("{gateway}_{}", table.name), &table.aliases)?,
+            headers: make_rule(headers)?,
+            bearer_headers: has_bearer_paths.then(|| make_rule(to_map(BEARER))).transpose()?,
             takes_own_keys: table.headers.is_none(),
             socket: check_entrances(table)?,
             callers: table.callers.clone(),
-            allow: allow.collect::<Result<_, _>>()?,
+            allow: allow.chain(extra).collect::<Result<_, _>>()?,
             optional_prefixes: preset.map(|preset| preset.list_optional_prefixes(authority.host())).unwrap_or_default(),
             scheme,
             authority,
@@ -118,9 +128,20 @@ impl Upstream {
         path.readings().iter().all(|path| self.allow.iter().any(|rule| rule.matches(method, path)))
     }
 
+    pub(crate) fn choose_headers(&self, path: &str) -> &HeaderRule {
+        self.bearer_headers.as_ref().filter(|_| path.starts_with(GOOGLE_OPENAI)).unwrap_or(&self.headers)
+    }
+
+    /// Azure's newer APIs are beside the deployments that `url` names. Only a rule that spells such an API out leads there.
+    fn choose_base(&self, method: &Method, path: &SafePath<'_>) -> &str {
+        let leads_there = |rule: &AllowRule| rule.is_for_azure_resource() && path.readings().iter().all(|path| rule.matches(method, path));
+        let resource = self.base.strip_suffix(AZURE_DEPLOYMENTS);
+        resource.filter(|_| &*self.name == "azure-openai" && self.allow.iter().any(leads_there)).unwrap_or(&self.base)
+    }
+
     /// Builds the URI from its parts, so that no text of a request can become part of the host.
-    pub(crate) fn locate(&self, path: &SafePath<'_>, query: Option<&str>) -> Result<Uri, hyper::http::Error> {
-        let target = [self.base.as_str(), path.raw(), query.map_or("", |_| "?"), query.unwrap_or_default()].concat();
+    pub(crate) fn locate(&self, method: &Method, path: &SafePath<'_>, query: Option<&str>) -> Result<Uri, hyper::http::Error> {
+        let target = [self.choose_base(method, path), path.raw(), query.map_or("", |_| "?"), query.unwrap_or_default()].concat();
         Uri::builder().scheme(self.scheme.clone()).authority(self.authority.clone()).path_and_query(target).build()
     }
 }
@@ -175,6 +196,13 @@ mod tests {
                 "https://generativelanguage.googleapis.com/v1beta/models/m:generateContent",
             ),
             ("azure-openai", "/res/d/embeddings", "https://res.openai.azure.com/openai/deployments/d/embeddings"),
+            ("azure-openai", "/res/openai/embeddings", "https://res.openai.azure.com/openai/deployments/openai/embeddings"),
+            ("azure-openai", "/openai/responses", "https://res.openai.azure.com/openai/responses"),
+            ("azure-openai", "/openai/v1/chat/completions", "https://res.openai.azure.com/openai/v1/chat/completions"),
+            ("openai", "/responses/r/cancel", "https://api.openai.com/v1/responses/r/cancel"),
+            ("google-ai-studio", "/v1beta/interactions", "https://generativelanguage.googleapis.com/v1beta/interactions"),
+            ("mistral", "/v1/agents/completions", "https://api.mistral.ai/v1/agents/completions"),
+            ("mistral", "/v1/chat/moderations", "https://api.mistral.ai/v1/chat/moderations"),
             ("mistral", "/v1/chat/completions", "https://api.mistral.ai/v1/chat/completions"),
             ("groq", "/chat/completions", "https://api.groq.com/openai/v1/chat/completions"),
             ("deepseek", "/chat/completions", "https://api.deepseek.com/v1/chat/completions"),
@@ -186,8 +214,15 @@ mod tests {
             let upstream = Upstream::new("main", &config.upstream[0]).unwrap();
             let check = |path| SafePath::check(upstream.shorten(path)).unwrap();
             assert!(upstream.allows(&Method::POST, &check(path)), "{name}");
-            assert_eq!(upstream.locate(&check(path), None).unwrap(), url);
-            for path in ["/v1/keys", "/v1/organization/admin_api_keys", "/v1/organizations/api_keys/1"] {
+            assert_eq!(upstream.locate(&Method::POST, &check(path), None).unwrap(), url);
+            for path in [
+                "/v1/keys",
+                "/openai/files",
+                "/openai/v1/files",
+                "/v1beta/credentials",
+                "/v1/organization/admin_api_keys",
+                "/v1/organizations/api_keys/1",
+            ] {
                 assert!(![Method::GET, Method::POST].iter().any(|method| upstream.allows(method, &check(path))), "{name} {path}");
             }
         }

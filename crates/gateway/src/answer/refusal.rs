@@ -38,7 +38,7 @@ pub(crate) enum Refusal {
     TokenInAddress,
     #[error("the query has a parameter that chooses another method or payer, such as _method: leave it out")]
     OverrideInQuery,
-    #[error("this method and path are not allowed for this upstream: add them to `allow` in the gateway's configuration")]
+    #[error("this method and path are not allowed for this upstream: add them to `allow_extra` in the gateway's configuration")]
     PathNotAllowed,
     #[error("cf-aig-byok-alias names an alias that is not among this upstream's `aliases` in the gateway's configuration")]
     UnknownAlias,

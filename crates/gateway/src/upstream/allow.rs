@@ -28,6 +28,13 @@ impl AllowRule {
         self.methods.contains(method) && (self.path == "/*" || self.matches_path(path))
     }
 
+    /// Tells if the rule names an API of a whole Azure resource, such as `/openai/responses`. The exceptions can mean a deployment that
+    /// is called `openai`.
+    pub(super) fn is_for_azure_resource(&self) -> bool {
+        let api = self.path.strip_prefix("/openai/").and_then(|rest| rest.split('/').next());
+        api.is_some_and(|api| !matches!(api, "*" | "chat" | "completions" | "embeddings" | "images" | "audio"))
+    }
+
     fn matches_path(&self, path: &str) -> bool {
         let mut segments = path.split('/');
         let fits = |wanted| segments.next().is_some_and(|segment| if wanted == "*" { !segment.is_empty() } else { segment == wanted });

@@ -1,17 +1,21 @@
 //! The providers that need no more than a name, which is the one that Cloudflare's AI Gateway uses.
 //!
 //! A preset allows inference and the list of models. It leaves out the management of keys, and also files and the results of batches,
-//! which all callers of one key would share.
+//! which all callers of one key would share. A background result can be fetched by its id, but not listed.
 
 pub(super) struct Preset {
     name: &'static str,
     /// Each customer of Azure has a host of its own, so that preset has no URL.
     pub(super) url: Option<&'static str>,
     pub(super) header: (&'static str, &'static str),
-    pub(super) allow: &'static [&'static str],
+    /// Groups of rules, each below a path prefix.
+    allow: &'static [(&'static str, &'static [&'static str])],
 }
 
-const BEARER: (&str, &str) = ("authorization", "Bearer {key}");
+pub(super) const BEARER: (&str, &str) = ("authorization", "Bearer {key}");
+/// Google's OpenAI-compatible API takes the key as [`BEARER`].
+pub(super) const GOOGLE_OPENAI: &str = "/v1beta/openai";
+pub(super) const AZURE_DEPLOYMENTS: &str = "/openai/deployments";
 
 const LIKE_OPENAI: &[&str] = &[
     "POST /chat/completions",
@@ -20,6 +24,14 @@ const LIKE_OPENAI: &[&str] = &[
     "POST /responses",
     "POST /responses/input_tokens",
     "POST /responses/compact",
+    "POST /responses/*/cancel",
+    "GET /responses/*",
+    "POST /decisions",
+    "POST /videos",
+    "POST /videos/edits",
+    "POST /videos/extensions",
+    "POST /videos/*/remix",
+    "GET /videos/*",
     "POST /embeddings",
     "POST /moderations",
     "POST /ocr",
@@ -31,39 +43,49 @@ const LIKE_OPENAI: &[&str] = &[
     "GET /models/*",
 ];
 
+const GOOGLE: &[&str] = &[
+    "POST /models/*",
+    "POST /decisions",
+    "POST /interactions",
+    "POST /interactions/*/cancel",
+    "GET /interactions/*",
+    "GET /models",
+    "GET /models/*",
+];
+const MISTRAL: &[&str] = &[
+    "POST /agents/completions",
+    "POST /chat/moderations",
+    "POST /chat/classifications",
+    "POST /classifications",
+    "POST /conversations",
+    "POST /conversations/*",
+];
+const AZURE_DEPLOYMENT: &[&str] = &["POST /chat/completions", "POST /completions", "POST /embeddings", "POST /images/*", "POST /audio/*"];
+
 static PRESETS: [Preset; 8] = [
-    Preset { name: "openai", url: Some("https://api.openai.com/v1"), header: BEARER, allow: LIKE_OPENAI },
+    Preset { name: "openai", url: Some("https://api.openai.com/v1"), header: BEARER, allow: &[("", LIKE_OPENAI)] },
     Preset {
         name: "anthropic",
         url: Some("https://api.anthropic.com"),
         header: ("x-api-key", "{key}"),
-        allow: &["POST /v1/messages", "POST /v1/messages/count_tokens", "GET /v1/models", "GET /v1/models/*"],
+        allow: &[("/v1", &["POST /messages", "POST /messages/count_tokens", "GET /models", "GET /models/*"])],
     },
     Preset {
         name: "google-ai-studio",
         url: Some("https://generativelanguage.googleapis.com"),
         header: ("x-goog-api-key", "{key}"),
-        allow: &[
-            "POST /v1/models/*",
-            "POST /v1beta/models/*",
-            "POST /v1beta/openai/chat/completions",
-            "POST /v1beta/openai/embeddings",
-            "GET /v1/models",
-            "GET /v1/models/*",
-            "GET /v1beta/models",
-            "GET /v1beta/models/*",
-        ],
+        allow: &[("/v1", GOOGLE), ("/v1beta", GOOGLE), (GOOGLE_OPENAI, LIKE_OPENAI)],
     },
     Preset {
         name: "azure-openai",
         url: None,
         header: ("api-key", "{key}"),
-        allow: &["POST /*/chat/completions", "POST /*/completions", "POST /*/embeddings", "POST /*/images/*", "POST /*/audio/*"],
+        allow: &[("/*", AZURE_DEPLOYMENT), ("/openai", LIKE_OPENAI), ("/openai/v1", LIKE_OPENAI)],
     },
-    Preset { name: "mistral", url: Some("https://api.mistral.ai/v1"), header: BEARER, allow: LIKE_OPENAI },
-    Preset { name: "groq", url: Some("https://api.groq.com/openai/v1"), header: BEARER, allow: LIKE_OPENAI },
-    Preset { name: "deepseek", url: Some("https://api.deepseek.com/v1"), header: BEARER, allow: LIKE_OPENAI },
-    Preset { name: "openrouter", url: Some("https://openrouter.ai/api/v1"), header: BEARER, allow: LIKE_OPENAI },
+    Preset { name: "mistral", url: Some("https://api.mistral.ai/v1"), header: BEARER, allow: &[("", LIKE_OPENAI), ("", MISTRAL)] },
+    Preset { name: "groq", url: Some("https://api.groq.com/openai/v1"), header: BEARER, allow: &[("", LIKE_OPENAI)] },
+    Preset { name: "deepseek", url: Some("https://api.deepseek.com/v1"), header: BEARER, allow: &[("", LIKE_OPENAI)] },
+    Preset { name: "openrouter", url: Some("https://openrouter.ai/api/v1"), header: BEARER, allow: &[("", LIKE_OPENAI)] },
 ];
 
 impl Preset {
@@ -75,10 +97,14 @@ impl Preset {
         PRESETS.each_ref().map(|preset| preset.name).join(", ")
     }
 
+    pub(super) fn list_rules(&self) -> Vec<String> {
+        self.allow.iter().flat_map(|(prefix, rules)| rules.iter().map(move |rule| rule.replace(' ', &format!(" {prefix}")))).collect()
+    }
+
     /// Returns the beginnings of a path that clients may send although the URL has them already: each end of the URL's path, such as
     /// `/openai/v1` and `/v1`, and the name of Azure's resource.
     pub(super) fn list_optional_prefixes(&self, host: &str) -> Vec<String> {
-        let url = self.url.map_or("/openai/deployments", |url| url.trim_start_matches("https://"));
+        let url = self.url.map_or(AZURE_DEPLOYMENTS, |url| url.trim_start_matches("https://"));
         let resource = host.split('.').next().filter(|_| self.url.is_none()).map(|resource| format!("/{resource}"));
         url.match_indices('/').map(|(at, _)| url[at..].to_owned()).chain(resource).collect()
     }

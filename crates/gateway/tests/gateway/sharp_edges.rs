@@ -333,3 +333,15 @@ async fn error_code_of_a_denial_passes_only_if_it_consists_of_known_words() {
         assert!(!answer.contains("H8mB") && !answer.contains("stored key"), "{answer}");
     }
 }
+
+#[tokio::test]
+async fn extended_preset_keeps_its_rules_and_sends_the_header_of_each_path() {
+    let table = "[[upstream]]\nname = 'google-ai-studio'\nurl = 'http://127.0.0.1:PORT'\ncallers = ['*']";
+    let scene = Scene::start(&format!("{table}\nallow_extra = ['POST /v1beta/cachedContents']")).await;
+    scene.store("main_google-ai-studio_default", KEY);
+    for (path, header) in [("cachedContents", "x-goog-api-key:"), ("openai/chat/completions", "authorization: Bearer")] {
+        let _caller = scene.call(&format!("POST /google-ai-studio/v1beta/{path}"), "").await;
+        let (_, head) = scene.accept().await;
+        assert!(head.contains(&format!("{header} {KEY}")) && head.matches(KEY).count() == 1, "{head}");
+    }
+}
