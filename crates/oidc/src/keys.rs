@@ -95,6 +95,12 @@ pub fn read_keys(document: &[u8]) -> Result<Vec<IssuerKey>, DocumentError> {
     if (1..=KEYS_MAX).contains(&keys.len()) { Ok(keys) } else { Err(DocumentError::KeyCount { count: keys.len() }) }
 }
 
+/// Lists the usable public keys of any well-formed key set, even of one that [`read_keys`] rejects.
+pub fn list_published_keys(document: &[u8]) -> Option<Vec<IssuerKey>> {
+    let set: Value = serde_json::from_slice(document).ok()?;
+    Some(set["keys"].as_array()?.iter().filter(|key| key.get("d").is_none()).filter_map(read_key).collect())
+}
+
 fn read_key(key: &Value) -> Option<IssuerKey> {
     let number = |name: &str, bytes: std::ops::RangeInclusive<usize>| {
         let decoded = URL_SAFE_NO_PAD.decode(key[name].as_str()?.trim_end_matches('=')).ok()?;

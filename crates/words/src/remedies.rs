@@ -41,7 +41,7 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
         FindingKind::NoRecentArchive => "`cinnabar snapshot save FILE`, and set snapshots.every on all control nodes.",
         FindingKind::ArchiveOutdated => "`cinnabar snapshot save FILE`",
         FindingKind::ReloadFailed => "Do not restart it. On it, `journalctl -u 'cinnabar-*' -g reload` names the mistake. Mend the file, and reload again.",
-        FindingKind::IssuerFails => "Open the way from NODE to the issuer. For a new --ca or other --keys, run `cinnabar issuer create` with --replace. The node tries again each minute.",
+        FindingKind::IssuerFails => "The issuer must publish an RS256 or ES256 key, and NODE must reach it. For a new --ca or other --keys, run `cinnabar issuer create` with --replace. The node tries again each minute.",
         FindingKind::TokenExpires => "Create and deploy a replacement, then revoke the old one: `cinnabar token revoke ID`, `cinnabar consumer token revoke KIND/NAME ID` or `cinnabar node token revoke ID`",
         FindingKind::AdminTokenExpires => "Create another with `cinnabar token create NAME --grant super-administrator`, and use it with `cinnabar login`",
         FindingKind::AuthorityExpires => "`cinnabar cluster ca rotate`",

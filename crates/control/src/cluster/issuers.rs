@@ -4,7 +4,8 @@
 //! node reaches the issuer, and each knows whether it does.
 //!
 //! **Invariants**
-//! 1. A failed fetch changes nothing, so the last good keys stay in force while a provider is down.
+//! 1. The last good keys stay in force while a provider is down. A well-formed key set revokes every key that it lacks, even if it
+//!    cannot be used itself.
 //! 2. A token with a known key never waits for a provider.
 //! 3. Strangers make a node fetch an issuer's keys once a minute at most. Each refused token counts as an unknown one of its address.
 
@@ -126,14 +127,21 @@ async fn refresh_keys(core: &Core, issuer: &IssuerName, record: &IssuerRecord) -
     let fetched = provider::fetch_keys(core, &record.settings).await;
     let outcome = if fetched.is_ok() { "ok" } else { "failed" };
     metrics::counter!("cinnabar_control_key_fetches_total", "issuer" => issuer.to_string(), "outcome" => outcome).increment(1);
-    let published = fetched?;
+    let (published, result) = match fetched {
+        Ok(published) => (published, Ok(())),
+        Err(provider::FetchError { error, still_published }) => {
+            let mut kept = record.published.clone();
+            kept.keys.retain(|key| still_published.as_ref().is_none_or(|keys| keys.contains(key)));
+            (kept, Err(error))
+        }
+    };
     if published != record.published {
         let note = CommandBody::NoteIssuerKeys { issuer: issuer.clone(), published, modified: record.modified };
         if let Err(error) = core.propose_own(note).await {
             tracing::info!(%issuer, reason = error.message, "an issuer's new keys were not stored; the next round compares them again");
         }
     }
-    Ok(())
+    result
 }
 
 /// Runs until the node stops. This is how edges get new keys, and how keys end that an issuer has withdrawn.
@@ -153,12 +161,16 @@ pub(crate) async fn follow_keys(core: Arc<Core>) {
         for ((issuer, record), outcome) in issuers.iter().zip(outcomes) {
             match (&outcome, before.contains_key(issuer)) {
                 (Err(error), false) => {
-                    tracing::warn!(%issuer, reason = error.message, "cannot fetch an issuer's keys; the last ones stay in force");
+                    tracing::warn!(%issuer, reason = error.message, "cannot fetch an issuer's keys; those not known to be withdrawn stay in force");
                 }
                 (Ok(()), true) => tracing::info!(%issuer, "the issuer's keys can be fetched again"),
                 _ => {}
             }
-            failures.extend(outcome.err().map(|error| (issuer.clone(), (record.modified, error.message))));
+            // Revoking keys modifies the record, which the doctor must not take for a repair.
+            let current = core.consensus.local_state().issuer(issuer).ok().flatten();
+            let modified =
+                current.filter(|current| current.settings == record.settings).map_or(record.modified, |current| current.modified);
+            failures.extend(outcome.err().map(|error| (issuer.clone(), (modified, error.message))));
         }
         core.doctor.record_fetch_failures(failures);
     }

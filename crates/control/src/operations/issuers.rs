@@ -98,7 +98,7 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateIssuerRequest) -
     // Only an administrator may make this node call a URL.
     core.require_everywhere(&call).await?;
     let published = if settings.fetches_keys {
-        provider::fetch_keys(&core, &settings).await?
+        provider::fetch_keys(&core, &settings).await.map_err(|failed| failed.error)?
     } else {
         let keys = oidc::read_keys(message.keys_json.as_bytes()).map_err(|error| FieldError::malformed("keys_json", error))?;
         IssuerKeys { keys, endpoints: None }

@@ -270,3 +270,21 @@ async fn provider_behind_tls_is_believed_only_with_its_authority() {
     log_in(&node.client("nobody"), provider.sign_job(&signer, "42")).await.unwrap();
     node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn withdrawn_key_is_revoked_although_no_usable_one_follows() {
+    let (cluster, provider) = (Cluster::new(1).await, Provider::start().await);
+    let node = cluster.start(1).await;
+    node.ready().await;
+    let (operator, old) = (node.operator(), provider.change_key("old"));
+    provider.register(&operator, like_github(), "repository_id").await;
+    *provider.keys.lock() = Keys::Served(json!({"keys": [{"kty": "EC", "crv": "P-384", "kid": "new"}]}).to_string());
+    cluster.let_pass(1, Duration::from_secs(60));
+    until("the doctor warns", async || {
+        let findings = operator.diagnose(v1::DiagnoseRequest {}).await.ok()?.findings;
+        findings.into_iter().find(|finding| finding.kind() == v1::FindingKind::IssuerFails)
+    })
+    .await;
+    refused(log_in(&node.client("nobody"), provider.sign_job(&old, "42")).await, ErrorKind::Unauthenticated);
+    node.stop().await;
+}

@@ -51,7 +51,7 @@ pub(super) const KINDS: &[Kind] = &[
     warning(FindingKind::NoRecentArchive, "No schedule saves archives. If all control nodes are lost, so is everything since the last one."),
     warning(FindingKind::ArchiveOutdated, "A restore from it would undo a withdrawal of access, or a change of the keys or the certificate authority."),
     warning(FindingKind::ReloadFailed, "Its configuration file has a mistake. The old rules stay in force, and its next start will fail."),
-    warning(FindingKind::IssuerFails, "Its server is down, has a new certificate authority or sends no usable key, or a firewall is in the way. Its new keys are refused, and those that it has withdrawn still count."),
+    warning(FindingKind::IssuerFails, "Its server is down, has a new certificate authority or sends no usable key, or a firewall is in the way. Its new keys are rejected. While it is unreachable, withdrawn keys stay valid."),
     warning(FindingKind::TokenExpires, "Tokens are not renewed automatically. Whoever uses this one loses access when it expires."),
     warning(FindingKind::AuthorityExpires, "The CA is not rotated automatically. Clients such as curl reject an expired one."),
     warning(FindingKind::SecretFileLeft, "A copy of the disk includes this file, and no keeper protects it."),

@@ -8,7 +8,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use oidc::{Discovery, DocumentError};
 use runtime::http::{PooledClient, pooled_client_from_pem};
 use seams::timeout;
-use state::record::{IssuerKeys, IssuerRecord, IssuerSettings};
+use state::record::{IssuerKey, IssuerKeys, IssuerRecord, IssuerSettings};
 use types::with_causes;
 use wire::{ErrorKind, PublicError, parse::FieldError, v1};
 
@@ -17,15 +17,28 @@ use crate::core::Core;
 const ANSWER_WITHIN: Duration = Duration::from_secs(4);
 const ANSWER_BYTES_MAX: usize = 256 << 10;
 
+pub(crate) struct FetchError {
+    pub(crate) error: PublicError,
+    /// Set if the key set was well-formed. The issuer has withdrawn all other keys.
+    pub(crate) still_published: Option<Vec<IssuerKey>>,
+}
+
+impl From<PublicError> for FetchError {
+    fn from(error: PublicError) -> Self {
+        Self { error, still_published: None }
+    }
+}
+
 /// Fetches an issuer's description, and then the keys that this names.
-pub(crate) async fn fetch_keys(core: &Core, settings: &IssuerSettings) -> Result<IssuerKeys, PublicError> {
+pub(crate) async fn fetch_keys(core: &Core, settings: &IssuerSettings) -> Result<IssuerKeys, FetchError> {
     let provider = Provider::new(core, settings)?;
     let url = Discovery::locate(&settings.url);
     let discovery = Discovery::read(&settings.url, &provider.get(&url).await?).map_err(|error| report_failure(&url, error))?;
     let endpoints = settings.client_id.as_ref().map(|_| discovery.sign_in_endpoints()).transpose();
-    let endpoints = endpoints.map_err(|error| report_failure(&url, error))?;
-    let url = &discovery.jwks_uri;
-    let keys = oidc::read_keys(&provider.get(url).await?).map_err(|error| report_failure(url, error))?;
+    let document = provider.get(&discovery.jwks_uri).await?;
+    let reject = |url, error| FetchError { error: report_failure(url, error), still_published: oidc::list_published_keys(&document) };
+    let endpoints = endpoints.map_err(|error| reject(&url, error))?;
+    let keys = oidc::read_keys(&document).map_err(|error| reject(&discovery.jwks_uri, error))?;
     Ok(IssuerKeys { keys, endpoints })
 }
 
