@@ -228,3 +228,15 @@ async fn exec_ends_if_its_command_dies_of_a_candidate_and_has_no_value_to_go_bac
     };
     tokio::join!(fleet.cli.expect(3, &command), unbind);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn import_succeeds_after_the_promotion_if_its_plan_allows_the_dead_edge() {
+    let mut fleet = start(1).await;
+    fleet.add_to_tree("edge-2", Tier::Edge, &[]).await;
+    until_read(&fleet, "edge-2", "old").await;
+    fleet.kill("edge-2");
+    let import = "secret import default - --update --stages canary=true --soak 500ms --silent-edges 1 --wait --timeout 3s";
+    let import: Vec<_> = import.split(' ').collect();
+    let (run, ()) = tokio::join!(fleet.cli.pipe(b"DB=new\nOTHER=new\n", &import), until_read(&fleet, "edge-1", "new"));
+    assert!(run.code == 0 && run.stderr.contains("promoted"), "{run:?}");
+}

@@ -236,7 +236,7 @@ async fn import_entries(session: &Session, client: &Client, arguments: &ImportAr
     }
     write::warn_if_split(session, &calls);
     let receipt = write::send_calls(session, client, calls, arguments.wait).await?;
-    session.wait_for_store_if(arguments.wait, client, Some(store), receipt).await
+    session.wait_for_store_if(arguments.wait && receipt.is_some(), client, Some(store), receipt).await
 }
 
 /// Warns of the consumers that the file's scopes would cut off from secrets that exist.

@@ -62,7 +62,7 @@ pub(super) fn warn_if_split(session: &Session, calls: &[v1::SetValuesRequest]) {
 }
 
 /// Sends the calls in order, prints what was written, and returns the receipt of the last change. With `wait`, it follows the
-/// rollouts that they start.
+/// rollouts that they start. If the last change starts one, there is no receipt: its plan decides which edges must have the values.
 pub(super) async fn send_calls(
     session: &Session,
     client: &Client,
@@ -141,6 +141,7 @@ impl Writer<'_> {
                     self.started.extend(reply.rollout.zip(reply.secrets.iter().max_by_key(|secret| secret.staged_version).cloned()));
                     self.note_written(reply.created, Action::Create, None);
                     self.note_written(reply.secrets, Action::Set, reply.receipt);
+                    self.receipt.take_if(|_| reply.rollout.is_some());
                 }
                 // A control node that is older than the call does not know it.
                 Err(error)
@@ -180,6 +181,7 @@ impl Writer<'_> {
             let reply = self.client.set_value(request).await?;
             self.started.extend(reply.rollout.zip(reply.secret.clone()));
             self.note_written(vec![reply.secret.unwrap_or_default()], Action::Set, reply.receipt);
+            self.receipt.take_if(|_| reply.rollout.is_some());
         }
         Ok(())
     }
