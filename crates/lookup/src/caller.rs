@@ -300,7 +300,7 @@ impl Caller {
 }
 
 /// Tells if the request means this consumer.
-fn is_same_consumer(wanted: &ConsumerTarget, consumer: &ConsumerRef, state: &Propagated) -> Result<bool, LookupError> {
+pub(crate) fn is_same_consumer(wanted: &ConsumerTarget, consumer: &ConsumerRef, state: &Propagated) -> Result<bool, LookupError> {
     if wanted.kind != consumer.kind || wanted.name != consumer.name {
         return Ok(false);
     }

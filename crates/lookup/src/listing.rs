@@ -7,10 +7,11 @@ use state::{
     record::{BindingTarget, SecretRecord},
 };
 use types::{AccountId, BindingName, ConsumerRef, Position, Scope, SecretId, SecretName, Version};
-use wire::parse::FreshnessTarget;
+use wire::parse::{AccountTarget, ConsumerTarget, FreshnessTarget};
 
 use crate::{
     Caller, Lookup, LookupError, Tag,
+    caller::is_same_consumer,
     prepare::{check_freshness, find_staged, identify_caller},
     serving::View,
 };
@@ -69,6 +70,7 @@ impl Lookup {
     pub fn list_readers(
         &self,
         accounts: &BTreeSet<AccountId>,
+        only_account: Option<&AccountTarget>,
         binding: Option<&BindingName>,
         may: impl Fn(&ConsumerRef) -> bool,
         freshness: FreshnessTarget,
@@ -82,7 +84,8 @@ impl Lookup {
         for account in accounts {
             for found in state::read_all_pages(|after| state.bindings_of_account(*account, after, PAGE_MAX, |_| true)) {
                 let (consumer, name, _) = found?;
-                if binding.is_none_or(|binding| name == *binding) && may(&consumer) {
+                let named = || ConsumerTarget { account: only_account.cloned(), kind: consumer.kind, name: consumer.name.clone() };
+                if binding.is_none_or(|binding| name == *binding) && may(&consumer) && is_same_consumer(&named(), &consumer, state)? {
                     readers.insert(consumer);
                 }
             }

@@ -31,7 +31,7 @@ use tonic::{
 use types::{BindingName, ConsumerRef, SecretName, Version};
 use wire::{
     ErrorKind, PublicError,
-    parse::{self, ConsumerTarget, FieldError, FreshnessTarget, IdOrName, LookupTarget, VersionChoice},
+    parse::{self, AccountTarget, ConsumerTarget, FieldError, FreshnessTarget, IdOrName, LookupTarget, VersionChoice},
 };
 
 use super::{
@@ -48,6 +48,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// The parsed path and query of a request.
 #[derive(Debug, Default)]
 pub(super) struct UrlTarget {
+    /// Set if the path names an account but no consumer.
+    pub(super) account: Option<AccountTarget>,
     pub(super) consumer: Option<ConsumerTarget>,
     /// The secret to read. None asks for the list of names.
     pub(super) wanted: Option<LookupTarget>,
@@ -120,8 +122,8 @@ impl Service {
             (Some(reason), false) => return self.take_failure(&credential, target, &reason).await,
         }
         let as_json = headers.get(header::ACCEPT).is_some_and(|accept| wants_json(accept.as_bytes()));
-        let Some(wanted) = target.wanted else { return self.list_names(&credential, target.consumer, target.freshness).await };
-        let caller = self.find_http_caller(&credential, target.consumer, Some(&wanted.binding), target.freshness).await?;
+        let Some(wanted) = &target.wanted else { return self.list_names(&credential, &target).await };
+        let caller = self.find_http_caller(&credential, &target).await?;
         if let Some(wait) = target.wait.filter(|_| headers.contains_key(header::IF_NONE_MATCH)) {
             // Leave time to wait for the position before, and to read the value after.
             let limit = self.options.patience_max;
@@ -130,20 +132,20 @@ impl Service {
             // The answer may take long. Until then the caller would count as a stranger, and lose its connection to others.
             proven();
             let _permit = self.watches.take(|| Holder::Consumer(reader), 1)?;
-            let query = Query { caller: &caller, wanted: &wanted, freshness: target.freshness };
+            let query = Query { caller: &caller, wanted, freshness: target.freshness };
             let is_unchanged = || {
                 self.confirm_caller(&caller)?;
                 self.lookup.peek(&query).map(|(.., tag)| matches_etag(headers, tag))
             };
             self.wait_while(wait, LOOK_EVERY, is_unchanged).await?;
         }
-        let found = self.lookup.fetch(&caller, &wanted, target.freshness).await?;
+        let found = self.lookup.fetch(&caller, wanted, target.freshness).await?;
         if matches_etag(headers, found.tag) {
             return Ok(build_value_response(&found, StatusCode::NOT_MODIFIED, Body::empty()));
         }
         let permit = self.take_reply_permit(&caller, found.value.expose().len())?;
         let (kind, bytes) = if as_json {
-            ("application/json", encode_json(&wanted, &found))
+            ("application/json", encode_json(wanted, &found))
         } else {
             ("application/octet-stream", Bytes::copy_from_slice(found.value.expose()))
         };
@@ -153,39 +155,43 @@ impl Service {
     }
 
     async fn take_failure(&self, credential: &Credential, target: UrlTarget, reason: &str) -> Result<http::Response<Body>, Refusal> {
-        let wanted = target.wanted.ok_or_else(|| FieldError::new("failure", "needs a secret in the path, as in /v1/secrets/NAME"))?;
-        let caller = self.find_http_caller(credential, target.consumer, Some(&wanted.binding), target.freshness).await?;
-        self.lookup.report_failure(&caller, &wanted, reason)?;
+        let wanted =
+            target.wanted.as_ref().ok_or_else(|| FieldError::new("failure", "needs a secret in the path, as in /v1/secrets/NAME"))?;
+        let caller = self.find_http_caller(credential, &target).await?;
+        self.lookup.report_failure(&caller, wanted, reason)?;
         let mut response = http::Response::new(Body::empty());
         *response.status_mut() = StatusCode::NO_CONTENT;
         Ok(response)
     }
 
     /// Finds the caller, and waits for the position that `freshness` demands. If a user may act as several consumers and names none, the
-    /// caller is the only one of them that has the binding, or any binding if `binding` is none.
-    async fn find_http_caller(
-        &self,
-        credential: &Credential,
-        consumer: Option<ConsumerTarget>,
-        binding: Option<&BindingName>,
-        freshness: FreshnessTarget,
-    ) -> Result<Caller, Refusal> {
-        let proven = match credential.verify_caller(&self.authenticator, consumer) {
+    /// caller is the only one of them that has the binding, or any binding for a list. It must belong to the account in the path.
+    async fn find_http_caller(&self, credential: &Credential, target: &UrlTarget) -> Result<Caller, Refusal> {
+        let (account, freshness) = (target.account.as_ref(), target.freshness);
+        let binding = target.wanted.as_ref().map(|wanted| &wanted.binding);
+        let proven = match credential.verify_caller(&self.authenticator, target.consumer.clone()) {
             Err(LookupError::PeerAmbiguous { uid }) => Err(uid),
             other => Ok(other.map_err(|error| self.lookup.count_refusal(error))?),
         };
         self.lookup.wait_for_position(freshness, credential.patience(&self.options)).await;
         let uid = match proven {
+            Ok(caller) if account.is_some() => {
+                let reader = self.lookup.identify_reader(&caller, freshness).map_err(|error| self.lookup.count_refusal(error))?;
+                let named = ConsumerTarget { account: account.cloned(), kind: reader.kind, name: reader.name };
+                return Ok(self.verify_caller(credential, Some(named))?);
+            }
             Ok(caller) => return Ok(self.confirm_caller(&caller).map(|()| caller)?),
             Err(uid) => uid,
         };
         let may = |consumer: &ConsumerRef| self.authenticator.may_act_as(uid, consumer);
-        let readers = self.lookup.list_readers(&self.authenticator.list_accounts(uid), binding, may, freshness);
+        let readers = self.lookup.list_readers(&self.authenticator.list_accounts(uid), account, binding, may, freshness);
         let readers = readers.map_err(|error| self.lookup.count_refusal(error))?;
         let Some(first) = readers.first() else {
             let what = binding.map_or_else(|| "any binding".to_owned(), |binding| format!("a binding {binding}"));
-            let message =
-                format!("no consumer that uid {uid} may act as has {what}: bind the secret with `cinnabar bind KIND/NAME VAR=STORE/NAME`");
+            let within = account.map(|account| format!(" in account {account}")).unwrap_or_default();
+            let message = format!(
+                "no consumer{within} that uid {uid} may act as has {what}: bind the secret with `cinnabar bind KIND/NAME VAR=STORE/NAME`"
+            );
             return Err(Refusal::Request(PublicError::new(ErrorKind::NotBound, message)));
         };
         if readers.len() > 1 {
@@ -197,14 +203,9 @@ impl Service {
         Ok(self.verify_caller(credential, Some(ConsumerTarget { account, kind: first.kind, name: first.name.clone() }))?)
     }
 
-    async fn list_names(
-        &self,
-        credential: &Credential,
-        consumer: Option<ConsumerTarget>,
-        freshness: FreshnessTarget,
-    ) -> Result<http::Response<Body>, Refusal> {
-        let caller = self.find_http_caller(credential, consumer, None, freshness).await?;
-        let listed = self.lookup.list(&caller, freshness).map_err(|error| self.lookup.count_refusal(error))?;
+    async fn list_names(&self, credential: &Credential, target: &UrlTarget) -> Result<http::Response<Body>, Refusal> {
+        let caller = self.find_http_caller(credential, target).await?;
+        let listed = self.lookup.list(&caller, target.freshness).map_err(|error| self.lookup.count_refusal(error))?;
         let row = |bound: &BoundName| {
             let name = join_name(&bound.binding, bound.secret.as_ref());
             // Names have no characters that need escaping in JSON.
@@ -248,7 +249,7 @@ pub(super) fn read_path(path: &str) -> Result<UrlTarget, Refusal> {
     let path = percent_decode_str(path).decode_utf8().map_err(|_| unknown())?;
     let parts: Vec<&str> = path.split('/').filter(|part| !part.is_empty()).collect();
     let ["v1", rest @ ..] = &parts[..] else { return Err(unknown()) };
-    let (account, rest) = match rest {
+    let (mut account, rest) = match rest {
         ["accounts", account, rest @ ..] => (Some(IdOrName::parse("account", (*account).to_owned())?), rest),
         rest => (None, rest),
     };
@@ -256,19 +257,19 @@ pub(super) fn read_path(path: &str) -> Result<UrlTarget, Refusal> {
         ["consumers", kind, name, rest @ ..] => {
             let consumer = ConsumerRef::parse(types::AccountId::from_bytes([0; 16]), &format!("{kind}/{name}"));
             let consumer = consumer.map_err(|error| FieldError::new("consumer", error))?;
-            (Some(ConsumerTarget { account, kind: consumer.kind, name: consumer.name }), rest)
+            (Some(ConsumerTarget { account: account.take(), kind: consumer.kind, name: consumer.name }), rest)
         }
         rest => (None, rest),
     };
     let (binding, secret) = match rest {
-        ["secrets"] => return Ok(UrlTarget { consumer, ..UrlTarget::default() }),
+        ["secrets"] => return Ok(UrlTarget { account, consumer, ..UrlTarget::default() }),
         ["secrets", binding] => ((*binding).to_owned(), None),
         // The binding to a store has the name of the store, with `_` for each `-`.
         ["secrets", store, secret] => (store.replace('-', "_"), Some(parse::name("secret", (*secret).to_owned())?)),
         _ => return Err(unknown()),
     };
     let wanted = LookupTarget { binding: parse::name("binding", binding)?, secret, which: VersionChoice::Current };
-    Ok(UrlTarget { consumer, wanted: Some(wanted), ..UrlTarget::default() })
+    Ok(UrlTarget { account, consumer, wanted: Some(wanted), ..UrlTarget::default() })
 }
 
 fn read_query(target: &mut UrlTarget, query: &str) -> Result<(), Refusal> {

@@ -80,7 +80,7 @@ impl Service {
 
     /// Returns none, and counts no refusal, if the request is not allowed or its value is on the disk.
     fn allow_plain_get(&self, request: &PlainGet<'_>, connection: &ProvenPeer) -> Option<Allowed> {
-        let UrlTarget { consumer, wanted, freshness, .. } = read_path(request.path).ok()?;
+        let UrlTarget { account: None, consumer, wanted, freshness, .. } = read_path(request.path).ok()? else { return None };
         let credential = Credential::in_frames(connection.clone(), request.authorization.unwrap_or_default());
         let (caller, wanted) = (credential.verify_caller(&self.authenticator, consumer).ok()?, wanted?);
         self.lookup.allow_again(&caller, (&wanted).into()).or_else(|| {

@@ -200,3 +200,19 @@ async fn waiting_caller_is_refused_when_its_rule_goes_and_answered_when_the_node
     http.service.stop.cancel();
     assert_eq!(waits.await.0, StatusCode::NOT_MODIFIED);
 }
+
+#[tokio::test]
+async fn account_in_the_path_must_be_the_callers_even_without_a_consumer() {
+    let http = Http::new(vec![LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any }]).await;
+    let token = http.token();
+    for headers in [&[("authorization", token.as_str())][..], &[]] {
+        for (account, is_own) in [(ACCOUNT.to_string(), true), ("ef".repeat(16), false), ("production".to_owned(), false)] {
+            for rest in ["secrets", "secrets/API_KEY"] {
+                let (status, ..) = http.ask(&format!("/v1/accounts/{account}/{rest}"), headers).await;
+                assert_eq!(status, if is_own { StatusCode::OK } else { StatusCode::FORBIDDEN }, "{account}/{rest}");
+            }
+        }
+    }
+    let plain = format!("GET /v1/accounts/production/secrets/API_KEY HTTP/1.1\r\nAuthorization: {token}\r\n\r\n");
+    assert_eq!(http.ask_plainly(&plain).await, (String::new(), plain));
+}
