@@ -64,10 +64,16 @@ pub(super) fn fill(
     }
     let filled = environment.template_from_named_str("template", source).and_then(|template| template.render(()));
     let asked = std::mem::take(&mut *asked.lock());
-    let unreadable = asked.iter().find_map(|secret| values.get(secret)?.as_ref().err());
+    let unreadable = asked.iter().find_map(|secret| {
+        let failure = values.get(secret)?.as_ref().err()?;
+        // The failure repeats the name. A name that the template has computed may be a value, as in `secret(secret("DB"))`.
+        let is_literal = ['"', '\''].iter().any(|quote| source.contains(&format!("{quote}{}{quote}", secret.name)));
+        let advice = "cannot read a secret whose name is computed. Pass `secret` and `previous` the name of a binding, not a value";
+        Some(if is_literal { failure.clone() } else { Failure::with_code(failure.code(), format!("{}: {advice}", path.display())) })
+    });
     wanted.extend(asked);
     match unreadable {
-        Some(failure) => Err(Unfilled::Value(failure.clone())),
+        Some(failure) => Err(Unfilled::Value(failure)),
         None => filled.map(|text| Zeroizing::new(text.into_bytes())).map_err(|error| explain_error(path, &error)),
     }
 }
@@ -141,6 +147,18 @@ mod tests {
         for filter in ["", "| tojson", "| urlencode", "| quote", "| dotenv", "| b64encode"] {
             let source = format!("{{{{ (secret('DB') | fromjson).pasword {filter} }}}}");
             assert_eq!(fill_with(&source, &values).0, "value: app.conf:1: undefined value", "{filter}");
+        }
+    }
+
+    #[test]
+    fn value_that_is_used_as_a_name_is_in_no_error() {
+        let mut values = Values::from([(secret("DB", false), Ok(b"hunter2".to_vec().into()))]);
+        for (name, previous) in [("hunter2", false), ("hunter2", true), ("web/HUNTER2", false)] {
+            values.insert(secret(name, previous), Err(Failure::failed(format!("{name} is not bound"))));
+        }
+        for call in ["secret(db)", "previous(db)", "secret('web/' ~ db | upper)"] {
+            let (error, _) = fill_with(&format!("{{% set db = secret('DB') %}}{{{{ {call} }}}}"), &values);
+            assert!(error.starts_with("value: app.conf: cannot read") && !error.to_lowercase().contains("hunter2"), "{error}");
         }
     }
 
