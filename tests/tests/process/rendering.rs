@@ -232,3 +232,17 @@ async fn certificate_and_key_that_rotate_together_never_reach_their_command_as_a
     println!("{rotations} rotations, {} reloads, {} wrong pairs", pairs.lines().count(), wrong.len());
     assert!(wrong.is_empty(), "{wrong:?}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn value_that_arrives_during_a_failing_command_is_written_before_its_retry() {
+    let machine = Machine::start(&[("A", "bad")]).await;
+    machine.plan(
+        "[[file]]\npath = 'witness'\nsecret = 'A'\n[[file]]\npath = 'a'\nsecret = 'A'\n\
+         on_change = ['sh', '-c', 'cd HERE; cat a >>runs; until grep -q good witness; do sleep 0.05; done; grep -q good a']",
+    );
+    let _render = machine.render("log", &["--watch"]);
+    machine.until_has("runs", "bad").await;
+    machine.operator.set("A", b"good").await;
+    machine.until_has("runs", "good").await;
+    assert_eq!(machine.read("runs"), "badgood");
+}

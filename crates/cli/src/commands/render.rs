@@ -59,8 +59,7 @@ async fn render_files(session: &Session, arguments: &RenderArgs) -> Result<(), F
     plan.file.iter().try_for_each(|target| files::find_owners(target).map(drop))?;
 
     let mut sets = Sets::new(&plan, &edge, session.out, arguments.watch);
-    sets.write(&contents, &basis.candidates);
-    drop(contents);
+    sets.write(contents, &basis.candidates);
     if !arguments.watch || sets.are_all_held_back() {
         return sets.finish().await;
     }
@@ -88,7 +87,7 @@ async fn follow_changes(
             if is_due { contents::make_all(edge, plan, listed).await.map(Some) } else { Ok(None) }
         });
         if let Some((contents, newer)) = sets.run_commands_during(Box::pin(look)).await {
-            sets.write(&contents, &newer.candidates);
+            sets.write(contents, &newer.candidates);
             basis = newer;
         }
     }

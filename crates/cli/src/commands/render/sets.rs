@@ -38,6 +38,8 @@ pub(super) struct Sets<'a> {
     /// Each command ends with its place in `reloads`.
     running: FuturesUnordered<LocalBoxFuture<'a, (usize, Result<(), String>)>>,
     reports: FuturesUnordered<LocalBoxFuture<'a, ()>>,
+    /// The contents and candidates of the last pass, while a set that it skipped still needs them.
+    deferred: Option<(Vec<Content>, Vec<Vec<Candidate>>)>,
     passes: u64,
     out: Output,
     is_watching: bool,
@@ -94,13 +96,14 @@ impl<'a> Sets<'a> {
                 }
             }
         }
-        Self { plan, edge, sets, reloads, running: FuturesUnordered::new(), reports: FuturesUnordered::new(), passes: 0, out, is_watching }
+        let (running, reports) = (FuturesUnordered::new(), FuturesUnordered::new());
+        Self { plan, edge, sets, reloads, running, reports, deferred: None, passes: 0, out, is_watching }
     }
 
     /// Makes a pass. It prepares the changed files of all sets, and then renames those of each set that is complete.
-    pub(super) fn write(&mut self, contents: &[Content], candidates: &[Vec<Candidate>]) {
+    pub(super) fn write(&mut self, contents: Vec<Content>, candidates: &[Vec<Candidate>]) {
         self.passes += 1;
-        let prepared: Vec<_> = (0..self.sets.len()).map(|set| (!self.is_busy(set)).then(|| self.prepare_set(set, contents))).collect();
+        let prepared: Vec<_> = (0..self.sets.len()).map(|set| (!self.is_busy(set)).then(|| self.prepare_set(set, &contents))).collect();
         for (set, prepared) in prepared.into_iter().enumerate() {
             self.sets[set].was_skipped = prepared.is_none();
             if let Some(prepared) = prepared {
@@ -108,6 +111,19 @@ impl<'a> Sets<'a> {
                 self.note_candidates(set, candidates);
             }
         }
+        self.deferred = self.sets.iter().any(|set| set.was_skipped).then(|| (contents, candidates.to_vec()));
+    }
+
+    /// Writes a skipped set as soon as each of its commands has run once. At the next pass, a retry might keep it busy again.
+    fn write_deferred(&mut self, set: usize) {
+        let is_waiting = |reload: &Reload<'_>| reload.set == set && reload.due_since.is_some() && reload.problem.retry_at.is_none();
+        let is_ready = self.sets[set].was_skipped && !self.reloads.iter().any(is_waiting);
+        let Some((contents, candidates)) = self.deferred.take_if(|_| is_ready) else { return };
+        self.passes += 1;
+        self.sets[set].was_skipped = false;
+        self.replace_set(set, self.prepare_set(set, &contents));
+        self.note_candidates(set, &candidates);
+        self.deferred = self.sets.iter().any(|set| set.was_skipped).then_some((contents, candidates));
     }
 
     fn note_candidates(&mut self, set: usize, candidates: &[Vec<Candidate>]) {
@@ -172,7 +188,10 @@ impl<'a> Sets<'a> {
             let next_retry = self.reloads.iter().filter_map(|reload| reload.problem.retry_at).filter(|at| *at > now).min();
             tokio::select! {
                 biased;
-                Some((number, ended)) = self.running.next() => self.note_end(number, ended),
+                Some((number, ended)) = self.running.next() => {
+                    self.note_end(number, ended);
+                    self.write_deferred(self.reloads[number].set);
+                }
                 Some(()) = self.reports.next() => {}
                 done = &mut work => return done,
                 _ = timeout_at(next_retry.unwrap_or(now), std::future::pending::<()>()), if next_retry.is_some() => {}
