@@ -12,6 +12,7 @@ pub(crate) mod cluster;
 pub(crate) mod consumers;
 pub(crate) mod deleted;
 pub(crate) mod doctor;
+pub(crate) mod exclusions;
 pub(crate) mod fleet;
 pub(crate) mod identity;
 pub(crate) mod issuers;

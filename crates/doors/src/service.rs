@@ -250,7 +250,8 @@ impl Service {
         });
         let unreadable = unreadable.collect();
         let permit = self.take_reply_permit(&caller, bytes)?;
-        Ok(reply_with_permit(permit, v1::ListBoundReply { consumer: Some(consumer), bound: bound.collect(), position, unreadable }))
+        let (bound, exclusions) = (bound.collect(), listed.exclusions);
+        Ok(reply_with_permit(permit, v1::ListBoundReply { consumer: Some(consumer), bound, position, unreadable, exclusions }))
     }
 
     async fn begin_watch(&self, credential: Credential, request: v1::GetRequest) -> Result<Watching, LookupError> {

@@ -40,7 +40,7 @@ pub use age::{Age, Checkpoint};
 pub use caller::{Authenticator, Caller, LocalUserRule, PeerPattern, ProvenPeer};
 pub use error::LookupError;
 pub use found::{OpenedValue, Tag};
-pub use listing::{BoundName, Listing, Unreadable};
+pub use listing::{BoundName, Listing, Unreadable, count_excluded};
 pub use path::{Allowed, Lookup, Stage};
 pub use prepare::Query;
 pub use prepared::RawTarget;

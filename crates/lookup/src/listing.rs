@@ -3,11 +3,17 @@
 use std::collections::BTreeSet;
 
 use state::{
+    Propagated, RecordError,
     limits::PAGE_MAX,
     record::{BindingTarget, SecretRecord},
 };
-use types::{AccountId, BindingName, ConsumerRef, Position, Scope, SecretId, SecretName, Version};
-use wire::parse::{AccountTarget, ConsumerTarget, FreshnessTarget};
+use types::{
+    AccountId, BindingName, ConsumerKind, ConsumerRef, Position, Scope, ScopeSet, SecretId, SecretName, SecretScopes, StoreId, Version,
+};
+use wire::{
+    parse::{AccountTarget, ConsumerTarget, FreshnessTarget},
+    v1,
+};
 
 use crate::{
     Caller, Lookup, LookupError, Tag,
@@ -39,6 +45,7 @@ pub struct Listing {
     pub bound: Vec<BoundName>,
     /// The bindings to single secrets that cannot be read.
     pub unreadable: Vec<Unreadable>,
+    pub exclusions: Vec<v1::ScopeExclusion>,
     /// The position of the state that had these names.
     pub position: Position,
 }
@@ -61,8 +68,7 @@ impl Lookup {
         }
         let consumer = identify_caller(self.serving(), view, caller, freshness)?;
         check_freshness(self.serving(), view, freshness)?;
-        let (bound, unreadable) = list_readable(view, &consumer)?;
-        Ok(Listing { bound, unreadable, consumer, position: view.position() })
+        list_readable(view, &consumer)
     }
 
     /// Lists the consumers that `may` accepts and that have the given binding, or any binding. This reads all bindings of the accounts,
@@ -96,8 +102,8 @@ impl Lookup {
 
 /// Lists the secrets that a consumer may read, under the consumer's own names for them. A list that is too long is refused and not cut,
 /// because a service would start without the other secrets.
-fn list_readable(view: &View, consumer: &ConsumerRef) -> Result<(Vec<BoundName>, Vec<Unreadable>), LookupError> {
-    let (mut found, mut unreadable) = (Vec::new(), Vec::new());
+fn list_readable(view: &View, consumer: &ConsumerRef) -> Result<Listing, LookupError> {
+    let (mut found, mut unreadable, mut exclusions) = (Vec::new(), Vec::new(), Vec::new());
     let (state, scope) = (&view.state, Scope::of_kind(consumer.kind));
     let mut add = |binding: &BindingName, secret: Option<SecretName>, id: SecretId, record: &SecretRecord| -> Result<bool, LookupError> {
         let current = find_staged(view, id, record)?.map_or(record.current, |(candidate, _)| candidate);
@@ -124,12 +130,35 @@ fn list_readable(view: &View, consumer: &ConsumerRef) -> Result<(Vec<BoundName>,
                 unreadable.push((name, reason));
             }
             BindingTarget::Store { store, .. } => {
+                let (mut is_empty, mut admits_all) = (true, true);
                 for secret in state::read_all_pages(|after| state.secrets(store, after, PAGE_MAX)) {
                     let (id, record) = secret?;
-                    add(&name, Some(record.name.clone()), id, &record)?;
+                    is_empty = false;
+                    admits_all &= add(&name, Some(record.name.clone()), id, &record)?;
+                }
+                if is_empty || !admits_all {
+                    exclusions.extend(count_excluded(state, store, consumer.kind)?);
                 }
             }
         }
     }
-    Ok((found, unreadable))
+    Ok(Listing { bound: found, unreadable, exclusions, consumer: consumer.clone(), position: view.position() })
+}
+
+/// Counts the secrets of a store that their scopes keep from this kind of consumer. Returns none if there is nothing to report.
+pub fn count_excluded(state: &Propagated, store: StoreId, kind: ConsumerKind) -> Result<Option<v1::ScopeExclusion>, RecordError> {
+    let Some(record) = state.store(store)? else { return Ok(None) };
+    let inherited = state.store_scopes(store)?.unwrap_or(ScopeSet::WORKERS);
+    let (mut total, mut inheriting, mut own) = (0, 0, 0);
+    for secret in state::read_all_pages(|after| state.secrets(store, after, PAGE_MAX)) {
+        total += 1;
+        match secret?.1.scopes {
+            SecretScopes::OfStore => inheriting += u64::from(!inherited.admits(kind)),
+            SecretScopes::Own(scopes) => own += u64::from(!scopes.admits(kind)),
+        }
+    }
+    let (store_name, scope) = (record.name.to_string(), Scope::of_kind(kind).name().to_owned());
+    let store_scopes = inherited.iter().map(|scope| scope.name().to_owned()).collect();
+    let excludes = inheriting + own > 0 || total == 0 && !inherited.admits(kind);
+    Ok(excludes.then_some(v1::ScopeExclusion { store_name, scope, store_scopes, total, inheriting, own }))
 }

@@ -18,6 +18,20 @@ use zeroize::Zeroizing;
 /// Generated values have these characters, which pass through shells, URLs and files as they are.
 const GENERATED: &[u8; 62] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
 
+/// Says how many secrets of a bound store a consumer cannot read, and which commands change that.
+pub fn describe_exclusion(exclusion: &v1::ScopeExclusion) -> String {
+    let v1::ScopeExclusion { store_name: store, scope, store_scopes, total, inheriting, own } = exclusion;
+    let mut text = match total {
+        0 => format!("the scope {scope} is missing on the store {store}, so its new secrets will be left out"),
+        _ => format!("left out: {} of {total} secrets in {store}, for lack of the scope {scope}", inheriting + own),
+    };
+    if *inheriting > 0 || *total == 0 {
+        let scopes = [store_scopes.as_slice(), std::slice::from_ref(scope)].concat().join(",");
+        text += &format!(". To allow all that inherit the store's scopes: `cinnabar store edit {store} --scope {scopes}`");
+    }
+    text + &format!(". To allow one: `cinnabar secret edit {store}/NAME --add-scope {scope}`")
+}
+
 /// Formats a time for people, in UTC.
 pub fn format_time(millis: u64) -> String {
     if millis == 0 {

@@ -76,3 +76,27 @@ async fn cluster_below_level_8_takes_the_values_one_by_one_and_the_import_says_s
     assert_eq!([read_value(&cli, "GREETING").await, read_value(&cli, "FRESH").await], ["hello", "new"]);
     assert_eq!(count_entries(&cli, "set-values").await, 0, "an older node would stop at this command");
 }
+
+#[tokio::test]
+async fn binding_to_a_store_reports_the_imported_secrets_that_scopes_exclude() {
+    let mut dev = Dev::new();
+    dev.serve().await;
+    let cli = dev.cli();
+    let run = async |command: &str| cli.ok(&command.split(' ').collect::<Vec<_>>()).await.stderr;
+    run("store create app").await;
+    run("consumer create container/api").await;
+    for (file, scope) in [("A=a\nB=b\n", "store"), ("C=c\n", "containers"), ("D=d\n", "dex")] {
+        assert_eq!(cli.pipe(file.as_bytes(), &["secret", "import", "app", "-", "--scope", scope]).await.code, 0);
+    }
+    let (exec, fix) = ("exec container/api -- /bin/true", "store edit app --scope workers,containers");
+    for command in ["bind container/api --store app --wait", "binding list", exec] {
+        let said = run(command).await;
+        assert!(said.contains("3 of 4 secrets in app") && said.contains(fix), "{command}: {said}");
+    }
+    run(&format!("{fix} --wait")).await;
+    let said = run(exec).await;
+    assert!(said.contains("1 of 4") && !said.contains("store edit"), "{said}");
+    run("secret edit app/D --add-scope containers --wait").await;
+    assert_eq!(run(exec).await, "");
+    dev.stop().await;
+}

@@ -1,9 +1,11 @@
 //! Runs `bind`, `unbind` and `binding`.
 
+use std::collections::BTreeSet;
+
 use client::Client;
 use serde::Serialize;
 use wire::v1;
-use words::{format_consumer, format_time, or_dash};
+use words::{describe_exclusion, format_consumer, format_time, or_dash};
 
 use super::{Session, fetch, readers};
 use crate::{BindingCommand, Failure};
@@ -18,6 +20,9 @@ struct BindingRow {
     target: String,
     target_id: String,
     dangling: bool,
+    excluded_secrets: u64,
+    #[serde(skip)]
+    advice: Option<String>,
     created: String,
 }
 
@@ -31,6 +36,8 @@ impl From<v1::Binding> for BindingRow {
             target,
             target_id: if is_store { binding.store_id } else { binding.secret_id },
             dangling: binding.target_deleted,
+            advice: binding.exclusion.as_ref().map(describe_exclusion),
+            excluded_secrets: binding.exclusion.map_or(0, |exclusion| exclusion.inheriting + exclusion.own),
             created: format_time(binding.created_ms),
         }
     }
@@ -82,6 +89,7 @@ pub(super) async fn bind(
     let store = store.filter(|store| !replace && !store.store.is_empty());
     let row = BindingRow::from(binding);
     session.out.record(&row, &[("bound", format!("{} reads {} as {}", row.consumer, row.target, row.name))])?;
+    row.advice.iter().for_each(|advice| session.out.warn(advice));
     session.wait_for_store_if(wait, &client, store, reply.receipt).await
 }
 
@@ -126,7 +134,13 @@ pub(super) async fn run(session: &Session, command: BindingCommand) -> Result<()
     let rows: Vec<BindingRow> =
         fetch::bindings(&client, &session.account()?, consumer.as_ref()).await?.into_iter().map(BindingRow::from).collect();
     session.out.rows(&["consumer", "name", "reads", "created", "note"], &rows, |row| {
-        let note = or_dash(if row.dangling { "its target was deleted" } else { "" });
+        let note = match row.excluded_secrets {
+            0 => or_dash(if row.dangling { "its target was deleted" } else { "" }),
+            count => format!("scopes exclude {count}"),
+        };
         vec![row.consumer.clone(), row.name.clone(), row.target.clone(), row.created.clone(), note]
-    })
+    })?;
+    let advice: BTreeSet<_> = rows.iter().filter_map(|row| row.advice.as_ref()).collect();
+    advice.into_iter().for_each(|advice| session.out.say(advice));
+    Ok(())
 }

@@ -13,7 +13,7 @@ use wire::{
     v1,
 };
 
-use super::{page_token, parse_page};
+use super::{exclusions::add_exclusions, page_token, parse_page};
 use crate::{
     api::{
         call::Call,
@@ -74,7 +74,10 @@ async fn bind(core: Arc<Core>, call: Call, message: v1::BindRequest) -> Result<v
     // The same binding may have existed before. Its record then has the earlier time.
     let record = state.binding(&consumer, &name).map_err(damaged)?.filter(|record| record.target == target);
     let record = record.unwrap_or(BindingRecord { target, created: reply.time });
-    Ok(v1::BindReply { binding: Some(show::binding(&state, &consumer, &name, &record)?), receipt })
+    let mut binding = show::binding(&state, &consumer, &name, &record)?;
+    // The binding is committed, so a node that is too busy to count must still report success.
+    let _ = add_exclusions(&state, std::slice::from_mut(&mut binding)).await;
+    Ok(v1::BindReply { binding: Some(binding), receipt })
 }
 
 /// Explains why a binding was refused if the caller may bind, but the secret lacks the consumer's scope.
@@ -116,7 +119,9 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListBindingsRequest) -> 
     let owner = BindingOwner::resolve(state, caller, account.as_ref(), consumer.as_ref())?;
     let found = owner.read_page(state, caller, after.as_ref(), size).map_err(damaged)?;
     let bindings = found.items.iter().map(|(consumer, name, record)| show::binding(state, consumer, name, record));
-    Ok(v1::ListBindingsReply { bindings: bindings.collect::<Result<_, _>>()?, next_page: page_token(found.next) })
+    let mut bindings = bindings.collect::<Result<Vec<_>, _>>()?;
+    add_exclusions(state, &mut bindings).await?;
+    Ok(v1::ListBindingsReply { bindings, next_page: page_token(found.next) })
 }
 
 pub(super) enum BindingOwner {

@@ -240,9 +240,12 @@ pub(super) async fn bindings(core: Arc<Core>, call: Call, wanted: BindingsQuery)
     let consumer = wanted.consumer.map(|consumer| parse_required::<ConsumerTarget, _>("consumer", Some(consumer))).transpose()?;
     let (caller, state) = core.identify_on_newest(&call).await?;
     let owner = BindingOwner::resolve(&state, &caller, account.as_ref(), consumer.as_ref())?;
-    let list = move || select_bindings(&state, &caller, &owner, &wanted.window);
+    let listed = state.clone();
+    let list = move || select_bindings(&listed, &caller, &owner, &wanted.window);
     // A consumer has only a few bindings, so they are listed right here.
-    if consumer.is_some() { list() } else { run_aside(list).await }
+    let mut page = if consumer.is_some() { list() } else { run_aside(list).await }?;
+    super::exclusions::add_exclusions(&state, &mut page.items).await?;
+    Ok(page)
 }
 
 fn select_bindings(state: &State, caller: &Caller, owner: &BindingOwner, window: &Window) -> Result<CountedPage<v1::Binding>, PublicError> {

@@ -274,6 +274,7 @@ pub(crate) fn binding(
         secret_name,
         created_ms: record.created.get(),
         target_deleted: gone,
+        exclusion: None,
     })
 }
 

@@ -57,6 +57,9 @@ fn render_bindings(visit: &Visit, reply: &v1::ListBindingsReply) -> Markup {
                         (binding.store_name) "/" (binding.secret_name) " " (ui::badge(Tone::Bad, "Deleted"))
                     } @else if binding.secret_id.is_empty() {
                         a href=(visit.account_url(&format!("/stores/{}", binding.store_name))) { (binding.store_name) } span.faint { " (whole store)" }
+                        @if let Some(exclusion) = &binding.exclusion {
+                            (ui::callout(Tone::Warn, html! { p { (ui::with_code(&ui::capitalise(&words::describe_exclusion(exclusion)))) } }))
+                        }
                     } @else {
                         a href=(visit.url_of_secret(&binding.store_name, &binding.secret_name)) { (binding.store_name) "/" (binding.secret_name) }
                     }

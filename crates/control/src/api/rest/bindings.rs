@@ -56,6 +56,8 @@ pub(super) struct Binding {
     created: String,
     /// True if the secret or store was deleted. The binding then reads nothing.
     target_deleted: bool,
+    /// For a whole store: how many of its secrets lack the consumer's scope.
+    excluded_secrets: u64,
 }
 
 impl Consumer {
@@ -77,6 +79,7 @@ impl From<v1::Binding> for Binding {
             secret_name: binding.secret_name,
             created: time(binding.created_ms),
             target_deleted: binding.target_deleted,
+            excluded_secrets: binding.exclusion.map_or(0, |exclusion| exclusion.inheriting + exclusion.own),
         }
     }
 }
