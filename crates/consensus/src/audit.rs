@@ -127,6 +127,8 @@ struct Waiting {
     weight: usize,
     /// The sequence of the next entry. While it is 0, nothing is stored, and any entry may come first.
     next: u64,
+    /// The highest log time that a reset has undone.
+    unsorted_until: Option<UnixMillis>,
     /// The newest log time.
     now: UnixMillis,
     /// The log time at which a sync is due even if little waits.
@@ -159,6 +161,7 @@ impl AuditLog {
         let parts = Parts::open(disk, options, signer)?;
         let next = parts.next();
         let waiting = Waiting {
+            unsorted_until: None,
             entries: VecDeque::new(),
             weight: 0,
             next,
@@ -220,8 +223,21 @@ impl AuditLog {
         (parts.first(), parts.next())
     }
 
+    /// Notes that log time reached `peak` and was then reset, so that entries up to that time are out of order.
+    pub fn note_time_reset(&self, peak: UnixMillis) {
+        self.waiting.lock().unsorted_until = Some(peak);
+    }
+
+    /// Tells whether all entries before `time` precede all later ones.
+    pub fn is_sorted_at(&self, time: UnixMillis) -> bool {
+        Some(time) > self.waiting.lock().unsorted_until
+    }
+
     /// Returns the sequence at which to start reading for entries of this time or later. It is past the end if there are none. Blocks.
     pub fn seek(&self, time: UnixMillis) -> Result<u64, Arc<LogError>> {
+        if !self.is_sorted_at(time) {
+            return Ok(self.bounds().0);
+        }
         // These are two statements, so that the lock is not held while the disk is read.
         let part = self.parts.lock().begun_before(time)?;
         let Some(LentPart { from, reader, .. }) = part else { return Ok(self.parts.lock().first()) };
@@ -254,7 +270,10 @@ impl AuditSink for AuditLog {
     fn emit(&self, entries: Vec<AuditEntry>, now: UnixMillis) -> io::Result<bool> {
         self.check_not_failed()?;
         let mut waiting = self.waiting.lock();
-        waiting.now = waiting.now.max(now);
+        if std::mem::replace(&mut waiting.now, now) > now {
+            // Log time was reset.
+            waiting.due = waiting.due.min(now);
+        }
         for entry in entries {
             // Replay emits entries again that are stored or waiting already.
             if entry.sequence < waiting.next {

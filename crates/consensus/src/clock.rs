@@ -37,6 +37,7 @@ use judge::{Reading, Stamps, Verdict, median_offset, offset, wall_time};
 use openraft::{Instant as _, async_runtime::Select2};
 use readings::ClockReadings;
 use seams::mutation::{self, Mutation};
+use state::State;
 use types::{NodeId, UnixMillis};
 
 use crate::{
@@ -106,22 +107,28 @@ impl<R: Runtime> Voter<R> {
         if mutation::is_on(Mutation::OwnClockBelieved) {
             return Some(self.clock.wall());
         }
-        let log_time = self.core.shown.lock().last_time();
+        let log_time = self.read_log_time();
         let mut known = self.clocks.lock();
         let (time, stamps) = self.next_stamp(&known, log_time);
         known.stamps = stamps;
-        Some(time)
+        Some(State::make_stamp(stamps.resets, time))
     }
 
     /// Returns the stamp that a proposal would get now, without giving it.
     pub(crate) fn time_now(&self) -> UnixMillis {
-        let log_time = self.core.shown.lock().last_time();
+        let log_time = self.read_log_time();
         self.next_stamp(&self.clocks.lock(), log_time).0
     }
 
-    fn next_stamp(&self, known: &ClockReadings, log_time: UnixMillis) -> (UnixMillis, Stamps) {
+    /// Returns the number of resets with log time. If the record of resets is damaged, `apply` stops the node.
+    fn read_log_time(&self) -> (u16, UnixMillis) {
+        let state = self.core.shown.lock();
+        (state.count_time_resets().unwrap_or_default(), state.last_time())
+    }
+
+    fn next_stamp(&self, known: &ClockReadings, log_time: (u16, UnixMillis)) -> (UnixMillis, Stamps) {
         let (wall, now, mut stamps) = (self.clock.wall(), self.clock.monotonic(), known.stamps);
-        stamps.note_log_time(log_time, now);
+        stamps.follow_log(log_time, now);
         let agreed = match known.judge_own_clock(offset(wall, now)) {
             Verdict::Agrees => Some(wall),
             Verdict::Differs { majority } => Some(wall_time(majority, now)),
@@ -203,11 +210,11 @@ impl<R: Runtime> Voter<R> {
         let (members, (own, _)) = (self.members(), self.own_offset());
         let others = members.voters.iter().filter(|(node, _)| *node != self.node);
         let read = join_all(others.map(async |(node, address)| (*node, self.read_clock(*node, address).await))).await;
-        let (now, log_time) = (self.clock.monotonic(), self.core.shown.lock().last_time());
+        let (now, log_time) = (self.clock.monotonic(), self.read_log_time());
         let mut known = self.clocks.lock();
         known.store(self.node, &members, &read);
         known.own_then = Some(own);
-        known.stamps.note_log_time(log_time, now);
+        known.stamps.follow_log(log_time, now);
     }
 
     async fn read_clock(&self, node: NodeId, address: &str) -> Option<Reading> {

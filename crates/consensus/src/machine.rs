@@ -162,8 +162,11 @@ impl<R: Runtime> Machine<R> {
         batch.bytes += bytes.len();
         batch.sets.extend(outcome.change_set);
         batch.audit.extend(outcome.audit);
-        if matches!(command.body, CommandBody::Tick) && outcome.result.is_ok() {
-            batch.tick = Some(self.state.last_time());
+        match command.body {
+            CommandBody::Tick if outcome.result.is_ok() => batch.tick = Some(self.state.last_time()),
+            // A time from before the reset must not be signed for the state after it.
+            CommandBody::ResetTime { .. } => batch.tick = None,
+            _ => {}
         }
         Ok(Answer(Some(outcome.result)))
     }

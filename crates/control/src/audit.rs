@@ -61,11 +61,19 @@ async fn read_log_at<T: Send + 'static>(
     place: impl Send + 'static,
     work: impl FnOnce(&AuditLog) -> Result<T, Arc<LogError>> + Send + 'static,
 ) -> Result<T, PublicError> {
-    let log = core.audit.log.clone();
+    let log = prepare_log(core);
     let work = tokio::task::spawn_blocking(move || {
         let _place = place;
         work(&log)
     });
     let done = work.await.map_err(|_| PublicError::new(ErrorKind::Internal, "the thread that reads the audit log ended"))?;
     done.map_err(|error| unread(&error))
+}
+
+/// Returns the log, ready for a search by time.
+pub(crate) fn prepare_log(core: &Core) -> Arc<AuditLog> {
+    if let Ok(Some(reset)) = core.consensus.local_state().time_reset() {
+        core.audit.log.note_time_reset(reset.peak);
+    }
+    core.audit.log.clone()
 }

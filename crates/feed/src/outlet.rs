@@ -77,7 +77,8 @@ struct Inner {
     /// This is true if subscribers would accept the signatures that this node can send.
     may_serve: bool,
     /// The last ticks, newest at the end. A subscriber that is always a little behind gets the checkpoint of an older one.
-    ticks: VecDeque<Arc<Tick>>,
+    /// Each has a rising number, because times start over after a reset.
+    ticks: VecDeque<(u64, Arc<Tick>)>,
     news: News,
     /// The key epochs have not changed after this position.
     epochs_changed: Position,
@@ -175,7 +176,8 @@ impl Outlet {
         let before = std::mem::replace(&mut inner.state, state.clone());
         if let Some(may_serve) = may_serve {
             inner.may_serve = may_serve;
-            inner.ticks.retain(|tick| tick.point.position.generation == state.generation() && !is_revoked(state, tick.signer));
+            let base = state.time_base();
+            inner.ticks.retain(|(_, tick)| tick.point.position >= base && !is_revoked(state, tick.signer));
         }
         let may_end_here = is_sealed && inner.may_serve;
         inner.window.push(sets, point, may_end_here);
@@ -212,10 +214,11 @@ impl Outlet {
 
     fn add_tick(&self, tick: Tick) {
         let mut inner = self.lock();
-        if inner.ticks.back().is_none_or(|before| before.time < tick.time) {
-            push_bounded(&mut inner.ticks, Arc::new(tick));
-        }
         inner.news.round.ticks += 1;
+        if tick.point.position >= inner.state.time_base() && inner.ticks.back().is_none_or(|(_, before)| before.time < tick.time) {
+            let number = inner.news.round.ticks;
+            push_bounded(&mut inner.ticks, (number, Arc::new(tick)));
+        }
         drop(inner);
         self.wake_streams();
     }
@@ -336,13 +339,13 @@ impl Outlet {
         self.key.is_some() && !self.lock().ticks.is_empty()
     }
 
-    /// Returns the newest checkpoint that is later than `after` and does not go beyond `position`.
-    pub(crate) fn find_checkpoint(&self, position: Position, after: UnixMillis) -> Option<(UnixMillis, Frame)> {
+    /// Returns the newest checkpoint that does not go beyond `position`, with its number, if that is above `after`.
+    pub(crate) fn find_checkpoint(&self, position: Position, after: u64) -> Option<(u64, Frame)> {
         let inner = self.lock();
         // After a change of the signer set, wait for the next tick: edges refuse a signature under the old set.
         let in_force = inner.window.tip().signer_set;
-        let mut newer = inner.ticks.iter().rev().take_while(|tick| inner.may_serve && tick.time > after);
-        let tick = Arc::clone(newer.find(|tick| tick.point.position <= position && tick.point.signer_set == in_force)?);
+        let mut newer = inner.ticks.iter().rev().take_while(|(number, _)| inner.may_serve && *number > after);
+        let (number, tick) = newer.find(|(_, tick)| tick.point.position <= position && tick.point.signer_set == in_force)?.clone();
         drop(inner);
         let checkpoint = tick.checkpoint.get_or_init(|| {
             let BatchStatement { cluster, chain, position, chain_hash, state_root } = self.statement(tick.point);
@@ -350,7 +353,7 @@ impl Outlet {
             metrics::counter!("cinnabar_feed_checkpoints_signed_total").increment(1);
             Message::Checkpoint(proto::Checkpoint { checkpoint_encoded: self.sign(statement, tick.point) }).into()
         });
-        Some((tick.time, checkpoint.clone()))
+        Some((number, checkpoint.clone()))
     }
 
     /// Returns the messages for a run of change sets, each with about [`PublisherOptions::batch_bytes_max`] bytes. The last one has the

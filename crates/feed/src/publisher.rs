@@ -113,7 +113,7 @@ struct Applied {
     is_unsealed: bool,
     /// The last tick, if the outlet has not got it yet.
     tick: Option<(Propagated, UnixMillis)>,
-    /// Since this time on the monotonic clock, ticks have been too far from this node's clock.
+    /// Since this time on the monotonic clock, ticks have been too far from this node's clock. Each warning moves it ahead.
     unsigned_since: Option<Duration>,
 }
 
@@ -128,6 +128,7 @@ const SKEW_MAX: Duration = Duration::from_secs(1);
 
 /// A node that starts or joins replays old ticks, which is no fault. It is done within this time.
 const REPLAY_MAX: Duration = Duration::from_secs(10);
+const WARN_EVERY: Duration = Duration::from_secs(600);
 
 /// Shows counters that alarms watch before their first event. Prometheus sees an increase only if it knows the number from before.
 fn register_counters() {
@@ -187,9 +188,10 @@ impl Publisher {
             metrics::counter!("cinnabar_feed_checkpoints_unsigned_total").increment(1);
             let now = self.outlet.clock.monotonic();
             if now.saturating_sub(*applied.unsigned_since.get_or_insert(now)) >= REPLAY_MAX {
+                applied.unsigned_since = Some(now + WARN_EVERY);
                 tracing::warn!(
                     skew_ms = skew.as_millis() as u64,
-                    "a tick is too far from this node's clock, so no checkpoint is signed for it: look at CLOCK in `cinnabar cluster status`"
+                    "a tick is too far from this node's clock, so no checkpoint is signed for it: run `cinnabar doctor`"
                 );
             }
             return;

@@ -17,7 +17,7 @@ mod up;
 use std::{convert::Infallible, time::Duration};
 
 use seams::{Link, RecvHalf, SendHalf};
-use types::UnixMillis;
+
 use wire::internal::{self as proto, RefusedKind, SubscribeUp, subscribe_down::Message, subscribe_up::Message as Up};
 
 use self::{
@@ -111,7 +111,7 @@ async fn serve(
 /// Shows how recent this node's copy is, to a node that compares its upstreams.
 async fn answer_probe(sender: &mut Sender, source: &Source) -> Result<(), ServeEnd> {
     sender.send(Message::Welcome(source.make_welcome())).await?;
-    match source.outlet().find_checkpoint(LAST_POSITION, UnixMillis::default()) {
+    match source.outlet().find_checkpoint(LAST_POSITION, 0) {
         Some((_, checkpoint)) => sender.send(checkpoint).await,
         None => Ok(()),
     }

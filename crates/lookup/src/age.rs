@@ -17,6 +17,9 @@ use std::{fmt, time::Duration};
 use seams::Clock;
 use types::{UnixMillis, roughly, to_millis};
 
+/// A checkpoint that is dated further ahead of this node's clock proves no age. It may have been signed long ago, under wrong clocks.
+const AHEAD_MAX: Duration = Duration::from_secs(600);
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Age {
     /// The state is not older than this.
@@ -67,7 +70,7 @@ pub struct Checkpoint {
     over: UnixMillis,
     /// This time had passed at `counted_from`, even if this node's clock was ahead before a restart.
     passed: UnixMillis,
-    /// The age at `counted_from`. It is none after a restart, when only the wall clock can tell.
+    /// The age at `counted_from`. It is none after a restart and for a future date, when only the wall clock can tell.
     received: Option<Duration>,
     /// The monotonic clock when this checkpoint arrived or was restored.
     counted_from: Duration,
@@ -76,7 +79,9 @@ pub struct Checkpoint {
 impl Checkpoint {
     /// A checkpoint that has just arrived and was verified.
     pub fn received(time: UnixMillis, clock: &dyn Clock) -> Self {
-        Self { time, over: time, passed: time, received: Some(clock.wall().since(time)), counted_from: clock.monotonic() }
+        let wall = clock.wall();
+        let received = (time.since(wall) <= AHEAD_MAX).then(|| wall.since(time));
+        Self { time, over: time, passed: time, received, counted_from: clock.monotonic() }
     }
 
     /// The last checkpoint before a restart. `wall_mark` is the highest time of the wall clock that was stored since, and `passed` the
@@ -195,5 +200,12 @@ mod tests {
         clock.advance(Duration::from_secs(60));
         clock.set_wall(at(10_000));
         assert_eq!(checkpoint.now(&clock), at(69_000), "a token that ended at 60 s stays ended");
+    }
+
+    #[test]
+    fn checkpoint_dated_far_ahead_meets_no_limit_on_age() {
+        let clock = ManualClock::at(at(1000));
+        assert_eq!(Checkpoint::received(at(60_000), &clock).age(&clock), Age::Known(Duration::ZERO));
+        assert_eq!(Checkpoint::received(at(3_600_000), &clock).age(&clock), Age::AtLeast(Duration::ZERO));
     }
 }

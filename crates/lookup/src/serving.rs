@@ -61,6 +61,8 @@ pub struct Serving {
     pub(crate) only_relays: bool,
     view: ArcSwapOption<View>,
     checkpoint: ArcSwapOption<Checkpoint>,
+    /// Set if log time may have moved back since that checkpoint, so that the next one replaces it whatever its time is.
+    is_checkpoint_void: AtomicBool,
     prepared: PreparedLookups,
     pub(crate) trials: Trials,
     pub(crate) pod_tokens: PodTokens,
@@ -79,6 +81,7 @@ impl Serving {
             only_relays: false,
             view: ArcSwapOption::empty(),
             checkpoint: ArcSwapOption::empty(),
+            is_checkpoint_void: AtomicBool::new(false),
             prepared: PreparedLookups::new(SLOTS),
             trials: Trials::default(),
             pod_tokens: PodTokens::default(),
@@ -121,6 +124,14 @@ impl Serving {
             tracing::error!(served = %current, offered = %position, "ignored a state that is older than the current one; this is a bug: please report it");
             return;
         }
+        let before = self.position().unwrap_or_default();
+        if before < state.time_base() {
+            self.is_checkpoint_void.store(true, Ordering::Relaxed);
+            // A reset is itself signed evidence of a time, so lookups continue until the next checkpoint.
+            if let Some(reset) = state.time_reset().ok().flatten().filter(|reset| before < reset.position) {
+                self.checkpoint.store(Some(Arc::new(Checkpoint::restored(reset.to, reset.to, reset.to, &*self.clock))));
+            }
+        }
         let edge_offline_max = read_offline_max(&state);
         // If the edge's record is damaged, foreign lookups still fail, because the keys are missing.
         let foreign = self.edge.and_then(|edge| state.foreign_domains(edge).ok()).unwrap_or_default();
@@ -131,7 +142,8 @@ impl Serving {
     /// Counts the age from this checkpoint. It ignores a checkpoint that is not newer than the last one. Otherwise a repeated one would
     /// make the state look younger, and one from the disk could replace the same checkpoint as it was received.
     pub fn record_checkpoint(&self, checkpoint: Checkpoint) {
-        if self.checkpoint.load().as_ref().is_some_and(|last| last.time() >= checkpoint.time()) {
+        let is_void = self.is_checkpoint_void.swap(false, Ordering::Relaxed);
+        if !is_void && self.checkpoint.load().as_ref().is_some_and(|last| last.time() >= checkpoint.time()) {
             return;
         }
         let stale = !self.fresh_enough();

@@ -13,7 +13,7 @@
 //! 1. The outcome depends on nothing but the arguments. The proposer has put everything into the command that needs a clock,
 //!    randomness or keys.
 //! 2. A refusal discards everything that the handler wrote.
-//! 3. Log time never goes back.
+//! 3. Log time goes back only by an accepted `ResetTime`.
 //! 4. The wording of a refusal is no part of the outcome, except below feature level 8, where it is frozen. See [`Refusal`].
 //!
 //! **Failure**: A [`Refusal`] is an outcome like a [`Reply`]. A [`Halt`] stops the node before anything has changed.
@@ -52,6 +52,7 @@ mod secret_edits;
 mod secrets;
 mod sessions;
 mod stores;
+mod time;
 mod verdict;
 mod view;
 mod worker_deployments;
@@ -87,8 +88,10 @@ impl State {
         }
         self.check_level(index, command, FEATURE_LEVEL_MAX)?;
 
-        let time = self.time.max(command.stamp);
-        let mut view = View::new(self, index, time);
+        let time = self.time.max(self.read_stamp(command.stamp)?);
+        // A reset is authorized at the corrected time, because the wrong time may have expired every administrator's token.
+        let reset_to = if let CommandBody::ResetTime { to } = command.body { Some(to.min(time)) } else { None };
+        let mut view = View::new(self, index, reset_to.unwrap_or(time));
         let identity = split_outcome(&view, gate::identify_caller(&view, command))?;
         let mut is_retry = false;
         let (result, change_set) = match &identity {
@@ -102,6 +105,9 @@ impl State {
                 Ok(None) => run_command(&mut view, identity, command)?,
             },
         };
+        let time = reset_to.filter(|_| result.is_ok() && !is_retry).unwrap_or(time);
+        view.time = time;
+
         // Remove some of the expired records. The number is bounded, so that no command takes long.
         requests::sweep(&mut view)?;
         deleted::sweep(&mut view)?;
@@ -330,6 +336,8 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::UndeleteStore { account, store, name } => deleted::undelete_store(view, (*account, *store), name.as_ref()),
         CommandBody::UpdateNode { node, address, feature_level } => nodes::update(view, *node, address.as_ref(), *feature_level),
         CommandBody::EditStore { account, store, scopes } => stores::edit(view, *account, *store, *scopes),
+        CommandBody::ResetTime { .. } => time::reset(view),
+        CommandBody::ContinueTimeReset => time::continue_reset(view),
         CommandBody::RotateRoot => root::rotate(view),
         CommandBody::RetireRootKey => root::retire_root_key(view),
         CommandBody::NoteArchive { index } => archives::note(view, *index),

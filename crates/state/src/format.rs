@@ -111,6 +111,7 @@ macro_rules! stored_values {
 stored_values! {
     (), "a mark";
     u64, "a count";
+    types::UnixMillis, "a time";
     [u8; 32], "a token hash";
     types::StoreId, "a store's id";
     types::SecretId, "a secret's id";

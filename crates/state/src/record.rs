@@ -14,6 +14,7 @@ mod rollouts;
 mod rotation;
 mod secrets;
 mod sessions;
+mod time;
 mod workers;
 
 pub use crate::key::{BoundTo, RequestOwner};
@@ -42,6 +43,7 @@ pub use rollouts::{
 pub use rotation::{KekRotationRecord, KeySettingsRecord, OriginRecord, ResealRecord};
 pub use secrets::{AccountRecord, PreviousDek, SecretRecord, StoreRecord, ValueRecord, VersionEntry};
 pub use sessions::{SessionRecord, SessionStage};
+pub use time::TimeResetRecord;
 pub use workers::{
     BindingKind, Deployment, ModuleKind, OWN_SECRETS_STORE, ReplacedVersion, VersionShare, WorkerBinding, WorkerContent,
     WorkerLimitsRecord, WorkerModule, WorkerRecord, WorkerServingRecord, WorkerTarget, WorkerUsageRecord, WorkerVersionRecord,

@@ -166,4 +166,6 @@ pub enum ReplyBody {
     IssuersChanged,
     /// The login is valid until this time.
     LoggedIn { expires: UnixMillis },
+    /// Log time was this before it was moved back.
+    TimeReset { from: UnixMillis },
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use client::{Client, ClientError};
 use serde::Serialize;
 use wire::{ErrorKind, v1};
-use words::{or_dash, some_or_dash};
+use words::{format_time, or_dash, some_or_dash};
 
 use super::{Session, authority, doctor::FindingRow, levels};
 use crate::{ClusterCommand, Failure};
@@ -80,6 +80,7 @@ pub(super) async fn run(session: &Session, command: ClusterCommand) -> Result<()
         ClusterCommand::Add { node, address } => add(session, node, address).await?,
         ClusterCommand::Promote { node } => promote(session, node).await?,
         ClusterCommand::Remove { node, force, yes } => remove(session, node, force, yes).await?,
+        ClusterCommand::ResetTime => return reset_time(session).await,
         ClusterCommand::Ca(command) => return authority::run(session, command).await,
         ClusterCommand::Level(arguments) => return levels::run(session, arguments).await,
         ClusterCommand::Init(_) => return Err(Failure::failed("this is not an operator command")),
@@ -89,6 +90,23 @@ pub(super) async fn run(session: &Session, command: ClusterCommand) -> Result<()
         remember_members(session, &reply.members);
     }
     Ok(())
+}
+
+#[derive(Serialize)]
+struct TimeResetReport {
+    from: String,
+    to: String,
+    moved_ms: u64,
+}
+
+async fn reset_time(session: &Session) -> Result<(), Failure> {
+    let v1::ResetTimeReply { from_ms, to_ms } = session.control()?.reset_time(v1::ResetTimeRequest::default()).await?;
+    let report = TimeResetReport { from: format_time(from_ms), to: format_time(to_ms), moved_ms: from_ms.saturating_sub(to_ms) };
+    match report.moved_ms {
+        _ if session.out.is_json() => session.out.json(&report),
+        0 => session.out.line(&format!("nothing changed: cluster time is {}, and not ahead of the control nodes' clocks", report.to)),
+        _ => session.out.line(&format!("moved cluster time back from {} to {}", report.from, report.to)),
+    }
 }
 
 fn remember_members(session: &Session, members: &[v1::Member]) {

@@ -54,6 +54,11 @@ pub enum ClusterCommand {
         #[arg(long)]
         yes: bool,
     },
+    /// Move cluster time back after the control nodes' clocks were ahead.
+    ///
+    /// Correct the clocks first. No write is lost, and revoked credentials stay revoked. Tokens that expired only because of the wrong
+    /// time work again. Dashboard users must sign in again.
+    ResetTime,
     /// Show, replace and finish replacing the certificate authority
     #[command(subcommand)]
     Ca(CaCommand),

@@ -369,6 +369,9 @@ impl v1::cluster_server::Cluster for Script {
     async fn rotate_authority(&self, _: Request<v1::RotateAuthorityRequest>) -> Answer<v1::ShowAuthorityReply> {
         not_here()
     }
+    async fn reset_time(&self, _: Request<v1::ResetTimeRequest>) -> Answer<v1::ResetTimeReply> {
+        not_here()
+    }
     async fn finish_authority(&self, _: Request<v1::FinishAuthorityRequest>) -> Answer<v1::ShowAuthorityReply> {
         not_here()
     }

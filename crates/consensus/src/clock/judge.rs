@@ -99,21 +99,32 @@ pub(crate) fn median_offset(own: Offset, others: &[Option<Reading>]) -> Offset {
     known[(known.len() - 1) / 2]
 }
 
-/// The stamps that this node gives. They never go back. If they are ahead of the clocks that are believed, they slow down until the clocks
-/// catch up.
+/// The stamps that this node gives. They go back only with a reset of log time. If they are ahead of the trusted clocks, they slow
+/// down until the clocks catch up.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Stamps {
     /// The last stamp that was given here or seen in the log.
     last: UnixMillis,
     /// The monotonic time to which `last` belongs.
     at: Duration,
+    /// How often log time had been reset when `last` was determined.
+    pub(crate) resets: u16,
 }
 
 impl Stamps {
+    /// Starts over at log time after an operator has moved it back. A time that was read before that is ignored.
+    pub(crate) fn follow_log(&mut self, (resets, log_time): (u16, UnixMillis), now: Duration) {
+        if resets > self.resets {
+            *self = Self { last: log_time, at: now, resets };
+        } else if resets == self.resets {
+            self.note_log_time(log_time, now);
+        }
+    }
+
     /// Notes log time. Call this about once a second, so that the time since then is counted from there.
-    pub(crate) fn note_log_time(&mut self, log_time: UnixMillis, now: Duration) {
+    fn note_log_time(&mut self, log_time: UnixMillis, now: Duration) {
         if log_time > self.last {
-            *self = Self { last: log_time, at: now };
+            (self.last, self.at) = (log_time, now);
         }
     }
 
@@ -126,7 +137,7 @@ impl Stamps {
     pub(crate) fn next(&mut self, agreed: Option<UnixMillis>, now: Duration) -> UnixMillis {
         let elapsed = now.saturating_sub(self.at);
         match agreed {
-            Some(time) if time >= self.last => *self = Self { last: time, at: now },
+            Some(time) if time >= self.last => (self.last, self.at) = (time, now),
             Some(_) => self.advance(elapsed / SLOW, SLOW),
             None => self.advance(elapsed, 1),
         }

@@ -72,6 +72,8 @@ pub(crate) struct Call {
     pub(crate) trace: Arc<Mutex<Trace>>,
     /// This is known to be the first attempt. An answer that is recorded under its id then belongs to another request.
     pub(crate) first_try: bool,
+    /// The call moves cluster time back, so only the clocks decide whether its token has expired.
+    pub(crate) resets_time: bool,
 }
 
 /// The operation records here what the audit log needs to know about a call.
@@ -97,6 +99,7 @@ impl Call {
             handed_over: false,
             trace: Arc::default(),
             first_try: false,
+            resets_time: false,
         }
     }
 

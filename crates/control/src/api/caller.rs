@@ -38,8 +38,11 @@ pub(crate) struct Caller {
 
 /// Looks up a token, and returns `None` if it is unknown or has expired. Both look the same, so that a caller cannot tell them apart.
 pub(crate) fn token_in_force(state: &State, hash: &[u8; 32], now: UnixMillis) -> Result<Option<Operator>, state::RecordError> {
-    let valid = |operator: &Operator| operator.token.expires.is_none_or(|expires| expires > now.max(state.last_time()));
-    Ok(state.operator(*hash)?.filter(valid))
+    find_token_at(state, hash, now.max(state.last_time()))
+}
+
+fn find_token_at(state: &State, hash: &[u8; 32], time: UnixMillis) -> Result<Option<Operator>, state::RecordError> {
+    Ok(state.operator(*hash)?.filter(|operator| operator.token.expires.is_none_or(|expires| expires > time)))
 }
 
 /// The identity of a caller. Status replies show it to the caller.
@@ -61,7 +64,9 @@ impl Caller {
             Credential::None | Credential::Malformed => Err(Self::unknown()),
             Credential::Expired => Err(Self::expired()),
             Credential::Token(hash) => {
-                let Operator { token, rights, .. } = token_in_force(state, hash, now).map_err(error::damaged)?.ok_or_else(Self::unknown)?;
+                let time = if call.resets_time { now } else { now.max(state.last_time()) };
+                let operator = find_token_at(state, hash, time).map_err(error::damaged)?;
+                let Operator { token, rights, .. } = operator.ok_or_else(|| Self::reject_token(time.since(now)))?;
                 Self::confine_backup(&rights, call)?;
                 let identity = CallerIdentity::Operator { name: token.name, token: token.token_id, expires: token.expires };
                 Ok(Self { principal: Principal::Operator { token: *hash }, rights, identity, needs, trace })
@@ -97,6 +102,18 @@ impl Caller {
     /// Makes the answer to a node whose certificate has expired.
     pub(crate) fn expired() -> PublicError {
         let message = "the certificate of this connection has expired. A running node renews its certificate by itself: its log says why that failed. Check its clock, too";
+        PublicError::new(ErrorKind::Unauthenticated, message)
+    }
+
+    /// `lead` is how far cluster time is ahead. An operator whose token it has expired cannot run `doctor` to learn of that.
+    fn reject_token(lead: Duration) -> PublicError {
+        if lead < Duration::from_secs(60) {
+            return Self::unknown();
+        }
+        let message = format!(
+            "no valid token. Cluster time is {} ahead, which expires tokens early: an administrator can run `cinnabar cluster reset-time`",
+            types::roughly(lead)
+        );
         PublicError::new(ErrorKind::Unauthenticated, message)
     }
 

@@ -38,6 +38,8 @@ const SIGN_IN: [&str; 3] = ["/cinnabar.v1.Sessions/Start", "/cinnabar.v1.Logins/
 /// The internal services that edges call. A relay with `nodes_only` exposes nothing else.
 const NODE_SERVICES: [&str; 5] = ["Enrol", "Feed", "Reads", "Runners", "Scripts"];
 
+const RESET_TIME: &str = "/cinnabar.v1.Cluster/ResetTime";
+
 /// The senders that the door lets through to a service.
 #[derive(Clone, Copy)]
 pub(crate) enum Access {
@@ -108,7 +110,7 @@ fn read_call_of_known_caller(core: &Core, access: Access, head: &Parts) -> Optio
     if !matches!(access, Access::Callers) || !core.is_open() {
         return None;
     }
-    let call = Call::from_grpc(core, &head.headers, head.extensions.get());
+    let call = Call { resets_time: head.uri.path() == RESET_TIME, ..Call::from_grpc(core, &head.headers, head.extensions.get()) };
     Caller::identify(&core.consensus.local_state(), &call, core.now()).is_ok().then_some(call)
 }
 
@@ -150,7 +152,7 @@ fn check_access(core: &Core, access: Access, head: &mut Parts) -> Result<(), Pub
         }
         Access::Callers | Access::Browsers => {
             let read_call = if matches!(access, Access::Browsers) { Call::from_dashboard } else { Call::from_grpc };
-            let call = read_call(core, &head.headers, head.extensions.get());
+            let call = Call { resets_time: head.uri.path() == RESET_TIME, ..read_call(core, &head.headers, head.extensions.get()) };
             check_caller(core, &call, &head.extensions).map_err(|error| error.with_request_id(call.origin.request.clone()))?;
             head.extensions.insert(call);
         }

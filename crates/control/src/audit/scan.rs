@@ -50,7 +50,7 @@ pub(crate) fn scan<T>(
     let held_from = if first < end { first } else { 0 };
     let mut page = Page { items: Vec::new(), next: None, held_from, missing: Vec::new() };
     let mut low = span.since.map_or(Ok(first), |since| log.seek(since))?.max(first);
-    let mut high = span.before.map_or(Ok(end), |before| log.seek(before))?.min(end);
+    let mut high = span.before.filter(|before| log.is_sorted_at(*before)).map_or(Ok(end), |before| log.seek(before))?.min(end);
     match span.cursor {
         Some(cursor) if span.newest_first => high = high.min(cursor),
         Some(cursor) => low = low.max(cursor.saturating_add(1)),
@@ -88,7 +88,8 @@ pub(crate) fn scan<T>(
                 offset: 0,
                 detail: format!("entry {sequence}: {error}"),
             })?;
-            if let Some(item) = select(entry, &stored) {
+            let is_in_span = span.since <= Some(entry.time) && span.before.is_none_or(|before| entry.time < before);
+            if is_in_span && let Some(item) = select(entry, &stored) {
                 kept_bytes += stored.len();
                 page.items.push(item);
             }

@@ -25,7 +25,7 @@ impl Archives {
     /// Remembers an archive of this node, unless it knows a newer one.
     pub(crate) fn remember(&self, archive: LastArchiveRecord) {
         let mut own = self.own.lock();
-        if own.is_none_or(|own| own.saved <= archive.saved) {
+        if own.is_none_or(|own| (own.index, own.saved) <= (archive.index, archive.saved)) {
             *own = Some(archive);
         }
     }

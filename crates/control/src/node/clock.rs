@@ -8,6 +8,8 @@ use std::{sync::Arc, time::Duration};
 
 use consensus::ClockStanding;
 use runtime::health::Check;
+use state::State;
+use types::roughly;
 
 use crate::core::Core;
 
@@ -15,7 +17,24 @@ use crate::core::Core;
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 const LOOKS: u32 = 3;
 
-/// Shows in `/readyz` whether this node's clock is wrong.
+/// A smaller lead of cluster time passes before anybody could act on it.
+const LEAD_MIN: Duration = Duration::from_secs(5);
+
+impl Core {
+    /// Returns how far cluster time is ahead of the clocks. Edges get no checkpoints meanwhile.
+    pub(crate) fn measure_time_lead(&self, state: &State) -> Option<Duration> {
+        Some(state.last_time().since(self.now())).filter(|lead| *lead >= LEAD_MIN)
+    }
+
+    pub(crate) fn describe_time_lead(&self, state: &State) -> Option<String> {
+        let lead = self.measure_time_lead(state)?;
+        // Cluster time keeps running at a tenth of its speed.
+        let until = runtime::date(self.now().plus(lead * 10 / 9).get());
+        Some(format!("cluster time is {} ahead of the clocks, so edges get no checkpoints until {until}", roughly(lead)))
+    }
+}
+
+/// Shows in `/readyz` whether this node's clock or cluster time is wrong.
 pub(crate) async fn watch(core: Arc<Core>, check: Check) {
     let mut wrong = 0;
     check.ready();
@@ -29,7 +48,11 @@ pub(crate) async fn watch(core: Arc<Core>, check: Check) {
             }
             ClockStanding::Agrees | ClockStanding::Split => {
                 wrong = 0;
-                check.ready();
+                // The node stays ready, because the fix must get through a load balancer.
+                match core.describe_time_lead(&core.consensus.local_state()) {
+                    Some(lead) => check.ready_with_limits(format!("{lead}: check the clocks, then run `cinnabar cluster reset-time`")),
+                    None => check.ready(),
+                }
             }
             // Nothing new is known, so the check stays as it is.
             ClockStanding::Unknown => {}

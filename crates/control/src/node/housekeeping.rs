@@ -23,6 +23,7 @@ pub(crate) async fn run(core: Arc<Core>) {
         if !core.is_leader() {
             continue;
         }
+        continue_time_reset(&core).await;
         replace::maintain_authorities(&core).await;
         root_key::retire_if_due(&core).await;
         while let Some(job) = core.consensus.local_state().next_job().filter(|_| !core.tasks.token().is_cancelled()) {
@@ -31,6 +32,14 @@ pub(crate) async fn run(core: Arc<Core>) {
                 break;
             }
         }
+    }
+}
+
+async fn continue_time_reset(core: &Core) {
+    if matches!(core.consensus.local_state().time_reset(), Ok(Some(reset)) if !reset.is_complete)
+        && let Err(error) = core.propose_own(CommandBody::ContinueTimeReset).await
+    {
+        tracing::warn!(reason = error.message, "cannot correct the remaining future timestamps; retrying");
     }
 }
 

@@ -5,6 +5,7 @@
 //! with the first one.
 
 mod notes;
+mod time;
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,6 +16,7 @@ use types::{LogIndex, NodeId, to_millis};
 use wire::{ErrorKind, PublicError, reason, v1};
 
 use self::notes::note_change;
+pub(crate) use self::time::RESET_TIME;
 pub(crate) use super::authority::{FINISH_AUTHORITY, ROTATE_AUTHORITY, SHOW_AUTHORITY};
 use crate::{
     api::{

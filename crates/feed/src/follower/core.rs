@@ -87,6 +87,8 @@ pub struct FollowerCore {
     pub(super) held: VerifiedState,
     /// The latest log time that `held` surely contains. It comes from a change set that was verified here, or from a checkpoint for `held`.
     pub(super) proven_time: UnixMillis,
+    /// The [time base](Propagated::time_base) of `held`.
+    pub(super) time_base: Position,
     /// The position that readers see. It never goes back.
     pub(super) published: Option<Position>,
     pub(super) checkpoint: Option<Signed<CheckpointStatement>>,
@@ -294,7 +296,8 @@ impl FollowerCore {
         if staged.held.signed.is_none() {
             return Err(Fault::Protocol("a checkpoint arrived before any state").into());
         }
-        let newest = staged.checkpoint.as_ref().or(self.checkpoint.as_ref());
+        let base = staged.held.state.time_base();
+        let newest = staged.checkpoint.as_ref().or(self.checkpoint.as_ref()).filter(|newest| newest.statement.position >= base);
         let last = newest.map(|checkpoint| checkpoint.statement.time).unwrap_or_default();
         match verify_checkpoint(&staged.held, last, encoded) {
             Ok(checkpoint) => {
@@ -339,8 +342,9 @@ impl FollowerCore {
             self.advance_held(staged.held, &staged.sets);
             self.save_past()?;
         }
-        let checkpointed = staged.checkpoint.is_some();
-        if let Some(checkpoint) = staged.checkpoint {
+        let checkpoint = staged.checkpoint.filter(|checkpoint| checkpoint.statement.position >= self.time_base);
+        let checkpointed = checkpoint.is_some();
+        if let Some(checkpoint) = checkpoint {
             self.proven_time = self.proven_time.max(checkpoint.statement.time);
             // The control plane has signed this time, so it has surely passed, even if the wall clock here shows less.
             let (signed, now) = (subtract_skew(checkpoint.statement.time), self.parts.clock.monotonic());
@@ -372,9 +376,25 @@ impl FollowerCore {
     /// Holds `next` from now on. The change sets that led to it must be verified and durable.
     pub(super) fn advance_held(&mut self, next: VerifiedState, sets: &[Arc<ChangeSet>]) {
         self.held = next;
+        self.follow_time_base();
         // The signed statement covers these change sets through their chain of hashes, so their times are those of the control plane.
         self.proven_time = sets.last().map_or(self.proven_time, |set| set.header.time.max(self.proven_time));
         self.past.add_chain_points_of(sets, self.options.chain_point_every);
+    }
+
+    /// Forgets all times from before a restore or a time reset. They may be in the future, and every new checkpoint would look old.
+    pub(super) fn follow_time_base(&mut self) {
+        let base = self.held.state.time_base();
+        if mem::replace(&mut self.time_base, base) == base {
+            return;
+        }
+        let (zero, wall) = (UnixMillis::default(), self.parts.clock.wall());
+        let floor = (zero, self.parts.clock.monotonic());
+        (self.proven_time, self.checkpoint, self.wall_floor, self.passed_floor) = (zero, None, floor, floor);
+        if self.mark.position < base {
+            let hold = self.mark.hold.map(|until| until.min(wall));
+            self.mark = HighWaterMark { time: zero, wall, passed: None, checkpoint: None, hold, ..self.mark };
+        }
     }
 
     /// Publishes the held state. It does not do so while something may be missing that readers saw before the disk was damaged.
@@ -485,7 +505,7 @@ impl FollowerCore {
     pub(super) fn read_checkpoint_time(&self, encoded: &Bytes) -> Option<UnixMillis> {
         let signed = Signed::<CheckpointStatement>::decode(encoded).ok()?;
         let CheckpointStatement { cluster, position, time, .. } = signed.statement;
-        let is_ours = cluster == self.options.cluster && position.generation == self.held.state.generation();
+        let is_ours = cluster == self.options.cluster && position.generation == self.held.state.generation() && position >= self.time_base;
         (is_ours && self.held.trust.verify("checkpoint", position, &signed).is_ok()).then_some(time)
     }
 

@@ -2,7 +2,7 @@
 //!
 //! The log is durable before anything is published, so an intact log has everything that readers ever saw. If the log is damaged or gone,
 //! the table or a snapshot file may be older than that, and readers would go back in time. The mark prevents this (P3). It counts in *log
-//! time*, which is the control plane's time in each change set. Log time never goes back along the chain.
+//! time*, which is the control plane's time in each change set. After a restore or a time reset, the mark's times start over.
 //!
 //! - **While running**: if a change set is more than [`STRIDE`] later than the mark, the edge makes a new mark durable before it publishes
 //!   that change set. So nothing that readers saw is later than `mark.time + STRIDE`.

@@ -80,6 +80,7 @@ impl FollowerCore {
             table: TableBehind::new(table, values.clone(), options.drive),
             values,
             proven_time: UnixMillis::default(),
+            time_base: Position::default(),
             published: None,
             checkpoint: None,
             unsigned: Vec::new(),
@@ -96,6 +97,7 @@ impl FollowerCore {
             parts,
         };
         let in_table = core.choose_base(in_table)?;
+        core.follow_time_base();
         let whole = core.recover(log_whole, found == StoredMark::Damaged)?;
         core.save_past()?;
         core.decide_hold(&found, whole)?;
@@ -209,6 +211,8 @@ impl FollowerCore {
             _ if mutation::is_on(Mutation::MarkForgotten) => None,
             StoredMark::Nothing => None,
             StoredMark::Mark(_) if whole => self.mark.hold,
+            // The mark's time is void.
+            StoredMark::Mark(mark) if mark.position < self.time_base => Some(self.parts.clock.wall()),
             StoredMark::Mark(mark) => Some(mark.hold.unwrap_or_default().max(mark.time.plus(STRIDE))),
             StoredMark::Damaged if whole => None,
             // Nobody knows what was published. Wait for a change or a checkpoint that the control plane makes from now on.

@@ -75,6 +75,7 @@ impl FollowerCore {
             self.held = before;
             return Err(error);
         }
+        self.follow_time_base();
         if let Some(begun) = begun {
             self.past.begin_generation(begun);
         }

@@ -11,7 +11,7 @@ use super::{
     Follower, Rider, SyncState,
     core::SET_OVERHEAD,
     lookout::{Lookout, Surroundings},
-    pace::{Pace, Progress},
+    pace::{Offset, Pace, Progress},
     probe::Answer,
     run::StreamEnd,
     turns::StreamRecord,
@@ -115,8 +115,12 @@ impl Follower {
             return ended;
         }
         let (began, bytes) = (self.parts.clock.monotonic(), messages.iter().map(record_bytes).sum());
+        let time_base = self.core.time_base;
         let handled = self.core.handle(messages).map_err(|error| name_peer(error, &link.peer, self.options.node))?;
         let now = self.parts.clock.monotonic();
+        if self.core.time_base != time_base {
+            self.offset = Offset::new(now, self.parts.clock.wall());
+        }
         for fault in &handled.passed_over {
             tracing::debug!(fault = fault.name(), "skipped: {fault}");
         }

@@ -121,7 +121,7 @@ pub(super) fn verify_checkpoint(held: &VerifiedState, last: UnixMillis, encoded:
     if at == have && (batch.chain_hash, batch.state_root) != (state.chain_hash(), state.state_root()) {
         return Err(Fault::CheckpointFork { at });
     }
-    if signed.statement.time <= last && !mutation::is_on(Mutation::CheckpointRepeated) {
+    if (signed.statement.time <= last || at < state.time_base()) && !mutation::is_on(Mutation::CheckpointRepeated) {
         return Err(Fault::OldCheckpoint { got: signed.statement.time, have: last });
     }
     Ok(signed)

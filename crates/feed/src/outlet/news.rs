@@ -37,7 +37,7 @@ impl Touched {
         for change in sets.iter().flat_map(|set| &set.changes) {
             let is_in = |keyspace: Keyspace| change.key.as_bytes().first() == Some(&keyspace.number());
             touched.epochs |= is_in(Keyspace::KekEpoch);
-            touched.signers |= is_in(Keyspace::Settings) || is_in(Keyspace::SignerSet);
+            touched.signers |= is_in(Keyspace::Settings) || is_in(Keyspace::SignerSet) || is_in(Keyspace::TimeReset);
             if (is_in(Keyspace::Node) || is_in(Keyspace::NodeDomains))
                 && let Ok(TypedKey::Node { node } | TypedKey::NodeDomains { node }) = change.key.decode()
             {

@@ -6,7 +6,7 @@ use seams::{
     mutation::{self, Mutation},
     timeout,
 };
-use types::{NodeId, Position, UnixMillis};
+use types::{NodeId, Position};
 use wire::internal::{self as proto, RefusedKind, subscribe_down::Message};
 
 use super::{
@@ -40,7 +40,7 @@ pub(super) struct Downward<'a> {
     keys: KeySender<'a>,
     /// The point up to which the chain was sent.
     held: Option<ChainPoint>,
-    last_checkpoint: UnixMillis,
+    last_checkpoint: u64,
     /// The last round that this stream has handled.
     round: Option<Round>,
     /// The path that the subscriber was told.
@@ -57,8 +57,8 @@ impl<'a> Downward<'a> {
         greeting: Greeting,
     ) -> Self {
         let (keys, held) = (KeySender::new(source, node, wanted, &greeting), greeting.held);
-        let last_checkpoint = UnixMillis::default();
-        Self { sender, source, node, wanted, upward, greeting, keys, held, last_checkpoint, round: None, path: Vec::new() }
+
+        Self { sender, source, node, wanted, upward, greeting, keys, held, last_checkpoint: 0, round: None, path: Vec::new() }
     }
 
     /// Sends what follows the subscriber's position until the stream ends.
@@ -155,8 +155,8 @@ impl<'a> Downward<'a> {
 
     /// Sends the newest checkpoint that the subscriber lacks, and that does not go beyond its position.
     async fn send_checkpoint(&mut self) -> Result<(), ServeEnd> {
-        let Some((time, checkpoint)) = self.source.outlet().find_checkpoint(self.position(), self.last_checkpoint) else { return Ok(()) };
-        self.last_checkpoint = time;
+        let Some((number, checkpoint)) = self.source.outlet().find_checkpoint(self.position(), self.last_checkpoint) else { return Ok(()) };
+        self.last_checkpoint = number;
         self.sender.send(checkpoint).await
     }
 

@@ -4,13 +4,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use feed::{FeedError, FollowerCore};
-use state::{BatchStatement, ChangeSet, CheckpointStatement, Propagated, Signed, TypedKey, record::SettingsRecord};
+use state::{
+    BatchStatement, ChangeSet, CheckpointStatement, Propagated, Signed, TypedKey,
+    record::{SettingsRecord, TimeResetRecord},
+};
 use types::{ChainId, ClusterId, Generation, Hash, NodeId, Position, Revision, UnixMillis};
 use wire::internal::{SubscribeDown, subscribe_down::Message};
 
 use crate::harness::{
     CLUSTER, CONTROL, Edge, Plane, START_MS, at, batch, checkpoint, delete, fault_of, next_set, other_key, position_and_state_root, put,
-    signing_key, take,
+    record, signing_key, take,
 };
 
 /// A plane at revision 5, and an edge that has followed up to revision 3.
@@ -329,4 +332,26 @@ fn change_sets_of_no_bytes_count_against_the_bound() {
     let (_, _, mut core) = scene();
     let empty = wire::internal::Batch { change_sets_encoded: vec![Bytes::new(); (64 << 20) / 64 + 1], seal_encoded: Bytes::new() };
     assert_eq!(fault_of(core.handle(vec![crate::harness::down(Message::Batch(empty))])), "too_large");
+}
+
+#[test]
+fn checkpoint_from_before_a_time_reset_is_void_also_after_a_restart() {
+    let (mut plane, edge, mut core) = scene();
+    let (from, to) = (UnixMillis::new(START_MS + 86_400_000), UnixMillis::new(START_MS));
+    take(&mut core, batch(&plane.sets[3..], Some(&plane.sign())));
+    take(&mut core, checkpoint(&plane.checkpoint(from.get())));
+    let withheld = plane.checkpoint(from.get() + 1000);
+    let reset = TimeResetRecord { count: 1, position: at(6), from, to, peak: from, is_complete: true };
+    let set = plane.commit(vec![record(TypedKey::TimeReset, reset.encode())]);
+    take(&mut core, batch(&[set], Some(&plane.sign())));
+    for time in [START_MS + 1000, START_MS + 2000] {
+        let before = core.checkpoint_time();
+        assert!(before < Some(from));
+        assert!(!core.handle(vec![checkpoint(&withheld)]).unwrap().fresh);
+        assert_eq!(core.checkpoint_time(), before);
+        take(&mut core, checkpoint(&plane.checkpoint(time)));
+        assert_eq!(core.checkpoint_time(), Some(UnixMillis::new(time)));
+        core.close().unwrap();
+        core = edge.open();
+    }
 }

@@ -55,6 +55,7 @@ pub(super) const fn always_outdates(kind: CommandKind) -> bool {
             | Kind::FinishAuthority
             | Kind::FinishKekRotation
             | Kind::FinishReseal
+            | Kind::ResetTime
     )
 }
 

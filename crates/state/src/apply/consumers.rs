@@ -7,6 +7,7 @@ use super::{
     operators::check_expiry,
     refuse,
     secrets::{SecretRef, find_secret},
+    time,
 };
 use crate::{
     CommandKind, GrantScope, Prefix, Reason, ReplyBody, TypedKey, key,
@@ -105,6 +106,7 @@ pub(super) fn retire_token(view: &mut View<'_>, consumer: &ConsumerRef, token: T
         (Some(until), Some(record)) => {
             let expires = Some(record.expires.map_or(until, |expires| expires.min(until)));
             view.put(key, &ConsumerTokenRecord { expires, ..record });
+            time::note_rolled(view, token)?;
         }
         _ => remove_token(view, consumer, token, hash)?,
     }
@@ -114,6 +116,7 @@ pub(super) fn retire_token(view: &mut View<'_>, consumer: &ConsumerRef, token: T
 fn remove_token(view: &mut View<'_>, consumer: &ConsumerRef, token: TokenId, hash: [u8; 32]) -> Result<(), Halt> {
     view.delete(key::ConsumerToken { hash });
     view.delete(key::ConsumerTokenId { consumer: consumer.clone(), token });
+    view.delete(key::TokenRolled { token });
     let mut usage = read_usage(view, consumer)?;
     usage.tokens = usage.tokens.saturating_sub(1);
     put_usage(view, consumer, usage);

@@ -366,6 +366,8 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         | CommandBody::KekEpoch { .. }
         | CommandBody::CreateDomain { .. }
         | CommandBody::SetSignerSet { .. }
+        | CommandBody::ResetTime { .. }
+        | CommandBody::ContinueTimeReset
         | CommandBody::RotateRoot
         | CommandBody::RetireRootKey
         | CommandBody::RotateAuthority(_)

@@ -2,7 +2,7 @@
 
 use types::{FeatureLevel, PrincipalName, TokenId, UnixMillis};
 
-use super::{Halt, Verdict, View, limits, logins, members, refuse, sessions};
+use super::{Halt, Verdict, View, limits, logins, members, refuse, sessions, time};
 use crate::{
     Grant, GrantScope, Keyspace, Operator, Permission, Prefix, Reason, ReplyBody, Right, Role, TokenHolder, key,
     limits::{EXPIRED_REMOVED_MAX, GRANTS_MAX, OPERATOR_TOKENS_MAX, REACH_MAX, TOKENS_PER_MEMBER_MAX},
@@ -162,6 +162,7 @@ pub(super) fn remove(view: &mut View<'_>, token: TokenId, hash: [u8; 32]) -> Res
     view.update(key::Totals, |totals| totals.operator_tokens = totals.operator_tokens.saturating_sub(1))?;
     view.delete(key::OperatorToken { hash });
     view.delete(key::OperatorTokenId { token });
+    view.delete(key::TokenRolled { token });
     sessions::remove_all(view, token)?;
     if let Some(terms) = terms {
         view.delete(key::TokenTerms { token });
@@ -191,6 +192,7 @@ pub(super) fn roll(view: &mut View<'_>, replaces: TokenId, new: &NewToken, old_u
         Some(until) => {
             let until = old.expires.map_or(until, |expires| expires.min(until));
             view.put(key::OperatorToken { hash }, &OperatorTokenRecord { expires: Some(until), ..old.clone() });
+            time::note_rolled(view, replaces)?;
         }
     }
     let record = OperatorTokenRecord { token_id: new.token, created: view.time, expires, ..old };

@@ -83,7 +83,7 @@ fn insert(
     Ok(record.expires)
 }
 
-fn remove(view: &mut View<'_>, hash: [u8; 32]) -> Result<(), Halt> {
+pub(super) fn remove(view: &mut View<'_>, hash: [u8; 32]) -> Result<(), Halt> {
     let Some(record) = view.read(key::Session { hash })? else { return Ok(()) };
     view.delete(key::Session { hash });
     view.delete(key::SessionOf { token: record.token, made: record.made });

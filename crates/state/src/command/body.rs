@@ -643,6 +643,10 @@ pub enum CommandBody {
     LogIn(Box<NewLogin>),
     /// Does the same as `EnrolNode`, for an edge that has shown the token of its pod. `enrol.token` is the hash of that token's id.
     AdmitEdge { admission: Box<Admission>, enrol: Box<EnrolNode> },
+    /// Moves log time back to the time on which the voters' clocks agree.
+    ResetTime { to: UnixMillis },
+    /// Corrects more of the future timestamps that did not fit into `ResetTime`.
+    ContinueTimeReset,
 }
 
 impl fmt::Debug for CommandBody {

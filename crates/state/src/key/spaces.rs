@@ -164,6 +164,8 @@ keyspaces! {
     0x26 => IssuersEdition: record::IssuersEdition,
     /// The last rotation of the root, one record.
     0x2c => RootRotation: record::RootRotationRecord,
+    /// The last reset of log time, one record.
+    0x2d => TimeReset: record::TimeResetRecord,
     /// Applied index, log time and head of the chain, one record.
     0x80 => Head: record::HeadRecord,
     /// Operators' tokens by hash.
@@ -304,6 +306,8 @@ keyspaces! {
     0xe2 => Trial { rollout: Position, node: NodeId }: record::TrialRecord,
     /// The default plans of stores. A deleted store keeps its plan while it can be undeleted.
     0xe3 => DefaultPlan { store: StoreId }: record::RolloutPlan,
+    /// When a token was rolled with a grace period, for as long as the token exists.
+    0xf0 => TokenRolled { token: TokenId }: UnixMillis,
 }
 
 impl Keyspace {

@@ -13,7 +13,8 @@ use crate::{
     record::{
         AccountRecord, BindingRecord, ConsumerRecord, ConsumerTokenRecord, DekRecord, DomainSet, GenerationRecord, IssuerRecord,
         IssuersEdition, KekEpochRecord, KekState, NodeRecord, RecoveryRecord, RootRotationRecord, SecretRecord, SettingsRecord,
-        SignerSetRecord, StagedRecord, StoreRecord, TrustRecord, ValueRecord, WorkerRecord, WorkerServingRecord, WorkerVersionRecord,
+        SignerSetRecord, StagedRecord, StoreRecord, TimeResetRecord, TrustRecord, ValueRecord, WorkerRecord, WorkerServingRecord,
+        WorkerVersionRecord,
     },
 };
 
@@ -104,6 +105,7 @@ impl Propagated {
         issuers_edition() -> IssuersEdition = key::IssuersEdition;
         /// The last rotation of the root; `None` if there was none.
         root_rotation() -> RootRotationRecord = key::RootRotation;
+        time_reset() -> TimeResetRecord = key::TimeReset;
         /// The signed statement that began a generation.
         generation_record(generation: Generation) -> GenerationRecord = key::Generation { generation };
         /// A signer set by its version.

@@ -115,6 +115,8 @@ prop_compose! {
             Keyspace::CurrentDeks => TypedKey::CurrentDeks { account, domain },
             Keyspace::JoinTokenDomains => TypedKey::JoinTokenDomains { token },
             Keyspace::RootRotation => TypedKey::RootRotation,
+            Keyspace::TimeReset => TypedKey::TimeReset,
+            Keyspace::TokenRolled => TypedKey::TokenRolled { token },
             Keyspace::KeySettings => TypedKey::KeySettings,
             Keyspace::KekRotation => TypedKey::KekRotation,
             Keyspace::Reseal => TypedKey::Reseal { store: Some(store) },

@@ -45,7 +45,9 @@ pub(crate) async fn recover(core: &Core, call: &Call, message: RecoverRequest) -
         let message = "a recovery token may last one day at most: use it to make a permanent one";
         return Err(PublicError::new(ErrorKind::InvalidArgument, message).with_reason(reason::RECOVERY_TOKEN_TOO_LONG));
     }
-    let body = CommandBody::RecoverAccess { token: statement.token, hash: *statement.hash.as_bytes(), expires: statement.expires };
+    // The token must work even while cluster time is days ahead.
+    let expires = statement.expires.plus(core.measure_time_lead(&state).unwrap_or_default());
+    let body = CommandBody::RecoverAccess { token: statement.token, hash: *statement.hash.as_bytes(), expires };
     core.propose(call, Principal::Node { node: core.node }, body).await?;
     tracing::warn!(token = %statement.token, peer = call.origin.peer, "the holder of the recovery key was issued a new operator token");
     Ok(RecoverReply {})

@@ -30,7 +30,7 @@ pub(crate) fn note_saved(core: &Arc<Core>, index: LogIndex) {
 /// Describes the newest archive that this node knows of. It needs no majority.
 pub(crate) fn describe(core: &Core, state: &State) -> Result<v1::ArchiveStatus, PublicError> {
     let archives = &core.archives;
-    let known = [state.last_archive().map_err(damaged)?, archives.last_own()];
+    let known = [state.last_archive().map_err(damaged)?, archives.last_own().filter(|own| own.saved <= core.now().plus(SCHEDULED_AGE_MIN))];
     let saved = known.iter().flatten().map(|archive| archive.saved).max();
     let index = known.iter().flatten().map(|archive| archive.index).max();
     let age_max = archives.every.map_or(UNSCHEDULED_AGE_MAX, |every| (2 * every).max(SCHEDULED_AGE_MIN));

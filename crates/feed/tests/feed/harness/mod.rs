@@ -93,7 +93,7 @@ fn node(name: &str, role: NodeRole) -> NodeRecord {
     }
 }
 
-fn record(key: TypedKey, value: Bytes) -> Change {
+pub fn record(key: TypedKey, value: Bytes) -> Change {
     Change { key: key.encode(), value: Some(value) }
 }
 
