@@ -19,6 +19,7 @@ pub fn measure_condition(data_dir: &Path, join: &Join, tls: &ServerTls, entrance
         cannot_store: has_write_failed || room.is_read_only,
         refuses_callers: entrance.describe_recent_refusals().is_some(),
         certificate_ends_ms: tls.own_certificate().not_after.get(),
+        certificate_begins_ms: tls.own_certificate().not_before.get(),
         reload_failed: runtime::config::has_reload_failed(),
         has_join_token: join.locate_token().is_some_and(|file| runtime::is_stored_on_disk(&file)),
         has_operator_token: runtime::is_stored_on_disk(&data_dir.join(OPERATOR_TOKEN_FILE)),

@@ -16,7 +16,7 @@ use runtime::{
 use seal::{JoinToken, NodeKeyPair, NodePublicKey};
 use seams::{Clock, Disk, Entropy};
 use state::record::{NodeRole, SignerSetRecord};
-use types::{Backoff, ClusterId, NodeId, NodeName};
+use types::{Backoff, ClusterId, NodeId, NodeName, UnixMillis};
 use wire::internal::{ControlNode, EnrolledRole, JoinReply, JoinRequest, enrol_client::EnrolClient};
 use zeroize::Zeroizing;
 
@@ -179,7 +179,7 @@ impl CheckedReply {
         if leaf.identity != (PeerIdentity::Node { cluster, node }) || leaf.public_key != options.key.public_key() {
             return Err(wrong("the certificate is for another node or key"));
         }
-        check_clock(options.clock, &leaf, endpoint)?;
+        check_clock(options.clock.wall(), &leaf, endpoint)?;
         // Take the last one with this fingerprint. Those before it lead to it from former CAs, and have the same key.
         let authority = certificates.iter().rfind(|der| authority_fingerprint(der) == Some(pin.ca));
         let authority = authority.ok_or_else(|| wrong("it does not contain the CA that the token or join.pin_file names"))?.clone();
@@ -228,8 +228,7 @@ pub(crate) fn write_certificates(layout: &Layout, certificates: &[Vec<u8>]) -> R
 }
 
 /// Checks that a new certificate is valid now. If it is not, a clock is wrong.
-pub(crate) fn check_clock(clock: &dyn Clock, leaf: &PeerCertificate, endpoint: &impl std::fmt::Display) -> Result<(), EnrolError> {
-    let now = clock.wall();
+pub(crate) fn check_clock(now: UnixMillis, leaf: &PeerCertificate, endpoint: &impl std::fmt::Display) -> Result<(), EnrolError> {
     if leaf.not_before <= now && !leaf.is_expired(now) {
         return Ok(());
     }

@@ -1,4 +1,4 @@
-//! Renewal: a node replaces each certificate at two thirds of its life.
+//! Renewal: a node replaces each certificate at two thirds of its life, and at once if it is dated in the future.
 //!
 //! Each node runs one loop, which reads the certificate file at least twice a minute. When the certificate is due, the loop asks its
 //! [`Source`] for a new one. The first certificate is also due if it lacks a name that the configuration asks for now. When the file has
@@ -48,6 +48,8 @@ const REPLACED_SPREAD: Duration = Duration::from_secs(3);
 const RETRY_MIN: Duration = Duration::from_secs(1);
 /// The longest wait after a failure. For short-lived certificates, it is a twentieth of their life.
 const RETRY_MAX: Duration = Duration::from_secs(600);
+/// A future-dated certificate can be replaced as soon as the last wrong clock is corrected.
+const EARLY_RETRY_MAX: Duration = Duration::from_secs(10);
 
 /// A new certificate, and the control nodes and CAs of that moment.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,6 +66,11 @@ pub struct Renewed {
 pub trait Source: Send + Sync {
     /// Trades a request for a certificate. The request is PKCS#10 in DER, signed with the node's key.
     fn renew(&self, request: Vec<u8>) -> BoxFuture<'_, Result<Renewed, EnrolError>>;
+
+    /// Returns the time by which certificates are dated, if the source knows it better than this node's clock.
+    fn agreed_time(&self) -> Option<UnixMillis> {
+        None
+    }
 }
 
 /// Asks control nodes for certificates. The node identifies itself with its current certificate, even if that has expired.
@@ -180,6 +187,9 @@ struct Memory {
     doubted_at: Option<Duration>,
     /// Set once a certificate lacked a name. The node asks for the names only once by itself, because the control plane may refuse them.
     lacking: Option<Check>,
+    /// Set once a certificate was expired or not yet valid.
+    validity: Option<Check>,
+    was_early: bool,
 }
 
 impl Renewal {
@@ -197,6 +207,10 @@ impl Renewal {
         cancel.run_until_cancelled(rounds).await;
     }
 
+    fn now(&self) -> UnixMillis {
+        self.source.agreed_time().unwrap_or_else(|| self.clock.wall())
+    }
+
     fn reload_users(&self) -> Result<(), TlsError> {
         self.users.iter().try_for_each(|reload| reload(&self.identity))
     }
@@ -204,15 +218,20 @@ impl Renewal {
     /// Runs one round, and returns how long to wait until the next one.
     async fn renew_when_due(&self, memory: &mut Memory) -> Duration {
         let now = self.clock.monotonic();
-        let tries_now = memory.held.is_some() && self.clock.wall() >= memory.due && now >= memory.retry_at;
+        let tries_now = memory.held.is_some() && self.now() >= memory.due && now >= memory.retry_at;
         if tries_now || memory.looked_at.is_none_or(|at| now >= at + LOOK_EVERY) {
             self.read_certificate(memory);
         }
         self.update_authorities(memory);
         self.heed_doubt(memory);
         let Some(held) = memory.held.clone() else { return LOOK_EVERY };
-        let (now, life) = (self.clock.wall(), held.not_after.since(held.not_before));
-        if now < memory.due {
+        let (now, life) = (self.now(), held.not_after.since(held.not_before));
+        self.report_validity(memory, &held, now);
+        let is_early = now < held.not_before;
+        if std::mem::replace(&mut memory.was_early, is_early) != is_early {
+            (memory.failures, memory.retry_at) = (0, Duration::ZERO);
+        }
+        if now < memory.due && !is_early {
             return memory.due.since(now).min(LOOK_EVERY);
         }
         if self.clock.monotonic() < memory.retry_at {
@@ -223,17 +242,32 @@ impl Renewal {
                 tracing::info!(node = %self.name, until_ms = until.get(), "renewed this node's certificate");
                 memory.failures = 0;
                 self.read_certificate(memory);
-                memory.due.since(self.clock.wall()).clamp(RETRY_MIN, LOOK_EVERY)
+                memory.due.since(self.now()).clamp(RETRY_MIN, LOOK_EVERY)
             }
             Err(error) => {
                 memory.failures = memory.failures.saturating_add(1);
-                let most = (life / 20).clamp(RETRY_MIN, RETRY_MAX);
+                let most = (life / 20).clamp(RETRY_MIN, if is_early { EARLY_RETRY_MAX } else { RETRY_MAX });
                 let wait = jittered(&*self.entropy, Backoff::new(RETRY_MIN, most).pause_after(memory.failures.min(12) - 1));
                 memory.retry_at = self.clock.monotonic() + wait;
                 self.log_failure(&held, &error, wait);
                 wait.min(LOOK_EVERY)
             }
         }
+    }
+
+    /// The node stays ready, because lookups on its socket need no certificate.
+    fn report_validity(&self, memory: &mut Memory, held: &PeerCertificate, now: UnixMillis) {
+        let problem = if now < held.not_before {
+            format!(
+                "not valid until {}, so clients reject it: check the clocks. Renewal is automatic",
+                runtime::date(held.not_before.get())
+            )
+        } else if held.is_expired(now) {
+            format!("expired at {}; it is renewed when the control plane is reachable", runtime::date(held.not_after.get()))
+        } else {
+            return memory.validity.iter().for_each(Check::ready);
+        };
+        memory.validity.get_or_insert_with(|| self.readiness.check("node certificate")).ready_with_limits(problem);
     }
 
     /// Reads the certificate file. If it has another certificate, its users load that one. The metric shows how long it lasts.
@@ -257,7 +291,7 @@ impl Renewal {
             Err(error) => tracing::error!(node = %self.name, %error, "this node's certificate cannot be read"),
         }
         if let Some(held) = &memory.held {
-            let (end, now) = (held.not_after.get() as f64, self.clock.wall().get() as f64);
+            let (end, now) = (held.not_after.get() as f64, self.now().get() as f64);
             metrics::gauge!("cinnabar_certificate_expiry_seconds", "node" => self.name.to_string()).set((end - now) / 1e3);
         }
     }
@@ -273,7 +307,7 @@ impl Renewal {
                 let check = self.readiness.check("names in the certificate");
                 check.ready_with_limits(format!("the certificate lacks {}; a new one is requested", lacking.join(", ")));
                 memory.lacking = Some(check);
-                memory.due = memory.due.min(self.clock.wall());
+                memory.due = memory.due.min(self.now());
             }
             Some(check) => {
                 tracing::warn!(node = %self.name, ?lacking, "the new certificate lacks these names, too: an edge does not get the names of control nodes, nor wildcards");
@@ -305,7 +339,7 @@ impl Renewal {
         let by_another = self.trust_version_is_ours(&trust) && trust.has_issued(&self.layout.tls.cert).is_ok_and(|issued| !issued);
         if by_another && !memory.hurried {
             memory.hurried = true;
-            memory.due = memory.due.min(self.clock.wall().plus(jittered(&*self.entropy, REPLACED_SPREAD)));
+            memory.due = memory.due.min(self.now().plus(jittered(&*self.entropy, REPLACED_SPREAD)));
             tracing::info!(node = %self.name, "the certificate authority was replaced: this node is requesting a new certificate");
         } else if !by_another {
             memory.hurried = false;
@@ -347,7 +381,7 @@ impl Renewal {
             return;
         }
         memory.doubted_at = Some(now);
-        memory.due = memory.due.min(self.clock.wall());
+        memory.due = memory.due.min(self.now());
         tracing::info!(node = %self.name, "a control node no longer accepts this node's certificate, so this node requests a new one");
     }
 
@@ -365,7 +399,7 @@ impl Renewal {
         if leaf.identity != held.identity || leaf.public_key != key.public_key() {
             return Err(wrong("the certificate is for another node or key"));
         }
-        check_clock(&*self.clock, &leaf, &"the control plane")?;
+        check_clock(self.now(), &leaf, &"the control plane")?;
         // A node that never joined has no file of control nodes, and needs none.
         if let Some(peers) = renewed.peers.filter(|peers| !peers.0.is_empty() && self.layout.peers.exists()) {
             peers.write(&self.layout.peers)?;
@@ -378,7 +412,7 @@ impl Renewal {
     }
 
     fn log_failure(&self, held: &PeerCertificate, error: &EnrolError, again_in: Duration) {
-        let (now, life) = (self.clock.wall(), held.not_after.since(held.not_before));
+        let (now, life) = (self.now(), held.not_after.since(held.not_before));
         let left = held.not_after.since(now);
         let error = types::with_causes(error);
         if held.is_expired(now) {

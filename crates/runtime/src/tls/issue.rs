@@ -40,6 +40,8 @@ pub struct Validity {
 
 /// The lifetime of a cluster's authority. Nobody checks it, because nodes trust the authority's key, which is replaced by a command.
 pub const AUTHORITY_LIFETIME: Duration = Duration::from_secs(30 * 365 * 86_400);
+/// 2020-01-01.
+const AUTHORITY_NOT_BEFORE: UnixMillis = UnixMillis::new(1_577_836_800_000);
 /// Certificates are valid from up to an hour ago, because clocks differ.
 const BACKDATED_MAX: Duration = Duration::from_secs(3600);
 
@@ -231,7 +233,8 @@ fn certificate_params(common_name: &str, validity: Validity) -> CertificateParam
 }
 
 fn authority_params(name: &str, validity: Validity) -> CertificateParams {
-    let mut params = certificate_params(name, validity);
+    // Some clients check a CA's dates, and a CA that was made under a wrong clock is never renewed.
+    let mut params = certificate_params(name, Validity { not_before: validity.not_before.min(AUTHORITY_NOT_BEFORE), ..validity });
     // The path length is unlimited, because an authority also signs the certificate of its successor.
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];

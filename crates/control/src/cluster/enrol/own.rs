@@ -102,6 +102,10 @@ impl CertificateSource {
 }
 
 impl Source for CertificateSource {
+    fn agreed_time(&self) -> Option<types::UnixMillis> {
+        Some(self.core.now())
+    }
+
     fn renew(&self, request: Vec<u8>) -> BoxFuture<'_, Result<Renewed, EnrolError>> {
         Box::pin(async move {
             match self.issue_locally(&request) {
