@@ -150,7 +150,7 @@ pub(crate) fn unlock(core: &Core, root: Option<&dyn RootProvider>) -> Result<(),
         {
             ring.unlock_kek(root, &epoch.domain, epoch.n, &commitment, &envelope.bytes)?;
         } else if let Some(envelope) = state.envelope(&epoch.domain, epoch.n, EnvelopeHolder::Node(core.node))? {
-            ring.open_envelope(core.node, &core.enrolment.envelope_key, &epoch.domain, epoch.n, &commitment, &envelope.bytes)?;
+            ring.open_envelope(core.node, &core.enrolment.envelope_key(), &epoch.domain, epoch.n, &commitment, &envelope.bytes)?;
         }
     }
     match find_missing_epoch(core, state)? {
@@ -184,7 +184,7 @@ pub(crate) fn refresh_ring(core: &Core, state: &State) -> Vec<String> {
                 continue;
             }
         };
-        let (key, commitment) = (&core.enrolment.envelope_key, Hash::from_bytes(epoch.commitment));
+        let (key, commitment) = (&core.enrolment.envelope_key(), Hash::from_bytes(epoch.commitment));
         match core.ring.open_envelope(core.node, key, &epoch.domain, epoch.n, &commitment, &envelope.bytes) {
             Ok(()) => tracing::info!(domain = %epoch.domain, epoch = %epoch.n, "opened a key epoch"),
             Err(error) => problems.push(format!("epoch {} of domain {}: {}", epoch.n, epoch.domain, types::with_causes(&error))),

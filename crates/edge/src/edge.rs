@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, os::unix::fs::MetadataExt, path::PathBuf, sync::Arc, time::Duration};
 
 use doors::{DoorAddresses, Doors, LookupLimits, Offer, Rules, bind_tcp};
-use enrol::{KeyUpkeep, Layout, Peers, Reload, Remote, Renewal, Trust, UpkeepParts};
+use enrol::{KeyReplacement, KeyUpkeep, Layout, Peers, Reload, Remote, Renewal, Trust, UpkeepParts};
 use feed::{CoreOptions, FollowerOptions};
 use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 use keeper::{KeyName, KeyStore};
@@ -95,7 +95,7 @@ impl Edge {
         let identity = node_keys.tls_identity(&config.tls)?;
         let server_tls = ServerTls::load(&identity, ClientCertificates::Optional)?;
         let (cluster, node) = own_identity(&config, &server_tls)?;
-        let signer = NodeSigner::load(&identity)?;
+        let signer = Arc::new(NodeSigner::load(&identity)?);
         check_role(&config, &server_tls)?;
         let peers = Peers::read(&Layout::edge(&config).peers)?;
         let anchor = load_anchor(&config.keys.signers, cluster)?;
@@ -161,9 +161,12 @@ impl Edge {
             only_relays: config.only_relays(),
         });
 
-        let users = list_certificate_users([Some(&server_tls), port_tls.as_ref()], [&client_tls, &relay_tls, &renewing_tls]);
+        let mut users = list_certificate_users([Some(&server_tls), port_tls.as_ref()], [&client_tls, &relay_tls, &renewing_tls]);
+        let reloading = Arc::clone(&signer);
+        users.push(Box::new(move |identity| reloading.reload(identity)));
         let shared = (Arc::clone(lookup.serving()), upstreams.clone(), readiness.clone(), shut_out.clone());
-        let renewal = renewal(&config, identity, (users, renewing_tls), shared, Arc::clone(&clock), Arc::clone(&entropy));
+        let replacement = KeyReplacement { keys: node_keys.clone(), holder: Box::new(glue.clone()) };
+        let renewal = renewal(&config, identity, replacement, (users, renewing_tls), shared, Arc::clone(&clock), Arc::clone(&entropy));
         tasks.spawn("renew", Box::pin(renewal.run(tasks.token().child_token())));
         let (reports, keepers) = watch::channel(KeeperReport::default());
         let serving = Arc::clone(lookup.serving());
@@ -302,6 +305,7 @@ fn list_certificate_users(servers: [Option<&ServerTls>; 2], clients: [&ClientTls
 fn renewal(
     config: &EdgeConfig,
     identity: TlsIdentity,
+    replacement: KeyReplacement,
     (users, tls): (Vec<Reload>, ClientTls),
     (serving, upstreams, readiness, shut_out): (Arc<Serving>, Upstreams, Readiness, CancellationToken),
     clock: Arc<dyn seams::Clock>,
@@ -331,6 +335,7 @@ fn renewal(
             Some(Trust::from_record(&trust, serving.clock().wall()))
         })),
         doubted,
+        replacement: Some(replacement),
     }
 }
 

@@ -11,6 +11,7 @@ use types::{NodeId, Position};
 use crate::{EdgeObserver, keys::EdgeKeys, revoked::RevocationFlag};
 
 /// Receives what the follower publishes.
+#[derive(Clone)]
 pub(crate) struct Glue {
     pub(crate) node: NodeId,
     pub(crate) serving: Arc<Serving>,
@@ -36,6 +37,16 @@ impl Glue {
         }
         self.shut_out.cancel();
         erased && flagged.is_ok()
+    }
+}
+
+impl enrol::KeyHolder for Glue {
+    fn read_state(&self) -> Option<state::Propagated> {
+        Some(self.serving.served_state()?.state.clone())
+    }
+
+    fn use_envelope_key(&self, key: seal::NodeKeyPair) {
+        *self.keys.pair.lock() = key;
     }
 }
 

@@ -49,7 +49,7 @@ type EpochName = (KeyDomain, KekEpoch);
 /// The node's own key, and the keys of the epochs that it can open.
 pub(crate) struct EdgeKeys {
     node: NodeId,
-    pair: NodeKeyPair,
+    pub(crate) pair: Mutex<NodeKeyPair>,
     ring: Arc<KeyRing>,
     disk: Arc<dyn Disk>,
     folder: PathBuf,
@@ -109,7 +109,7 @@ impl EdgeKeys {
                 }
             }
         }
-        Ok(Self { node, pair, ring, disk, folder, inner: Mutex::new(inner) })
+        Ok(Self { node, pair: Mutex::new(pair), ring, disk, folder, inner: Mutex::new(inner) })
     }
 
     /// Takes the epochs of a new state, and opens the envelopes that match them. Keys of destroyed epochs stay until
@@ -228,7 +228,7 @@ impl EdgeKeys {
             }
             let Some(envelope) = inner.waiting.remove(&epoch) else { continue };
             let name = KekName { cluster: self.ring.cluster(), domain: &record.domain, epoch: record.n };
-            let opened = open_envelope(&name, self.node, &self.pair, &envelope)
+            let opened = open_envelope(&name, self.node, &self.pair.lock(), &envelope)
                 .and_then(|kek| self.ring.install_kek(&record.domain, record.n, &Hash::from_bytes(record.commitment), kek));
             match opened {
                 Ok(()) => {

@@ -94,7 +94,9 @@ async fn serve_connection(connection: TlsConnection, relay: Arc<Relay>, serving:
     let Some((node, certificate)) = peer.certificate().and_then(|certificate| Some((certificate.identity.node()?, certificate))) else {
         return server.refuse(RefusedKind::NotRegistered, "the feed is for nodes: connect with a node's certificate".to_owned()).await;
     };
-    if certificate.is_expired(clock.wall()) {
+    // Nobody can renew during a control plane outage, so certificates age only with this relay's copy, for as long as that may be served.
+    let now = || serving.checkpoint_time().filter(|_| serving.fresh_enough()).map_or(clock.wall(), |signed| signed.min(clock.wall()));
+    if certificate.is_expired(now()) {
         let message = "this node's certificate has expired. It renews it by itself: its log says why that failed. Check the clocks, too";
         return server.refuse(RefusedKind::Expired, message.to_owned()).await;
     }
@@ -103,7 +105,7 @@ async fn serve_connection(connection: TlsConnection, relay: Arc<Relay>, serving:
     tokio::select! {
         biased;
         // A subscriber that has renewed its certificate goes on with a new stream.
-        () = sleep_until(&**clock, || clock.wall(), certificate.not_after) => {
+        () = sleep_until(&**clock, now, certificate.not_after) => {
             tracing::info!(%node, "a subscriber's certificate has expired, so its stream was closed");
         }
         _ = feed::serve_subscriber(server.link(peer.to_string()), relay, session) => {}
@@ -117,6 +119,6 @@ struct Registry(Arc<Serving>);
 impl Registered for Registry {
     fn is_registered(&self, certificate: &PeerCertificate) -> bool {
         let record = certificate.identity.node().and_then(|node| self.0.served_state()?.state.node(node).ok()?);
-        record.is_some_and(|record| record.revoked.is_none() && record.public_key == certificate.public_key)
+        record.is_some_and(|record| record.revoked.is_none() && certificate.continues(&record.public_key))
     }
 }

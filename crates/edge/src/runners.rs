@@ -27,13 +27,13 @@ impl RunnerReports {
 
     /// Sends reports until it is dropped. It stays with one control node for as long as that answers.
     pub(crate) async fn send_all(self: Arc<Self>, endpoints: Vec<HostPort>, tls: ClientTls, clock: Arc<dyn Clock>) {
-        let mut clients: Vec<_> = endpoints.iter().map(|endpoint| RunnersClient::new(tls.channel(endpoint))).collect();
+        let mut clients: Vec<_> = endpoints.into_iter().map(|endpoint| (RunnersClient::new(tls.channel(&endpoint)), endpoint)).collect();
         let mut is_failing = false;
         loop {
             self.added.notified().await;
             let waiting = std::mem::take(&mut *self.waiting.lock());
             for report in waiting.into_values() {
-                let result = send_in_turn(&mut clients, &report, &*clock).await;
+                let result = send_in_turn(&mut clients, &tls, &report, &*clock).await;
                 match (&result, is_failing) {
                     (Err(reason), false) => tracing::warn!(reason, "cannot tell the control plane which workers run; will try again"),
                     (Ok(()), true) => tracing::info!("the control plane hears again which workers run"),
@@ -46,17 +46,20 @@ impl RunnerReports {
 }
 
 async fn send_in_turn(
-    clients: &mut [RunnersClient<tonic::transport::Channel>],
+    clients: &mut [(RunnersClient<tonic::transport::Channel>, HostPort)],
+    tls: &ClientTls,
     report: &RunnerReport,
     clock: &dyn Clock,
 ) -> Result<(), String> {
     let mut reason = "no control node is configured".to_owned();
     for _ in 0..clients.len() {
-        reason = match timeout(clock, TAKEN_WITHIN, clients[0].report(report.clone())).await {
+        reason = match timeout(clock, TAKEN_WITHIN, clients[0].0.report(report.clone())).await {
             Some(Ok(_)) => return Ok(()),
             Some(Err(status)) => wire::PublicError::from_status(&status).message,
             None => "no answer in time".to_owned(),
         };
+        // The connection may have outlived its certificate or key.
+        clients[0].0 = RunnersClient::new(tls.channel(&clients[0].1));
         clients.rotate_left(1);
     }
     Err(reason)

@@ -100,7 +100,7 @@ impl Upstream {
             return Err(format!("the server is node {node}, but its certificate is not for a control node. {RELAY_ADVICE}"));
         }
         match known_key {
-            Some(key) if *key != server.public_key => Err(format!(
+            Some(key) if !server.continues(key) => Err(format!(
                 "the server's key is not the one registered for node {node}. If the control plane was restored twice, restore it again with --supersede. If it is a new cluster, empty this edge's data folder, and let it join again"
             )),
             Some(_) if expired && !self.expired => Err(format!(
@@ -137,7 +137,15 @@ mod tests {
 
     fn certificate(identity: PeerIdentity) -> PeerCertificate {
         let at = UnixMillis::new(1);
-        PeerCertificate { identity, role: None, public_key: KEY.to_vec(), names: Vec::new(), not_before: at, not_after: at }
+        PeerCertificate {
+            identity,
+            role: None,
+            endorsements: Default::default(),
+            public_key: KEY.to_vec(),
+            names: Vec::new(),
+            not_before: at,
+            not_after: at,
+        }
     }
 
     fn node(cluster: ClusterId, node: u64) -> PeerCertificate {

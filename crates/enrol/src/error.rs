@@ -46,6 +46,8 @@ pub enum EnrolError {
     #[error("the received certificate does not name a node")]
     Identity(#[from] IdentityError),
     #[error(transparent)]
+    Keeper(#[from] keeper::KeeperError),
+    #[error(transparent)]
     Seal(#[from] seal::SealError),
     #[error("the reply from {endpoint} cannot be used: {detail}")]
     Reply {

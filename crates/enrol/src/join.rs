@@ -10,7 +10,7 @@ use runtime::{
     SecretFileError,
     config::HostPort,
     read_secret_file,
-    tls::{ClientTls, PeerCertificate, PeerIdentity, authority_fingerprint, certificates_pem},
+    tls::{ClientTls, PeerCertificate, PeerIdentity, authority_fingerprint, certificates_pem, serving_certificate_path},
     write_checked_file, write_secret_file,
 };
 use seal::{JoinToken, NodeKeyPair, NodePublicKey};
@@ -167,6 +167,7 @@ struct CheckedReply {
     authority: Vec<u8>,
     certificates: Vec<Vec<u8>>,
     signers: SignerSetRecord,
+    serving: Vec<u8>,
 }
 
 impl CheckedReply {
@@ -195,7 +196,7 @@ impl CheckedReply {
             )));
         }
         let peers = Peers(reply.control_nodes.iter().map(to_peer).collect());
-        Ok(Self { joined: Joined { cluster, node, peers }, authority, certificates, signers })
+        Ok(Self { joined: Joined { cluster, node, peers }, authority, certificates, signers, serving: reply.serving_certificate.to_vec() })
     }
 
     /// Writes all files, the certificate last.
@@ -203,7 +204,7 @@ impl CheckedReply {
         write_checked_file(&layout.tls.ca, certificates_pem([self.authority.as_slice()]).as_bytes())?;
         write_checked_file(&layout.signers, &self.signers.encode())?;
         self.joined.peers.write(&layout.peers)?;
-        write_certificates(layout, &self.certificates)
+        write_certificates(layout, &self.certificates, &self.serving)
     }
 }
 
@@ -222,7 +223,10 @@ pub(crate) fn to_peer(node: &ControlNode) -> Peer {
 }
 
 /// Writes the node's certificate, and those that lead from it to the CA.
-pub(crate) fn write_certificates(layout: &Layout, certificates: &[Vec<u8>]) -> Result<(), EnrolError> {
+pub(crate) fn write_certificates(layout: &Layout, certificates: &[Vec<u8>], serving: &[u8]) -> Result<(), EnrolError> {
+    if !serving.is_empty() {
+        write_checked_file(&serving_certificate_path(&layout.tls), certificates_pem([serving]).as_bytes())?;
+    }
     let pem = certificates_pem(certificates.iter().map(Vec::as_slice));
     Ok(write_checked_file(&layout.tls.cert, pem.as_bytes())?)
 }
@@ -270,6 +274,7 @@ mod tests {
             control_nodes: vec![ControlNode { node: 1, name: "control-1".into(), public_key: b"k".to_vec().into(), address: "c:1".into() }],
             name: "edge-1".into(),
             role: EnrolledRole::Edge.into(),
+            ..Default::default()
         }
     }
 

@@ -4,6 +4,7 @@
 //! DATA/identity/          mode 0700, unless [tls] and [keys] name other places
 //!   node.key              the identity key (PKCS#8, PEM)
 //!   node.pem              its certificate, then the CA's (PEM); written last
+//!   node.pem.serving      the longer-lived certificate of an edge's listeners (PEM)
 //!   ca.pem                the certificates of the CAs that the node believes (PEM)
 //!   envelope.key          opens envelopes of key epochs
 //!   signing.key           signs the feed; control nodes only

@@ -67,7 +67,7 @@ impl ServerCheck for AnyControlNode {
     fn check_server(&self, server: &PeerCertificate, expired: bool) -> Result<(), String> {
         let node = server.identity.node().filter(|_| server.identity.cluster() == self.cluster && server.may_control());
         let node = node.ok_or("the server is no control node of this cluster")?;
-        if expired && self.peers.find(node).is_none_or(|peer| peer.public_key != server.public_key) {
+        if expired && self.peers.find(node).is_none_or(|peer| !server.continues(&peer.public_key)) {
             return Err(format!("the certificate of node {node} has expired, or its CA is not trusted here"));
         }
         Ok(())

@@ -4,7 +4,8 @@
 //! default. [`Layout`] says where the node's files are. [`join()`] trades a [`Proof`] for a place in the registry and the first
 //! certificate. [`Renewal`] replaces each certificate at two thirds of its life, and has its users load the new one. [`Issuer`] makes
 //! certificates for everyone who has the CA's key: control nodes, and `cluster init`, which leaves a [`Founding`] for the first start.
-//! [`KeyUpkeep`] tests the keepers of a running node, and follows rotations of the root. [`leave()`] ends the membership.
+//! [`KeyUpkeep`] tests the keepers of a running node, and follows rotations of the root. [`KeyReplacement`] gives it new keys.
+//! [`leave()`] ends the membership.
 //!
 //! **Invariants**
 //! 1. Private keys are made on this machine and stay here. The caller stores them with the crate `keeper` before it joins, so that an
@@ -26,6 +27,7 @@ mod leave;
 mod peers;
 mod proof;
 mod renewal;
+mod replacement;
 mod trust;
 mod upkeep;
 
@@ -39,6 +41,7 @@ pub use leave::leave;
 pub use peers::{Peer, Peers};
 pub use proof::{JoinPin, Proof};
 pub use renewal::{Believed, Reload, Remote, Renewal, Renewed, Source};
+pub use replacement::{KeyHolder, KeyReplacement, abbreviate_key};
 pub use runtime::tls::{AUTHORITY_LIFETIME, CertifiedRole, IssueError, Issuer, Leaf, Validity, authority_fingerprint, certificates_pem};
 pub use trust::Trust;
 pub use upkeep::{KeyUpkeep, UpkeepParts};

@@ -20,18 +20,19 @@ use futures::future::BoxFuture;
 use runtime::{
     config::HostPort,
     health::{Check, Readiness},
-    tls::{ClientTls, PeerCertificate, TlsError, TlsIdentity},
+    tls::{CertifiedRole, ClientTls, Endorsements, PeerCertificate, TlsError, TlsIdentity},
 };
 use seams::{Clock, Entropy, sleep_to_beat};
 use tokio_util::sync::CancellationToken;
-use tonic::transport::Channel;
-use types::{Backoff, NodeName, UnixMillis};
-use wire::internal::{RenewRequest, enrol_client::EnrolClient};
+use tonic::{Response, Status, transport::Channel};
+use types::{Backoff, FeatureLevel, NodeName, UnixMillis};
+use wire::internal::{RegisterKeysRequest, RenewRequest, enrol_client::EnrolClient};
 
 use crate::{
-    EnrolError, Layout, NodeKey, Peers, Trust,
+    EnrolError, KeyReplacement, Layout, NodeKey, Peers, Trust,
     attempt::{AttemptError, await_answer, jittered},
     join::{check_clock, to_peer, write_certificates},
+    replacement::ReplacementStep,
 };
 
 /// Read the certificate file this often, and before each renewal.
@@ -52,10 +53,12 @@ const RETRY_MAX: Duration = Duration::from_secs(600);
 const EARLY_RETRY_MAX: Duration = Duration::from_secs(10);
 
 /// A new certificate, and the control nodes and CAs of that moment.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Renewed {
     /// The certificate and the chain up to the CA, each as DER.
     pub certificates: Vec<Vec<u8>>,
+    /// The certificate for the listeners of an edge or relay. Control nodes of older releases leave it empty.
+    pub serving: Vec<u8>,
     /// The control nodes. This is none if the source does not name them.
     pub peers: Option<Peers>,
     /// The CAs that are believed. This is none if the first CA was never replaced, or if the source does not name them.
@@ -65,7 +68,10 @@ pub struct Renewed {
 /// Provides new certificates.
 pub trait Source: Send + Sync {
     /// Trades a request for a certificate. The request is PKCS#10 in DER, signed with the node's key.
-    fn renew(&self, request: Vec<u8>) -> BoxFuture<'_, Result<Renewed, EnrolError>>;
+    fn renew(&self, request: Vec<u8>, endorsements: Endorsements) -> BoxFuture<'_, Result<Renewed, EnrolError>>;
+
+    /// Registers the key of the node's current certificate and this envelope key, unless the registry has them.
+    fn register_keys(&self, envelope_key: Vec<u8>) -> BoxFuture<'_, Result<(), EnrolError>>;
 
     /// Returns the time by which certificates are dated, if the source knows it better than this node's clock.
     fn agreed_time(&self) -> Option<UnixMillis> {
@@ -98,23 +104,14 @@ impl Remote {
         Self { on_revoked: Box::new(on_revoked), ..self }
     }
 
-    async fn ask_each_endpoint(&self, request: Vec<u8>) -> Result<Renewed, EnrolError> {
-        let request = RenewRequest {
-            certificate_request: request.into(),
-            feature_level: crate::feature_level().get(),
-            software: env!("CARGO_PKG_VERSION").to_owned(),
-        };
+    async fn ask_each_endpoint<T, F>(&self, what: &'static str, call: impl Fn(EnrolClient<Channel>) -> F) -> Result<T, EnrolError>
+    where
+        F: Future<Output = Result<Response<T>, Status>>,
+    {
         let mut attempts = Vec::new();
         for (endpoint, channel) in (self.channels)() {
-            let mut client = EnrolClient::new(channel);
-            match await_answer(&*self.clock, client.renew(request.clone())).await {
-                Ok(reply) => {
-                    let certificates = reply.certificates.iter().map(|der| der.to_vec()).collect();
-                    let peers = (!reply.control_nodes.is_empty()).then(|| Peers(reply.control_nodes.iter().map(to_peer).collect()));
-                    let authorities = reply.authorities.iter().map(|der| der.to_vec());
-                    let trust = Trust::from_reply(reply.trust_version, authorities);
-                    return Ok(Renewed { certificates, peers, trust });
-                }
+            match await_answer(&*self.clock, call(EnrolClient::new(channel))).await {
+                Ok(reply) => return Ok(reply),
                 Err(AttemptError::Refused(kind, message)) => {
                     if kind == wire::ErrorKind::Revoked {
                         (self.on_revoked)();
@@ -124,13 +121,36 @@ impl Remote {
                 Err(failed) => attempts.push(failed.describe(&endpoint)),
             }
         }
-        Err(EnrolError::Nowhere { what: "renewing the certificate", attempts: attempts.join("; ") })
+        Err(EnrolError::Nowhere { what, attempts: attempts.join("; ") })
     }
 }
 
 impl Source for Remote {
-    fn renew(&self, request: Vec<u8>) -> BoxFuture<'_, Result<Renewed, EnrolError>> {
-        Box::pin(self.ask_each_endpoint(request))
+    fn renew(&self, request: Vec<u8>, endorsements: Endorsements) -> BoxFuture<'_, Result<Renewed, EnrolError>> {
+        Box::pin(async move {
+            let request = &RenewRequest {
+                certificate_request: request.into(),
+                feature_level: crate::feature_level().get(),
+                software: env!("CARGO_PKG_VERSION").to_owned(),
+                endorsements: endorsements.signatures().iter().map(|signature| signature.clone().into()).collect(),
+            };
+            let reply =
+                self.ask_each_endpoint("renewing the certificate", |mut client| async move { client.renew(request.clone()).await }).await?;
+            Ok(Renewed {
+                certificates: reply.certificates.iter().map(|der| der.to_vec()).collect(),
+                serving: reply.serving_certificate.to_vec(),
+                peers: (!reply.control_nodes.is_empty()).then(|| Peers(reply.control_nodes.iter().map(to_peer).collect())),
+                trust: Trust::from_reply(reply.trust_version, reply.authorities.iter().map(|der| der.to_vec())),
+            })
+        })
+    }
+
+    fn register_keys(&self, envelope_key: Vec<u8>) -> BoxFuture<'_, Result<(), EnrolError>> {
+        Box::pin(async move {
+            let request = &RegisterKeysRequest { envelope_key: envelope_key.into() };
+            let call = |mut client: EnrolClient<Channel>| async move { client.register_keys(request.clone()).await };
+            self.ask_each_endpoint("registering the new keys", call).await.map(drop)
+        })
     }
 }
 
@@ -162,6 +182,7 @@ pub struct Renewal {
     /// Set this if a control node says that this node's certificate no longer counts, although its own clock and state say otherwise. That
     /// happens if the node was off while its CA was replaced and dropped. The certificate is then renewed, at most once in half a minute.
     pub doubted: Arc<AtomicBool>,
+    pub replacement: Option<KeyReplacement>,
 }
 
 /// The loop keeps this between two rounds.
@@ -190,6 +211,13 @@ struct Memory {
     /// Set once a certificate was expired or not yet valid.
     validity: Option<Check>,
     was_early: bool,
+    /// The cluster's feature level when this node last requested a missing serving certificate.
+    serving_requested_at: Option<FeatureLevel>,
+    /// Set after a renewal for a replaced key. A restore may have brought back the old key, and a relay then sends no state that says so.
+    confirms_keys: bool,
+    replacement_failures: u32,
+    /// No step of a key replacement is tried before this time on the monotonic clock.
+    replace_at: Duration,
 }
 
 impl Renewal {
@@ -224,6 +252,8 @@ impl Renewal {
         }
         self.update_authorities(memory);
         self.heed_doubt(memory);
+        self.require_serving_certificate(memory);
+        self.replace_keys_when_due(memory).await;
         let Some(held) = memory.held.clone() else { return LOOK_EVERY };
         let (now, life) = (self.now(), held.not_after.since(held.not_before));
         self.report_validity(memory, &held, now);
@@ -242,6 +272,7 @@ impl Renewal {
                 tracing::info!(node = %self.name, until_ms = until.get(), "renewed this node's certificate");
                 memory.failures = 0;
                 self.read_certificate(memory);
+                memory.confirms_keys = !held.endorsements.signatures().is_empty();
                 memory.due.since(self.now()).clamp(RETRY_MIN, LOOK_EVERY)
             }
             Err(error) => {
@@ -251,6 +282,55 @@ impl Renewal {
                 memory.retry_at = self.clock.monotonic() + wait;
                 self.log_failure(&held, &error, wait);
                 wait.min(LOOK_EVERY)
+            }
+        }
+    }
+
+    /// An edge that was upgraded has no serving certificate, and gets none until the control nodes are upgraded, too.
+    fn require_serving_certificate(&self, memory: &mut Memory) {
+        let (Some(held), Some(replacement)) = (&memory.held, &self.replacement) else { return };
+        let Some(settings) = replacement.holder.read_state().and_then(|state| state.settings().ok()?) else { return };
+        if memory.serving_requested_at.replace(settings.feature_level) != Some(settings.feature_level)
+            && matches!(held.role, Some(CertifiedRole::Edge | CertifiedRole::Relay))
+            && self.layout.tls.read_serving_certificate(held).is_none()
+        {
+            memory.due = memory.due.min(self.now());
+        }
+    }
+
+    async fn replace_keys_when_due(&self, memory: &mut Memory) {
+        let Some(replacement) = self.replacement.as_ref().filter(|_| self.clock.monotonic() >= memory.replace_at) else { return };
+        for step in [ReplacementStep::MakeKeys, ReplacementStep::Certify, ReplacementStep::Register] {
+            let Some(held) = memory.held.clone() else { return };
+            if replacement.find_step(&held).or(memory.confirms_keys.then_some(ReplacementStep::Register)) != Some(step) {
+                continue;
+            }
+            let result = self.take_step(replacement, step, &held).await;
+            // Pause after a success, too: the state needs a moment to show it.
+            let pause = Backoff::new(RETRY_MIN, LOOK_EVERY).pause_after(memory.replacement_failures.min(12));
+            memory.replace_at = self.clock.monotonic() + jittered(&*self.entropy, pause);
+            if let Err(error) = result {
+                memory.replacement_failures = memory.replacement_failures.saturating_add(1);
+                if memory.replacement_failures.is_power_of_two() {
+                    tracing::warn!(node = %self.name, ?step, error = types::with_causes(&error), "key replacement failed; retrying");
+                }
+                return;
+            }
+            if !std::mem::take(&mut memory.confirms_keys) {
+                tracing::info!(node = %self.name, ?step, "completed a step of this node's key replacement");
+            }
+            memory.replacement_failures = 0;
+            self.read_certificate(memory);
+        }
+    }
+
+    async fn take_step(&self, replacement: &KeyReplacement, step: ReplacementStep, held: &PeerCertificate) -> Result<(), EnrolError> {
+        match step {
+            ReplacementStep::MakeKeys => Box::pin(replacement.make_keys(&self.identity, &*self.entropy)).await,
+            ReplacementStep::Certify => self.renew(held).await.map(drop),
+            ReplacementStep::Register => {
+                let envelope_key = replacement.read_envelope_key()?.public().encode();
+                self.source.register_keys(envelope_key).await
             }
         }
     }
@@ -393,7 +473,7 @@ impl Renewal {
     /// Makes one attempt. It checks the new certificate before it replaces the old one.
     async fn renew(&self, held: &PeerCertificate) -> Result<UnixMillis, EnrolError> {
         let key = NodeKey::parse(&self.identity.files.key, &self.identity.expose_key()?)?;
-        let renewed = self.source.renew(key.request(&self.names)?).await?;
+        let renewed = self.source.renew(key.request(&self.names)?, Endorsements::sign(&self.identity, &key.public_key())?).await?;
         let wrong = |detail: &str| EnrolError::Reply { endpoint: "the control plane".to_owned(), detail: detail.to_owned() };
         let leaf = PeerCertificate::read(renewed.certificates.first().ok_or_else(|| wrong("it holds no certificate"))?)?;
         if leaf.identity != held.identity || leaf.public_key != key.public_key() {
@@ -407,7 +487,7 @@ impl Renewal {
         if let Some(trust) = renewed.trust {
             trust.write_if_newer(&self.layout.tls.ca)?;
         }
-        write_certificates(&self.layout, &renewed.certificates)?;
+        write_certificates(&self.layout, &renewed.certificates, &renewed.serving)?;
         Ok(leaf.not_after)
     }
 

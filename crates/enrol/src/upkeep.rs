@@ -156,7 +156,7 @@ impl KeyUpkeep {
 
     /// Updates the metrics, `/readyz` and the report for the control nodes.
     fn publish(&mut self) {
-        let keeper::Report { keepers, locked, .. } = self.parts.keys.report();
+        let keeper::Report { keepers, locked, is_protected, .. } = self.parts.keys.report();
         let failing = keepers.iter().filter_map(|keeper| Some(format!("keeper {}: {}", keeper.name, keeper.problem.as_ref()?)));
         let mut problems: Vec<_> = self.relock_problem.iter().cloned().chain(failing).collect();
         let mut names: Vec<_> = keepers.iter().map(name_keeper).collect();
@@ -164,7 +164,9 @@ impl KeyUpkeep {
             names.push("recovery key".to_owned());
             problems.push("the configuration names no keeper, so only the recovery key opens this node".to_owned());
         }
+        let protected = is_protected.then(|| crate::replacement::read_newest_key(&self.parts.keys).ok()).flatten();
         let report = KeeperReport {
+            protected_key: protected.map_or(0, |key| crate::abbreviate_key(&key)),
             keepers: names,
             rotation_ms: self.followed,
             locked_ms: locked.map_or(0, |locked| locked.at.get()),

@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use runtime::{
     config::TlsFiles,
     health::Readiness,
-    tls::{PeerCertificate, PeerIdentity},
+    tls::{Endorsements, PeerCertificate, PeerIdentity},
 };
 use seams::{
     Clock,
@@ -40,7 +40,11 @@ struct Authority {
 }
 
 impl Source for Authority {
-    fn renew(&self, request: Vec<u8>) -> BoxFuture<'_, Result<Renewed, EnrolError>> {
+    fn register_keys(&self, _: Vec<u8>) -> BoxFuture<'_, Result<(), EnrolError>> {
+        unreachable!("no keys are replaced")
+    }
+
+    fn renew(&self, request: Vec<u8>, _: Endorsements) -> BoxFuture<'_, Result<Renewed, EnrolError>> {
         self.asked.fetch_add(1, Ordering::SeqCst);
         Box::pin(async move {
             if self.away.load(Ordering::SeqCst) {
@@ -48,7 +52,7 @@ impl Source for Authority {
             }
             let request = CertificateRequest::read(&request).unwrap();
             let names: Vec<String> = request.names.into_iter().filter(|name| name != REFUSED_NAME).collect();
-            Ok(Renewed { certificates: self.issue_with(&request.public_key, &names), peers: None, trust: None })
+            Ok(Renewed { certificates: self.issue_with(&request.public_key, &names), ..Renewed::default() })
         })
     }
 }
@@ -116,6 +120,7 @@ impl World {
             users: vec![Box::new(take)],
             trust: None,
             doubted: Arc::default(),
+            replacement: None,
         };
         tokio::spawn(renewal.run(cancel.clone()));
         cancel
@@ -220,10 +225,14 @@ async fn certificate_that_somebody_else_renewed_is_taken_over() {
 async fn certificate_of_another_key_never_replaces_the_own_one() {
     struct Confused(Authority);
     impl Source for Confused {
-        fn renew(&self, _request: Vec<u8>) -> BoxFuture<'_, Result<Renewed, EnrolError>> {
+        fn register_keys(&self, _: Vec<u8>) -> BoxFuture<'_, Result<(), EnrolError>> {
+            unreachable!("no keys are replaced")
+        }
+
+        fn renew(&self, _request: Vec<u8>, _: Endorsements) -> BoxFuture<'_, Result<Renewed, EnrolError>> {
             self.0.asked.fetch_add(1, Ordering::SeqCst);
             let certificates = self.0.issue(&NodeKey::generate().unwrap().public_key());
-            Box::pin(async { Ok(Renewed { certificates, peers: None, trust: None }) })
+            Box::pin(async { Ok(Renewed { certificates, ..Renewed::default() }) })
         }
     }
     let world = World::new();
@@ -242,6 +251,7 @@ async fn certificate_of_another_key_never_replaces_the_own_one() {
         users: Vec::new(),
         trust: None,
         doubted: Arc::default(),
+        replacement: None,
     };
     let first = world.end();
     tokio::spawn(renewal.run(CancellationToken::new()));
@@ -253,9 +263,13 @@ async fn certificate_of_another_key_never_replaces_the_own_one() {
 async fn authorities_that_the_state_does_not_come_to_name_are_believed_for_a_while_only() {
     struct Thief(Arc<Authority>, Mutex<Option<Trust>>);
     impl Source for Thief {
-        fn renew(&self, request: Vec<u8>) -> BoxFuture<'_, Result<Renewed, EnrolError>> {
+        fn register_keys(&self, _: Vec<u8>) -> BoxFuture<'_, Result<(), EnrolError>> {
+            unreachable!("no keys are replaced")
+        }
+
+        fn renew(&self, request: Vec<u8>, _: Endorsements) -> BoxFuture<'_, Result<Renewed, EnrolError>> {
             Box::pin(async move {
-                let renewed = self.0.renew(request).await?;
+                let renewed = self.0.renew(request, Endorsements::default()).await?;
                 Ok(Renewed { trust: self.1.lock().unwrap().take(), ..renewed })
             })
         }
@@ -284,6 +298,7 @@ async fn authorities_that_the_state_does_not_come_to_name_are_believed_for_a_whi
         })],
         trust: Some(Box::new(move || Some(named.clone()))),
         doubted: Arc::default(),
+        replacement: None,
     };
     tokio::spawn(renewal.run(CancellationToken::new()));
     world.until(LIFETIME, || taken.load(Ordering::SeqCst) == u32::MAX as usize).await;
@@ -296,4 +311,15 @@ async fn authorities_that_the_state_does_not_come_to_name_are_believed_for_a_whi
     std::fs::remove_file(&ca).unwrap();
     assert!(forged(2).write_if_newer(&ca).unwrap());
     world.until(Duration::from_secs(3), || std::fs::read_to_string(&ca).unwrap().ends_with(&real.pem())).await;
+}
+
+#[tokio::test]
+async fn future_dated_certificate_is_reported_and_renewed_at_once() {
+    let world = World::new();
+    world.authority.away.store(true, Ordering::SeqCst);
+    world.clock.set_wall(UnixMillis::new(START.get() - 2 * 86_400_000));
+    world.start();
+    world.until(LIFETIME, || world.readiness.report().contains("not valid until")).await;
+    world.authority.away.store(false, Ordering::SeqCst);
+    world.until(LIFETIME, || world.end() < START && !world.readiness.report().contains("not valid until")).await;
 }

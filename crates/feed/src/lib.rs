@@ -47,6 +47,7 @@ mod relay;
 mod reports;
 mod serve;
 mod sign;
+mod signers;
 mod snapshot;
 mod window;
 
@@ -71,5 +72,6 @@ pub use serve::{ServeEnd, Session, Source, serve_subscriber};
 pub use sign::{
     Anchor, SigningKey, SigningKeyError, anchor_by_recovery_key, is_valid_signature, sign_signer_set, verify_signed, verify_successor,
 };
+pub use signers::Signers;
 pub use snapshot::{Cut, SnapshotBuilder};
 pub use window::WindowLimits;

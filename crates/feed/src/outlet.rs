@@ -34,7 +34,7 @@ pub(crate) use self::{
     queue::Ticket,
 };
 use crate::{
-    Acks, Frame, Offload, PublisherOptions, SigningKey,
+    Acks, Frame, Offload, PublisherOptions, Signers,
     changes::Changing,
     messages::{CHAIN, ChainPoint},
     sign::{is_revoked, read_generation_start, set_in_force},
@@ -54,7 +54,7 @@ pub(crate) struct Outlet {
     pub(crate) offload: Arc<dyn Offload>,
     pub(crate) acks: Arc<Acks>,
     /// A relay has none.
-    key: Option<Arc<SigningKey>>,
+    key: Option<Arc<Signers>>,
     inner: Mutex<Inner>,
     /// This lock is held while signing. A stream that needs the same signature waits 21 us instead of making it again.
     signed: Mutex<SignedCache>,
@@ -132,7 +132,7 @@ impl Outlet {
     /// Makes an outlet that serves nothing until [`Outlet::replace`] gives it a state.
     pub(crate) fn new(
         options: PublisherOptions,
-        key: Option<Arc<SigningKey>>,
+        key: Option<Arc<Signers>>,
         clock: Arc<dyn Clock>,
         offload: Arc<dyn Offload>,
         acks: Arc<Acks>,
@@ -169,7 +169,7 @@ impl Outlet {
     pub(crate) fn advance(&self, sets: &[Arc<ChangeSet>], state: &Propagated, sealing: Sealing, touched: &Touched) {
         let (point, is_sealed) = (signing_point(state, &sealing), !matches!(sealing, Sealing::Skipped));
         let may_serve = touched.has_registry().then(|| match &self.key {
-            Some(key) => crate::sign::may_sign(state, self.options.node, &key.public()),
+            Some(key) => key.select(state, self.options.node).is_some(),
             None => is_sealed && !is_revoked(state, self.options.node),
         });
         let mut inner = self.lock();
@@ -385,7 +385,10 @@ impl Outlet {
 
     /// Signs as this control node. A relay never gets here, because it has received a signature for each point that it offers.
     fn sign<T: state::Statement>(&self, statement: T, point: SigningPoint) -> Bytes {
-        self.key.as_ref().map(|key| key.sign(statement, self.options.node, point.signer_set).encode()).unwrap_or_default()
+        self.key
+            .as_ref()
+            .map(|key| key.for_set(point.signer_set).sign(statement, self.options.node, point.signer_set).encode())
+            .unwrap_or_default()
     }
 
     fn statement(&self, point: SigningPoint) -> BatchStatement {

@@ -19,7 +19,7 @@ use types::{ClusterId, Hash, NodeId, Position, UnixMillis};
 use wire::internal as proto;
 
 use crate::{
-    Acks, Offload, SigningKey,
+    Acks, Offload, Signers, SigningKey,
     outlet::{Outlet, Sealing, Touched},
     window::WindowLimits,
 };
@@ -96,7 +96,7 @@ pub struct PublisherParts {
 pub struct Publisher {
     pub(crate) outlet: Arc<Outlet>,
     handover: Arc<dyn Handover>,
-    key: Arc<SigningKey>,
+    key: Arc<Signers>,
     /// Take this lock before those of the outlet.
     applied: Mutex<Applied>,
     /// Calls one stream to release the waiting changes after the pause. So there is one timer, however many streams there are.
@@ -142,7 +142,7 @@ fn register_counters() {
 impl Publisher {
     pub fn new(options: PublisherOptions, key: SigningKey, parts: PublisherParts, state: &State) -> Arc<Self> {
         register_counters();
-        let (PublisherParts { clock, offload, handover, acks }, key) = (parts, Arc::new(key));
+        let (PublisherParts { clock, offload, handover, acks }, key) = (parts, Arc::new(Signers::new(key)));
         let outlet = Outlet::new(options, Some(key.clone()), clock, offload, acks);
         let applied =
             Applied { state: state.clone(), waiting: Vec::new(), released: None, is_unsealed: false, tick: None, unsigned_since: None };
@@ -253,7 +253,7 @@ impl Publisher {
     pub fn sign<T: state::Statement>(&self, statement: T, state: &State) -> Option<state::Signed<T>> {
         let set = crate::sign::set_in_force(state.propagated());
         let node = self.outlet.options.node;
-        crate::sign::may_sign(state.propagated(), node, &self.key.public()).then(|| self.key.sign(statement, node, set))
+        self.key.select(state.propagated(), node).map(|key| key.sign(statement, node, set))
     }
 
     /// Returns a refusal that proves to `node` that it was revoked. It contains the signed revocation, and the signer sets by which the
@@ -272,9 +272,14 @@ impl Publisher {
         }
     }
 
-    /// Signs the signer set that will follow the one in force.
-    pub fn sign_signer_set(&self, next: &state::record::SignerSetRecord) -> state::record::SetSignature {
-        crate::sign_signer_set(&self.key, self.outlet.options.node, self.outlet.options.cluster, next)
+    /// Signs the signer set that will follow the one in force at `state`. Returns none if that one does not list this node.
+    pub fn sign_signer_set(&self, state: &State, next: &state::record::SignerSetRecord) -> Option<state::record::SetSignature> {
+        let PublisherOptions { node, cluster, .. } = self.outlet.options;
+        Some(crate::sign_signer_set(&*self.key.select(state.propagated(), node)?, node, cluster, next))
+    }
+
+    pub fn signers(&self) -> &Arc<Signers> {
+        &self.key
     }
 
     /// Returns the envelopes that are sealed for a node.

@@ -100,7 +100,7 @@ async fn serve(
     let Err(end) = tokio::select! {
         biased;
         end = upward.superseded() => Err(end),
-        end = admit::watch_registry(registry, source, node, level) => end,
+        end = admit::watch_registry(registry, source, session, level) => end,
         end = receive_up(receiver, &upward, is_relay.then_some(wanted)) => end,
         never = source.pace() => match never {},
         end = downward.run() => end,

@@ -76,6 +76,12 @@ impl SigningKey {
         if key.public()[..4] == *check { Ok(key) } else { Err(SigningKeyError::Damaged) }
     }
 
+    /// Reads a file that may have several keys after a key replacement. Returns the newest one and the previous ones.
+    pub fn read_with_previous(bytes: &[u8]) -> Result<(Self, Vec<Self>), SigningKeyError> {
+        let mut keys = bytes.chunks(FILE_BYTES).map(Self::from_file_bytes);
+        Ok((keys.next().ok_or(SigningKeyError::Format)??, keys.collect::<Result<_, _>>()?))
+    }
+
     /// Returns the bytes for the key's file. Only the owner may be able to read that file.
     pub fn to_file_bytes(&self) -> Zeroizing<Vec<u8>> {
         let mut bytes = Zeroizing::new(Vec::with_capacity(FILE_BYTES));

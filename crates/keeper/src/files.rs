@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     io,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::Arc,
 };
@@ -137,14 +138,34 @@ impl KeyFiles {
 
     /// Removes a file durably, and also the copy that an interrupted write may have left beside it.
     pub(crate) fn remove(&self, path: &Path) -> Result<(), KeeperError> {
-        for path in [&path.with_added_extension("new"), path] {
+        let aside = path.with_added_extension("new");
+        for path in [&aside, path] {
             // Look first. On a file system that is mounted read-only, even removing a missing file fails.
-            if absent_as_none(self.disk.open(path, OpenMode::Read)).map_err(failed("open", path))?.is_some() {
-                self.disk.remove_file(path).map_err(failed("remove", path))?;
-                self.sync_folder_of(path)?;
+            if absent_as_none(self.disk.open(path, OpenMode::Read)).map_err(failed("open", path))?.is_none() {
+                continue;
             }
+            // A crash must not leave zeros under the key's own name.
+            if path != aside {
+                self.disk.rename(path, &aside).map_err(failed("remove", path))?;
+            }
+            self.sync_folder_of(path)?;
+            if let Err(error) = self.overwrite(&aside) {
+                tracing::warn!(file = %path.display(), %error, "cannot overwrite a key file before removing it");
+            }
+            self.disk.remove_file(&aside).map_err(failed("remove", path))?;
+            self.sync_folder_of(path)?;
         }
         Ok(())
+    }
+
+    /// SSDs and copy-on-write file systems keep the old blocks anyway, so this does not make a key replacement unnecessary.
+    fn overwrite(&self, path: &Path) -> io::Result<()> {
+        if path.symlink_metadata().is_ok_and(|found| found.is_symlink() || found.nlink() > 1) {
+            return Err(io::Error::other("it has another name"));
+        }
+        let file = self.disk.open(path, OpenMode::Write)?;
+        file.write_all_at(&vec![0; file.len()?.min(FILE_BYTES_MAX) as usize], 0)?;
+        file.sync_data()
     }
 
     fn replace(&self, path: &Path, bytes: &[u8]) -> Result<(), KeeperError> {

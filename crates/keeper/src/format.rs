@@ -6,7 +6,8 @@
 //! 8       1      format: 1
 //! 9              postcard of `LockedFile`: id, slots (keeper's name, wrapped lock key), slot of the recovery key, sealed content, checksum
 //!
-//! content        postcard of `Stored`: round, time, public half of the recovery key, keys (name, bytes)
+//! content        postcard of `Stored`: round, time, public half of the recovery key, keys (name, bytes);
+//!                then one byte, which older releases neither write nor read: 1 if the newest keys were never stored unencrypted
 //! ```
 //!
 //! The checksum is the SHA-256 of id and sealed content. It tells a damaged file from a keeper that returns a wrong key. Neither it nor the
@@ -77,6 +78,8 @@ pub(crate) struct Content {
     /// Each new file gets a slot for this key, even while the state cannot be read.
     pub(crate) recovery: Option<NodePublicKey>,
     pub(crate) keys: PrivateKeys,
+    /// True if the newest keys were never stored unencrypted.
+    pub(crate) is_protected: bool,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -97,7 +100,8 @@ impl LockedFile {
         let room = 64 + recovery.as_ref().map_or(0, Vec::len) + keys.iter().map(|(_, bytes)| 16 + bytes.len()).sum::<usize>();
         let mut buffer = Zeroizing::new(vec![0; room]);
         let stored = Stored { round: content.locked.round, at_ms: content.locked.at.get(), recovery: recovery.as_deref(), keys };
-        let plain = postcard::to_slice(&stored, &mut buffer).map_err(|_| SealError::Defect { operation: "encode a node's keys" })?;
+        let plain = postcard::to_slice(&(stored, content.is_protected), &mut buffer)
+            .map_err(|_| SealError::Defect { operation: "encode a node's keys" })?;
         let sealed = key.seal_content(entropy, id.0, plain)?;
         let recovery_slot = content.recovery.as_ref().map(|to| key.seal_for_recovery(entropy, id.0, to)).transpose()?;
         Ok(Self { id, slots, recovery_slot, checksum: checksum(id, &sealed), sealed })
@@ -106,8 +110,9 @@ impl LockedFile {
     /// Returns none if this is not the file's lock key.
     pub(crate) fn open(&self, key: &LockKey) -> Option<Content> {
         let plain = key.open_content(self.id.0, &self.sealed).ok()?;
-        let stored: Stored<'_> = postcard::from_bytes(plain.expose()).ok()?;
+        let (stored, rest): (Stored<'_>, _) = postcard::take_from_bytes(plain.expose()).ok()?;
         Some(Content {
+            is_protected: rest.first() == Some(&1),
             locked: Locked { round: stored.round, at: UnixMillis::new(stored.at_ms) },
             recovery: stored.recovery.map(NodePublicKey::decode).transpose().ok()?,
             keys: stored.keys.into_iter().fold(PrivateKeys::default(), |keys, (name, bytes)| keys.with(name, bytes)),

@@ -29,6 +29,8 @@ pub struct Report {
     /// True if this process opened the file with the recovery key.
     pub opened_by_recovery_key: bool,
     pub has_recovery_slot: bool,
+    /// True if the newest keys were never stored unencrypted. That is unknown for keys that an older release has locked.
+    pub is_protected: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -171,6 +173,32 @@ impl NodeKeys {
         Ok(())
     }
 
+    /// Puts each new key in front of the previous ones, durably. No key is ever dropped: older envelopes and backups still need them.
+    pub async fn add_keys(&self, new: &PrivateKeys) -> Result<(), KeeperError> {
+        let (current, files) = (&mut *self.0.turn.lock().await, &self.0.files);
+        let mut all = current.held.keys().clone();
+        for (name, key) in &new.0 {
+            all.0.insert(*name, Arc::new(Plaintext::from_vec([key.expose(), self.get(*name)?.expose()].concat())));
+        }
+        match &mut current.held {
+            Held::Clear { keys, .. } => {
+                // The identity key goes last, because a new one says that the others are new, too.
+                for (name, key) in all.0.iter().rev() {
+                    files.write_clear(&PrivateKeys::default().with(*name, key.expose()))?;
+                }
+                *keys = all;
+            }
+            Held::Locked(open) => {
+                let content = Content { keys: all, is_protected: true, ..open.content.clone() };
+                let file = LockedFile::seal(&*current.keepers.entropy, open.file.id, &open.key, open.file.slots.clone(), &content)?;
+                files.write_locked(&file)?;
+                (open.file, open.content) = (file, content);
+            }
+        }
+        self.publish(&current.held);
+        Ok(())
+    }
+
     /// Removes the founding from the disk and from memory. It is no error if there is none.
     pub async fn forget_founding(&self) -> Result<(), KeeperError> {
         let (mut current, files) = (self.0.turn.lock().await, &self.0.files);
@@ -207,7 +235,8 @@ impl NodeKeys {
 
     async fn lock_with(&self, current: &mut Current, keepers: Keepers, round: u64) -> Result<(), KeeperError> {
         let (files, locked) = (&self.0.files, Locked { round, at: keepers.clock.wall() });
-        let content = Content { locked, recovery: current.held.recovery().cloned(), keys: current.held.keys().clone() };
+        let is_protected = matches!(&current.held, Held::Locked(open) if open.content.is_protected);
+        let content = Content { locked, is_protected, recovery: current.held.recovery().cloned(), keys: current.held.keys().clone() };
         let open = keepers.lock(content).await?;
         files.check_clear_are_copies(&open.content.keys)?;
         files.write_locked(&open.file)?;
@@ -271,6 +300,7 @@ fn list_keepers(keepers: &Keepers, tested: Option<UnixMillis>) -> Vec<KeeperRepo
 
 fn describe_file(report: &mut Report, held: &Held) {
     if let Held::Locked(open) = held {
+        report.is_protected = open.content.is_protected;
         (report.locked, report.has_recovery_slot) = (Some(open.content.locked), open.file.recovery_slot.is_some());
     }
 }

@@ -159,7 +159,9 @@ impl KeyStore {
 
     async fn lock_clear(&self) -> Result<NodeKeys, KeeperError> {
         let locked = Locked { round: 0, at: self.keepers.clock.wall() };
-        let open = self.keepers.lock(Content { locked, recovery: self.recovery_slot.clone(), keys: self.gather_keys()? }).await?;
+        let is_protected = self.files.read_clear()?.0.is_empty();
+        let open =
+            self.keepers.lock(Content { locked, is_protected, recovery: self.recovery_slot.clone(), keys: self.gather_keys()? }).await?;
         self.files.write_locked(&open.file)?;
         self.files.remove_all_clear()?;
         tracing::info!(file = %self.files.locked.display(), "locked this node's keys");

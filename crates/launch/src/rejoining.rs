@@ -60,7 +60,17 @@ pub(crate) fn erase_former_node(config: &EdgeConfig) -> Result<(), Failure> {
     let copy = names.iter().filter(|name| edge::is_part_of_copy(name)).map(|name| data.join(name));
     let Layout { tls, envelope_key, signers, peers, .. } = Layout::edge(config);
     let locked_keys = KeyFiles::edge(config).locked().to_owned();
-    for path in copy.chain([tls.cert, tls.key, tls.ca, envelope_key, signers, peers, locked_keys, order]) {
+    for path in copy.chain([
+        runtime::tls::serving_certificate_path(&tls),
+        tls.cert,
+        tls.key,
+        tls.ca,
+        envelope_key,
+        signers,
+        peers,
+        locked_keys,
+        order,
+    ]) {
         erase_durably(&path).map_err(|error| describe_failure("delete", &path, &error))?;
     }
     tracing::info!("this edge was removed or revoked, so it has deleted its identity and its copy, and joins again");

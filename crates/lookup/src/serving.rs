@@ -201,6 +201,11 @@ impl Serving {
         view.as_ref().is_some_and(|view| view.edge_offline_max.is_none_or(|bound| self.age().may_be_within(bound)))
     }
 
+    /// Returns the time of the last checkpoint.
+    pub fn checkpoint_time(&self) -> Option<UnixMillis> {
+        self.checkpoint.load().as_ref().map(|checkpoint| checkpoint.time())
+    }
+
     pub fn keys(&self) -> &Arc<KeyRing> {
         &self.keys
     }

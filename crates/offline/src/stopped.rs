@@ -49,7 +49,7 @@ impl StoppedNode {
             Err(error) => return Err(Failure::failed(format!("cannot read {shown}: {error}"))),
         }
         let lock = share_lock(folder)?;
-        let key = open_signing_key(global, folder, arguments)?;
+        let (newest, previous) = open_signing_keys(global, folder, arguments)?;
         let salvaged = consensus::salvage(Arc::new(ShadowDisk::default()), &raft)
 .map_err(|error| {
             Failure::failed(format!(
@@ -61,7 +61,8 @@ impl StoppedNode {
         let Some((settings, signers)) = state.settings().map_err(failed)?.zip(state.signer_set().map_err(failed)?) else {
             return Err(Failure::failed(format!("{shown} has no state: the node was never added to its cluster")));
         };
-        let Some(node) = signers.keys.iter().find(|member| member.key == key.public()).map(|member| member.node) else {
+        let find_node = |key: SigningKey| Some((signers.keys.iter().find(|member| member.key == key.public())?.node, key));
+        let Some((node, key)) = previous.into_iter().chain([newest]).find_map(find_node) else {
             return Err(Failure::failed(format!(
                 "the node of {shown} may not sign for its cluster: it was removed, or its log ends before it joined. Use another node's folder"
             )));
@@ -104,7 +105,7 @@ fn share_lock(folder: &Path) -> Result<Option<File>, Failure> {
     }
 }
 
-fn open_signing_key(global: &Global, folder: &Path, arguments: &FromData) -> Result<SigningKey, Failure> {
+fn open_signing_keys(global: &Global, folder: &Path, arguments: &FromData) -> Result<(SigningKey, Vec<SigningKey>), Failure> {
     let mut config: ControlConfig = arguments.config.as_deref().map(config::load).transpose().map_err(misused)?.unwrap_or_default();
     // The folder may be a copy, or the disk of another machine.
     let configured = std::mem::replace(&mut config.node.data_dir, folder.to_owned());
@@ -125,5 +126,5 @@ fn open_signing_key(global: &Global, folder: &Path, arguments: &FromData) -> Res
         error => failed(error),
     })?;
     let missing = || Failure::usage(format!("{} does not exist: if the key lies elsewhere, add --config", config.keys.signing.display()));
-    SigningKey::from_file_bytes(keys.get(KeyName::Signing).ok_or_else(missing)?.expose()).map_err(failed)
+    SigningKey::read_with_previous(keys.get(KeyName::Signing).ok_or_else(missing)?.expose()).map_err(failed)
 }

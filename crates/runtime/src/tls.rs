@@ -22,6 +22,7 @@
 
 mod browsers;
 mod client;
+mod endorsement;
 mod expiry;
 mod identity;
 mod issue;
@@ -35,12 +36,13 @@ use rustls::crypto::{CryptoProvider, aws_lc_rs};
 
 pub use browsers::BrowserTls;
 pub use client::{ClientTls, ClientTlsStream, ConnectError, Expect, ServerCheck, channel_over, unix_channel};
+pub use endorsement::Endorsements;
 pub use identity::{CertifiedRole, IdentityError, PeerCertificate, PeerIdentity};
 pub use issue::{
-    AUTHORITY_LIFETIME, CERTIFICATE_NAMES_MAX, IssueError, Issuer, Leaf, Validity, authority_fingerprint, certificates_pem,
+    AUTHORITY_LIFETIME, CERTIFICATE_NAMES_MAX, IssueError, Issuer, Leaf, LeafExtras, Validity, authority_fingerprint, certificates_pem,
     first_certificate, issued_by, trust_pem, trust_version,
 };
-pub use material::{TlsError, TlsIdentity};
+pub use material::{TlsError, TlsIdentity, serving_certificate_path};
 pub use server::{ClientCertificates, Registered, ServerTls};
 pub use signature::{NodeSigner, is_signed_by_node};
 

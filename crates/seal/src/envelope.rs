@@ -70,6 +70,8 @@ impl NodePublicKey {
 pub struct NodeKeyPair {
     seed: SecretBytes,
     public: NodePublicKey,
+    /// The seeds of the pairs that this one has replaced, newest first. They still open older envelopes.
+    previous: Vec<SecretBytes>,
 }
 
 impl NodeKeyPair {
@@ -102,8 +104,15 @@ impl NodeKeyPair {
         bytes
     }
 
-    /// Reads the content of a node's key file. The caller must wipe `bytes`.
+    /// Reads the content of a node's key file. After a key replacement it has several keys, newest first. The caller must wipe `bytes`.
     pub fn from_file_bytes(bytes: &[u8]) -> Result<Self, SealError> {
+        let is_list = !bytes.is_empty() && bytes.len().is_multiple_of(NODE_KEY_FILE_BYTES);
+        let (newest, older) = bytes.split_at(if is_list { NODE_KEY_FILE_BYTES } else { bytes.len() });
+        let pair = Self::from_seed(Self::read_seed(newest)?)?;
+        Ok(Self { previous: older.chunks(NODE_KEY_FILE_BYTES).map(Self::read_seed).collect::<Result<_, _>>()?, ..pair })
+    }
+
+    fn read_seed(bytes: &[u8]) -> Result<SecretBytes, SealError> {
         let damaged = |detail| SealError::Damaged { subject: Subject::NodeKeyFile, detail };
         if bytes.get(..8) != Some(FILE_MAGIC) {
             return Err(damaged("it is not a node key file; check the path"));
@@ -121,12 +130,12 @@ impl NodeKeyPair {
         if !bool::from(sum.ct_eq(&bytes[FILE_SUM_AT..])) {
             return Err(damaged("its checksum does not match"));
         }
-        Self::from_seed(SecretBytes::copy_of(&bytes[FILE_SEED_AT..FILE_SUM_AT]))
+        Ok(SecretBytes::copy_of(&bytes[FILE_SEED_AT..FILE_SUM_AT]))
     }
 
     pub(crate) fn from_seed(seed: SecretBytes) -> Result<Self, SealError> {
         let private = expand_private_key(seed.expose())?;
-        Ok(Self { seed, public: NodePublicKey(XWing::sk_to_pk(&private)) })
+        Ok(Self { seed, public: NodePublicKey(XWing::sk_to_pk(&private)), previous: Vec::new() })
     }
 }
 
@@ -202,17 +211,22 @@ pub(crate) fn open_bytes(
     let encapsulated = <XWing as Kem>::EncappedKey::from_bytes(&envelope[HEADER_BYTES..SEALED_AT]).map_err(not_authentic)?;
     let (sealed, tag) = envelope[SEALED_AT..].split_at(out.len());
     let tag = AeadTag::<AesGcm256>::from_bytes(tag).map_err(not_authentic)?;
-    let buffer = InOutBuf::new(sealed, out).map_err(|_| SealError::Defect { operation: "open an envelope" })?;
-    hpke::single_shot_open_inout_detached::<AesGcm256, HkdfSha256, XWing>(
-        &OpModeR::Base,
-        &expand_private_key(key.seed.expose())?,
-        &encapsulated,
-        info.bytes()?,
-        buffer,
-        &header(),
-        &tag,
-    )
-    .map_err(not_authentic)
+    for seed in std::iter::once(&key.seed).chain(&key.previous) {
+        let buffer = InOutBuf::new(sealed, out).map_err(|_| SealError::Defect { operation: "open an envelope" })?;
+        let opened = hpke::single_shot_open_inout_detached::<AesGcm256, HkdfSha256, XWing>(
+            &OpModeR::Base,
+            &expand_private_key(seed.expose())?,
+            &encapsulated,
+            info.bytes()?,
+            buffer,
+            &header(),
+            &tag,
+        );
+        if opened.is_ok() {
+            return Ok(());
+        }
+    }
+    Err(SealError::NotAuthentic { subject: subject() })
 }
 
 fn header() -> [u8; HEADER_BYTES] {

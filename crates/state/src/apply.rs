@@ -37,6 +37,7 @@ mod keks;
 mod limits;
 mod logins;
 mod members;
+mod node_keys;
 mod nodes;
 mod operators;
 mod own_secrets;
@@ -336,7 +337,12 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::UndeleteStore { account, store, name } => deleted::undelete_store(view, (*account, *store), name.as_ref()),
         CommandBody::UpdateNode { node, address, feature_level } => nodes::update(view, *node, address.as_ref(), *feature_level),
         CommandBody::EditStore { account, store, scopes } => stores::edit(view, *account, *store, *scopes),
-        CommandBody::ResetTime { .. } => time::reset(view),
+        CommandBody::RequestNodeKeys { node } => node_keys::request(view, *node),
+        CommandBody::ReplaceNodeKeys { node, replaces, public_key, envelope_key, signer_set } => {
+            node_keys::replace(view, *node, replaces, (public_key, envelope_key), signer_set.as_ref())
+        }
+        CommandBody::NoteOldNodeKey { node } => node_keys::note_old_key(view, *node),
+        CommandBody::ResetTime { .. } => time::reset(view, identity),
         CommandBody::ContinueTimeReset => time::continue_reset(view),
         CommandBody::RotateRoot => root::rotate(view),
         CommandBody::RetireRootKey => root::retire_root_key(view),

@@ -36,7 +36,7 @@ pub use keys::{
 pub use members::{HoldingsRecord, LimitsRecord, MemberRecord, TokenTermsRecord};
 pub use nodes::{GenerationRecord, MemberKey, NodeRecord, NodeRole, SetSignature, SettingsRecord, SignerSetRecord};
 pub use readers::{ReaderRecord, ReadersRecord, ReadersSinceRecord};
-pub use registry::{Departure, DeparturesRecord, FormerNodeRecord, LastRevokedRecord, NodeKeyRecord, RegistryRecord};
+pub use registry::{Departure, DeparturesRecord, FormerNodeRecord, LastRevokedRecord, NodeKeyRecord, RegistryRecord, ReplacedKeysRecord};
 pub use rollouts::{
     Failures, PlanStage, Reach, ReachedStage, RolloutEnd, RolloutEvent, RolloutPlan, RolloutRecord, StagedRecord, TrialOutcome, TrialRecord,
 };

@@ -168,4 +168,6 @@ pub enum ReplyBody {
     LoggedIn { expires: UnixMillis },
     /// Log time was this before it was moved back.
     TimeReset { from: UnixMillis },
+    /// The node will replace its keys when it sees this change.
+    NodeKeysRequested { node: NodeId },
 }

@@ -1,6 +1,7 @@
 //! Runs `key`. Each module below has its commands, and its part of `key status`.
 
 pub(super) mod keepers;
+mod node;
 mod root;
 pub(super) mod rotation;
 mod status;
@@ -14,6 +15,7 @@ pub(super) async fn run(session: &Session, command: KeyCommand) -> Result<(), Fa
         KeyCommand::Domain(command) => domains::run(session, command).await,
         KeyCommand::Rotate(RotateCommand::Root(arguments)) => root::rotate(session, arguments).await,
         KeyCommand::Rotate(RotateCommand::Kek(arguments)) => rotation::rotate_kek(session, arguments).await,
+        KeyCommand::Rotate(RotateCommand::Node { nodes, no_wait }) => node::rotate(session, nodes, no_wait).await,
         KeyCommand::Reseal { no_wait } => rotation::reseal(session, no_wait).await,
         KeyCommand::Settings(settings) => rotation::change_settings(session, settings).await,
     }

@@ -53,6 +53,18 @@ pub enum RotateCommand {
     ///
     /// Values that are written afterwards get new data keys. The leader does the work, and goes on if the command ends earlier.
     Kek(RotateKek),
+    /// Replace the private keys of nodes while they serve, and then the KEKs and data keys.
+    ///
+    /// Use it if a disk image or a backup of a node may have leaked. A node does this by itself when it gets its first keeper. The command
+    /// waits for as long as --timeout says; a node that is down follows when it starts. After a control node, also rotate the CA.
+    Node {
+        /// The names or numbers of the nodes
+        #[arg(required = true, value_name = "NODE")]
+        nodes: Vec<String>,
+        /// Request the replacement, and do not wait for it
+        #[arg(long)]
+        no_wait: bool,
+    },
 }
 
 #[derive(Debug, Args)]

@@ -189,7 +189,7 @@ pub(crate) fn check_caller(core: &Core, call: &Call, extensions: &Extensions) ->
 fn identify_node(core: &Core, peer: Option<&Peer>) -> Option<CallingNode> {
     let (id, certificate) = core.certified_node(peer)?;
     let record = core.consensus.local_state().node(id).ok()??;
-    let is_valid = !certificate.is_expired(core.now()) && record.revoked.is_none() && record.public_key == certificate.public_key;
+    let is_valid = !certificate.is_expired(core.now()) && record.revoked.is_none() && certificate.continues(&record.public_key);
     is_valid.then_some(CallingNode { id, role: record.role })
 }
 

@@ -1,14 +1,16 @@
 //! When old entries are cut off the audit log, the node signs a record of the cut. It uses the key with which it signs the chain of
 //! changes.
 
+use std::sync::Arc;
+
 use consensus::CutSigner;
-use feed::SigningKey;
+use feed::Signers;
 use types::{ClusterId, NodeId};
 
 pub(crate) struct Cuts {
     pub(crate) cluster: ClusterId,
     pub(crate) node: NodeId,
-    pub(crate) key: SigningKey,
+    pub(crate) keys: Arc<Signers>,
 }
 
 impl CutSigner for Cuts {
@@ -21,6 +23,6 @@ impl CutSigner for Cuts {
     }
 
     fn sign(&self, bytes: &[u8]) -> [u8; 64] {
-        self.key.sign_bytes(bytes)
+        self.keys.current().sign_bytes(bytes)
     }
 }

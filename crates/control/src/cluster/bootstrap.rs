@@ -195,7 +195,7 @@ fn build_authority_record(core: &Core, founding: &Founding, recovery: &NodePubli
         let bytes = seal_authority(&*core.entropy, core.cluster, recipient, key, &founding.authority_key)?;
         Ok::<_, SealError>((stored_recipient(recipient), EnvelopeRecord { bytes }))
     };
-    let own = sealed(core.node.into(), core.enrolment.envelope_key.public())?;
+    let own = sealed(core.node.into(), core.enrolment.envelope_key().public())?;
     let envelopes = vec![own, sealed(seal::Recipient::Recovery, recovery)?];
     Ok(AuthorityRecord { certificate: founding.authority_certificate.clone(), envelopes })
 }
@@ -212,11 +212,16 @@ pub(crate) async fn register(core: &Core, nodes: &[NewNode]) -> Result<(), Boots
                 core.propose(&call, own, CommandBody::RegisterNode { node: node.clone() }).await.map_err(refused_to("register a node"))?;
                 tracing::info!(node = %node.id, name = %node.name, "registered a node");
             }
-            Some(record) if record.public_key != node.public_key => {
+            Some(record) if record.public_key != node.public_key && !has_replaced_keys(core, node.id) => {
                 tracing::error!(node = %node.id, name = %node.name, "the configured key of this node differs from the registered one, which stays in force. Give the node its old key back, or a new number");
             }
             Some(_) => {}
         }
     }
     Ok(())
+}
+
+/// The configuration may then name an old key, and this node's own certificate one that is not registered yet.
+fn has_replaced_keys(core: &Core, node: NodeId) -> bool {
+    node == core.node || matches!(core.consensus.local_state().replaced_keys(node), Ok(Some(_)))
 }

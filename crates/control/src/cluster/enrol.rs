@@ -1,11 +1,11 @@
 //! Enrolment: how nodes become members, and how they renew their certificates.
 //!
-//! The gRPC service `Enrol` answers four calls. A stranger with a join token or a pod's token calls `Join`. The holder of the recovery key calls `Recover`.
-//! A member calls `Renew` and `Leave`, even if its certificate has expired. `apply` decides in one command who becomes a member. The
+//! The gRPC service `Enrol` answers five calls. A stranger with a join token or a pod's token calls `Join`. The holder of the recovery key calls `Recover`.
+//! A member calls `Renew`, `RegisterKeys` and `Leave`, even if its certificate has expired. `apply` decides in one command who becomes a member. The
 //! certificate is made afterwards, from the resulting state.
 //!
 //! **Invariants**
-//! 1. Another node gets a certificate only for a key that the newest state has registered and not revoked.
+//! 1. Another node gets a certificate only for a key that the newest state has registered and not revoked, or that such a key endorses.
 //! 2. The certificate authority's key is opened for one certificate at a time, and wiped afterwards. A locked node can do this, too.
 //! 3. The work that strangers can cause is bounded, however many they are: [`Visitors`].
 
@@ -15,6 +15,7 @@ pub(crate) mod join;
 pub(crate) mod leave;
 mod limits;
 mod names;
+pub(crate) mod node_keys;
 mod own;
 pub(crate) mod recover;
 mod registry;

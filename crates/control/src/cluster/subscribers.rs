@@ -1,14 +1,16 @@
 //! Decides who may follow the feed. A node's certificate says which node it is, and the registry says whether it may subscribe.
 
+use std::sync::Arc;
+
 use runtime::listen::Peer;
 use state::record::NodeRole;
 use types::{NodeId, UnixMillis};
 use wire::{ErrorKind, PublicError};
 
-use crate::{api::caller::Caller, core::Core, error::damaged};
+use crate::{api::caller::Caller, cluster::enrol::node_keys, core::Core, error::damaged};
 
-/// Returns the node that subscribes, and the time at which its certificate expires.
-pub(crate) async fn identify_subscriber(core: &Core, peer: Option<&Peer>) -> Result<(NodeId, UnixMillis), PublicError> {
+/// Returns the node that subscribes, its registered key, and the time at which its certificate expires.
+pub(crate) async fn identify_subscriber(core: &Arc<Core>, peer: Option<&Peer>) -> Result<(NodeId, Vec<u8>, UnixMillis), PublicError> {
     let Some((node, certificate)) = core.certified_node(peer) else {
         return Err(PublicError::new(ErrorKind::Unauthenticated, "the feed is for nodes: connect with a node's certificate"));
     };
@@ -27,10 +29,13 @@ pub(crate) async fn identify_subscriber(core: &Core, peer: Option<&Peer>) -> Res
             core.unregistered.record_call(node, address, core.clock.wall());
             "this node is not registered, as happens when an older archive is restored: empty its data folder, and let it join again with a new join token"
         }
-        Some(record) if record.public_key != certificate.public_key => "the certificate's key is not the one registered for this node",
+        Some(record) if !certificate.continues(&record.public_key) => {
+            node_keys::report_old_key(core, certificate, &peer.map(Peer::to_string).unwrap_or_default());
+            "the certificate's key is not the one registered for this node"
+        }
         Some(record) if record.role == NodeRole::Control => "control nodes follow the log, not the feed",
         // A revoked node may pass: the feed tells it that it was revoked, with a proof.
-        Some(_) => return Ok((node, certificate.not_after)),
+        Some(record) => return Ok((node, record.public_key, certificate.not_after)),
     };
     Err(PublicError::new(ErrorKind::Denied, reason))
 }

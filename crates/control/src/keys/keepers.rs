@@ -15,7 +15,7 @@ use state::{
 use types::NodeId;
 use wire::{PublicError, v1};
 
-use crate::{audit, core::Core, error::damaged, keys::run_blocking};
+use crate::{audit, cluster::enrol::node_keys, core::Core, error::damaged, keys::run_blocking};
 
 /// An overview names this many edges for each kind of trouble.
 const TROUBLED_SHOWN_MAX: u32 = 10;
@@ -68,8 +68,15 @@ fn describe_nodes(
             NodeRole::Edge => (v1::NodeRole::Edge, is_connected(node), acks.keepers(node)),
             NodeRole::Relay => (v1::NodeRole::Relay, is_connected(node), acks.keepers(node)),
         };
-        let named =
-            v1::NodeKeepers { node_id: node.get(), node_name: record.name.to_string(), role: role.into(), connected, ..Default::default() };
+        let replacement = node_keys::find_due_step(state, node, &record, report.as_deref()).map_err(damaged)?.into();
+        let named = v1::NodeKeepers {
+            replacement,
+            node_id: node.get(),
+            node_name: record.name.to_string(),
+            role: role.into(),
+            connected,
+            ..Default::default()
+        };
         nodes.push(match report {
             None => v1::NodeKeepers { lags: rotation > 0, ..named },
             Some(report) => v1::NodeKeepers {
@@ -109,6 +116,7 @@ fn summarize(nodes: Vec<v1::NodeKeepers>, all: bool) -> v1::KeeperOverview {
             (&mut overview.clear, is_clear(&node)),
             (&mut overview.failing, !node.problem.is_empty()),
             (&mut overview.lagging, node.lags),
+            (&mut overview.replacing, node.replacement() != v1::KeyReplacement::Unspecified),
             (&mut overview.unreported, !node.reported),
         ] {
             *count += u32::from(applies);

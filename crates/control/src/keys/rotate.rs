@@ -12,6 +12,8 @@
 //! An edge that is away holds nothing up. Its envelope is in the state, and reaches it before any change that needs the key. If it
 //! has missed an epoch that is destroyed by now, it gets a snapshot instead of the changes.
 
+use std::time::Duration;
+
 use state::{
     CommandBody, KekStep, NewEpoch, RecordError, State,
     limits::DEPARTURES_SHARED_FOR,
@@ -28,6 +30,8 @@ use crate::{
 
 /// An epoch is announced for this long before it becomes active. By then, the control nodes have opened it.
 const ANNOUNCED_MS: u64 = 2_000;
+/// Key replacements cause one epoch in this time for each node of the cluster.
+const PAUSE_PER_NODE: Duration = Duration::from_millis(50);
 
 /// Proposes one command. Returns false if there is nothing to do now.
 pub(super) async fn propose_next_step(core: &Core) -> Result<bool, PublicError> {
@@ -104,6 +108,11 @@ async fn continue_rotation(
 ) -> Result<Option<CommandBody>, PublicError> {
     for (domain, replaces) in &rotation.replaces {
         let newest = epochs.iter().rfind(|epoch| epoch.domain == *domain);
+        // A node has replaced its keys. While a fleet does that, each new epoch is outdated at once, and costs an envelope for every node.
+        let pause = PAUSE_PER_NODE.saturating_mul(state.count_members().map_err(damaged)?).min(DEPARTURES_SHARED_FOR);
+        if newest.is_some_and(|newest| newest.n < *replaces && keys::now(core, state) < newest.created.plus(pause)) {
+            continue;
+        }
         // While the epochs are crowded, the room that is left belongs to revocations.
         if newest.is_some_and(|newest| newest.n <= *replaces && newest.state != KekState::Announced) && !retire::is_crowded(epochs) {
             return announce_next(core, state, domain).await.map(Some);

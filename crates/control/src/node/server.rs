@@ -117,7 +117,8 @@ impl Control {
         let register = bootstrap::list_configured_nodes(&config, &tls.own_certificate(), envelope_key.public())?;
         let root = open_root(&*disk, &config.keys.root).map_err(key_error(&config.keys.root))?;
         let enrolment = Enrolment {
-            envelope_key,
+            envelope_key: Arc::new(envelope_key).into(),
+            noting_old_key: Arc::default(),
             root_file: config.keys.root.clone(),
             root_id: root.as_ref().map(seal::RootProvider::root_key_id),
             disk: disk.clone(),
@@ -127,12 +128,13 @@ impl Control {
             visitors: Visitors::default(),
             renewals: Renewals::default(),
         };
-        let signing = parse_key(&node_keys, KeyName::Signing, SigningKey::from_file_bytes)?;
+        let (signing, previous) = parse_key(&node_keys, KeyName::Signing, SigningKey::read_with_previous)?;
         let signing_public = signing.public();
         let ring = Arc::new(KeyRing::with_cache(cluster, config.limits.deks_cached_max));
 
         let recent = Arc::new(RecentChanges::default());
         let publisher = build_publisher(&config, (cluster, node), signing, &clock);
+        previous.into_iter().for_each(|key| publisher.signers().add(key));
         publisher.acks().accept_reports(entropy.clone(), runtime::tls::is_signed_by_node);
         let lookups = config.lookups.enabled().then(|| Arc::new(Lookups::new(node, clock.clone(), ring.clone())));
         prepare_room(data);
@@ -141,7 +143,7 @@ impl Control {
             bytes_max: config.audit.bytes_max.bytes(),
             age_max: config.audit.age_max.duration(),
         };
-        let cuts = Arc::new(Cuts { cluster, node, key: parse_key(&node_keys, KeyName::Signing, SigningKey::from_file_bytes)? });
+        let cuts = Arc::new(Cuts { cluster, node, keys: publisher.signers().clone() });
         let audit = Arc::new(AuditLog::open_signing(disk.clone(), kept, Some(cuts.clone())).map_err(ControlError::Audit)?);
         let script_files = ScriptFiles::new(disk.clone(), data.join("scripts"));
         let spool = Spool::open(disk.clone(), data).map_err(ControlError::Audit)?;

@@ -1,6 +1,7 @@
 //! The status of the cluster's keys. The operations that change keys are in the modules below, and each adds its part to the status.
 
 mod domains;
+mod node;
 mod root;
 mod rotation;
 
@@ -14,6 +15,7 @@ use wire::{PublicError, v1};
 
 pub(crate) use self::{
     domains::{CREATE_DOMAIN, LIST_DOMAINS},
+    node::ROTATE_NODE_KEYS,
     root::ROTATE_ROOT,
     rotation::{CHANGE_SETTINGS, RESEAL, ROTATE_KEK},
 };

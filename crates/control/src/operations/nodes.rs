@@ -4,7 +4,7 @@
 
 mod label;
 mod remove;
-mod revoke;
+pub(super) mod revoke;
 
 use std::{
     collections::BTreeMap,

@@ -62,8 +62,7 @@ async fn join(node: &Node<'_>, request: internal::JoinRequest) -> Result<interna
 }
 
 async fn renew(channel: Channel, key: &NodeKey) -> Result<internal::RenewReply, PublicError> {
-    let request =
-        internal::RenewRequest { certificate_request: key.request(&[]).unwrap().into(), feature_level: 1, software: "test".to_owned() };
+    let request = internal::RenewRequest { certificate_request: key.request(&[]).unwrap().into(), feature_level: 1, ..Default::default() };
     let reply = EnrolClient::new(channel).renew(request).await;
     reply.map(tonic::Response::into_inner).map_err(|status| PublicError::from_status(&status))
 }

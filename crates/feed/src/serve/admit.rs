@@ -135,9 +135,16 @@ pub(super) async fn check_subscriber(sender: &mut Sender, source: &Source, sessi
     Ok(outlet.check_may_serve()?)
 }
 
+fn has_other_key(outlet: &Outlet, session: &Session) -> bool {
+    session
+        .public_key
+        .as_ref()
+        .is_some_and(|key| matches!(outlet.state().node(session.node), Ok(Some(record)) if record.public_key != *key))
+}
+
 fn check_registered_key(outlet: &Outlet, session: &Session) -> Result<(), ServeEnd> {
     let Ok(Some(record)) = outlet.state().node(session.node) else { return Ok(()) };
-    if session.public_key.as_ref().is_some_and(|key| *key != record.public_key) {
+    if has_other_key(outlet, session) {
         return Err(refuse(RefusedKind::NotRegistered, "the certificate's key is not the one registered for this node"));
     }
     if record.role == NodeRole::Control {
@@ -210,16 +217,19 @@ fn check_feature_level(outlet: &Outlet, level: FeatureLevel) -> Result<(), Serve
     Err(refuse(RefusedKind::FeatureLevel, message))
 }
 
-/// Ends the stream when its node is revoked or no longer knows the feature level. This also works while a send waits.
+/// Ends the stream when its node is revoked, has new keys, or lacks the feature level. This also works while a send waits.
 pub(super) async fn watch_registry(
     mut registry: Changes<()>,
     source: &Source,
-    node: NodeId,
+    session: &Session,
     level: FeatureLevel,
 ) -> Result<Infallible, ServeEnd> {
     loop {
+        if has_other_key(source.outlet(), session) {
+            return Err(refuse(RefusedKind::Unavailable, "the node's keys were replaced: reconnect with the new ones"));
+        }
         registry.changed().await;
-        check_standing(source, node)?;
+        check_standing(source, session.node)?;
         check_feature_level(source.outlet(), level)?;
     }
 }

@@ -13,8 +13,7 @@ use crate::outlet::CannotServe;
 pub struct Session {
     /// The node that the transport has authenticated.
     pub node: NodeId,
-    /// The key of the subscriber's certificate, if the transport has not looked it up. A relay does that here, because it may have to wait
-    /// for the record of a node that has just joined.
+    /// The stream lasts only while the registry has this key for the node.
     pub public_key: Option<Vec<u8>>,
     /// The first message must come within this time.
     pub hello_within: Duration,

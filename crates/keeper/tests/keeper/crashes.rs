@@ -9,7 +9,7 @@ use std::{
     },
 };
 
-use keeper::{KeeperError, KeyStore};
+use keeper::{KeeperError, KeyName, KeyStore, PrivateKeys};
 use seams::{
     Disk, DiskFile, OpenMode,
     sim::{SimDisk, SimEntropy},
@@ -136,4 +136,28 @@ async fn relocking_killed_at_any_step_loses_no_key() {
 async fn unlocking_killed_at_any_step_loses_no_key() {
     let steps = kill_at_each_step(true, async |_, store| store.unlock().await.map(drop)).await;
     assert!(steps >= 26, "four files are written and one is removed, but there were {steps} steps");
+}
+
+#[tokio::test]
+async fn adding_keys_killed_at_any_step_loses_no_key() {
+    let (mut ground, names) = (Ground::new(), [KeyName::Identity, KeyName::Envelope, KeyName::Signing]);
+    let new = names.into_iter().fold(PrivateKeys::default(), |keys, name| keys.with(name, b"new "));
+    for keeper in [ground.file_keeper("old"), String::new()] {
+        let mut is_done = false;
+        for (steps, seed) in (0..24).flat_map(|steps| (0..3).map(move |seed| (steps, seed))) {
+            ground.reset_disk();
+            let before = ground.store(&keeper).open().await.unwrap();
+            let dying = Dying(ground.disk.clone(), Life(Arc::new(AtomicI64::new(steps))));
+            is_done = async { ground.store(&keeper).with_disk(Arc::new(dying)).open().await?.add_keys(&new).await }.await.is_ok();
+            if seed > 0 {
+                ground.disk.crash(&SimEntropy::new(seed));
+            }
+            let after = ground.store(&keeper).open().await.unwrap();
+            assert!(names.iter().all(|name| after.get(*name).unwrap().expose().ends_with(before.get(*name).unwrap().expose())));
+            let are_new = names.map(|name| after.get(name).unwrap().expose().starts_with(b"new "));
+            assert!(are_new == [true; 3] || !is_done && !are_new[0], "step {steps}, seed {seed}: {are_new:?}");
+            assert_eq!(after.report().is_protected, are_new[0] && !keeper.is_empty());
+        }
+        assert!(is_done);
+    }
 }

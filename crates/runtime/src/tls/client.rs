@@ -120,7 +120,7 @@ struct Material {
 
 impl Material {
     fn load(identity: &TlsIdentity) -> Result<Self, TlsError> {
-        Ok(Self { own: Some(material::load_own(identity, &client_provider())?), roots: material::load_roots(&identity.files.ca)? })
+        Ok(Self { own: Some(material::load_own(identity)?), roots: material::load_roots(&identity.files.ca)? })
     }
 }
 

@@ -60,6 +60,7 @@ pub struct PeerCertificate {
     pub role: Option<CertifiedRole>,
     /// The public key as DER `SubjectPublicKeyInfo` (RFC 5280, section 4.1.2.7). The node registry compares it.
     pub public_key: Vec<u8>,
+    pub endorsements: super::Endorsements,
     /// The DNS names and addresses in the certificate.
     pub names: Vec<String>,
     pub not_before: UnixMillis,
@@ -137,6 +138,11 @@ impl fmt::Display for PeerIdentity {
 }
 
 impl PeerCertificate {
+    /// True if the certificate has the `known` key, or a newer one of the same node.
+    pub fn continues(&self, known: &[u8]) -> bool {
+        self.endorsements.link(known, &self.public_key)
+    }
+
     /// True if the CA allows the holder to be a control node. A node with another role is not one, whatever names its certificate contains.
     pub fn may_control(&self) -> bool {
         self.role.is_none_or(|role| role == CertifiedRole::Control)
@@ -171,6 +177,7 @@ impl PeerCertificate {
             identity,
             role,
             public_key: certificate.public_key().raw.to_vec(),
+            endorsements: super::Endorsements::read(&certificate),
             names: names.iter().filter_map(host_name).collect(),
             not_before: millis(certificate.validity().not_before),
             not_after: millis(certificate.validity().not_after),

@@ -74,6 +74,13 @@ pub struct Leaf<'a> {
     pub validity: Validity,
 }
 
+#[derive(Clone, Debug, Default)]
+pub struct LeafExtras {
+    pub endorsements: super::Endorsements,
+    /// The holder cannot use the certificate as a TLS client.
+    pub is_server_only: bool,
+}
+
 /// The certificate of a CA with its key. It does not implement Debug. The key leaves it only in the bytes that [`Issuer::create`] returns.
 pub struct Issuer {
     certificate: CertificateDer<'static>,
@@ -142,6 +149,10 @@ impl Issuer {
 
     /// Issues a DER certificate that works for both sides of a connection.
     pub fn issue(&self, leaf: &Leaf<'_>) -> Result<Vec<u8>, IssueError> {
+        self.issue_with(leaf, &LeafExtras::default())
+    }
+
+    pub fn issue_with(&self, leaf: &Leaf<'_>, extras: &LeafExtras) -> Result<Vec<u8>, IssueError> {
         let failed = |source| IssueError::Make { whom: leaf.identity.to_string(), source };
         let key = SubjectPublicKeyInfo::from_der(leaf.public_key).map_err(failed)?;
         let mut params = certificate_params(&format!("cinnabar {}", leaf.identity), leaf.validity);
@@ -165,7 +176,9 @@ impl Issuer {
             }
         }
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+        params.extended_key_usages.extend((!extras.is_server_only).then_some(ExtendedKeyUsagePurpose::ClientAuth));
+        params.custom_extensions.extend(extras.endorsements.to_extension());
         params.use_authority_key_identifier_extension = true;
         Ok(params.signed_by(&key, &self.inner).map_err(failed)?.der().to_vec())
     }

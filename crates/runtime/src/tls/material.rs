@@ -6,11 +6,11 @@ use std::{
     sync::Arc,
 };
 
+use arc_swap::ArcSwapOption;
 use rustls::{
     RootCertStore,
-    crypto::CryptoProvider,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
-    sign::CertifiedKey,
+    sign::{CertifiedKey, SigningKey},
 };
 
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -54,24 +54,40 @@ impl TlsError {
 #[derive(Clone)]
 pub struct TlsIdentity {
     pub files: TlsFiles,
-    key: Option<Arc<Zeroizing<Vec<u8>>>>,
+    /// Clones share it. After a key replacement it has several keys, newest first.
+    key: Arc<ArcSwapOption<Zeroizing<Vec<u8>>>>,
 }
 
 impl TlsIdentity {
     /// Uses this key, in PEM form. `files.key` then appears only in errors.
     pub fn with_key(files: TlsFiles, pem: &[u8]) -> Self {
-        Self { files, key: Some(Arc::new(Zeroizing::new(pem.to_vec()))) }
+        Self { files, key: Arc::new(ArcSwapOption::from_pointee(Zeroizing::new(pem.to_vec()))) }
+    }
+
+    /// It takes effect when a certificate is next loaded.
+    pub fn set_key(&self, pem: &[u8]) {
+        self.key.store(Some(Arc::new(Zeroizing::new(pem.to_vec()))));
+    }
+
+    /// Returns at least one key.
+    pub(super) fn load_keys(&self) -> Result<Vec<Arc<dyn SigningKey>>, TlsError> {
+        let (pem, path) = (self.expose_key()?, &self.files.key);
+        let load = |key| super::provider().key_provider.load_private_key(key).map_err(TlsError::unusable(path));
+        match PrivateKeyDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>() {
+            Ok(keys) if !keys.is_empty() => keys.into_iter().map(load).collect(),
+            _ => Err(TlsError::NoPem { path: path.clone(), what: "private key" }),
+        }
     }
 
     /// Returns the private key in PEM form.
     pub fn expose_key(&self) -> Result<Arc<Zeroizing<Vec<u8>>>, SecretFileError> {
-        self.key.clone().map_or_else(|| Ok(Arc::new(Zeroizing::new(read_secret_file(&self.files.key)?))), Ok)
+        self.key.load_full().map_or_else(|| Ok(Arc::new(Zeroizing::new(read_secret_file(&self.files.key)?))), Ok)
     }
 }
 
 impl From<&TlsFiles> for TlsIdentity {
     fn from(files: &TlsFiles) -> Self {
-        Self { files: files.clone(), key: None }
+        Self { files: files.clone(), key: Arc::default() }
     }
 }
 
@@ -89,27 +105,40 @@ pub(super) struct OwnCertificate {
 }
 
 /// Reads the certificate and its key, and checks that they belong together.
-pub(super) fn load_own(identity: &TlsIdentity, provider: &CryptoProvider) -> Result<OwnCertificate, TlsError> {
+pub(super) fn load_own(identity: &TlsIdentity) -> Result<OwnCertificate, TlsError> {
     let files = &identity.files;
     let chain = load_certificates(&files.cert)?;
     let certificate = PeerCertificate::read(&chain[0]).map_err(|source| TlsError::Identity { path: files.cert.clone(), source })?;
-    let pem = identity.expose_key()?;
-    let key = PrivateKeyDer::from_pem_slice(&pem).map_err(|_| TlsError::NoPem { path: files.key.clone(), what: "private key" })?;
-    let key = CertifiedKey::from_der(chain, key, provider).map_err(TlsError::unusable(&files.key))?;
+    // During a key replacement, the certificate may still be for the previous key.
+    let key = identity.load_keys()?.into_iter().map(|key| CertifiedKey::new(chain.clone(), key)).find(|key| key.keys_match().is_ok());
+    let key = key.ok_or(rustls::Error::from(rustls::InconsistentKeys::KeyMismatch)).map_err(TlsError::unusable(&files.key))?;
     Ok(OwnCertificate { key: Arc::new(key), certificate })
+}
+
+/// An edge's listeners present the certificate in this file. It is for server authentication only, and outlasts a control plane outage.
+pub fn serving_certificate_path(files: &TlsFiles) -> PathBuf {
+    files.cert.with_added_extension("serving")
+}
+
+impl TlsFiles {
+    /// Returns the serving certificate as DER, if it was issued together with `own`. An older release renews only the node certificate.
+    pub fn read_serving_certificate(&self, own: &PeerCertificate) -> Option<Vec<u8>> {
+        let der = super::first_certificate(&serving_certificate_path(self)).ok()?;
+        (PeerCertificate { not_after: own.not_after, ..PeerCertificate::read(&der).ok()? } == *own).then_some(der)
+    }
 }
 
 /// Like [`load_own`], but the chain includes the CA. A joining node knows only the fingerprint of the CA, so the server has to show it the
 /// certificate.
-pub(super) fn load_own_with_authority(identity: &TlsIdentity, provider: &CryptoProvider) -> Result<OwnCertificate, TlsError> {
-    let mut own = load_own(identity, provider)?;
+pub(super) fn load_own_with_authority(identity: &TlsIdentity) -> Result<OwnCertificate, TlsError> {
+    let mut own = load_own(identity)?;
     let last = own.key.cert.last().cloned();
     let authorities = load_certificates(&identity.files.ca)?;
     let above = last.and_then(|last| authorities.into_iter().find(|authority| authority != &last && signed_by(&last, authority)));
-    if let Some(authority) = above {
-        let mut key = CertifiedKey::clone(&own.key);
-        key.cert.push(authority);
-        own.key = Arc::new(key);
+    let chain = &mut Arc::make_mut(&mut own.key).cert;
+    chain.extend(above);
+    if let Some(serving) = identity.files.read_serving_certificate(&own.certificate) {
+        chain[0] = serving.into();
     }
     Ok(own)
 }

@@ -2,7 +2,11 @@
 //!
 //! The same key signs TLS handshakes and requests for certificates. So callers must begin their bytes with a label that neither has.
 
-use rustls::{SignatureScheme, sign::Signer};
+use arc_swap::ArcSwap;
+use rustls::{
+    SignatureScheme,
+    sign::{CertifiedKey, SigningKey},
+};
 use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
 
 use super::{TlsError, TlsIdentity, material::load_own, provider};
@@ -15,20 +19,30 @@ const SCHEMES: [SignatureScheme; 4] = [
     SignatureScheme::RSA_PSS_SHA256,
 ];
 
-/// Signs with the key of a node's certificate. Renewals keep that key.
-pub struct NodeSigner(Box<dyn Signer>);
+/// Returns none if the key is of another kind, or if the library fails.
+pub(super) fn sign_with(key: &dyn SigningKey, bytes: &[u8]) -> Option<Vec<u8>> {
+    key.choose_scheme(&SCHEMES)?.sign(bytes).ok()
+}
+
+/// Signs with the key of a node's certificate.
+pub struct NodeSigner(ArcSwap<CertifiedKey>);
 
 impl NodeSigner {
     pub fn load(identity: impl Into<TlsIdentity>) -> Result<Self, TlsError> {
         let identity = identity.into();
-        let signer = load_own(&identity, &provider())?.key.key.choose_scheme(&SCHEMES);
+        let key = load_own(&identity)?.key;
         let problem = "holds a kind of key that cannot sign reports: let the node join again";
-        signer.map(Self).ok_or(TlsError::OwnFile { path: identity.files.key, problem, source: None })
+        key.key.choose_scheme(&SCHEMES).ok_or(TlsError::OwnFile { path: identity.files.key, problem, source: None })?;
+        Ok(Self(ArcSwap::new(key)))
+    }
+
+    pub fn reload(&self, identity: &TlsIdentity) -> Result<(), TlsError> {
+        load_own(identity).map(|own| self.0.store(own.key))
     }
 
     /// Returns none if the library fails.
     pub fn sign(&self, bytes: &[u8]) -> Option<Vec<u8>> {
-        self.0.sign(bytes).ok()
+        sign_with(&*self.0.load().key, bytes)
     }
 }
 

@@ -56,6 +56,7 @@ pub(super) const fn always_outdates(kind: CommandKind) -> bool {
             | Kind::FinishKekRotation
             | Kind::FinishReseal
             | Kind::ResetTime
+            | Kind::ReplaceNodeKeys
     )
 }
 

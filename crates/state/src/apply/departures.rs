@@ -112,6 +112,7 @@ pub(super) fn unlist(view: &mut View<'_>, nodes: &[NodeId]) -> Verdict<ReplyBody
         }
         view.delete(key::Node { node });
         view.delete(key::NodeDomains { node });
+        view.delete(key::ReplacedKeys { node });
         count += 1;
     }
     Ok(ReplyBody::NodesUnlisted { count })

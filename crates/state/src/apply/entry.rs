@@ -317,6 +317,9 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         | CommandBody::LeaveCluster { node }
         | CommandBody::UpdateNode { node, .. }
         | CommandBody::LabelNode { node, .. }
+        | CommandBody::RequestNodeKeys { node }
+        | CommandBody::ReplaceNodeKeys { node, .. }
+        | CommandBody::NoteOldNodeKey { node }
         | CommandBody::NoteTrials { node, .. }
         | CommandBody::NoteCertificate { node, .. } => AuditTarget { node: Some(*node), ..none },
         CommandBody::NoteMembership(note) => {

@@ -26,11 +26,7 @@ pub(super) fn admit(view: &mut View<'_>, node: &NewNode) -> Verdict<()> {
         return check_by_scan(view, node);
     }
     let mut registry = complete_indexes(view)?;
-    if let Some(owner) = view.read(key::NodeKey::for_public_key(&node.public_key))? {
-        let former = view.read(key::FormerNode { node: owner.node })?;
-        let record = former.map_or_else(|| view.node(owner.node), |former| Ok(former.node))?;
-        return refuse(Reason::NodeKeyTaken { node: record.name });
-    }
+    check_key_unused(view, &node.public_key)?;
     if let Some(holder) = view.read(key::NodeName { name: node.name.clone() })?
         && view.read(key::Node { node: holder })?.is_some_and(|record| record.revoked.is_none())
     {
@@ -43,6 +39,13 @@ pub(super) fn admit(view: &mut View<'_>, node: &NewNode) -> Verdict<()> {
     add_to_indexes(view, &mut registry, node.id, &record);
     view.put(key::Registry, &registry);
     Ok(())
+}
+
+pub(super) fn check_key_unused(view: &View<'_>, public_key: &[u8]) -> Verdict<()> {
+    let Some(owner) = view.read(key::NodeKey::for_public_key(public_key))? else { return Ok(()) };
+    let former = view.read(key::FormerNode { node: owner.node })?;
+    let record = former.map_or_else(|| view.node(owner.node), |former| Ok(former.node))?;
+    refuse(Reason::NodeKeyTaken { node: record.name })
 }
 
 /// Below feature level 8, revoked nodes count for ever.
@@ -91,6 +94,7 @@ fn add_to_indexes(view: &mut View<'_>, registry: &mut RegistryRecord, node: Node
 
 /// Frees the name and the place of a node whose identity ends.
 pub(super) fn release(view: &mut View<'_>, node: NodeId, record: &NodeRecord) -> Result<(), Halt> {
+    view.delete(key::KeysRequested { node });
     let Some(mut registry) = view.read(key::Registry)? else { return Ok(()) };
     registry.members = registry.members.saturating_sub(1);
     registry.controls.remove(&node);

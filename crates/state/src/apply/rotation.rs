@@ -3,7 +3,7 @@
 
 use types::{FeatureLevel, KekEpoch, KeyDomain};
 
-use super::{Verdict, View, refuse, reseal};
+use super::{Halt, Verdict, View, refuse, reseal};
 use crate::{
     CommandKind, KeyEdit, Keyspace, Prefix, Reason, ReplyBody, key,
     limits::{KEK_EVERY_MAX_DAYS, KEK_EVERY_MIN_DAYS},
@@ -36,17 +36,23 @@ pub(super) fn request(view: &mut View<'_>, domains: &[KeyDomain], reseal: bool) 
     if let Some(unknown) = domains.iter().find(|domain| newest.iter().all(|(known, _)| known != *domain)) {
         return refuse(Reason::NoDomain { domain: unknown.clone() });
     }
-    let mut rotation = view.read(key::KekRotation)?.unwrap_or(KekRotationRecord { began: view.time, ..KekRotationRecord::default() });
-    for (domain, epoch) in newest.into_iter().filter(|(domain, _)| domains.is_empty() || domains.contains(domain)) {
-        rotation.replaces.retain(|(other, _)| *other != domain);
-        rotation.replaces.push((domain, epoch));
-    }
-    rotation.reseal |= reseal || view.read(key::KeySettings)?.unwrap_or_default().reseal_after_rotation;
-    view.put(key::KekRotation, &rotation);
+    replace_epochs(view, newest.into_iter().filter(|(domain, _)| domains.is_empty() || domains.contains(domain)).collect(), reseal)?;
     Ok(ReplyBody::KekRotationRequested)
 }
 
-fn list_newest_epochs(view: &View<'_>) -> Vec<(KeyDomain, KekEpoch)> {
+/// Starts or extends a rotation, which ends once a later epoch than each of these is active.
+pub(super) fn replace_epochs(view: &mut View<'_>, epochs: Vec<(KeyDomain, KekEpoch)>, reseal: bool) -> Result<(), Halt> {
+    let mut rotation = view.read(key::KekRotation)?.unwrap_or(KekRotationRecord { began: view.time, ..KekRotationRecord::default() });
+    for (domain, epoch) in epochs {
+        let last = rotation.replaces.extract_if(.., |(other, _)| *other == domain).fold(epoch, |last, (_, other)| last.max(other));
+        rotation.replaces.push((domain, last));
+    }
+    rotation.reseal |= reseal || view.read(key::KeySettings)?.unwrap_or_default().reseal_after_rotation;
+    view.put(key::KekRotation, &rotation);
+    Ok(())
+}
+
+pub(super) fn list_newest_epochs(view: &View<'_>) -> Vec<(KeyDomain, KekEpoch)> {
     let mut newest: Vec<(KeyDomain, KekEpoch)> = Vec::new();
     for key::KekEpoch { domain, epoch } in view.state.keys_of(&Prefix::keyspace(Keyspace::KekEpoch)) {
         newest.pop_if(|(last, _)| *last == domain);

@@ -9,9 +9,9 @@
 
 use types::{Generation, Position, Revision, TokenId, UnixMillis};
 
-use super::{Halt, Verdict, View, deks, logins, sessions};
+use super::{Halt, Identity, Verdict, View, deks, logins, refuse, sessions};
 use crate::{
-    CommandKind, Keyspace, Prefix, Propagated, RecordError, ReplyBody, State,
+    CommandKind, Keyspace, Prefix, Propagated, Reason, RecordError, ReplyBody, State,
     format::Stored,
     key::{self, RecordKey},
     limits::{CHANGE_SET_BYTES_MAX, CHANGES_MAX},
@@ -55,9 +55,15 @@ pub(super) fn note_rolled(view: &mut View<'_>, token: TokenId) -> Result<(), Hal
 }
 
 /// The view already has the corrected time.
-pub(super) fn reset(view: &mut View<'_>) -> Verdict<ReplyBody> {
+pub(super) fn reset(view: &mut View<'_>, caller: &Identity) -> Verdict<ReplyBody> {
     let (state, to, last) = (view.state, view.time, view.read(key::TimeReset)?);
     let from = state.last_time().max(to);
+    if let Identity::Operator(operator) = caller
+        && view.has(key::TokenRolled { token: operator.token.token_id })
+        && operator.token.expires <= Some(from)
+    {
+        return refuse(Reason::TokenExpired { token: operator.token.token_id });
+    }
     for session in state.keys_of::<key::Session>(&Prefix::keyspace(Keyspace::Session)) {
         sessions::remove(view, session.hash)?;
     }
@@ -96,6 +102,7 @@ fn correct_records(view: &mut View<'_>, reset: TimeResetRecord) -> Verdict<Reply
     batch.edit::<key::RuleLogins>(Keyspace::RuleLogins, |it| fix.clamp([&mut it.minute_began]))?;
     batch.edit::<key::KekEpoch>(Keyspace::KekEpoch, |it| fix.clamp([&mut it.created]))?;
     batch.edit::<key::KekRotation>(Keyspace::KekRotation, |it| fix.clamp([&mut it.began]))?;
+    batch.edit::<key::ReplacedKeys>(Keyspace::ReplacedKeys, |it| fix.clamp(it.old_key_seen.iter_mut().chain([&mut it.at])))?;
     batch.edit::<key::Reseal>(Keyspace::Reseal, |it| fix.clamp(it.ended.iter_mut().chain([&mut it.began])))?;
     batch.edit::<key::Departures>(Keyspace::Departures, |it| fix.clamp(it.replaced.iter_mut().chain([&mut it.first])))?;
     batch.edit::<key::LastRevoked>(Keyspace::LastRevoked, |it| fix.clamp([&mut it.until]))?;

@@ -647,6 +647,12 @@ pub enum CommandBody {
     ResetTime { to: UnixMillis },
     /// Corrects more of the future timestamps that did not fit into `ResetTime`.
     ContinueTimeReset,
+    /// Asks a node to replace its private keys.
+    RequestNodeKeys { node: NodeId },
+    /// Registers a node's new keys, if its identity key is still `replaces`. A control node brings the signer set with its new key.
+    ReplaceNodeKeys { node: NodeId, replaces: Vec<u8>, public_key: Vec<u8>, envelope_key: Vec<u8>, signer_set: Option<NewSignerSet> },
+    /// Records that somebody has claimed to be this node with a key that was replaced.
+    NoteOldNodeKey { node: NodeId },
 }
 
 impl fmt::Debug for CommandBody {

@@ -159,6 +159,9 @@ kinds! {
     LabelNode = 125, "label-node", level 8, needs ManageNodes;
     ResetTime = 130, "reset-time", level 9, needs ManageMembership;
     ContinueTimeReset = 131, "continue-time-reset", level 9, needs Housekeep;
+    RequestNodeKeys = 132, "request-node-keys", level 9, needs ManageKekEpochs;
+    ReplaceNodeKeys = 133, "replace-node-keys", level 9, needs EnrolNodes;
+    NoteOldNodeKey = 134, "note-old-node-key", level 9, needs Housekeep;
 }
 
 impl CommandKind {

@@ -166,6 +166,8 @@ keyspaces! {
     0x2c => RootRotation: record::RootRotationRecord,
     /// The last reset of log time, one record.
     0x2d => TimeReset: record::TimeResetRecord,
+    /// The nodes that an operator has asked to replace their keys.
+    0x2e => KeysRequested { node: NodeId }: (),
     /// Applied index, log time and head of the chain, one record.
     0x80 => Head: record::HeadRecord,
     /// Operators' tokens by hash.
@@ -308,6 +310,8 @@ keyspaces! {
     0xe3 => DefaultPlan { store: StoreId }: record::RolloutPlan,
     /// When a token was rolled with a grace period, for as long as the token exists.
     0xf0 => TokenRolled { token: TokenId }: UnixMillis,
+    /// The last key replacement of each node.
+    0xf1 => ReplacedKeys { node: NodeId }: record::ReplacedKeysRecord,
 }
 
 impl Keyspace {

@@ -106,6 +106,8 @@ impl Propagated {
         /// The last rotation of the root; `None` if there was none.
         root_rotation() -> RootRotationRecord = key::RootRotation;
         time_reset() -> TimeResetRecord = key::TimeReset;
+        /// It exists while the node is asked to replace its keys.
+        key_request(node: NodeId) -> () = key::KeysRequested { node };
         /// The signed statement that began a generation.
         generation_record(generation: Generation) -> GenerationRecord = key::Generation { generation };
         /// A signer set by its version.

@@ -67,3 +67,16 @@ pub struct LastRevokedRecord {
     pub node: NodeId,
 }
 stored!(LastRevokedRecord, "a record of the last revoked node");
+
+/// What a node's previous keys could decrypt when they were replaced, since feature level 9.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplacedKeysRecord {
+    pub at: UnixMillis,
+    /// The last epoch of each domain that may be sealed for the previous keys.
+    pub epochs: Vec<(KeyDomain, KekEpoch)>,
+    /// For a control node, the number of the issuing CA.
+    pub authority: Option<u32>,
+    /// When somebody last presented a previous key.
+    pub old_key_seen: Option<UnixMillis>,
+}
+stored!(ReplacedKeysRecord, "a key replacement record");

@@ -282,6 +282,9 @@ reasons! {
     579 StagedVersionNotExpected { staged: Version, secret: SecretName, expected: Version }: Precondition,
         "version {staged} of {secret} is being rolled out, and this write expects version {expected}: somebody may have changed it";
 
+    // Key replacement.
+    590 NodeKeysChanged { node: NodeId }: Precondition, "node {node} has registered other keys in the meantime";
+
     // Joining, and the certificate authority.
     600 JoinTokenNeedsOperator: Denied, "join tokens are made by people";
     601 NoJoinToken { token: TokenId }: NotFound, "no join token {token}";

@@ -300,6 +300,7 @@ fn cluster() -> Vec<Call> {
         call("Cluster.RotateAuthority", |_, _| {
             v1::RotateAuthorityRequest { keep_ms: Some(u64::MAX), ..Default::default() }.encode_to_vec()
         }),
+        call("Cluster.ResetTime", |_, _| v1::ResetTimeRequest::default().encode_to_vec()),
         call("Cluster.FinishAuthority", |_, _| v1::FinishAuthorityRequest::default().encode_to_vec()),
         call("Doctor.Diagnose", |_, _| v1::DiagnoseRequest::default().encode_to_vec()),
         call("Fleet.List", |_, _| v1::ListFleetRequest::default().encode_to_vec()),
@@ -307,6 +308,7 @@ fn cluster() -> Vec<Call> {
         // Refused, because the domain exists.
         call("Keys.CreateDomain", |_, _| v1::CreateDomainRequest { name: "global".into(), ..Default::default() }.encode_to_vec()),
         call("Keys.ListDomains", |_, _| v1::ListDomainsRequest {}.encode_to_vec()),
+        call("Keys.RotateNodeKeys", |_, _| v1::RotateNodeKeysRequest { node: NONE.into(), ..Default::default() }.encode_to_vec()),
         call("Keys.RotateRoot", |_, _| v1::RotateRootRequest::default().encode_to_vec()),
         call("Keys.RotateKek", |_, _| v1::RotateKekRequest::default().encode_to_vec()),
         call("Keys.Reseal", |_, _| v1::ResealRequest::default().encode_to_vec()),

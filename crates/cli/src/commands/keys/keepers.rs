@@ -19,6 +19,7 @@ pub(crate) struct KeepersReport {
     pub(super) failing: u32,
     pub(super) lagging: u32,
     unreported: u32,
+    replacing: u32,
     in_use: BTreeMap<String, u32>,
     nodes: Vec<NodeRow>,
 }
@@ -35,12 +36,20 @@ struct NodeRow {
     problem: Option<String>,
     lags: bool,
     has_root_key: bool,
+    /// The next step of its key replacement.
+    replacement: Option<&'static str>,
 }
 
 impl From<v1::KeeperOverview> for KeepersReport {
     fn from(overview: v1::KeeperOverview) -> Self {
         let row = |node: v1::NodeKeepers| NodeRow {
             role: role_name(node.role()),
+            replacement: match node.replacement() {
+                v1::KeyReplacement::Unspecified => None,
+                v1::KeyReplacement::NodeKeys => Some("node_keys"),
+                v1::KeyReplacement::Keks => Some("keks"),
+                v1::KeyReplacement::Authority => Some("ca"),
+            },
             node: node.node_name,
             node_id: node.node_id,
             connected: node.connected,
@@ -50,13 +59,14 @@ impl From<v1::KeeperOverview> for KeepersReport {
             lags: node.lags,
             has_root_key: node.has_root_key,
         };
-        let v1::KeeperOverview { total, clear, failing, lagging, unreported, nodes, in_use } = overview;
+        let v1::KeeperOverview { total, clear, failing, lagging, unreported, replacing, nodes, in_use } = overview;
         Self {
             total,
             clear,
             failing,
             lagging,
             unreported,
+            replacing,
             in_use: in_use.into_iter().collect(),
             nodes: nodes.into_iter().map(row).collect(),
         }
@@ -73,6 +83,7 @@ impl NodeRow {
             None => "no report",
             Some(keepers) if keepers.is_empty() => "keys in the clear",
             Some(_) if self.problem.is_some() => "keeper fails",
+            Some(_) if self.replacement.is_some() => "old keys valid",
             Some(_) => "ok",
         };
         let lags = if self.lags { ", lags" } else { "" };
@@ -128,7 +139,21 @@ impl KeepersReport {
             let names = self.name_nodes(self.lagging, |row| row.lags.then(|| format!("{} ({})", row.node, row.explain_lag())));
             lines.push(format!("The root rotation waits for {names}. Keep the old root."));
         }
+        lines.extend(self.list_replacements());
         lines
+    }
+
+    pub(super) fn list_replacements(&self) -> Vec<String> {
+        let describe = |(step, text): (&str, &str)| {
+            let names: Vec<_> = self.nodes.iter().filter(|row| row.replacement == Some(step)).map(|row| row.node.clone()).collect();
+            (!names.is_empty()).then(|| format!("The key replacement of {} {text}.", join_first(&names, NAMED_MAX)))
+        };
+        let steps = [
+            ("node_keys", "is due. It starts when the node is running and the feature level is 9"),
+            ("keks", "is waiting for the KEK rotation"),
+            ("ca", "needs a new CA: run `cinnabar cluster ca rotate`, update outside clients, and run `cinnabar cluster ca finish`"),
+        ];
+        steps.into_iter().filter_map(describe).collect()
     }
 
     /// Names the keepers that nodes use. An old root may go only if it is not among them.

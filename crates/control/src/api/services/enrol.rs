@@ -8,8 +8,8 @@ use tonic::{Request, Response, Status, async_trait};
 use wire::{
     PublicError,
     internal::{
-        EnrolledRole, JoinReply, JoinRequest, LeaveReply, LeaveRequest, RecoverReply, RecoverRequest, RenewReply, RenewRequest,
-        enrol_server::Enrol,
+        EnrolledRole, JoinReply, JoinRequest, LeaveReply, LeaveRequest, RecoverReply, RecoverRequest, RegisterKeysReply,
+        RegisterKeysRequest, RenewReply, RenewRequest, enrol_server::Enrol,
     },
     parse::FieldError,
 };
@@ -64,6 +64,17 @@ async fn renew(core: Arc<Core>, call: Call, (peer, message): (Option<Peer>, Rene
     enrol::renew::renew(&core, &call, peer.as_ref(), message).await
 }
 
+static REGISTER_KEYS: Operation<(Option<Peer>, RegisterKeysRequest), RegisterKeysReply> =
+    Operation::repeatable_change("enrol.register_keys", Need::OwnProof, &register_keys);
+
+async fn register_keys(
+    core: Arc<Core>,
+    call: Call,
+    (peer, message): (Option<Peer>, RegisterKeysRequest),
+) -> Result<RegisterKeysReply, PublicError> {
+    enrol::node_keys::register(&core, &call, peer.as_ref(), &message.envelope_key).await.map(|()| RegisterKeysReply {})
+}
+
 static LEAVE: Operation<Option<Peer>, LeaveReply> = Operation::repeatable_change("enrol.leave", Need::OwnProof, &leave);
 
 async fn leave(core: Arc<Core>, call: Call, peer: Option<Peer>) -> Result<LeaveReply, PublicError> {
@@ -83,6 +94,11 @@ impl Enrol for Services {
     async fn renew(&self, request: Request<RenewRequest>) -> Result<Response<RenewReply>, Status> {
         let peer = request.extensions().get::<Peer>().cloned();
         answer_grpc(&self.0, &RENEW, request.map(|message| (peer, message))).await
+    }
+
+    async fn register_keys(&self, request: Request<RegisterKeysRequest>) -> Result<Response<RegisterKeysReply>, Status> {
+        let peer = request.extensions().get::<Peer>().cloned();
+        answer_grpc(&self.0, &REGISTER_KEYS, request.map(|message| (peer, message))).await
     }
 
     async fn leave(&self, request: Request<LeaveRequest>) -> Result<Response<LeaveReply>, Status> {

@@ -41,9 +41,10 @@ async fn serve_connection(core: Arc<Core>, connection: TlsConnection) {
     let peer = connection.peer().clone();
     let server = FrameServer::new(connection, Arc::new(RealClock::new()));
     match Box::pin(admit(&core, Some(&peer))).await {
-        Ok((node, ends)) => {
+        Ok((session, ends)) => {
+            let node = session.node;
             peer.keep_slot();
-            let stream = serve_subscriber(server.link(peer.to_string()), core.publisher.clone(), make_session(node));
+            let stream = serve_subscriber(server.link(peer.to_string()), core.publisher.clone(), session);
             serve_until_expiry(&core, node, ends, stream).await;
             server.close().await;
         }
@@ -65,29 +66,26 @@ impl Feed for Services {
     async fn subscribe(&self, request: Request<Streaming<SubscribeUp>>) -> Result<Response<Self::SubscribeStream>, Status> {
         let core = self.0.clone();
         let peer = request.extensions().get::<Peer>().cloned();
-        let (node, ends) = admit(&core, peer.as_ref()).await?;
+        let (session, ends) = admit(&core, peer.as_ref()).await?;
+        let node = session.node;
         let (sender, messages) = mpsc::channel(MESSAGES_MAX);
         let peer = peer.map_or_else(String::new, |peer| peer.to_string());
         let link: Link<SubscribeDown, SubscribeUp> =
             Link { sender: Box::new(GrpcSender(sender)), receiver: Box::new(GrpcReceiver(request.into_inner())), peer };
         self.0.spawn("feed subscriber", async move {
-            let stream = serve_subscriber(link, core.publisher.clone(), make_session(node));
+            let stream = serve_subscriber(link, core.publisher.clone(), session);
             core.tasks.token().run_until_cancelled(serve_until_expiry(&core, node, ends, stream)).await;
         });
         Ok(Response::new(ReceiverStream::new(messages)))
     }
 }
 
-/// Returns the node that subscribes, and the end of its certificate.
-async fn admit(core: &Core, peer: Option<&Peer>) -> Result<(NodeId, UnixMillis), PublicError> {
+/// Returns the subscriber, and the end of its certificate.
+async fn admit(core: &Arc<Core>, peer: Option<&Peer>) -> Result<(Session, UnixMillis), PublicError> {
     check_open(core)?;
-    let (node, ends) = identify_subscriber(core, peer).await?;
+    let (node, key, ends) = identify_subscriber(core, peer).await?;
     core.standings.record_certificate(node, Some(ends));
-    Ok((node, ends))
-}
-
-fn make_session(node: NodeId) -> Session {
-    Session { hello_within: HELLO_WITHIN, send_within: SEND_WITHIN, ..Session::new(node) }
+    Ok((Session { node, public_key: Some(key), hello_within: HELLO_WITHIN, send_within: SEND_WITHIN }, ends))
 }
 
 /// A subscriber that has renewed its certificate goes on with a new stream.

@@ -1,7 +1,9 @@
 //! The certificate authority (CA): this control node opens its key, issues certificates with it, and makes its successor.
 
+use std::time::Duration;
+
 use enrol::{AUTHORITY_LIFETIME, CertifiedRole, Issuer, Leaf, Validity};
-use runtime::tls::PeerIdentity;
+use runtime::tls::{Endorsements, LeafExtras, PeerIdentity};
 use seal::{NodePublicKey, Plaintext, open_authority, seal_authority};
 use state::{
     AuthorityShare, EnvelopeHolder, RotateAuthority, State,
@@ -25,7 +27,7 @@ fn open(core: &Core, state: &State) -> Result<(AuthorityRecord, Plaintext), Publ
     let record = state.authority().map_err(damaged)?.ok_or_else(|| unavailable("the cluster has no certificate authority yet"))?;
     let envelope = record.envelope(EnvelopeHolder::Node(core.node));
     let envelope = envelope.ok_or_else(|| unavailable("this control node may not issue certificates: ask another"))?;
-    let pkcs8 = open_authority(core.cluster, core.node, &core.enrolment.envelope_key, &envelope.bytes).map_err(|error| {
+    let pkcs8 = open_authority(core.cluster, core.node, &core.enrolment.envelope_key(), &envelope.bytes).map_err(|error| {
         tracing::error!(%error, "the certificate authority's key cannot be opened with this node's key");
         unavailable("this control node cannot open the certificate authority's key: ask another, and look at its log")
     })?;
@@ -82,26 +84,42 @@ pub(crate) struct Terms {
     pub(crate) drop_after_ms: Option<u64>,
 }
 
-/// Issues a certificate to a node. The result also has the certificates that lead to former CAs, and last that of the CA itself, each as
-/// DER.
+/// Apple's TLS clients reject server certificates that last more than 825 days.
+const SERVING_LIFETIME_MAX: Duration = Duration::from_secs(820 * 86_400);
+
+/// A node's certificates as DER.
+pub(super) struct Issued {
+    /// The node certificate, then those that lead to former CAs, and last that of the CA itself.
+    pub(super) chain: Vec<bytes::Bytes>,
+    /// The certificate for the listeners of an edge or relay. A control node needs none, because it renews its own during an outage.
+    pub(super) serving: bytes::Bytes,
+}
+
 pub(super) fn certify(
     core: &Core,
     state: &State,
     (node, role): (NodeId, NodeRole),
-    public_key: &[u8],
+    (public_key, endorsements): (&[u8], Endorsements),
     names: &[String],
-) -> Result<Vec<bytes::Bytes>, PublicError> {
+) -> Result<Issued, PublicError> {
     let issuer = open_issuer(core, state)?;
     let identity = PeerIdentity::Node { cluster: core.cluster, node };
     let validity = Validity::lease(core.now(), core.enrolment.lifetime);
-    let leaf =
-        issuer.issue(&Leaf { identity: &identity, role: Some(certified_role(role)), public_key, names, validity }).map_err(not_issued)?;
+    let issue = |validity, is_server_only| {
+        let leaf = Leaf { identity: &identity, role: Some(certified_role(role)), public_key, names, validity };
+        issuer.issue_with(&leaf, &LeafExtras { endorsements: endorsements.clone(), is_server_only }).map_err(not_issued)
+    };
+    let leaf = issue(validity, false)?;
+    let offline_max =
+        state.settings().map_err(damaged)?.and_then(|settings| settings.edge_offline_max_ms).map_or(Duration::MAX, Duration::from_millis);
+    let not_after = validity.not_after.plus(offline_max.min(SERVING_LIFETIME_MAX.saturating_sub(core.enrolment.lifetime)));
+    let serving = if role == NodeRole::Control { Vec::new() } else { issue(Validity { not_after, ..validity }, true)? };
     tracing::info!(%node, not_after = validity.not_after.get(), "issued a certificate");
     metrics::counter!("cinnabar_control_certificates_issued_total").increment(1);
     let trust = state.trust().map_err(damaged)?;
     let crossed = trust.iter().flat_map(TrustRecord::crossed).map(bytes::Bytes::copy_from_slice);
     let own = bytes::Bytes::copy_from_slice(issuer.certificate());
-    Ok(std::iter::once(leaf.into()).chain(crossed).chain([own]).collect())
+    Ok(Issued { chain: std::iter::once(leaf.into()).chain(crossed).chain([own]).collect(), serving: serving.into() })
 }
 
 const fn certified_role(role: NodeRole) -> CertifiedRole {

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use seal::{FileRoot, NodeKeyPair, SealError};
 use seams::Disk;
 use types::RootKeyId;
@@ -14,7 +15,7 @@ use super::{Renewals, Visitors};
 
 pub(crate) struct Enrolment {
     /// This key opens what is sealed for this node: key epochs, and the certificate authority's key.
-    pub(crate) envelope_key: NodeKeyPair,
+    pub(crate) envelope_key: Mutex<Arc<NodeKeyPair>>,
     /// The path of the root key. The file need not exist.
     pub(crate) root_file: PathBuf,
     /// The id of the root key, if the file existed at the start.
@@ -29,9 +30,15 @@ pub(crate) struct Enrolment {
     pub(crate) certified_by: AtomicU32,
     pub(crate) visitors: Visitors,
     pub(crate) renewals: Renewals,
+    /// Held while the use of an old key is recorded, so that a flood of calls makes one entry.
+    pub(crate) noting_old_key: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Enrolment {
+    pub(crate) fn envelope_key(&self) -> Arc<NodeKeyPair> {
+        self.envelope_key.lock().clone()
+    }
+
     /// Opens the root key for one use. Returns none if this node has no root key, or cannot use it.
     pub(crate) fn root(&self) -> Option<FileRoot> {
         let root = open_root(&*self.disk, &self.root_file);

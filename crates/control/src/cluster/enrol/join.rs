@@ -245,10 +245,12 @@ fn build_reply(core: &Core, state: &State, node: NodeId, visitor: &Visitor) -> R
         NodeRole::Edge => EnrolledRole::Edge,
         NodeRole::Relay => EnrolledRole::Relay,
     };
+    let issued = authority::certify(core, state, (node, record.role), (&record.public_key, Default::default()), &names)?;
     Ok(JoinReply {
         node: node.get(),
         cluster: core.cluster.as_bytes().to_vec().into(),
-        certificates: authority::certify(core, state, (node, record.role), &record.public_key, &names)?,
+        certificates: issued.chain,
+        serving_certificate: issued.serving,
         signer_set_encoded: first.encode(),
         control_nodes: control_nodes(state)?,
         name: record.name.to_string(),

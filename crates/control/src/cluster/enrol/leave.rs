@@ -24,7 +24,7 @@ pub(crate) async fn leave(core: &Core, call: &Call, peer: Option<&Peer>) -> Resu
     };
     let find_own_record = |state: &State| {
         let record = state.node_even_former(node).map_err(damaged)?;
-        Ok::<_, PublicError>(record.filter(|record| record.public_key == certificate.public_key))
+        Ok::<_, PublicError>(record.filter(|record| certificate.continues(&record.public_key)))
     };
     let is_known = find_own_record(&core.consensus.local_state())?.is_some();
     core.enrolment.renewals.enter(is_known.then_some(node), core.clock.monotonic())?;

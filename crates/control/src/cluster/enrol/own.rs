@@ -5,18 +5,18 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use ::enrol::{EnrolError, Layout, Peers, Reload, Remote, Renewal, Renewed, Source, Trust};
+use ::enrol::{EnrolError, KeyHolder, KeyReplacement, Layout, Peers, Reload, Remote, Renewal, Renewed, Source, Trust};
 use futures::future::BoxFuture;
 use runtime::{
     config::ControlConfig,
     health::Readiness,
-    tls::{ServerTls, TlsIdentity},
+    tls::{Endorsements, ServerTls, TlsIdentity},
 };
 use state::record::NodeRole;
 use wire::PublicError;
 
 use super::{
-    authority,
+    authority, node_keys,
     registry::{certificate_request, control_nodes},
 };
 use crate::core::Core;
@@ -62,10 +62,11 @@ pub(crate) fn set_up_renewal(
         readiness,
         clock: core.clock.clone(),
         entropy: core.entropy.clone(),
-        source: Arc::new(CertificateSource { core: core.clone(), others }),
+        source: Arc::new(CertificateSource { core: core.clone(), layout: Layout::control(config), others }),
         users,
         trust: Some(Box::new(trust_reader(core.clone(), config.tls.cert.clone()))),
         doubted: Arc::default(),
+        replacement: Some(KeyReplacement { keys: core.node_keys.clone(), holder: Box::new(OwnKeyHolder(core.clone())) }),
     }
 }
 
@@ -84,20 +85,42 @@ fn trust_reader(core: Arc<Core>, certificate: PathBuf) -> impl Fn() -> Option<Tr
     }
 }
 
+struct OwnKeyHolder(Arc<Core>);
+
+impl KeyHolder for OwnKeyHolder {
+    /// Until the node serves, it replays old states.
+    fn read_state(&self) -> Option<state::Propagated> {
+        self.0.is_open().then(|| self.0.consensus.local_state().propagated().clone())
+    }
+
+    fn use_envelope_key(&self, key: seal::NodeKeyPair) {
+        *self.0.enrolment.envelope_key.lock() = Arc::new(key);
+    }
+
+    fn make_signing_key(&self) -> Option<zeroize::Zeroizing<Vec<u8>>> {
+        let key = feed::SigningKey::generate(&*self.0.entropy);
+        let bytes = key.to_file_bytes();
+        self.0.publisher.signers().add(key);
+        Some(bytes)
+    }
+}
+
 struct CertificateSource {
     core: Arc<Core>,
+    layout: Layout,
     others: Remote,
 }
 
 impl CertificateSource {
     /// Issues the certificate here, if this node can open the CA's key. So a cluster that was off until every certificate had expired can
     /// start again.
-    fn issue_locally(&self, request: &[u8]) -> Result<Vec<Vec<u8>>, PublicError> {
+    fn issue_locally(&self, request: &[u8], endorsements: Endorsements) -> Result<Vec<Vec<u8>>, PublicError> {
         let core = &*self.core;
         let request = certificate_request(request)?;
         let state = core.consensus.local_state();
-        let certificates = authority::certify(core, &state, (core.node, NodeRole::Control), &request.public_key, &request.names)?;
-        Ok(certificates.iter().map(|der| der.to_vec()).collect())
+        let certificates =
+            authority::certify(core, &state, (core.node, NodeRole::Control), (&request.public_key, endorsements), &request.names)?;
+        Ok(certificates.chain.iter().map(|der| der.to_vec()).collect())
     }
 }
 
@@ -106,16 +129,23 @@ impl Source for CertificateSource {
         Some(self.core.now())
     }
 
-    fn renew(&self, request: Vec<u8>) -> BoxFuture<'_, Result<Renewed, EnrolError>> {
+    fn register_keys(&self, envelope_key: Vec<u8>) -> BoxFuture<'_, Result<(), EnrolError>> {
         Box::pin(async move {
-            match self.issue_locally(&request) {
-                Ok(certificates) => Ok(Renewed { certificates, peers: None, trust: None }),
+            let registered = node_keys::register_own(&self.core, self.layout.certificate()?, envelope_key).await;
+            registered.map_err(|error| EnrolError::Refused { endpoint: self.core.advertised.clone(), message: error.message })
+        })
+    }
+
+    fn renew(&self, request: Vec<u8>, endorsements: Endorsements) -> BoxFuture<'_, Result<Renewed, EnrolError>> {
+        Box::pin(async move {
+            match self.issue_locally(&request, endorsements.clone()) {
+                Ok(certificates) => Ok(Renewed { certificates, ..Renewed::default() }),
                 Err(error) => {
                     tracing::info!(
                         reason = error.message,
                         "this node cannot renew its own certificate, so it is asking the other control nodes"
                     );
-                    self.others.renew(request).await
+                    self.others.renew(request, endorsements).await
                 }
             }
         })

@@ -1,46 +1,70 @@
 //! `Renew`: issues a new certificate for a registered key, even if the old certificate has expired.
 
-use runtime::{config::HostPort, listen::Peer};
-use state::{CommandBody, Principal, record::TrustRecord};
-use types::FeatureLevel;
+use std::sync::Arc;
+
+use runtime::{
+    config::HostPort,
+    listen::Peer,
+    tls::{Endorsements, PeerCertificate},
+};
+use state::{
+    CommandBody, Principal, State,
+    record::{NodeRecord, TrustRecord},
+};
+use types::{FeatureLevel, NodeId};
 use wire::{
     ErrorKind, PublicError,
     internal::{RenewReply, RenewRequest},
 };
 
 use super::{
-    authority, names,
+    authority, names, node_keys,
     registry::{certificate_request, control_nodes},
     replace,
 };
 use crate::{api::call::Call, core::Core, error::damaged};
 
-pub(crate) async fn renew(core: &Core, call: &Call, peer: Option<&Peer>, message: RenewRequest) -> Result<RenewReply, PublicError> {
+/// Identifies a node in good standing on the newest state, and returns that state, too.
+pub(super) async fn identify_member<'a>(
+    core: &Arc<Core>,
+    call: &Call,
+    peer: Option<&'a Peer>,
+) -> Result<(NodeId, NodeRecord, &'a PeerCertificate, State), PublicError> {
     // The handshake has proved the key, even if the certificate has expired.
     let Some((node, certificate)) = core.certified_node(peer) else {
         let message = "only nodes renew certificates: connect with a node's certificate, even an expired one";
         return Err(PublicError::new(ErrorKind::Unauthenticated, message));
     };
-    let public_key = certificate.public_key.as_slice();
+
     // Count this against the node only if the caller has the registered key. Otherwise someone with a stolen CA key could stop the node
     // from renewing.
-    let registered = core.consensus.local_state().node(node).map_err(damaged)?.is_some_and(|record| record.public_key == public_key);
+    let registered =
+        core.consensus.local_state().node(node).map_err(damaged)?.is_some_and(|record| certificate.continues(&record.public_key));
     core.enrolment.renewals.enter(registered.then_some(node), core.clock.monotonic())?;
-    let request = certificate_request(&message.certificate_request)?;
-    if request.public_key != public_key {
-        let message = "the key in the request differs from the key in the connection's certificate. A node cannot change its key: let it join again with a join token";
-        return Err(PublicError::new(ErrorKind::Denied, message));
-    }
+
     // Use the newest state. A node that was revoked a moment ago must not get a certificate from a control node that is behind.
     let state = core.newest_state().await?;
     let record = match state.node_even_former(node).map_err(damaged)? {
         None => return Err(PublicError::new(ErrorKind::Denied, "this node is not registered: let it join with a join token")),
         Some(record) if record.revoked.is_some() => return Err(PublicError::new(ErrorKind::Revoked, "this node was revoked or removed")),
-        Some(record) if record.public_key != public_key => {
+        Some(record) if !certificate.continues(&record.public_key) => {
+            node_keys::report_old_key(core, certificate, &call.origin.peer);
             return Err(PublicError::new(ErrorKind::Denied, "the certificate's key is not the one registered for this node"));
         }
         Some(record) => record,
     };
+    Ok((node, record, certificate, state))
+}
+
+pub(crate) async fn renew(core: &Arc<Core>, call: &Call, peer: Option<&Peer>, message: RenewRequest) -> Result<RenewReply, PublicError> {
+    let (node, record, _, state) = identify_member(core, call, peer).await?;
+    let request = certificate_request(&message.certificate_request)?;
+    let endorsements = Endorsements::new(message.endorsements.iter().map(AsRef::as_ref));
+    if !endorsements.link(&record.public_key, &request.public_key) {
+        let message =
+            "the key in the request differs from the registered key, which does not endorse it: let the node join again with a join token";
+        return Err(PublicError::new(ErrorKind::Denied, message));
+    }
     let level = FeatureLevel::new(message.feature_level);
     if level > FeatureLevel::new(0) && level != record.feature_level {
         let update = CommandBody::UpdateNode { node, address: record.address.clone(), feature_level: level };
@@ -53,9 +77,15 @@ pub(crate) async fn renew(core: &Core, call: &Call, peer: Option<&Peer>, message
     let names: Vec<String> = own.into_iter().chain(names::select_allowed(core, &state, record.role, &request.names)?).collect();
     // Record this before the certificate is made. If the node does not receive the certificate, it will ask again.
     replace::note_certificate(core, call, &state, node).await?;
-    let certificates = authority::certify(core, &state, (node, record.role), public_key, &names)?;
+    let issued = authority::certify(core, &state, (node, record.role), (&request.public_key, endorsements), &names)?;
     let trust = state.trust().map_err(damaged)?;
     let authorities = trust.iter().flat_map(TrustRecord::certificates).map(bytes::Bytes::copy_from_slice).collect();
     let trust_version = trust.as_ref().map_or(0, |trust| trust.version);
-    Ok(RenewReply { certificates, control_nodes: control_nodes(&state)?, authorities, trust_version })
+    Ok(RenewReply {
+        certificates: issued.chain,
+        serving_certificate: issued.serving,
+        control_nodes: control_nodes(&state)?,
+        authorities,
+        trust_version,
+    })
 }

@@ -24,7 +24,9 @@ pub(crate) fn sign_next_set(core: &Core, state: &State, change: impl FnOnce(&mut
     change(&mut keys);
     keys.sort_by_key(|member| member.node);
     let mut next = SignerSetRecord { version, threshold: 1, keys, signatures: Vec::new() };
-    next.signatures = vec![core.publisher.sign_signer_set(&next)];
+    next.signatures = vec![
+        core.publisher.sign_signer_set(state, &next).ok_or_else(|| unavailable("this control node lacks its signing key: ask another"))?,
+    ];
     Ok(NewSignerSet { version, threshold: next.threshold, keys: next.keys, signatures: next.signatures })
 }
 

@@ -107,8 +107,8 @@ impl Registry {
         match (record, told) {
             (Some(record), _) if record.revoked.is_some() => Err(format!("node {node} was revoked")),
             (Some(record), _) if record.role != NodeRole::Control => Err(format!("node {node} is not a control node")),
-            (Some(record), _) if record.public_key == certificate.public_key => Ok((node, Standing::Known)),
-            (None, Some(told)) if told.public_key == certificate.public_key => Ok((node, Standing::Known)),
+            (Some(record), _) if certificate.continues(&record.public_key) => Ok((node, Standing::Known)),
+            (None, Some(told)) if certificate.continues(&told.public_key) => Ok((node, Standing::Known)),
             (Some(_), _) | (None, Some(_)) => Err(format!("node {node} is registered with another key")),
             (None, None) => self.check_vouched(node, certificate).map(|()| (node, Standing::Vouched)),
         }
@@ -135,6 +135,6 @@ impl Registered for Registry {
         let node = certificate.identity.node().filter(|_| certificate.identity.cluster() == self.cluster);
         let Some((node, consensus)) = node.zip(self.consensus.get()) else { return false };
         let record = consensus.local_state().node(node).ok().flatten();
-        record.is_some_and(|record| record.revoked.is_none() && record.public_key == certificate.public_key)
+        record.is_some_and(|record| record.revoked.is_none() && certificate.continues(&record.public_key))
     }
 }

@@ -20,7 +20,7 @@ use wire::internal::{
 };
 
 use super::{MESSAGE_BYTES_MAX, Registry, Standing};
-use crate::core::Core;
+use crate::{cluster::enrol::node_keys, core::Core};
 
 #[derive(Clone)]
 pub(crate) struct RaftService {
@@ -46,10 +46,12 @@ impl RaftService {
     /// Returns the caller's certificate, if the caller may make this kind of call. If the kind is not known yet, the caller must be allowed
     /// to make at least one kind.
     fn admit<M>(&self, request: &Request<M>, rpc: Option<PeerRpc>) -> Result<PeerCertificate, Status> {
-        let certificate = request.extensions().get::<Peer>().and_then(Peer::certificate);
+        let peer = request.extensions().get::<Peer>();
+        let certificate = peer.and_then(Peer::certificate);
         let certificate =
             certificate.ok_or_else(|| Status::unauthenticated("Raft is for control nodes: connect with a node's certificate"))?;
-        self.check(certificate, rpc)?;
+        self.check(certificate, rpc)
+            .inspect_err(|_| node_keys::report_old_key(&self.core, certificate, &peer.map(Peer::to_string).unwrap_or_default()))?;
         Ok(certificate.clone())
     }
 
@@ -62,6 +64,7 @@ impl RaftService {
         });
         checked.map_err(|reason| {
             metrics::counter!("cinnabar_peer_calls_refused_total").increment(1);
+
             let mut refused = self.refused.lock();
             if refused.insert(certificate.identity.clone(), reason.clone()).as_ref() != Some(&reason) {
                 tracing::warn!(peer = %certificate.identity, reason, "refusing Raft calls from this peer");

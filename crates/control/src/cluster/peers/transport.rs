@@ -139,6 +139,11 @@ impl Transport {
         }
     }
 
+    /// Makes later calls use new connections. The open ones have proved a key that is about to be replaced.
+    pub(crate) fn reconnect(&self) {
+        self.peers().clear();
+    }
+
     fn peers(&self) -> MutexGuard<'_, HashMap<NodeId, Peer>> {
         // Entries are replaced as a whole, so a panic elsewhere leaves none half-changed.
         self.0.peers.lock()

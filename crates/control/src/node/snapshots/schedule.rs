@@ -183,7 +183,7 @@ fn save_file(core: &Core, config: &SnapshotsConfig, state: State, is_extra: bool
     draft.write(&mut |bytes| file.write(&bytes).map_err(ArchiveError::io("write")))?;
     file.finish().map_err(failed("finish", &path))?;
     let written = disk.open(&path, seams::OpenMode::Read).map_err(failed("read back", &path))?;
-    let opened = archive::open(FromStart { file: &*written, offset: 0 }, &core.enrolment.envelope_key, Origin::Unproven)
+    let opened = archive::open(FromStart { file: &*written, offset: 0 }, &core.enrolment.envelope_key(), Origin::Unproven)
         .map_err(ScheduleError::from);
     let checked = opened.and_then(|opened| match opened.checked.header.position {
         read if read == position => Ok(()),

@@ -1,0 +1,48 @@
+//! Runs `key rotate node`.
+
+use std::collections::BTreeSet;
+
+use wire::v1::{self, KeyReplacement};
+
+use super::keepers::KeepersReport;
+use crate::{
+    Failure,
+    commands::{
+        progress::{Progress, follow_job},
+        session::Session,
+    },
+};
+
+pub(super) async fn rotate(session: &Session, nodes: Vec<String>, no_wait: bool) -> Result<(), Failure> {
+    let (out, client, mut ids) = (session.out, session.control()?, BTreeSet::new());
+    for node in nodes {
+        ids.insert(client.rotate_node_keys(v1::RotateNodeKeysRequest { node: node.clone(), ..Default::default() }).await?.node_id);
+        out.say(&format!("requested new keys for {node}"));
+    }
+    let ask = async || {
+        let overview = client.key_status(v1::KeyStatusRequest { all_nodes: true, newest: true }).await?.keepers.unwrap_or_default();
+        let is_done = |node: &&v1::NodeKeepers| matches!(node.replacement(), KeyReplacement::Unspecified | KeyReplacement::Authority);
+        // The list of a very large fleet is cut, but the count is complete.
+        let done = if overview.replacing == 0 {
+            ids.len()
+        } else {
+            overview.nodes.iter().filter(|node| ids.contains(&node.node_id)).filter(is_done).count()
+        };
+        let progress = Progress { done: done as u64, total: ids.len() as u64, is_finished: no_wait || done == ids.len() };
+        Ok((progress, KeepersReport::from(overview)))
+    };
+    let (Progress { done, total, is_finished }, keepers) =
+        follow_job(out, "nodes have new keys", Some(session.global.timeout), ask).await?;
+    if out.is_json() {
+        out.json(&keepers)?;
+    } else if done == total {
+        out.line("the keys are replaced. The old ones decrypt no value that is written from now on")?;
+    }
+    keepers.list_replacements().iter().for_each(|line| out.warn(line));
+    if !is_finished {
+        return Err(Failure::deadline(format!(
+            "timed out with {done} of {total} nodes done. The replacement continues: see `cinnabar key status`"
+        )));
+    }
+    Ok(())
+}

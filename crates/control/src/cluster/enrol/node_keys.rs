@@ -1,0 +1,100 @@
+//! The control plane's part of a [key replacement](::enrol::KeyReplacement): it registers the new keys, says which step is still due,
+//! and raises an alert if an old key is used again.
+
+use std::{sync::Arc, time::Duration};
+
+use feed::SigningKey;
+use keeper::KeyName;
+use runtime::{listen::Peer, tls::PeerCertificate};
+use seal::NodePublicKey;
+use state::{
+    CommandBody, Principal, RecordError, State,
+    record::{NodeRecord, NodeRole},
+};
+use types::NodeId;
+use wire::{PublicError, internal::KeeperReport, parse::FieldError, v1::KeyReplacement};
+
+use super::{renew::identify_member, signers};
+use crate::{
+    api::call::{Call, own_call},
+    core::Core,
+    error::{damaged, unexpected},
+    keys,
+};
+
+/// The node's own connections with its old key are gone after this time.
+const RECONNECTED_WITHIN: Duration = Duration::from_secs(10);
+/// The use of an old key is recorded at most this often for each node.
+const NOTE_EVERY: Duration = Duration::from_secs(3600);
+
+/// Registers the new keys of the calling edge or relay.
+pub(crate) async fn register(core: &Arc<Core>, call: &Call, peer: Option<&Peer>, envelope_key: &[u8]) -> Result<(), PublicError> {
+    NodePublicKey::decode(envelope_key).map_err(|error| FieldError::malformed("envelope_key", error))?;
+    let (node, record, certificate, _) = identify_member(core, call, peer).await?;
+    let public_key = certificate.public_key.clone();
+    if record.public_key == public_key {
+        return Ok(());
+    }
+    let envelope_key = if record.role == NodeRole::Relay { Vec::new() } else { envelope_key.to_vec() };
+    let body = CommandBody::ReplaceNodeKeys { node, replaces: record.public_key, public_key, envelope_key, signer_set: None };
+    core.propose(call, Principal::Node { node: core.node }, body).await.map(drop)
+}
+
+/// Registers this control node's new keys. Its previous signing key signs the signer set that lists the new one.
+pub(super) async fn register_own(core: &Core, certificate: PeerCertificate, envelope_key: Vec<u8>) -> Result<(), PublicError> {
+    let (state, node) = (core.newest_state().await?, core.node);
+    let replaces = state.node(node).map_err(damaged)?.ok_or_else(unexpected)?.public_key;
+    if replaces == certificate.public_key || !certificate.continues(&replaces) {
+        return Ok(());
+    }
+    let file = core.node_keys.get(KeyName::Signing).map_err(|_| unexpected())?;
+    let key = SigningKey::read_with_previous(file.expose()).map_err(|_| unexpected())?.0.public();
+    let set = signers::sign_next_set(core, &state, |keys| keys.iter_mut().filter(|own| own.node == node).for_each(|own| own.key = key))?;
+    core.transport.reconnect();
+    let public_key = certificate.public_key;
+    core.propose_own(CommandBody::ReplaceNodeKeys { node, replaces, public_key, envelope_key, signer_set: Some(set) }).await.map(drop)
+}
+
+/// Records a rejected caller that claims to be a node whose keys were replaced. Two machines have had that node's keys then, and the one
+/// that registered the new keys may be the thief.
+pub(crate) fn report_old_key(core: &Arc<Core>, certificate: &PeerCertificate, peer: &str) {
+    let (state, Some(node)) = (core.consensus.local_state(), certificate.identity.node()) else { return };
+    let (Ok(Some(replaced)), Ok(Some(record))) = (state.replaced_keys(node), state.node(node)) else { return };
+    let now = keys::now(core, &state);
+    let is_recent = now.since(replaced.at) < RECONNECTED_WITHIN || replaced.old_key_seen.is_some_and(|seen| now.since(seen) < NOTE_EVERY);
+    if is_recent || record.revoked.is_some() || certificate.continues(&record.public_key) {
+        return;
+    }
+    let Ok(turn) = core.enrolment.noting_old_key.clone().try_lock_owned() else { return };
+    tracing::error!(%node, name = %record.name, peer, "rejected a replaced key of this node: a copy of its old disk is in use");
+    let (noting, mut call) = (core.clone(), own_call(core));
+    peer.clone_into(&mut call.origin.peer);
+    core.spawn("note an old key", async move {
+        if let Err(error) = noting.propose(&call, Principal::Node { node: noting.node }, CommandBody::NoteOldNodeKey { node }).await {
+            tracing::warn!(%node, reason = error.message, "cannot record the use of a replaced key");
+        }
+        drop(turn);
+    });
+}
+
+/// Returns what must still happen before an old image of the node's disk is useless for new values.
+pub(crate) fn find_due_step(
+    state: &State,
+    node: NodeId,
+    record: &NodeRecord,
+    report: Option<&KeeperReport>,
+) -> Result<KeyReplacement, RecordError> {
+    let is_unprotected =
+        |report: &KeeperReport| !report.keepers.is_empty() && report.protected_key != ::enrol::abbreviate_key(&record.public_key);
+    if report.is_some_and(is_unprotected) || state.key_request(node)?.is_some() {
+        return Ok(KeyReplacement::NodeKeys);
+    }
+    let Some(replaced) = state.replaced_keys(node)? else { return Ok(KeyReplacement::Unspecified) };
+    for (domain, epoch) in &replaced.epochs {
+        if state.active_kek_epoch(domain)?.is_some_and(|active| active.n <= *epoch) {
+            return Ok(KeyReplacement::Keks);
+        }
+    }
+    let oldest = state.trust()?.map_or(1, |trust| trust.former.first().map_or(trust.issuing, |former| former.number));
+    Ok(if replaced.authority >= Some(oldest) { KeyReplacement::Authority } else { KeyReplacement::Unspecified })
+}

@@ -1,0 +1,31 @@
+//! Asks a node to replace its private keys.
+
+use std::sync::Arc;
+
+use state::{CommandBody, CommandKind, GrantScope, ReplyBody, State};
+use wire::{PublicError, parse::IdOrName, v1};
+
+use crate::{
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{Need, Operation},
+    },
+    core::Core,
+    error::unexpected,
+    operations::{nodes::revoke::find_node, write},
+};
+
+pub(crate) static ROTATE_NODE_KEYS: Operation<v1::RotateNodeKeysRequest, v1::RotateNodeKeysReply> =
+    Operation::change("keys.rotate_node_keys", Need::Everywhere(CommandKind::RequestNodeKeys.right()), &rotate_node_keys);
+
+async fn rotate_node_keys(core: Arc<Core>, call: Call, message: v1::RotateNodeKeysRequest) -> Result<v1::RotateNodeKeysReply, PublicError> {
+    let target = IdOrName::parse("node", message.node)?;
+    let plan = |state: &State, caller: &Caller| {
+        caller.require(GrantScope::Cluster)?;
+        Ok(CommandBody::RequestNodeKeys { node: find_node(state, &target)?.0 })
+    };
+    let (_, reply) = write::commit_command(&core, &call, plan).await?;
+    let ReplyBody::NodeKeysRequested { node } = reply.body else { return Err(unexpected()) };
+    Ok(v1::RotateNodeKeysReply { node_id: node.get(), receipt: Some(reply.position.into()) })
+}

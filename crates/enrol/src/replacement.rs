@@ -1,0 +1,87 @@
+//! Replaces the private keys of a running node: when they may have been stored unencrypted before it got its keeper, or on request.
+//!
+//! | step | done when |
+//! |---|---|
+//! | store new keys in front of the previous ones | the key file has them |
+//! | get a certificate for the new identity key, which the previous ones endorse | the certificate file has it |
+//! | connect with that certificate, and register the new keys | the node's state has them |
+//!
+//! The next step follows from those three places alone, and peers accept the node before and after each step. So a crash needs no recovery,
+//! and after a restore of an older backup the node just repeats the last step. [`Renewal`](crate::Renewal) takes the steps.
+
+use keeper::{KeyName, NodeKeys, PrivateKeys};
+use runtime::tls::{PeerCertificate, TlsIdentity};
+use seal::NodeKeyPair;
+use seams::Entropy;
+use state::{CommandKind, Propagated};
+use zeroize::Zeroizing;
+
+use crate::{EnrolError, NodeKey};
+
+/// The server whose keys are replaced.
+pub trait KeyHolder: Send + Sync {
+    fn read_state(&self) -> Option<Propagated>;
+
+    /// Opens envelopes with this key from now on. It includes the previous ones.
+    fn use_envelope_key(&self, key: NodeKeyPair);
+
+    /// A control node makes a signing key, holds it ready, and returns the bytes of its file.
+    fn make_signing_key(&self) -> Option<Zeroizing<Vec<u8>>> {
+        None
+    }
+}
+
+pub struct KeyReplacement {
+    pub keys: NodeKeys,
+    pub holder: Box<dyn KeyHolder>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReplacementStep {
+    MakeKeys,
+    Certify,
+    Register,
+}
+
+impl KeyReplacement {
+    pub(crate) fn find_step(&self, held: &PeerCertificate) -> Option<ReplacementStep> {
+        if read_newest_key(&self.keys).ok()? != held.public_key {
+            return Some(ReplacementStep::Certify);
+        }
+        let (state, node, report) = (self.holder.read_state()?, held.identity.node()?, self.keys.report());
+        // Below this level, the node may go back to a release that cannot read several keys.
+        state.settings().ok()?.filter(|settings| settings.feature_level >= CommandKind::ReplaceNodeKeys.level())?;
+        let registered = state.node(node).ok()?.filter(|record| record.revoked.is_none())?.public_key;
+        if registered != held.public_key {
+            return held.continues(&registered).then_some(ReplacementStep::Register);
+        }
+        (report.locked.is_some() && !report.is_protected || state.key_request(node).ok()?.is_some()).then_some(ReplacementStep::MakeKeys)
+    }
+
+    pub(crate) async fn make_keys(&self, identity: &TlsIdentity, entropy: &dyn Entropy) -> Result<(), EnrolError> {
+        let mut new = PrivateKeys::default()
+            .with(KeyName::Identity, NodeKey::generate()?.expose_pem().as_bytes())
+            .with(KeyName::Envelope, &NodeKeyPair::generate(entropy)?.to_file_bytes());
+        if let Some(signing) = self.holder.make_signing_key() {
+            new = new.with(KeyName::Signing, &signing);
+        }
+        self.keys.add_keys(&new).await?;
+        self.holder.use_envelope_key(self.read_envelope_key()?);
+        identity.set_key(self.keys.get(KeyName::Identity)?.expose());
+        Ok(())
+    }
+
+    pub(crate) fn read_envelope_key(&self) -> Result<NodeKeyPair, EnrolError> {
+        Ok(NodeKeyPair::from_file_bytes(self.keys.get(KeyName::Envelope)?.expose())?)
+    }
+}
+
+/// Returns the public half of the newest identity key.
+pub(crate) fn read_newest_key(keys: &NodeKeys) -> Result<Vec<u8>, EnrolError> {
+    Ok(NodeKey::parse(&keys.path(KeyName::Identity), keys.get(KeyName::Identity)?.expose())?.public_key())
+}
+
+/// Returns enough of a public key to tell it from the same node's other keys.
+pub fn abbreviate_key(public_key: &[u8]) -> u64 {
+    public_key.last_chunk().map_or(0, |end| u64::from_be_bytes(*end))
+}
