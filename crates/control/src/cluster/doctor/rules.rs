@@ -23,6 +23,8 @@ const EDGE_SILENT_WITHOUT_LEADER_AFTER: Duration = Duration::from_secs(30);
 const CONTROL_CLOCK_ERROR_MS_MAX: u64 = 1000;
 /// The reading of an edge's clock includes the time on the way.
 const EDGE_CLOCK_ERROR_MS_MAX: u64 = 10_000;
+/// The use of a replaced key is a finding for this long.
+const OLD_KEY_ALERT_FOR: Duration = Duration::from_secs(86_400);
 /// A disk with less is full.
 const DISK_FULL_BYTES: u64 = 1 << 20;
 /// A disk is low if less than a tenth is free, and also less than this.
@@ -47,8 +49,10 @@ pub(super) fn judge(survey: &Survey) -> Vec<v1::Finding> {
         cases.add(FindingKind::Removed, &survey.own, "is no member of the cluster");
     } else {
         judge_majority(survey, &mut cases);
+        survey.time_lead.iter().for_each(|lead| cases.add(FindingKind::TimeAhead, "", lead));
         let blame = assign_blame(&survey.nodes);
         for node in &survey.nodes {
+            judge_keys(node, &mut cases);
             if !blame.excused.contains(&node.id) {
                 judge_contact(survey, node, blame.affected.get(&node.id).copied().unwrap_or(0), &mut cases);
             }
@@ -122,6 +126,20 @@ fn judge_majority(survey: &Survey, cases: &mut Cases) {
         Some(0) if voters == 1 => cases.add(FindingKind::SingleVoter, "", "one disk holds the only copy of the log"),
         Some(0) => cases.add(FindingKind::NoSpareVoter, "", format!("{counted}: the loss of one more stops all writes")),
         Some(_) => {}
+    }
+}
+
+fn judge_keys(node: &Node, cases: &mut Cases) {
+    match node.replacement {
+        v1::KeyReplacement::Unspecified => {}
+        v1::KeyReplacement::NodeKeys => cases.add(FindingKind::KeyReplacementDue, &node.name, "still uses its old keys"),
+        v1::KeyReplacement::Keks => {
+            cases.add(FindingKind::KeyReplacementDue, &node.name, "has new keys, and the KEK rotation is in progress")
+        }
+        v1::KeyReplacement::Authority => cases.add(FindingKind::OldKeysHoldCa, &node.name, "had keys that decrypt the key of a trusted CA"),
+    }
+    if let Some(ago) = node.old_key_seen_ago.filter(|ago| *ago < OLD_KEY_ALERT_FOR) {
+        cases.add(FindingKind::OldKeyUsed, &node.name, format!("was claimed with a replaced key {} ago", roughly(ago)));
     }
 }
 
@@ -200,6 +218,13 @@ fn judge_machine(survey: &Survey, node: &Node, cases: &mut Cases) {
     if let Some(ahead_ms) = node.clock_ahead_ms.filter(|ahead_ms| ahead_ms.unsigned_abs() > error_ms_max) {
         let (error, way) = (roughly(Duration::from_millis(ahead_ms.unsigned_abs())), if ahead_ms < 0 { "behind" } else { "ahead" });
         cases.add(FindingKind::ClockWrong, name, format!("has a clock that is {error} {way}"));
+    }
+    if !node.certificate_begins_in.is_zero() {
+        cases.add(
+            FindingKind::CertificateNotYetValid,
+            name,
+            format!("has a certificate that becomes valid in {}", roughly(node.certificate_begins_in)),
+        );
     }
     // A node renews its certificate when a third of the lifetime is left.
     if let Some(left) = node.certificate_ends_in.filter(|left| *left < survey.certificate_lifetime / 6) {
@@ -377,6 +402,9 @@ mod tests {
             (|survey| survey.nodes[1].machine.disk_free_bytes = 1 << 30, "disk_low:n1"),
             (|survey| survey.nodes.iter_mut().for_each(|node| node.clock_ahead_ms = Some(-2000)), "clock_wrong:n0,n1,n2"),
             (|survey| survey.nodes[3].clock_ahead_ms = Some(i64::MIN), "clock_wrong:n3"),
+            (|survey| survey.nodes[1].certificate_begins_in = Duration::from_secs(60), "certificate_not_yet_valid:n1"),
+            (|survey| survey.nodes[3].replacement = v1::KeyReplacement::Keks, "key_replacement_due:n3"),
+            (|survey| survey.nodes[3].old_key_seen_ago = Some(OLD_KEY_ALERT_FOR), ""),
             (|survey| survey.nodes[3].certificate_ends_in = Some(HOUR), "certificate_ends:n3"),
             (|survey| survey.nodes[3].machine.refuses_callers = true, "callers_refused:n3"),
             (|survey| survey.nodes[3].machine.unready = "no socket".into(), "edge_not_ready:n3"),

@@ -13,7 +13,7 @@ use wire::{
 };
 
 use super::memory::{Progress, Stock};
-use crate::{core::Core, error::damaged, node::snapshots};
+use crate::{cluster::enrol::node_keys, core::Core, error::damaged, node::snapshots};
 
 #[derive(Default)]
 pub(super) struct Survey {
@@ -22,6 +22,8 @@ pub(super) struct Survey {
     pub(super) is_removed: bool,
     pub(super) leader: Option<String>,
     pub(super) without_leader: Duration,
+    /// Describes how far cluster time is ahead, if it is.
+    pub(super) time_lead: Option<String>,
     /// Revoked nodes are left out.
     pub(super) nodes: Vec<Node>,
     pub(super) member_addresses: Vec<String>,
@@ -83,6 +85,9 @@ pub(super) struct Node {
     pub(super) deaf_to: Vec<String>,
     pub(super) level: FeatureLevel,
     pub(super) clock_ahead_ms: Option<i64>,
+    pub(super) replacement: v1::KeyReplacement,
+    pub(super) old_key_seen_ago: Option<Duration>,
+    pub(super) certificate_begins_in: Duration,
     pub(super) certificate_ends_in: Option<Duration>,
     pub(super) machine: NodeCondition,
     pub(super) setup: Option<SetupReport>,
@@ -125,6 +130,9 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
             NodeRole::Control => surveyor.describe_control(id, &mut node),
             NodeRole::Edge | NodeRole::Relay => surveyor.describe_edge(id, record.created, &mut node),
         }
+        node.certificate_begins_in = UnixMillis::new(node.machine.certificate_begins_ms).since(surveyor.now);
+        node.replacement = node_keys::find_due_step(state, id, &record, node.keepers.as_deref()).map_err(damaged)?;
+        node.old_key_seen_ago = state.replaced_keys(id).map_err(damaged)?.and_then(|keys| Some(surveyor.now.since(keys.old_key_seen?)));
         nodes.push(node);
     }
     let (stock, name) = (core.doctor.stock(), |node: NodeId| core.name_nodes([node]).concat());
@@ -149,6 +157,7 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
         is_removed: core.is_removed() || !surveyor.members.is_member(core.node),
         leader: leader.map(name),
         without_leader: core.time_without_leader(),
+        time_lead: core.describe_time_lead(state),
         nodes,
         member_addresses: surveyor.members.voters.iter().chain(&surveyor.members.learners).map(|(_, address)| address.clone()).collect(),
         level,
