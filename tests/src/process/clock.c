@@ -34,3 +34,13 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
     }
     return (int)result;
 }
+
+/* OpenSSL checks certificates by this. */
+time_t time(time_t *seconds) {
+    struct timespec now;
+    clock_gettime(CLOCK_REALTIME, &now);
+    if (seconds) {
+        *seconds = now.tv_sec;
+    }
+    return now.tv_sec;
+}

@@ -77,7 +77,7 @@ pub(crate) fn find_seen<'a>(report: &'a Value, kind: &str, node: &str) -> Option
     finding["cases"].as_array()?.iter().find(|case| case["node"].as_str().unwrap_or("") == node)?["seen"].as_str()
 }
 
-async fn until_reported(fleet: &Fleet, what: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
+pub(crate) async fn until_reported(fleet: &Fleet, what: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
     until(what, async || {
         let run = fleet.cli.quiet(&["--format", "json", "doctor"]).await;
         let report: Value = serde_json::from_str(&run.stdout).map_err(|_| format!("{run:?}"))?;
@@ -139,4 +139,15 @@ pub(crate) async fn judge(fleet: &Fleet, writers: Writers, readers: Readers) {
     agree(&controls, last).await;
     let everywhere: Vec<_> = fleet.readers().into_iter().map(|(_, reader)| reader).collect();
     written.judge(&operator, &everywhere, last, &[(0, b"the last")]).await;
+}
+
+/// Waits until an edge serves this value as `DB`, from a copy whose age is known to be low.
+pub(crate) async fn until_served_fresh(fleet: &Fleet, edge: &str, value: &[u8]) {
+    until(&format!("{edge} to serve a fresh value"), async || {
+        match fleet.reader(edge).get_within("DB", std::time::Duration::from_secs(10)).await {
+            Ok(found) if found.value == value => Ok(()),
+            other => Err(format!("{other:?}")),
+        }
+    })
+    .await;
 }

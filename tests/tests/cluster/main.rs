@@ -2,6 +2,7 @@
 
 mod authority;
 mod cables;
+mod clocks;
 mod contexts;
 mod damage;
 mod departures;
@@ -15,6 +16,7 @@ mod histories;
 mod keepers;
 mod manual;
 mod network;
+mod node_keys;
 mod power;
 mod relays;
 mod replaced;

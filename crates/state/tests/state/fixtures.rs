@@ -7,6 +7,7 @@
 //! | `level-5` to `level-8` | clusters that begin one level lower and rise to that level, with each command that is new there |
 //! | `level-8-workers` | the commands of the script `worker_changes`: workers of level 7 rise to level 8, and change there |
 //! | `level-8-issuers`, `level-8-rollouts` | each command about these |
+//! | `level-9-node-keys`, `level-9-time` | the same. Level 9 is not released, so `CINNABAR_REGENERATE=1` writes them again |
 //!
 //! Never regenerate the files of a released level. For a new level, add another log and its results. [`encode`] and [`outcome`] make them
 //! from the commands of a cluster that rises to this level.
@@ -65,8 +66,17 @@ fn outcome(log: &[Command]) -> String {
 #[test]
 fn stored_logs_keep_their_answers_and_hashes() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
+    let unreleased = [("level-9-node-keys", crate::node_keys::make_log()), ("level-9-time", crate::time_reset::make_log())];
+    for (name, log) in unreleased.iter().filter(|_| std::env::var_os("CINNABAR_REGENERATE").is_some()) {
+        std::fs::write(folder.join(format!("{name}.log")), encode(log)).unwrap();
+        std::fs::write(folder.join(format!("{name}.txt")), outcome(log)).unwrap();
+    }
     let released = ["founded-at-4", "level-1", "level-2", "level-3", "level-4", "level-5", "level-6", "level-7"];
-    for name in released.into_iter().chain(["level-8", "level-8-workers", "level-8-issuers", "level-8-rollouts"]) {
+    for name in released
+        .into_iter()
+        .chain(["level-8", "level-8-workers", "level-8-issuers", "level-8-rollouts"])
+        .chain(unreleased.map(|(name, _)| name))
+    {
         let stored = std::fs::read(folder.join(format!("{name}.log"))).unwrap();
         let (commands, answers) = (decode(&stored), folder.join(format!("{name}.txt")));
         let expected = std::fs::read_to_string(answers).unwrap();

@@ -145,6 +145,18 @@ impl World {
         world
     }
 
+    pub(crate) fn founded_at(level: u32) -> Self {
+        let (mut world, mut init) = (Self::empty(), init());
+        init.settings.feature_level = FeatureLevel::new(level);
+        world.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
+        world
+    }
+
+    /// Applies a command of the first control node.
+    pub(crate) fn own(&mut self, body: CommandBody) -> Applied {
+        self.apply(Principal::Node { node: NodeId::new(1) }, None, body)
+    }
+
     /// A value id that was not used yet.
     pub(crate) fn value_id(&mut self) -> ValueId {
         self.values += 1;

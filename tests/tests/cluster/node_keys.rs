@@ -1,0 +1,139 @@
+//! Nodes replace their private keys while they stay in the cluster. A copy of an `identity` directory stands for everything that a raw
+//! disk image could yield.
+
+use std::{fs, path::PathBuf};
+
+use tests::process::{Fleet, Tier, until};
+
+use super::ground::{clients, find_seen, judge, log, text, until_diagnosed, until_reported, until_served_fresh};
+
+type Files = Vec<(PathBuf, Vec<u8>)>;
+
+/// Restarts a node with its first keeper. Returns its configuration and identity from before.
+async fn add_keeper(fleet: &mut Fleet, node: &str) -> Files {
+    fleet.stop(node).await;
+    let files = fs::read_dir(fleet.data(node).join("identity")).unwrap().map(|entry| entry.unwrap().path());
+    let stolen = files.chain([fleet.config(node)]).map(|path| (path.clone(), fs::read(path).unwrap())).collect();
+    let key = fleet.folder().join("keeper.key");
+    runtime::write_secret_file(&key, &(0..32).collect::<Vec<u8>>()).unwrap();
+    let config = fs::read_to_string(fleet.config(node)).unwrap();
+    fs::write(fleet.config(node), format!("{config}\n[[keeper]]\nname = 'file'\nkind = 'file'\npath = {key:?}\n")).unwrap();
+    fleet.start_node(node).await;
+    stolen
+}
+
+/// Starts a node on its newest data, with the old keys and without its keeper.
+fn launch_thief(fleet: &mut Fleet, node: &str, stolen: &Files) {
+    fleet.kill(node);
+    fs::remove_file(fleet.data(node).join("identity/keys.locked")).unwrap();
+    stolen.iter().for_each(|(path, bytes)| runtime::write_secret_file(path, bytes).unwrap());
+    fleet.launch(node);
+}
+
+/// Waits until the audit log has this many replacements, and only the CA is left to rotate.
+async fn until_replaced(fleet: &Fleet, count: usize) {
+    until("the keys to be replaced", async || {
+        let done = fleet.cli.quiet(&["audit", "list", "--action", "replace-node-keys", "--outcome", "done"]).await;
+        let status = fleet.cli.quiet(&["--format", "json", "key", "status"]).await;
+        let is_due = status.code != 0 || ["\"node_keys\"", "\"keks\""].iter().any(|step| status.stdout.contains(step));
+        if done.stdout.matches("replace-node-keys").count() == count && !is_due { Ok(()) } else { Err(format!("{done:?} {status:?}")) }
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keys_from_before_the_first_keeper_decrypt_no_new_value_and_raise_an_alert() {
+    let mut fleet = Fleet::start(3, 1).await;
+    fleet.operator().live(fleet.operator().create_bound("DB", b"before").await).await;
+    let edge = add_keeper(&mut fleet, "edge-1").await;
+    let control = add_keeper(&mut fleet, "control-3").await;
+    until_replaced(&fleet, 2).await;
+    fleet.operator().set("DB", b"later").await;
+    until_served_fresh(&fleet, "edge-1", b"later").await;
+    let report = until_diagnosed(&fleet, &[("old_keys_hold_ca", "control-3")]).await;
+    assert_eq!(["edge-1", "control-3"].map(|node| find_seen(&report, "old_key_used", node)), [None, None]);
+
+    let (archive, old_key) = (text(&fleet.folder().join("all.cbsnap")), text(&fleet.data("control-3").join("identity/envelope.key")));
+    fleet.cli.ok(&["snapshot", "save", &archive]).await;
+    fleet.cli.ok(&["snapshot", "verify", &archive, "--config", &text(&fleet.config("control-3"))]).await;
+    launch_thief(&mut fleet, "edge-1", &edge);
+    launch_thief(&mut fleet, "control-3", &control);
+    until_diagnosed(&fleet, &[("old_key_used", "edge-1"), ("old_key_used", "control-3")]).await;
+    assert!(fleet.reader("edge-1").get("DB").await.is_err() && log(&fleet, "edge-1").contains("a key envelope was refused"));
+    fleet.cli.expect(1, &["snapshot", "verify", &archive, "--key-file", &old_key]).await;
+    fleet.kill("control-3");
+    let signed = fleet.cli.expect(1, &["snapshot", "save", &format!("{archive}2"), "--from-data", &text(&fleet.data("control-3"))]).await;
+    assert!(signed.stderr.contains("may not sign"), "{signed:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replacement_disturbs_no_client_and_nodes_that_were_down_catch_up() {
+    let mut fleet = Fleet::start(3, 2).await;
+    let (writers, readers) = clients(&fleet).await;
+    fleet.cli.ok(&["key", "rotate", "node", "control-1", "control-2", "control-3", "edge-1", "--timeout", "50s"]).await;
+    judge(&fleet, writers, readers).await;
+
+    // These two know neither the next keys of any running node nor the next CA.
+    fleet.kill("edge-2");
+    fleet.stop("control-3").await;
+    fleet.cli.ok(&["key", "rotate", "node", "control-1", "control-2", "--timeout", "50s"]).await;
+    fleet.cli.ok(&["cluster", "ca", "rotate", "--yes"]).await;
+    until("the running nodes to renew", async || match fleet.cli.ok(&["--format", "json", "cluster", "ca", "show"]).await.json() {
+        shown if shown["behind"].as_array().unwrap().len() == 2 => Ok(()),
+        shown => Err(shown.to_string()),
+    })
+    .await;
+    fleet.cli.ok(&["cluster", "ca", "finish", "--force", "--yes"]).await;
+    fleet.operator().create_bound("DB", b"new").await;
+    fleet.start_node("control-3").await;
+    fleet.start_node("edge-2").await;
+    until_served_fresh(&fleet, "edge-2", b"new").await;
+    until_reported(&fleet, "nothing to be due", |report| report["safe"] == true && !report.to_string().contains("old_key")).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replacement_survives_a_kill_after_each_step_and_a_restore_from_before() {
+    let mut fleet = Fleet::start(1, 0).await;
+    fleet.operator().create_bound("DB", b"before").await;
+    fleet.add_to_tree("relay-1", Tier::Relay, &[]).await;
+    fleet.add_to_tree("edge-1", Tier::Edge, &["relay-1"]).await;
+    let (archive, config) = (text(&fleet.folder().join("all.cbsnap")), text(&fleet.config("control-1")));
+    fleet.cli.ok(&["snapshot", "save", &archive]).await;
+    for node in ["edge-1", "relay-1", "control-1"] {
+        let request = wire::v1::RotateNodeKeysRequest { node: node.into(), ..Default::default() };
+        fleet.operator().client.rotate_node_keys(request).await.unwrap();
+        for file in ["node.key", "node.pem"] {
+            kill_when_replaced(&mut fleet, node, file).await;
+            fleet.launch(node);
+        }
+        fleet.until_health(node, "/readyz", 200).await;
+    }
+    until_replaced(&fleet, 3).await;
+    fleet.operator().set("DB", b"later").await;
+    fleet.kill("edge-1");
+    fleet.start_node("edge-1").await;
+    until_served_fresh(&fleet, "edge-1", b"later").await;
+
+    fleet.kill("control-1");
+    fleet.lose_disk("control-1");
+    fleet.cli.ok(&["snapshot", "restore", &archive, "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())]).await;
+    fleet.start_node("control-1").await;
+    until_replaced(&fleet, 2).await;
+    until_served_fresh(&fleet, "edge-1", b"before").await;
+}
+
+/// The steps are milliseconds apart, so this looks more often than [`until`].
+async fn kill_when_replaced(fleet: &mut Fleet, node: &str, file: &str) {
+    let path = fleet.data(node).join("identity").join(file);
+    let is_new = || match runtime::tls::PeerCertificate::read_pem(&path) {
+        Ok(certificate) => !certificate.endorsements.signatures().is_empty(),
+        Err(_) => fs::read_to_string(&path).unwrap().matches("BEGIN").count() > 1,
+    };
+    let watch = async {
+        while !is_new() {
+            seams::Clock::sleep(&runtime::RealClock::new(), std::time::Duration::from_millis(1)).await;
+        }
+    };
+    tokio::time::timeout(tests::process::PATIENCE, watch).await.unwrap();
+    fleet.kill(node);
+}
