@@ -93,7 +93,7 @@ impl Preflight {
         }
         self.check("tls", Some(&tls.key), |_| Ok(ServerTls::load(tls, ClientCertificates::Optional)?));
         self.check("keys.node", Some(&layout.envelope_key), |path| Ok(NodeKeyPair::from_file_bytes(&read_secret_file(path)?)?));
-        self.check("keys.signing", layout.signing_key.as_ref(), |path| Ok(SigningKey::from_file_bytes(&read_secret_file(path)?)?));
+        self.check("keys.signing", layout.signing_key.as_ref(), |path| Ok(SigningKey::read_with_previous(&read_secret_file(path)?)?));
     }
 
     fn check_join(&mut self, join: &Join) {
