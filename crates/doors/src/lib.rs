@@ -18,6 +18,7 @@
 mod bind;
 mod credentials;
 mod grpc;
+mod health;
 mod http;
 mod http2;
 mod offer;
@@ -27,7 +28,8 @@ mod socket;
 mod turn_away;
 
 pub use bind::{BindError, DoorAddresses, Doors, bind_tcp};
-pub use offer::{HEALTH_REQUEST_BYTES_MAX, LookupLimits, Offer};
+pub use health::HealthService;
+pub use offer::{LookupLimits, Offer};
 pub use rules::Rules;
 pub use service::{Credential, build_error_response};
 pub use turn_away::{turn_away, turn_away_waiting};

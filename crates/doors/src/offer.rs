@@ -4,18 +4,16 @@ use std::{sync::Arc, time::Duration};
 
 use axum::Router;
 use lookup::{Authenticator, Lookup};
+use runtime::health::Readiness;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use types::NodeName;
-use wire::v1::lookup_server::LookupServer;
+use wire::v1::lookup_server::SERVICE_NAME;
 
 use crate::{
-    http,
+    HealthService, http,
     service::{Service, ServiceOptions},
 };
-
-/// The largest request for health. Anyone may send one, and it has only the name of a service.
-pub const HEALTH_REQUEST_BYTES_MAX: usize = 1024;
 
 /// The configured limits of lookups.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,11 +35,12 @@ pub struct Offer {
 
 impl Offer {
     /// Offers lookups in `lookup` by the node `name`, and health. Watches and lookup streams end when `stop` is cancelled.
-    pub async fn lookups(
+    pub fn lookups(
         lookup: Arc<Lookup>,
         authenticator: Authenticator,
         name: NodeName,
         limits: LookupLimits,
+        readiness: Readiness,
         stop: CancellationToken,
     ) -> Self {
         let options = ServiceOptions {
@@ -51,10 +50,8 @@ impl Offer {
             patience_max: limits.request_timeout / 10 * 9,
             ..ServiceOptions::default()
         };
+        let health = HealthService::build_server(SERVICE_NAME, readiness, stop.clone());
         let service = Service::new(lookup, authenticator, name, options, stop);
-        let (reporter, health) = tonic_health::server::health_reporter();
-        reporter.set_serving::<LookupServer<Service>>().await;
-        let health = health.max_decoding_message_size(HEALTH_REQUEST_BYTES_MAX);
         let routes = Routes::from(http::router(service.clone())).add_service(health).add_service(service.clone().into_server());
         Self { routes, service }
     }

@@ -240,7 +240,7 @@ impl Edge {
             tls: client_tls,
             stop: tasks.token().child_token(),
         };
-        let offer = make_offer(&config, &rules, &lookup, &source, &tasks).await.with_http(Arc::new(workers).router());
+        let offer = make_offer(&config, &rules, &lookup, &source, readiness.clone(), &tasks).with_http(Arc::new(workers).router());
         let probes = health::serve(health_listener, readiness, metrics, tasks.token().child_token());
         tasks.spawn("health", Box::pin(probes.unwrap_or_else(|error| tracing::error!(%error, "the health endpoint has stopped"))));
         tasks.spawn("wipe keys", Box::pin(Arc::clone(lookup.serving()).wipe_useless_keys(tasks.token().child_token())));
@@ -348,7 +348,14 @@ fn list_doors(config: &EdgeConfig) -> DoorAddresses<'_> {
 }
 
 /// Makes the services for lookups, and adds the status service.
-async fn make_offer(config: &EdgeConfig, rules: &Rules, lookup: &Arc<Lookup>, source: &Arc<StatusSource>, tasks: &TokioSpawn) -> Offer {
+fn make_offer(
+    config: &EdgeConfig,
+    rules: &Rules,
+    lookup: &Arc<Lookup>,
+    source: &Arc<StatusSource>,
+    readiness: Readiness,
+    tasks: &TokioSpawn,
+) -> Offer {
     let authenticator = rules.authenticator();
     let limits = LookupLimits {
         watches_max: config.limits.watches_max,
@@ -356,7 +363,7 @@ async fn make_offer(config: &EdgeConfig, rules: &Rules, lookup: &Arc<Lookup>, so
         request_timeout: config.connections.request_timeout,
     };
     let (lookup, name) = (Arc::clone(lookup), config.node.name.clone());
-    let offer = Offer::lookups(lookup, authenticator.clone(), name, limits, tasks.token().child_token()).await;
+    let offer = Offer::lookups(lookup, authenticator.clone(), name, limits, readiness, tasks.token().child_token());
     let status = StatusServer::new(StatusService { source: Arc::clone(source), authenticator });
     offer.with_grpc(|routes| routes.add_service(status.max_decoding_message_size(STATUS_REQUEST_BYTES_MAX)))
 }

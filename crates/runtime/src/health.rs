@@ -13,7 +13,6 @@ use std::{
     io,
     net::SocketAddr,
     pin::Pin,
-    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
@@ -25,10 +24,10 @@ use axum::{
     response::IntoResponse,
     routing::get,
 };
-use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpStream},
+    sync::watch,
     time::timeout,
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -36,7 +35,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::telemetry::Metrics;
 
 /// The state of each check, by name.
-type Checks = Arc<Mutex<BTreeMap<&'static str, CheckState>>>;
+type Checks = watch::Sender<BTreeMap<&'static str, CheckState>>;
 
 #[derive(Debug)]
 enum CheckState {
@@ -71,13 +70,19 @@ impl Readiness {
 
     /// True if there is at least one check, and every check is ready.
     pub fn is_ready(&self) -> bool {
-        let checks = self.0.lock();
+        let checks = self.0.borrow();
         !checks.is_empty() && !checks.values().any(|state| matches!(state, CheckState::NotReady(_)))
+    }
+
+    /// Waits until [`Readiness::is_ready`] returns `is_ready`.
+    pub async fn wait_until(&self, is_ready: bool) {
+        let mut changes = self.0.subscribe();
+        while self.is_ready() != is_ready && changes.changed().await.is_ok() {}
     }
 
     /// Returns one line for each check, ordered by name: `[+] disk ready`, `[!] feed ready, but reason`, or `[-] feed not ready: reason`.
     pub fn report(&self) -> String {
-        let checks = self.0.lock();
+        let checks = self.0.borrow();
         let lines = checks.iter().map(|(name, state)| match state {
             CheckState::Ready => format!("[+] {name} ready\n"),
             CheckState::Limited(reason) => format!("[!] {name} ready, but {reason}\n"),
@@ -104,7 +109,7 @@ impl Check {
     }
 
     fn set(&self, state: CheckState) {
-        self.checks.lock().insert(self.name, state);
+        self.checks.send_modify(|checks| drop(checks.insert(self.name, state)));
     }
 }
 

@@ -5,16 +5,12 @@ use std::{io, sync::Arc, time::Duration};
 use axum::{BoxError, Router};
 use runtime::{
     config::ConnectionLimits,
+    health::Readiness,
     listen::{KeepCallers, TlsConnection},
 };
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 use tokio_util::sync::CancellationToken;
-use tonic::{server::NamedService, service::Routes};
-use tonic_health::{
-    ServingStatus,
-    pb::health_server::{Health, HealthServer},
-    server::HealthReporter,
-};
+use tonic::service::Routes;
 use wire::{
     FEED_MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX,
     internal::{
@@ -45,23 +41,6 @@ const KEEPALIVE: Duration = Duration::from_secs(5);
 
 /// A request to join or to log in may have this many bytes. A certificate request, two keys and a signed token need half of that.
 const JOIN_BYTES_MAX: usize = 16 * 1024;
-
-/// Tells callers of the health service whether this node answers the public.
-async fn report_health(core: Arc<Core>, health: HealthReporter) {
-    let stop = core.tasks.token();
-    if stop.run_until_cancelled(core.opened()).await.is_some() {
-        set_health(&health, ServingStatus::Serving).await;
-        stop.cancelled().await;
-    }
-    set_health(&health, ServingStatus::NotServing).await;
-}
-
-/// Sets the status of the whole node, which has the empty name, and of the service that clients ask about.
-async fn set_health(health: &HealthReporter, status: ServingStatus) {
-    for service in ["", <v1::secrets_server::SecretsServer<Services> as NamedService>::NAME] {
-        health.set_service_status(service, status).await;
-    }
-}
 
 /// Lists the services of the public API, without a door.
 fn build_public_routes(core: &Arc<Core>) -> Router {
@@ -109,7 +88,7 @@ fn routes() -> Routes {
 }
 
 /// Lists the services by the senders to whom they are open.
-fn build_routes(core: &Arc<Core>, raft: RaftService, peers: PeersService, health: HealthServer<impl Health>) -> Result<Router, BoxError> {
+fn build_routes(core: &Arc<Core>, raft: RaftService, peers: PeersService, readiness: Readiness) -> Result<Router, BoxError> {
     let services = || Services(core.clone());
     // The schema is no secret, but strangers get no answers.
     let schema = tonic_reflection::server::Builder::configure().register_encoded_file_descriptor_set(wire::DESCRIPTORS).build_v1()?;
@@ -126,7 +105,7 @@ fn build_routes(core: &Arc<Core>, raft: RaftService, peers: PeersService, health
         .add_service(EnrolServer::new(services()).max_decoding_message_size(JOIN_BYTES_MAX))
         // This answers before the node is up, because no majority can form without it.
         .add_service(raft.into_server())
-        .add_service(health.max_decoding_message_size(doors::HEALTH_REQUEST_BYTES_MAX));
+        .add_service(doors::HealthService::build_server(v1::secrets_server::SERVICE_NAME, readiness, core.tasks.token().clone()));
     let guard = |access, routes: Routes| guard_routes(core, access, routes.into_axum_router());
     Ok(rest::router(core)
         .merge(guard(Access::Callers, routes().add_service(schema)))
@@ -140,13 +119,11 @@ pub(crate) async fn serve(
     core: Arc<Core>,
     raft: RaftService,
     peers: PeersService,
+    readiness: Readiness,
     connections: ReceiverStream<io::Result<TlsConnection>>,
     limits: ConnectionLimits,
 ) -> Result<(), BoxError> {
-    let (health, health_service) = tonic_health::server::health_reporter();
-    set_health(&health, ServingStatus::NotServing).await;
-    core.spawn("report health", report_health(core.clone(), health));
-    let routes = build_routes(&core, raft, peers, health_service)?;
+    let routes = build_routes(&core, raft, peers, readiness)?;
     let cancelled = core.tasks.token().clone();
     let cut = CancellationToken::new();
     let cutting = cut.clone();

@@ -98,6 +98,8 @@ impl Control {
         // If the start fails, the tasks that already run must end, too. Otherwise they would keep their ports.
         let failing = tasks.token().clone().drop_guard();
         let readiness = Readiness::new();
+        // This check comes first, so that the node never looks ready while the others are being added.
+        let serving = readiness.check("serving");
         let (health, health_listener) = listen(config.listen.health, "health").await?;
         let health_task = health::serve(health_listener, readiness.clone(), metrics, tasks.token().clone());
         tasks.spawn("health", Box::pin(async move { log_end("health", health_task.await) }));
@@ -228,7 +230,7 @@ impl Control {
         tls.set_registry(registry.clone());
         let raft = RaftService::new(core.clone(), registry);
         if let Some(serves) = &core.lookups {
-            lookups::open(&core, serves, doors, &config, tls.clone(), &readiness).await;
+            lookups::open(&core, serves, doors, &config, tls.clone(), &readiness);
         }
         core.spawn("follow runners", runners::follow_reports(core.clone()));
         core.spawn("record the feature level", level_file::keep_current(core.clone(), data.clone()));
@@ -254,9 +256,9 @@ impl Control {
         let entrance = limits.entrance.clone();
         doctor::start(&core, &config, tls.clone(), entrance.clone());
         let connections = accept_tls(listener, tls.with_http1().with_feed().with_node_calls(), limits, &core.tasks);
-        let server = serve(core.clone(), raft, PeersService { core: core.clone(), exchange }, connections, config.connections.clone());
+        let peers = PeersService { core: core.clone(), exchange };
+        let server = serve(core.clone(), raft, peers, readiness.clone(), connections, config.connections.clone());
         core.spawn("grpc", async move { log_end("gRPC", server.await) });
-        let serving = readiness.check("serving");
         core.spawn("watch the voter", watch_voter(core.clone(), serving.clone()));
         let checks = Checks {
             member: readiness.check("member of the cluster"),

@@ -13,6 +13,7 @@ mod doctor;
 mod doors;
 mod enrolment;
 mod harness;
+mod health;
 mod http;
 mod issuers;
 mod levels;

@@ -31,7 +31,7 @@ pub(crate) async fn bind(config: &ControlConfig, rules: Rules) -> Result<::doors
 }
 
 /// Opens the doors. They answer "not synced" until the state may be shown.
-pub(crate) async fn open(
+pub(crate) fn open(
     core: &Arc<Core>,
     lookups: &Arc<Lookups>,
     doors: ::doors::Doors,
@@ -52,7 +52,7 @@ pub(crate) async fn open(
     let served = Arc::clone(lookup.served());
     core.spawn("report reads", report_reads(core.clone(), served, config.lookups.reads_every));
     core.spawn("wipe keys", lookups.serving().clone().wipe_useless_keys(stop.clone()));
-    let offer = Offer::lookups(Arc::new(lookup), authenticator, core.name.clone(), limits, stop).await;
+    let offer = Offer::lookups(Arc::new(lookup), authenticator, core.name.clone(), limits, readiness.clone(), stop);
     let entrance = doors.entrance();
     doors.open(offer, &config.connections, tls, &core.tasks, &core.clock);
     let ready = readiness.check("lookups");
