@@ -1,5 +1,7 @@
 //! This module holds the client, and the one loop that sends every unary call.
 
+mod failover;
+
 use std::{
     fmt,
     sync::{
@@ -55,12 +57,24 @@ pub(crate) struct Ticket {
     repeatable: bool,
     /// The call may change something.
     changes: bool,
-    /// The answer may take long, so a silent server is not a reason to try another one.
-    patient: bool,
+    failover: Failover,
 }
 
-/// A server may be silent for this long before a repeatable call goes to another one. A server that hangs, or is cut off from the others,
-/// still looks alive to the transport.
+/// Says when an attempt without a response is given up for another server.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Failover {
+    Never,
+    /// For lookups. They are cheap to repeat, and a healthy edge may still lack the position that they wait for.
+    WhenSilent,
+    /// See [`failover`].
+    WhenUnhealthy,
+}
+
+/// A change above this size counts as an upload.
+const UPLOAD_BYTES_MIN: usize = 32 << 10;
+
+/// The first attempt of a call leaves a frozen or partitioned server after this time. Such a server still looks alive to the transport. The
+/// time doubles with each server that is left, so that a call finishes even if all of them only seem to be down.
 ///
 /// The time must not be shorter. While the leader hangs, a healthy server waits two seconds for it before it asks the next one. A client
 /// that gives up sooner would leave the server that is about to answer, and might come to the one that hangs.
@@ -72,17 +86,17 @@ const ATTEMPT_MIN: Duration = Duration::from_millis(200);
 
 impl Ticket {
     pub(crate) fn read() -> Self {
-        Self { id: make_request_id(), repeatable: true, changes: false, patient: false }
+        Self { id: make_request_id(), repeatable: true, changes: false, failover: Failover::WhenUnhealthy }
     }
 
     /// Makes the ticket of a lookup, which should cost as little as possible. If it fails, the edge gives it an id.
     pub(crate) fn lookup() -> Self {
-        Self { id: String::new(), repeatable: true, changes: false, patient: false }
+        Self { id: String::new(), repeatable: true, changes: false, failover: Failover::WhenSilent }
     }
 
     /// For a call with a slow answer. It changes nothing, or nothing more when it is repeated.
     pub(crate) fn patient() -> Self {
-        Self { patient: true, ..Self::read() }
+        Self { failover: Failover::Never, ..Self::read() }
     }
 
     /// For a change. It uses the caller's request id, or puts a fresh one into the request.
@@ -90,14 +104,19 @@ impl Ticket {
         if request_id.is_empty() {
             *request_id = make_request_id();
         }
-        Self { id: request_id.clone(), repeatable: !request_id.is_empty(), changes: true, patient: false }
+        Self { id: request_id.clone(), repeatable: !request_id.is_empty(), changes: true, failover: Failover::WhenUnhealthy }
     }
 
     /// For a change whose reply shows a token, which the server shows only once. A repeated call would return a reply without the token, so
     /// only a caller who chose the request id gets repetitions.
     pub(crate) fn once(request_id: &str) -> Self {
         let repeatable = !request_id.is_empty();
-        Self { id: if repeatable { request_id.to_owned() } else { make_request_id() }, repeatable, changes: true, patient: false }
+        Self {
+            id: if repeatable { request_id.to_owned() } else { make_request_id() },
+            repeatable,
+            changes: true,
+            failover: Failover::WhenUnhealthy,
+        }
     }
 }
 
@@ -138,20 +157,18 @@ impl Client {
         send: impl Fn(Channel, Request<Q>) -> F,
     ) -> Result<A, ClientError>
     where
-        Q: Clone,
+        Q: Clone + prost::Message,
         F: Future<Output = Result<Response<A>, Status>>,
     {
         let deadline = Instant::now() + self.timeout;
-        let mut attempts = 0;
+        let failover = if self.shared.servers > 1 && ticket.repeatable { ticket.failover } else { Failover::Never };
+        let is_upload = ticket.changes && request.encoded_len() > UPLOAD_BYTES_MIN;
+        // A frozen server gets at most half of the time, so that another one can respond.
+        let (mut attempts, mut silence) = (0, SILENCE_MAX.min(self.timeout / 2));
         loop {
             let (server, route) = self.pick_route();
             let begun = Instant::now();
-            // A repeatable call waits for one server for a limited time only. The first server gets at most half of the time, so that
-            // another one can answer.
-            let hurried = self.shared.servers > 1 && ticket.repeatable && !ticket.patient;
-            let left = deadline.saturating_duration_since(begun);
-            let silence = SILENCE_MAX.min(if attempts == 0 { left / 2 } else { left });
-            let end = if hurried { begun + silence } else { deadline };
+            let end = if failover == Failover::WhenSilent { deadline.min(begun + silence) } else { deadline };
             let mut request = self.build_request(&ticket.id, request.clone());
             // The same text each time is sent as a single byte.
             request.set_timeout(round_up_to_millis(end.saturating_duration_since(begun)));
@@ -160,8 +177,18 @@ impl Client {
                 let (took, server, id) = (begun.elapsed(), &*route.server, &ticket.id);
                 tracing::debug!(call, server, request = id, attempt = attempts, ?took, outcome, "called");
             };
-            let (error, unsent) = match timeout_at(end, send(route.channel, request)).await {
-                Ok(Ok(response)) => {
+            let channel = if is_upload { route.uploads } else { route.channel.clone() };
+            let abandon = async {
+                let healthier = Box::pin(self.wait_for_healthier_server(server, route.channel, silence)).await;
+                self.shared.current.store(healthier, Ordering::Relaxed);
+            };
+            let outcome = tokio::select! {
+                biased;
+                outcome = timeout_at(end, send(channel, request)) => outcome.ok(),
+                () = abandon, if failover == Failover::WhenUnhealthy => None,
+            };
+            let (error, unsent) = match outcome {
+                Some(Ok(response)) => {
                     trace("ok");
                     self.note_trust(&response);
                     if let Some(seen) = self.shared.changes_seen.as_ref().filter(|_| ticket.changes) {
@@ -169,10 +196,13 @@ impl Client {
                     }
                     return Ok(response.into_inner());
                 }
-                Ok(Err(status)) => (to_public_error(&status), connect::never_sent(&status)),
-                Err(_) if end < deadline => (PublicError::new(ErrorKind::Unavailable, format!("no answer within {silence:.0?}")), false),
-                Err(_) => (deadline_exceeded(self.timeout), false),
+                Some(Err(status)) => (to_public_error(&status), connect::never_sent(&status)),
+                None => (PublicError::new(ErrorKind::Unavailable, format!("no answer within {:.0?}", begun.elapsed())), false),
             };
+            // A server reports a timeout shortly before it is due.
+            if begun.elapsed() > silence / 2 {
+                silence = silence.saturating_mul(2).min(self.timeout);
+            }
             let left = deadline.saturating_duration_since(Instant::now());
             // The transport has a timer for the same deadline. If it fires first, the transport reports a cancelled call.
             let error = if left.is_zero() && error.kind == ErrorKind::Unavailable { deadline_exceeded(self.timeout) } else { error };

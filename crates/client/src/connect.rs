@@ -34,6 +34,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The client closes the connection if a probe has no answer after this time.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same on a connection for uploads, where the probe waits behind the upload's data.
+const UPLOAD_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The flow-control window of one stream: 1 MiB, as on the servers.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// The flow-control window of one connection. It allows four streams at full speed.
@@ -65,6 +67,8 @@ async fn connect_within<T>(limit: Duration, connect: impl Future<Output = io::Re
 #[derive(Clone)]
 pub(crate) struct Route {
     pub(crate) channel: Channel,
+    /// Large changes have their own TCP connection, so that other calls and health probes do not queue behind them on a slow link.
+    pub(crate) uploads: Channel,
     /// The name of the server in errors.
     pub(crate) server: Arc<str>,
 }
@@ -75,7 +79,8 @@ pub(crate) fn make_routes(config: &Config) -> Result<Vec<Route>, ConfigError> {
     match &config.target {
         Target::Unix(socket) => {
             for _ in 0..config.connections {
-                routes.push(Route { channel: make_unix_channel(socket.clone())?, server: socket.display().to_string().into() });
+                let channel = make_unix_channel(socket.clone())?;
+                routes.push(Route { uploads: channel.clone(), channel, server: socket.display().to_string().into() });
             }
         }
         Target::Tls { addresses, tls } => {
@@ -85,8 +90,9 @@ pub(crate) fn make_routes(config: &Config) -> Result<Vec<Route>, ConfigError> {
             let connector = TlsConnector::from(Arc::new(tls_config(tls, config.control_only)?));
             for _ in 0..config.connections {
                 for address in addresses {
-                    let channel = make_tcp_channel(address, tls.server_name.as_deref(), connector.clone())?;
-                    routes.push(Route { channel, server: address.as_str().into() });
+                    let make = |keep_alive| make_tcp_channel(address, tls.server_name.as_deref(), connector.clone(), keep_alive);
+                    let (channel, uploads) = (make(KEEP_ALIVE_TIMEOUT)?, make(UPLOAD_KEEP_ALIVE_TIMEOUT)?);
+                    routes.push(Route { channel, uploads, server: address.as_str().into() });
                 }
             }
         }
@@ -125,7 +131,7 @@ fn explain_socket_error(socket: &Path, error: io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {meaning} ({error})", socket.display()))
 }
 
-fn make_tcp_channel(address: &str, server_name: Option<&str>, tls: TlsConnector) -> Result<Channel, ConfigError> {
+fn make_tcp_channel(address: &str, server_name: Option<&str>, tls: TlsConnector, keep_alive: Duration) -> Result<Channel, ConfigError> {
     let refuse = || ConfigError::Address { address: address.to_owned() };
     let authority: Authority = address.parse().map_err(|_| refuse())?;
     let port = authority.port_u16().ok_or_else(refuse)?;
@@ -143,7 +149,7 @@ fn make_tcp_channel(address: &str, server_name: Option<&str>, tls: TlsConnector)
         };
         connect_within(CONNECT_TIMEOUT, connect)
     });
-    Ok(make_endpoint(address)?.connect_with_connector_lazy(connector))
+    Ok(make_endpoint(address)?.keep_alive_timeout(keep_alive).connect_with_connector_lazy(connector))
 }
 
 /// The connector decides where to connect. The URI only sets the `:authority` header. It says `http` because tonic must not start TLS a

@@ -455,3 +455,39 @@ async fn nothing_printed_shows_a_token_or_a_key() {
         assert!(!text.contains("canary"), "{text}");
     }
 }
+
+/// Makes one call with a client of three servers, and returns how many attempts each of them got.
+async fn count_attempts<T>(scripts: [Script; 3], call: impl AsyncFn(Client) -> Result<T, crate::ClientError>) -> [usize; 3] {
+    let (authority, mut addresses) = (Authority::new(), Vec::new());
+    for script in &scripts {
+        addresses.push(Server::tls(&authority, script.clone()).await.address);
+    }
+    let config = Config::tls(addresses, Tls { ca_pem: authority.ca_pem(), ..Default::default() });
+    call(Client::new(config.timeout(Duration::from_secs(30))).unwrap()).await.unwrap();
+    scripts.map(|script| script.seen().len())
+}
+
+#[tokio::test]
+async fn slow_call_is_not_cut_off_while_no_server_is_healthier() {
+    let slow = || [(); 3].map(|()| Script::slow(Duration::from_secs(5)));
+    let upload = v1::CreateStoreRequest { name: "x".repeat(1 << 20), ..Default::default() };
+    let (read, upload, busy, lookup) = tokio::join!(
+        count_attempts(slow(), async |client| client.show_store(Default::default()).await),
+        count_attempts(slow(), async |client| client.create_store(upload.clone()).await),
+        count_attempts(slow().map(Script::without_quorum), async |client| client.create_store(create("")).await),
+        count_attempts(slow(), async |client| client.get(get("A")).await),
+    );
+    assert_eq!([read, upload, busy], [[1, 0, 0]; 3]);
+    assert_eq!(lookup, [1, 1, 0], "a lookup moves on, and gets more time there");
+}
+
+#[tokio::test]
+async fn call_leaves_a_frozen_or_partitioned_server_for_the_healthiest() {
+    let call = async |client: Client| client.timeout(Duration::from_secs(6)).create_store(create("")).await;
+    let attempts = tokio::join!(
+        count_attempts([Script::silent(), Script::silent(), Script::default()], call),
+        count_attempts([Script::silent().without_quorum(), Script::default(), Script::silent().without_quorum()], call),
+        count_attempts([Script::silent(), Script::default().without_quorum(), Script::silent()], call),
+    );
+    assert_eq!(attempts, ([1, 0, 1], [1, 1, 0], [1, 1, 0]));
+}

@@ -23,7 +23,6 @@ use super::ground::{clients, judge};
 
 /// Readers ask for at most this many of the secrets, spread evenly.
 const SAMPLE: usize = 1000;
-const SECRETS_PER_CALL: usize = 100;
 
 fn value_of(number: usize) -> Vec<u8> {
     // Every hundredth value is so large that edges keep it on their disks.
@@ -31,15 +30,12 @@ fn value_of(number: usize) -> Vec<u8> {
 }
 
 /// Creates the secrets `S0`, `S1` and so on, and binds their store as `ALL`.
-async fn fill_store(fleet: &Fleet, count: usize) {
-    // A client of several nodes would send a slow call again after three seconds, and a busy machine would then never finish it.
-    let mut operator = fleet.operator_at(&[&fleet.leader().await]);
-    operator.client = operator.client.timeout(PATIENCE);
+async fn fill_store(operator: &Operator, count: usize) {
     let quota = v1::SetQuotaRequest { account: Fleet::ACCOUNT.into(), secrets_max: Some(count as u64 + 100), ..Default::default() };
     operator.client.set_quota(quota).await.unwrap();
-    for first in (0..count).step_by(SECRETS_PER_CALL) {
+    for first in (0..count).step_by(500) {
         let item = |number| v1::NewSecret { name: format!("S{number}"), value: value_of(number), ..Default::default() };
-        let secrets = (first..count.min(first + SECRETS_PER_CALL)).map(item).collect();
+        let secrets = (first..count.min(first + 500)).map(item).collect();
         operator
             .client
             .create_secrets(v1::CreateSecretsRequest { store: Some(operator.store()), secrets, ..Default::default() })
@@ -127,12 +123,12 @@ async fn assert_all_is_new(operator: &Operator, count: usize) -> v1::ResealStatu
 
 #[tokio::test(flavor = "multi_thread")]
 async fn root_and_kek_rotate_and_values_are_resealed_under_load_and_readers_notice_nothing() {
-    let (count, outside) = (drill_number("CINNABAR_DRILL_VALUES", 300), tempfile::tempdir().unwrap());
+    let (count, outside) = (drill_number("CINNABAR_DRILL_VALUES", 600), tempfile::tempdir().unwrap());
     runtime::write_secret_file(&outside.path().join("root"), &[7; 32]).unwrap();
     let keeper = format!("\n[[keeper]]\nname = 'root'\nkind = 'file'\npath = {:?}\n", outside.path().join("root"));
     let fleet = Fleet::start_with(3, 2, Extra { control: keeper.clone(), edge: keeper, direct: true, ..Extra::default() }).await;
     let (operator, ending) = (fleet.operator(), Arc::new(AtomicBool::new(false)));
-    fill_store(&fleet, count).await;
+    fill_store(&operator, count).await;
     let show = async || operator.client.show_secret(v1::ShowSecretRequest { secret: Some(operator.secret("S1")) }).await.unwrap();
     let shown = show().await;
     let (writers, readers) = clients(&fleet).await;
@@ -165,11 +161,10 @@ async fn root_and_kek_rotate_and_values_are_resealed_under_load_and_readers_noti
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rotation_and_reseal_end_although_the_leader_is_killed_after_each_step_that_shows() {
-    // This is more than one step of a reseal takes.
-    let count = 300;
+    let count = 600;
     let mut fleet = Fleet::start_with(3, 1, Extra { direct: true, ..Extra::default() }).await;
     let (operator, ending) = (fleet.operator(), Arc::new(AtomicBool::new(false)));
-    fill_store(&fleet, count).await;
+    fill_store(&operator, count).await;
     let caller = read_on(&fleet.socket("edge-1"), count, ending.clone());
 
     let mut leader = fleet.leader().await;

@@ -2,7 +2,7 @@
 
 use client::ClientError;
 use prost::Message;
-use tests::process::{Cluster, Operator, PATIENCE, Reader, raw};
+use tests::process::{Cluster, Operator, Reader, raw};
 use wire::{ErrorKind, v1};
 
 use ErrorKind::{InvalidArgument, NotFound, TooLarge};
@@ -30,7 +30,7 @@ fn item(name: &str) -> v1::NewSecret {
 
 async fn create(operator: &Operator, items: Vec<v1::NewSecret>) -> Result<(), ClientError> {
     let request = v1::CreateSecretsRequest { store: Some(operator.store()), secrets: items, ..Default::default() };
-    operator.client.timeout(PATIENCE).create_secrets(request).await.map(drop)
+    operator.client.create_secrets(request).await.map(drop)
 }
 
 #[tokio::test]

@@ -7,6 +7,7 @@ use std::{
     pin::Pin,
     sync::{Arc, Mutex},
     task::{Context, Poll},
+    time::Duration,
 };
 
 use tokio::{
@@ -42,6 +43,10 @@ pub(super) struct Script {
     fails: Arc<Mutex<VecDeque<Status>>>,
     seen: watch::Sender<Vec<Seen>>,
     silent: bool,
+    /// Each call takes this long.
+    delay: Duration,
+    /// Health probes fail with this error.
+    unhealthy: Option<Status>,
     /// The list of authorities. Every answer names its version.
     trust: Arc<Mutex<v1::ShowAuthorityReply>>,
     /// The number of calls that asked for the list.
@@ -57,6 +62,14 @@ impl Script {
 
     pub(super) fn silent() -> Self {
         Self { silent: true, ..Self::default() }
+    }
+
+    pub(super) fn slow(delay: Duration) -> Self {
+        Self { delay, ..Self::default() }
+    }
+
+    pub(super) fn without_quorum(self) -> Self {
+        Self { unhealthy: Some(PublicError::new(ErrorKind::Unavailable, "no quorum").into()), ..self }
     }
 
     /// Sets the list of authorities that the server reports from now on.
@@ -103,6 +116,9 @@ impl Script {
         self.seen.send_modify(|all| all.push(seen));
         if self.silent {
             std::future::pending::<()>().await;
+        }
+        if !self.delay.is_zero() {
+            crate::retry::wait(self.delay).await;
         }
         match self.fails.lock().unwrap().pop_front() {
             Some(status) => Err(status),
@@ -205,6 +221,7 @@ where
     let router = Transport::builder()
         .add_service(v1::stores_server::StoresServer::new(script.clone()))
         .add_service(v1::consumers_server::ConsumersServer::new(script.clone()))
+        .add_service(v1::status_server::StatusServer::new(script.clone()))
         .add_service(v1::cluster_server::ClusterServer::new(script.clone()))
         .add_service(v1::receipts_server::ReceiptsServer::new(script.clone()))
         .add_service(v1::lookup_server::LookupServer::new(script).max_encoding_message_size(wire::LOOKUP_REPLY_BYTES_MAX));
@@ -448,5 +465,19 @@ impl v1::lookup_server::Lookup for Script {
             v1::StreamReply { tag: request.tag, outcome: Some(outcome.into()), identity: None }
         };
         Ok(Response::new(Box::pin(request.into_inner().map(move |request| request.map(reply)))))
+    }
+}
+
+#[tonic::async_trait]
+impl v1::status_server::Status for Script {
+    async fn show(&self, _: Request<v1::ShowStatusRequest>) -> Answer<v1::NodeStatus> {
+        not_here()
+    }
+    async fn who_am_i(&self, _: Request<v1::WhoAmIRequest>) -> Answer<v1::WhoAmIReply> {
+        match &self.unhealthy {
+            Some(status) => Err(status.clone()),
+            None if self.silent => std::future::pending().await,
+            None => Ok(Response::new(v1::WhoAmIReply::default())),
+        }
     }
 }

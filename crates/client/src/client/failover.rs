@@ -1,0 +1,56 @@
+//! Decides when a call that is still waiting moves to another control node.
+//!
+//! Silence alone says nothing: the link may be slow, or the whole cluster busy, and a new attempt would only add load. So the client probes
+//! the node with a cheap read that needs a quorum. The call moves only if the node fails two probes in a row, and another node does better
+//! at the same time.
+
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tonic::transport::Channel;
+use wire::{ERROR_METADATA, v1};
+
+use super::Client;
+use crate::{error::to_public_error, retry};
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Health {
+    Unreachable,
+    /// It responds, but is starting or has no quorum. It can still serve diagnostics.
+    Degraded,
+    Serving,
+}
+
+impl Client {
+    /// Waits until another server is healthier than `server`, and returns it. If `server` is frozen, that takes `silence`.
+    pub(super) async fn wait_for_healthier_server(&self, server: usize, channel: Channel, silence: Duration) -> usize {
+        let step = silence / 3;
+        loop {
+            retry::wait(step).await;
+            if self.probe_health(channel.clone(), step).await == Health::Serving {
+                continue;
+            }
+            let mut others = JoinSet::new();
+            for other in (0..self.shared.servers).filter(|other| *other != server) {
+                let (client, channel) = (self.clone(), self.trust().routes(|routes| routes[other].channel.clone()));
+                others.spawn(async move { (client.probe_health(channel, step).await, other) });
+            }
+            let own = self.probe_health(channel.clone(), step).await;
+            if let Some((_, best)) = others.join_all().await.into_iter().max().filter(|(health, _)| *health > own) {
+                return best;
+            }
+        }
+    }
+
+    async fn probe_health(&self, channel: Channel, within: Duration) -> Health {
+        let mut request = self.build_request("", v1::WhoAmIRequest::default());
+        request.set_timeout(within);
+        match tokio::time::timeout(within, v1::status_client::StatusClient::new(channel).who_am_i(request)).await {
+            Ok(Ok(_)) => Health::Serving,
+            // A caller without a token cannot learn more than that the node responds.
+            Ok(Err(status)) if !to_public_error(&status).kind.retryable() => Health::Serving,
+            Ok(Err(status)) if status.metadata().get_bin(ERROR_METADATA).is_some() => Health::Degraded,
+            _ => Health::Unreachable,
+        }
+    }
+}
