@@ -1,7 +1,8 @@
 //! This module has one typed method for each unary call of the public API. Most are made from the files in `proto`, and named after
 //! their request: `CreateStoreRequest` goes to `create_store`.
 //!
-//! A call whose reply shows a token is repeated after a failure only if the caller chose the request id, because the token is shown once.
+//! A call that creates a token is retried like any change, but only the attempt that creates the token gets its text. If that response is
+//! lost, the call fails with the token's id. A caller who chose the request id gets the reply without the text instead.
 
 use std::time::Duration;
 
@@ -24,23 +25,25 @@ macro_rules! write_methods {
                 #[doc = concat!(" Calls `", stringify!($service), ".", stringify!($rpc), "`.\n", $doc)]
                 pub async fn $method(&self, request: v1::$request) -> Result<v1::$reply, ClientError> {
                     let call = concat!(stringify!($module), ".", stringify!($function));
-                    write_methods!(@ticket $retry call request ticket);
-                    self.call(call, ticket, request, |channel, request| async move {
-                        v1::$client_module::$client::new(channel).$function(request).await
-                    })
-                    .await
+                    let send = |channel, request| async move { v1::$client_module::$client::new(channel).$function(request).await };
+                    write_methods!(@call $retry self call request send)
                 }
             )*)*
         }
     };
-    (@ticket repeatable $call:ident $request:ident $ticket:ident) => {
-        let $ticket = if SLOW_CALLS.contains(&$call) { Ticket::patient() } else { Ticket::read() };
+    (@call repeatable $client:ident $call:ident $request:ident $send:ident) => {
+        $client.call($call, if SLOW_CALLS.contains(&$call) { Ticket::patient() } else { Ticket::read() }, $request, $send).await
     };
-    (@ticket change $call:ident $request:ident $ticket:ident) => {
-        let mut $request = $request;
-        let $ticket = Ticket::change(&mut $request.request_id);
-    };
-    (@ticket once $call:ident $request:ident $ticket:ident) => { let $ticket = Ticket::once(&$request.request_id); };
+    (@call change $client:ident $call:ident $request:ident $send:ident) => {{
+        let mut request = $request;
+        $client.call($call, Ticket::change(&mut request.request_id), request, $send).await
+    }};
+    (@call once $client:ident $call:ident $request:ident $send:ident) => {{
+        let (needs_text, mut request) = ($request.request_id.is_empty(), $request);
+        let (ticket, id) = (Ticket::change(&mut request.request_id), request.request_id.clone());
+        let reply = $client.call($call, ticket, request, $send).await?;
+        if needs_text && reply.token.is_empty() { Err($client.explain_lost_token($call, &id, &reply.token_id)) } else { Ok(reply) }
+    }};
 }
 
 wire::with_services!(write_methods);
@@ -54,7 +57,7 @@ impl Client {
     /// Makes the cluster accept a token that the recovery key has signed. The client's own token does not matter. Repeating the call
     /// changes nothing, and returns the error that the token already exists.
     pub async fn recover_access(&self, request: internal::RecoverRequest) -> Result<(), ClientError> {
-        self.call("enrol.recover", Ticket::once(""), request, |channel, request| async move {
+        self.call("enrol.recover", Ticket::once(), request, |channel, request| async move {
             internal::enrol_client::EnrolClient::new(channel).recover(request).await
         })
         .await

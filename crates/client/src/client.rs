@@ -107,16 +107,9 @@ impl Ticket {
         Self { id: request_id.clone(), repeatable: !request_id.is_empty(), changes: true, failover: Failover::WhenUnhealthy }
     }
 
-    /// For a change whose reply shows a token, which the server shows only once. A repeated call would return a reply without the token, so
-    /// only a caller who chose the request id gets repetitions.
-    pub(crate) fn once(request_id: &str) -> Self {
-        let repeatable = !request_id.is_empty();
-        Self {
-            id: if repeatable { request_id.to_owned() } else { make_request_id() },
-            repeatable,
-            changes: true,
-            failover: Failover::WhenUnhealthy,
-        }
+    /// For a change without a request id. It is repeated only if it was never sent.
+    pub(crate) fn once() -> Self {
+        Self { repeatable: false, changes: true, ..Self::read() }
     }
 }
 
@@ -299,6 +292,13 @@ impl Client {
             // second ones.
             (server, routes[connection * servers + server].clone())
         })
+    }
+
+    /// Makes the error for a token that an earlier attempt has created. The server stores only its hash, and cannot return it again.
+    pub(crate) fn explain_lost_token(&self, call: &'static str, request_id: &str, token_id: &str) -> ClientError {
+        let message = format!("token {token_id} was created, but the response that held it was lost: revoke it, and create another");
+        let error = ClientError::new(call, &self.pick_route().1.server, PublicError::new(ErrorKind::Unavailable, message));
+        ClientError { is_change: true, ..error.or_request_id(request_id) }
     }
 
     pub(crate) fn trust(&self) -> &Trust {

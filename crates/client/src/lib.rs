@@ -8,8 +8,7 @@
 //!
 //! **Invariants**
 //! 1. Neither `Debug` output nor an error shows a token. The client sends it over TLS or a UNIX socket only.
-//! 2. A call is repeated only if that cannot do a thing twice. Reads always may be. The server remembers the request id of a change. A call
-//!    that returns a new token is repeated only if the caller chose the request id.
+//! 2. A call is repeated only if that cannot do a thing twice. Reads always may be. The server remembers the request id of a change.
 //! 3. The client sends nothing after the deadline of a call.
 //! 4. An error keeps the exact kind and the request id that the server gave.
 //!

@@ -86,15 +86,22 @@ async fn change_refused_for_good_is_sent_once() {
 }
 
 #[tokio::test]
-async fn token_is_made_once_unless_the_caller_chose_the_request_id() {
-    let server = Server::unix(Script::failing([unavailable()])).await;
-    let error = client(&server.socket).create_consumer_token(v1::CreateConsumerTokenRequest::default()).await.unwrap_err();
-    assert_eq!((error.kind(), server.script.seen().len()), (ErrorKind::Unavailable, 1));
+async fn token_call_that_was_rejected_is_retried_under_one_request_id() {
+    let server = Server::unix(Script::failing([unavailable(), PublicError::new(ErrorKind::Busy, "full").into()])).await;
+    assert_eq!(client(&server.socket).create_consumer_token(Default::default()).await.unwrap().token, "cbc_made");
+    let ids: Vec<_> = server.script.seen().into_iter().map(|seen| seen.request_id).collect();
+    assert!(ids.len() == 3 && ids.iter().all(|id| id.len() == 32 && *id == ids[0]), "{ids:?}");
+}
 
-    let server = Server::unix(Script::failing([unavailable()])).await;
+#[tokio::test]
+async fn token_whose_response_was_lost_is_an_error_unless_the_caller_chose_the_request_id() {
+    let mut script = Script::failing([unavailable()]);
+    script.has_shown_token = true;
+    let server = Server::unix(script).await;
+    let error = client(&server.socket).create_consumer_token(Default::default()).await.unwrap_err();
+    assert!(error.is_change && error.error.message.contains("token 70ce"), "{error:?}");
     let request = v1::CreateConsumerTokenRequest { request_id: "00112233445566778899aabbccddeeff".into(), ..Default::default() };
-    assert_eq!(client(&server.socket).create_consumer_token(request).await.unwrap().token, "cbc_made");
-    assert_eq!(server.script.seen().len(), 2);
+    assert_eq!(client(&server.socket).create_consumer_token(request).await.unwrap().token_id, "70ce");
 }
 
 #[tokio::test]

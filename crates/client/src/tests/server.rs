@@ -43,6 +43,7 @@ pub(super) struct Script {
     fails: Arc<Mutex<VecDeque<Status>>>,
     seen: watch::Sender<Vec<Seen>>,
     silent: bool,
+    pub(super) has_shown_token: bool,
     /// Each call takes this long.
     delay: Duration,
     /// Health probes fail with this error.
@@ -354,7 +355,8 @@ impl v1::stores_server::Stores for Script {
 impl v1::consumers_server::Consumers for Script {
     async fn create_token(&self, request: Request<v1::CreateConsumerTokenRequest>) -> Answer<v1::ConsumerTokenReply> {
         self.note(&request, &request.get_ref().request_id, None).await?;
-        Ok(Response::new(v1::ConsumerTokenReply { token: "cbc_made".into(), ..Default::default() }))
+        let token = if self.has_shown_token { "" } else { "cbc_made" };
+        Ok(Response::new(v1::ConsumerTokenReply { token: token.into(), token_id: "70ce".into(), ..Default::default() }))
     }
     async fn create(&self, _: Request<v1::CreateConsumerRequest>) -> Answer<v1::CreateConsumerReply> {
         not_here()
