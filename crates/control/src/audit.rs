@@ -13,6 +13,7 @@ pub(crate) mod cuts;
 pub(crate) mod filter;
 pub(crate) mod log;
 mod notes;
+pub(crate) mod peers;
 pub(crate) mod reads;
 pub(crate) mod scan;
 mod search;

@@ -1,6 +1,7 @@
 //! Three control nodes in one process. These tests show that whole nodes work together. The simulation (`crates/simulation`) tries messages
 //! in every order, and `consensus` tests elections.
 
+mod audit;
 mod clocks;
 mod majority;
 mod members;

@@ -52,7 +52,7 @@ impl PeerCalls for Core {
 }
 
 impl Core {
-    fn peers_client(&self, node: NodeId) -> Result<PeersClient<Channel>, DialError> {
+    pub(crate) fn peers_client(&self, node: NodeId) -> Result<PeersClient<Channel>, DialError> {
         let membership = self.consensus.membership();
         let address = membership.address(node).ok_or_else(|| failed(node, "it is no longer a member"))?;
         Ok(PeersClient::new(self.transport.channel(node, address).map_err(|error| failed(node, error))?))

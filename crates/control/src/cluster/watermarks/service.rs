@@ -12,13 +12,14 @@ use types::{NodeId, to_millis};
 use wire::{
     ErrorKind, PublicError,
     internal::{
-        HandOverReply, HandOverRequest, SeenReply, SeenRequest, Sight, WatermarksReply, WatermarksRequest,
+        HandOverReply, HandOverRequest, ReadAuditReply, ReadAuditRequest, SeenReply, SeenRequest, Sight, WatermarksReply,
+        WatermarksRequest,
         peers_server::{Peers, PeersServer},
     },
 };
 
 use super::{Exchange, ROWS_MAX, Reporter};
-use crate::{api::handed_over, cluster::hand_over, core::Core};
+use crate::{api::handed_over, audit, cluster::hand_over, core::Core};
 
 #[derive(Clone)]
 pub(crate) struct PeersService {
@@ -59,6 +60,12 @@ impl Peers for PeersService {
             return Err(PublicError::new(ErrorKind::Denied, "this control node is not ready yet").into());
         }
         Ok(Response::new(handed_over::take_over(&self.core, message).await?))
+    }
+
+    async fn read_audit(&self, request: Request<ReadAuditRequest>) -> Result<Response<ReadAuditReply>, Status> {
+        self.identify_caller(&request)?;
+        let ReadAuditRequest { start, end } = request.into_inner();
+        Ok(Response::new(audit::peers::serve_entries(&self.core, start..end).await?))
     }
 
     async fn seen(&self, request: Request<SeenRequest>) -> Result<Response<SeenReply>, Status> {

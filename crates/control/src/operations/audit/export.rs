@@ -1,4 +1,5 @@
 //! Streams the log, oldest entry first, up to the newest one at the time of the request. The stream also proves that no entry is missing.
+//! Entries that this node lacks come from other control nodes, and must fit into its own hash chain.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use crate::{
         caller::Caller,
         operation::{Need, Operation},
     },
-    audit::{filter::reach, show, take_reader_place, unread},
+    audit::{filter::reach, peers::fetch_entries, show, take_reader_place, unread},
     core::Core,
     error::damaged,
     operations::send_part,
@@ -85,10 +86,15 @@ async fn export(core: Arc<Core>, call: Call, message: v1::ExportAuditRequest) ->
 /// them.
 fn missing(from: u64, end: u64) -> PublicError {
     let message = format!(
-        "this node never got entries {from} to {} of the audit log, so it cannot export them: ask another control node, or begin later",
+        "this node never got entries {from} to {} of the audit log, and no other control node returned them: start the nodes that are down, or begin later",
         end - 1
     );
     PublicError::new(ErrorKind::Unavailable, message).with_reason(reason::AUDIT_ENTRIES_MISSING)
+}
+
+fn broken_chain(sequence: u64) -> ExportError {
+    let message = format!("the control nodes' copies of the audit log disagree at entry {sequence}: export at each node, and compare");
+    PublicError::new(ErrorKind::Precondition, message).into()
 }
 
 fn send_all(
@@ -105,46 +111,66 @@ fn send_all(
         PublicError::new(ErrorKind::Unavailable, "this node cannot write its copy of the audit log any more: use another control node")
     })?;
     let unread = |error: Arc<storage::LogError>| ExportError::Refused(unread(&error));
-    let end = state.audit_head().map_err(damaged)?.sequence + 1;
+    let head = state.audit_head().map_err(damaged)?;
+    let end = head.sequence + 1;
     let whole = sight.is_whole() && filter.is_whole();
     let cut_at_first = log.cut();
-    let (held_from, next) = log.bounds();
+    let (own_from, next) = log.bounds();
+    let own_from = if own_from < next { own_from } else { end };
+    let mut at = filter.since.map_or(Ok(own_from), |since| log.seek(since)).map_err(unread)?.max(own_from).max(1);
+    if at == own_from {
+        // Older members may have entries from before this node joined. Those that its own retention has removed stay out.
+        let retained_from = cut_at_first.map_or(1, |cut| cut.sequence + 1);
+        at = fetch_entries(core, retained_from..at).first().map_or(at, |(sequence, _)| *sequence);
+    }
     let set = state.signer_set().map_err(damaged)?;
     let signers = set.map(|set| set.keys).unwrap_or_default();
     put(Part::Begin(v1::AuditBegin {
         cluster_id: core.cluster.to_string(),
         node_id: core.node.get(),
         node_name: core.name.to_string(),
-        held_from: if held_from < next && filter.since.is_none() { held_from } else { 0 },
+        held_from: if at < end && filter.since.is_none() { at } else { 0 },
         whole,
         cut: cut_at_first.map(show_cut),
         signers: signers.iter().map(|key| v1::AuditSigner { node_id: key.node.get(), public_key: to_hex(&key.key) }).collect(),
     }))?;
-    let mut at = filter.since.map_or(Ok(held_from), |since| log.seek(since)).map_err(unread)?.max(held_from).max(1);
+    let mut has_fetched = false;
     let (mut first, mut last, mut sent): (_, Option<(u64, Bytes)>, u64) = (None, None, 0);
     'all: while at < end {
-        let entries = log.read(at..end, STEP_BYTES).map_err(unread)?;
+        let mut entries = log.read(at..end, STEP_BYTES).map_err(unread)?;
         if log.cut().map(|cut| cut.sequence) > cut_at_first.map(|cut| cut.sequence) && log.bounds().0 > at {
             let message = "old entries were removed during the export, because of their age or the log's size: start the export again";
             return Err(PublicError::new(ErrorKind::Unavailable, message).into());
+        }
+        let gap = at..entries.first().map_or(end, |(sequence, _)| *sequence);
+        if !gap.is_empty() {
+            (entries, has_fetched) = (fetch_entries(core, gap.clone()), true);
         }
         let caller = Caller::identify(&core.consensus.local_state(), call, core.now())?;
         if !require_sight(&caller)?.includes(sight) {
             let message = "this token may read less of the audit log than when the export began: start the export again";
             return Err(PublicError::new(ErrorKind::Denied, message).into());
         }
-        if entries.is_empty() {
-            return Err(missing(at, end).into());
+        let available = entries.first().map_or(gap.end, |(sequence, _)| *sequence);
+        if available != at {
+            return Err(missing(at, available).into());
         }
         for (sequence, stored) in entries {
             if sequence != at {
-                return Err(missing(at, sequence).into());
+                continue 'all;
             }
             at = sequence + 1;
             let entry = AuditEntry::decode(&stored).map_err(|error| {
                 tracing::error!(sequence, %error, "an entry of the audit log cannot be read");
                 PublicError::new(ErrorKind::Unavailable, format!("entry {sequence} cannot be read here: ask another control node"))
             })?;
+            let follows_last = || last.as_ref().is_none_or(|(_, last)| AuditEntry::hash_of(last) == entry.previous);
+            if has_fetched && (!follows_last() || at == end && AuditEntry::hash_of(&stored) != head.hash) {
+                return Err(broken_chain(sequence));
+            }
+            if first.is_none() && filter.since.is_some_and(|since| entry.time < since) {
+                continue;
+            }
             if filter.before.is_some_and(|before| entry.time >= before) {
                 break 'all;
             }

@@ -110,6 +110,13 @@ impl internal::peers_server::Peers for HeardByTwo {
         Err(Status::unavailable("not asked for here"))
     }
 
+    async fn read_audit(
+        &self,
+        _: tonic::Request<wire::internal::ReadAuditRequest>,
+    ) -> Result<tonic::Response<wire::internal::ReadAuditReply>, Status> {
+        Err(Status::unimplemented("not here"))
+    }
+
     async fn seen(&self, _: Request<internal::SeenRequest>) -> Result<Response<internal::SeenReply>, Status> {
         Err(Status::unavailable("not asked for here"))
     }

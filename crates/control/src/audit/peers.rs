@@ -1,0 +1,49 @@
+//! Reads audit entries from other control nodes. A node that joined later, or caught up from a snapshot, has gaps in its own copy.
+
+use std::{ops::Range, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures::{StreamExt, stream::FuturesUnordered};
+use wire::{
+    PublicError,
+    internal::{ReadAuditReply, ReadAuditRequest},
+};
+
+use super::read_log;
+use crate::{cluster::watermarks::PeerCalls, core::Core};
+
+const REPLY_BYTES: usize = 256 << 10;
+const REPLY_WITHIN: Duration = Duration::from_secs(10);
+
+pub(crate) async fn serve_entries(core: &Arc<Core>, range: Range<u64>) -> Result<ReadAuditReply, PublicError> {
+    let read = read_log(core, move |log| {
+        // If this fails, the voter stops and logs why. The stored entries are still valid.
+        let _ = log.store_waiting();
+        log.read(range, REPLY_BYTES)
+    });
+    let stored = read.await?;
+    let start = stored.first().map_or(0, |(sequence, _)| *sequence);
+    let entries = stored.into_iter().zip(start..).map_while(|((sequence, entry), next)| (sequence == next).then_some(entry)).collect();
+    Ok(ReadAuditReply { start, entries })
+}
+
+/// Returns the earliest entries in `range` that any reachable member has. The caller must verify their hashes. Blocks.
+pub(crate) fn fetch_entries(core: &Core, range: Range<u64>) -> Vec<(u64, Bytes)> {
+    let request = ReadAuditRequest { start: range.start, end: range.end };
+    let ask = async |node| {
+        let reply = core.peers_client(node).ok()?.read_audit(request).await;
+        let reply = reply.inspect_err(|status| tracing::warn!(%node, reason = status.message(), "cannot fetch audit entries")).ok()?;
+        Some(reply.into_inner()).filter(|reply| !reply.entries.is_empty() && range.contains(&reply.start))
+    };
+    tokio::runtime::Handle::current().block_on(async {
+        let calls: FuturesUnordered<_> = core.other_members().into_iter().map(ask).collect();
+        let mut replies = std::pin::pin!(calls.take_until(core.pause(REPLY_WITHIN)));
+        let mut earliest = ReadAuditReply { start: range.end, entries: Vec::new() };
+        while earliest.start > range.start
+            && let Some(reply) = replies.next().await
+        {
+            earliest = reply.filter(|reply| reply.start < earliest.start).unwrap_or(earliest);
+        }
+        (earliest.start..range.end).zip(earliest.entries).collect()
+    })
+}

@@ -1,0 +1,50 @@
+//! Exports of the audit log at nodes whose own copy has gaps.
+
+use client::Client;
+use futures::StreamExt;
+use wire::v1::{self, export_audit_reply::Part};
+
+use super::{comment, create_secret};
+use crate::harness::{Cluster, until, with_store};
+
+async fn export(client: &Client, since_ms: u64) -> Vec<v1::AuditEntry> {
+    let filter = Some(v1::AuditFilter { since_ms, ..Default::default() });
+    let (mut parts, mut entries) = (client.export_audit(v1::ExportAuditRequest { filter }).await.unwrap(), Vec::new());
+    while let Some(part) = parts.next().await.unwrap() {
+        if let Part::Entry(entry) = part {
+            entries.push(entry);
+        }
+    }
+    entries
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn export_is_complete_at_a_voter_that_was_away_and_at_one_that_joined_later() {
+    let cluster = Cluster::new(4).await;
+    cluster.snapshots_every(30);
+    let (mut nodes, others) = (cluster.three().await, cluster.client(&[1, 2]));
+    with_store(&others).await;
+    create_secret(&cluster.client(&[3]), "A").await;
+    let gap = until("node 3 catches up from a snapshot", async || {
+        nodes.pop().unwrap().stop().await;
+        let edit = async |nth: u32| drop(others.edit_secret(comment("A", &nth.to_string())).await.unwrap());
+        futures::stream::iter(0..150).for_each_concurrent(8, edit).await;
+        nodes.push(cluster.start(3).await);
+        nodes[2].ready().await;
+        others.edit_secret(comment("A", "back")).await.unwrap();
+        cluster.client(&[3]).list_audit(v1::ListAuditRequest { limit: 1000, ..Default::default() }).await.unwrap().missing.pop()
+    })
+    .await;
+    nodes.push(cluster.start(4).await);
+    cluster.grow(&others, 4).await;
+    nodes[3].ready().await;
+
+    let whole = export(&others, 0).await;
+    assert_eq!(whole[0].sequence, 1);
+    for since_ms in [0, whole[gap.first.midpoint(gap.last) as usize].time_ms] {
+        let expected: Vec<_> = whole.iter().filter(|entry| entry.time_ms >= since_ms).cloned().collect();
+        for node in [3, 4] {
+            assert!(export(&cluster.client(&[node]), since_ms).await.starts_with(&expected), "node {node} since {since_ms}");
+        }
+    }
+}
