@@ -206,6 +206,7 @@ fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> R
 
 /// Calls the handler for this kind of command.
 fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) -> Verdict<ReplyBody> {
+    own_secrets::reject_direct_write(view, body)?;
     match body {
         CommandBody::InitCluster(init) => nodes::init(view, init),
         CommandBody::CreateAccount { account, name } => stores::create_account(view, *account, name),

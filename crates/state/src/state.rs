@@ -9,6 +9,7 @@ mod issuers;
 mod lists;
 mod load;
 mod operators;
+mod own_secrets;
 mod preview;
 mod readers;
 mod registry;

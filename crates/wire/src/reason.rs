@@ -26,6 +26,7 @@ reasons! {
     UNKNOWN_TOKEN = "unknown_token" [] "No token has this id or name.";
     UNKNOWN_WORKER_VERSION = "unknown_worker_version" [worker] "The worker has no such version.";
     UNKNOWN_OWN_SECRET = "unknown_own_secret" [] "A binding names an own secret that the worker does not have.";
+    WORKER_NOT_STARTING = "worker_not_starting" [worker] "An older version serves the worker, and would keep its own secrets.";
     AUDIT_ENTRIES_MISSING = "audit_entries_missing" [] "This node never got some of the entries to export.";
 
     // The cluster.

@@ -65,6 +65,8 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
         FindingKind::KeysInTheClear => "Add a [[keeper]] to its configuration, check it with `cinnabar keeper test --config FILE`, and restart the node.",
         FindingKind::AuthorityExposed => "`cinnabar cluster ca rotate`",
         FindingKind::FirstTokenValid => "Make your own with `cinnabar token create NAME --grant super-administrator`, use it with `cinnabar login`, then run `cinnabar token revoke first-operator`",
+        FindingKind::WorkerNotStarting => "`cinnabar worker list` shows the error. Deploy code that starts: `wrangler deploy`",
+        FindingKind::WorkerSecretOutdated => "Deploy the newest version, or set the value again: `wrangler secret put NAME --name WORKER`",
         FindingKind::SecretsExposed => "`cinnabar node exposure NODE` lists them. Give each a new value: `cinnabar secret set STORE/NAME`",
         FindingKind::SecretsOverdue => "`cinnabar secret list STORE` marks them. Give each a new value: `cinnabar secret set STORE/NAME`",
     }

@@ -51,6 +51,8 @@ const ADVICE: &[(&[&str], &str)] = &[
     // Workers.
     (&["secrets_changed"], "Add --force to go back to the old secrets all the same."),
     (&["route_taken"], "If it is the last route of {worker}, use `cinnabar worker unroute`."),
+    (&["own_secret_pinned"], "`cinnabar context exec -- npx wrangler secret put {binding} --name {worker}` sets a value and deploys it."),
+    (&["own_secrets_not_staged"], "For a gradual change, run `wrangler versions secret put`, and then `wrangler versions deploy OLD@90% NEW@10%`."),
     (&["own_value_deleted"], "`wrangler secret put {binding}` sets it again, and `wrangler secret bulk` changes several at once."),
     (&["no_worker_version", reason::UNKNOWN_WORKER_VERSION], "`cinnabar worker versions {worker}` lists those that are kept."),
 

@@ -14,6 +14,7 @@ mod rules;
 mod setup;
 mod survey;
 mod tree;
+mod workers;
 
 use std::{fs, path::Path, sync::Arc, time::Duration};
 
@@ -86,13 +87,15 @@ fn take_stock(core: &Core, state: &State) -> Result<(), state::RecordError> {
         operator.token.name.as_str() == FIRST_OPERATOR && operator.token.expires.is_none_or(|expires| expires > now)
     };
     let is_first_token_valid = state::read_all_pages(|after| state.operators(after, PAGE_MAX, is_first)).next().transpose()?.is_some();
-    let exposed = exposure::count_exposed(state, COUNTED_MAX)?;
+    let exposed = exposure::count_exposed(state, &core.runners, COUNTED_MAX)?;
+    let workers = workers::list_outdated(state, &core.runners)?;
     let overdue = state.overdue(now, COUNTED_MAX).iter().map(|(_, count)| count).sum();
     let expiring = expiry::find_expiring_tokens(state, now.max(state.last_time()))?;
     core.doctor.record_stock(Stock {
         is_first_token_valid,
         expiring,
         exposed,
+        workers,
         overdue,
         took: core.clock.monotonic().saturating_sub(started),
     });

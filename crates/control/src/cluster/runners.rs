@@ -57,6 +57,10 @@ impl Runners {
         }
     }
 
+    pub(crate) fn is_running(&self, version: WorkerVersionId) -> bool {
+        self.0.lock().values().any(|report| report.runs(version))
+    }
+
     pub(crate) fn of_account(&self, account: AccountId) -> AccountRunners {
         AccountRunners(self.0.lock().values().filter(|report| report.accounts.contains(&account)).cloned().collect())
     }
@@ -65,6 +69,19 @@ impl Runners {
 impl AccountRunners {
     pub(crate) fn count(&self) -> u32 {
         self.0.len() as u32
+    }
+
+    /// Finds a runner at which a deployed version fails to start, so that a replaced one serves. Returns its edge.
+    pub(crate) fn find_stand_in(
+        &self,
+        state: &State,
+        account: AccountId,
+        worker: &WorkerName,
+    ) -> Result<Option<NodeId>, state::RecordError> {
+        let Some(record) = state.worker(account, worker)? else { return Ok(None) };
+        let replaced = state.worker_serving(account, worker, &record)?.replaced;
+        let fails = |report: &Report| record.deployed().any(|new| matches!(report.versions.get(&new), Some((WorkerRunState::Failed, _))));
+        Ok(self.0.iter().find(|report| fails(report) && replaced.iter().any(|old| report.runs(old.version))).map(|report| report.edge))
     }
 
     /// Counts the runners at which a version runs or fails. Returns `None` if no runner has mentioned it.

@@ -15,14 +15,15 @@ use state::{
     limits::PAGE_MAX,
     record::{SecretRecord, ValueRecord},
 };
-use types::{KeyDomain, NodeId, SecretId, UnixMillis, ValueId};
+use types::{KeyDomain, NodeId, SecretId, UnixMillis, ValueId, Version};
 use wire::{PublicError, v1};
 
-use crate::error::damaged;
+use crate::{cluster::runners::Runners, error::damaged};
 
 /// Returns a page of the secrets whose values the node could open, and the key at which the next page begins.
 pub(crate) fn list_exposed(
     state: &State,
+    runners: &Runners,
     node: NodeId,
     after: Option<&Key>,
     limit: usize,
@@ -38,7 +39,7 @@ pub(crate) fn list_exposed(
         let page = page.map_err(damaged)?;
         let last = page.items.last().map(|(secret, record, _)| TypedKey::Secret { store: record.store, secret: *secret });
         for (secret, record, versions) in page.items {
-            exposed.push(show_exposed(state, secret, &record, versions, None)?);
+            exposed.push(show_exposed(state, runners, secret, &record, versions, None)?);
         }
         if page.next.is_some() {
             return Ok((exposed, page.next));
@@ -53,13 +54,21 @@ pub(crate) fn list_exposed(
     });
     let page = page.map_err(damaged)?;
     for (secret, record, versions) in page.items {
-        exposed.push(show_exposed(state, secret, &record.secret, versions, Some(record.deleted))?);
+        exposed.push(show_exposed(state, runners, secret, &record.secret, versions, Some(record.deleted))?);
     }
     Ok((exposed, page.next))
 }
 
+/// Lists the versions that services use: the current one, and those that running workers have pinned.
+fn list_in_use(state: &State, runners: &Runners, secret: SecretId, record: &SecretRecord) -> Result<Vec<Version>, state::RecordError> {
+    let mut versions = state.list_pinned_values(record.store, secret, |version| runners.is_running(version))?;
+    versions.push(record.current);
+    Ok(versions)
+}
+
 fn show_exposed(
     state: &State,
+    runners: &Runners,
     secret: SecretId,
     record: &SecretRecord,
     versions: Vec<u64>,
@@ -76,7 +85,7 @@ fn show_exposed(
         store_name: store.map(|store| store.name.to_string()).unwrap_or_default(),
         secret_id: secret.to_string(),
         secret_name: record.name.to_string(),
-        current: versions.contains(&record.current.get()),
+        current: list_in_use(state, runners, secret, record).map_err(damaged)?.iter().any(|used| versions.contains(&used.get())),
         versions,
         deleted_ms: deleted.map_or(0, UnixMillis::get),
     })
@@ -103,9 +112,9 @@ fn list_exposed_versions(
     Ok(versions)
 }
 
-/// Counts the secrets whose current value a revoked node could open, up to `most`. The counts are by the last revoked node that could.
+/// Counts the secrets with a value in use that a revoked node could open, up to `most`. The counts are by the last revoked node that could.
 /// Nodes that have left in good faith do not count.
-pub(crate) fn count_exposed(state: &State, most: usize) -> Result<BTreeMap<NodeId, usize>, state::RecordError> {
+pub(crate) fn count_exposed(state: &State, runners: &Runners, most: usize) -> Result<BTreeMap<NodeId, usize>, state::RecordError> {
     // The node that lost a domain last could open all that the ones before it could.
     let mut last_holders = BTreeMap::new();
     for domain in state.domains() {
@@ -127,11 +136,14 @@ pub(crate) fn count_exposed(state: &State, most: usize) -> Result<BTreeMap<NodeI
         return Ok(counts);
     }
     let find_holder = |secret: SecretId, record: &SecretRecord| {
-        let Some(entry) = record.versions.iter().find(|entry| entry.version == record.current) else { return Ok(None) };
-        let Some(value) = state.value(secret, entry.value_id)? else { return Ok(None) };
-        let origin = state.origin(secret, entry, &value.domain)?;
-        let holders = origin.domains.iter().filter_map(|(domain, since)| last_holders.get(domain).filter(|(until, _)| since <= until));
-        Ok(holders.max().map(|(_, node)| *node))
+        let mut last = None;
+        for entry in list_in_use(state, runners, secret, record)?.into_iter().filter_map(|version| record.version(version)) {
+            let Some(value) = state.value(secret, entry.value_id)? else { continue };
+            let origin = state.origin(secret, entry, &value.domain)?;
+            let holders = origin.domains.iter().filter_map(|(domain, since)| last_holders.get(domain).filter(|(until, _)| since <= until));
+            last = last.max(holders.max());
+        }
+        Ok(last.map(|(_, node)| *node))
     };
     for exposed in state::read_all_pages(|after| state.all_secrets(after, PAGE_MAX, find_holder)).take(most) {
         *counts.entry(exposed?.2).or_default() += 1;

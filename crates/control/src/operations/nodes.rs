@@ -255,7 +255,7 @@ async fn exposure(core: Arc<Core>, call: Call, message: v1::ExposureRequest) -> 
     let (after, size) = parse_page(message.page)?;
     let (_, state) = &core.require_everywhere(&call).await?;
     let (node, record) = revoke::find_node(state, &target)?;
-    let (secrets, last) = exposure::list_exposed(state, node, after.as_ref(), size)?;
+    let (secrets, last) = exposure::list_exposed(state, &core.runners, node, after.as_ref(), size)?;
     let namesakes = revoke::list_gone_named(state, &record.name)?;
     let mut revoked_namesakes: Vec<_> = namesakes.into_iter().filter(|other| *other != node).map(NodeId::get).collect();
     revoked_namesakes.drain(..revoked_namesakes.len().saturating_sub(NAMESAKES_MAX));

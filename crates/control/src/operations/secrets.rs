@@ -258,6 +258,15 @@ fn find_same_version(
     (id, record): (SecretId, &SecretRecord),
     value: &[u8],
 ) -> Option<Version> {
+    // The write is not redundant while a worker runs with another version.
+    if state
+        .list_pinned_values(store.id, id, |version| core.runners.is_running(version))
+        .ok()?
+        .iter()
+        .any(|pinned| *pinned != record.current)
+    {
+        return None;
+    }
     let staged = record.candidate.filter(|_| state.staged(id).is_ok_and(|staged| staged.is_some()));
     let may_read = || {
         caller.may(CommandKind::Bind.right(), store.reach())

@@ -15,7 +15,7 @@
 //!    once more in the newest state. The name may belong to something else by now.
 
 use futures::future::BoxFuture;
-use state::{Command, CommandBody, Principal, Reason, Reply, ReplyBody, RequestKey, State};
+use state::{Command, CommandBody, CommandKind, Principal, Reason, Reply, ReplyBody, RequestKey, State};
 use types::KeyDomain;
 use wire::{ErrorKind, PublicError};
 
@@ -138,6 +138,12 @@ impl Core {
                 origin: call.origin.clone(),
                 body,
             };
+            // From level 9 on, `apply` decides this. At level 7, an upload itself writes own secrets with these commands.
+            if command.level == CommandKind::ChangeWorker.level()
+                && let Some(reason) = state.check_own_secret_write(&command.body).map_err(error::damaged)?
+            {
+                return Err(error::from_refusal(reason.into()));
+            }
             drop(state);
             let planned = first_planned_id(&command.body);
             // From here on, `apply` makes the audit entry.

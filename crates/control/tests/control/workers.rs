@@ -5,10 +5,14 @@ use control::{Control, ControlOptions};
 use hyper::Method;
 use serde_json::{Value, json};
 use types::FeatureLevel;
-use wire::{ErrorKind, v1};
+use wire::{
+    ErrorKind,
+    internal::{RunnerReport, RunnerVersion, runners_client::RunnersClient},
+    v1::{self, WorkerRunState},
+};
 
 use crate::{
-    harness::{ACCOUNT, Cluster, Ground, metrics, refused, until, with_store},
+    harness::{ACCOUNT, Cluster, Ground, item, metrics, refused, store, until, with_store},
     http::{Answer, Rest},
 };
 
@@ -197,4 +201,90 @@ async fn worker_of_level_7_keeps_its_secrets_before_and_after_the_level_rises() 
     rest.delete(&worker).await.result();
     assert_eq!(rest.get(&format!("{account}/secrets_store/stores/worker-secrets/secrets")).await.result(), &json!([]));
     node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn write_to_the_store_that_would_not_reach_the_worker_is_rejected() {
+    for level in [FeatureLevel::new(8), state::FEATURE_LEVEL_MAX] {
+        let cluster = Cluster::at_level(1, level).await;
+        let node = cluster.start(1).await;
+        let (client, rest) = (node.operator(), Rest::operator(cluster.ground(1), &node));
+        let worker = format!("/accounts/{}/workers/scripts/web", with_store(&client).await.account_id);
+        upload(&rest, &worker, json!({}), "code").await.result();
+        put_secret(&rest, &worker, "KEY", "first").await.result();
+        put_secret(&rest, &worker, "KEY", "second").await.result();
+
+        let (own, store) = ("web--KEY", || store("worker-secrets"));
+        let secret = |name: &str| Some(v1::SecretRef { account: ACCOUNT.into(), store: "worker-secrets".into(), secret: name.into() });
+        let set = |name| v1::SetValueRequest { secret: secret(name), value: b"new".into(), ..Default::default() };
+        let create = |name| v1::CreateSecretsRequest { store: store(), secrets: vec![item(name, "v")], ..Default::default() };
+        let plan = || Some(v1::RolloutPlan { stages: vec!["50%".into()], soak_ms: 1000, ..Default::default() });
+        client.create_secrets(create("ordinary")).await.unwrap();
+        client.set_value(set("ordinary")).await.unwrap();
+
+        let values = vec![v1::NewValue { secret: own.into(), value: b"new".into(), ..Default::default() }];
+        let revert = v1::MovePointerRequest { secret: secret(own), r#move: v1::PointerMove::Revert.into(), ..Default::default() };
+        let mut errors = vec![
+            client.set_value(set(own)).await.unwrap_err(),
+            client.set_value(v1::SetValueRequest { stage: v1::Stage::Candidate.into(), ..set(own) }).await.unwrap_err(),
+            client.set_value(v1::SetValueRequest { stage: v1::Stage::Planned.into(), plan: plan(), ..set(own) }).await.unwrap_err(),
+            client.set_values(v1::SetValuesRequest { store: store(), values, ..Default::default() }).await.unwrap_err(),
+            client.move_pointer(revert).await.unwrap_err(),
+        ];
+        let delete = v1::DeleteSecretsRequest { store: store(), secrets: vec![own.into()], force: true, ..Default::default() };
+        client.delete_secrets(delete).await.unwrap();
+        errors.push(client.create_secrets(create(own)).await.unwrap_err());
+        let copy = v1::DuplicateSecretRequest { source: secret("ordinary"), name: own.into(), ..Default::default() };
+        errors.push(client.duplicate_secret(copy).await.unwrap_err());
+        for client::ClientError { error, .. } in errors {
+            assert_eq!(
+                (&*error.reason, error.argument("worker"), error.argument("binding")),
+                ("own_secret_pinned", Some("web"), Some("KEY"))
+            );
+        }
+        let staged = client.set_default_plan(v1::SetDefaultPlanRequest { store: store(), plan: plan(), ..Default::default() }).await;
+        assert_eq!(staged.unwrap_err().error.reason, "own_secrets_not_staged");
+        put_secret(&rest, &worker, "KEY", "third").await.result();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stolen_own_secret_counts_as_exposed_until_no_version_runs_with_it() {
+    let cluster = Cluster::new(1).await;
+    cluster.register_edges(&[8, 9]).await;
+    let node = cluster.start(1).await;
+    let (client, rest) = (node.operator(), Rest::operator(cluster.ground(1), &node));
+    let account = with_store(&client).await.account_id;
+    let worker = format!("/accounts/{account}/workers/scripts/web");
+    let deploy = async |code| upload(&rest, &worker, json!({}), code).await.result()["etag"].as_str().unwrap().to_owned();
+    let report = async |states: &[(&str, WorkerRunState)]| {
+        let rows = states.iter().map(|&(id, state)| RunnerVersion { version_id: id.into(), state: state.into(), reason: String::new() });
+        let report = RunnerReport { accounts: vec![account.clone()], versions: rows.collect(), ..Default::default() };
+        RunnersClient::new(cluster.channel(8, 1)).report(report).await.unwrap();
+    };
+    let expect = async |is_exposed: bool, findings: &[&str]| {
+        let exposed = client.node_exposure(v1::ExposureRequest { node: "edge-9".into(), page: None }).await.unwrap().secrets;
+        assert_eq!(exposed[0].current, is_exposed);
+        let names = client.diagnose(Default::default()).await.unwrap().findings.into_iter().map(|finding| finding.name);
+        assert_eq!(names.filter(|name| name.starts_with("worker_") || name == "secrets_exposed").collect::<Vec<_>>(), findings);
+    };
+    deploy("first").await;
+    put_secret(&rest, &worker, "KEY", "stolen").await.result();
+    let old = deploy("good").await;
+    client.revoke_node(v1::RevokeNodeRequest { node: "edge-9".into(), ..Default::default() }).await.unwrap();
+    // A value from the millisecond of the revocation counts as exposed.
+    crate::harness::pause().await;
+
+    let change = json!({"env": {"KEY": {"text": "fresh"}}}).to_string();
+    rest.send(Method::PATCH, &format!("/accounts/{account}/workers/workers/web/versions/latest"), &[], &change).await.result();
+    expect(true, &["secrets_exposed", "worker_secret_outdated"]).await;
+
+    report(&[(&old, WorkerRunState::Running), (&deploy("broken").await, WorkerRunState::Failed)]).await;
+    expect(true, &["worker_not_starting", "secrets_exposed"]).await;
+    assert!(put_secret(&rest, &worker, "KEY", "other").await.error().2.contains("wrangler deploy"));
+    assert!(rest.send(Method::DELETE, &format!("{worker}/secrets/KEY"), &[], "").await.error().2.contains("wrangler deploy"));
+
+    report(&[(&deploy("fixed").await, WorkerRunState::Running)]).await;
+    expect(false, &[]).await;
+    put_secret(&rest, &worker, "KEY", "other").await.result();
 }

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::{Comment, ConsumerRef, ScopeSet, SecretId, StoreId, StoreName, Version, WorkerName, WorkerVersionId};
+use types::{Comment, ConsumerRef, FeatureLevel, ScopeSet, SecretId, StoreId, StoreName, Version, WorkerName, WorkerVersionId};
 
 use super::{
     Halt, Verdict, View, cascade, deks, refuse,
@@ -18,13 +18,21 @@ use super::{
     workers::{Versions, WorkerRef},
 };
 use crate::{
-    BindingSource, NewSecret, Reason, Stage, TypedKey, WorkerUpload, key,
+    BindingSource, CommandBody, NewSecret, Reason, Stage, TypedKey, WorkerUpload, key,
     limits::{OWN_SECRETS_KEPT_MAX, OWN_SECRETS_MAX, OWN_VALUES_DROPPED_MAX},
     record::{BoundTo, OWN_SECRETS_STORE, SecretRecord, WorkerContent, WorkerTarget, WorkerVersionRecord},
 };
 
 /// The own secrets that some versions name, each with the versions of its value.
 type NamedValues = BTreeMap<(StoreId, SecretId), BTreeSet<Version>>;
+
+/// Since feature level 9. At level 8, the proposer checks the same rule on its own state.
+pub(super) fn reject_direct_write(view: &View<'_>, body: &CommandBody) -> Verdict<()> {
+    match view.state.check_own_secret_write(body)? {
+        Some(reason) if view.level()? >= FeatureLevel::new(9) => refuse(reason),
+        _ => Ok(()),
+    }
+}
 
 /// Stores the new values of an upload, and puts their versions into `content`.
 pub(super) fn store_values(view: &mut View<'_>, at: WorkerRef<'_>, upload: &WorkerUpload, content: &mut WorkerContent) -> Verdict<()> {

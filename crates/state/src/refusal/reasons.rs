@@ -416,4 +416,8 @@ reasons! {
     834 CompatibilityDateTooOld { earliest: &'static str }: InvalidArgument,
         "compatibility_date must be {earliest} or later, because the script reads secrets with `get()`";
     835 NewestNotDeployed: Precondition, "the newest version of this worker does not serve all traffic, and a new secret would deploy it";
+    836 OwnSecretPinned { secret: SecretName, worker: WorkerName, binding: String }: Precondition,
+        "{secret} is the own secret {binding} of the worker {worker}, which would keep its old value: change it through the worker";
+    837 OwnSecretsNotStaged: Precondition,
+        "own secrets change with a deployment of their worker, so their store cannot have a rollout plan";
 }

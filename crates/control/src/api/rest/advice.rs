@@ -12,6 +12,11 @@ const ADVICE: &[(&str, &str)] = &[
     ("no_own_secret", "`wrangler secret list` shows those that it has"),
     ("own_value_deleted", "`wrangler secret put` sets one, and `wrangler secret bulk` changes several at once"),
     ("newest_not_deployed", "`wrangler versions secret put` builds on that version, so after a rollback deploy the good code again first"),
+    ("own_secret_pinned", "`wrangler secret put` sets a value and deploys it, and `wrangler rollback` restores an older one"),
+    (
+        reason::WORKER_NOT_STARTING,
+        "Run `wrangler deploy` with code that starts, and try again. If the code needs this value to start, add `--secrets-file`",
+    ),
     ("route_taken", "If it is that worker's last route, an operator must remove it"),
     ("script_too_large", "An operator can raise the account's limits for workers"),
 ];

@@ -51,6 +51,7 @@ pub(super) const KINDS: &[Kind] = &[
     fault(FindingKind::DashboardFails, "Its certificate or key is missing, unreadable or out of date, or its port was taken at startup. The API is not affected."),
     fault(FindingKind::BackupFails, "The directory's disk is not mounted, belongs to another user, or is missing from ReadWritePaths= of the unit. No backup is saved while this node leads."),
     fault(FindingKind::EdgeCannotCall, "A relay above it has relay.tunnels_max = 0 or reaches no control node. It cannot report on rollouts, fetch scripts or renew its certificate."),
+    fault(FindingKind::WorkerNotStarting, "The deployed code fails at startup. The older version keeps its own secrets, even those that were replaced or deleted since."),
     warning(FindingKind::NoRecentArchive, "No schedule saves archives. If all control nodes are lost, so is everything since the last one."),
     warning(FindingKind::ArchiveOutdated, "A restore from it would undo a withdrawal of access, or a change of the keys or the certificate authority."),
     warning(FindingKind::ReloadFailed, "Its configuration file has a mistake. The old rules stay in force, and its next start will fail."),
@@ -72,6 +73,7 @@ pub(super) const KINDS: &[Kind] = &[
     warning(FindingKind::OldKeysHoldCa, "An image of its disk may still issue certificates for any consumer. The rotation waits for you, because outside clients need the new CA."),
     warning(FindingKind::FirstTokenValid, "It was made with the cluster, may do everything, and often still lies on the first control node."),
     warning(FindingKind::SecretsExposed, "These values were not replaced after the revocation. Anyone who has that node's disk and keys may know them."),
+    warning(FindingKind::WorkerSecretOutdated, "The version with the new value is not fully deployed or was rolled back, or the value was written to the store directly."),
     warning(FindingKind::SecretsOverdue, "A value has expired, or was not replaced in time."),
 ];
 

@@ -344,6 +344,9 @@ fn judge_secrets(survey: &Survey, cases: &mut Cases) {
         let seen = format!("({name}) is revoked, and could open the current value of {} of the secrets", count(*secrets));
         cases.add(FindingKind::SecretsExposed, &node.to_string(), seen);
     }
+    for (kind, seen) in &survey.stock.workers {
+        cases.add(*kind, "", seen);
+    }
     if survey.stock.overdue > 0 {
         cases.add(FindingKind::SecretsOverdue, "", format!("reminders that are due: {}", count(survey.stock.overdue)));
     }

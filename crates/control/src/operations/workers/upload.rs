@@ -180,6 +180,9 @@ impl Upload {
         if values > 0 {
             caller.require_right(CommandKind::SetValue.right(), GrantScope::Store(account, store))?;
         }
+        if self.deploys() && self.outline.code.is_none() && (values > 0 || !self.outline.removed_secrets.is_empty()) {
+            check_code_starts(core, state, account, worker)?;
+        }
         let key = (values > 0).then(|| SealingKey::choose(core, state, account, &domain, values)).transpose()?;
         let planner = Planner { core, state, caller, worker, store, newest };
         let mut planned = self.outline.clone();
@@ -196,6 +199,16 @@ impl Upload {
         planned.new_dek = key.and_then(|key| key.new_dek);
         Ok((account, planned))
     }
+}
+
+/// Rejects a change of own secrets that would only add another version that fails. `apply` cannot decide this, because the reports of
+/// runners are not in the state.
+fn check_code_starts(core: &Core, state: &State, account: AccountId, worker: &WorkerName) -> Result<(), PublicError> {
+    if core.runners.of_account(account).find_stand_in(state, account, worker).map_err(damaged)?.is_none() {
+        return Ok(());
+    }
+    let message = format!("the deployed version of {worker} does not start, and the version that serves would keep its old secrets");
+    Err(PublicError::new(ErrorKind::Precondition, message).with_reason(reason::WORKER_NOT_STARTING).with_argument("worker", worker))
 }
 
 /// Turns the bindings of a request into those of a command.
@@ -237,7 +250,7 @@ impl Planner<'_> {
         let (_, (store, secret, version)) = self.newest.as_ref()?.own_values().find(|(name, _)| *name == binding)?;
         let record = self.state.secret(store, secret).ok()??;
         let held = keys::open_value(self.core, self.state, secret, &record, record.version(version)?.value_id).ok()?;
-        (held.expose() == value).then_some(WorkerTarget::OwnSecret { store, secret, version })
+        (held.expose() == value && version == record.current).then_some(WorkerTarget::OwnSecret { store, secret, version })
     }
 
     fn resolve_target(&self, binding: &str, target: Option<Target>) -> Result<BindingSource, PublicError> {

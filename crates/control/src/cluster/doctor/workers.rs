@@ -1,0 +1,30 @@
+//! Finds workers that do not run with the code or the own secrets that were written last.
+
+use state::{RecordError, State, record::WorkerTarget};
+use wire::v1::FindingKind;
+
+use crate::cluster::runners::Runners;
+
+pub(super) fn list_outdated(state: &State, runners: &Runners) -> Result<Vec<(FindingKind, String)>, RecordError> {
+    let mut cases = Vec::new();
+    for account in state.accounts_with_workers() {
+        let (runners, owner) = (runners.of_account(account), state.account(account)?.map(|record| record.name.to_string()));
+        for (worker, record) in state.workers(account)? {
+            let name = format!("the worker {worker} of {}", owner.as_deref().unwrap_or_default());
+            if let Some(edge) = runners.find_stand_in(state, account, &worker)? {
+                let edge = state.node(edge)?.map_or_else(|| edge.to_string(), |node| node.name.to_string());
+                cases.push((FindingKind::WorkerNotStarting, format!("{name} does not start at {edge}, and an older version serves")));
+            }
+            for deployed in record.deployed() {
+                for binding in state.worker_version(account, &worker, deployed)?.into_iter().flat_map(|found| found.content.bindings) {
+                    if let WorkerTarget::OwnSecret { store, secret, version } = binding.target
+                        && state.secret(store, secret)?.is_some_and(|record| record.current != version)
+                    {
+                        cases.push((FindingKind::WorkerSecretOutdated, format!("{name} runs with a replaced value of {}", binding.name)));
+                    }
+                }
+            }
+        }
+    }
+    Ok(cases)
+}
