@@ -22,6 +22,7 @@ pub(crate) mod lists;
 pub(crate) mod logins;
 pub(crate) mod members;
 pub(crate) mod nodes;
+mod outcome;
 pub(crate) mod receipts;
 pub(crate) mod resolve;
 pub(crate) mod retries;

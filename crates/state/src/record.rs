@@ -20,8 +20,8 @@ mod workers;
 pub use crate::key::{BoundTo, RequestOwner};
 pub use access::{BindingRecord, BindingTarget, ConsumerRecord, ConsumerTokenRecord};
 pub use control::{
-    AuditHeadRecord, ConsumerUsageRecord, HeadRecord, JobKind, JobRecord, LastArchiveRecord, OperatorTokenRecord, OutdatingRecord,
-    RequestAgeRecord, RequestRecord, TotalsRecord, UsageRecord,
+    AuditHeadRecord, ConsumerUsageRecord, HeadRecord, JobKind, JobRecord, LastArchiveRecord, OperatorTokenRecord, OutcomeRecord,
+    OutdatingRecord, RequestAgeRecord, RequestRecord, SecretOutcome, TotalsRecord, UsageRecord,
 };
 pub use deleted::{DeletedRecord, DeletedStoreRecord, ReminderRecord};
 pub use enrolment::{AuthorityRecord, CertifiedRecord, FormerAuthority, JoinTokenRecord, RecoveryRecord, TrustRecord};

@@ -41,7 +41,7 @@ use crate::{
     propagated::decode_content,
     record::{
         AuditHeadRecord, AuthorityRecord, DekRecord, DekState, EnvelopeRecord, HeadRecord, JoinTokenRecord, OperatorTokenRecord,
-        RequestOwner, RequestRecord, TotalsRecord, UsageRecord,
+        OutcomeRecord, RequestOwner, RequestRecord, TotalsRecord, UsageRecord,
     },
 };
 
@@ -266,6 +266,10 @@ impl State {
     /// The answer that a request got the first time; `None` if it is not remembered.
     pub fn request(&self, owner: RequestOwner, request: RequestId) -> Result<Option<RequestRecord>, RecordError> {
         self.read_control(key::Request { owner, request })
+    }
+
+    pub fn request_outcome(&self, owner: RequestOwner, request: RequestId) -> Result<Option<OutcomeRecord>, RecordError> {
+        self.read_control(key::RequestOutcome { owner, request })
     }
 
     /// Returns whether a store has secrets that are not being deleted.

@@ -7,7 +7,11 @@
 //! Every door calls `stores::SHOW.run(&core, call, message)`. The function itself is private, so a door cannot pair it with another right,
 //! or skip its limits, metrics and audit notes.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
@@ -79,8 +83,11 @@ pub(crate) struct Operation<M: 'static, R: 'static> {
     /// This is set if another control node may hand the operation over.
     encoded_runner: Option<Runner<M, R, Bytes, Bytes>>,
     key_use: fn(&M) -> KeyUse,
+    map_field: MapField<M>,
     notes_success: bool,
 }
+
+type MapField<M> = fn(&mut M) -> Option<&mut HashMap<String, String>>;
 
 type Runner<M, R, In, Out> = fn(&'static Operation<M, R>, Arc<Core>, Call, In) -> Pending<Out>;
 
@@ -93,6 +100,7 @@ impl<M: Send, R: Send> Operation<M, R> {
             runner: |operation, core, call, message| Box::pin(run_attached(operation, core, call, message)),
             encoded_runner: None,
             key_use: |_| KeyUse::default(),
+            map_field: |_| None,
             notes_success: true,
         }
     }
@@ -141,6 +149,11 @@ impl<M: Message + Default, R: Message + Default> Operation<M, R> {
     /// Says which messages of this change need the cluster's keys.
     pub(crate) const fn with_keys(self, key_use: fn(&M) -> KeyUse) -> Self {
         Self { key_use, ..self.open_to_hand_over() }
+    }
+
+    /// Names the message's `map` field. Its entries are encoded in random order, so they must be sorted to recognise a retry.
+    pub(crate) const fn with_map(self, map_field: MapField<M>) -> Self {
+        Self { map_field, ..self }
     }
 
     /// Lets another control node ask for this operation in the name of its caller.
@@ -203,7 +216,7 @@ async fn run_change<M: Change, R: Message + Default>(
         call.count_change(&core)?;
         let in_message = parse::request_id(&std::mem::take(message.request_id()))?;
         let (id, key_use) = (call.request_id.take().or(in_message), (operation.key_use)(&message));
-        call.sent = id.map(|id| encode_request(id, name, &message, key_use));
+        call.sent = id.map(|id| encode_request(id, name, &mut message, operation.map_field, key_use));
         let busy = "this node is busy with too many changes at once: try again in a moment";
         let place = take_place(&core.changes, busy, Duration::from_millis(50))?;
         // A call that was handed over is not handed on, so that it cannot go in circles.
@@ -220,12 +233,25 @@ async fn run_change<M: Change, R: Message + Default>(
     record_outcome(&core, name, &received, started, result).inspect_err(|error| audit::note_refusal(&core, &received, name, error))
 }
 
-fn encode_request(id: RequestId, operation: &str, message: &impl Message, key_use: KeyUse) -> IdempotentRequest {
-    let mut content = Zeroizing::new(Vec::with_capacity(operation.len() + 1 + message.encoded_len()));
+fn encode_request<M: Message>(
+    id: RequestId,
+    operation: &str,
+    message: &mut M,
+    map_field: MapField<M>,
+    key_use: KeyUse,
+) -> IdempotentRequest {
+    // A single entry stays in the message, so that older nodes compute the same fingerprint.
+    let map = map_field(message).filter(|map| map.len() > 1).map(std::mem::take);
+    let sorted = map.as_ref().map(|map| serde_json::json!(BTreeMap::from_iter(map)).to_string()).unwrap_or_default();
+    let mut content = Zeroizing::new(Vec::with_capacity(operation.len() + sorted.len() + 1 + message.encoded_len()));
     content.extend_from_slice(operation.as_bytes());
+    content.extend_from_slice(sorted.as_bytes());
     content.push(0);
     // The buffer has room for the message. So this cannot fail, and no copy of a value is left behind.
     let _ = message.encode(&mut *content);
+    if let (Some(map), Some(field)) = (map, map_field(message)) {
+        *field = map;
+    }
     IdempotentRequest { id, content, holds_value: key_use.holds_value }
 }
 

@@ -69,7 +69,11 @@ async fn bind(core: Arc<Core>, call: Call, message: v1::BindRequest) -> Result<v
     };
     let ReplyBody::Bound { target } = reply.body else { return Err(unexpected()) };
     let receipt = Some(reply.position.into());
-    let Some(CommandBody::Bind { consumer, .. }) = body else { return Ok(v1::BindReply { binding: None, receipt }) };
+    let consumer = match body {
+        Some(CommandBody::Bind { consumer, .. }) => consumer,
+        // This is a retry, and the target was deleted since.
+        _ => core.find(&call, |state, caller| resolve::consumer(state, caller, &wanted)).await?,
+    };
     let state = core.consensus.local_state();
     // The same binding may have existed before. Its record then has the earlier time.
     let record = state.binding(&consumer, &name).map_err(damaged)?.filter(|record| record.target == target);

@@ -67,7 +67,8 @@ async fn undelete(core: Arc<Core>, call: Call, message: v1::UndeleteSecretReques
         // A repeated request no longer finds the secret among the deleted ones, so look among the others.
         _ => core.find(&call, |state, caller| resolve::secret(state, caller, &target)).await.ok().map(|found| (found.store.id, found.id)),
     };
-    let secret = back.map(|(store, secret)| show::secret_after(&core, store, secret, reply.position)).transpose()?;
+    let state::ReplyBody::SecretUndeleted { current } = reply.body else { return Err(crate::error::unexpected()) };
+    let secret = super::outcome::show_secret(&core, &call, &reply, back, Some(current))?;
     Ok(v1::UndeleteSecretReply { secret, receipt: Some(reply.position.into()) })
 }
 

@@ -97,6 +97,10 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateIssuerRequest) -
     let settings = Box::new(read_settings(&message)?);
     // Only an administrator may make this node call a URL.
     core.require_everywhere(&call).await?;
+    // A retry must not depend on the provider being up.
+    if let Some(reply) = core.first_answer(&call).await? {
+        return show_created(&core, &issuer, &reply);
+    }
     let published = if settings.fetches_keys {
         provider::fetch_keys(&core, &settings).await.map_err(|failed| failed.error)?
     } else {
@@ -105,9 +109,14 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateIssuerRequest) -
     };
     let body = CommandBody::PutIssuer { issuer: issuer.clone(), settings, published, replace: message.replace };
     let (_, reply) = write::commit_command(&core, &call, |_, _| Ok(body.clone())).await?;
+    show_created(&core, &issuer, &reply)
+}
+
+fn show_created(core: &Core, issuer: &IssuerName, reply: &state::Reply) -> Result<v1::IssuerReply, PublicError> {
     let state = core.consensus.local_state();
-    let shown = state.issuer(&issuer).map_err(damaged)?.map(|record| show_issuer(&state, &issuer, record)).transpose()?;
-    Ok(v1::IssuerReply { issuer: shown, receipt: Some(reply.position.into()) })
+    let shown = state.issuer(issuer).map_err(damaged)?.map(|record| show_issuer(&state, issuer, record)).transpose()?;
+    let shown = shown.unwrap_or_else(|| v1::Issuer { name: issuer.to_string(), ..Default::default() });
+    Ok(v1::IssuerReply { issuer: Some(shown), receipt: Some(reply.position.into()) })
 }
 
 pub(crate) static LIST: Operation<v1::ListIssuersRequest, v1::ListIssuersReply> =

@@ -105,5 +105,5 @@ async fn raise(core: Arc<Core>, call: Call, message: v1::RaiseLevelRequest) -> R
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::LevelRaised = reply.body else { return Err(unexpected()) };
     let in_force = core.consensus.local_state().feature_level().map_err(damaged)?;
-    Ok(v1::RaiseLevelReply { in_force: in_force.get(), receipt: Some(reply.position.into()) })
+    Ok(v1::RaiseLevelReply { in_force: message.to.unwrap_or(in_force.get()), receipt: Some(reply.position.into()) })
 }

@@ -96,7 +96,8 @@ async fn change_member(
     let (body, _) = write::commit_command(core, call, plan).await?;
     let member = match body {
         Some(CommandBody::CreateMember { member, .. } | CommandBody::GrantRole { member, .. } | CommandBody::RevokeRole { member, .. }) => {
-            show_member(&core.consensus.local_state(), &member)?
+            let deleted = || v1::RoleMember { account_id: show_home(member.account), name: member.name.to_string(), ..Default::default() };
+            Some(show_member(&core.consensus.local_state(), &member)?.unwrap_or_else(deleted))
         }
         _ => None,
     };

@@ -161,7 +161,8 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListNodesRequest) -> Res
 }
 
 pub(crate) static CREATE_JOIN_TOKEN: Operation<v1::CreateJoinTokenRequest, v1::JoinTokenReply> =
-    Operation::change("nodes.create_join_token", Need::Everywhere(CommandKind::CreateJoinToken.right()), &create_join_token);
+    Operation::change("nodes.create_join_token", Need::Everywhere(CommandKind::CreateJoinToken.right()), &create_join_token)
+        .with_map(|message| Some(&mut message.labels));
 
 async fn create_join_token(core: Arc<Core>, call: Call, message: v1::CreateJoinTokenRequest) -> Result<v1::JoinTokenReply, PublicError> {
     let role = parse_role(message.role)?;

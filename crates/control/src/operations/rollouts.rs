@@ -131,10 +131,18 @@ async fn steer(core: Arc<Core>, call: Call, message: v1::SteerRolloutRequest) ->
     // Only the newest state knows which rollout is running.
     let (secret, reply) = commit_confirmed(&core, &call, find, |_| true, plan).await?;
     let ReplyBody::RolloutChanged { rollout: id } = reply.body else { return Err(unexpected()) };
-    let rollout = match secret {
-        Some(secret) => show_after_change(&core, secret.store.account, id).await?,
-        None => None,
+    let account = match secret {
+        Some(secret) => Some(secret.store.account),
+        // This is a retry, and the secret was deleted since.
+        None => {
+            core.find(&call, |state, caller| {
+                find_by_id(state, caller, &target, id)?.map(|_| resolve::account(state, caller, target.account.as_ref())).transpose()
+            })
+            .await?
+        }
     };
+    let rollout = if let Some(account) = account { show_after_change(&core, account, id).await? } else { None };
+    let rollout = rollout.or_else(|| Some(v1::Rollout { id: Some(id.into()), ..Default::default() }));
     Ok(v1::SteerRolloutReply { rollout, receipt: Some(reply.position.into()) })
 }
 

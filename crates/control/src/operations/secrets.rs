@@ -9,7 +9,9 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use state::{
     CommandBody, CommandKind, GrantScope, NewSecret, NewValue, PointerMove, Principal, Reminder, ReplyBody, Right, SecretEdit, Stage,
-    State, limits::ITEMS_MAX, record::SecretRecord,
+    State,
+    limits::ITEMS_MAX,
+    record::{OutcomeRecord, SecretRecord},
 };
 use types::{Comment, Position, ScopeSet, SecretId, SecretName, SecretScopes, StoreId, UnixMillis, ValueId, Version};
 use wire::{
@@ -29,7 +31,7 @@ pub(crate) use super::{
     usage::{PREVIEW_CHANGE, USAGE},
 };
 use super::{
-    lists, page_token, parse_page,
+    lists, outcome, page_token, parse_page,
     search::{Search, UnusedSince},
 };
 use crate::{
@@ -169,6 +171,9 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateSecretsRequest) 
         Err(error) => return Err(with_subject(&core, &call, &target, &names, error).await),
         made => made?,
     };
+    if let Some(secrets) = outcome::recall_secrets(&core, &call, &reply)? {
+        return Ok(v1::CreateSecretsReply { secrets, receipt: Some(reply.position.into()) });
+    }
     let ReplyBody::SecretsCreated { secrets } = reply.body else { return Err(unexpected()) };
     let store = store.map_or(StoreId::from_bytes([0; 16]), |store| store.id);
     let shown = |((id, _), item): ((SecretId, _), &NewItem)| item.show_created(&core, store, id, reply.position);
@@ -208,8 +213,10 @@ async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) ->
         Ok((found, same_as))
     };
     let plan = |state: &State, writer: Principal, (found, same_as): &(ResolvedSecret, Option<Version>)| {
+        // An edit's stored outcome could name the version of a write that got in between, so `apply` must compare the versions there.
+        let stores_outcomes = state.feature_level().map_err(damaged)? >= OutcomeRecord::LEVEL;
         // Even the value that the secret has already ends a rollout, because some edges serve another one.
-        if *same_as == Some(found.record.current) && state.staged(found.id).map_err(damaged)?.is_none() {
+        if *same_as == Some(found.record.current) && state.staged(found.id).map_err(damaged)?.is_none() && !stores_outcomes {
             return edits::make_command(state, found, &other_edits);
         }
         let (account, store, secret, comment) = (found.store.account, found.store.id, found.id, comment.clone());
@@ -227,22 +234,19 @@ async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) ->
     };
     // Only the newest state can show that the value is the same: this write may have to replace a newer one.
     let (found, reply) = commit_confirmed(&core, &call, find, |(_, same_as)| same_as.is_some(), plan).await?;
-    let secret = found.map(|(secret, _)| secret);
+    let (found, same_as) = found.map(|(secret, same_as)| ((secret.store.id, secret.id), same_as)).unzip();
     let rollout = if let ReplyBody::RolloutStarted { rollout, .. } = reply.body { Some(rollout) } else { None };
-    let version = match reply.body {
-        ReplyBody::ValueSet { version } => version,
-        ReplyBody::ValuesSet { values, .. } | ReplyBody::RolloutStarted { values, .. } => values.first().ok_or_else(unexpected)?.1,
-        // The secret already had this value, so there is no new version. Somebody may have set another value since, so name the version
-        // that was compared.
-        ReplyBody::SecretEdited => secret.as_ref().map(|secret| secret.record.current).unwrap_or_default(),
+    let written = match &reply.body {
+        ReplyBody::ValueSet { version } => Some(*version),
+        ReplyBody::ValuesSet { values, .. } | ReplyBody::RolloutStarted { values, .. } => Some(values.first().ok_or_else(unexpected)?.1),
+        // The secret already had this value, so there is no new version.
+        ReplyBody::SecretEdited => None,
         _ => return Err(unexpected()),
     };
-    let shown = |secret: ResolvedSecret| match stage {
-        Stage::Current if rollout.is_none() => show::secret_at_version(&core, secret.store.id, secret.id, reply.position, version),
-        Stage::Current | Stage::Candidate => show::secret_after(&core, secret.store.id, secret.id, reply.position),
-    };
-    let secret = secret.map(shown).transpose()?;
-    Ok(v1::SetValueReply { secret, version: version.get(), receipt: Some(reply.position.into()), rollout: rollout.map(Into::into) })
+    let current = written.or(same_as.flatten()).filter(|_| stage == Stage::Current && rollout.is_none());
+    let secret = outcome::show_secret(&core, &call, &reply, found, current)?;
+    let version = written.map(Version::get).or(secret.as_ref().map(|secret| secret.current_version)).unwrap_or_default();
+    Ok(v1::SetValueReply { secret, version, receipt: Some(reply.position.into()), rollout: rollout.map(Into::into) })
 }
 
 /// Finds this value in the secret's current version, or in the candidate of its rollout. The value is not written again then. Otherwise a
@@ -390,6 +394,9 @@ async fn duplicate(core: Arc<Core>, call: Call, message: v1::DuplicateSecretRequ
         (Err(error), Some(store)) => return Err(with_subject(&core, &call, store, std::slice::from_ref(&name), error).await),
         (made, _) => made?,
     };
+    if let Some(mut secrets) = outcome::recall_secrets(&core, &call, &reply)? {
+        return Ok(v1::DuplicateSecretReply { secret: secrets.pop(), receipt: Some(reply.position.into()) });
+    }
     let ReplyBody::SecretsCreated { secrets } = reply.body else { return Err(unexpected()) };
     let (copy, _) = *secrets.first().ok_or_else(unexpected)?;
     let copy = show::RequestedSecret { id: copy, name: &name, scopes, comment: &comment };
@@ -417,6 +424,7 @@ async fn move_pointer(core: Arc<Core>, call: Call, message: v1::MovePointerReque
         Ok(CommandBody::MovePointer { account, store, secret: secret.id, to, expect: None })
     };
     let (secret, reply) = commit(&core, &call, find, plan).await?;
-    let secret = secret.map(|secret| show::secret_after(&core, secret.store.id, secret.id, reply.position)).transpose()?;
+    let ReplyBody::PointersMoved { current, .. } = reply.body else { return Err(unexpected()) };
+    let secret = outcome::show_secret(&core, &call, &reply, secret.map(|secret| (secret.store.id, secret.id)), Some(current))?;
     Ok(v1::MovePointerReply { secret, receipt: Some(reply.position.into()) })
 }

@@ -145,6 +145,9 @@ pub(crate) fn secret_now(core: &Core, state: &State, id: SecretId, record: &Secr
 pub(crate) fn secret_after(core: &Core, store: StoreId, id: SecretId, written: Position) -> Result<v1::Secret, PublicError> {
     let state = core.consensus.local_state();
     let Some(record) = state.secret_even_deleting(store, id).map_err(damaged)? else {
+        if let Some(record) = state.deleted_secret(store, id).map_err(damaged)?.filter(|_| state.position() >= written) {
+            return deleted(&state, id, &record);
+        }
         // The leader has applied the write, but this node may not have when the caller's time was over. The secret is not deleted then.
         let status = if state.position() < written { v1::SecretStatus::Pending } else { v1::SecretStatus::Deleted };
         return Ok(v1::Secret { id: id.to_string(), store_id: store.to_string(), status: status.into(), ..Default::default() });
@@ -176,7 +179,7 @@ pub(crate) fn secret_at_version(
 pub(crate) fn created(core: &Core, store: StoreId, new: &RequestedSecret<'_>, written: Position) -> Result<v1::Secret, PublicError> {
     let state = core.consensus.local_state();
     if state.position() >= written {
-        return secret_after(core, store, new.id, written);
+        return secret_at_version(core, store, new.id, written, Version::new(1));
     }
     let of_store = state.store_scopes(store).map_err(damaged)?.unwrap_or(ScopeSet::WORKERS);
     Ok(v1::Secret { changed: Some(written.into()), ..new.requested(store, of_store, core.now()) })

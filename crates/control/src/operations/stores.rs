@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use state::{CommandBody, CommandKind, DeletionPreview, ReplyBody, Right, State};
+use state::{CommandBody, CommandKind, DeletionPreview, ReplyBody, Right, State, record::OutcomeRecord};
 use types::{KeyDomain, StoreId, StoreName};
 use wire::{
     PublicError,
@@ -21,6 +21,7 @@ use crate::{
     core::Core,
     error::damaged,
     operations::{
+        outcome,
         resolve::{self, parse_required},
         show, write,
     },
@@ -63,6 +64,18 @@ fn show_changed_store(core: &Core, store: StoreId) -> Result<Option<v1::Store>, 
     record.map(|record| show::present_store(&state, store, &record)).transpose()
 }
 
+/// `planned` is the command that the request stands for now. On a retry, that may be about another store of the same name.
+fn show_edited_store(core: &Core, call: &Call, planned: Option<CommandBody>) -> Result<Option<v1::Store>, PublicError> {
+    let named = match planned {
+        Some(CommandBody::EditStore { store, .. } | CommandBody::MoveStore { store, .. }) => Some(store),
+        _ => None,
+    };
+    match outcome::recall(core, call)? {
+        Some(OutcomeRecord::Store(store)) if named != Some(store) => Ok(Some(v1::Store { id: store.to_string(), ..Default::default() })),
+        _ => named.map_or(Ok(None), |store| show_changed_store(core, store)),
+    }
+}
+
 pub(crate) static EDIT: Operation<v1::EditStoreRequest, v1::EditStoreReply> =
     Operation::change("stores.edit", Need::Of(CommandKind::EditStore.right()), &edit);
 
@@ -74,10 +87,7 @@ async fn edit(core: Arc<Core>, call: Call, message: v1::EditStoreRequest) -> Res
         Ok(CommandBody::EditStore { account: store.account, store: store.id, scopes })
     };
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
-    let store = match body {
-        Some(CommandBody::EditStore { store, .. }) => show_changed_store(&core, store)?,
-        _ => None,
-    };
+    let store = show_edited_store(&core, &call, body)?;
     Ok(v1::EditStoreReply { store, receipt: Some(reply.position.into()) })
 }
 
@@ -92,10 +102,7 @@ async fn move_store(core: Arc<Core>, call: Call, message: v1::MoveStoreRequest) 
         Ok(CommandBody::MoveStore { account: store.account, store: store.id, domain: domain.clone() })
     };
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
-    let store = match body {
-        Some(CommandBody::MoveStore { store, .. }) => show_changed_store(&core, store)?,
-        _ => None,
-    };
+    let store = show_edited_store(&core, &call, body)?;
     Ok(v1::MoveStoreReply { store, receipt: Some(reply.position.into()) })
 }
 
@@ -209,5 +216,6 @@ async fn undelete(core: Arc<Core>, call: Call, message: v1::UndeleteStoreRequest
     wait_until_cleared(&core, &call, &target).await;
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::StoreUndeleted { store } = reply.body else { return Err(crate::error::unexpected()) };
-    Ok(v1::UndeleteStoreReply { store: show_changed_store(&core, store)?, receipt: Some(reply.position.into()) })
+    let shown = show_changed_store(&core, store)?.unwrap_or_else(|| v1::Store { id: store.to_string(), ..Default::default() });
+    Ok(v1::UndeleteStoreReply { store: Some(shown), receipt: Some(reply.position.into()) })
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use state::{
     AccountEdit, CommandBody, CommandKind, GrantScope, NewDeployment, Right, State, WorkerEdit, WorkerLimitsEdit,
-    record::{VersionShare, WorkerRecord, WorkerTarget, WorkerVersionRecord},
+    record::{OutcomeRecord, VersionShare, WorkerRecord, WorkerTarget, WorkerVersionRecord},
 };
 use types::{AccountId, DeploymentId, RoutePattern, WorkerName, WorkerVersionId};
 use wire::{
@@ -27,7 +27,7 @@ use crate::{
     },
     core::Core,
     error::damaged,
-    operations::{resolve, write},
+    operations::{outcome, resolve, write},
 };
 
 struct NamedWorker {
@@ -114,15 +114,21 @@ async fn deploy(core: Arc<Core>, call: Call, message: v1::DeployWorkerRequest) -
         })
     };
     let (body, reply) = write::commit_command(&core, &call, plan).await?;
+    let first = if let Some(OutcomeRecord::Worker { deployment, .. }) = outcome::recall(&core, &call)? { deployment } else { None };
     let shown = match body {
         Some(
             CommandBody::DeployWorker { account, worker, deployment } | CommandBody::DeployKeepingSecrets { account, worker, deployment },
         ) => {
             let record = core.consensus.local_state().worker(account, &worker).map_err(damaged)?;
-            record.and_then(|record| record.deployments.iter().find(|known| known.id == deployment.id).map(show_deployment))
+            record
+                .and_then(|record| record.deployments.iter().find(|known| known.id == first.unwrap_or(deployment.id)).map(show_deployment))
         }
         _ => None,
     };
+    // By the time of a retry, the deployment may no longer be kept.
+    let requested =
+        v1::WorkerDeployment { created_ms: reply.time.get(), shares: message.shares, message: message.message, ..Default::default() };
+    let shown = shown.or(first.map(|id| v1::WorkerDeployment { id: id.to_string(), ..requested }));
     Ok(v1::DeployWorkerReply { deployment: shown, receipt: Some(reply.position.into()) })
 }
 
@@ -164,6 +170,11 @@ async fn edit(core: Arc<Core>, call: Call, message: v1::EditWorkerRequest) -> Re
         if let Some(record) = state.worker(account, &worker).map_err(damaged)? {
             shown = Some(show_worker(&state, &core.runners.of_account(account), (account, &worker), &record)?);
         }
+    }
+    if let Some(OutcomeRecord::Worker { newest, deployment }) = outcome::recall(&core, &call)? {
+        let now = shown.unwrap_or_default();
+        let deployments = now.deployments.into_iter().skip_while(|later| deployment.is_none_or(|id| id.to_string() != later.id)).collect();
+        shown = Some(v1::Worker { name: target.name.to_string(), newest, deployments, ..now });
     }
     Ok(v1::EditWorkerReply { worker: shown, receipt: Some(reply.position.into()) })
 }

@@ -26,6 +26,7 @@ mod rates;
 mod requests;
 mod rest;
 mod rest_bindings;
+mod retries;
 mod rollouts;
 mod rotation;
 mod search;

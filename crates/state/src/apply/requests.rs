@@ -9,10 +9,10 @@ use types::mutation::{self, Mutation};
 
 use super::{Halt, Identity, Verdict, View, refuse};
 use crate::{
-    Command, Keyspace, Prefix, Reason, Refusal, RefusalKind, Reply, key,
+    Command, CommandBody, Keyspace, Prefix, Reason, Refusal, RefusalKind, Reply, key,
     limits::{REQUEST_AGE, REQUESTS_MAX, REQUESTS_SWEPT_MAX},
     propagated::decode_content,
-    record::{RequestAgeRecord, RequestRecord},
+    record::{OutcomeRecord, RequestAgeRecord, RequestRecord, SecretOutcome, SecretRecord},
 };
 
 /// Returns the first answer if this is a retry, and `None` if the request is new. Refuses an id that was used for a different request.
@@ -42,7 +42,50 @@ pub(super) fn remember_answer(
     let record = RequestRecord { fingerprint: request.fingerprint, expires, result: result.clone() };
     view.put(key::Request { owner, request: request.id }, &record);
     view.put(key::RequestAge { index: view.index }, &RequestAgeRecord { owner, request: request.id, expires });
+    if result.is_ok()
+        && view.level()? >= OutcomeRecord::LEVEL
+        && let Some(outcome) = read_outcome(view, &command.body)?
+    {
+        view.put(key::RequestOutcome { owner, request: request.id }, &outcome);
+    }
     view.update(key::Totals, |totals| totals.requests += 1)
+}
+
+/// Returns `None` if the reply holds all ids and versions of the response.
+fn read_outcome(view: &View<'_>, body: &CommandBody) -> Result<Option<OutcomeRecord>, Halt> {
+    use CommandBody::*;
+    let (&account, &store, ids) = match body {
+        EditStore { store, .. } | MoveStore { store, .. } => return Ok(Some(OutcomeRecord::Store(*store))),
+        LabelNode { node, .. } | RevokeNode { node, .. } | RevokeLostNode { node, .. } => return Ok(Some(OutcomeRecord::Node(*node))),
+        DeployWorker { account, worker, .. }
+        | DeployKeepingSecrets { account, worker, .. }
+        | EditWorker { account, worker, .. }
+        | ConfigureWorker { account, worker, .. } => {
+            let Some(record) = view.read(key::Worker { account: *account, worker: worker.clone() })? else { return Ok(None) };
+            return Ok(Some(OutcomeRecord::Worker { newest: record.newest, deployment: record.deployments.first().map(|last| last.id) }));
+        }
+        SetValue { account, store, secret, .. }
+        | ChangeSecret { account, store, secret, .. }
+        | MovePointer { account, store, secret, .. }
+        | Undelete { account, store, secret } => (account, store, vec![*secret]),
+        SetValues { account, store, values, create, .. } | SetValuesByPlan { account, store, values, create, .. } => {
+            (account, store, values.iter().map(|new| new.secret).chain(create.iter().map(|item| item.id)).collect())
+        }
+        CreateSecrets { account, store, items, .. } | CreateWithReminders { account, store, items, .. } => {
+            (account, store, items.iter().map(|item| item.id).collect())
+        }
+        DuplicateSecret { account, store, item, .. } => (account, store, vec![item.id]),
+        _ => return Ok(None),
+    };
+    let mut secrets = Vec::with_capacity(ids.len());
+    for id in ids {
+        let Some(record) = view.read(key::Secret { store, secret: id })? else { continue };
+        let SecretRecord { current, previous, candidate, modified, .. } = record;
+        let tag = record.current_entry().map_or(0, |entry| entry.value_id.tag());
+        let is_staged = candidate.is_some() && view.has(key::Staged { secret: id });
+        secrets.push(SecretOutcome { id, current, tag, previous, candidate, is_staged, modified });
+    }
+    Ok(Some(OutcomeRecord::Secrets { account, store, secrets }))
 }
 
 /// Forgets a few requests that have expired, or the oldest ones if there are too many.
@@ -62,6 +105,7 @@ pub(super) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
         // If the id was used again since, the new request has an age record of its own.
         if view.read(request.clone())?.is_some_and(|record| record.expires == age.expires) {
             view.delete(request);
+            view.delete(key::RequestOutcome { owner: age.owner, request: age.request });
         }
         totals.requests = totals.requests.saturating_sub(1);
     }

@@ -300,6 +300,8 @@ keyspaces! {
     0xdb => NodeMachine { node: NodeId }: [u8; 32],
     /// The machines that are not admitted again, each with the edge that was revoked there.
     0xdc => BarredMachine { machine: [u8; 32] }: NodeId,
+    /// The ids and versions in the responses to remembered requests.
+    0xdf => RequestOutcome { owner: RequestOwner, request: RequestId }: record::OutcomeRecord,
     /// The rollouts that are running. The id of each is the position of the write that started it.
     0xe0 => Rollout { account: AccountId, rollout: Position }: record::RolloutRecord,
     /// The last rollouts of an account that have ended.

@@ -1,7 +1,10 @@
 //! Records that only control nodes hold.
 
 use serde::{Deserialize, Serialize};
-use types::{AccountId, ChainId, Hash, LogIndex, Position, PrincipalName, RequestId, SecretId, StoreId, TokenId, UnixMillis};
+use types::{
+    AccountId, ChainId, DeploymentId, Hash, LogIndex, NodeId, Position, PrincipalName, RequestId, SecretId, StoreId, TokenId, UnixMillis,
+    Version,
+};
 
 use super::RequestOwner;
 use crate::{Grant, Refusal, Reply, format::stored};
@@ -67,6 +70,33 @@ pub struct RequestRecord {
     pub result: Result<Reply, Refusal>,
 }
 stored!(RequestRecord, "a request record");
+
+/// The ids and versions that a response needs beyond its [`Reply`], as they were right after the command. By the time of a retry, the
+/// names in the request may belong to something else. Since feature level 9.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum OutcomeRecord {
+    Secrets { account: AccountId, store: StoreId, secrets: Vec<SecretOutcome> },
+    Store(StoreId),
+    Node(NodeId),
+    Worker { newest: u32, deployment: Option<DeploymentId> },
+}
+stored!(OutcomeRecord, "the outcome of a request");
+
+impl OutcomeRecord {
+    pub const LEVEL: types::FeatureLevel = types::FeatureLevel::new(9);
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SecretOutcome {
+    pub id: SecretId,
+    pub current: Version,
+    pub tag: u64,
+    pub previous: Option<Version>,
+    pub candidate: Option<Version>,
+    /// The candidate is being rolled out.
+    pub is_staged: bool,
+    pub modified: UnixMillis,
+}
 
 /// Finds the oldest remembered request. It is stored under the index of the command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

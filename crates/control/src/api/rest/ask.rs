@@ -54,6 +54,12 @@ impl Ask {
         })
     }
 
+    /// Tells whether a change was already made under this request's id.
+    pub(super) async fn is_remembered(&self) -> Result<bool, PublicError> {
+        let Some(id) = self.retry.id else { return Ok(false) };
+        self.core.read(&self.call, |state, caller| Ok(state.request(caller.owner(), id).map_err(crate::error::damaged)?.is_some())).await
+    }
+
     /// Some clients do not send a request id, but count how often they have sent a request. If the change must not be done twice, this
     /// finds an id under which a repetition is recognised: see `operations::retries`.
     pub(super) async fn recognise_retry(

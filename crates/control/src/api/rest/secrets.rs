@@ -253,7 +253,8 @@ pub(super) async fn edit(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
 /// Refuses a request that would give a secret another name or store. Some
 /// clients send the whole object back, so the present ones may be sent.
 async fn refuse_moves(ask: &Ask, name: Option<String>, store_id: Option<String>) -> Result<(), Failure> {
-    if name.is_none() && store_id.is_none() {
+    // A retry has passed this check before, and the secret may be gone by now.
+    if name.is_none() && store_id.is_none() || ask.is_remembered().await? {
         return Ok(());
     }
     let now = ask.run(&operations::secrets::SHOW, v1::ShowSecretRequest { secret: Some(ask.secret()) }).await?;

@@ -113,7 +113,7 @@ pub(crate) static CREATE_RULE: Operation<v1::CreateRuleRequest, v1::RuleReply> =
     Operation::change("issuers.create_rule", Need::Everywhere(CommandKind::CreateRule.right()), &create_rule);
 
 async fn create_rule(core: Arc<Core>, call: Call, message: v1::CreateRuleRequest) -> Result<v1::RuleReply, PublicError> {
-    let wanted = parse::required("rule", message.rule)?;
+    let wanted = parse::required("rule", message.rule.clone())?;
     let (rule, claims) = (read_ref(wanted.issuer, wanted.name)?, read_claims(wanted.claims)?);
     let gives = wanted.gives.ok_or_else(|| FieldError::new("rule", "must give a login, a consumer or an admission"))?;
     let plan = |state: &State, caller: &Caller| {
@@ -124,7 +124,7 @@ async fn create_rule(core: Arc<Core>, call: Call, message: v1::CreateRuleRequest
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let state = core.consensus.local_state();
     let shown = state.rule(&rule).map_err(damaged)?.map(|record| show_rule(&state, &rule, record)).transpose()?;
-    Ok(v1::RuleReply { rule: shown, receipt: Some(reply.position.into()) })
+    Ok(v1::RuleReply { rule: shown.or(message.rule), receipt: Some(reply.position.into()) })
 }
 
 pub(crate) static LIST_RULES: Operation<v1::ListRulesRequest, v1::ListRulesReply> =

@@ -21,7 +21,7 @@ use crate::{
 };
 
 pub(crate) static LABEL: Operation<v1::LabelNodeRequest, v1::LabelNodeReply> =
-    Operation::change("nodes.label", Need::Everywhere(CommandKind::LabelNode.right()), &label);
+    Operation::change("nodes.label", Need::Everywhere(CommandKind::LabelNode.right()), &label).with_map(|message| Some(&mut message.set));
 
 async fn label(core: Arc<Core>, call: Call, message: v1::LabelNodeRequest) -> Result<v1::LabelNodeReply, PublicError> {
     let target = IdOrName::parse("node", message.node)?;
@@ -43,6 +43,6 @@ async fn label(core: Arc<Core>, call: Call, message: v1::LabelNodeRequest) -> Re
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let state = core.consensus.local_state();
-    let (node, record) = find_node(&state, &target)?;
+    let (node, record) = super::revoke::find_changed_node(&core, &call, &state, &target)?;
     Ok(v1::LabelNodeReply { node: Some(show_node(&state, node, record)?), receipt: Some(reply.position.into()) })
 }

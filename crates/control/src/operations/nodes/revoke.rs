@@ -4,7 +4,7 @@ use seal::Kek;
 use state::{
     CommandBody, NewEpoch, NewSignerSet, State,
     limits::{OPEN_EPOCHS_MAX, PAGE_MAX},
-    record::{JoinTokenRecord, KekState, NodeRecord, NodeRole},
+    record::{JoinTokenRecord, KekState, NodeRecord, NodeRole, OutcomeRecord},
 };
 use types::{Hash, KekEpoch, KeyDomain, NodeId, NodeName};
 use wire::{ErrorKind, PublicError, parse::IdOrName, reason};
@@ -15,6 +15,7 @@ use crate::{
     core::Core,
     error::damaged,
     keys,
+    operations::outcome,
 };
 
 /// If the key epoch or the signer set changes meanwhile, the command must be made again. Try this many times.
@@ -39,7 +40,7 @@ pub(crate) async fn revoke(
     keep_authority: bool,
 ) -> Result<(NodeId, state::Reply), PublicError> {
     if let Some(reply) = core.first_answer(call).await? {
-        let (node, _) = core.read(call, |state, _| find_node(state, target)).await?;
+        let (node, _) = core.read(call, |state, _| find_changed_node(core, call, state, target)).await?;
         return Ok((node, reply));
     }
     for _ in 0..ATTEMPTS_MAX {
@@ -126,6 +127,17 @@ pub(crate) fn find_node(state: &State, target: &IdOrName<NodeId, NodeName>) -> R
         };
     }
     found.ok_or_else(|| PublicError::new(ErrorKind::NotFound, "no such node").with_reason(reason::UNKNOWN_NODE))
+}
+
+/// Finds the node that a call has changed. By the time of a retry, its name may belong to a successor.
+pub(super) fn find_changed_node(
+    core: &Core,
+    call: &Call,
+    state: &State,
+    target: &IdOrName<NodeId, NodeName>,
+) -> Result<(NodeId, NodeRecord), PublicError> {
+    let Some(OutcomeRecord::Node(node)) = outcome::recall(core, call)? else { return find_node(state, target) };
+    Ok((node, state.node_even_former(node).map_err(damaged)?.ok_or_else(crate::error::unexpected)?))
 }
 
 /// Lists the nodes that had this name until they left or were revoked, by rising id. This reads every node that there ever was.

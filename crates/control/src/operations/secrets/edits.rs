@@ -26,8 +26,8 @@ use crate::{
     core::Core,
     error::damaged,
     operations::{
+        outcome,
         resolve::{ResolvedSecret, parse_required},
-        show,
         write::{commit, convert_judgement},
     },
 };
@@ -62,7 +62,7 @@ async fn commit_edits(core: &Core, call: &Call, target: &SecretTarget, edits: &[
     let _turn = wait_for_turn(core, call, edits).await?;
     let plan = |state: &State, _: Principal, secret: &ResolvedSecret| make_command(state, secret, edits);
     let (secret, reply) = commit(core, call, find, plan).await?;
-    let secret = secret.map(|secret| show::secret_after(core, secret.store.id, secret.id, reply.position)).transpose()?;
+    let secret = outcome::show_secret(core, call, &reply, secret.map(|secret| (secret.store.id, secret.id)), None)?;
     Ok(v1::EditSecretReply { secret, receipt: Some(reply.position.into()) })
 }
 

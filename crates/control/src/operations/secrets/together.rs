@@ -25,6 +25,7 @@ use crate::{
     error::{damaged, unexpected},
     keys::SealingKey,
     operations::{
+        outcome,
         resolve::{self, ResolvedStore, parse_required},
         rollouts::plans::parse_plan,
         show, value_ids,
@@ -78,11 +79,16 @@ async fn set_values(core: Arc<Core>, call: Call, message: v1::SetValuesRequest) 
         Ok(make_command(store, values, create, key.new_dek, own_plan.as_ref()))
     };
     let (found, reply) = commit(&core, &call, find, plan).await?;
+    let recalled = outcome::recall_secrets(&core, &call, &reply)?;
     let (values, created, rollout) = match reply.body {
         ReplyBody::ValuesSet { values, created, .. } => (values, created, None),
         ReplyBody::RolloutStarted { rollout, values, created, .. } => (values, created, Some(v1::Position::from(rollout))),
         _ => return Err(unexpected()),
     };
+    if let Some(mut secrets) = recalled {
+        let created = secrets.split_off(values.len().min(secrets.len()));
+        return Ok(v1::SetValuesReply { secrets, created, receipt: Some(reply.position.into()), rollout });
+    }
 
     let store = match found {
         Some((store, _)) => store.id,

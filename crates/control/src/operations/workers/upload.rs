@@ -50,7 +50,9 @@ pub(super) enum Wanted {
 }
 
 pub(crate) static UPLOAD: Operation<v1::UploadWorkerRequest, v1::UploadWorkerReply> =
-    Operation::change("workers.upload", Need::Of(CommandKind::UploadWorker.right()), &upload).with_keys(key_use);
+    Operation::change("workers.upload", Need::Of(CommandKind::UploadWorker.right()), &upload)
+        .with_keys(key_use)
+        .with_map(|message| Some(&mut message.script.as_mut()?.annotations));
 
 fn key_use(message: &v1::UploadWorkerRequest) -> KeyUse {
     let mut bindings = message.script.iter().flat_map(|script| &script.bindings);
@@ -78,8 +80,11 @@ async fn upload(core: Arc<Core>, call: Call, message: v1::UploadWorkerRequest) -
         core.replicate_scripts(contents).await?;
     }
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
-    let ReplyBody::WorkerChanged { number, .. } = reply.body else { return Err(unexpected()) };
-    Ok(v1::UploadWorkerReply { version: show_uploaded(&core, &call, &upload.target, number).await?, receipt: Some(reply.position.into()) })
+    let ReplyBody::WorkerChanged { version, number } = reply.body else { return Err(unexpected()) };
+    // By the time of a retry, the version may be gone, and its number may belong to a new worker of the same name.
+    let gone = v1::WorkerVersion { id: version.to_string(), number, created_ms: reply.time.get(), ..Default::default() };
+    let shown = show_uploaded(&core, &call, &upload.target, number).await?.filter(|shown| shown.id == gone.id).unwrap_or(gone);
+    Ok(v1::UploadWorkerReply { version: Some(shown), receipt: Some(reply.position.into()) })
 }
 
 /// Shows the version that an upload has made. It may be gone if the request is a late repetition.

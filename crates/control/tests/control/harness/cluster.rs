@@ -174,7 +174,7 @@ impl Cluster {
         }
     }
 
-    fn new_edge(&self, node: u64) -> NewNode {
+    pub(crate) fn new_edge(&self, node: u64) -> NewNode {
         NewNode {
             id: NodeId::new(node),
             name: format!("edge-{node}").parse().unwrap(),

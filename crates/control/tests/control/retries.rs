@@ -1,0 +1,246 @@
+//! A retry returns the ids, versions and tags of the first response, whatever was written in between.
+
+use std::collections::{BTreeSet, HashMap};
+
+use client::Client;
+use futures::future::LocalBoxFuture;
+use hyper::Method;
+use serde_json::json;
+use state::{CommandBody, FEATURE_LEVEL_MAX, NewNode};
+use types::FeatureLevel;
+use wire::v1;
+
+use crate::{
+    harness::{ACCOUNT, Cluster, Ground, bind, change, create, create_store, delete, item, secret, set, store, with_store, worker},
+    http::Rest,
+};
+
+macro_rules! list_methods {
+    ($($_service:ident $_module:ident $_server:ident $_client:path {
+        $($_doc:literal $retry:ident $method:ident = $_rpc:ident $_function:ident $_operation:ident($_request:ty) -> $_reply:ty;)*
+    } streams $_streams:tt)*) => {
+        const METHODS: &[(&str, &str)] = &[$($((stringify!($retry), stringify!($method)),)*)*];
+    };
+}
+
+wire::with_services!(list_methods);
+
+/// These change the whole cluster, and return no object of their own.
+const UNCOMPARED: [&str; 4] = ["rotate_root", "raise_level", "rotate_authority", "finish_authority"];
+
+struct Sent {
+    method: &'static str,
+    first: Vec<String>,
+    retry: Box<dyn Fn(Client) -> LocalBoxFuture<'static, Vec<String>>>,
+}
+
+/// Picks the ids, versions, tags and receipts out of a response.
+fn pick_fields(response: &impl std::fmt::Debug) -> Vec<String> {
+    let names = ["id", "secret_id", "token_id", "node_id", "version_id", "version", "number", "newest", "tag"];
+    let is_compared = |line: &&str| line.split_once(':').is_some_and(|(name, _)| names.contains(&name) || name.ends_with("_version"));
+    let text = format!("{response:#?}");
+    let receipt = text.lines().skip_while(|line| !line.contains("receipt:")).find(|line| line.contains("revision:"));
+    text.lines().map(str::trim).filter(is_compared).chain(receipt).map(str::to_owned).collect()
+}
+
+async fn retry_all(client: &Client, sent: &[Sent]) {
+    for Sent { method, first, retry } in sent {
+        assert_eq!(&retry(client.clone()).await, first, "{method}");
+    }
+}
+
+/// Makes a change with a new request id, and keeps it in `$sent` for later retries.
+macro_rules! send {
+    ($client:ident, $sent:ident, $method:ident, $request:ident { $($field:ident: $value:expr),* }) => {
+        send!($client, $sent, $method, v1::$request { $($field: $value.into(),)* ..Default::default() })
+    };
+    ($client:ident, $sent:ident, $method:ident, $request:expr) => {{
+        let (method, mut request) = (stringify!($method), $request);
+        request.request_id = format!("{:032x}", $sent.len() + 1);
+        let first = Box::pin($client.$method(request.clone())).await.expect(method);
+        let retry = move |client: Client| -> LocalBoxFuture<'static, _> {
+            let request = request.clone();
+            Box::pin(async move { pick_fields(&client.$method(request).await.expect(method)) })
+        };
+        $sent.push(Sent { method, first: pick_fields(&first), retry: Box::new(retry) });
+        first
+    }};
+}
+
+/// A map is encoded in another order each time that it is decoded.
+fn many_labels() -> HashMap<String, String> {
+    (0..6).map(|number| (format!("key{number}"), "value".to_owned())).collect()
+}
+
+async fn change_secrets(client: &Client, sent: &mut Vec<Sent>) {
+    send!(client, sent, create_store, CreateStoreRequest { account: ACCOUNT, name: "default" });
+    send!(client, sent, edit_store, EditStoreRequest { store: store("default"), scopes: ["workers".to_owned()] });
+    send!(client, sent, move_store, MoveStoreRequest { store: store("default"), domain: "global" });
+    send!(client, sent, create_secrets, create(vec![item("A", "1"), item("B", "1")]));
+    send!(client, sent, set_value, set("A", "2"));
+    assert_eq!(send!(client, sent, set_value, set("A", "2")).version, 2);
+    send!(client, sent, edit_secret, EditSecretRequest { secret: secret("A"), comment: "edited".to_owned() });
+    send!(client, sent, change_secret, change("A", v1::secret_edit::Edit::Comment("changed".into())));
+    send!(client, sent, set_value, SetValueRequest { secret: secret("A"), value: "3", stage: v1::Stage::Candidate });
+    send!(client, sent, move_pointer, MovePointerRequest { secret: secret("A"), r#move: v1::PointerMove::Promote });
+    send!(client, sent, duplicate_secret, DuplicateSecretRequest { source: secret("A"), name: "COPY" });
+    let values = ["A", "COPY"].map(|name| v1::NewValue { secret: name.into(), value: "4".into(), ..Default::default() });
+    send!(client, sent, set_values, SetValuesRequest { store: store("default"), values: values, create: [item("C", "1")] });
+    send!(client, sent, destroy_secret, DestroySecretRequest { secret: secret("A"), version: 2_u64 });
+    send!(client, sent, delete_secrets, delete(&["B"], false));
+    send!(client, sent, undelete_secret, UndeleteSecretRequest { secret: secret("B") });
+    send!(client, sent, set_value, set("B", "2"));
+    let plan = v1::RolloutPlan { stages: vec!["50%".into()], soak_ms: 3_600_000, ..Default::default() };
+    send!(client, sent, set_default_plan, SetDefaultPlanRequest { store: store("default"), plan: plan });
+    send!(client, sent, set_value, set("C", "staged"));
+    send!(client, sent, steer_rollout, SteerRolloutRequest { secret: secret("C"), action: v1::RolloutAction::Promote });
+}
+
+async fn change_access(client: &Client, sent: &mut Vec<Sent>) {
+    send!(client, sent, create_consumer, CreateConsumerRequest { consumer: worker("app") });
+    send!(client, sent, bind, bind("app", "KEY", "A"));
+    send!(client, sent, unbind, UnbindRequest { consumer: worker("app"), name: "KEY" });
+    let id = send!(client, sent, create_consumer_token, CreateConsumerTokenRequest { consumer: worker("app") }).token_id;
+    let id = send!(client, sent, roll_consumer_token, RollConsumerTokenRequest { consumer: worker("app"), token_id: id }).token_id;
+    send!(client, sent, revoke_consumer_token, RevokeConsumerTokenRequest { consumer: worker("app"), token_id: id });
+    send!(client, sent, delete_consumer, DeleteConsumerRequest { consumer: worker("app") });
+    let ann = || v1::MemberRef { account: ACCOUNT.into(), name: "ann".into() };
+    let role = |role: &str| v1::TokenGrant { role: role.into(), account: ACCOUNT.into(), ..Default::default() };
+    send!(client, sent, create_member, CreateMemberRequest { member: ann(), roles: [role("reporter")] });
+    send!(client, sent, grant_role, GrantRoleRequest { member: ann(), role: role("deployer") });
+    send!(client, sent, revoke_role, RevokeRoleRequest { member: ann(), role: role("deployer") });
+    send!(client, sent, create_token, CreateTokenRequest { name: "job", grants: [role("reporter")] });
+    send!(client, sent, roll_token, RollTokenRequest { token_id: "job" });
+    send!(client, sent, revoke_token, RevokeTokenRequest { token_id: "job" });
+    let keys = oidc::LocalIssuer::es256("key").unwrap().keys_json();
+    send!(client, sent, create_issuer, CreateIssuerRequest { name: "idp", url: "https://idp.invalid", keys_json: keys });
+    let claims = vec![v1::Claim { name: "sub".into(), value: "job".into() }];
+    let gives = Some(v1::rule::Gives::Login(v1::LoginRule { member: Some(ann()), ..Default::default() }));
+    let rule = v1::Rule { issuer: "idp".into(), name: "main".into(), claims, gives, ..Default::default() };
+    send!(client, sent, create_rule, CreateRuleRequest { rule: rule });
+    send!(client, sent, delete_rule, DeleteRuleRequest { issuer: "idp", name: "main" });
+    send!(client, sent, delete_member, DeleteMemberRequest { member: ann() });
+    send!(client, sent, delete_issuer, DeleteIssuerRequest { name: "idp" });
+}
+
+async fn change_workers(client: &Client, sent: &mut Vec<Sent>) {
+    let web = || v1::WorkerRef { account: ACCOUNT.into(), name: "web".into() };
+    let script = |code: &'static str| {
+        let module = v1::WorkerModule { name: "index.js".into(), kind: "esm".into(), content: code.into(), ..Default::default() };
+        v1::WorkerScript { main_module: module.name.clone(), modules: vec![module], annotations: many_labels(), ..Default::default() }
+    };
+    send!(client, sent, edit_worker_limits, EditWorkerLimitsRequest { account: ACCOUNT, versions: 50 });
+    let version_id = send!(client, sent, upload_worker, UploadWorkerRequest { worker: web(), script: script("1") }).version.unwrap().id;
+    send!(client, sent, edit_worker, EditWorkerRequest { worker: web(), private: true });
+    send!(
+        client,
+        sent,
+        deploy_worker,
+        DeployWorkerRequest { worker: web(), shares: [v1::WorkerShare { version_id, basis_points: 10_000 }] }
+    );
+    send!(client, sent, upload_worker, UploadWorkerRequest { worker: web(), script: script("2"), deploy: true });
+    retry_all(client, sent).await;
+    send!(client, sent, delete_worker, DeleteWorkerRequest { worker: web() });
+}
+
+async fn change_cluster(client: &Client, sent: &mut Vec<Sent>) {
+    send!(client, sent, edit_account, EditAccountRequest { account: ACCOUNT, default_domain: "global".to_owned() });
+    send!(client, sent, set_quota, SetQuotaRequest { account: ACCOUNT, secrets_max: 50 });
+    let id = send!(client, sent, create_join_token, CreateJoinTokenRequest { role: v1::NodeRole::Edge, labels: many_labels() }).token_id;
+    send!(client, sent, revoke_join_token, RevokeJoinTokenRequest { token_id: id });
+    send!(client, sent, label_node, LabelNodeRequest { node: "edge-8", set: many_labels() });
+    send!(client, sent, revoke_node, RevokeNodeRequest { node: "edge-8" });
+    send!(client, sent, remove_node, RemoveNodeRequest { node: "edge-9" });
+    send!(client, sent, create_domain, CreateDomainRequest { name: "eu" });
+    send!(client, sent, change_key_settings, ChangeKeySettingsRequest { reseal_after_rotation: false });
+    send!(client, sent, reseal, ResealRequest {});
+    send!(client, sent, rotate_kek, RotateKekRequest {});
+}
+
+/// Registers an edge while the control node is stopped.
+async fn register_edge(cluster: &Cluster, id: u64, name: &str) {
+    let node = NewNode { name: name.parse().unwrap(), feature_level: FEATURE_LEVEL_MAX, ..cluster.new_edge(id) };
+    let log = cluster.ground(1).log().await;
+    log.propose(cluster.ground(1).first_operator(), CommandBody::RegisterNode { node }).await;
+    log.close().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retry_of_every_change_matches_the_first_response_after_writes_deletion_and_recreation() {
+    let (cluster, sent) = (Cluster::new(1).await, &mut Vec::new());
+    cluster.register_edges(&[8, 9]).await;
+    let (node, client) = (cluster.start(1).await, &cluster.client(&[1]));
+    send!(client, sent, create_account, CreateAccountRequest { name: ACCOUNT });
+    // The second round uses the names of the first for new objects.
+    for archive in ["first", "second"] {
+        change_secrets(client, sent).await;
+        change_access(client, sent).await;
+        change_workers(client, sent).await;
+        let delete = v1::DeleteStoreRequest { store: store("default"), force: true, ..Default::default() };
+        let id = client.delete_store(delete).await.unwrap().kept.unwrap().id;
+        send!(client, sent, undelete_store, UndeleteStoreRequest { store: store(&id), name: archive });
+        send!(client, sent, delete_store, DeleteStoreRequest { store: store(archive) });
+        retry_all(client, sent).await;
+    }
+    change_cluster(client, sent).await;
+    node.stop().await;
+    register_edge(&cluster, 10, "edge-8").await;
+    let _node = cluster.start(1).await;
+    retry_all(client, sent).await;
+
+    let changes: BTreeSet<_> = METHODS.iter().filter(|(retry, _)| *retry != "repeatable").map(|(_, method)| *method).collect();
+    let tested = sent.iter().map(|sent| sent.method).chain(UNCOMPARED).collect();
+    assert_eq!(&changes - &tested, BTreeSet::new(), "add these changes to the test");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retry_at_level_8_names_no_later_version_and_no_later_secret() {
+    let cluster = Cluster::at_level(1, FeatureLevel::new(8)).await;
+    let (_node, client) = (cluster.start(1).await, cluster.client(&[1]));
+    with_store(&client).await;
+    let first = v1::CreateSecretsRequest { request_id: "1".repeat(32), ..create(vec![item("A", "mine")]) };
+    let same = v1::SetValueRequest { request_id: "2".repeat(32), ..set("A", "mine") };
+    for _ in 0..2 {
+        assert_eq!(client.create_secrets(first.clone()).await.unwrap().secrets[0].current_version, 1);
+        assert_eq!(client.set_value(same.clone()).await.unwrap().version, 1);
+        // This level tells writes apart by their millisecond.
+        crate::harness::pause().await;
+        client.set_value(set("A", "theirs")).await.unwrap();
+    }
+    client.delete_secrets(delete(&["A"], false)).await.unwrap();
+    client.create_secrets(create(vec![item("A", "new")])).await.unwrap();
+    assert_eq!(client.set_value(same).await.unwrap().secret, None);
+}
+
+#[tokio::test]
+async fn retry_over_rest_matches_the_first_response() {
+    let ground = Ground::new();
+    let node = ground.start().await;
+    let (client, rest) = (node.operator(), Rest::operator(&ground, &node));
+    let secrets = format!("/accounts/{}/secrets_store/stores/default/secrets", with_store(&client).await.account_id);
+    let changes = [
+        (Method::POST, "", json!({"name": "A", "value": "1"})),
+        (Method::PATCH, "/A", json!({"name": "A", "value": "2", "expect_version": 1})),
+        (Method::PATCH, "/A", json!({"comment": "edited"})),
+        (Method::POST, "/A/duplicate", json!({"name": "B"})),
+        (Method::POST, "/A/rollback", json!({})),
+    ];
+    let send_all = async || {
+        let mut responses = Vec::new();
+        for (key, (method, path, body)) in changes.iter().enumerate() {
+            let headers = [("idempotency-key", &*key.to_string())];
+            let response = rest.send(method.clone(), &format!("{secrets}{path}"), &headers, &body.to_string()).await;
+            responses.push(["id", "store_id", "version", "tag"].map(|field| response.result()[field].clone()));
+        }
+        responses
+    };
+    let first = send_all().await;
+    client.set_value(set("A", "theirs")).await.unwrap();
+    assert_eq!(send_all().await, first);
+    client.delete_store(v1::DeleteStoreRequest { store: store("default"), force: true, ..Default::default() }).await.unwrap();
+    assert_eq!(send_all().await, first);
+    create_store(&client, "default").await;
+    client.create_secrets(create(vec![item("A", "new")])).await.unwrap();
+    assert_eq!(send_all().await, first);
+    node.stop().await;
+}
