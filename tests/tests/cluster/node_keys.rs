@@ -137,3 +137,16 @@ async fn kill_when_replaced(fleet: &mut Fleet, node: &str, file: &str) {
     tokio::time::timeout(tests::process::PATIENCE, watch).await.unwrap();
     fleet.kill(node);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn root_key_file_beside_the_old_keys_opens_no_new_kek() {
+    let mut fleet = Fleet::start(1, 0).await;
+    let envelope_key = fleet.data("control-1").join("identity/envelope.key");
+    let stolen = fs::read(&envelope_key).unwrap();
+    assert!(envelope_key.with_file_name("root.key").exists());
+    fleet.cli.ok(&["key", "rotate", "node", "control-1", "--timeout", "50s"]).await;
+    fleet.stop("control-1").await;
+    runtime::write_secret_file(&envelope_key, &stolen).unwrap();
+    fleet.launch("control-1");
+    until_diagnosed(&fleet, &[("control_locked", "control-1")]).await;
+}

@@ -16,9 +16,11 @@ use crate::{
     operations::write::convert_judgement,
 };
 
-/// Opens this node's root key file, so that an epoch can be sealed for it. Returns none if there is none, or if it is retired.
+/// Opens this node's root key file, so that an epoch can be sealed for it. Returns none if there is none, or if it is retired. A control
+/// node's key replacement also ends its use, because the file may have leaked with that node's old keys.
 pub(crate) fn open_for_sealing(core: &Core, state: &State) -> Option<FileRoot> {
-    matches!(state.root_key_retired(), Ok(None)).then(|| core.enrolment.root())?
+    let is_unexposed = state.control_nodes().ok()?.iter().all(|(node, _)| matches!(state.replaced_keys(*node), Ok(None)));
+    (is_unexposed && matches!(state.root_key_retired(), Ok(None))).then(|| core.enrolment.root())?
 }
 
 /// Counts the epochs that a root key file opens.
