@@ -461,6 +461,8 @@ impl Renewal {
             return;
         }
         memory.doubted_at = Some(now);
+        // The rejection shows that an outage is over, so its backoff no longer applies.
+        (memory.failures, memory.retry_at) = (0, Duration::ZERO);
         memory.due = memory.due.min(self.now());
         tracing::info!(node = %self.name, "a control node no longer accepts this node's certificate, so this node requests a new one");
     }
