@@ -101,7 +101,10 @@ async fn serve_connection(connection: TlsConnection, relay: Arc<Relay>, serving:
         return server.refuse(RefusedKind::Expired, message.to_owned()).await;
     }
     peer.keep_slot();
-    let session = Session { public_key: Some(certificate.public_key.clone()), ..Session::new(node) };
+    // The registry has a previous key of the node during its key replacement, and after a restore of an older backup.
+    let registered = serving.served_state().and_then(|served| Some(served.state.node(node).ok()??.public_key));
+    let public_key = registered.filter(|key| certificate.continues(key)).unwrap_or_else(|| certificate.public_key.clone());
+    let session = Session { public_key: Some(public_key), ..Session::new(node) };
     tokio::select! {
         biased;
         // A subscriber that has renewed its certificate goes on with a new stream.

@@ -41,7 +41,7 @@ pub use leave::leave;
 pub use peers::{Peer, Peers};
 pub use proof::{JoinPin, Proof};
 pub use renewal::{Believed, Reload, Remote, Renewal, Renewed, Source};
-pub use replacement::{KeyHolder, KeyReplacement, abbreviate_key};
+pub use replacement::{KeyHolder, KeyReplacement};
 pub use runtime::tls::{AUTHORITY_LIFETIME, CertifiedRole, IssueError, Issuer, Leaf, Validity, authority_fingerprint, certificates_pem};
 pub use trust::Trust;
 pub use upkeep::{KeyUpkeep, UpkeepParts};

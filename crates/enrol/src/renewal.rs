@@ -213,8 +213,7 @@ struct Memory {
     was_early: bool,
     /// The cluster's feature level when this node last requested a missing serving certificate.
     serving_requested_at: Option<FeatureLevel>,
-    /// Set after a renewal for a replaced key. A restore may have brought back the old key, and a relay then sends no state that says so.
-    confirms_keys: bool,
+
     replacement_failures: u32,
     /// No step of a key replacement is tried before this time on the monotonic clock.
     replace_at: Duration,
@@ -272,7 +271,7 @@ impl Renewal {
                 tracing::info!(node = %self.name, until_ms = until.get(), "renewed this node's certificate");
                 memory.failures = 0;
                 self.read_certificate(memory);
-                memory.confirms_keys = !held.endorsements.signatures().is_empty();
+
                 memory.due.since(self.now()).clamp(RETRY_MIN, LOOK_EVERY)
             }
             Err(error) => {
@@ -302,7 +301,7 @@ impl Renewal {
         let Some(replacement) = self.replacement.as_ref().filter(|_| self.clock.monotonic() >= memory.replace_at) else { return };
         for step in [ReplacementStep::MakeKeys, ReplacementStep::Certify, ReplacementStep::Register] {
             let Some(held) = memory.held.clone() else { return };
-            if replacement.find_step(&held).or(memory.confirms_keys.then_some(ReplacementStep::Register)) != Some(step) {
+            if replacement.find_step(&held) != Some(step) {
                 continue;
             }
             let result = self.take_step(replacement, step, &held).await;
@@ -316,9 +315,7 @@ impl Renewal {
                 }
                 return;
             }
-            if !std::mem::take(&mut memory.confirms_keys) {
-                tracing::info!(node = %self.name, ?step, "completed a step of this node's key replacement");
-            }
+            tracing::info!(node = %self.name, ?step, "completed a step of this node's key replacement");
             memory.replacement_failures = 0;
             self.read_certificate(memory);
         }

@@ -80,8 +80,3 @@ impl KeyReplacement {
 pub(crate) fn read_newest_key(keys: &NodeKeys) -> Result<Vec<u8>, EnrolError> {
     Ok(NodeKey::parse(&keys.path(KeyName::Identity), keys.get(KeyName::Identity)?.expose())?.public_key())
 }
-
-/// Returns enough of a public key to tell it from the same node's other keys.
-pub fn abbreviate_key(public_key: &[u8]) -> u64 {
-    public_key.last_chunk().map_or(0, |end| u64::from_be_bytes(*end))
-}

@@ -166,7 +166,7 @@ impl KeyUpkeep {
         }
         let protected = is_protected.then(|| crate::replacement::read_newest_key(&self.parts.keys).ok()).flatten();
         let report = KeeperReport {
-            protected_key: protected.map_or(0, |key| crate::abbreviate_key(&key)),
+            protected_key: protected.map_or(0, |key| types::abbreviate_key(&key)),
             keepers: names,
             rotation_ms: self.followed,
             locked_ms: locked.map_or(0, |locked| locked.at.get()),

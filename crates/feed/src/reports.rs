@@ -69,8 +69,8 @@ const UNREADY_BYTES_MAX: usize = 128;
 /// Other tasks get a turn after this many verifications, which take about a millisecond.
 const VERIFIED_IN_ONE_TURN: usize = 16;
 
-/// Signs bytes with the node's registered key. It returns none if that fails.
-pub type SignReport = Arc<dyn Fn(&[u8]) -> Option<Vec<u8>> + Send + Sync>;
+/// Signs bytes with the node's key. It returns the report's `key_id` and the signature, or none on failure.
+pub type SignReport = Arc<dyn Fn(&[u8]) -> Option<(u64, Vec<u8>)> + Send + Sync>;
 
 /// Takes a public key as the registry has it, the signed bytes and a signature, and tells if they belong together.
 pub type VerifyReport = fn(&[u8], &[u8], &[u8]) -> bool;
@@ -123,6 +123,10 @@ fn verify_report(
     let node = NodeId::new(report.node);
     let record = known.state.node(node).ok().flatten();
     let Some(record) = record.filter(|record| record.revoked.is_none() && record.role != NodeRole::Control) else { return Ok(false) };
+    // Around a key replacement, honest nodes disagree about the current key.
+    if ![0, types::abbreviate_key(&record.public_key)].contains(&signed.key_id) {
+        return Ok(false);
+    }
     metrics::counter!("cinnabar_feed_reports_verified_total").increment(1);
     let is_genuine = report.cluster[..] == known.cluster.as_bytes()[..]
         && verify(&record.public_key, &add_label(&signed.report_encoded), &signed.signature);

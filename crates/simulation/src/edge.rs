@@ -193,7 +193,7 @@ impl Following {
         };
         let options = FollowerOptions { backoff_max: Duration::from_secs(2), ..FollowerOptions::new(CLUSTER, self.node) };
         let key = node_key(self.node);
-        let follower = Follower::new(core, options, parts).signing(Arc::new(move |bytes: &[u8]| Some(key.sign_bytes(bytes).to_vec())));
+        let follower = Follower::new(core, options, parts).signing(Arc::new(move |bytes: &[u8]| Some((0, key.sign_bytes(bytes).to_vec()))));
         Ok(match &self.relay {
             Some(relay) => follower.with_rider(relay.rider()).passing(relay.acks()),
             None => follower,

@@ -134,7 +134,7 @@ impl Liar {
         let (position, hash) = self.oracle.acknowledged_point();
         let report = NodeReport::decode(signed.report_encoded.clone()).unwrap_or_default();
         let report = NodeReport { position: Some(position.into()), chain_hash: hash.as_bytes().to_vec().into(), ..report };
-        SignedReport { report_encoded: report.encode_to_vec().into(), signature: signed.signature.clone() }
+        SignedReport { report_encoded: report.encode_to_vec().into(), ..signed.clone() }
     }
 
     fn count<T>(&self, lied: Option<T>) -> Option<T> {

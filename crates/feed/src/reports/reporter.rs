@@ -271,11 +271,11 @@ impl Reporter {
             condition,
         };
         let encoded = report.encode_to_vec();
-        let Some(signature) = (self.sign.as_ref()?)(&add_label(&encoded)) else {
+        let Some((key_id, signature)) = (self.sign.as_ref()?)(&add_label(&encoded)) else {
             tracing::error!("cannot sign a report with this node's key, so control nodes count this node as silent");
             return None;
         };
-        Some(proto::SignedReport { report_encoded: encoded.into(), signature: signature.into() })
+        Some(proto::SignedReport { report_encoded: encoded.into(), signature: signature.into(), key_id })
     }
 
     fn read_keepers(&mut self) -> Option<KeeperReport> {

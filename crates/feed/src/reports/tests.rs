@@ -83,7 +83,7 @@ impl Ground {
 
     fn make_reporter(&self, node: NodeId) -> Reporter {
         let key = make_key(node);
-        let sign = move |bytes: &[u8]| Some(key.sign_bytes(bytes).to_vec());
+        let sign = move |bytes: &[u8]| Some((0, key.sign_bytes(bytes).to_vec()));
         Reporter::new(CLUSTER, node, LEVEL, self.clock.clone(), self.entropy.clone()).signing(Arc::new(sign))
     }
 
@@ -219,6 +219,17 @@ fn are_altered_reports_refused() -> bool {
 fn altered_report_ends_the_stream_and_changes_nothing() {
     assert!(are_altered_reports_refused());
     assert!(!mutation::with(Mutation::ReportUnchecked, are_altered_reports_refused));
+}
+
+#[test]
+fn report_by_a_key_that_is_not_registered_yet_is_ignored() {
+    let ground = Ground::new();
+    let control = ground.make_control();
+    let (inbox, roll_call) = ground.connect_relay(&control);
+    let mut reports = answer(&mut ground.start(EDGE, 1), &roll_call).unwrap();
+    (reports.signed[0].key_id, reports.signed[0].signature) = (7, vec![0; 64].into());
+    assert_eq!(ground.deliver(&inbox, reports), Ok(()));
+    assert!(control.rows().is_empty());
 }
 
 /// Lets an edge lose its disk, and returns true if its report from before is ignored wherever and whenever it is repeated.

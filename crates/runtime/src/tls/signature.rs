@@ -40,9 +40,10 @@ impl NodeSigner {
         load_own(identity).map(|own| self.0.store(own.key))
     }
 
-    /// Returns none if the library fails.
-    pub fn sign(&self, bytes: &[u8]) -> Option<Vec<u8>> {
-        sign_with(&*self.0.load().key, bytes)
+    /// Returns the [abbreviated](types::abbreviate_key) public key and the signature, or none if the library fails.
+    pub fn sign(&self, bytes: &[u8]) -> Option<(u64, Vec<u8>)> {
+        let key = &self.0.load().key;
+        Some((key.public_key().map_or(0, |public| types::abbreviate_key(&public)), sign_with(&**key, bytes)?))
     }
 }
 

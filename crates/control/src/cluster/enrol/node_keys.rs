@@ -85,7 +85,7 @@ pub(crate) fn find_due_step(
     report: Option<&KeeperReport>,
 ) -> Result<KeyReplacement, RecordError> {
     let is_unprotected =
-        |report: &KeeperReport| !report.keepers.is_empty() && report.protected_key != ::enrol::abbreviate_key(&record.public_key);
+        |report: &KeeperReport| !report.keepers.is_empty() && report.protected_key != types::abbreviate_key(&record.public_key);
     if report.is_some_and(is_unprotected) || state.key_request(node)?.is_some() {
         return Ok(KeyReplacement::NodeKeys);
     }
