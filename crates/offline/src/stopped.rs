@@ -33,6 +33,8 @@ pub(crate) struct StoppedNode {
     /// The signer set in force, of which the node is a member.
     pub(crate) signers: SignerSetRecord,
     pub(crate) key: SigningKey,
+    /// The public halves of the signing keys that the node has replaced.
+    pub(crate) previous_keys: Vec<[u8; 32]>,
     folder: PathBuf,
     _lock: Option<File>,
 }
@@ -61,6 +63,7 @@ impl StoppedNode {
         let Some((settings, signers)) = state.settings().map_err(failed)?.zip(state.signer_set().map_err(failed)?) else {
             return Err(Failure::failed(format!("{shown} has no state: the node was never added to its cluster")));
         };
+        let previous_keys = previous.iter().map(SigningKey::public).collect();
         let find_node = |key: SigningKey| Some((signers.keys.iter().find(|member| member.key == key.public())?.node, key));
         let Some((node, key)) = previous.into_iter().chain([newest]).find_map(find_node) else {
             return Err(Failure::failed(format!(
@@ -68,7 +71,17 @@ impl StoppedNode {
             )));
         };
         let record = state.node(node).map_err(failed)?.ok_or_else(|| Failure::failed(format!("the registry in {shown} lacks its node")))?;
-        Ok(Self { cluster: settings.cluster, node, name: record.name, salvaged, signers, key, folder: folder.to_owned(), _lock: lock })
+        Ok(Self {
+            cluster: settings.cluster,
+            node,
+            name: record.name,
+            salvaged,
+            signers,
+            key,
+            previous_keys,
+            folder: folder.to_owned(),
+            _lock: lock,
+        })
     }
 
     pub(crate) fn open_audit_log(&self) -> Result<AuditLog, Failure> {

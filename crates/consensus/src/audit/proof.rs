@@ -61,6 +61,23 @@ impl AuditCut {
         Self { signature: Some(CutSignature { node, signature }), ..self }
     }
 
+    /// Replaces a signature for which `is_previous` holds. So one key verifies a whole export, also after the node's key replacement.
+    #[must_use]
+    pub fn with_current_signature(
+        self,
+        cluster: ClusterId,
+        is_previous: impl FnOnce(&[u8], &[u8; 64]) -> bool,
+        sign: impl FnOnce(&[u8]) -> [u8; 64],
+    ) -> Self {
+        let Some(CutSignature { node, signature }) = self.signature else { return self };
+        let bytes = self.signing_bytes(cluster, node);
+        if is_previous(&bytes, &signature) {
+            Self { signature: Some(CutSignature { node, signature: sign(&bytes) }), ..self }
+        } else {
+            self
+        }
+    }
+
     /// Checks that a node of the cluster made this record. `verifies` tells whether a signature of some bytes is that node's. The caller
     /// decides which key to believe: one from the signer sets, or one that the operator was told.
     pub fn verify(&self, cluster: ClusterId, verifies: impl FnOnce(NodeId, &[u8], &[u8; 64]) -> bool) -> Result<(), AuditFault> {

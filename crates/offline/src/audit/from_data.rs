@@ -32,7 +32,7 @@ pub(super) fn export(global: &Global, folder: &Path, arguments: &AuditExport) ->
         node_name: stopped.name.to_string(),
         held_from: if arguments.filters.since.is_none() { run.start } else { 0 },
         whole: true,
-        cut: log.cut().map(show_cut),
+        cut: log.cut().map(|cut| show_cut(&stopped, cut)),
         signers: stopped.signers.keys.iter().map(|member| AuditSignerLine { node: member.node.get(), key: to_hex(&member.key) }).collect(),
     }))?;
     let (mut first, mut last) = (None, (0, Hash::ZERO));
@@ -56,12 +56,14 @@ pub(super) fn export(global: &Global, folder: &Path, arguments: &AuditExport) ->
 /// Returns the numbers of the newest entries within `times` that have no gap. A node that once caught up by a snapshot lacks entries, and
 /// a file across that gap would look as if somebody had removed them.
 fn find_last_run(out: Output, stopped: &StoppedNode, log: &AuditLog, times: &Range<u64>) -> Result<Range<u64>, Failure> {
-    let mut run = 0..0;
+    let (mut run, mut held) = (0..0, 0..0);
     visit_entries(stopped, log, 1..u64::MAX, |entry, _| {
+        // After a reset of cluster time, the run also includes the entries of other times that lie within it.
+        held = if entry.sequence == held.end { held.start } else { entry.sequence }..entry.sequence + 1;
         if !times.contains(&entry.time.get()) {
             return Ok(());
         }
-        if entry.sequence != run.end {
+        if run.is_empty() || held.start > run.end {
             if !run.is_empty() {
                 let (from, to, time) = (run.end, entry.sequence - 1, runtime::date_in_millis(entry.time.get()));
                 out.warn(&format!(
@@ -95,7 +97,12 @@ fn visit_entries(
     unstored.try_for_each(|entry| visit(entry, &entry.encode()))
 }
 
-fn show_cut(cut: AuditCut) -> AuditCutLine {
+fn show_cut(stopped: &StoppedNode, cut: AuditCut) -> AuditCutLine {
+    let cut = cut.with_current_signature(
+        stopped.cluster,
+        |bytes, signature| stopped.previous_keys.iter().any(|key| feed::is_valid_signature(key, bytes, signature)),
+        |bytes| stopped.key.sign_bytes(bytes),
+    );
     AuditCutLine {
         sequence: cut.sequence,
         hash: cut.hash.to_string(),

@@ -5,6 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use consensus::{AuditCut, audit_head_signing_bytes};
+use feed::SigningKey;
+use keeper::KeyName;
 use state::{AuditEntry, Right};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -19,7 +21,7 @@ use crate::{
         caller::Caller,
         operation::{Need, Operation},
     },
-    audit::{filter::reach, peers::fetch_entries, show, take_reader_place, unread},
+    audit::{filter::reach, peers::fetch_entries, prepare_log, show, take_reader_place, unread},
     core::Core,
     error::damaged,
     operations::send_part,
@@ -44,7 +46,15 @@ impl From<PublicError> for ExportError {
     }
 }
 
-fn show_cut(cut: AuditCut) -> v1::AuditCut {
+fn show_cut(core: &Core, cut: AuditCut) -> v1::AuditCut {
+    let keys = core.node_keys.get(KeyName::Signing).ok().and_then(|file| SigningKey::read_with_previous(file.expose()).ok());
+    let cut = cut.with_current_signature(
+        core.cluster,
+        |bytes, signature| {
+            keys.iter().flat_map(|(_, previous)| previous).any(|key| feed::is_valid_signature(&key.public(), bytes, signature))
+        },
+        |bytes| core.audit.signer.sign(bytes),
+    );
     v1::AuditCut {
         sequence: cut.sequence,
         hash: cut.hash.to_string(),
@@ -105,7 +115,7 @@ fn send_all(
 ) -> Result<(), ExportError> {
     use v1::export_audit_reply::Part;
     let AuditQuery { sight, filter, state } = asked;
-    let (audit, log) = (&core.audit, &core.audit.log);
+    let (audit, log) = (&core.audit, prepare_log(core));
     log.store_waiting().map_err(|error| {
         tracing::error!(%error, "the audit log of this node cannot be written");
         PublicError::new(ErrorKind::Unavailable, "this node cannot write its copy of the audit log any more: use another control node")
@@ -113,7 +123,9 @@ fn send_all(
     let unread = |error: Arc<storage::LogError>| ExportError::Refused(unread(&error));
     let head = state.audit_head().map_err(damaged)?;
     let end = head.sequence + 1;
-    let whole = sight.is_whole() && filter.is_whole();
+    // After a reset of cluster time, the entries before a time need not be consecutive.
+    let is_consecutive = filter.before.is_none_or(|time| log.is_sorted_at(time));
+    let whole = sight.is_whole() && filter.is_whole() && is_consecutive;
     let cut_at_first = log.cut();
     let (own_from, next) = log.bounds();
     let own_from = if own_from < next { own_from } else { end };
@@ -131,7 +143,7 @@ fn send_all(
         node_name: core.name.to_string(),
         held_from: if at < end && filter.since.is_none() { at } else { 0 },
         whole,
-        cut: cut_at_first.map(show_cut),
+        cut: cut_at_first.map(|cut| show_cut(core, cut)),
         signers: signers.iter().map(|key| v1::AuditSigner { node_id: key.node.get(), public_key: to_hex(&key.key) }).collect(),
     }))?;
     let mut has_fetched = false;
@@ -171,13 +183,13 @@ fn send_all(
             if first.is_none() && filter.since.is_some_and(|since| entry.time < since) {
                 continue;
             }
-            if filter.before.is_some_and(|before| entry.time >= before) {
+            if filter.before.is_some_and(|before| entry.time >= before && log.is_sorted_at(before)) {
                 break 'all;
             }
             first.get_or_insert((sequence, entry.previous));
             let all_of_it =
                 sight.is_whole() || (sight.covers(reach(&entry)) && !matches!(entry.outcome, state::AuditOutcome::Noted { .. }));
-            if let Some(entry) = filter.pick(sight, entry) {
+            if let Some(entry) = filter.pick(sight, entry).filter(|entry| filter.before.is_none_or(|before| entry.time < before)) {
                 put(Part::Entry(show::entry(&entry, &stored, all_of_it)))?;
                 sent += 1;
             }
