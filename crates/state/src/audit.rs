@@ -72,6 +72,15 @@ pub struct AuditDetail {
     /// The issuer and the rule that the command names. Since feature level 8. No command is about both these and rights.
     #[serde(skip)]
     pub identity: Option<AuditIdentity>,
+    /// The keys that replace a node's keys, so that a restore can repeat that. Since feature level 9.
+    #[serde(skip)]
+    pub node_keys: Option<Box<NodePublicKeys>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodePublicKeys {
+    pub public_key: Vec<u8>,
+    pub envelope_key: Vec<u8>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -144,6 +153,8 @@ const WITH_DOMAINS: u8 = 4;
 const WITH_IDENTITY: u8 = 5;
 /// The format since level 8 for entries about rollouts. Their events follow the fields of the fourth format.
 const WITH_ROLLOUTS: u8 = 6;
+/// The format since level 9 for key replacements. The new keys follow the fields of the first format.
+const WITH_NODE_KEYS: u8 = 7;
 
 impl AuditEntry {
     /// Returns the stored bytes: one format byte, then the fields in order as postcard. Format 2 adds the detail at the end, and
@@ -152,6 +163,7 @@ impl AuditEntry {
     pub fn encode(&self) -> Bytes {
         match &self.detail {
             None => format::encode(PLAIN, self),
+            Some(AuditDetail { node_keys: Some(keys), .. }) => format::encode(WITH_NODE_KEYS, &(self, keys)),
             Some(detail @ AuditDetail { identity: Some(identity), .. }) => {
                 format::encode(WITH_IDENTITY, &(self, detail, &detail.domains, identity))
             }
@@ -186,9 +198,13 @@ impl AuditEntry {
                 let (entry, detail, domains, identity): (Self, AuditDetail, _, _) = format::decode(what, WITH_IDENTITY, bytes)?;
                 Ok(Self { detail: Some(AuditDetail { domains, identity: Some(identity), ..detail }), ..entry })
             }
-            _ => {
+            Some(&WITH_ROLLOUTS) => {
                 let (entry, detail, domains, rollouts): (Self, AuditDetail, _, _) = format::decode(what, WITH_ROLLOUTS, bytes)?;
                 Ok(Self { detail: Some(AuditDetail { domains, rollouts, ..detail }), ..entry })
+            }
+            _ => {
+                let (entry, keys): (Self, _) = format::decode(what, WITH_NODE_KEYS, bytes)?;
+                Ok(Self { detail: Some(AuditDetail { node_keys: Some(keys), ..AuditDetail::default() }), ..entry })
             }
         }
     }

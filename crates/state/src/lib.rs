@@ -49,7 +49,7 @@ pub mod statement;
 
 pub use access::{Grant, GrantScope, MemberRef, Permission, Right, Rights, Role, RoleSet, RuleRef};
 pub use apply::Halt;
-pub use audit::{AuditDetail, AuditEntry, AuditIdentity, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget};
+pub use audit::{AuditDetail, AuditEntry, AuditIdentity, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget, NodePublicKeys};
 pub use change_set::{Change, ChangeSet, ChangeSetError, ChangeSetHeader};
 pub use command::{
     AccountEdit, Admission, AuthorityShare, BindingSource, ChangePhase, Command, CommandBody, CommandError, CommandKind, EnrolNode,
@@ -93,7 +93,7 @@ use types::FeatureLevel;
 /// | 6 | a list of the consumers that read a secret lately |
 /// | 7 | workers: versions and deployments |
 /// | 8 | [`CommandBody::SetValues`], which changes several secrets together; workers change in one command, and own their secrets; refusals are stored as [`Reason`]s; key domains; sessions in the dashboard; edges that leave; issuers and logins; rollouts |
-/// | 9 | not released yet: all new commands and formats |
+/// | 9 | replacing a node's keys; resetting cluster time; retries keep the first ids and versions; `apply` guards the own secrets of workers |
 ///
 /// A new cluster starts at this level, or at a lower one if `CINNABAR_LEVEL_MAX` limits its first node. Every build must be able
 /// to replay the logs of older clusters, so `apply` keeps the behaviour of each older level.

@@ -150,3 +150,26 @@ async fn root_key_file_beside_the_old_keys_opens_no_new_kek() {
     fleet.launch("control-1");
     until_diagnosed(&fleet, &[("control_locked", "control-1")]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restore_with_an_audit_export_keeps_replaced_keys_invalid() {
+    let mut fleet = Fleet::start(1, 1).await;
+    fleet.operator().live(fleet.operator().create_bound("DB", b"before").await).await;
+    let [backup, export] = ["all.cbsnap", "audit.jsonl"].map(|name| text(&fleet.folder().join(name)));
+    fleet.cli.ok(&["snapshot", "save", &backup]).await;
+    let stolen = add_keeper(&mut fleet, "edge-1").await;
+    fleet.cli.ok(&["key", "rotate", "node", "control-1", "--timeout", "50s"]).await;
+    until_replaced(&fleet, 2).await;
+    fleet.cli.ok(&["audit", "export", &export]).await;
+    let verified = fleet.cli.ok(&["--format", "json", "audit", "verify", &export]).await.json();
+    fleet.kill("control-1");
+    fleet.lose_disk("control-1");
+    launch_thief(&mut fleet, "edge-1", &stolen);
+
+    let (config, key) = (text(&fleet.config("control-1")), text(&fleet.recovery_key()));
+    let restore = ["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &key, "--audit", &export];
+    assert!(fleet.cli.expect(1, &restore).await.stderr.contains("add --audit-signer"));
+    fleet.cli.ok(&[&restore[..], &["--audit-signer", verified["signed_by"].as_str().unwrap()]].concat()).await;
+    fleet.start_node("control-1").await;
+    until_diagnosed(&fleet, &[("old_key_used", "edge-1")]).await;
+}

@@ -98,7 +98,7 @@ pub struct SnapshotRestore {
     /// Verify this export of the audit log, and repeat the revocations that came after the archive. May be repeated
     #[arg(long, value_name = "FILE")]
     pub audit: Vec<PathBuf>,
-    /// Also trust exports of this control node, which joined after the archive, as `audit verify` shows it. May be repeated
+    /// Also trust exports of this control node and key, which the backup does not know, as `audit verify` shows it. May be repeated
     #[arg(long, value_name = "NODE:KEY", requires = "audit")]
     pub audit_signer: Vec<String>,
     /// Shut out this edge, by name or number. It gets none of the new keys. May be repeated

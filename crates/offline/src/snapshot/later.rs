@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, ops::RangeInclusive, path::Path};
 
 use cli::{Failure, SnapshotRestore, failed};
 use state::{AuditEntry, AuditOutcome, State, record::AuditHeadRecord};
-use types::{ClusterId, Hash, NodeId, UnixMillis};
+use types::{ClusterId, Hash, NodeId, UnixMillis, to_hex};
 
 use crate::audit::{Checked, Checker, check_file, parse_signer};
 
@@ -75,11 +75,18 @@ fn require_sound(
     is_forked: bool,
 ) -> Result<(), Failure> {
     let (shown, begin) = (path.display(), &checked.begin);
+    let claimed = begin.signers.iter().find(|signer| signer.node == begin.node);
+    let has_other_key = claimed.is_some_and(|signer| trusted.iter().all(|(_, key)| to_hex(key) != signer.key));
     let problem = if begin.cluster != cluster.to_string() {
         "is the audit log of another cluster".to_owned()
     } else if trusted.iter().all(|(node, _)| node.get() != begin.node) {
         format!(
             "is signed by node {}, which was no control node when the archive was saved. If you trust the file, add --audit-signer with what `cinnabar audit verify {shown}` shows after `signed by`",
+            begin.node
+        )
+    } else if has_other_key {
+        format!(
+            "is signed by another key of node {} than the backup has, as happens after a key replacement. If you trust the file, add --audit-signer with what `cinnabar audit verify {shown}` shows after `signed by`",
             begin.node
         )
     } else if !checked.faults.is_empty() {

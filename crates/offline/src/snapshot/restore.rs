@@ -119,13 +119,13 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
         now,
     };
     let (mut withdrawals, known_until) = gather_withdrawals(&opened, arguments)?;
-    withdrawals.add_nodes_revoked_in(&opened.state, followed).map_err(failed)?;
+    withdrawals.add_later_state(&opened.state, followed).map_err(failed)?;
     let made = make_node(&plan, &opened, &mut withdrawals).map_err(failed)?;
     let to_check = describe_newer_archive(&config, &opened).into_iter().chain(withdrawals.left).chain(withdrawals.left_of_secrets);
     let review = Review::new(&opened.state, &made.begun.state, to_check.collect(), now).map_err(failed)?;
     let warn_of_later = || {
         out.warn(&format!(
-            "nothing is known here of the time after {}. Edges, tokens, roles, bindings and scopes that were withdrawn since then are back. Before the node starts, shut them out with --audit, --revoke and --revoke-token",
+            "nothing is known here of the time after {}. Edges, node keys, tokens, roles, bindings and scopes that were withdrawn since then are back. Before the node starts, shut them out with --audit, --revoke and --revoke-token",
             runtime::date(known_until.get())
         ));
         if !arguments.new_cluster {
@@ -353,7 +353,7 @@ fn make_node(plan: &Plan<'_>, opened: &OpenedArchive, withdrawals: &mut Withdraw
     };
     let mut begun =
         state::begin_generation(state, &beginning, |bytes| plan.recovery.sign(bytes)).context("cannot begin a new generation")?;
-    let withdrawn = withdrawals.apply(&mut begun.state, way_in.hash(), plan.now)?;
+    let withdrawn = withdrawals.apply(&mut begun.state, node, way_in.hash(), plan.now)?;
     Ok(RestoredNode { node, begun, withdrawn, keys, authority: authority.certificate_pem(), certificate, way_in })
 }
 
@@ -458,7 +458,7 @@ fn replace_active_epochs(
     let edges = registry.iter().filter(|(edge, record)| stays(record) && !withdrawals.nodes.contains(edge)).take(EDGES_AT_ONCE);
     let mut recipients = vec![(EnvelopeHolder::Recovery, seal::Recipient::Recovery, plan.recovery.opening().public().clone())];
     recipients.extend(edges.filter_map(|(edge, record)| {
-        let key = NodePublicKey::decode(&record.envelope_key).ok()?;
+        let key = NodePublicKey::decode(withdrawals.keys.get(edge).map_or(&record.envelope_key, |new| &new.envelope_key)).ok()?;
         Some((EnvelopeHolder::Node(*edge), seal::Recipient::Node(*edge), key))
     }));
     // Leave out a random count of numbers. An edge that has a key accepts no other key for the same number. The cluster may have used the

@@ -7,11 +7,12 @@
 //! An audit entry names what a command was about, but not always what it did: it has no scopes and no values. Such changes are listed for
 //! the operator to repeat. So are deletions of secrets, because a restore should not destroy data by itself.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, bail};
 use state::{
-    AuditEntry, Command, CommandBody, CommandKind, Origin, Principal, RefusalKind, RolloutAction, RuleRef, State, TypedKey, Write,
+    AuditEntry, Command, CommandBody, CommandKind, NodePublicKeys, Origin, Principal, RefusalKind, RolloutAction, RuleRef, State, TypedKey,
+    Write,
     record::{BoundTo, NodeRole, RolloutEvent},
 };
 use types::{ConsumerRef, LogIndex, NodeId, TokenId, UnixMillis};
@@ -27,6 +28,8 @@ pub(super) struct Withdrawals {
     pub(super) nodes: BTreeSet<NodeId>,
     /// These nodes were revoked. The others have only left, or were removed.
     revoked: BTreeSet<NodeId>,
+    /// The newest keys of the nodes that have replaced theirs.
+    pub(super) keys: BTreeMap<NodeId, NodePublicKeys>,
     /// The other withdrawals, in their order.
     commands: Vec<CommandBody>,
     /// The changes that the operator has to repeat or check, one sentence each.
@@ -55,10 +58,14 @@ impl Withdrawals {
         Ok(())
     }
 
-    /// Adds the nodes that a later state has revoked or removed. An audit export knows which of the two it was, so it takes precedence.
-    pub(super) fn add_nodes_revoked_in(&mut self, state: &State, later: &State) -> Result<()> {
+    /// Adds the nodes that a later state has revoked or removed, or that have new keys there. An audit export tells a revocation from a
+    /// removal, so it takes precedence.
+    pub(super) fn add_later_state(&mut self, state: &State, later: &State) -> Result<()> {
         for node in state.each_node() {
             let (node, record) = node?;
+            if let Some(later) = later.node(node)?.filter(|later| later.public_key != record.public_key) {
+                self.keys.entry(node).or_insert(NodePublicKeys { public_key: later.public_key, envelope_key: later.envelope_key });
+            }
             let is_revoked = later.node_even_former(node)?.is_some_and(|later| later.revoked.is_some());
             if is_revoked && record.revoked.is_none() && !self.nodes.contains(&node) {
                 self.add_revoked_node(state, node)?;
@@ -136,6 +143,10 @@ impl Withdrawals {
             CommandKind::RevokeNode => return target.node.map_or(Ok(()), |node| self.add_revoked_node(state, node)),
             CommandKind::RemoveNode | CommandKind::LeaveCluster => {
                 return target.node.map_or(Ok(()), |node| self.add_node(state, node));
+            }
+            CommandKind::ReplaceNodeKeys => {
+                self.keys.extend(target.node.zip(detail.node_keys.map(|keys| *keys)));
+                None
             }
             CommandKind::RevokeOperatorToken => target.token.map(|token| CommandBody::RevokeOperatorToken { token }),
             CommandKind::RollOperatorToken => detail.replaced.map(|token| CommandBody::RevokeOperatorToken { token }),
@@ -307,13 +318,36 @@ impl Withdrawals {
         Ok(())
     }
 
-    /// Applies the withdrawals to the restored state, as the holder of the token with this hash. Returns their audit entries.
-    pub(super) fn apply(&mut self, state: &mut State, token: [u8; 32], now: UnixMillis) -> Result<Vec<AuditEntry>> {
+    fn add_key_replacements(&mut self, state: &State) -> Result<()> {
+        for (node, NodePublicKeys { public_key, envelope_key }) in std::mem::take(&mut self.keys) {
+            let Some(record) = state.node(node)?.filter(|record| record.revoked.is_none() && !self.nodes.contains(&node)) else { continue };
+            if state.feature_level()? < CommandKind::ReplaceNodeKeys.level() {
+                self.left.insert(
+                    "nodes replaced their keys later: the old keys are valid again until you run `cinnabar cluster level raise`".to_owned(),
+                );
+            } else if record.public_key != public_key {
+                self.commands.push(CommandBody::ReplaceNodeKeys {
+                    node,
+                    replaces: record.public_key,
+                    public_key,
+                    envelope_key,
+                    signer_set: None,
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies the withdrawals to the restored state, as its control node or the holder of the token with this hash. Returns their audit entries.
+    pub(super) fn apply(&mut self, state: &mut State, own: NodeId, token: [u8; 32], now: UnixMillis) -> Result<Vec<AuditEntry>> {
+        self.add_key_replacements(state)?;
         // These nodes have no envelope of an active epoch, so their revocation needs no new one.
         let nodes = self.nodes.iter().map(|node| CommandBody::RevokeNode { node: *node, epochs: Vec::new(), signer_set: None });
         let bodies: Vec<_> = nodes.chain(self.commands.drain(..)).collect();
-        let (principal, mut entries) = (Principal::Operator { token }, Vec::new());
+        let mut entries = Vec::new();
         for body in bodies {
+            let principal =
+                if body.kind() == CommandKind::ReplaceNodeKeys { Principal::Node { node: own } } else { Principal::Operator { token } };
             match state.rehearse_body(principal, &body, now)? {
                 Ok(()) => {}
                 // It came after the archive, or an earlier withdrawal has taken it along.

@@ -5,7 +5,7 @@ use types::{AccountId, ConsumerRef, FeatureLevel, PrincipalName};
 use super::{Halt, Identity, View, identity_entry, operators};
 use crate::{
     AccountEdit, AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget, Command, CommandBody, Grant, GrantScope,
-    MemberRef, NewEpoch, Origin, Permission, Principal, Refusal, Reply, ReplyBody, TokenHolder, key,
+    MemberRef, NewEpoch, NodePublicKeys, Origin, Permission, Principal, Refusal, Reply, ReplyBody, TokenHolder, key,
     limits::{DOMAINS_MAX, GRANTS_MAX, REACH_MAX},
     record::{AuditHeadRecord, BoundTo, OperatorTokenRecord, RuleResult},
     state::{member_of, own_account},
@@ -55,6 +55,10 @@ pub(super) fn append_audit_entry(
         && view.level()? >= ROLLED_CONSUMER_TOKEN_LEVEL
     {
         detail = Some(AuditDetail { replaced: Some(*replaces), ..AuditDetail::default() });
+    }
+    if let (CommandBody::ReplaceNodeKeys { public_key, envelope_key, .. }, Ok(_)) = (&command.body, result) {
+        let keys = NodePublicKeys { public_key: public_key.clone(), envelope_key: envelope_key.clone() };
+        detail = Some(AuditDetail { node_keys: Some(Box::new(keys)), ..AuditDetail::default() });
     }
     if !view.rollout_events.is_empty() {
         detail = Some(AuditDetail { rollouts: copy_at_most(&view.rollout_events, ROLLOUT_EVENTS_MAX), ..detail.unwrap_or_default() });
