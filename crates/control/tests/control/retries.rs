@@ -26,7 +26,7 @@ macro_rules! list_methods {
 wire::with_services!(list_methods);
 
 /// These change the whole cluster, and return no object of their own.
-const UNCOMPARED: [&str; 4] = ["rotate_root", "raise_level", "rotate_authority", "finish_authority"];
+const UNCOMPARED: [&str; 5] = ["reset_time", "rotate_root", "raise_level", "rotate_authority", "finish_authority"];
 
 struct Sent {
     method: &'static str,
@@ -148,6 +148,7 @@ async fn change_cluster(client: &Client, sent: &mut Vec<Sent>) {
     send!(client, sent, set_quota, SetQuotaRequest { account: ACCOUNT, secrets_max: 50 });
     let id = send!(client, sent, create_join_token, CreateJoinTokenRequest { role: v1::NodeRole::Edge, labels: many_labels() }).token_id;
     send!(client, sent, revoke_join_token, RevokeJoinTokenRequest { token_id: id });
+    send!(client, sent, rotate_node_keys, RotateNodeKeysRequest { node: "edge-8" });
     send!(client, sent, label_node, LabelNodeRequest { node: "edge-8", set: many_labels() });
     send!(client, sent, revoke_node, RevokeNodeRequest { node: "edge-8" });
     send!(client, sent, remove_node, RemoveNodeRequest { node: "edge-9" });
