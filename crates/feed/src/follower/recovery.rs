@@ -27,7 +27,7 @@ use super::{
     sender::Sender,
     table::{TableBehind, TableContent, TableLoader},
     values::Values,
-    verify::{VerifiedState, read_change_set, verify_batch, verify_checkpoint},
+    verify::{VerifiedState, read_change_set, verify_batch, verify_checkpoint, verify_former_checkpoint},
 };
 use crate::{Fault, FeedError, sign::Trust};
 
@@ -228,7 +228,9 @@ impl FollowerCore {
     /// Takes the last checkpoint from before the restart, if it still verifies.
     fn restore_checkpoint(&mut self) {
         let Some(encoded) = self.mark.checkpoint.clone().filter(|_| self.held.signed.is_some()) else { return };
-        match verify_checkpoint(&self.held, UnixMillis::default(), &encoded) {
+        match verify_checkpoint(&self.held, UnixMillis::default(), &encoded)
+            .or_else(|fault| verify_former_checkpoint(&self.held, &encoded).ok_or(fault))
+        {
             Ok(checkpoint) => {
                 self.proven_time = self.proven_time.max(checkpoint.statement.time);
                 self.wall_floor.0 = self.wall_floor.0.max(subtract_skew(checkpoint.statement.time));

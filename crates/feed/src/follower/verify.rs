@@ -5,11 +5,11 @@ use std::{collections::VecDeque, sync::Arc};
 
 use bytes::Bytes;
 use seams::mutation::{self, Mutation};
-use state::{BatchStatement, ChainError, ChangeSet, CheckpointStatement, Propagated, Signed};
+use state::{BatchStatement, ChainError, ChangeSet, CheckpointStatement, Propagated, Signed, Statement};
 use types::{ClusterId, Position, UnixMillis};
 use wire::internal::{self as proto, SubscribeDown, subscribe_down::Message};
 
-use crate::{Fault, messages::CHAIN, outlet::Touched, sign::Trust};
+use crate::{Fault, is_valid_signature, messages::CHAIN, outlet::Touched, sign::Trust};
 
 /// A state with its signed statement, and the signers that are trusted there.
 #[derive(Clone)]
@@ -125,6 +125,16 @@ pub(super) fn verify_checkpoint(held: &VerifiedState, last: UnixMillis, encoded:
         return Err(Fault::OldCheckpoint { got: signed.statement.time, have: last });
     }
     Ok(signed)
+}
+
+/// Verifies a stored checkpoint whose signer has since lost the right to sign. Its key may have leaked, so it proves no time after the
+/// newest change.
+pub(super) fn verify_former_checkpoint(held: &VerifiedState, encoded: &Bytes) -> Option<Signed<CheckpointStatement>> {
+    let (state, signed) = (&held.state, Signed::<CheckpointStatement>::decode(encoded).ok()?);
+    let (statement, set) = (&signed.statement, state.signer_set_by_version(signed.signer_set).ok()??);
+    check_cluster_and_chain(held.trust.cluster, &statement.batch()).ok()?;
+    let is_past = (state.time_base()..state.position()).contains(&statement.position) && statement.time <= state.head().time;
+    (is_past && is_valid_signature(set.key_of(signed.signer)?, &statement.signing_bytes(), &signed.signature)).then_some(signed)
 }
 
 fn chain_fault(error: ChainError, have: Position, got: Position) -> Fault {

@@ -355,3 +355,19 @@ fn checkpoint_from_before_a_time_reset_is_void_also_after_a_restart() {
         core = edge.open();
     }
 }
+
+#[test]
+fn restart_keeps_a_checkpoint_of_the_former_signer_set_that_is_older_than_the_change() {
+    for (time, is_kept) in [(START_MS, true), (START_MS + 60_000, false)] {
+        let (mut plane, edge, mut core) = scene();
+        take(&mut core, batch(&plane.sets[3..], Some(&plane.sign())));
+        take(&mut core, checkpoint(&plane.checkpoint(time)));
+        let mut second = crate::harness::first_set();
+        (second.version, second.keys[0].key) = (2, other_key().public());
+        second.signatures = vec![feed::sign_signer_set(&signing_key(), CONTROL, CLUSTER, &second)];
+        let set = plane.commit(set_changes(&second));
+        take(&mut core, batch(&[set], Some(&plane.sign_with(&other_key(), 2))));
+        core.close().unwrap();
+        assert_eq!(edge.open().checkpoint_time(), is_kept.then_some(UnixMillis::new(time)));
+    }
+}
