@@ -170,9 +170,9 @@ impl Client {
                 let (took, server, id) = (begun.elapsed(), &*route.server, &ticket.id);
                 tracing::debug!(call, server, request = id, attempt = attempts, ?took, outcome, "called");
             };
-            let channel = if is_upload { route.uploads } else { route.channel.clone() };
+            let channel = if is_upload { route.uploads.clone() } else { route.channel.clone() };
             let abandon = async {
-                let healthier = Box::pin(self.wait_for_healthier_server(server, route.channel, silence)).await;
+                let healthier = Box::pin(self.wait_for_healthier_server(server, &route, silence)).await;
                 self.shared.current.store(healthier, Ordering::Relaxed);
             };
             let outcome = tokio::select! {

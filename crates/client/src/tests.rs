@@ -489,6 +489,38 @@ async fn slow_call_is_not_cut_off_while_no_server_is_healthier() {
 }
 
 #[tokio::test]
+async fn response_that_blocks_its_connection_is_not_cut_off() {
+    use tokio::{
+        io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+        net::{TcpListener, TcpStream},
+    };
+    let (authority, slow, other) = (Authority::new(), Script::default(), Script::default());
+    let (server, proxy) = (Server::tls(&authority, slow.clone()).await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let host = server.address.rsplit_once(':').unwrap().0;
+    let addresses = vec![format!("{host}:{}", proxy.local_addr().unwrap().port()), Server::tls(&authority, other.clone()).await.address];
+    tokio::spawn(async move {
+        for mut is_blocked in [true, false] {
+            let (mut from_client, mut to_client) = proxy.accept().await.unwrap().0.into_split();
+            let (from_server, mut to_server) = TcpStream::connect(&server.address).await.unwrap().into_split();
+            let (mut from_server, slow) = (BufReader::new(from_server), slow.clone());
+            tokio::spawn(async move { tokio::io::copy(&mut from_client, &mut to_server).await });
+            tokio::spawn(async move {
+                while let Ok(bytes @ [_, ..]) = from_server.fill_buf().await {
+                    if !slow.seen().is_empty() && std::mem::take(&mut is_blocked) {
+                        crate::retry::wait(Duration::from_secs(5)).await;
+                    }
+                    let sent = to_client.write(bytes).await.unwrap();
+                    from_server.consume(sent);
+                }
+            });
+        }
+    });
+    let config = Config::tls(addresses, Tls { ca_pem: authority.ca_pem(), ..Default::default() });
+    Client::new(config.timeout(Duration::from_secs(30))).unwrap().show_store(Default::default()).await.unwrap();
+    assert!(other.seen().is_empty());
+}
+
+#[tokio::test]
 async fn call_leaves_a_frozen_or_partitioned_server_for_the_healthiest() {
     let call = async |client: Client| client.timeout(Duration::from_secs(6)).create_store(create("")).await;
     let attempts = tokio::join!(

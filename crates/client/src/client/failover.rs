@@ -11,7 +11,7 @@ use tonic::transport::Channel;
 use wire::{ERROR_METADATA, v1};
 
 use super::Client;
-use crate::{error::to_public_error, retry};
+use crate::{connect::Route, error::to_public_error, retry};
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Health {
@@ -23,11 +23,11 @@ enum Health {
 
 impl Client {
     /// Waits until another server is healthier than `server`, and returns it. If `server` is frozen, that takes `silence`.
-    pub(super) async fn wait_for_healthier_server(&self, server: usize, channel: Channel, silence: Duration) -> usize {
+    pub(super) async fn wait_for_healthier_server(&self, server: usize, route: &Route, silence: Duration) -> usize {
         let step = silence / 3;
         loop {
             retry::wait(step).await;
-            if self.probe_health(channel.clone(), step).await == Health::Serving {
+            if self.probe_route(route, step).await == Health::Serving {
                 continue;
             }
             let mut others = JoinSet::new();
@@ -35,11 +35,17 @@ impl Client {
                 let (client, channel) = (self.clone(), self.trust().routes(|routes| routes[other].channel.clone()));
                 others.spawn(async move { (client.probe_health(channel, step).await, other) });
             }
-            let own = self.probe_health(channel.clone(), step).await;
+            let own = self.probe_route(route, step).await;
             if let Some((_, best)) = others.join_all().await.into_iter().max().filter(|(health, _)| *health > own) {
                 return best;
             }
         }
+    }
+
+    /// Probes on both connections, because a probe waits behind a large request or response.
+    async fn probe_route(&self, route: &Route, within: Duration) -> Health {
+        let (one, other) = tokio::join!(self.probe_health(route.channel.clone(), within), self.probe_health(route.uploads.clone(), within));
+        one.max(other)
     }
 
     async fn probe_health(&self, channel: Channel, within: Duration) -> Health {
