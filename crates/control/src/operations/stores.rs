@@ -45,10 +45,22 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateStoreRequest) ->
             _ => Ok(CommandBody::CreateStore { account, store, name: name.clone() }),
         }
     };
-    let (_, reply) = write::commit_command(&core, &call, plan).await?;
+    let (body, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::StoreCreated { store } = reply.body else { return Err(crate::error::unexpected()) };
     // A repeated request gets the first reply, even if the store has been deleted since.
-    let gone = || v1::Store { id: store.to_string(), name: name.to_string(), ..Default::default() };
+    let account_id = match body {
+        Some(CommandBody::CreateStore { account, .. } | CommandBody::CreateStoreInDomain { account, .. }) => account.to_string(),
+        _ => String::new(),
+    };
+    let created_ms = reply.time.get();
+    let gone = || v1::Store {
+        id: store.to_string(),
+        name: name.to_string(),
+        account_id,
+        created_ms,
+        modified_ms: created_ms,
+        ..Default::default()
+    };
     let made = show_changed_store(&core, store)?.unwrap_or_else(gone);
     Ok(v1::CreateStoreReply { store: Some(made), receipt: Some(reply.position.into()) })
 }

@@ -126,8 +126,11 @@ async fn deploy(core: Arc<Core>, call: Call, message: v1::DeployWorkerRequest) -
         _ => None,
     };
     // By the time of a retry, the deployment may no longer be kept.
-    let requested =
-        v1::WorkerDeployment { created_ms: reply.time.get(), shares: message.shares, message: message.message, ..Default::default() };
+    let shares = shares
+        .iter()
+        .map(|share| v1::WorkerShare { version_id: share.version.to_string(), basis_points: share.basis_points.into() })
+        .collect();
+    let requested = v1::WorkerDeployment { created_ms: reply.time.get(), shares, message: message.message, ..Default::default() };
     let shown = shown.or(first.map(|id| v1::WorkerDeployment { id: id.to_string(), ..requested }));
     Ok(v1::DeployWorkerReply { deployment: shown, receipt: Some(reply.position.into()) })
 }
