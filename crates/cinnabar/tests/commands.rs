@@ -165,6 +165,19 @@ fn config_check_warns_of_each_unusable_file_and_exits_0() {
 }
 
 #[test]
+fn config_check_warns_of_a_joined_node_without_its_keeper_or_certificate() {
+    let folder = tempfile::tempdir().unwrap();
+    let data = folder.path().join("data");
+    fs::create_dir_all(data.join("identity")).unwrap();
+    for file in ["identity/keys.locked", "identity/peers"] {
+        fs::write(data.join(file), "").unwrap();
+    }
+    fs::write(folder.path().join("a.toml"), format!("[node]\nname = 'n'\ndata_dir = {data:?}")).unwrap();
+    let output = cinnabar(folder.path(), &["config", "check", "a.toml", "--role", "edge"]);
+    assert!(["has no [[keeper]]", "has joined before"].iter().all(|warning| text(&output.stderr).contains(warning)), "{output:?}");
+}
+
+#[test]
 fn config_show_prints_what_check_accepts() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("control.toml");

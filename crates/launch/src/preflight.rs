@@ -10,7 +10,7 @@ use std::{
 
 use enrol::{JoinPin, Layout};
 use feed::SigningKey;
-use keeper::{KeyFiles, LockedFile};
+use keeper::{KeeperError, KeyFiles, LockedFile};
 use nix::unistd::{self, User};
 use runtime::{
     RealClock, RealDisk, check_writable,
@@ -35,7 +35,7 @@ impl Preflight {
     /// If the process runs as root, it permanently becomes the owner of the data directory.
     pub fn check_control(&mut self, config: &ControlConfig) {
         self.check_node(&config.node.data_dir, &config.keeper);
-        self.check_identity(&Layout::control(config), KeyFiles::control(config).locked(), &config.join);
+        self.check_identity(&Layout::control(config), KeyFiles::control(config).locked(), &config.join, &config.keeper);
         self.check("keys.root", Some(&config.keys.root).filter(|path| path.exists()), |path| Ok(FileRoot::open(&RealDisk, path)?));
         self.check_socket("lookups.unix.path", config.lookups.unix.as_ref().map(|unix| &*unix.path));
         let backups = config.snapshots.every.duration().map(|_| &config.snapshots.folder);
@@ -55,7 +55,7 @@ impl Preflight {
     pub fn check_edge(&mut self, config: &EdgeConfig) {
         let layout = Layout::edge(config);
         self.check_node(&config.node.data_dir, &config.keeper);
-        self.check_identity(&layout, KeyFiles::edge(config).locked(), &config.join);
+        self.check_identity(&layout, KeyFiles::edge(config).locked(), &config.join, &config.keeper);
         if let Ok(own) = layout.certificate() {
             self.check("keys.signers", Some(&layout.signers), |path| Ok(edge::load_anchor(path, own.identity.cluster())?));
         }
@@ -77,9 +77,15 @@ impl Preflight {
         }
     }
 
-    fn check_identity(&mut self, layout: &Layout, locked: &Path, join: &Join) {
+    fn check_identity(&mut self, layout: &Layout, locked: &Path, join: &Join, keepers: &[KeeperConfig]) {
         let tls = &layout.tls;
+        if locked.exists() && keepers.is_empty() {
+            self.problems.push(format!("keeper: {}", KeeperError::NoKeeper { path: locked.to_owned() }));
+        }
         if matches!(tls.cert.try_exists(), Ok(false)) {
+            if layout.peers.exists() {
+                self.problems.push(format!("tls.cert: {} is missing, although this node has joined before", tls.cert.display()));
+            }
             // Joining or `cluster init` writes these.
             for (key, file) in [("tls.cert", &tls.cert), ("tls.ca", &tls.ca)] {
                 self.check(key, file.parent(), |path| Ok(check_writable(path)?));
@@ -121,7 +127,11 @@ impl Preflight {
         let Some(path) = path.as_ref().map(AsRef::as_ref) else { return };
         match path.metadata() {
             // Reading a pipe could block, or take away what the server is about to read.
-            Ok(found) if !found.is_file() && !found.is_dir() => {}
+            Ok(found) if !found.is_file() && !found.is_dir() => {
+                if !found.file_type().is_socket() {
+                    self.notes.push(format!("{key}: {} was not checked, because it is not a regular file", path.display()));
+                }
+            }
             Err(_) if ["/run/credentials/", "/run/cinnabar"].iter().any(|start| path.to_string_lossy().starts_with(start)) => {
                 self.notes.push(format!("{key}: {} was not checked, because the service manager provides it at startup", path.display()));
             }
