@@ -198,7 +198,9 @@ fn identify_node(core: &Core, peer: Option<&Peer>) -> Option<CallingNode> {
 fn limit_arrival(core: &Core, body: Body) -> Body {
     let within = core.request_timeout;
     let late = move || {
-        let message = format!("the request did not arrive within {within:?}, so nothing was done: try again");
+        let message = format!(
+            "the request did not arrive within {within:?}, so nothing was done: try again. On a slow link, send less or raise `connections.request_timeout`"
+        );
         axum::Error::new(Status::from(PublicError::new(ErrorKind::DeadlineExceeded, message)))
     };
     let frames = stream::unfold(Some((body, core.clock.sleep(within))), move |left| async move {

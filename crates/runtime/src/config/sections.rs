@@ -210,7 +210,7 @@ pub struct ConnectionLimits {
     /// The time from accepting a connection to the end of its TLS handshake.
     #[serde(with = "duration")]
     pub handshake_timeout: Duration,
-    /// A call that takes longer ends with `deadline_exceeded`.
+    /// A call that takes longer ends with `deadline_exceeded`. This includes its upload, which also needs a link of at least 32 kbit/s.
     #[serde(with = "duration")]
     pub request_timeout: Duration,
     /// The most calls at a time on one connection.
