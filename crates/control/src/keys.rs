@@ -119,6 +119,11 @@ pub(crate) fn active_epoch(core: &Core, state: &State, domain: &KeyDomain) -> Re
     Ok(active.n)
 }
 
+/// A node that holds only older epochs counts as locked, as in `/readyz`.
+pub(crate) fn is_locked(core: &Core) -> bool {
+    core.ring.is_locked() || lacks_active_epoch(core)
+}
+
 /// Returns true if this node lacks a key epoch that new values need.
 pub(crate) fn lacks_active_epoch(core: &Core) -> bool {
     let state = core.consensus.local_state();

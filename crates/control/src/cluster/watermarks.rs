@@ -90,7 +90,7 @@ impl Exchange {
         let own = move || Standing {
             applied: standing.consensus.local_state().position(),
             level: standing.level_max,
-            unlocked: !standing.ring.is_locked(),
+            unlocked: !crate::keys::is_locked(&standing),
             // Read this each time, because certificates are renewed while the node runs.
             certificate_ends: Some(tls.own_certificate().not_after),
         };

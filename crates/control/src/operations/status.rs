@@ -84,14 +84,14 @@ async fn show(core: Arc<Core>, call: Call, _: v1::ShowStatusRequest) -> Result<v
         chain_hash: state.chain_hash().to_string(),
         applied_index: raft.applied.map_or(0, LogIndex::get),
         leader: leader.unwrap_or_default(),
-        unlocked: !core.ring.is_locked(),
+        unlocked: !crate::keys::is_locked(&core),
         feature_level: state.settings().map_err(damaged)?.map_or(0, |settings| settings.feature_level.get()),
         edges,
         keepers,
         archives: may_read_cluster.then(|| snapshots::describe(&core, &state)).transpose()?,
         age_ms: None,
         connected: true,
-        problems: if core.ring.is_locked() {
+        problems: if crate::keys::is_locked(&core) {
             vec!["this node is locked: it serves metadata and the feed, but passes new values on to a node that has the keys".to_owned()]
         } else {
             Vec::new()

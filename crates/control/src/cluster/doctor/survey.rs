@@ -198,7 +198,8 @@ impl Surveyor<'_> {
         if node.contact != Contact::Heard {
             return;
         }
-        node.is_locked = if id == core.node { core.ring.is_locked() } else { report.is_some_and(|report| !report.standing.unlocked) };
+        node.is_locked =
+            if id == core.node { crate::keys::is_locked(core) } else { report.is_some_and(|report| !report.standing.unlocked) };
         node.setup = condition.as_ref().and_then(|condition| condition.setup.clone());
         node.went_back = condition.as_ref().is_some_and(|condition| condition.went_back);
         node.lag = match (condition, self.due) {
