@@ -7,7 +7,6 @@ use super::{
     operators::check_expiry,
     refuse,
     secrets::{SecretRef, find_secret},
-    time,
 };
 use crate::{
     CommandKind, GrantScope, Prefix, Reason, ReplyBody, TypedKey, key,
@@ -106,7 +105,7 @@ pub(super) fn retire_token(view: &mut View<'_>, consumer: &ConsumerRef, token: T
         (Some(until), Some(record)) => {
             let expires = Some(record.expires.map_or(until, |expires| expires.min(until)));
             view.put(key, &ConsumerTokenRecord { expires, ..record });
-            time::note_rolled(view, token)?;
+            view.note_rolled(token)?;
         }
         _ => remove_token(view, consumer, token, hash)?,
     }

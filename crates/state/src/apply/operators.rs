@@ -2,7 +2,7 @@
 
 use types::{FeatureLevel, PrincipalName, TokenId, UnixMillis};
 
-use super::{Halt, Verdict, View, limits, logins, members, refuse, sessions, time};
+use super::{Halt, Verdict, View, limits, logins, members, refuse, sessions};
 use crate::{
     Grant, GrantScope, Keyspace, Operator, Permission, Prefix, Reason, ReplyBody, Right, Role, TokenHolder, key,
     limits::{EXPIRED_REMOVED_MAX, GRANTS_MAX, OPERATOR_TOKENS_MAX, REACH_MAX, TOKENS_PER_MEMBER_MAX},
@@ -192,7 +192,7 @@ pub(super) fn roll(view: &mut View<'_>, replaces: TokenId, new: &NewToken, old_u
         Some(until) => {
             let until = old.expires.map_or(until, |expires| expires.min(until));
             view.put(key::OperatorToken { hash }, &OperatorTokenRecord { expires: Some(until), ..old.clone() });
-            time::note_rolled(view, replaces)?;
+            view.note_rolled(replaces)?;
         }
     }
     let record = OperatorTokenRecord { token_id: new.token, created: view.time, expires, ..old };

@@ -11,7 +11,7 @@ use types::{Generation, Position, Revision, TokenId, UnixMillis};
 
 use super::{Halt, Identity, Verdict, View, deks, logins, refuse, sessions};
 use crate::{
-    CommandKind, Keyspace, Prefix, Propagated, Reason, RecordError, ReplyBody, State,
+    Keyspace, Prefix, Propagated, Reason, RecordError, ReplyBody, State,
     format::Stored,
     key::{self, RecordKey},
     limits::{CHANGE_SET_BYTES_MAX, CHANGES_MAX},
@@ -44,14 +44,6 @@ impl Propagated {
         let restored = (self.generation() > Generation::new(1)).then(|| Position::new(self.generation(), Revision::default()));
         restored.max(self.time_reset().ok().flatten().map(|reset| reset.position)).unwrap_or_default()
     }
-}
-
-/// Marks a token whose expiry is the end of a grace period.
-pub(super) fn note_rolled(view: &mut View<'_>, token: TokenId) -> Result<(), Halt> {
-    if view.level()? >= CommandKind::ResetTime.level() {
-        view.put(key::TokenRolled { token }, &{ view.time });
-    }
-    Ok(())
 }
 
 /// The view already has the corrected time.

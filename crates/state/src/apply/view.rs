@@ -4,13 +4,13 @@ use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use bytes::Bytes;
 use types::{
-    AccountId, FeatureLevel, LogIndex, NodeId, Position, ScopeSet, SecretId, StoreId, UnixMillis,
+    AccountId, FeatureLevel, LogIndex, NodeId, Position, ScopeSet, SecretId, StoreId, TokenId, UnixMillis,
     mutation::{self, Mutation},
 };
 
 use super::{Halt, Verdict, refuse};
 use crate::{
-    Change, ChangeSet, Key, Prefix, Reason, State, TypedKey,
+    Change, ChangeSet, CommandKind, Key, Prefix, Reason, State, TypedKey,
     change_set::record_bytes,
     format::Stored,
     key::{self, RecordKey},
@@ -206,4 +206,14 @@ impl<'a> View<'a> {
 fn next_position(position: Position) -> Option<Position> {
     let generation = if position == Position::default() { position.generation.next()? } else { position.generation };
     Some(Position::new(generation, position.revision.next()?))
+}
+
+impl View<'_> {
+    /// Marks a token whose expiry is the end of a grace period.
+    pub(super) fn note_rolled(&mut self, token: TokenId) -> Result<(), Halt> {
+        if self.level()? >= CommandKind::ResetTime.level() {
+            self.put(key::TokenRolled { token }, &{ self.time });
+        }
+        Ok(())
+    }
 }
