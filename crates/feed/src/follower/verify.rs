@@ -127,8 +127,8 @@ pub(super) fn verify_checkpoint(held: &VerifiedState, last: UnixMillis, encoded:
     Ok(signed)
 }
 
-/// Verifies a stored checkpoint whose signer has since lost the right to sign. Its key may have leaked, so it proves no time after the
-/// newest change.
+/// Verifies a stored checkpoint whose signer has since lost the right to sign.
+/// Its key may have leaked, so it proves no time after the newest change.
 pub(super) fn verify_former_checkpoint(held: &VerifiedState, encoded: &Bytes) -> Option<Signed<CheckpointStatement>> {
     let (state, signed) = (&held.state, Signed::<CheckpointStatement>::decode(encoded).ok()?);
     let (statement, set) = (&signed.statement, state.signer_set_by_version(signed.signer_set).ok()??);
