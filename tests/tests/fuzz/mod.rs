@@ -162,6 +162,7 @@ const HARMLESS: &[(&str, &str)] = &[
     ),
     ("control/src/operations/browse.rs", "fields of a decoded message, each checked by its type"),
     ("dashboard/src/pages/import.rs", "a file that it hands to `import_file`, which has a target"),
+    ("gateway/src/answer/error_code.rs", "at most 16 KiB, parsed by the JSON library and compared with a word list"),
     ("wire/src/kind.rs", "a number"),
     ("state/src/refusal/template.rs", "sentences that `apply` wrote, cut only by the standard library's searches"),
     (
