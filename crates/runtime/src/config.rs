@@ -44,7 +44,9 @@ pub use peers::{ConsumerPattern, PeerRule, UnitRule, parse_account, show_account
 pub use rates::Rates;
 pub use relay::RelayConfig;
 pub use reload::{has_reload_failed, reload};
-pub use sections::{ConnectionLimits, IDENTITY_FOLDER, Join, LogConfig, LogFormat, Node, Shutdown, TlsFiles, UnixListen};
+pub use sections::{
+    CERTIFICATE_NAMES_MAX, ConnectionLimits, IDENTITY_FOLDER, Join, LogConfig, LogFormat, Node, Shutdown, TlsFiles, UnixListen,
+};
 pub use snapshots::SnapshotsConfig;
 pub use units::{ByteSize, DurationOrNever, FileMode, HostPort, UnitError, duration};
 pub use workers::{AccountHosts, WorkerRoute, Workerd, WorkersConfig, WorkersEdge, WorkersLimits, WorkersListen};

@@ -39,12 +39,14 @@ pub use client::{ClientTls, ClientTlsStream, ConnectError, Expect, ServerCheck, 
 pub use endorsement::Endorsements;
 pub use identity::{CertifiedRole, IdentityError, PeerCertificate, PeerIdentity};
 pub use issue::{
-    AUTHORITY_LIFETIME, CERTIFICATE_NAMES_MAX, IssueError, Issuer, Leaf, LeafExtras, Validity, authority_fingerprint, certificates_pem,
-    first_certificate, issued_by, trust_pem, trust_version,
+    AUTHORITY_LIFETIME, IssueError, Issuer, Leaf, LeafExtras, Validity, authority_fingerprint, certificates_pem, first_certificate,
+    issued_by, trust_pem, trust_version,
 };
 pub use material::{TlsError, TlsIdentity, serving_certificate_path};
 pub use server::{ClientCertificates, Registered, ServerTls};
 pub use signature::{NodeSigner, is_signed_by_node};
+
+pub use crate::config::CERTIFICATE_NAMES_MAX;
 
 /// The protocol name of gRPC in the TLS handshake.
 const ALPN_H2: &[u8] = b"h2";

@@ -12,7 +12,9 @@ use super::{
     Fault, check_range, check_range_ms,
     units::{FileMode, HostPort, duration, is_host},
 };
-use crate::tls::CERTIFICATE_NAMES_MAX;
+
+/// The most names in a certificate. No node has more, and the certificate still fits into one packet.
+pub const CERTIFICATE_NAMES_MAX: usize = 32;
 
 /// The folder in `node.data_dir` for a node's keys and certificate, unless the configuration names other paths.
 pub const IDENTITY_FOLDER: &str = "identity";

@@ -15,10 +15,7 @@ use types::{Hash, UnixMillis};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::{CertifiedRole, PeerIdentity};
-use crate::files::sha256;
-
-/// The most names in a certificate. No node has more, and the certificate still fits into one packet.
-pub const CERTIFICATE_NAMES_MAX: usize = 32;
+use crate::{config::CERTIFICATE_NAMES_MAX, files::sha256};
 
 #[derive(Debug, thiserror::Error)]
 pub enum IssueError {
