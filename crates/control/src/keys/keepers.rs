@@ -13,9 +13,9 @@ use state::{
     record::{NodeRecord, NodeRole},
 };
 use types::NodeId;
-use wire::{PublicError, v1};
+use wire::{PublicError, internal::KeeperReport, v1};
 
-use crate::{audit, cluster::enrol::node_keys, core::Core, error::damaged, keys::run_blocking};
+use crate::{audit, core::Core, error::damaged, keys::run_blocking};
 
 /// An overview names this many edges for each kind of trouble.
 const TROUBLED_SHOWN_MAX: u32 = 10;
@@ -68,7 +68,7 @@ fn describe_nodes(
             NodeRole::Edge => (v1::NodeRole::Edge, is_connected(node), acks.keepers(node)),
             NodeRole::Relay => (v1::NodeRole::Relay, is_connected(node), acks.keepers(node)),
         };
-        let replacement = node_keys::find_due_step(state, node, &record, report.as_deref()).map_err(damaged)?.into();
+        let replacement = find_replacement_step(state, node, &record, report.as_deref()).map_err(damaged)?.into();
         let named = v1::NodeKeepers {
             replacement,
             node_id: node.get(),
@@ -130,6 +130,28 @@ fn summarize(nodes: Vec<v1::NodeKeepers>, all: bool) -> v1::KeeperOverview {
         }
     }
     overview
+}
+
+/// Returns what must still happen before an old image of the node's disk is useless for new values.
+pub(crate) fn find_replacement_step(
+    state: &State,
+    node: NodeId,
+    record: &NodeRecord,
+    report: Option<&KeeperReport>,
+) -> Result<v1::KeyReplacement, RecordError> {
+    let is_unprotected =
+        |report: &KeeperReport| !report.keepers.is_empty() && report.protected_key != types::abbreviate_key(&record.public_key);
+    if report.is_some_and(is_unprotected) || state.key_request(node)?.is_some() {
+        return Ok(v1::KeyReplacement::NodeKeys);
+    }
+    let Some(replaced) = state.replaced_keys(node)? else { return Ok(v1::KeyReplacement::Unspecified) };
+    for (domain, epoch) in &replaced.epochs {
+        if state.active_kek_epoch(domain)?.is_some_and(|active| active.n <= *epoch) {
+            return Ok(v1::KeyReplacement::Keks);
+        }
+    }
+    let oldest = state.trust()?.map_or(1, |trust| trust.former.first().map_or(trust.issuing, |former| former.number));
+    Ok(if replaced.authority >= Some(oldest) { v1::KeyReplacement::Authority } else { v1::KeyReplacement::Unspecified })
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use wire::{
 };
 
 use super::memory::{Progress, Stock};
-use crate::{cluster::enrol::node_keys, core::Core, error::damaged, node::snapshots};
+use crate::{core::Core, error::damaged, keys::keepers::find_replacement_step, node::snapshots};
 
 #[derive(Default)]
 pub(super) struct Survey {
@@ -131,7 +131,7 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
             NodeRole::Edge | NodeRole::Relay => surveyor.describe_edge(id, record.created, &mut node),
         }
         node.certificate_begins_in = UnixMillis::new(node.machine.certificate_begins_ms).since(surveyor.now);
-        node.replacement = node_keys::find_due_step(state, id, &record, node.keepers.as_deref()).map_err(damaged)?;
+        node.replacement = find_replacement_step(state, id, &record, node.keepers.as_deref()).map_err(damaged)?;
         node.old_key_seen_ago = state.replaced_keys(id).map_err(damaged)?.and_then(|keys| Some(surveyor.now.since(keys.old_key_seen?)));
         nodes.push(node);
     }

@@ -1,4 +1,4 @@
-//! The control plane's part of a [key replacement](::enrol::KeyReplacement): it registers the new keys, says which step is still due,
+//! The control plane's part of a [key replacement](::enrol::KeyReplacement): it registers the new keys,
 //! and raises an alert if an old key is used again.
 
 use std::{sync::Arc, time::Duration};
@@ -7,12 +7,8 @@ use feed::SigningKey;
 use keeper::KeyName;
 use runtime::{listen::Peer, tls::PeerCertificate};
 use seal::NodePublicKey;
-use state::{
-    CommandBody, Principal, RecordError, State,
-    record::{NodeRecord, NodeRole},
-};
-use types::NodeId;
-use wire::{PublicError, internal::KeeperReport, parse::FieldError, v1::KeyReplacement};
+use state::{CommandBody, Principal, record::NodeRole};
+use wire::{PublicError, parse::FieldError};
 
 use super::{renew::identify_member, signers};
 use crate::{
@@ -75,26 +71,4 @@ pub(crate) fn report_old_key(core: &Arc<Core>, certificate: &PeerCertificate, pe
         }
         drop(turn);
     });
-}
-
-/// Returns what must still happen before an old image of the node's disk is useless for new values.
-pub(crate) fn find_due_step(
-    state: &State,
-    node: NodeId,
-    record: &NodeRecord,
-    report: Option<&KeeperReport>,
-) -> Result<KeyReplacement, RecordError> {
-    let is_unprotected =
-        |report: &KeeperReport| !report.keepers.is_empty() && report.protected_key != types::abbreviate_key(&record.public_key);
-    if report.is_some_and(is_unprotected) || state.key_request(node)?.is_some() {
-        return Ok(KeyReplacement::NodeKeys);
-    }
-    let Some(replaced) = state.replaced_keys(node)? else { return Ok(KeyReplacement::Unspecified) };
-    for (domain, epoch) in &replaced.epochs {
-        if state.active_kek_epoch(domain)?.is_some_and(|active| active.n <= *epoch) {
-            return Ok(KeyReplacement::Keks);
-        }
-    }
-    let oldest = state.trust()?.map_or(1, |trust| trust.former.first().map_or(trust.issuing, |former| former.number));
-    Ok(if replaced.authority >= Some(oldest) { KeyReplacement::Authority } else { KeyReplacement::Unspecified })
 }
