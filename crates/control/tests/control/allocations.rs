@@ -9,9 +9,10 @@ use crate::harness::{Ground, create, item, set, with_store};
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 
-/// These are about a tenth above what a write takes. Everything that is freed is wiped first, so the bytes matter too.
-const ALLOCATIONS_MAX: usize = 410;
-const BYTES_MAX: usize = 88_000;
+/// These are about a tenth above what a write takes, including the outcome that it stores for retries. The margin is needed because random
+/// ids decide how many nodes of the state's map are copied. Everything that is freed is wiped first, so the bytes matter too.
+const ALLOCATIONS_MAX: usize = 445;
+const BYTES_MAX: usize = 90_000;
 
 #[tokio::test]
 async fn write_at_the_leader_allocates_little() {
