@@ -3,7 +3,7 @@
 //! An edge reports on its feed stream, and control nodes pass that on with its acknowledgements. A control node reports with its standing.
 //! Reports stay in memory. So a node that is down keeps its last report only until all control nodes have restarted.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use enrol::{KeyUpkeep, UpkeepParts};
 use feed::AckRow;
@@ -23,6 +23,8 @@ const TROUBLED_SHOWN_MAX: u32 = 10;
 const FEW_NODES: usize = 20;
 /// A list of all nodes ends here, so that it fits into one reply.
 const NODES_SHOWN_MAX: usize = 10_000;
+/// An edge that was seen this recently may only be reconnecting, as it does after it has taken its first keeper.
+const RECONNECT_WITHIN: Duration = Duration::from_secs(10);
 
 /// Starts to test this node's keepers, to follow rotations of the root, and to report about both.
 pub(crate) fn start_upkeep(core: &Arc<Core>, readiness: Readiness, root_key: PathBuf) {
@@ -83,8 +85,11 @@ fn describe_nodes(
                 reported: true,
                 keepers: report.keepers.clone(),
                 problem: report.problem.clone(),
-                // A node without keepers needs no root, but a running one may be about to take its first keeper.
-                lags: (connected || !report.keepers.is_empty()) && report.rotation_ms < rotation,
+                lags: is_lagging(
+                    &report,
+                    rotation,
+                    if connected { Some(Duration::ZERO) } else { acks.row(node).and_then(|row| row.unseen_for) },
+                ),
                 locked_ms: report.locked_ms,
                 has_root_key: report.has_root_key,
                 ..named
@@ -94,7 +99,12 @@ fn describe_nodes(
     Ok(nodes)
 }
 
-/// Returns true if the node has said that its keys lie on its disk in the clear.
+/// A node without keepers needs no root, but a running one may be taking its first keeper.
+fn is_lagging(report: &KeeperReport, rotation_ms: u64, unseen_for: Option<Duration>) -> bool {
+    report.rotation_ms < rotation_ms && (!report.keepers.is_empty() || unseen_for.is_some_and(|time| time < RECONNECT_WITHIN))
+}
+
+/// Returns true if the node has reported that its keys are stored unencrypted.
 pub(crate) fn is_clear(node: &v1::NodeKeepers) -> bool {
     node.reported && node.keepers.is_empty()
 }
@@ -176,5 +186,11 @@ mod tests {
         let named: Vec<_> = overview.nodes.iter().map(|node| node.node_id).collect();
         assert_eq!(named, (0..10).chain([700, 999, 1000]).collect::<Vec<_>>());
         assert_eq!(summarize(nodes, true).nodes.len(), 1001);
+    }
+
+    #[test]
+    fn edge_without_a_keeper_lags_while_it_reconnects_and_not_once_it_is_down() {
+        let lags = |seconds: Option<u64>| is_lagging(&KeeperReport::default(), 1, seconds.map(Duration::from_secs));
+        assert_eq!([Some(0), Some(2), Some(60), None].map(lags), [true, true, false, false]);
     }
 }
