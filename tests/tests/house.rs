@@ -18,164 +18,58 @@ use tests::imports::Sources;
 
 /// The house plan: each crate, and the other crates that it may be built with. All other dependencies are forbidden. A new crate needs a
 /// row here. The replicated state, the feed and the local store must be unable to open a record, so their three rows do not list `seal`.
-const PLAN: &[(&str, &[&str])] = &[
+const PLAN: &[(&str, &str)] = &[
     // Only openraft uses it.
-    ("base2histogram", &[]),
-    ("types", &[]),
-    ("seams", &["types"]),
+    ("base2histogram", ""),
+    ("types", ""),
+    ("seams", "types"),
     // Real files. It is apart from `runtime`, because programs that use `client` should not get telemetry and servers with it.
-    ("disk", &["seams"]),
-    ("seal", &["types", "seams"]),
-    ("state", &["types"]),
+    ("disk", "seams"),
+    ("seal", "types seams"),
+    ("state", "types"),
     // Control nodes and edges check signed identities with the same code.
-    ("oidc", &["types", "state"]),
-    ("storage", &["types", "seams"]),
-    ("wire", &["types"]),
-    ("import_file", &["types", "wire"]),
-    ("runtime", &["types", "seams", "disk"]),
+    ("oidc", "types state"),
+    ("storage", "types seams"),
+    ("wire", "types"),
+    ("import_file", "types wire"),
+    ("runtime", "types seams disk"),
     // The command line and the dashboard show the same things, in the same words.
-    ("words", &["types", "wire", "runtime"]),
+    ("words", "types wire runtime"),
     // Owns a node's private keys. Its ciphers come from `seal`.
-    ("keeper", &["types", "seams", "seal", "runtime"]),
+    ("keeper", "types seams seal runtime"),
     // The node's side of its identity: tokens and envelope keys (`seal`), the signer set it pins (`state`), the protocol (`wire`), TLS
     // (`runtime`). It is a crate of its own, because both servers and `cluster init` make and keep identities in the same way.
-    ("enrol", &["types", "seams", "seal", "state", "wire", "runtime", "keeper"]),
-    ("feed", &["types", "seams", "state", "storage", "wire"]),
-    ("lookup", &["types", "seams", "seal", "state", "oidc", "storage", "wire"]),
+    ("enrol", "types seams seal state wire runtime keeper"),
+    ("feed", "types seams state storage wire"),
+    ("lookup", "types seams seal state oidc storage wire"),
     // The interfaces of every node that serves lookups: each edge, and any control node that is configured to.
-    ("doors", &["types", "seams", "wire", "runtime", "lookup"]),
-    ("consensus", &["types", "seams", "state", "storage", "wire"]),
-    ("archive", &["types", "seams", "seal", "state", "storage", "wire", "feed"]),
+    ("doors", "types seams wire runtime lookup"),
+    ("consensus", "types seams state storage wire"),
+    ("archive", "types seams seal state storage wire feed"),
     // Runs workers beside an edge. The edge tells it what to run.
-    ("workers", &["types", "seams", "runtime"]),
+    ("workers", "types seams runtime"),
     // Reads keys at an edge as any consumer does, so it needs no crate that holds keys or state.
-    ("gateway", &["types", "seams", "wire", "runtime"]),
+    ("gateway", "types seams wire runtime"),
     // Reaches a control node only through the public operations, so it cannot have a rule of its own.
-    ("dashboard", &["types", "seams", "wire", "import_file", "runtime", "words"]),
-    ("control", SERVER),
-    ("edge", &["types", "seams", "seal", "state", "storage", "wire", "runtime", "keeper", "enrol", "feed", "lookup", "doors", "workers"]),
-    ("client", &["types", "disk", "wire"]),
-    ("cli", &["types", "disk", "wire", "import_file", "runtime", "words", "client"]),
+    ("dashboard", "types seams wire import_file runtime words"),
+    ("control", "types seams seal state oidc storage wire import_file runtime keeper enrol feed lookup doors consensus archive"),
+    ("edge", "types seams seal state storage wire runtime keeper enrol feed lookup doors workers"),
+    ("client", "types disk wire"),
+    ("cli", "types disk wire import_file runtime words client"),
     // Commands that need keys or the formats of the state, which `cli` must not have.
-    (
-        "offline",
-        &[
-            "types",
-            "seams",
-            "seal",
-            "state",
-            "wire",
-            "runtime",
-            "keeper",
-            "enrol",
-            "feed",
-            "consensus",
-            "archive",
-            "control",
-            "words",
-            "cli",
-        ],
-    ),
+    ("offline", "types seams seal state wire runtime keeper enrol feed consensus archive control words cli"),
     // Starts nodes in this process. It is a crate of its own, because both the binary and the benches do that.
-    (
-        "launch",
-        &[
-            "types",
-            "seams",
-            "seal",
-            "state",
-            "wire",
-            "runtime",
-            "keeper",
-            "enrol",
-            "feed",
-            "dashboard",
-            "control",
-            "edge",
-            "client",
-            "cli",
-            "offline",
-        ],
-    ),
-    (
-        "bench",
-        &[
-            "types",
-            "seams",
-            "seal",
-            "state",
-            "wire",
-            "runtime",
-            "enrol",
-            "feed",
-            "oidc",
-            "lookup",
-            "consensus",
-            "control",
-            "edge",
-            "client",
-            "cli",
-            "launch",
-        ],
-    ),
+    ("launch", "types seams seal state wire runtime keeper enrol feed dashboard control edge client cli offline"),
+    ("bench", "types seams seal state wire runtime enrol feed oidc lookup consensus control edge client cli launch"),
     // Compares the product with other systems. It is apart from `tests`, so that it can reuse the product's optimised build.
-    ("peers", &["types", "seams", "wire", "runtime", "enrol", "edge", "client", "bench"]),
+    ("peers", "types seams wire runtime enrol edge client bench"),
     ("cinnabar", EVERYTHING),
     ("simulation", EVERYTHING),
     ("tests", EVERYTHING),
 ];
 
-/// All crates above `workers` in the plan.
-const SERVER: &[&str] = &[
-    "types",
-    "seams",
-    "seal",
-    "state",
-    "oidc",
-    "storage",
-    "wire",
-    "import_file",
-    "runtime",
-    "keeper",
-    "enrol",
-    "feed",
-    "lookup",
-    "doors",
-    "consensus",
-    "archive",
-];
-
-/// All crates but the binaries, the simulation and the tests.
-const EVERYTHING: &[&str] = &[
-    "types",
-    "seams",
-    "disk",
-    "seal",
-    "state",
-    "oidc",
-    "storage",
-    "wire",
-    "import_file",
-    "runtime",
-    "keeper",
-    "enrol",
-    "feed",
-    "lookup",
-    "doors",
-    "consensus",
-    "archive",
-    "workers",
-    "words",
-    "gateway",
-    "dashboard",
-    "control",
-    "edge",
-    "client",
-    "cli",
-    "offline",
-    "launch",
-    "bench",
-];
+/// All crates that have a row above `cinnabar`.
+const EVERYTHING: &str = "*";
 
 /// Licences that ask for no more than a notice.
 const LICENCES: &[&str] = &["Apache-2.0", "MIT", "BSD-2-Clause", "BSD-3-Clause", "ISC", "Unicode-3.0", "Zlib", "CC0-1.0", "BSL-1.0"];
@@ -187,6 +81,11 @@ const UNMAINTAINED: &[(&str, &str)] = &[("fxhash", "sled"), ("instant", "sled")]
 /// TLS and ciphers come from rustls on aws-lc-rs and from RustCrypto. A second provider would be one more thing to trust. `rio` is sled's
 /// io_uring, under the GPL.
 const FORBIDDEN: &[&str] = &["ring", "openssl", "openssl-sys", "native-tls", "boring", "boring-sys", "mbedtls", "s2n-tls", "rio"];
+
+fn list_allowed(row: &'static str) -> Vec<&'static str> {
+    let libraries = || PLAN.iter().map(|(name, _)| *name).take_while(|name| *name != "cinnabar").collect();
+    row.split_whitespace().flat_map(|name| if name == EVERYTHING { libraries() } else { vec![name] }).collect()
+}
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests lies in the root").to_owned()
@@ -249,7 +148,7 @@ fn features(name: &str) -> BTreeSet<String> {
 #[test]
 fn crates_depend_only_on_what_the_plan_allows() {
     let members = members();
-    let plan: BTreeMap<_, _> = PLAN.iter().copied().collect();
+    let plan: BTreeMap<_, _> = PLAN.iter().map(|(name, allowed)| (*name, list_allowed(allowed))).collect();
     let inner: BTreeSet<String> = members.iter().map(|package| package.name.to_string()).collect();
     let mut wrong = Vec::new();
     for package in &members {
@@ -283,7 +182,7 @@ fn lookup_names_no_library_of_a_protocol() {
 fn plan_has_no_circle_and_names_only_its_own_rows() {
     let mut above = BTreeSet::new();
     for (name, allowed) in PLAN {
-        for dependency in *allowed {
+        for dependency in list_allowed(allowed) {
             // Rows stand in the order of dependence, so two crates cannot depend on each other.
             assert!(above.contains(dependency), "{name} may depend on {dependency}, which has no row above it");
         }
