@@ -43,7 +43,7 @@ const PLAN: &[(&str, &str)] = &[
     ("feed", "types seams state storage wire"),
     ("lookup", "types seams seal state oidc storage wire"),
     // The interfaces of every node that serves lookups: each edge, and any control node that is configured to.
-    ("doors", "types seams wire runtime lookup"),
+    ("lookup_server", "types seams wire runtime lookup"),
     ("consensus", "types seams state storage wire"),
     ("archive", "types seams seal state storage wire feed"),
     // Runs workers beside an edge. The edge tells it what to run.
@@ -52,8 +52,8 @@ const PLAN: &[(&str, &str)] = &[
     ("gateway", "types seams wire runtime"),
     // Reaches a control node only through the public operations, so it cannot have a rule of its own.
     ("dashboard", "types seams wire import_file runtime words"),
-    ("control", "types seams seal state oidc storage wire import_file runtime keeper enrol feed lookup doors consensus archive"),
-    ("edge", "types seams seal state storage wire runtime keeper enrol feed lookup doors workers"),
+    ("control", "types seams seal state oidc storage wire import_file runtime keeper enrol feed lookup lookup_server consensus archive"),
+    ("edge", "types seams seal state storage wire runtime keeper enrol feed lookup lookup_server workers"),
     ("client", "types disk wire"),
     ("cli", "types disk wire import_file runtime words client"),
     // Commands that need keys or the formats of the state, which `cli` must not have.
@@ -169,13 +169,13 @@ fn crates_depend_only_on_what_the_plan_allows() {
     assert!(wrong.is_empty(), "{}", wrong.join("\n"));
 }
 
-/// `lookup` decides, and `doors` speaks the protocols. `wire` still brings tonic with it, because it holds the generated services.
+/// `lookup` decides, and `lookup_server` speaks the protocols. `wire` still brings tonic with it, because it holds the generated services.
 #[test]
 fn lookup_names_no_library_of_a_protocol() {
     let lookup = members().into_iter().find(|package| package.name.as_str() == "lookup").expect("lookup is a member");
     let is_protocol = |name: &&str| ["tonic", "http", "hyper", "h2", "axum", "tower"].iter().any(|family| name.starts_with(family));
     let found: Vec<_> = lookup.dependencies.iter().map(|dependency| dependency.name.as_str()).filter(is_protocol).collect();
-    assert!(found.is_empty(), "code that needs {found:?} belongs into `doors`");
+    assert!(found.is_empty(), "code that needs {found:?} belongs into `lookup_server`");
 }
 
 #[test]

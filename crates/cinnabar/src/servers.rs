@@ -126,7 +126,7 @@ pub(crate) async fn edge(arguments: &ServerArgs, passed: PassedSockets) -> Resul
 /// An edge that fails at every start must not leave callers waiting at the sockets that systemd holds.
 async fn turn_away_on_failure<T>(step: Result<T, Failure>, passed: &PassedSockets) -> Result<T, Failure> {
     if step.is_err() {
-        doors::turn_away_waiting(passed).await;
+        lookup_server::turn_away_waiting(passed).await;
     }
     step
 }
@@ -136,7 +136,7 @@ async fn turn_away_after(patience: Duration, passed: &PassedSockets) -> Infallib
     let clock = RealClock::new();
     clock.sleep(patience).await;
     tracing::warn!("the start takes longer than connections.request_timeout, so callers are turned away until the edge serves");
-    doors::turn_away(passed, &clock).await
+    lookup_server::turn_away(passed, &clock).await
 }
 
 /// Checks or shows a configuration. This changes nothing.

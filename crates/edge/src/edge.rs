@@ -2,12 +2,12 @@
 
 use std::{net::SocketAddr, os::unix::fs::MetadataExt, path::PathBuf, sync::Arc, time::Duration};
 
-use doors::{DoorAddresses, Doors, LookupLimits, Offer, Rules, bind_tcp};
 use enrol::{KeyReplacement, KeyUpkeep, Layout, Peers, Reload, Remote, Renewal, Trust, UpkeepParts};
 use feed::{CoreOptions, FollowerOptions};
 use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 use keeper::{KeyName, KeyStore};
 use lookup::{Lookup, ReaderTable, Serving};
+use lookup_server::{ListenAddresses, Listeners, LookupLimits, Offer, Rules, bind_tcp};
 use runtime::{
     TokioSpawn, Undrained,
     config::{EdgeConfig, RelayConfig},
@@ -70,7 +70,7 @@ pub struct Edge {
 }
 
 impl Edge {
-    /// Binds the sockets, recovers the last good state from disk, opens the doors, and begins to follow the control plane. When it returns,
+    /// Binds the sockets, recovers the last good state from disk, opens the listeners, and begins to follow the control plane. When it returns,
     /// the edge serves that state, with or without a control plane. Call it on a tokio runtime; the edge runs its tasks there.
     ///
     /// # Errors
@@ -104,7 +104,7 @@ impl Edge {
         runtime::prepare_room(data);
         let listen = &config.listen;
         let (rules, callers_wait) = (Rules::new(&config.peer, &config.unit), !passed.is_empty());
-        let doors = Doors::bind(list_doors(&config), passed, rules.clone()).await?;
+        let listeners = Listeners::bind(list_listeners(&config), passed, rules.clone()).await?;
         let (health_listener, health) = bind_tcp("listen.health", listen.health).await?;
         let (relay_listener, relay_address) = match &config.relay {
             Some(wanted) => Some(bind_tcp("relay.listen", wanted.listen).await?),
@@ -112,7 +112,7 @@ impl Edge {
         }
         .unzip();
         let addresses =
-            Addresses { unix: listen.unix.path.clone(), grpc: doors.address().unwrap_or(listen.grpc), health, relay: relay_address };
+            Addresses { unix: listen.unix.path.clone(), grpc: listeners.address().unwrap_or(listen.grpc), health, relay: relay_address };
 
         let ring = Arc::new(KeyRing::with_cache(cluster, config.limits.deks_cached_max));
         let serving = Arc::new(Serving::new(Arc::clone(&clock), Arc::clone(&ring)).for_edge(node).only_relaying(config.only_relays()));
@@ -156,7 +156,7 @@ impl Edge {
             keys,
             revocation_flag,
             follower: follower_health.subscribe(),
-            entrance: doors.entrance(),
+            entrance: listeners.entrance(),
             relay: relay.clone(),
             only_relays: config.only_relays(),
         });
@@ -220,7 +220,7 @@ impl Edge {
         tasks.spawn("report trials", Box::pin(tasks.token().child_token().run_until_cancelled_owned(reporting).map(drop)));
         let follower = following.open().await?;
         if let (Some(wanted), Some(listener), Some(tls), Some(relay)) = (&config.relay, relay_listener, port_tls, relay) {
-            let limits = AcceptLimits { entrance: doors.entrance(), ..AcceptLimits::from(&config.connections) };
+            let limits = AcceptLimits { entrance: listeners.entrance(), ..AcceptLimits::from(&config.connections) };
             let (serving, upstreams) = (Arc::clone(lookup.serving()), upstreams.clone());
             let RelayConfig { tunnels_max, nodes_only, .. } = *wanted;
             let port = RelayPort { listener, tls: tls.with_feed(), limits, tunnels_max, nodes_only, relay, serving, upstreams };
@@ -248,7 +248,7 @@ impl Edge {
         if callers_wait {
             status::wait_until_answering(&source).await;
         }
-        doors.open(offer, &config.connections, server_tls, &tasks, &clock);
+        listeners.open(offer, &config.connections, server_tls, &tasks, &clock);
         let edge = Self { addresses, lookup, checks, source, rules, shut_out, tasks, _lock: lock };
         let status = edge.status();
         tracing::info!(node = %config.node.name, id = %node, position = ?status.position, age_ms = status.age_ms, grpc = %edge.addresses.grpc, health = %edge.addresses.health, "edge started");
@@ -339,8 +339,8 @@ fn renewal(
     }
 }
 
-fn list_doors(config: &EdgeConfig) -> DoorAddresses<'_> {
-    DoorAddresses {
+fn list_listeners(config: &EdgeConfig) -> ListenAddresses<'_> {
+    ListenAddresses {
         unix: Some(("listen.unix.path", &config.listen.unix)),
         credentials: Some(("listen.credentials.path", &config.listen.credentials)),
         tls: Some(("listen.grpc", config.listen.grpc)),

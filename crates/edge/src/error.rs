@@ -73,9 +73,9 @@ impl EdgeError {
     }
 }
 
-impl From<doors::BindError> for EdgeError {
-    fn from(error: doors::BindError) -> Self {
-        let doors::BindError { key, address, source } = error;
+impl From<lookup_server::BindError> for EdgeError {
+    fn from(error: lookup_server::BindError) -> Self {
+        let lookup_server::BindError { key, address, source } = error;
         Self::Listen { key, address, source }
     }
 }

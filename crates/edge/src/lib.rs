@@ -2,7 +2,7 @@
 //!
 //! [`Edge::start`] builds the parts and returns when they run. [`feed::Follower`] recovers the last good state from disk and then follows
 //! the control plane. Each state that it publishes goes to [`lookup::Serving`], and the keys from the stream go to the key ring
-//! (`keys.rs`). Services ask on a UNIX socket or over TLS (crate `doors`). Health and metrics are plain HTTP. There is no global
+//! (`keys.rs`). Services ask on a UNIX socket or over TLS (crate `lookup_server`). Health and metrics are plain HTTP. There is no global
 //! state, so several edges can share a process in `cinnabar dev` and in tests.
 //!
 //! With `[relay]`, an edge also feeds others (`relay.rs`). A node with the role `relay` does only that: it has no keys, and refuses lookups.
@@ -11,7 +11,7 @@
 //! data folder (`revoked.rs`). From then on it answers only status and health, also after a restart.
 //!
 //! **Invariants**
-//! 1. The doors open before the control plane is reached, and stay open without it (P5).
+//! 1. The listeners open before the control plane is reached, and stay open without it (P5).
 //! 2. A caller who proves no identity gets nothing but health and metrics.
 //! 3. If a part fails (table, log, stream or keys), status, metrics and readiness say so. The edge still serves whatever is good.
 //!

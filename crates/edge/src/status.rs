@@ -8,8 +8,8 @@ use std::{
     time::Duration,
 };
 
-use doors::Credential;
 use lookup::{Authenticator, Lookup, LookupError};
+use lookup_server::Credential;
 use runtime::{
     health::{Check, Readiness},
     listen::{Entrance, Peer},

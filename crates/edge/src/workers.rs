@@ -153,7 +153,7 @@ impl From<PublicError> for Refused {
 
 impl IntoResponse for Refused {
     fn into_response(self) -> Response {
-        doors::build_error_response(&self.0).map(Body::new)
+        lookup_server::build_error_response(&self.0).map(Body::new)
     }
 }
 

@@ -16,7 +16,7 @@
 //!
 //! **Failure**: every refusal is a [`LookupError`]. Its kind says what the caller should do. Nothing here stops the node.
 //!
-//! The crate `feed` brings the states. The crate `doors` has the protocols and sockets. This crate knows nothing of deployments
+//! The crate `feed` brings the states. The crate `lookup_server` has the protocols and sockets. This crate knows nothing of deployments
 //! or worker versions.
 
 mod age;

@@ -1,4 +1,4 @@
-//! A cluster with one account, built from records, for the tests of this crate and of `doors`.
+//! A cluster with one account, built from records, for the tests of this crate and of `lookup_server`.
 #![allow(clippy::expect_used, clippy::unwrap_used, clippy::panic, reason = "this is for tests: it fails where it stands, and says so")]
 
 mod disk;

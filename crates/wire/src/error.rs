@@ -38,7 +38,7 @@ const SUBJECT_BYTES_MAX: usize = 128;
 pub struct PublicError {
     /// Says what the caller should do about the error.
     pub kind: ErrorKind,
-    /// Says what failed and why. Each door adds its own advice. The wording may change, so no code may look at it.
+    /// Says what failed and why. Each front end adds its own advice. The wording may change, so no code may look at it.
     pub message: String,
     /// Finds the call in the server's log. It is empty when it is not known.
     pub request_id: String,

@@ -38,8 +38,8 @@ impl SmallDisk {
     }
 
     /// Returns the words that must stand before a node's command, so that the node finds this disk.
-    pub(super) fn door(&self) -> Vec<String> {
-        self.room.door()
+    pub(super) fn enter_command(&self) -> Vec<String> {
+        self.room.enter_command()
     }
 
     /// Returns the path under which other processes find the folder on this disk.

@@ -365,14 +365,14 @@ impl Fleet {
         let as_caller = (node.relay != node.grpc).then(|| self.net.environment(self.folder(), name));
         let environment = preload::merge(self.environment.iter().cloned().chain(as_caller.into_iter().flatten()));
         let environment: Vec<_> = environment.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-        let door = node.disk.as_ref().map(SmallDisk::door).or_else(|| self.wires.door(name)).unwrap_or_default();
+        let enter_command = node.disk.as_ref().map(SmallDisk::enter_command).or_else(|| self.wires.enter_command(name)).unwrap_or_default();
         let arguments = [node.role.word(), "--config", &file];
         let server = match &node.sockets {
             Some(sockets) => {
                 let sockets = sockets.each_ref().map(|socket| socket.try_clone().expect("a second handle"));
                 Server::start_edge_with_sockets(name, (Path::new(&file), &environment), sockets, &log, Some(node.health))
             }
-            None => Server::start_behind(&door, name, (&arguments, &environment), &log, Some(node.health)),
+            None => Server::start_behind(&enter_command, name, (&arguments, &environment), &log, Some(node.health)),
         };
         let node = self.node(name);
         (node.server, node.frozen) = (Some(server), false);

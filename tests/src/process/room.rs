@@ -57,7 +57,7 @@ impl Room {
     }
 
     /// Returns the words that must stand before a command to run it in the namespace.
-    pub(super) fn door(&self) -> Vec<String> {
+    pub(super) fn enter_command(&self) -> Vec<String> {
         ["nsenter", "--target", &self.pid().to_string(), self.own.flag(), "--"].map(str::to_owned).into()
     }
 
@@ -68,8 +68,8 @@ impl Room {
 
     /// Runs a command in the namespace. It must succeed.
     pub(super) fn run(&self, command: &[&str]) {
-        let door = self.door();
-        works(&[&door.iter().map(String::as_str).collect::<Vec<_>>(), command].concat());
+        let enter_command = self.enter_command();
+        works(&[&enter_command.iter().map(String::as_str).collect::<Vec<_>>(), command].concat());
     }
 }
 

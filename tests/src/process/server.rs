@@ -33,9 +33,9 @@ impl Server {
         Self::start_behind(&[], name, (arguments, environment), log, health)
     }
 
-    /// Like [`start`](Self::start), but with the words in `door` before the command. They run it in another namespace.
+    /// Like [`start`](Self::start), but with the words in `enter_command` before the command. They run it in another namespace.
     pub(super) fn start_behind(
-        door: &[String],
+        enter_command: &[String],
         name: &str,
         (arguments, environment): (&[&str], &[(&str, &str)]),
         log: &Path,
@@ -43,7 +43,7 @@ impl Server {
     ) -> Self {
         let output = OpenOptions::new().create(true).append(true).open(log).expect("the log can be written");
         let binary = binary().display().to_string();
-        let words: Vec<&str> = door.iter().map(String::as_str).chain([binary.as_str()]).chain(arguments.iter().copied()).collect();
+        let words: Vec<&str> = enter_command.iter().map(String::as_str).chain([binary.as_str()]).chain(arguments.iter().copied()).collect();
         let child = bare(&words, environment)
             .stdin(Stdio::null())
             .stdout(output.try_clone().expect("a second handle"))

@@ -59,8 +59,8 @@ impl Wires {
     }
 
     /// Returns the words that must stand before a node's command to run it in its network, or none if it has no network of its own.
-    pub(super) fn door(&self, name: &str) -> Option<Vec<String>> {
-        self.rooms.get(name).map(|(_, room)| room.door())
+    pub(super) fn enter_command(&self, name: &str) -> Option<Vec<String>> {
+        self.rooms.get(name).map(|(_, room)| room.enter_command())
     }
 
     /// Drops all packets from `from` to `to`. The other direction still works.

@@ -1,4 +1,4 @@
-//! The majority is lost for good. One node's folder gives an archive and the audit log, and the restore reopens no door.
+//! The majority is lost for good. One node's folder gives an archive and the audit log, and the restore revives no revoked access.
 
 use std::{
     collections::BTreeMap,

@@ -121,7 +121,7 @@ async fn edge_behind_held_sockets_restarts_without_a_failed_lookup() {
 
     let restarting = async {
         for restart in 0..=restarts {
-            until("the edge to open its doors", async || {
+            until("the edge to open its listeners", async || {
                 let starts = edge.log().matches("edge started").count();
                 (starts > restart as usize).then_some(()).ok_or(format!("{starts} starts"))
             })

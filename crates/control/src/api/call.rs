@@ -60,7 +60,7 @@ pub(crate) struct Call {
     pub(crate) need: Option<Need>,
     /// The audit log keeps this.
     pub(crate) origin: Origin,
-    /// A door sets this if it has found a request id outside the message.
+    /// A front end sets this if it has found a request id outside the message.
     pub(crate) request_id: Option<RequestId>,
     /// This is set once a change runs under a request id.
     pub(crate) sent: Option<IdempotentRequest>,

@@ -4,7 +4,7 @@
 //! pub(crate) static SHOW: Operation<v1::ShowStoreRequest, v1::Store> = Operation::read("stores.show", Need::Of(Right::ReadMetadata), &show);
 //! ```
 //!
-//! Every door calls `stores::SHOW.run(&core, call, message)`. The function itself is private, so a door cannot pair it with another right,
+//! Every front end calls `stores::SHOW.run(&core, call, message)`. The function itself is private, so a front end cannot pair it with another right,
 //! or skip its limits, metrics and audit notes.
 
 use std::{
@@ -127,7 +127,7 @@ impl<M: Send, R: Send> Operation<M, R> {
         self.declaration.name
     }
 
-    /// Runs the operation, whatever door the call came by. The call is counted, its time is limited, its error is labelled, and the audit
+    /// Runs the operation, whatever front end the call came by. The call is counted, its time is limited, its error is labelled, and the audit
     /// log may get a note.
     pub(crate) fn run(&'static self, core: &Arc<Core>, mut call: Call, message: M) -> Pending<R> {
         call.need = Some(self.declaration.need);

@@ -52,8 +52,8 @@ use utoipa_axum::{router::OpenApiRouter, routes};
 use self::answer::Failure;
 use crate::{
     api::{
+        admission::{Access, guard_routes},
         call::Call,
-        door::{Access, guard_routes},
     },
     core::Core,
 };

@@ -1,4 +1,4 @@
-//! Serves every gRPC service and REST on one port, all behind the door. The feed in frames shares that port.
+//! Serves every gRPC service and REST on one port, all behind the admission layer. The feed in frames shares that port.
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -22,7 +22,7 @@ use wire::{
 
 use crate::{
     api::{
-        door::{Access, guard_routes},
+        admission::{Access, guard_routes},
         rest,
         services::{Services, serve_in_frames},
     },
@@ -42,7 +42,7 @@ const KEEPALIVE: Duration = Duration::from_secs(5);
 /// A request to join or to log in may have this many bytes. A certificate request, two keys and a signed token need half of that.
 const JOIN_BYTES_MAX: usize = 16 * 1024;
 
-/// Lists the services of the public API, without a door.
+/// Lists the services of the public API, without the admission layer.
 fn build_public_routes(core: &Arc<Core>) -> Router {
     let services = || Services(core.clone());
     let usual = routes()
@@ -72,7 +72,7 @@ fn build_public_routes(core: &Arc<Core>) -> Router {
     usual.into_axum_router().merge(workers)
 }
 
-/// Lists the part of the public API that strangers may call, without a door.
+/// Lists the part of the public API that strangers may call, without the admission layer.
 fn build_login_routes(core: &Arc<Core>) -> Routes {
     routes().add_service(v1::logins_server::LoginsServer::new(Services(core.clone())).max_decoding_message_size(JOIN_BYTES_MAX))
 }
@@ -105,7 +105,7 @@ fn build_routes(core: &Arc<Core>, raft: RaftService, peers: PeersService, readin
         .add_service(EnrolServer::new(services()).max_decoding_message_size(JOIN_BYTES_MAX))
         // This answers before the node is up, because no majority can form without it.
         .add_service(raft.into_server())
-        .add_service(doors::HealthService::build_server(v1::secrets_server::SERVICE_NAME, readiness, core.tasks.token().clone()));
+        .add_service(lookup_server::HealthService::build_server(v1::secrets_server::SERVICE_NAME, readiness, core.tasks.token().clone()));
     let guard = |access, routes: Routes| guard_routes(core, access, routes.into_axum_router());
     Ok(rest::router(core)
         .merge(guard(Access::Callers, routes().add_service(schema)))

@@ -31,7 +31,7 @@ async fn answer_grpc<M: Send, R: Send>(
     operation: &'static Operation<M, R>,
     mut request: Request<M>,
 ) -> Result<Response<R>, Status> {
-    // The door has read the call, unless the service is open to strangers.
+    // The admission layer has read the call, unless the service is open to strangers.
     let call = request.extensions_mut().remove::<Call>();
     let call = call.unwrap_or_else(|| Call::from_grpc(core, request.metadata().as_ref(), request.extensions().get()));
     let label = call.origin.request.parse();

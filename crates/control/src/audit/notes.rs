@@ -1,4 +1,4 @@
-//! The audit log also says what known callers read, and what the door refused them. These calls make no command. So this node counts
+//! The audit log also says what known callers read, and what the admission layer refused them. These calls make no command. So this node counts
 //! them, and writes the counts to the audit log as notes.
 //!
 //! A call adds to a row of a bounded table in memory. The table becomes a note ([`CallNotes`]) once a second if a call was refused, and

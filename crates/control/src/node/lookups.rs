@@ -13,12 +13,12 @@
 //!
 //! **Concurrency**: the task that applies commands calls [`Lookups::applied`] and [`Lookups::ticked`], so these return at once.
 //!
-//! **Failure**: a locked node answers "unavailable". An error at one door ends only that door, and the log names it.
+//! **Failure**: a locked node answers "unavailable". An error at one listener ends only that listener, and the log names it.
 //!
 //! **Left out**: an edge can serve after a restart without a majority, but a control node cannot. Before the restart it may have shown a
 //! newer state than its log is known to have committed.
 
-mod doors;
+mod listeners;
 
 use std::{
     net::SocketAddr,
@@ -32,7 +32,7 @@ use seams::Clock;
 use state::State;
 use types::{NodeId, UnixMillis};
 
-pub(crate) use self::doors::{bind, open};
+pub(crate) use self::listeners::{bind, open};
 
 pub(crate) struct Lookups {
     node: NodeId,

@@ -75,7 +75,7 @@ pub struct Control {
     readiness: Readiness,
     /// This says why the node was not brought up, if that happened after [`Control::start`].
     failed: watch::Receiver<Option<String>>,
-    rules: ::doors::Rules,
+    rules: lookup_server::Rules,
     _lock: DataLock,
 }
 
@@ -149,13 +149,13 @@ impl Control {
         let audit = Arc::new(AuditLog::open_signing(disk.clone(), kept, Some(cuts.clone())).map_err(ControlError::Audit)?);
         let script_files = ScriptFiles::new(disk.clone(), data.join("scripts"));
         let spool = Spool::open(disk.clone(), data).map_err(ControlError::Audit)?;
-        let unbound = |::doors::BindError { key, address, source }| ControlError::Io {
+        let unbound = |lookup_server::BindError { key, address, source }| ControlError::Io {
             operation: "listen at",
             what: format!("{address} ({key})"),
             source,
         };
-        let rules = ::doors::Rules::new(&config.peer, &[]);
-        let doors = lookups::bind(&config, rules.clone()).await.map_err(unbound)?;
+        let rules = lookup_server::Rules::new(&config.peer, &[]);
+        let listeners = lookups::bind(&config, rules.clone()).await.map_err(unbound)?;
         let (address, listener) = listen(config.listen.grpc, "gRPC").await?;
         let told = Peers::read(&data.join(IDENTITY_FOLDER).join("peers"))?;
         // A node that has joined a cluster was told of others, and waits to be added. Any other node needs a log, or must found the
@@ -230,7 +230,7 @@ impl Control {
         tls.set_registry(registry.clone());
         let raft = RaftService::new(core.clone(), registry);
         if let Some(serves) = &core.lookups {
-            lookups::open(&core, serves, doors, &config, tls.clone(), &readiness);
+            lookups::open(&core, serves, listeners, &config, tls.clone(), &readiness);
         }
         core.spawn("follow runners", runners::follow_reports(core.clone()));
         core.spawn("record the feature level", level_file::keep_current(core.clone(), data.clone()));
@@ -324,7 +324,7 @@ impl Control {
     }
 
     /// Returns the rules for lookups, which can be replaced.
-    pub fn rules(&self) -> &::doors::Rules {
+    pub fn rules(&self) -> &lookup_server::Rules {
         &self.rules
     }
 

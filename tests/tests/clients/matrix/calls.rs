@@ -43,7 +43,7 @@ const fn using_up(fresh: Fresh, name: &'static str, message: fn(&Tenant, &str) -
     Call { name, fresh, message }
 }
 
-/// These calls need no role. The tests of the crates `control` and `doors` cover them.
+/// These calls need no role. The tests of the crates `control` and `lookup_server` cover them.
 pub(super) const ELSEWHERE: [&str; 7] =
     ["Logins.Create", "Logins.Describe", "Lookup.Get", "Lookup.GetMany", "Lookup.List", "Lookup.Watch", "Lookup.Stream"];
 

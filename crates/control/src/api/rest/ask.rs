@@ -1,7 +1,7 @@
 //! A handler gets its request as an [`Ask`]. This node's state knows the sender, and the body has been read.
 
 use crate::{
-    api::{call::Call, door, large, operation::Operation},
+    api::{admission, call::Call, large, operation::Operation},
     cluster::scripts,
     core::Core,
     operations::{
@@ -158,7 +158,7 @@ impl Ask {
         let operation = if parts.uri.path().ends_with("/user/tokens/verify") { identity::VERIFY_TOKEN.name() } else { "" };
         let labelled = |error: PublicError| Failure::for_operation(operation, error.with_request_id(label.clone()));
         // Refuse strangers before anything of the request is read.
-        door::check_caller(core, &call, &parts.extensions).map_err(labelled)?;
+        admission::check_caller(core, &call, &parts.extensions).map_err(labelled)?;
         if let Some(peer) = parts.extensions.get::<Peer>() {
             let token = parts.headers.get("authorization").or_else(|| parts.headers.get("x-auth-key"));
             peer.keep_slot_of(token.map(|token| token.as_bytes()));

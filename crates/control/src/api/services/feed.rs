@@ -21,7 +21,7 @@ use wire::{
 };
 
 use super::Services;
-use crate::{api::door::check_open, cluster::subscribers::identify_subscriber, core::Core};
+use crate::{api::admission::check_open, cluster::subscribers::identify_subscriber, core::Core};
 
 /// A subscriber must send its first message within this time.
 const HELLO_WITHIN: Duration = Duration::from_secs(10);

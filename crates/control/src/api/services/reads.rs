@@ -4,7 +4,7 @@ use tonic::{Request, Response, Status, async_trait};
 use wire::internal::{ReadsReport, ReadsReported, TrialsReport, reads_server::Reads};
 
 use super::Services;
-use crate::{api::door::CallingNode, audit::reads, cluster::trials};
+use crate::{api::admission::CallingNode, audit::reads, cluster::trials};
 
 #[async_trait]
 impl Reads for Services {

@@ -5,7 +5,7 @@ use tonic::{Request, Response, Status, async_trait};
 use wire::internal::{RunnerReport, RunnerReported, runners_server::Runners};
 
 use super::Services;
-use crate::{api::door::CallingNode, cluster::runners};
+use crate::{api::admission::CallingNode, cluster::runners};
 
 #[async_trait]
 impl Runners for Services {

@@ -9,7 +9,7 @@ use wire::{
 };
 
 use super::Services;
-use crate::api::door::CallingNode;
+use crate::api::admission::CallingNode;
 
 #[async_trait]
 impl Scripts for Services {

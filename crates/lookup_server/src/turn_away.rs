@@ -1,4 +1,4 @@
-//! Callers wait at a socket that systemd holds until somebody accepts them. If no door will open there soon, this module ends their
+//! Callers wait at a socket that systemd holds until somebody accepts them. If no listener will open there soon, this module ends their
 //! connections, so that they fail like callers of a stopped node and do not hang.
 
 use std::{convert::Infallible, time::Duration};

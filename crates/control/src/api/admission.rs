@@ -1,4 +1,4 @@
-//! Every request passes the door before its body is read. [`admit`] takes three steps:
+//! Every request passes the admission layer before its body is read. [`admit`] takes three steps:
 //!
 //! 1. If this node does not know the request's token or session, it catches up with the cluster.
 //! 2. It refuses a sender to whom the service is not open ([`Access`]).
@@ -40,7 +40,7 @@ const NODE_SERVICES: [&str; 5] = ["Enrol", "Feed", "Reads", "Runners", "Scripts"
 
 const RESET_TIME: &str = "/cinnabar.v1.Cluster/ResetTime";
 
-/// The senders that the door lets through to a service.
+/// The senders that the admission layer lets through to a service.
 #[derive(Clone, Copy)]
 pub(crate) enum Access {
     /// Callers with a valid token or a control node's certificate, once this node is up. The request gets a [`Call`].
@@ -73,7 +73,7 @@ impl CallingNode {
 #[derive(Clone)]
 struct OverLimit(PublicError);
 
-/// Puts the door in front of `routes`.
+/// Puts the admission layer in front of `routes`.
 pub(crate) fn guard_routes(core: &Arc<Core>, access: Access, routes: Router) -> Router {
     routes.layer(middleware::from_fn_with_state((core.clone(), access), admit))
 }
@@ -134,7 +134,7 @@ async fn catch_up_for_unknown_token(core: &Core, access: Access, head: &Parts) -
         && (session.is_some() || matches!(token, Credential::Token(_)))
         && let Some(_place) = core.limits.place_to_ask()
     {
-        // Ignore an error: the door decides with the state that this node has then.
+        // Ignore an error: the admission layer decides with the state that this node has then.
         let _ = core.newest_state().await;
     }
     if is_unknown() {

@@ -1,5 +1,5 @@
-//! The doors reserve their addresses first and serve them later. So a node fails early if an address is taken. If systemd has passed a
-//! socket for an address, the door serves that one.
+//! The listeners reserve their addresses first and serve them later. So a node fails early if an address is taken. If systemd has passed a
+//! socket for an address, the listener serves that one.
 
 use std::{io, net::SocketAddr, sync::Arc};
 
@@ -25,9 +25,9 @@ pub struct BindError {
     pub source: io::Error,
 }
 
-/// The configured addresses of the doors. Each comes with its key in the configuration.
+/// The configured addresses of the listeners. Each comes with its key in the configuration.
 #[derive(Clone, Copy, Debug)]
-pub struct DoorAddresses<'a> {
+pub struct ListenAddresses<'a> {
     pub unix: Option<(&'static str, &'a UnixListen)>,
     /// systemd loads credentials here.
     pub credentials: Option<(&'static str, &'a UnixListen)>,
@@ -35,7 +35,7 @@ pub struct DoorAddresses<'a> {
 }
 
 /// Sockets that are bound but not served yet.
-pub struct Doors {
+pub struct Listeners {
     unix: Option<UnixSocket>,
     credentials: Option<CredentialSocket>,
     tls: Option<(TcpListener, SocketAddr)>,
@@ -51,10 +51,10 @@ enum CredentialSocket {
     Unneeded(UnixListen),
 }
 
-impl Doors {
+impl Listeners {
     /// Binds the addresses for which no socket was passed.
-    pub async fn bind(addresses: DoorAddresses<'_>, mut passed: PassedSockets, rules: Rules) -> Result<Self, BindError> {
-        let mut adopt = |door: Option<_>| door.map_or(Ok(None), |(key, listen)| take_unix(&mut passed, key, listen));
+    pub async fn bind(addresses: ListenAddresses<'_>, mut passed: PassedSockets, rules: Rules) -> Result<Self, BindError> {
+        let mut adopt = |listener: Option<_>| listener.map_or(Ok(None), |(key, listen)| take_unix(&mut passed, key, listen));
         let (unix, credentials) = (adopt(addresses.unix)?, adopt(addresses.credentials)?);
         let tls = addresses.tls.map_or(Ok(None), |(key, address)| take_tcp(&mut passed, key, address))?;
         // Say this before binding, because such a socket may hold the port.
@@ -80,7 +80,7 @@ impl Doors {
         Ok(Self { unix, credentials, tls, strays: passed, rules, entrance: Entrance::default() })
     }
 
-    /// Returns the address of the TLS door. If the configured port is 0, it has the port that the system chose.
+    /// Returns the address of the TLS listener. If the configured port is 0, it has the port that the system chose.
     pub fn address(&self) -> Option<SocketAddr> {
         self.tls.as_ref().map(|(_, address)| *address)
     }

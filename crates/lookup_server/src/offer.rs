@@ -1,4 +1,4 @@
-//! An offer holds the services of a node's doors: lookups, health, and anything else that the node adds.
+//! An offer holds the services of a node's listeners: lookups, health, and anything else that the node adds.
 
 use std::{sync::Arc, time::Duration};
 
@@ -22,7 +22,7 @@ pub struct LookupLimits {
     pub watches_max: usize,
     /// The most lookups of one stream that may wait for a position.
     pub pipelined_max: usize,
-    /// The door cuts a call after this time.
+    /// The listener cuts a call after this time.
     pub request_timeout: Duration,
 }
 
@@ -46,7 +46,7 @@ impl Offer {
         let options = ServiceOptions {
             watches_max: limits.watches_max,
             stream_waiting_max: limits.pipelined_max,
-            // A lookup must give up before the door cuts the call, so that the caller gets its error.
+            // A lookup must give up before the listener cuts the call, so that the caller gets its error.
             patience_max: limits.request_timeout / 10 * 9,
             ..ServiceOptions::default()
         };

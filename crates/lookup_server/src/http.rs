@@ -1,4 +1,4 @@
-//! The doors answer plain HTTP beside gRPC. It gets each path that no gRPC service has.
+//! The listeners answer plain HTTP beside gRPC. It gets each path that no gRPC service has.
 
 use axum::{
     Router,

@@ -1,9 +1,9 @@
-//! Services read secrets through the doors of a node. On a UNIX socket, a node answers lookups over HTTP, over gRPC and in frames. Over
-//! TLS, it answers them over HTTP and gRPC. Edges have these doors, and so do control nodes that serve lookups. An edge also has a socket
+//! Services read secrets through the listeners of a node. On a UNIX socket, a node answers lookups over HTTP, over gRPC and in frames. Over
+//! TLS, it answers them over HTTP and gRPC. Edges have these listeners, and so do control nodes that serve lookups. An edge also has a socket
 //! where systemd loads the credentials of its units.
 //!
-//! [`Doors::bind`] reserves the addresses, or takes the sockets that systemd holds for them. [`Offer`] lists the services, and
-//! [`Doors::open`] serves them. A layer turns the identity that the transport has proved ([`runtime::listen::Peer`]) into a
+//! [`Listeners::bind`] reserves the addresses, or takes the sockets that systemd holds for them. [`Offer`] lists the services, and
+//! [`Listeners::open`] serves them. A layer turns the identity that the transport has proved ([`runtime::listen::Peer`]) into a
 //! [`lookup::ProvenPeer`]. The services check the tokens. `service.rs` and its folder hold the three protocols, and the crate `lookup`
 //! decides each lookup.
 //!
@@ -12,7 +12,7 @@
 //!    sends becomes a [`lookup::ProvenPeer`].
 //! 2. The certificate of a node gives no permission to read secrets.
 //!
-//! **Concurrency**: each door has its own task. When the token of the tasks is cancelled, the doors accept no more connections,
+//! **Concurrency**: each listener has its own task. When the token of the tasks is cancelled, the listeners accept no more connections,
 //! and answer those that they have accepted. After three seconds they cut the connections that clients have left open.
 
 mod bind;
@@ -27,7 +27,7 @@ mod service;
 mod socket;
 mod turn_away;
 
-pub use bind::{BindError, DoorAddresses, Doors, bind_tcp};
+pub use bind::{BindError, ListenAddresses, Listeners, bind_tcp};
 pub use health::HealthService;
 pub use offer::{LookupLimits, Offer};
 pub use rules::Rules;

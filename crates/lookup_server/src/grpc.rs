@@ -1,4 +1,4 @@
-//! This module serves gRPC and HTTP on the connections of one door.
+//! This module serves gRPC and HTTP on the connections of one listener.
 
 use std::{io, sync::Arc, time::Duration};
 

@@ -2,8 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use doors::{BindError, DoorAddresses, LookupLimits, Offer, Rules};
 use lookup::{Lookup, ReaderTable, SecretReader};
+use lookup_server::{BindError, ListenAddresses, LookupLimits, Offer, Rules};
 use runtime::{
     config::{ControlConfig, DurationOrNever},
     health::{Check, Readiness},
@@ -24,22 +24,22 @@ const RECOVERY_PAUSE: Duration = Duration::from_secs(1);
 const SERVED_ROWS_MAX: usize = 10_000;
 
 /// Binds the sockets in the configuration.
-pub(crate) async fn bind(config: &ControlConfig, rules: Rules) -> Result<::doors::Doors, BindError> {
+pub(crate) async fn bind(config: &ControlConfig, rules: Rules) -> Result<lookup_server::Listeners, BindError> {
     let unix = config.lookups.unix.as_ref().map(|listen| ("lookups.unix", listen));
     let tls = config.lookups.grpc.map(|address| ("lookups.grpc", address));
-    ::doors::Doors::bind(DoorAddresses { unix, credentials: None, tls }, PassedSockets::default(), rules).await
+    lookup_server::Listeners::bind(ListenAddresses { unix, credentials: None, tls }, PassedSockets::default(), rules).await
 }
 
-/// Opens the doors. They answer "not synced" until the state may be shown.
+/// Opens the listeners. They answer "not synced" until the state may be shown.
 pub(crate) fn open(
     core: &Arc<Core>,
     lookups: &Arc<Lookups>,
-    doors: ::doors::Doors,
+    listeners: lookup_server::Listeners,
     config: &ControlConfig,
     tls: ServerTls,
     readiness: &Readiness,
 ) {
-    if let Some(address) = doors.address() {
+    if let Some(address) = listeners.address() {
         let _ = lookups.address.set(address);
     }
     let lookup = Lookup::new(lookups.serving().clone(), Arc::new(ReaderTable::new(SERVED_ROWS_MAX)), &core.name);
@@ -48,13 +48,13 @@ pub(crate) fn open(
         pipelined_max: config.lookups.pipelined_max,
         request_timeout: config.connections.request_timeout,
     };
-    let (authenticator, stop) = (doors.rules().authenticator(), core.tasks.token().child_token());
+    let (authenticator, stop) = (listeners.rules().authenticator(), core.tasks.token().child_token());
     let served = Arc::clone(lookup.served());
     core.spawn("report reads", report_reads(core.clone(), served, config.lookups.reads_every));
     core.spawn("wipe keys", lookups.serving().clone().wipe_useless_keys(stop.clone()));
     let offer = Offer::lookups(Arc::new(lookup), authenticator, core.name.clone(), limits, readiness.clone(), stop);
-    let entrance = doors.entrance();
-    doors.open(offer, &config.connections, tls, &core.tasks, &core.clock);
+    let entrance = listeners.entrance();
+    listeners.open(offer, &config.connections, tls, &core.tasks, &core.clock);
     let ready = readiness.check("lookups");
     core.spawn("open lookups", open_when_recovered(core.clone(), lookups.clone()));
     core.spawn("watch lookups", watch(core.clone(), lookups.clone(), entrance, ready));
