@@ -57,9 +57,9 @@ const PLAN: &[(&str, &str)] = &[
     ("client", "types disk wire"),
     ("cli", "types disk wire import_file runtime words client"),
     // Commands that need keys or the formats of the state, which `cli` must not have.
-    ("offline", "types seams seal state wire runtime keeper enrol feed consensus archive control words cli"),
+    ("node_admin", "types seams seal state wire runtime keeper enrol feed consensus archive control words cli"),
     // Starts nodes in this process. It is a crate of its own, because both the binary and the benches do that.
-    ("launch", "types seams seal state wire runtime keeper enrol feed dashboard control edge client cli offline"),
+    ("launch", "types seams seal state wire runtime keeper enrol feed dashboard control edge client cli node_admin"),
     ("bench", "types seams seal state wire runtime enrol feed oidc lookup consensus control edge client cli launch"),
     // Compares the product with other systems. It is apart from `tests`, so that it can reuse the product's optimised build.
     ("peers", "types seams wire runtime enrol edge client bench"),

@@ -16,7 +16,7 @@ use std::{io::Write, process::ExitCode};
 
 use clap::CommandFactory;
 use cli::{Cli, ClusterCommand, Command, Failure, GatewayCommand, NodeCommand, Output, TokenCommand, WorkerCommand};
-use offline::{audit, init, keepers, leave, recover, snapshot};
+use node_admin::{audit, init, keepers, leave, recover, snapshot};
 use runtime::listen::PassedSockets;
 
 #[global_allocator]

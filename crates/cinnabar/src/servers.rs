@@ -12,7 +12,7 @@ use launch::{
     preflight::{Preflight, find_program, require_socket},
     rejoining,
 };
-use offline::snapshot::read_recovery_key;
+use node_admin::snapshot::read_recovery_key;
 use runtime::{
     RealClock,
     config::{self, Checks, ControlConfig, EdgeConfig, LogConfig, WorkersConfig},

@@ -9,7 +9,7 @@ use cli::{Failure, failed};
 use enrol::{JoinOptions, JoinPin, Layout, NodeKey, OPERATOR_TOKEN_FILE, Proof};
 use feed::SigningKey;
 use keeper::{KeyName, KeyStore, NodeKeys};
-use offline::identity::OwnKeys;
+use node_admin::identity::OwnKeys;
 use runtime::{
     DataLock, OsEntropy, RealClock, RealDisk,
     config::{ControlConfig, EdgeConfig, HostPort, Join},

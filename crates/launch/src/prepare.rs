@@ -16,7 +16,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use enrol::{AUTHORITY_LIFETIME, CertifiedRole, Issuer, Layout, Leaf, NodeKey, Validity, certificates_pem};
 use keeper::KeyFiles;
-use offline::identity::{FIRST_NODE, found_cluster};
+use node_admin::identity::{FIRST_NODE, found_cluster};
 use runtime::{
     OsEntropy, RealClock, RealDisk,
     config::{

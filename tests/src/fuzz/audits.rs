@@ -6,7 +6,7 @@ use std::sync::OnceLock;
 
 use consensus::{AuditCut, audit_head_signing_bytes};
 use feed::SigningKey;
-use offline::audit::{Checked, Checker};
+use node_admin::audit::{Checked, Checker};
 use seams::sim::SimEntropy;
 use state::{AuditEntry, AuditOutcome, AuditPrincipal, CommandKind, Origin};
 use types::{Hash, LogIndex, NodeId, Position, UnixMillis};
@@ -14,7 +14,7 @@ use words::audit_file::{AUDIT_EXPORT_FORMAT, AuditBegin, AuditCutLine, AuditEnd,
 
 use super::{Seen, Target, hex, replicated::CLUSTER};
 
-pub(super) const TARGETS: &[Target] = &[Target::new("audit_export", &["offline/src/audit/check.rs"], exports, export)
+pub(super) const TARGETS: &[Target] = &[Target::new("audit_export", &["node_admin/src/audit/check.rs"], exports, export)
     .with_words(WORDS)
     // Every line may have a fault, and each fault gets a sentence.
     .up_to(8 << 10, 8 << 20)];
