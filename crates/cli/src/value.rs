@@ -26,7 +26,7 @@ pub(crate) fn read_or_generate(
     say: impl Fn(&str),
 ) -> Result<Zeroizing<Vec<u8>>, Failure> {
     match arguments.generate {
-        Some(length) => Ok(words::generate_value(length.into())),
+        Some(length) => Ok(display::generate_value(length.into())),
         None => read_secret(arguments.file.as_deref(), arguments.raw, prompt, timeout, &say).inspect(|value| {
             if let Some(warning) = locked::describe_locked(value) {
                 say(&format!("{warning}. It is stored as it is"));

@@ -84,7 +84,7 @@ impl Fields {
     /// Returns `None` for an empty field.
     pub(crate) fn number<N: std::str::FromStr>(&self, name: &'static str) -> Result<Option<N>, Problem> {
         let parse = |text: String| text.parse().map_err(|_| Problem::invalid(name, "Enter a whole number."));
-        words::non_empty(self.text(name)).map(parse).transpose()
+        display::non_empty(self.text(name)).map(parse).transpose()
     }
 
     pub(crate) fn required_number<N: std::str::FromStr>(&self, name: &'static str) -> Result<N, Problem> {
@@ -93,7 +93,7 @@ impl Fields {
 
     /// Reads a duration such as `90d`, in milliseconds. An empty field gives 0.
     pub(crate) fn duration(&self, name: &'static str) -> Result<u64, Problem> {
-        let Some(text) = words::non_empty(self.text(name)) else { return Ok(0) };
+        let Some(text) = display::non_empty(self.text(name)) else { return Ok(0) };
         // In a request, 0 means that there is no limit.
         let millis = humantime::parse_duration(&text).ok().map(types::to_millis).filter(|millis| *millis > 0);
         millis.ok_or_else(|| Problem::invalid(name, "Enter a duration such as 90d or 12h, or leave the field empty."))

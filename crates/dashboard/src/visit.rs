@@ -113,7 +113,7 @@ impl Visit {
     /// A form names its secret by id, so that it cannot change a later secret of the same name.
     pub(crate) fn secret_in_form(&self) -> Option<v1::SecretRef> {
         let named = self.secret();
-        Some(v1::SecretRef { secret: words::non_empty(self.form.text("id")).unwrap_or(named.secret), ..named })
+        Some(v1::SecretRef { secret: display::non_empty(self.form.text("id")).unwrap_or(named.secret), ..named })
     }
 
     /// Returns the secret in the path as commands name it.

@@ -5,12 +5,12 @@
 use std::sync::OnceLock;
 
 use consensus::{AuditCut, audit_head_signing_bytes};
+use display::audit_file::{AUDIT_EXPORT_FORMAT, AuditBegin, AuditCutLine, AuditEnd, AuditEntryLine, AuditLine, AuditSignerLine};
 use feed::SigningKey;
 use node_admin::audit::{Checked, Checker};
 use seams::sim::SimEntropy;
 use state::{AuditEntry, AuditOutcome, AuditPrincipal, CommandKind, Origin};
 use types::{Hash, LogIndex, NodeId, Position, UnixMillis};
-use words::audit_file::{AUDIT_EXPORT_FORMAT, AuditBegin, AuditCutLine, AuditEnd, AuditEntryLine, AuditLine, AuditSignerLine};
 
 use super::{Seen, Target, hex, replicated::CLUSTER};
 

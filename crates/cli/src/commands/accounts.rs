@@ -1,9 +1,9 @@
 //! Runs `account` and `quota`.
 
+use display::{format_duration, format_time};
 use serde::Serialize;
 use types::to_millis;
 use wire::v1;
-use words::{format_duration, format_time};
 
 use super::{Session, deletion, domains, fetch};
 use crate::{AccountCommand, Failure, QuotaCommand};

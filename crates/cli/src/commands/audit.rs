@@ -2,14 +2,14 @@
 
 use std::path::Path;
 
-use indicatif::ProgressBar;
-use serde::Serialize;
-use wire::v1::{self, export_audit_reply::Part};
-use words::{
+use display::{
     audit::{describe_caller, describe_target, find_shared_names},
     audit_file::{AuditEnd, AuditEntryLine, AuditLine},
     non_empty, or_dash,
 };
+use indicatif::ProgressBar;
+use serde::Serialize;
+use wire::v1::{self, export_audit_reply::Part};
 
 use super::Session;
 use crate::{
@@ -18,7 +18,7 @@ use crate::{
 };
 
 fn parse_past_time(option: &str, text: &str) -> Result<u64, Failure> {
-    words::audit::parse_past_time(text).map_err(|problem| Failure::usage(format!("{option} {problem}")))
+    display::audit::parse_past_time(text).map_err(|problem| Failure::usage(format!("{option} {problem}")))
 }
 
 impl AuditFilters {

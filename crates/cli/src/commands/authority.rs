@@ -2,12 +2,12 @@
 
 use std::sync::atomic::Ordering;
 
+use display::{some_or_dash, time_or_none};
 use runtime::tls::{trust_pem, trust_version};
 use serde::Serialize;
 use types::join_first;
 use types::to_millis;
 use wire::v1;
-use words::{some_or_dash, time_or_none};
 
 use super::{Session, snapshots};
 use crate::{CaCommand, Failure};

@@ -3,9 +3,9 @@
 use std::collections::BTreeSet;
 
 use client::Client;
+use display::{describe_exclusion, format_consumer, format_time, or_dash};
 use serde::Serialize;
 use wire::v1;
-use words::{describe_exclusion, format_consumer, format_time, or_dash};
 
 use super::{Session, fetch, readers};
 use crate::{BindingCommand, Failure};

@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use client::{Client, ClientError};
+use display::{format_time, or_dash, some_or_dash};
 use serde::Serialize;
 use wire::{ErrorKind, v1};
-use words::{format_time, or_dash, some_or_dash};
 
 use super::{Session, authority, doctor::FindingRow, levels};
 use crate::{ClusterCommand, Failure};

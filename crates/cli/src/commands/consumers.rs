@@ -1,9 +1,9 @@
 //! Runs `consumer`.
 
+use display::{format_consumer, format_time, some_or_dash, time_or_none};
 use serde::Serialize;
 use types::to_millis;
 use wire::v1;
-use words::{format_consumer, format_time, some_or_dash, time_or_none};
 
 use super::{Session, fetch, tokens};
 use crate::{ConsumerCommand, ConsumerTokenCommand, Failure};

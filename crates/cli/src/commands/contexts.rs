@@ -1,9 +1,9 @@
 //! Runs `context list|use|add|ca|remove`.
 
+use display::or_dash;
 use rustls::pki_types::{CertificateDer, pem::PemObject};
 use serde::Serialize;
 use wire::v1;
-use words::or_dash;
 
 use super::{Session, environment, session::make_quick_client};
 use crate::{Context, ContextCommand, Contexts, Failure, Global, value};

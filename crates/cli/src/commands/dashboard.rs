@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use display::format_time;
 use serde::Serialize;
 use wire::{ErrorKind, v1};
-use words::format_time;
 
 use super::Session;
 use crate::Failure;

@@ -6,12 +6,12 @@
 use std::{collections::BTreeMap, fmt, time::Duration};
 
 use client::ClientError;
+use display::non_empty;
+use display::remedies::{self, find_remedy};
 use futures::{StreamExt, stream::FuturesUnordered};
 use serde::Serialize;
 use types::{escape_invisible, join_first, roughly};
 use wire::{ErrorKind, reason, v1};
-use words::non_empty;
-use words::remedies::{self, find_remedy};
 
 use super::{Session, fetch};
 use crate::Failure;

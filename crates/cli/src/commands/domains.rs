@@ -1,9 +1,9 @@
 //! Runs `key domain`, and shows key domains in other commands.
 
 use client::Client;
+use display::format_time;
 use serde::Serialize;
 use wire::v1;
-use words::format_time;
 
 use super::{Session, fetch};
 use crate::{DomainCommand, Failure};

@@ -2,9 +2,9 @@
 
 mod tree;
 
+use display::{format_position, format_time, non_empty, role_name, some_or_dash, time_or_none};
 use serde::Serialize;
 use wire::v1;
-use words::{format_position, format_time, non_empty, role_name, some_or_dash, time_or_none};
 
 use super::{Session, domains, fetch, status::NEVER};
 use crate::Failure;
@@ -81,7 +81,7 @@ async fn fetch_nodes(session: &Session) -> Result<(Vec<v1::FleetNode>, Vec<v1::U
 
 pub(super) async fn run_tree(session: &Session, all: bool) -> Result<(), Failure> {
     let (nodes, _) = fetch_nodes(session).await?;
-    let branches = words::tree::arrange(&nodes);
+    let branches = display::tree::arrange(&nodes);
     if session.out.is_json() {
         let rows =
             branches.iter().map(|branch| TreeRow { row: branch.node.clone().into(), depth: branch.depth, nodes_below: branch.below.nodes });

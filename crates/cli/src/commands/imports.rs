@@ -5,10 +5,10 @@ mod write;
 use std::{collections::BTreeMap, path::Path};
 
 use client::Client;
+use display::{format_scopes, non_empty, or_dash, some_or_dash};
 use import_file::{Entry, ReadOptions, locked};
 use serde::Serialize;
 use wire::{ErrorKind, parse::SCOPES_NONE, v1};
-use words::{format_scopes, non_empty, or_dash, some_or_dash};
 use zeroize::Zeroizing;
 
 use super::{Session, fetch, usage};

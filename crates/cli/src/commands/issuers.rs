@@ -3,16 +3,16 @@
 use std::path::{Path, PathBuf};
 
 use client::Client;
+use display::{
+    format_time,
+    issuers::{PRESETS, describe_keys, describe_result, format_claims, name_rule},
+    non_empty, or_dash, some_or_dash,
+};
 use serde::Serialize;
 use types::to_millis;
 use wire::{
     ErrorKind,
     v1::{self, rule::Gives},
-};
-use words::{
-    format_time,
-    issuers::{PRESETS, describe_keys, describe_result, format_claims, name_rule},
-    non_empty, or_dash, some_or_dash,
 };
 
 use super::{Session, fetch, roles};

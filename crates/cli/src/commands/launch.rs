@@ -230,7 +230,7 @@ pub(super) async fn choose_variables(edge: &EdgeReader, arguments: &ExecArgs, he
     if let Some(missing) = asked.into_iter().find_map(|name| listed.unreadable.iter().find(|one| one.binding == name)) {
         return Err(Failure::with_kind(ErrorKind::Absent, format!("{}: {}", missing.binding, missing.reason)));
     }
-    let excluded = listed.exclusions.iter().map(words::describe_exclusion);
+    let excluded = listed.exclusions.iter().map(display::describe_exclusion);
     // A secret that was asked for by name may be among the excluded ones.
     let explain = |failure: Failure| failure.prefixed(&excluded.clone().map(|note| note + "\n").collect::<String>());
     let mut chosen = variables::choose(&listed.bound, &arguments.only, &arguments.map, held).map_err(explain)?;

@@ -1,8 +1,8 @@
 //! Runs `cluster level`.
 
+use display::{non_empty, role_name, some_or_dash, yes_or_no};
 use serde::Serialize;
 use wire::v1;
-use words::{non_empty, role_name, some_or_dash, yes_or_no};
 
 use super::Session;
 use crate::{Failure, LevelArgs, LevelCommand};

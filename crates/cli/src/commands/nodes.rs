@@ -2,10 +2,10 @@
 
 use std::{collections::HashMap, time::Duration};
 
+use display::{format_duration, format_time, or_dash, role_name, some_or_dash, time_or_none, yes_or_no};
 use serde::Serialize;
 use types::to_millis;
 use wire::v1;
-use words::{format_duration, format_time, or_dash, role_name, some_or_dash, time_or_none, yes_or_no};
 
 use super::{Session, domains, fetch, snapshots};
 use crate::{Destination, Failure, JoinTokenCommand, NodeCommand, NodeKind};

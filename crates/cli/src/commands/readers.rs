@@ -1,8 +1,8 @@
 //! Describes who has read a secret lately, as the edges reported it.
 
 use client::Client;
+use display::{format_consumer, format_time};
 use wire::v1;
-use words::{format_consumer, format_time};
 
 /// Asks who has read a secret, for a warning. There is none if the caller may change the secret, but may not see its readers.
 pub(super) async fn fetch_reads(client: &Client, secret: &v1::SecretRef) -> v1::ListReadersReply {

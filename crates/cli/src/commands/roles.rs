@@ -1,9 +1,9 @@
 //! Runs `role`, which manages members and their roles.
 
 use client::Client;
+use display::{format_time, or_dash};
 use serde::Serialize;
 use wire::{ErrorKind, v1};
-use words::{format_time, or_dash};
 
 use super::{Session, fetch};
 use crate::{Failure, Output, RoleCommand};

@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use client::{Client, ClientError};
+use display::{
+    format_time, non_empty, or_dash,
+    rollouts::{describe_edges, describe_plan, describe_stage, list_stages, name_secrets, name_state},
+    time_or_none,
+};
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use types::{Position, escape_invisible, to_millis};
 use wire::{
     ErrorKind,
     v1::{self, RolloutAction, RolloutState},
-};
-use words::{
-    format_time, non_empty, or_dash,
-    rollouts::{describe_edges, describe_plan, describe_stage, list_stages, name_secrets, name_state},
-    time_or_none,
 };
 
 use super::{Session, fetch};
@@ -71,7 +71,7 @@ impl From<v1::RolloutPlan> for PlanRow {
 impl From<v1::Rollout> for RolloutRow {
     fn from(rollout: v1::Rollout) -> Self {
         Self {
-            id: words::format_position(rollout.id),
+            id: display::format_position(rollout.id),
             store: rollout.store_name.clone(),
             secrets: rollout.secrets.iter().map(|secret| VersionRow { name: secret.name.clone(), version: secret.version }).collect(),
             state: name_state(rollout.state()),
@@ -249,7 +249,7 @@ async fn pause() {
 
 /// Fails unless the rollout was promoted, and otherwise waits until the edges know that.
 async fn confirm_promotion(session: &Session, client: &Client, rollout: &v1::Rollout) -> Result<(), Failure> {
-    let (name, took) = (name_secrets(rollout), words::format_duration(rollout.ended_ms.saturating_sub(rollout.began_ms)));
+    let (name, took) = (name_secrets(rollout), display::format_duration(rollout.ended_ms.saturating_sub(rollout.began_ms)));
     if rollout.state() != RolloutState::Promoted {
         let (stage, reason) = (describe_stage(rollout), escape_invisible(&rollout.reason));
         return Err(Failure::failed(format!("the new value of {name} was taken back after {took}, at stage {stage}: {reason}")));

@@ -1,9 +1,9 @@
 //! Prints secrets: one with all its fields, or many in a table.
 
 use client::Client;
+use display::{format_duration, format_scopes, format_time, or_dash, some_or_dash, time_or_none};
 use serde::Serialize;
 use wire::v1;
-use words::{format_duration, format_scopes, format_time, or_dash, some_or_dash, time_or_none};
 
 use super::{Session, fetch, readers};
 use crate::Failure;

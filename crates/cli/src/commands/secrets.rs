@@ -1,11 +1,11 @@
 //! Runs `secret`.
 
 use client::Client;
+use display::{format_time, or_dash};
 use runtime::RealClock;
 use serde::Serialize;
 use types::to_millis;
 use wire::v1::{self, secret_edit::Edit};
-use words::{format_time, or_dash};
 
 use super::{
     Session, deletion, fetch, imports, readers, rollouts,

@@ -311,7 +311,7 @@ fn describe_missing(position: Position, reply: &v1::WaitLiveReply) -> String {
                 (if missing == 1 { "It is" } else { "All of them are" }, if only.silent { ", which is silent or was removed" } else { "" });
             format!("{who} fed by {}{silent}. Look at `cinnabar fleet --tree`", only.relay)
         }
-        relays => format!("By relay: {}. Look at `cinnabar fleet --tree`", words::tree::describe_missing(relays, RELAYS_SHOWN)),
+        relays => format!("By relay: {}. Look at `cinnabar fleet --tree`", display::tree::describe_missing(relays, RELAYS_SHOWN)),
     };
     format!("written at {position}, but live on {live} of {known} edges when the time was up{names}. {advice}")
 }

@@ -5,9 +5,9 @@ use std::{
     path::Path,
 };
 
+use display::{format_position, time_or_none};
 use serde::Serialize;
 use wire::v1::{self, save_snapshot_reply::Part};
-use words::{format_position, time_or_none};
 
 use super::Session;
 use crate::{Destination, Failure, Output};

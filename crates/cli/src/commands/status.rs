@@ -1,8 +1,8 @@
 //! Runs `status` and `whoami`.
 
+use display::{format_position, or_dash, some_or_dash, time_or_none, yes_or_no};
 use serde::Serialize;
 use wire::v1;
-use words::{format_position, or_dash, some_or_dash, time_or_none, yes_or_no};
 
 use super::{Session, keys::keepers::KeepersReport, roles, snapshots::ArchivesReport};
 use crate::Failure;

@@ -1,10 +1,10 @@
 //! Runs `store`.
 
 use client::Client;
+use display::{format_scopes, format_time, some_or_dash, time_or_none};
 use serde::Serialize;
 use types::join_first;
 use wire::v1;
-use words::{format_scopes, format_time, some_or_dash, time_or_none};
 
 use super::{Session, deletion, domains, fetch, keys::rotation, rollouts::PlanRow, usage};
 use crate::{Failure, StoreCommand};

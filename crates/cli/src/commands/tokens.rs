@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use client::{Client, Config, Tls};
+use display::{format_time, or_dash, some_or_dash, time_or_none};
 use serde::Serialize;
 use types::to_millis;
 use wire::{internal, v1};
-use words::{format_time, or_dash, some_or_dash, time_or_none};
 
 use super::{Session, fetch, roles};
 use crate::{Failure, Global, Output, Permission, TokenCommand, value};

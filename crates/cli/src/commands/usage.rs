@@ -3,12 +3,12 @@
 use std::io::IsTerminal;
 
 use client::{Client, ClientError};
+use display::{format_consumer, or_dash, some_or_dash};
 use serde::Serialize;
 use wire::{
     ErrorKind,
     v1::{self, secret_edit::Edit},
 };
-use words::{format_consumer, or_dash, some_or_dash};
 
 use super::{
     Session, fetch,

@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use client::Client;
+use display::{format_time, some_or_dash};
 use serde::Serialize;
 use types::escape_invisible;
 use wire::v1;
-use words::{format_time, some_or_dash};
 
 use super::{Session, bindings};
 use crate::{Failure, WorkerCommand, WorkerRelease};

@@ -3,8 +3,8 @@
 use std::{path::PathBuf, time::Duration};
 
 use clap::{ArgGroup, Args, Subcommand};
+use display::issuers::{PRESETS, read_claim};
 use wire::v1;
-use words::issuers::{PRESETS, read_claim};
 
 use crate::arguments::parse_duration;
 

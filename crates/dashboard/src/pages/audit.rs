@@ -1,14 +1,14 @@
 //! The audit log with its filters, and its export in the format that `cinnabar audit verify` checks.
 
 use axum::{BoxError, body::Body, response::IntoResponse};
+use display::{
+    audit::{describe_caller, describe_target, find_shared_names, parse_past_time},
+    audit_file::{AuditEntryLine, AuditLine},
+};
 use http::header;
 use maud::{Markup, html};
 use tonic::Streaming;
 use wire::v1::{self, export_audit_reply::Part};
-use words::{
-    audit::{describe_caller, describe_target, find_shared_names, parse_past_time},
-    audit_file::{AuditEntryLine, AuditLine},
-};
 
 use super::accounts;
 use crate::{
@@ -29,7 +29,7 @@ const CALLS_MAX: usize = 8;
 fn read_filter(visit: &Visit) -> Result<v1::AuditFilter, Problem> {
     let text = |name| visit.query.text(name);
     let time = |name: &'static str| {
-        let parsed = words::non_empty(text(name)).map_or(Ok(0), |text| parse_past_time(&text));
+        let parsed = display::non_empty(text(name)).map_or(Ok(0), |text| parse_past_time(&text));
         parsed.map_err(|problem| Problem::invalid(name, format!("{} {problem}.", ui::capitalise(name))))
     };
     let (store, secret) =
@@ -37,10 +37,10 @@ fn read_filter(visit: &Visit) -> Result<v1::AuditFilter, Problem> {
     Ok(v1::AuditFilter {
         since_ms: time("since")?,
         before_ms: time("before")?,
-        actions: words::non_empty(text("action")).into_iter().collect(),
+        actions: display::non_empty(text("action")).into_iter().collect(),
         principal: text("principal"),
         // The name of a store has a meaning only within an account.
-        account: words::non_empty(text("account"))
+        account: display::non_empty(text("account"))
             .unwrap_or_else(|| if store.is_empty() { String::new() } else { visit.last_account.clone() }),
         store,
         secret,

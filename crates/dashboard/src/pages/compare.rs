@@ -19,7 +19,7 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
     let [first, second, ..] = &stores[..] else {
         return page.show(html! { div.card { (ui::empty("Nothing to compare", "Create a second store first.", html! {})) } });
     };
-    let choose = |side, usual: &v1::Store| words::non_empty(visit.query.text(side)).unwrap_or_else(|| usual.name.clone());
+    let choose = |side, usual: &v1::Store| display::non_empty(visit.query.text(side)).unwrap_or_else(|| usual.name.clone());
     let (left, right, only_missing) = (choose("left", first), choose("right", second), visit.query.has("missing"));
     let refer = |store: &str| Some(v1::StoreRef { account: visit.account_id(), store: store.to_owned() });
     let request =

@@ -58,7 +58,7 @@ fn render_bindings(visit: &Visit, reply: &v1::ListBindingsReply) -> Markup {
                     } @else if binding.secret_id.is_empty() {
                         a href=(visit.account_url(&format!("/stores/{}", binding.store_name))) { (binding.store_name) } span.faint { " (whole store)" }
                         @if let Some(exclusion) = &binding.exclusion {
-                            (ui::callout(Tone::Warn, html! { p { (ui::with_code(&ui::capitalise(&words::describe_exclusion(exclusion)))) } }))
+                            (ui::callout(Tone::Warn, html! { p { (ui::with_code(&ui::capitalise(&display::describe_exclusion(exclusion)))) } }))
                         }
                     } @else {
                         a href=(visit.url_of_secret(&binding.store_name, &binding.secret_name)) { (binding.store_name) "/" (binding.secret_name) }

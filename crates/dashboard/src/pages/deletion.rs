@@ -51,7 +51,7 @@ pub(crate) async fn delete(visit: &Visit) -> Answer {
     if form.text("name") != name {
         return Err(Problem::invalid("name", "That is not the name of this secret. Nothing was deleted."));
     }
-    let id = words::non_empty(form.text("id")).unwrap_or(name);
+    let id = display::non_empty(form.text("id")).unwrap_or(name);
     // If the secret is gone, this may be a repetition, which the node answers below.
     let now = visit.call(v1::PreviewDeleteRequest { store: Some(visit.store()), secrets: vec![id.clone()] }).await.unwrap_or_default();
     if now.dependents.unwrap_or_default().count > form.number("seen")?.unwrap_or(0) {

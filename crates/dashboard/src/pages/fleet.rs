@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use maud::{Markup, html};
-use runtime::RealClock;
-use wire::v1::{self, NodeRole};
-use words::{
+use display::{
     remedies::find_remedy,
     tree::{self, Branch},
 };
+use maud::{Markup, html};
+use runtime::RealClock;
+use wire::v1::{self, NodeRole};
 
 use crate::{
     problem::Problem,
@@ -48,7 +48,7 @@ async fn fetch_nodes(visit: &Visit) -> Result<(Vec<v1::FleetNode>, Option<v1::Po
         let reply = visit.call(v1::ListFleetRequest { page }).await?;
         nodes.extend(reply.nodes);
         newest = reply.position;
-        page = words::non_empty(reply.next_page).map(|token| v1::Page { size, token });
+        page = display::non_empty(reply.next_page).map(|token| v1::Page { size, token });
     }
     Ok((nodes, newest))
 }
@@ -83,16 +83,16 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
             @let (tone, state) = judge(node);
             tr {
                 td { span.name { (node.node_name) } }
-                td.wide { (words::role_name(node.role())) @if node.role() == NodeRole::Control && !node.connected_to.is_empty() { ", leads" } }
+                td.wide { (display::role_name(node.role())) @if node.role() == NodeRole::Control && !node.connected_to.is_empty() { ", leads" } }
                 td.wide {
                     @match upstreams.get(&node.node_id) {
                         Some(last) if node.connected_to.is_empty() => { span.faint { "last: " (last) } }
                         _ => { @if node.role() != NodeRole::Control { (node.connected_to) } }
                     }
                 }
-                td.wide { (words::format_position(node.durable)) }
-                td { (words::some_or_dash(node.lag_revisions.map(ui::number))) }
-                td.wide { (ui::user_text(&words::or_dash(&node.version))) }
+                td.wide { (display::format_position(node.durable)) }
+                td { (display::some_or_dash(node.lag_revisions.map(ui::number))) }
+                td.wide { (ui::user_text(&display::or_dash(&node.version))) }
                 td.wide { (ui::when(node.seen_ms)) }
                 td { (ui::badge(tone, state)) }
             }
@@ -162,7 +162,7 @@ fn render_wall(nodes: &[v1::FleetNode], newest: Option<v1::Position>) -> Markup 
     html! {
         div.card {
             div.hero {
-                p.figure { "Change " (words::format_position(newest)) }
+                p.figure { "Change " (display::format_position(newest)) }
                 div.live.(if live == all { Tone::Good } else { Tone::Warn }.class()) {
                     progress value=(live) max=(all) aria-label="Edges that have the newest change" {}
                     span {
@@ -196,10 +196,10 @@ fn render_tree(visit: &Visit, branches: &[Branch<'_>]) -> Markup {
                     @if *depth > 0 { span.indent aria-hidden="true" { ("   ".repeat((*depth - 1).min(INDENT_MAX))) "└─ " } }
                     a.name href=(visit.url_with(&[("follows", &node.node_name), ("search", ""), ("page", "")])) { (node.node_name) }
                 }
-                td.wide { (words::role_name(node.role())) }
-                td.wide { (words::some_or_dash(node.lag_revisions.map(ui::number))) }
+                td.wide { (display::role_name(node.role())) }
+                td.wide { (display::some_or_dash(node.lag_revisions.map(ui::number))) }
                 td { (tree::describe_below(*below)) }
-                td.wide { (words::some_or_dash(below.lag_revisions_max.map(ui::number))) }
+                td.wide { (display::some_or_dash(below.lag_revisions_max.map(ui::number))) }
                 td { (ui::badge(tone, state)) }
             }
         }
@@ -220,7 +220,7 @@ fn render_findings(diagnosis: &v1::DiagnoseReply) -> Markup {
                 summary {
                     @if finding.fault { (ui::badge(Tone::Bad, "Fault")) } @else { (ui::badge(Tone::Warn, "Warning")) }
                     span.name { (ui::capitalise(&finding.name.replace('_', " "))) }
-                    span.faint { (types::join_first(&finding.cases.iter().filter_map(|case| words::non_empty(case.node.clone())).collect::<Vec<_>>(), 3)) }
+                    span.faint { (types::join_first(&finding.cases.iter().filter_map(|case| display::non_empty(case.node.clone())).collect::<Vec<_>>(), 3)) }
                 }
                 ul {
                     @for case in finding.cases.iter().take(CASES_SHOWN) { li { strong { (case.node) } " " (ui::user_text(&case.seen)) } }

@@ -93,7 +93,7 @@ async fn preview(visit: &Visit, entries: &[Entry]) -> Answer {
         @for Entry { name, line, scopes, .. } in entries {
             tr {
                 td.faint { (line) }
-                td.main { span.name.mono { (name) } @if let Some(scopes) = scopes { small { "Scopes: " (words::format_scopes(scopes, false)) } } }
+                td.main { span.name.mono { (name) } @if let Some(scopes) = scopes { small { "Scopes: " (display::format_scopes(scopes, false)) } } }
                 td {
                     @match existing.get(name) {
                         None => (ui::badge(Tone::Good, "New")),

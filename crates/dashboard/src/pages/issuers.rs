@@ -1,8 +1,8 @@
 //! Issuers and their rules.
 
+use display::issuers::{describe_keys, describe_result, format_claims, name_rule, read_claim};
 use maud::{Markup, html};
 use wire::v1::{self, rule::Gives};
-use words::issuers::{describe_keys, describe_result, format_claims, name_rule, read_claim};
 
 use super::{
     accounts,
@@ -147,7 +147,8 @@ pub(crate) async fn create(visit: &Visit) -> Answer {
         ..Default::default()
     };
     if form.text("keys") == "given" {
-        request.keys_json = words::non_empty(form.text("keys_json")).ok_or_else(|| Problem::invalid("keys_json", "Paste the key set."))?;
+        request.keys_json =
+            display::non_empty(form.text("keys_json")).ok_or_else(|| Problem::invalid("keys_json", "Paste the key set."))?;
     } else {
         request.ca_pem = form.text("ca_pem");
         request.client_id = form.text("client_id");

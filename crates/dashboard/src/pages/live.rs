@@ -17,7 +17,7 @@ const NAMES_SHOWN: usize = 3;
 
 pub(crate) async fn show(visit: &Visit) -> Answer {
     let position = visit.query.text("at").parse().map_err(|_| Problem::invalid("", "The address names no position."))?;
-    let store = words::non_empty(visit.query.text("store")).map(|store| v1::StoreRef { account: visit.query.text("account"), store });
+    let store = display::non_empty(visit.query.text("store")).map(|store| v1::StoreRef { account: visit.query.text("account"), store });
     show_part(describe(visit, position, store, WAIT_MS).await?)
 }
 
@@ -43,7 +43,7 @@ pub(crate) async fn describe(visit: &Visit, position: Position, store: Option<v1
                 } @else {
                     "Live on " (ui::number(edges_live.into())) " of " (ui::count(edges_known.into(), "edge"))
                     @if !names.is_empty() { "; " strong { (names) } @if lagging == 1 { " is behind" } @else { " are behind" } }
-                    @if !reply.behind_relays.is_empty() { ": " (words::tree::describe_missing(&reply.behind_relays, NAMES_SHOWN)) }
+                    @if !reply.behind_relays.is_empty() { ": " (display::tree::describe_missing(&reply.behind_relays, NAMES_SHOWN)) }
                     @if controls_unheard > 0 { "; the edges of " (ui::count(controls_unheard.into(), "control node")) " are not known here" }
                 }
             }

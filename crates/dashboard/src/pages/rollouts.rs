@@ -1,11 +1,11 @@
 //! The list of an account's rollouts, and the card that shows and steers one on the page of its secret.
 
+use display::rollouts::{describe_edges, describe_plan, describe_stage, name_secrets, name_state};
 use maud::{Markup, html};
 use wire::{
     ErrorKind,
     v1::{self, RolloutAction, RolloutState},
 };
-use words::rollouts::{describe_edges, describe_plan, describe_stage, name_secrets, name_state};
 
 use crate::{
     problem::Problem,
@@ -69,7 +69,7 @@ pub(crate) async fn render_card(visit: &Visit, secret_id: &str) -> Result<Markup
                 @let label = ui::capitalise(word);
                 @let form = Form::new(visit.secret_url("/rollout"), visit.command(format!("rollout {word} {}", visit.secret_path())));
                 @let fields = html! { p { (effect) } (input("Reason", "reason").hint("Optional. It goes into the audit log.")) };
-                (form.with("id", secret_id).with("rollout", words::format_position(rollout.id)).with("step", word).dialog((label.as_str(), "small"), &format!("{label} the rollout"), fields, submit(&label)))
+                (form.with("id", secret_id).with("rollout", display::format_position(rollout.id)).with("step", word).dialog((label.as_str(), "small"), &format!("{label} the rollout"), fields, submit(&label)))
             }
         }
     };

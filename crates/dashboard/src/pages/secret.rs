@@ -62,7 +62,7 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
 }
 
 fn render_duplicate(visit: &Visit, secret: &v1::Secret, store: &v1::Store) -> Markup {
-    let own = words::format_scopes(&secret.scopes, false).replace(' ', "");
+    let own = display::format_scopes(&secret.scopes, false).replace(' ', "");
     let scopes = if secret.scopes_of_store { String::new() } else { format!(" --scope {own}") };
     let command = visit.command(format!("secret copy {} {}/NEW_NAME{scopes}", visit.secret_path(), store.name));
     let fields = html! {
@@ -132,7 +132,7 @@ pub(crate) fn render_usage(visit: &Visit, usage: &v1::ListUsageReply, readers: &
         }
         @for reader in former {
             tr {
-                td.top { (words::format_consumer(reader.consumer_kind, &reader.consumer_name)) }
+                td.top { (display::format_consumer(reader.consumer_kind, &reader.consumer_name)) }
                 td.faint { "no longer bound" }
                 td { (ui::day_of_read(reader.last_read_ms)) }
                 td.wide { (reader.nodes.join(", ")) }

@@ -61,7 +61,7 @@ pub(crate) async fn show_value(visit: &Visit) -> Answer {
     let command = visit.command(format!("secret set {} --cas {replaced}", visit.secret_path()));
     let form = Form::new(visit.secret_url("/value"), command).with("id", secret.id).with("expect_version", replaced);
     let plan = visit.call(v1::ShowStoreRequest { store: Some(visit.store()) }).await?.default_plan;
-    let how = plan.map_or_else(|| "at every edge".to_owned(), |plan| format!("in stages ({})", words::rollouts::describe_plan(&plan)));
+    let how = plan.map_or_else(|| "at every edge".to_owned(), |plan| format!("in stages ({})", display::rollouts::describe_plan(&plan)));
     let lead = html! {
         "It replaces version " (secret.current_version) " " (how) ". You can roll back afterwards."
         @if secret.staged_version != 0 { " It also ends the rollout of version " (secret.staged_version) "." }
@@ -101,8 +101,8 @@ pub(crate) async fn show_edit(visit: &Visit) -> Answer {
         visit.call(v1::ShowStoreRequest { store: Some(visit.store()) })
     )?;
     let comment = secret.comment.replace(['\r', '\n'], " ");
-    let expires = words::time_or_none(secret.expires_ms).and_then(|time| Some(time.split_once('T')?.0.to_owned())).unwrap_or_default();
-    let rotate = if secret.rotate_every_ms == 0 { String::new() } else { words::format_duration(secret.rotate_every_ms) };
+    let expires = display::time_or_none(secret.expires_ms).and_then(|time| Some(time.split_once('T')?.0.to_owned())).unwrap_or_default();
+    let rotate = if secret.rotate_every_ms == 0 { String::new() } else { display::format_duration(secret.rotate_every_ms) };
     let scopes = if secret.scopes_of_store { SCOPES_OF_STORE.to_owned() } else { secret.scopes.join(",") };
     let fields = html! {
         (scope_fields(&store.scopes, (!secret.scopes_of_store).then_some(&secret.scopes)))
@@ -151,7 +151,7 @@ fn list_edits(form: &Fields) -> Result<Vec<Edit>, Problem> {
         edits.push(Edit::Comment(form.text("comment")));
     }
     if is_changed("expires") {
-        let time = words::non_empty(form.text("expires")).map(|text| runtime::parse_time(&text)).transpose();
+        let time = display::non_empty(form.text("expires")).map(|text| runtime::parse_time(&text)).transpose();
         let time = time.map_err(|error| Problem::invalid("expires", format!("The expiry date {error}.")))?;
         edits.push(Edit::ExpiresMs(time.map_or(0, |time| time.get().max(1))));
     }

@@ -112,7 +112,7 @@ pub(crate) fn link_consumer(visit: &Visit, kind: i32, name: &str) -> Markup {
             a.name href=[visit.sees_whole_account().then(|| visit.account_url(&format!("/workers/{worker}/settings")))] { (worker) }
             span.faint { " version " (ui::short_id(version)) }
         } @else {
-            @let consumer = words::format_consumer(kind, name);
+            @let consumer = display::format_consumer(kind, name);
             a.name href=(visit.account_url(&format!("/consumers/{consumer}"))) { (consumer) }
         }
     }

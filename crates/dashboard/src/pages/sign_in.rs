@@ -8,11 +8,11 @@ use axum::{
     extract::{Request, State},
     response::{Html, IntoResponse, Redirect, Response},
 };
+use display::sign_in::{SECONDS_MAX, SignIn, SignInError};
 use http::request::Parts;
 use maud::html;
 use runtime::RealClock;
 use wire::{ErrorKind, v1};
-use words::sign_in::{SECONDS_MAX, SignIn, SignInError};
 
 use crate::{
     api::Api,

@@ -20,7 +20,7 @@ pub(crate) async fn fetch_all(visit: &Visit) -> Result<Vec<v1::Store>, Problem> 
     while let Some(v1::Page { size, .. }) = page {
         let reply = visit.call(v1::ListStoresRequest { account: visit.account_id(), page }).await?;
         stores.extend(reply.stores);
-        page = words::non_empty(reply.next_page).map(|token| v1::Page { size, token });
+        page = display::non_empty(reply.next_page).map(|token| v1::Page { size, token });
     }
     stores.sort_by(|a, b| a.name.cmp(&b.name));
     Ok(stores)

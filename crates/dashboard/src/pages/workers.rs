@@ -155,7 +155,7 @@ fn render_versions(visit: &Visit, worker: &v1::Worker, versions: &Versions) -> M
 pub(crate) async fn deploy(visit: &Visit) -> Answer {
     let form = &visit.form;
     let percent =
-        words::non_empty(form.text("share")).map_or(Ok(100.0), |text| text.trim_end_matches('%').replace(',', ".").parse::<f64>());
+        display::non_empty(form.text("share")).map_or(Ok(100.0), |text| text.trim_end_matches('%').replace(',', ".").parse::<f64>());
     let percent = percent.ok().filter(|percent| (0.0..=100.0).contains(percent));
     let share = (percent.ok_or_else(|| Problem::invalid("share", "Enter a share from 0 to 100."))? * 100.0).round() as u32;
     let shares = [(form.text("version"), share), (form.text("rest"), ALL_REQUESTS - share)].into_iter().filter(|(_, share)| *share > 0);

@@ -51,7 +51,7 @@ pub(crate) fn value_fields() -> Markup {
 pub(crate) fn read_value(form: &Fields) -> Result<Vec<u8>, Problem> {
     match form.text("source").as_str() {
         "generate" => match form.required_number("length")? {
-            length if LENGTHS.contains(&length) => Ok(words::generate_value(length).to_vec()),
+            length if LENGTHS.contains(&length) => Ok(display::generate_value(length).to_vec()),
             _ => Err(Problem::invalid("length", format!("Choose a length from {} to {}.", LENGTHS.start(), LENGTHS.end()))),
         },
         _ => {

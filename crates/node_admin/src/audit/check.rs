@@ -6,9 +6,9 @@ use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
 use cli::Failure;
 use consensus::{AuditCut, CutSignature, audit_head_signing_bytes};
+use display::audit_file::{AUDIT_EXPORT_FORMAT, AuditBegin, AuditEnd, AuditEntryLine, AuditLine};
 use state::AuditEntry;
 use types::{ClusterId, Hash, LogIndex, NodeId, UnixMillis, from_hex, to_hex};
-use words::audit_file::{AUDIT_EXPORT_FORMAT, AuditBegin, AuditEnd, AuditEntryLine, AuditLine};
 
 /// Remember at most this many gaps. A missing entry may turn up later in the file, and was then moved.
 const GAPS_MAX: usize = 10_000;

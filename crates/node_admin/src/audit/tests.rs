@@ -4,11 +4,11 @@ use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
 use cli::Failure;
 use consensus::{AuditCut, audit_head_signing_bytes};
+use display::audit_file::{AUDIT_EXPORT_FORMAT, AuditBegin, AuditCutLine, AuditEnd, AuditEntryLine, AuditLine, AuditSignerLine};
 use feed::SigningKey;
 use runtime::OsEntropy;
 use state::{AuditEntry, AuditOutcome, AuditPrincipal, CommandKind, Origin};
 use types::{ClusterId, Hash, LogIndex, NodeId, Position, UnixMillis};
-use words::audit_file::{AUDIT_EXPORT_FORMAT, AuditBegin, AuditCutLine, AuditEnd, AuditEntryLine, AuditLine, AuditSignerLine};
 
 use super::check::{Checked, Checker};
 

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use wire::v1::{FleetNode, NodeRole};
-use words::{
+use display::{
     format_position, format_time, role_name, some_or_dash,
     tree::{Branch, Pace, describe_below},
 };
+use wire::v1::{FleetNode, NodeRole};
 
 pub(super) const HEADERS: [&str; 5] = ["node", "role", "holds", "behind", "state"];
 /// Up to this many edges with the same upstream and pace get lines of their own.
@@ -163,7 +163,7 @@ mod tests {
         ];
         nodes.extend((1..=900).map(|n| make_node(100 + n, &format!("edge-{n}"), 4, Some(u64::from(n == 17)))));
         nodes.extend((901..=1000).map(|n| make_node(100 + n, &format!("edge-{n}"), 3, None)));
-        let tree = words::tree::arrange(&nodes);
+        let tree = display::tree::arrange(&nodes);
         let lines: Vec<String> = draw(&tree, false).iter().map(|[node, _, _, _, state]| format!("{node}: {state}")).collect();
         let expected = [
             "control-1: feeds 902 nodes, 1 behind",

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use display::{non_empty, role_name, some_or_dash, time_or_none};
 use serde::Serialize;
 use types::{escape_invisible, join_first};
 use wire::v1;
-use words::{non_empty, role_name, some_or_dash, time_or_none};
 
 use crate::{Failure, Output};
 

@@ -1,8 +1,8 @@
 //! Runs `key rotate root`, and shows the root's part of `key status`.
 
+use display::{format_time, time_or_none};
 use serde::Serialize;
 use wire::{ErrorKind, v1};
-use words::{format_time, time_or_none};
 
 use super::keepers::KeepersReport;
 use crate::{

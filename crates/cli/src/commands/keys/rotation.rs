@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use display::{format_duration, format_time, non_empty, time_or_none, yes_or_no};
 use serde::Serialize;
 use tokio::time::Instant;
 use types::to_millis;
 use wire::{ErrorKind, v1};
-use words::{format_duration, format_time, non_empty, time_or_none, yes_or_no};
 
 use crate::{
     Failure, KeySettings, RotateKek,

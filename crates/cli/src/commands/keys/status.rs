@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use display::format_time;
 use serde::Serialize;
 use types::roughly;
 use wire::v1;
-use words::format_time;
 
 use super::{keepers::KeepersReport, root::RootReport, rotation::RotationReport};
 use crate::{Failure, Output, commands::session::Session};

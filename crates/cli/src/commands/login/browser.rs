@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use display::sign_in::{SECONDS_MAX, SignIn, SignInError};
 use futures::{StreamExt, stream::FuturesUnordered};
 use hyper::{
     Request, Response, StatusCode,
@@ -27,7 +28,6 @@ use tokio::{
     time::timeout,
 };
 use wire::{ErrorKind, v1};
-use words::sign_in::{SECONDS_MAX, SignIn, SignInError};
 
 use crate::{Failure, LoginArgs, Output, failed};
 
