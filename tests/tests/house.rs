@@ -33,8 +33,10 @@ const PLAN: &[(&str, &str)] = &[
     ("wire", "types"),
     ("import_file", "types wire"),
     ("runtime", "types seams disk"),
+    ("audit_file", "types wire runtime"),
+    ("pkce", "types wire runtime"),
     // The command line and the dashboard show the same things, in the same words.
-    ("display", "types wire runtime"),
+    ("display", "types wire runtime audit_file"),
     // Owns a node's private keys. Its ciphers come from `seal`.
     ("keeper", "types seams seal runtime"),
     // The node's side of its identity: tokens and envelope keys (`seal`), the signer set it pins (`state`), the protocol (`wire`), TLS
@@ -51,13 +53,13 @@ const PLAN: &[(&str, &str)] = &[
     // Reads keys at an edge as any consumer does, so it needs no crate that holds keys or state.
     ("gateway", "types seams wire runtime"),
     // Reaches a control node only through the public operations, so it cannot have a rule of its own.
-    ("dashboard", "types seams wire import_file runtime display"),
+    ("dashboard", "types seams wire import_file runtime audit_file pkce display"),
     ("control", "types seams seal state oidc storage wire import_file runtime keeper enrol feed lookup lookup_server consensus archive"),
     ("edge", "types seams seal state storage wire runtime keeper enrol feed lookup lookup_server workers"),
     ("client", "types disk wire"),
-    ("cli", "types disk wire import_file runtime display client"),
+    ("cli", "types disk wire import_file runtime audit_file pkce display client"),
     // Commands that need keys or the formats of the state, which `cli` must not have.
-    ("node_admin", "types seams seal state wire runtime keeper enrol feed consensus archive control display cli"),
+    ("node_admin", "types seams seal state wire runtime keeper enrol feed consensus archive control audit_file display cli"),
     // Starts nodes in this process. It is a crate of its own, because both the binary and the benches do that.
     ("launch", "types seams seal state wire runtime keeper enrol feed dashboard control edge client cli node_admin"),
     ("bench", "types seams seal state wire runtime enrol feed oidc lookup consensus control edge client cli launch"),

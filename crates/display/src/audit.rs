@@ -2,10 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use audit_file::{AuditCallLine, AuditEntryLine, AuditPrincipalLine, AuditTargetLine};
 use runtime::RealClock;
 use types::{join_first, to_millis};
-
-use crate::audit_file::{AuditCallLine, AuditEntryLine, AuditPrincipalLine, AuditTargetLine};
 
 /// A table names at most this many calls of an entry.
 const CALLS_SHOWN: usize = 3;

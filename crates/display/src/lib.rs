@@ -2,11 +2,9 @@
 //! dashboard share this, so that they say the same.
 
 pub mod audit;
-pub mod audit_file;
 pub mod issuers;
 pub mod remedies;
 pub mod rollouts;
-pub mod sign_in;
 pub mod tree;
 
 use std::time::Duration;

@@ -4,8 +4,8 @@
 
 use std::sync::OnceLock;
 
+use audit_file::{AUDIT_EXPORT_FORMAT, AuditBegin, AuditCutLine, AuditEnd, AuditEntryLine, AuditLine, AuditSignerLine};
 use consensus::{AuditCut, audit_head_signing_bytes};
-use display::audit_file::{AUDIT_EXPORT_FORMAT, AuditBegin, AuditCutLine, AuditEnd, AuditEntryLine, AuditLine, AuditSignerLine};
 use feed::SigningKey;
 use node_admin::audit::{Checked, Checker};
 use seams::sim::SimEntropy;

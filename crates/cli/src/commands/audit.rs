@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
+use audit_file::{AuditEnd, AuditEntryLine, AuditLine};
 use display::{
     audit::{describe_caller, describe_target, find_shared_names},
-    audit_file::{AuditEnd, AuditEntryLine, AuditLine},
     non_empty, or_dash,
 };
 use indicatif::ProgressBar;

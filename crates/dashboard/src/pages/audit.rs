@@ -1,10 +1,8 @@
 //! The audit log with its filters, and its export in the format that `cinnabar audit verify` checks.
 
+use audit_file::{AuditEntryLine, AuditLine};
 use axum::{BoxError, body::Body, response::IntoResponse};
-use display::{
-    audit::{describe_caller, describe_target, find_shared_names, parse_past_time},
-    audit_file::{AuditEntryLine, AuditLine},
-};
+use display::audit::{describe_caller, describe_target, find_shared_names, parse_past_time};
 use http::header;
 use maud::{Markup, html};
 use tonic::Streaming;

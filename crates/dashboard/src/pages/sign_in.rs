@@ -8,9 +8,9 @@ use axum::{
     extract::{Request, State},
     response::{Html, IntoResponse, Redirect, Response},
 };
-use display::sign_in::{SECONDS_MAX, SignIn, SignInError};
 use http::request::Parts;
 use maud::html;
+use pkce::{SECONDS_MAX, SignIn, SignInError};
 use runtime::RealClock;
 use wire::{ErrorKind, v1};
 

@@ -11,7 +11,6 @@ use std::{
     time::Duration,
 };
 
-use display::sign_in::{SECONDS_MAX, SignIn, SignInError};
 use futures::{StreamExt, stream::FuturesUnordered};
 use hyper::{
     Request, Response, StatusCode,
@@ -22,6 +21,7 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use pkce::{SECONDS_MAX, SignIn, SignInError};
 use tokio::{
     net::{TcpListener, TcpStream},
     process::Command,

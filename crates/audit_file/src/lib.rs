@@ -7,8 +7,6 @@ use runtime::date_in_millis;
 use serde::{Deserialize, Serialize};
 use wire::v1;
 
-use crate::non_empty;
-
 /// The first line of an export has this format number.
 pub const AUDIT_EXPORT_FORMAT: u32 = 1;
 
@@ -316,4 +314,8 @@ impl From<v1::AuditEnd> for AuditEnd {
         let head = end.head.unwrap_or_default();
         Self { sequence: head.sequence, hash: head.hash, signature: end.signature, entries: end.entries }
     }
+}
+
+fn non_empty(text: String) -> Option<String> {
+    Some(text).filter(|text| !text.is_empty())
 }
