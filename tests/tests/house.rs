@@ -60,9 +60,10 @@ const PLAN: &[(&str, &str)] = &[
     ("cli", "types disk wire import_file runtime audit_file pkce display client"),
     // Commands that need keys or the formats of the state, which `cli` must not have.
     ("node_admin", "types seams seal state wire runtime keeper enrol feed consensus archive control audit_file display cli"),
+    ("startup", "types seams seal state runtime keeper enrol feed edge cli node_admin"),
     // Starts nodes in this process. It is a crate of its own, because both the binary and the benches do that.
-    ("launch", "types seams seal state wire runtime keeper enrol feed dashboard control edge client cli node_admin"),
-    ("bench", "types seams seal state wire runtime enrol feed oidc lookup consensus control edge client cli launch"),
+    ("dev_cluster", "types seams seal state wire runtime keeper enrol feed dashboard control edge client cli node_admin startup"),
+    ("bench", "types seams seal state wire runtime enrol feed oidc lookup consensus control edge client cli startup dev_cluster"),
     // Compares the product with other systems. It is apart from `tests`, so that it can reuse the product's optimised build.
     ("peers", "types seams wire runtime enrol edge client bench"),
     ("cinnabar", EVERYTHING),

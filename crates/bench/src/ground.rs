@@ -6,11 +6,11 @@ use std::{path::Path, sync::Arc, time::Duration};
 use anyhow::{Context, Result};
 use cli::{BenchCommon, Global};
 use client::Client;
-use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use launch::{
+use dev_cluster::{
     cluster::{Cluster, Watchers},
     prepare::{self, Admission, Ports},
 };
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use runtime::{RealClock, telemetry::Metrics};
 use seams::Clock;
 use tempfile::TempDir;

@@ -10,6 +10,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
 use cli::BenchLookup;
 use client::{Client, Frames};
+use dev_cluster::cluster::{self, Watchers};
 use http_body_util::{BodyExt, Empty};
 use hyper::{
     Request,
@@ -17,7 +18,6 @@ use hyper::{
     header::{AUTHORIZATION, HOST, HeaderValue},
 };
 use hyper_util::rt::TokioIo;
-use launch::cluster::{self, Watchers};
 use lookup::{Authenticator, Caller, LocalUserRule, Lookup, PeerPattern, ProvenPeer, Stage};
 use runtime::RealClock;
 use seams::Clock;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use cli::BenchPropagate;
 use client::Client;
-use launch::cluster::Watchers;
+use dev_cluster::cluster::Watchers;
 use seams::Clock;
 
 use crate::{

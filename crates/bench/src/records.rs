@@ -4,8 +4,8 @@ use std::{ops::Range, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use client::Client;
+use dev_cluster::cluster::Cluster;
 use indicatif::ProgressBar;
-use launch::cluster::Cluster;
 use runtime::OsEntropy;
 use seams::Entropy;
 use serde_json::json;

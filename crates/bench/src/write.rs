@@ -8,7 +8,7 @@ use std::sync::Arc;
 use anyhow::Result;
 use cli::BenchWrite;
 use client::Client;
-use launch::cluster::Watchers;
+use dev_cluster::cluster::Watchers;
 use runtime::RealClock;
 use seams::Clock;
 

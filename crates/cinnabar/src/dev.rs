@@ -8,7 +8,7 @@ use std::{
 };
 
 use cli::{Context, Contexts, DevArgs, EdgeContext, Failure, Global, Keyboard, Output, failed};
-use launch::{
+use dev_cluster::{
     cluster::Cluster,
     prepare::{self, Admission, Ports},
 };

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use bench::human_us;
 use client::Client;
-use launch::cluster::{self, Cluster};
+use dev_cluster::cluster::{self, Cluster};
 use seams::Clock;
 use types::Position;
 use wire::{ErrorKind, v1};

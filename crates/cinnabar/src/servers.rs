@@ -7,11 +7,6 @@ use cli::{ConfigCommand, ControlArgs, Failure, Global, Output, ServerArgs, faile
 use control::{Control, ControlOptions};
 use edge::{Edge, EdgeOptions};
 use keeper::KeyStore;
-use launch::{
-    joining,
-    preflight::{Preflight, find_program, require_socket},
-    rejoining,
-};
 use node_admin::snapshot::read_recovery_key;
 use runtime::{
     RealClock,
@@ -21,6 +16,11 @@ use runtime::{
     telemetry::{self, Metrics},
 };
 use seams::Clock;
+use startup::{
+    joining,
+    preflight::{Preflight, find_program, require_socket},
+    rejoining,
+};
 
 /// Runs a control node until a signal comes or its voter stops.
 pub(crate) async fn control(global: &Global, arguments: &ControlArgs) -> Result<(), Failure> {

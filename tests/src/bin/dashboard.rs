@@ -2,7 +2,7 @@
 #![allow(clippy::expect_used, clippy::print_stdout, reason = "a bench: it prints what it measured, and fails where it stands")]
 
 use clap::Parser;
-use launch::prepare::{Admission, Ports as ChosenPorts, prepare};
+use dev_cluster::prepare::{Admission, Ports as ChosenPorts, prepare};
 use runtime::{RealClock, config::DashboardConfig};
 use seams::Clock;
 use tests::{

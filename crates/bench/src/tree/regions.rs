@@ -190,7 +190,7 @@ impl Readers {
     fn start(fleet: &Fleet, records: &Records, edges: usize, clock: RealClock) -> Result<Self> {
         let mut readers = Self { clock, seen: Vec::new(), running: JoinSet::new() };
         for number in 0..edges {
-            let (client, seen) = (launch::cluster::consumer(&fleet.socket(&edge_name(number)), 1)?, Seen::default());
+            let (client, seen) = (dev_cluster::cluster::consumer(&fleet.socket(&edge_name(number)), 1)?, Seen::default());
             readers.running.spawn(watch_edge(client.clone(), records.request(0), clock, seen.clone()));
             readers.running.spawn(read_edge(client, records.request(0), clock));
             readers.seen.push(seen);

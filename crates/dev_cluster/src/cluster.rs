@@ -15,10 +15,11 @@ use runtime::{
 };
 use seal::JoinToken;
 use seams::{Clock, Disk};
+use startup::joining;
 use wire::v1;
 use zeroize::Zeroizing;
 
-use crate::{joining, prepare::Prepared};
+use crate::prepare::Prepared;
 
 /// A node gets this much time to finish its work when it is stopped.
 const DRAIN: Duration = Duration::from_secs(10);
