@@ -29,9 +29,9 @@ use crate::{
     anchor::load_anchor,
     condition::ConditionWatch,
     follow::FollowerTask,
-    glue::Glue,
     keys::EdgeKeys,
     probe::probe_tunnel,
+    publish::StatePublisher,
     reads::{self, Reporter},
     relay::{self, RelayPort},
     revoked::RevocationFlag,
@@ -132,7 +132,7 @@ impl Edge {
         }
         let revocation_flag = Arc::new(RevocationFlag::new(Arc::clone(&disk), data));
         let shut_out = CancellationToken::new();
-        let glue = Glue {
+        let publisher = StatePublisher {
             node,
             serving,
             keys: Arc::clone(&keys),
@@ -141,7 +141,7 @@ impl Edge {
             observer,
         };
         if revocation_flag.is_set()? {
-            glue.revoke_node("an earlier run recorded the revocation");
+            publisher.revoke_node("an earlier run recorded the revocation");
         }
         let tasks = TokioSpawn::new(Handle::current(), CancellationToken::new());
         let readiness = Readiness::new();
@@ -165,7 +165,7 @@ impl Edge {
         let reloading = Arc::clone(&signer);
         users.push(Box::new(move |identity| reloading.reload(identity)));
         let shared = (Arc::clone(lookup.serving()), upstreams.clone(), readiness.clone(), shut_out.clone());
-        let replacement = KeyReplacement { keys: node_keys.clone(), holder: Box::new(glue.clone()) };
+        let replacement = KeyReplacement { keys: node_keys.clone(), holder: Box::new(publisher.clone()) };
         let renewal = renewal(&config, identity, replacement, (users, renewing_tls), shared, Arc::clone(&clock), Arc::clone(&entropy));
         tasks.spawn("renew", Box::pin(renewal.run(tasks.token().child_token())));
         let (reports, keepers) = watch::channel(KeeperReport::default());
@@ -199,7 +199,7 @@ impl Edge {
             disk,
             dial: Arc::new(FeedDial::new(upstreams.clone(), client_tls.clone(), relay_tls)),
             relay: relay.clone(),
-            glue: Arc::new(glue),
+            publisher: Arc::new(publisher),
             data: data.clone(),
             table_cache_bytes: config.limits.table_cache_bytes.bytes(),
             keepers,

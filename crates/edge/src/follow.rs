@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use types::Backoff;
 use wire::internal::{KeeperReport, NodeCondition, SubscribeDown, SubscribeUp};
 
-use crate::{glue::Glue, table::SledTables};
+use crate::{publish::StatePublisher, table::SledTables};
 
 /// The first pause after the disk has failed. It doubles with each failure.
 const REOPEN_MIN: Duration = Duration::from_secs(1);
@@ -30,7 +30,7 @@ pub(crate) struct FollowerTask {
     pub(crate) dial: Arc<dyn Dial<SubscribeUp, SubscribeDown>>,
     /// Gets everything that the follower has verified, if this node relays.
     pub(crate) relay: Option<Arc<feed::Relay>>,
-    pub(crate) glue: Arc<Glue>,
+    pub(crate) publisher: Arc<StatePublisher>,
     /// The folder that contains the table.
     pub(crate) data: std::path::PathBuf,
     pub(crate) table_cache_bytes: u64,
@@ -52,8 +52,8 @@ impl FollowerTask {
             clock: Arc::clone(&self.clock),
             disk: Arc::clone(&self.disk),
             tables: Box::new(SledTables::new(Arc::clone(&self.disk), &self.data, self.table_cache_bytes)),
-            publish: Arc::clone(&self.glue) as _,
-            keys: Arc::clone(&self.glue.keys) as _,
+            publish: Arc::clone(&self.publisher) as _,
+            keys: Arc::clone(&self.publisher.keys) as _,
         };
         let opened = tokio::task::spawn_blocking(move || FollowerCore::open(options, parts)).await;
         let mut core = opened.map_err(|_| FeedError::Lost)??;
@@ -65,7 +65,7 @@ impl FollowerTask {
             clock: Arc::clone(&self.clock),
             entropy: Arc::clone(&self.entropy),
             offload: Arc::new(Handle::current()),
-            keys: Arc::clone(&self.glue.keys) as _,
+            keys: Arc::clone(&self.publisher.keys) as _,
         };
         let follower = Follower::new(core, self.options.clone(), parts).reporting(self.keepers.clone(), self.condition.clone());
         let mut follower = follower.signing(Arc::clone(&self.sign));
@@ -124,7 +124,7 @@ impl FollowerTask {
     /// but a revoked node is cut off before it can read that (P7).
     async fn until_revoked(&self, proved: CancellationToken) {
         proved.cancelled().await;
-        while !self.glue.revoke_node("a control node sent the signed revocation") {
+        while !self.publisher.revoke_node("a control node sent the signed revocation") {
             self.clock.sleep(REOPEN_MAX).await;
         }
     }

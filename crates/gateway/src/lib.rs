@@ -17,7 +17,7 @@
 //! | `edge` | a connection on which tokens are checked and keys are read |
 //! | `send` | the call of the upstream, and why it failed |
 //! | `answer` | the way back: masking keys, streaming, and the gateway's own errors |
-//! | `run`, `lanes` | listeners, threads, health, reloading and draining |
+//! | `run`, `threads` | listeners, threads, health, reloading and draining |
 //!
 //! **Invariants**
 //! 1. Only the configuration chooses a host, and no redirect is followed or passed on.
@@ -33,11 +33,11 @@ mod config;
 mod edge;
 mod forward;
 mod key;
-mod lanes;
 mod record;
 mod request;
 mod run;
 mod send;
+mod threads;
 mod upstream;
 
 pub use config::{GatewayConfig, GatewayLimits, UpstreamConfig};

@@ -29,8 +29,8 @@ use crate::{
     activity::Activity,
     edge::Edge,
     forward::{Gateway, Origin},
-    lanes::{Lane, Lanes},
     request::Callers,
+    threads::{ServingThread, ServingThreads},
     upstream::{Socket, Upstreams},
 };
 
@@ -60,7 +60,7 @@ pub struct Running {
     pub http: SocketAddr,
     pub health: SocketAddr,
     upstreams: Arc<RwLock<Upstreams>>,
-    _lanes: Arc<Lanes>,
+    _threads: Arc<ServingThreads>,
     started: GatewayConfig,
     tasks: TokioSpawn,
 }
@@ -76,15 +76,15 @@ pub async fn run(config: GatewayConfig, metrics: Metrics) -> Result<Running, Run
     let (tasks, readiness) = (TokioSpawn::new(Handle::current(), CancellationToken::new()), Readiness::new());
     let (upstreams, callers) = (Arc::new(RwLock::new(upstreams)), Arc::new(Callers::new(&config.limits)));
     let make = || Ok(Gateway::new(&config, upstreams.clone(), callers.clone(), pooled_client(config.ca_file.as_deref())?));
-    let lanes = Arc::new(Lanes::start(&tasks, make)?);
+    let threads = Arc::new(ServingThreads::start(&tasks, make)?);
     let limits = AcceptLimits::from(&ConnectionLimits { connections_max: config.limits.connections_max as usize, ..Default::default() });
-    serve_listener(&lanes, None, accept_browsers(http, None, limits.clone(), &tasks), BrowserConnection::move_here, &tasks);
+    serve_listener(&threads, None, accept_browsers(http, None, limits.clone(), &tasks), BrowserConnection::move_here, &tasks);
     for (socket, bound) in sockets {
-        serve_listener(&lanes, Some(socket), accept_unix(bound, &limits, &tasks), UnixConnection::move_here, &tasks);
+        serve_listener(&threads, Some(socket), accept_unix(bound, &limits, &tasks), UnixConnection::move_here, &tasks);
     }
     tokio::spawn(tasks.token().clone().run_until_cancelled_owned(probe_edge(Edge::new(&config), readiness.check("edge"))));
     tokio::spawn(health::serve(health, readiness, metrics, tasks.token().clone()));
-    Ok(Running { http: http_address, health: health_address, upstreams, _lanes: lanes, started: config, tasks })
+    Ok(Running { http: http_address, health: health_address, upstreams, _threads: threads, started: config, tasks })
 }
 
 impl Running {
@@ -126,18 +126,18 @@ fn bind_socket(socket: &Socket) -> Result<UnixSocket, RunError> {
 }
 
 fn serve_listener<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
-    lanes: &Arc<Lanes>,
+    threads: &Arc<ServingThreads>,
     socket: Option<Arc<Socket>>,
     mut incoming: impl Stream<Item = io::Result<Connection<S>>> + Unpin + Send + 'static,
     move_here: fn(Connection<S>) -> io::Result<Connection<S>>,
     tasks: &TokioSpawn,
 ) {
-    let lanes = lanes.clone();
+    let threads = threads.clone();
     let serving = async move {
         while let Some(accepted) = incoming.next().await {
             let Ok(stream) = accepted else { continue };
             let origin = Origin { socket: socket.clone(), peer: stream.peer().clone(), activity: Activity::default() };
-            let Lane { gateway, tasks } = lanes.choose();
+            let ServingThread { gateway, tasks } = threads.choose();
             let (gateway, stop) = (gateway.clone(), tasks.token().child_token());
             let serving = async move {
                 match move_here(stream) {

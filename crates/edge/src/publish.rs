@@ -12,7 +12,7 @@ use crate::{EdgeObserver, keys::EdgeKeys, revoked::RevocationFlag};
 
 /// Receives what the follower publishes.
 #[derive(Clone)]
-pub(crate) struct Glue {
+pub(crate) struct StatePublisher {
     pub(crate) node: NodeId,
     pub(crate) serving: Arc<Serving>,
     pub(crate) keys: Arc<EdgeKeys>,
@@ -21,7 +21,7 @@ pub(crate) struct Glue {
     pub(crate) observer: Option<Arc<dyn EdgeObserver>>,
 }
 
-impl Glue {
+impl StatePublisher {
     /// Stops serving for ever: drops the keys, removes their envelopes, and marks the data folder, so that a restart changes nothing.
     /// Returns false if the disk has not recorded all of that; the caller should then try again.
     pub(crate) fn revoke_node(&self, by: &'static str) -> bool {
@@ -40,7 +40,7 @@ impl Glue {
     }
 }
 
-impl enrol::KeyHolder for Glue {
+impl enrol::KeyHolder for StatePublisher {
     fn read_state(&self) -> Option<state::Propagated> {
         Some(self.serving.served_state()?.state.clone())
     }
@@ -50,7 +50,7 @@ impl enrol::KeyHolder for Glue {
     }
 }
 
-impl Publish for Glue {
+impl Publish for StatePublisher {
     fn publish(&self, served: Arc<ServedState>) {
         // Give the state to the keys first, so that they can open values of an epoch that it announces.
         self.keys.follow(&served.state);

@@ -12,41 +12,41 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use crate::{RunError, forward::Gateway};
 
 /// More threads would only hold more idle connections.
-const LANES_MAX: usize = 8;
+const THREADS_MAX: usize = 8;
 /// This is shorter than the time limit of a question to the edge.
 const NEAR: Duration = Duration::from_secs(2);
 
-pub(crate) struct Lanes {
-    first: Lane,
-    others: Vec<Lane>,
+pub(crate) struct ServingThreads {
+    first: ServingThread,
+    others: Vec<ServingThread>,
     _end_threads: DropGuard,
 }
 
-pub(crate) struct Lane {
+pub(crate) struct ServingThread {
     /// Each open connection holds a clone.
     pub(crate) gateway: Arc<Gateway>,
     pub(crate) tasks: TokioSpawn,
 }
 
-impl Lanes {
+impl ServingThreads {
     /// Starts a thread for each core, and calls `make` within the runtime of each. The threads end when the result is dropped.
     pub(crate) fn start(tasks: &TokioSpawn, make: impl Fn() -> Result<Gateway, RunError>) -> Result<Self, RunError> {
         let end = CancellationToken::new();
         let end_threads = end.clone().drop_guard();
-        let start_lane = || {
+        let start_one = || {
             let handle = start_thread(end.clone()).map_err(RunError::Thread)?;
             let _within = handle.enter();
-            Ok(Lane { gateway: Arc::new(make()?), tasks: tasks.on_runtime(handle.clone()) })
+            Ok(ServingThread { gateway: Arc::new(make()?), tasks: tasks.on_runtime(handle.clone()) })
         };
-        let count = thread::available_parallelism().map_or(1, NonZero::get).min(LANES_MAX);
-        let (first, others) = (start_lane()?, (1..count).map(|_| start_lane()).collect::<Result<_, RunError>>()?);
+        let count = thread::available_parallelism().map_or(1, NonZero::get).min(THREADS_MAX);
+        let (first, others) = (start_one()?, (1..count).map(|_| start_one()).collect::<Result<_, RunError>>()?);
         Ok(Self { first, others, _end_threads: end_threads })
     }
 
-    /// Returns the first of the lanes with the fewest connections. So callers that come one after the other find warm connections.
-    pub(crate) fn choose(&self) -> &Lane {
-        let count = |lane: &Lane| Arc::strong_count(&lane.gateway);
-        self.others.iter().fold(&self.first, |best, lane| if count(lane) < count(best) { lane } else { best })
+    /// Returns the first of the threads with the fewest connections. So callers that come one after the other find warm connections.
+    pub(crate) fn choose(&self) -> &ServingThread {
+        let count = |thread: &ServingThread| Arc::strong_count(&thread.gateway);
+        self.others.iter().fold(&self.first, |best, thread| if count(thread) < count(best) { thread } else { best })
     }
 }
 
