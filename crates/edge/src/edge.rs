@@ -35,9 +35,9 @@ use crate::{
     reads::{self, Reporter},
     relay::{self, RelayPort},
     revoked::RevocationFlag,
+    rollout_health::report_trials,
     runners::RunnerReports,
     status::{self, Checks, StatusService, StatusSource},
-    trials::report_trials,
     upstream::Upstream,
     workers::Workers,
 };

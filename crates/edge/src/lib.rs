@@ -33,10 +33,10 @@ mod publish;
 mod reads;
 mod relay;
 mod revoked;
+mod rollout_health;
 mod runners;
 mod status;
 mod table;
-mod trials;
 mod upstream;
 mod workers;
 

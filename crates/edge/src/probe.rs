@@ -10,7 +10,7 @@ use runtime::tls::ClientTls;
 use seams::{Entropy, sleep_to_beat};
 use types::{Backoff, jitter_between};
 
-use crate::{Upstreams, status::StatusSource, trials::send_to_any};
+use crate::{Upstreams, rollout_health::send_to_any, status::StatusSource};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Each probe costs a control node a handshake.

@@ -29,9 +29,9 @@ mod path;
 mod pods;
 mod prepare;
 mod prepared;
+mod rollout_health;
 mod served;
 mod serving;
-mod trials;
 mod watch;
 #[cfg(any(test, feature = "sim"))]
 pub mod world;

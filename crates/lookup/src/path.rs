@@ -304,7 +304,7 @@ impl Lookup {
             Err(LookupError::NoSuchVersion { .. }) => None,
             chosen => chosen?.rollout,
         };
-        self.serving.trials.note_failure(rollout.ok_or(LookupError::NoCandidateServed)?, permitted.reader, reason)
+        self.serving.health.note_failure(rollout.ok_or(LookupError::NoCandidateServed)?, permitted.reader, reason)
     }
 
     /// Runs `work` on a thread that may block, with permits for `values` reads. If the caller gives up, the work still runs to its end.

@@ -63,7 +63,7 @@ pub(crate) fn prepare(serving: &Serving, view: &View, query: &Query<'_>, disk: D
     let Some((Permitted { reader, store, id, secret, .. }, chosen, value, expires)) = decided? else { return Ok(None) };
     let Chosen { version, value_id, rollout } = chosen;
     if let Some(rollout) = rollout {
-        serving.trials.note_served(rollout, &reader, serving.clock().monotonic());
+        serving.health.note_served(rollout, &reader, serving.clock().monotonic());
     }
     let read = ReadBy { store, secret: id, reader, noted: AtomicU64::new(0) };
     Ok(Some(Prepared {

@@ -26,7 +26,7 @@ use crate::{
     Age, Checkpoint,
     pods::PodTokens,
     prepared::{PreparedLookups, SLOTS, SWEEP_EVERY},
-    trials::Trials,
+    rollout_health::RolloutHealth,
 };
 
 /// This limit applies while the state has no settings record. A new cluster starts with the same value.
@@ -64,7 +64,7 @@ pub struct Serving {
     /// Set if log time may have moved back since that checkpoint, so that the next one replaces it whatever its time is.
     is_checkpoint_void: AtomicBool,
     prepared: PreparedLookups,
-    pub(crate) trials: Trials,
+    pub(crate) health: RolloutHealth,
     pub(crate) pod_tokens: PodTokens,
     /// Set once the chain says that this node is revoked.
     revoked: AtomicBool,
@@ -83,7 +83,7 @@ impl Serving {
             checkpoint: ArcSwapOption::empty(),
             is_checkpoint_void: AtomicBool::new(false),
             prepared: PreparedLookups::new(SLOTS),
-            trials: Trials::default(),
+            health: RolloutHealth::default(),
             pod_tokens: PodTokens::default(),
             revoked: AtomicBool::new(false),
             position: watch::Sender::new(None),

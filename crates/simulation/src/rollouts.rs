@@ -114,7 +114,7 @@ impl Stager {
     async fn report_and_step(&self, rollout: Position) {
         let leader = self.client.as_node();
         for edge in &self.edges {
-            let trials = edge.lookup().map(|lookup| lookup.serving().judge_trials().expect("a sound copy")).unwrap_or_default();
+            let trials = edge.lookup().map(|lookup| lookup.serving().judge_rollouts().expect("a sound copy")).unwrap_or_default();
             if !trials.is_empty() {
                 leader.attempt(Wish::Control, CommandBody::NoteTrials { node: edge.node, trials }).await;
             }

@@ -53,10 +53,10 @@ pub use audit::{AuditDetail, AuditEntry, AuditIdentity, AuditOutcome, AuditPrinc
 pub use change_set::{Change, ChangeSet, ChangeSetError, ChangeSetHeader};
 pub use command::{
     AccountEdit, Admission, AuthorityShare, BindingSource, ChangePhase, Command, CommandBody, CommandError, CommandKind, EnrolNode,
-    InitCluster, KekStep, KeyEdit, LimitsEdit, MemberChange, MemberNote, NewBinding, NewDek, NewDeployment, NewEpoch, NewJoinToken,
-    NewLogin, NewNode, NewSecret, NewSignerSet, NewValue, NodeEnvelope, Origin, PointerMove, Principal, Reminder, ReminderEdit,
-    ReportedRead, RequestKey, ResealPlace, ResealStep, ResealedValue, Rewrap, RolloutAction, RotateAuthority, RuleMatch, SealedInput,
-    SecretEdit, Stage, TokenHolder, Trial, WorkerCode, WorkerEdit, WorkerLimitsEdit, WorkerUpload,
+    HealthReport, InitCluster, KekStep, KeyEdit, LimitsEdit, MemberChange, MemberNote, NewBinding, NewDek, NewDeployment, NewEpoch,
+    NewJoinToken, NewLogin, NewNode, NewSecret, NewSignerSet, NewValue, NodeEnvelope, Origin, PointerMove, Principal, Reminder,
+    ReminderEdit, ReportedRead, RequestKey, ResealPlace, ResealStep, ResealedValue, Rewrap, RolloutAction, RotateAuthority, RuleMatch,
+    SealedInput, SecretEdit, Stage, TokenHolder, WorkerCode, WorkerEdit, WorkerLimitsEdit, WorkerUpload,
 };
 pub use content::Content;
 pub use digest::{bucket_of, leaf as record_hash};

@@ -68,7 +68,7 @@ pub const STAGED_PER_STORE_MAX: usize = 300;
 /// The longest soak time of a stage.
 pub const SOAK_MAX_DAYS: u64 = 7;
 /// The most reports about rollouts in one command.
-pub const TRIALS_MAX: usize = 256;
+pub const HEALTH_REPORTS_MAX: usize = 256;
 /// The reason of a failure, and an operator's note about a rollout, are cut to this many bytes.
 pub const ROLLOUT_TEXT_BYTES_MAX: usize = 300;
 /// An account keeps this many rollouts that have ended.

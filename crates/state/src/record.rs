@@ -38,7 +38,8 @@ pub use nodes::{GenerationRecord, MemberKey, NodeRecord, NodeRole, SetSignature,
 pub use readers::{ReaderRecord, ReadersRecord, ReadersSinceRecord};
 pub use registry::{Departure, DeparturesRecord, FormerNodeRecord, LastRevokedRecord, NodeKeyRecord, RegistryRecord, ReplacedKeysRecord};
 pub use rollouts::{
-    Failures, PlanStage, Reach, ReachedStage, RolloutEnd, RolloutEvent, RolloutPlan, RolloutRecord, StagedRecord, TrialOutcome, TrialRecord,
+    Failures, HealthOutcome, PlanStage, Reach, ReachedStage, RolloutEnd, RolloutEvent, RolloutPlan, RolloutRecord, StagedRecord,
+    TrialRecord,
 };
 pub use rotation::{KekRotationRecord, KeySettingsRecord, OriginRecord, ResealRecord};
 pub use secrets::{AccountRecord, PreviousDek, SecretRecord, StoreRecord, ValueRecord, VersionEntry};

@@ -16,7 +16,7 @@ pub(super) struct Candidate {
 
 #[derive(PartialEq, Eq)]
 pub(super) enum Standing {
-    OnTrial,
+    RollingOut,
     Promoted,
     /// The edge serves this consumer another value now, or none.
     Withdrawn,
@@ -45,14 +45,14 @@ impl Candidate {
         Ok(match found.fallback_version {
             _ if found.tag != self.tag => Standing::Withdrawn,
             0 => Standing::Promoted,
-            _ => Standing::OnTrial,
+            _ => Standing::RollingOut,
         })
     }
 
-    /// Reports the failure if the candidate is still on trial. A repeated report counts once.
+    /// Reports the failure if the candidate is still being rolled out. A repeated report counts once.
     pub(super) async fn report_failure(&self, edge: &EdgeReader, reason: &str) -> Result<Standing, Failure> {
         let standing = self.ask_standing(edge).await?;
-        if standing == Standing::OnTrial {
+        if standing == Standing::RollingOut {
             edge.report_failure(self.select_version(self.version), reason).await?;
         }
         Ok(standing)

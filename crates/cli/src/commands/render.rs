@@ -83,7 +83,7 @@ async fn follow_changes(
         let is_needed = before != templates || sets.need_writing();
         let look = following.next(async || {
             let listed = edge.list_bound().await?;
-            let is_due = is_needed || basis.is_outdated_by(&listed) || basis.has_trial_ended(edge).await?;
+            let is_due = is_needed || basis.is_outdated_by(&listed) || basis.has_rollout_ended(edge).await?;
             if is_due { contents::make_all(edge, plan, listed).await.map(Some) } else { Ok(None) }
         });
         if let Some((contents, newer)) = sets.run_commands_during(Box::pin(look)).await {

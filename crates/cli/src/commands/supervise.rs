@@ -13,7 +13,7 @@
 //! 1. The command starts again only after every process that it started has ended. The supervisor ends only then, too.
 //! 2. The command is ended for a restart only when the next start is prepared, with a value for each variable that it has.
 //! 3. The command is not started again after it ended by itself, or after somebody told it to end. The one exception is a command
-//!    that fails while it has the candidate of a rollout: it comes back with the old value ([`trials`]).
+//!    that fails while it has the candidate of a rollout: it comes back with the old value ([`rollout_health`]).
 //! 4. The front never has a value or a token. The supervisor has values only from reading them until the next start, and for a
 //!    moment whenever it asks how a candidate stands.
 //!
@@ -22,9 +22,9 @@
 mod front;
 mod handover;
 mod restart;
+mod rollout_health;
 mod signals;
 mod tree;
-mod trials;
 
 use std::{convert::Infallible, ffi::OsStr, io, time::Duration};
 
@@ -34,9 +34,9 @@ use tokio::{sync::oneshot, time::Instant};
 pub use self::handover::read_command_line;
 use self::{
     handover::{Handover, Role},
+    rollout_health::RolloutHealth,
     signals::{Arrival, SignalSorter},
     tree::{END_WITHIN, ProcessTree},
-    trials::Trials,
 };
 use super::{Session, edge_reader::EdgeReader, launch::Launch};
 use crate::{ExecArgs, Failure, Output};
@@ -68,14 +68,14 @@ async fn supervise(session: &Session, arguments: &ExecArgs, handover: Handover) 
         first = Launch::connect_and_read(session, arguments) => first?,
     };
     let mut following = edge.follow(session, LOOK_EVERY)?;
-    let mut trials = Trials::default();
+    let mut health = RolloutHealth::default();
     loop {
         let held = launch.variables();
-        trials.running = launch.list_candidates();
+        health.running = launch.list_candidates();
         supervisor.start_command(arguments, launch).map_err(explain)?;
         let (tell_of_end, child_ended) = oneshot::channel();
-        let early_report = Box::pin(report_early(&edge, trials.clone(), child_ended));
-        let next_start = Box::pin(restart::prepare_next(session.out, &edge, &mut following, arguments, &held, &mut trials));
+        let early_report = Box::pin(report_early(&edge, health.clone(), child_ended));
+        let next_start = Box::pin(restart::prepare_next(session.out, &edge, &mut following, arguments, &held, &mut health));
         let ended = tokio::select! {
             biased;
             ended = supervisor.attend_command(next_start, tell_of_end) => ended,
@@ -85,12 +85,12 @@ async fn supervise(session: &Session, arguments: &ExecArgs, handover: Handover) 
             Ok(next) => next,
             Err(status) if supervisor.is_told_to_end() => return Ok(status),
             Err(status) => {
-                let Some(reason) = trials.blame(status) else { return Ok(status) };
+                let Some(reason) = health.blame(status) else { return Ok(status) };
                 session.out.warn(&format!("{reason} while a rollout tried a new value here, so it starts again with the old one"));
                 let fallback = tokio::select! {
                     biased;
                     failure = supervisor.wait_for_fatal_signal() => return Err(failure),
-                    next = Box::pin(restart::prepare_fallback(session.out, &edge, &mut following, arguments, &held, &mut trials)) => next,
+                    next = Box::pin(restart::prepare_fallback(session.out, &edge, &mut following, arguments, &held, &mut health)) => next,
                 };
                 let Ok(next) = fallback.inspect_err(|failure| session.out.warn(&format!("the command cannot start again: {failure}")))
                 else {
@@ -103,10 +103,10 @@ async fn supervise(session: &Session, arguments: &ExecArgs, handover: Handover) 
 }
 
 /// Reports a failed command while its other processes are still ending. That may take longer than a rollout's soak.
-async fn report_early(edge: &EdgeReader, mut trials: Trials, child_ended: oneshot::Receiver<WaitStatus>) -> Infallible {
-    if child_ended.await.is_ok_and(|status| trials.blame(status).is_some()) {
+async fn report_early(edge: &EdgeReader, mut health: RolloutHealth, child_ended: oneshot::Receiver<WaitStatus>) -> Infallible {
+    if child_ended.await.is_ok_and(|status| health.blame(status).is_some()) {
         // The report is repeated before the next start, which also tells of an error.
-        let _ = trials.exchange_news(edge).await;
+        let _ = health.exchange_news(edge).await;
     }
     std::future::pending().await
 }

@@ -2,7 +2,7 @@ use std::{sync::Arc, time::Duration};
 
 use state::{
     TypedKey,
-    record::{NodeRecord, NodeRole, Reach, ReachedStage, StagedRecord, TrialOutcome},
+    record::{HealthOutcome, NodeRecord, NodeRole, Reach, ReachedStage, StagedRecord},
 };
 use types::{FeatureLevel, NodeId, Version};
 
@@ -55,13 +55,13 @@ fn edge_that_gets_its_label_back_soaks_again_and_needs_a_new_reader() {
         label_edge(&mut world, canary);
         world.publish();
         assert!(!is_read || world.get().is_ok());
-        assert_eq!(world.serving.judge_trials().unwrap(), []);
+        assert_eq!(world.serving.judge_rollouts().unwrap(), []);
         world.advance(Duration::from_millis(1));
-        world.serving.judge_trials().unwrap().pop().map(|trial| trial.outcome)
+        world.serving.judge_rollouts().unwrap().pop().map(|trial| trial.outcome)
     };
-    assert_eq!(judge_after_soak("true", true), Some(TrialOutcome::Healthy));
+    assert_eq!(judge_after_soak("true", true), Some(HealthOutcome::Healthy));
     assert_eq!(judge_after_soak("false", false), None);
-    assert_eq!(judge_after_soak("true", false), Some(TrialOutcome::Unread));
+    assert_eq!(judge_after_soak("true", false), Some(HealthOutcome::Unread));
 }
 
 #[test]

@@ -24,10 +24,12 @@ use super::{
     secrets::{self, SecretRef},
 };
 use crate::{
-    NewValue, Prefix, Reason, ReplyBody, RolloutAction, RolloutStep, Trial, key,
-    limits::{ENDED_ROLLOUTS_KEPT, LABEL_BYTES_MAX, ROLLOUT_TEXT_BYTES_MAX, SOAK_MAX_DAYS, STAGED_PER_STORE_MAX, STAGES_MAX, TRIALS_MAX},
+    HealthReport, NewValue, Prefix, Reason, ReplyBody, RolloutAction, RolloutStep, key,
+    limits::{
+        ENDED_ROLLOUTS_KEPT, HEALTH_REPORTS_MAX, LABEL_BYTES_MAX, ROLLOUT_TEXT_BYTES_MAX, SOAK_MAX_DAYS, STAGED_PER_STORE_MAX, STAGES_MAX,
+    },
     record::{
-        Failures, PlanStage, Reach, ReachedStage, RolloutEnd, RolloutEvent, RolloutPlan, RolloutRecord, StagedRecord, TrialOutcome,
+        Failures, HealthOutcome, PlanStage, Reach, ReachedStage, RolloutEnd, RolloutEvent, RolloutPlan, RolloutRecord, StagedRecord,
         TrialRecord,
     },
 };
@@ -259,17 +261,17 @@ pub(super) fn step(view: &mut View<'_>, at: key::Rollout) -> Verdict<ReplyBody> 
 }
 
 /// Records the reports that are new, and skips the others.
-pub(super) fn note_trials(view: &mut View<'_>, node: NodeId, trials: &[Trial]) -> Verdict<ReplyBody> {
-    if trials.len() > TRIALS_MAX {
-        return refuse(Reason::TooManyTrials { count: trials.len(), max: TRIALS_MAX });
+pub(super) fn note_trials(view: &mut View<'_>, node: NodeId, trials: &[HealthReport]) -> Verdict<ReplyBody> {
+    if trials.len() > HEALTH_REPORTS_MAX {
+        return refuse(Reason::TooManyTrials { count: trials.len(), max: HEALTH_REPORTS_MAX });
     }
     let mut noted = BTreeSet::new();
     for trial in trials {
-        let Trial { account, rollout, stage, mut outcome } = trial.clone();
-        if !view.state.is_new_trial(node, trial)? || !noted.insert(rollout) {
+        let HealthReport { account, rollout, stage, mut outcome } = trial.clone();
+        if !view.state.is_new_health_report(node, trial)? || !noted.insert(rollout) {
             continue;
         }
-        if let TrialOutcome::Failed { consumer, reason } = &mut outcome {
+        if let HealthOutcome::Failed { consumer, reason } = &mut outcome {
             *reason = shorten(reason);
             let at = key::Rollout { account, rollout };
             let mut record = view.require(at.clone(), || Reason::RolloutNotRunning { rollout })?;

@@ -10,7 +10,7 @@ use types::{
 };
 
 use super::{
-    AccountEdit, Admission, KeyEdit, NewLogin, ReminderEdit, ResealPlace, ResealStep, RolloutAction, SecretEdit, Trial, WorkerEdit,
+    AccountEdit, Admission, HealthReport, KeyEdit, NewLogin, ReminderEdit, ResealPlace, ResealStep, RolloutAction, SecretEdit, WorkerEdit,
     WorkerUpload,
 };
 use crate::{
@@ -626,7 +626,7 @@ pub enum CommandBody {
     /// Takes the step that [`State::find_rollout_step`](crate::State::find_rollout_step) finds when the command is applied.
     StepRollout { account: AccountId, rollout: Position },
     /// Records an edge's reports about rollouts. The proposer has them from that edge itself. They are not in the audit log.
-    NoteTrials { node: NodeId, trials: Vec<Trial> },
+    NoteTrials { node: NodeId, trials: Vec<HealthReport> },
     /// Removes labels of a node, and then sets others.
     LabelNode { node: NodeId, set: BTreeMap<String, String>, remove: Vec<String> },
     /// Adds an issuer of signed identities. With `replace`, an issuer of this name gets other keys and settings, and keeps its rules.

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use types::{AccountId, Position};
 
-use crate::record::TrialOutcome;
+use crate::record::HealthOutcome;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RolloutAction {
@@ -18,10 +18,10 @@ pub enum RolloutAction {
 
 /// An edge's report about one rollout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Trial {
+pub struct HealthReport {
     pub account: AccountId,
     pub rollout: Position,
     /// The stage as the edge has seen it.
     pub stage: u32,
-    pub outcome: TrialOutcome,
+    pub outcome: HealthOutcome,
 }

@@ -165,13 +165,13 @@ impl RolloutEnd {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrialRecord {
     pub stage: u32,
-    pub outcome: TrialOutcome,
+    pub outcome: HealthOutcome,
 }
 stored!(TrialRecord, "a trial record");
 
 /// An edge reports a failure at once. It reports the other outcomes when it has been at a stage for the soak time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum TrialOutcome {
+pub enum HealthOutcome {
     /// No consumer at this edge has had a candidate for the soak time.
     Unread,
     /// A consumer has had one for that long, and none has failed.

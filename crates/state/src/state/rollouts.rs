@@ -7,9 +7,9 @@ use types::{AccountId, KeyDomain, NodeId, NodeName, Position, SecretId, StoreId,
 
 use super::State;
 use crate::{
-    Keyspace, Prefix, Propagated, RecordError, Trial, TypedKey, key,
+    HealthReport, Keyspace, Prefix, Propagated, RecordError, TypedKey, key,
     propagated::decode_content,
-    record::{Failures, NodeRecord, NodeRole, Reach, ReachedStage, RolloutPlan, RolloutRecord, StagedRecord, TrialOutcome},
+    record::{Failures, HealthOutcome, NodeRecord, NodeRole, Reach, ReachedStage, RolloutPlan, RolloutRecord, StagedRecord},
 };
 
 /// The next step of a running rollout, or the reason why there is none.
@@ -117,15 +117,15 @@ impl State {
     }
 
     /// Returns true if a report would be recorded. A failure counts whatever its stage is, and is never taken back.
-    pub fn is_new_trial(&self, node: NodeId, trial: &Trial) -> Result<bool, RecordError> {
-        let Trial { account, rollout, stage, outcome } = trial;
+    pub fn is_new_health_report(&self, node: NodeId, trial: &HealthReport) -> Result<bool, RecordError> {
+        let HealthReport { account, rollout, stage, outcome } = trial;
         let Some(record) = self.read_control(key::Rollout { account: *account, rollout: *rollout })? else { return Ok(false) };
         let known = self.read_control(key::Trial { rollout: *rollout, node })?;
         let is_new = match (known.as_ref().map(|known| (known.stage, &known.outcome)), outcome) {
-            (Some((_, TrialOutcome::Failed { .. })), _) => false,
-            (_, TrialOutcome::Failed { .. }) => true,
+            (Some((_, HealthOutcome::Failed { .. })), _) => false,
+            (_, HealthOutcome::Failed { .. }) => true,
             _ if *stage != record.reach.stage() => false,
-            (None, _) | (Some((_, TrialOutcome::Unread)), TrialOutcome::Healthy) => true,
+            (None, _) | (Some((_, HealthOutcome::Unread)), HealthOutcome::Healthy) => true,
             (Some((known_stage, _)), _) => known_stage < *stage,
         };
         Ok(is_new && self.is_reached(&record.reach, node)?)
@@ -167,10 +167,10 @@ impl State {
             let matches: Vec<bool> = reach.match_stages(node, &edge.labels).collect();
             let Some((count, _)) = survey.stages.iter_mut().zip(&matches).find(|(_, has_edge)| **has_edge) else { continue };
             let trial = self.read_control(key::Trial { rollout, node })?;
-            let has_failed = trial.as_ref().is_some_and(|trial| matches!(trial.outcome, TrialOutcome::Failed { .. }));
+            let has_failed = trial.as_ref().is_some_and(|trial| matches!(trial.outcome, HealthOutcome::Failed { .. }));
             count.edges += 1;
             count.failed += u32::from(has_failed);
-            count.healthy += u32::from(trial.as_ref().is_some_and(|trial| trial.outcome == TrialOutcome::Healthy));
+            count.healthy += u32::from(trial.as_ref().is_some_and(|trial| trial.outcome == HealthOutcome::Healthy));
             survey.last_stage_has_edges |= matches.last() == Some(&true);
             // Edges of earlier stages must report again. Otherwise a relay could hide that one of them has failed since.
             if !has_failed && trial.is_none_or(|trial| trial.stage != reach.stage()) {

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use state::{
-    Applied, AuditEntry, CommandBody, FEATURE_LEVEL_MAX, Keyspace, NewEpoch, NewValue, PointerMove, Principal, ReplyBody, RolloutAction,
-    RolloutStep, SealedInput, Stage, Trial,
+    Applied, AuditEntry, CommandBody, FEATURE_LEVEL_MAX, HealthReport, Keyspace, NewEpoch, NewValue, PointerMove, Principal, ReplyBody,
+    RolloutAction, RolloutStep, SealedInput, Stage,
     limits::{ENDED_ROLLOUTS_KEPT, ITEMS_MAX, STAGED_PER_STORE_MAX},
-    record::{NodeRole, PlanStage, RolloutEnd, RolloutEvent, RolloutPlan, TrialOutcome},
+    record::{HealthOutcome, NodeRole, PlanStage, RolloutEnd, RolloutEvent, RolloutPlan},
 };
 use types::{ConsumerRef, KekEpoch, NodeId, Position, UnixMillis, Version};
 
@@ -70,15 +70,15 @@ fn list_reached(world: &World, name: &str) -> Vec<u64> {
     (1..=11).filter(|node| world.follower.is_reached(&staged.reach, NodeId::new(*node)).unwrap()).collect()
 }
 
-fn report(world: &mut World, rollout: Position, stage: u32, edges: &[u64], outcome: &TrialOutcome) {
+fn report(world: &mut World, rollout: Position, stage: u32, edges: &[u64], outcome: &HealthOutcome) {
     for edge in edges {
-        let trials = vec![Trial { account: account("acme"), rollout, stage, outcome: outcome.clone() }];
+        let trials = vec![HealthReport { account: account("acme"), rollout, stage, outcome: outcome.clone() }];
         world.apply(LEADER, None, CommandBody::NoteTrials { node: NodeId::new(*edge), trials }).result.unwrap();
     }
 }
 
-fn failure() -> TrialOutcome {
-    TrialOutcome::Failed { consumer: ConsumerRef::parse(account("acme"), "worker/web").unwrap(), reason: "exit\n3".into() }
+fn failure() -> HealthOutcome {
+    HealthOutcome::Failed { consumer: ConsumerRef::parse(account("acme"), "worker/web").unwrap(), reason: "exit\n3".into() }
 }
 
 /// Lets the soak time pass, and returns the step that is due then.
@@ -110,22 +110,22 @@ fn rollout_moves_on_only_when_every_edge_has_reported_and_a_new_one_is_healthy()
     let mut world = found();
     let id = start(&mut world, &PAIR, plan(&[canary(), share(50)]));
     assert_eq!(PAIR.map(|name| list_reached(&world, name)), [vec![2], vec![2]]);
-    report(&mut world, id, 1, &[3], &TrialOutcome::Healthy);
+    report(&mut world, id, 1, &[3], &HealthOutcome::Healthy);
     assert_eq!(soak(&mut world, id), RolloutStep::Silent(vec!["edge-1".parse().unwrap()]), "an edge outside the stage has no say");
-    report(&mut world, id, 1, &[2], &TrialOutcome::Unread);
+    report(&mut world, id, 1, &[2], &HealthOutcome::Unread);
     assert_eq!(soak(&mut world, id), RolloutStep::Unread);
     assert!(step(&mut world, id).result.is_err());
-    report(&mut world, id, 1, &[2], &TrialOutcome::Healthy);
+    report(&mut world, id, 1, &[2], &HealthOutcome::Healthy);
     step(&mut world, id).result.unwrap();
 
     let reached = list_reached(&world, "CERT");
     assert!(reached == list_reached(&world, "KEY") && reached[0] == 2 && (5..=6).contains(&reached.len()), "{reached:?}");
-    report(&mut world, id, 2, &reached[1..], &TrialOutcome::Unread);
-    report(&mut world, id, 1, &[2], &TrialOutcome::Healthy);
+    report(&mut world, id, 2, &reached[1..], &HealthOutcome::Unread);
+    report(&mut world, id, 1, &[2], &HealthOutcome::Healthy);
     assert_eq!(soak(&mut world, id), RolloutStep::Silent(vec!["edge-1".parse().unwrap()]), "the canary may have failed since");
-    report(&mut world, id, 2, &[2], &TrialOutcome::Healthy);
+    report(&mut world, id, 2, &[2], &HealthOutcome::Healthy);
     assert_eq!(soak(&mut world, id), RolloutStep::Unread, "the canary does not speak for the new edges");
-    report(&mut world, id, 2, &reached[1..2], &TrialOutcome::Healthy);
+    report(&mut world, id, 2, &reached[1..2], &HealthOutcome::Healthy);
     world.root(steer(id, RolloutAction::Pause)).result.unwrap();
     assert_eq!(soak(&mut world, id), RolloutStep::Paused);
     world.root(steer(id, RolloutAction::Resume)).result.unwrap();
@@ -139,7 +139,7 @@ fn enough_failures_drop_all_candidates_and_the_audit_entry_says_why() {
     let id = start(&mut world, &PAIR, RolloutPlan { failures: 2, ..plan(&[share(100)]) });
     world.root(steer(id, RolloutAction::Pause)).result.unwrap();
     report(&mut world, id, 1, &[4, 4], &failure());
-    report(&mut world, id, 1, &[4], &TrialOutcome::Healthy);
+    report(&mut world, id, 1, &[4], &HealthOutcome::Healthy);
     assert_eq!(soak(&mut world, id), RolloutStep::Paused, "an edge counts once");
     report(&mut world, id, 1, &[5], &failure());
     let entry = step(&mut world, id).audit.unwrap();
@@ -185,10 +185,10 @@ fn share_whose_edges_have_left_takes_others_and_a_plan_may_allow_silence() {
     step(&mut world, id).result.unwrap();
     let other = list_reached(&world, "CERT");
     assert_eq!((other.len(), soak(&mut world, id)), (1, RolloutStep::Unread), "silence may be allowed, but it is not health");
-    report(&mut world, id, 1, &other, &TrialOutcome::Healthy);
+    report(&mut world, id, 1, &other, &HealthOutcome::Healthy);
     step(&mut world, id).result.unwrap();
     let added: Vec<u64> = list_reached(&world, "CERT").into_iter().filter(|edge| !other.contains(edge)).collect();
-    report(&mut world, id, 2, &added, &TrialOutcome::Healthy);
+    report(&mut world, id, 2, &added, &HealthOutcome::Healthy);
     assert_eq!(soak(&mut world, id), RolloutStep::MoveOn);
 }
 
@@ -200,7 +200,7 @@ fn change_of_one_secret_overtakes_the_whole_rollout() {
     let overtake = |make_body: &dyn Fn(&mut World) -> CommandBody| {
         let mut world = found();
         let id = start(&mut world, &PAIR, plan(&[canary()]));
-        report(&mut world, id, 1, &[2], &TrialOutcome::Unread);
+        report(&mut world, id, 1, &[2], &HealthOutcome::Unread);
         let body = make_body(&mut world);
         world.root(body).result.unwrap();
         (read_end(&world, id), world.follower.secret(store, crate::world::secret("KEY")).unwrap().map(|_| read_versions(&world, "KEY")))

@@ -40,9 +40,9 @@ pub(super) struct Basis {
 
 impl Basis {
     /// This reads the candidates again. An edge that restarts forgets who has them, and their rollout would wait for ever.
-    pub(super) async fn has_trial_ended(&self, edge: &EdgeReader) -> Result<bool, Failure> {
+    pub(super) async fn has_rollout_ended(&self, edge: &EdgeReader) -> Result<bool, Failure> {
         for candidate in self.candidates.iter().flatten() {
-            if candidate.ask_standing(edge).await? != Standing::OnTrial {
+            if candidate.ask_standing(edge).await? != Standing::RollingOut {
                 return Ok(true);
             }
         }

@@ -2,7 +2,7 @@
 
 use std::{collections::hash_map::RandomState, hash::BuildHasher, time::Duration};
 
-use super::{LOOK_EVERY, tree, trials::Trials};
+use super::{LOOK_EVERY, rollout_health::RolloutHealth, tree};
 use crate::{
     ExecArgs, Failure, Output,
     commands::{
@@ -19,16 +19,16 @@ pub(super) async fn prepare_next(
     following: &mut Following,
     arguments: &ExecArgs,
     held: &[Variable],
-    trials: &mut Trials,
+    health: &mut RolloutHealth,
 ) -> Launch {
     let mut contested = Vec::new();
     loop {
         let look = async || {
-            trials.exchange_news(edge).await?;
+            health.exchange_news(edge).await?;
             choose_variables(edge, arguments, held).await
         };
         let mut listed = following.next(look).await;
-        listed.variables.retain(|variable| trials.failed.iter().all(|candidate| candidate.tag != variable.tag));
+        listed.variables.retain(|variable| health.failed.iter().all(|candidate| candidate.tag != variable.tag));
         listed.contested.iter().filter(|warning| !contested.contains(*warning)).for_each(|warning| out.warn(warning));
         contested = listed.contested;
         let changed = list_changed(held, &listed.variables);
@@ -38,12 +38,12 @@ pub(super) async fn prepare_next(
         let delay = draw_delay(arguments.spread);
         out.say(&format!("new values ({}): the command will be restarted in {} s", changed.join(", "), delay.as_secs()));
         pause(delay).await;
-        let launch = if let Ok(launch) = read_launch(edge, arguments, held, trials).await {
+        let launch = if let Ok(launch) = read_launch(edge, arguments, held, health).await {
             launch
         } else {
             // A service that runs with old values is better than one that cannot start with the new ones.
             out.warn("the command could not start with its new values, so it continues with the old ones");
-            keep_reading(edge, following, arguments, held, trials).await
+            keep_reading(edge, following, arguments, held, health).await
         };
         let mut next = launch.variables();
         next.sort_by(|one, other| one.name.cmp(&other.name));
@@ -62,12 +62,12 @@ pub(super) async fn prepare_fallback(
     following: &mut Following,
     arguments: &ExecArgs,
     held: &[Variable],
-    trials: &mut Trials,
+    health: &mut RolloutHealth,
 ) -> Result<Launch, Failure> {
-    if let Err(failure) = trials.exchange_news(edge).await {
+    if let Err(failure) = health.exchange_news(edge).await {
         out.warn(&format!("cannot report the failure, and will keep trying: {failure}"));
     }
-    let try_once = async || match read_launch(edge, arguments, held, trials).await {
+    let try_once = async || match read_launch(edge, arguments, held, health).await {
         Err(failure) if failure.may_pass() => Err(failure),
         lasting => Ok(lasting),
     };
@@ -83,21 +83,21 @@ async fn keep_reading(
     following: &mut Following,
     arguments: &ExecArgs,
     held: &[Variable],
-    trials: &mut Trials,
+    health: &mut RolloutHealth,
 ) -> Launch {
     let read = async || {
-        trials.exchange_news(edge).await?;
-        read_launch(edge, arguments, held, trials).await
+        health.exchange_news(edge).await?;
+        read_launch(edge, arguments, held, health).await
     };
     following.next(read).await
 }
 
-async fn read_launch(edge: &EdgeReader, arguments: &ExecArgs, held: &[Variable], trials: &Trials) -> Result<Launch, Failure> {
+async fn read_launch(edge: &EdgeReader, arguments: &ExecArgs, held: &[Variable], health: &RolloutHealth) -> Result<Launch, Failure> {
     // A job that was suspended with Ctrl-Z must not begin to run again by itself.
     while tree::is_parent_stopped() {
         pause(LOOK_EVERY).await;
     }
-    Launch::read_again(edge, arguments, held, &trials.failed).await
+    Launch::read_again(edge, arguments, held, &health.failed).await
 }
 
 /// Names the variables that have another value now. New secrets do not count, because the command gets them at its next start.

@@ -4,7 +4,7 @@ use tonic::{Request, Response, Status, async_trait};
 use wire::internal::{ReadsReport, ReadsReported, TrialsReport, reads_server::Reads};
 
 use super::Services;
-use crate::{api::admission::CallingNode, audit::reads, cluster::trials};
+use crate::{api::admission::CallingNode, audit::reads, cluster::rollout_health};
 
 #[async_trait]
 impl Reads for Services {
@@ -14,7 +14,7 @@ impl Reads for Services {
     }
 
     async fn report_trials(&self, request: Request<TrialsReport>) -> Result<Response<ReadsReported>, Status> {
-        trials::note(&self.0, CallingNode::from_request(&request)?.id, request.into_inner()).await?;
+        rollout_health::note(&self.0, CallingNode::from_request(&request)?.id, request.into_inner()).await?;
         Ok(Response::new(ReadsReported {}))
     }
 }

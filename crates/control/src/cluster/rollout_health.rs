@@ -1,7 +1,7 @@
 //! Edges report how the candidates of rollouts fare with them. Any control node takes a report, and puts what is new into the log. So a
 //! failure outlives the leader that heard of it.
 
-use state::{CommandBody, Trial, limits::TRIALS_MAX, record::TrialOutcome};
+use state::{CommandBody, HealthReport, limits::HEALTH_REPORTS_MAX, record::HealthOutcome};
 use types::{AccountId, ConsumerKind, ConsumerRef, NodeId};
 use wire::{
     PublicError,
@@ -15,13 +15,13 @@ use crate::{core::Core, error::damaged};
 const REASON_BYTES_MAX: usize = 4096;
 
 pub(crate) async fn note(core: &Core, node: NodeId, report: TrialsReport) -> Result<(), PublicError> {
-    if report.trials.len() > TRIALS_MAX {
-        return Err(FieldError::new("trials", format!("has more than {TRIALS_MAX} entries")).into());
+    if report.trials.len() > HEALTH_REPORTS_MAX {
+        return Err(FieldError::new("trials", format!("has more than {HEALTH_REPORTS_MAX} entries")).into());
     }
     let mut trials = Vec::new();
     for trial in report.trials {
         let trial = read_trial(trial)?;
-        if core.consensus.local_state().is_new_trial(node, &trial).map_err(damaged)? {
+        if core.consensus.local_state().is_new_health_report(node, &trial).map_err(damaged)? {
             trials.push(trial);
         }
     }
@@ -31,22 +31,22 @@ pub(crate) async fn note(core: &Core, node: NodeId, report: TrialsReport) -> Res
     Ok(())
 }
 
-fn read_trial(report: TrialReport) -> Result<Trial, FieldError> {
+fn read_trial(report: TrialReport) -> Result<HealthReport, FieldError> {
     let account = AccountId::from_bytes(parse::fixed("account_id", &report.account_id)?);
     let outcome = match report.failure {
         Some(failure) => read_failure(account, failure)?,
-        None if report.healthy => TrialOutcome::Healthy,
-        None => TrialOutcome::Unread,
+        None if report.healthy => HealthOutcome::Healthy,
+        None => HealthOutcome::Unread,
     };
-    Ok(Trial { account, rollout: parse::required("rollout", report.rollout)?.into(), stage: report.stage, outcome })
+    Ok(HealthReport { account, rollout: parse::required("rollout", report.rollout)?.into(), stage: report.stage, outcome })
 }
 
-fn read_failure(account: AccountId, failure: TrialFailure) -> Result<TrialOutcome, FieldError> {
+fn read_failure(account: AccountId, failure: TrialFailure) -> Result<HealthOutcome, FieldError> {
     if failure.reason.len() > REASON_BYTES_MAX {
         return Err(FieldError::too_large("reason", format!("has more than {REASON_BYTES_MAX} bytes")));
     }
     let kind = u8::try_from(failure.consumer_kind).ok().and_then(|kind| ConsumerKind::try_from(kind).ok());
     let kind = kind.ok_or_else(|| FieldError::new("consumer_kind", "is not known"))?;
     let consumer = ConsumerRef { account, kind, name: parse::name("consumer_name", failure.consumer_name)? };
-    Ok(TrialOutcome::Failed { consumer, reason: failure.reason })
+    Ok(HealthOutcome::Failed { consumer, reason: failure.reason })
 }

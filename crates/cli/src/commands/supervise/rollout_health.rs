@@ -1,7 +1,7 @@
 //! Remembers which of the command's values are candidates of a rollout.
 //!
 //! If the command fails while it has candidates, all of them are reported, because nobody knows which one is to blame. The command then
-//! gets the versions before them for as long as they stay on trial. That needs only the edge, so it also works without a control plane.
+//! gets the versions before them for as long as their rollout runs. That needs only the edge, so it also works without a control plane.
 
 use rustix::process::WaitStatus;
 
@@ -14,14 +14,14 @@ use crate::{
 };
 
 #[derive(Clone, Default)]
-pub(super) struct Trials {
+pub(super) struct RolloutHealth {
     /// The running command has these candidates.
     pub(super) running: Vec<Candidate>,
     pub(super) failed: Vec<Candidate>,
     reason: String,
 }
 
-impl Trials {
+impl RolloutHealth {
     /// Blames the candidates of a command that has ended by itself. Returns how it failed, or none if they are not to blame.
     pub(super) fn blame(&mut self, status: WaitStatus) -> Option<&str> {
         self.reason = match (status.exit_status(), status.terminating_signal()) {
@@ -34,11 +34,11 @@ impl Trials {
         Some(&self.reason)
     }
 
-    /// Reports the failed candidates, and forgets those whose trial is over. Reports are repeated, because an edge loses them when it
+    /// Reports the failed candidates, and forgets those whose rollout is over. Reports are repeated, because an edge loses them when it
     /// restarts. This is safe to cancel.
     pub(super) async fn exchange_news(&mut self, edge: &EdgeReader) -> Result<(), Failure> {
         for candidate in self.failed.clone() {
-            if candidate.report_failure(edge, &self.reason).await? != Standing::OnTrial {
+            if candidate.report_failure(edge, &self.reason).await? != Standing::RollingOut {
                 self.failed.retain(|other| other.tag != candidate.tag);
             }
         }

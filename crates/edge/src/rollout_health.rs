@@ -12,7 +12,7 @@ use bytes::Bytes;
 use lookup::Serving;
 use runtime::tls::ClientTls;
 use seams::{Clock, Entropy, sleep_to_beat, timeout};
-use state::{Trial, limits::TRIALS_MAX, record::TrialOutcome};
+use state::{HealthReport, limits::HEALTH_REPORTS_MAX, record::HealthOutcome};
 use types::{Backoff, jitter_between};
 use wire::{
     PublicError,
@@ -34,11 +34,11 @@ const TAKEN_WITHIN: Duration = Duration::from_secs(5);
 /// Sends reports until it is dropped.
 pub(crate) async fn report_trials(serving: Arc<Serving>, upstreams: Upstreams, tls: ClientTls, entropy: Arc<dyn Entropy>) {
     let clock = serving.clock();
-    let (mut sent, mut repeat_at, mut pauses, mut is_failing) = (Vec::<Trial>::new(), Duration::ZERO, REPEAT, false);
+    let (mut sent, mut repeat_at, mut pauses, mut is_failing) = (Vec::<HealthReport>::new(), Duration::ZERO, REPEAT, false);
     loop {
-        sleep_to_beat(&**clock, if serving.has_trials() && !is_failing { LOOK_EVERY } else { IDLE_LOOK_EVERY }).await;
+        sleep_to_beat(&**clock, if serving.has_rollouts() && !is_failing { LOOK_EVERY } else { IDLE_LOOK_EVERY }).await;
         // A damaged copy is logged where it is read.
-        let due = serving.judge_trials().unwrap_or_default();
+        let due = serving.judge_rollouts().unwrap_or_default();
         if due.is_empty() || (due == sent && clock.monotonic() < repeat_at) {
             continue;
         }
@@ -54,7 +54,7 @@ pub(crate) async fn report_trials(serving: Arc<Serving>, upstreams: Upstreams, t
         }
         is_failing = result.is_err();
         let pause = match is_failing {
-            true if due.iter().any(|trial| matches!(trial.outcome, TrialOutcome::Failed { .. })) => Duration::ZERO,
+            true if due.iter().any(|trial| matches!(trial.outcome, HealthOutcome::Failed { .. })) => Duration::ZERO,
             true => pauses.next_pause().min(RETRY_WITHIN),
             false => pauses.next_pause(),
         };
@@ -64,7 +64,7 @@ pub(crate) async fn report_trials(serving: Arc<Serving>, upstreams: Upstreams, t
 }
 
 /// Tries each upstream in turn. Without trials, it sends one empty report, which changes nothing.
-pub(crate) async fn send_to_any(clock: &dyn Clock, upstreams: &Upstreams, tls: &ClientTls, trials: &[Trial]) -> Result<(), String> {
+pub(crate) async fn send_to_any(clock: &dyn Clock, upstreams: &Upstreams, tls: &ClientTls, trials: &[HealthReport]) -> Result<(), String> {
     let mut result = Err("no control node is configured".to_owned());
     for endpoint in upstreams.list_for_calls() {
         let sending = send_all(ReadsClient::new(tls.channel(&endpoint)), trials);
@@ -76,28 +76,28 @@ pub(crate) async fn send_to_any(clock: &dyn Clock, upstreams: &Upstreams, tls: &
     result
 }
 
-async fn send_all(mut client: ReadsClient<tonic::transport::Channel>, trials: &[Trial]) -> Result<(), String> {
-    for part in trials.chunks(TRIALS_MAX).chain(trials.is_empty().then_some(trials)) {
+async fn send_all(mut client: ReadsClient<tonic::transport::Channel>, trials: &[HealthReport]) -> Result<(), String> {
+    for part in trials.chunks(HEALTH_REPORTS_MAX).chain(trials.is_empty().then_some(trials)) {
         let report = internal::TrialsReport { trials: part.iter().map(encode_trial).collect() };
         client.report_trials(report).await.map_err(|status| PublicError::from_status(&status).message)?;
     }
     Ok(())
 }
 
-fn encode_trial(trial: &Trial) -> internal::TrialReport {
+fn encode_trial(trial: &HealthReport) -> internal::TrialReport {
     let failure = match &trial.outcome {
-        TrialOutcome::Failed { consumer, reason } => Some(internal::TrialFailure {
+        HealthOutcome::Failed { consumer, reason } => Some(internal::TrialFailure {
             consumer_kind: u8::from(consumer.kind).into(),
             consumer_name: consumer.name.to_string(),
             reason: reason.clone(),
         }),
-        TrialOutcome::Unread | TrialOutcome::Healthy => None,
+        HealthOutcome::Unread | HealthOutcome::Healthy => None,
     };
     internal::TrialReport {
         account_id: Bytes::copy_from_slice(trial.account.as_bytes()),
         rollout: Some(trial.rollout.into()),
         stage: trial.stage,
-        healthy: trial.outcome == TrialOutcome::Healthy,
+        healthy: trial.outcome == HealthOutcome::Healthy,
         failure,
     }
 }
