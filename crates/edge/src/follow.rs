@@ -70,7 +70,7 @@ impl FollowerTask {
         let follower = Follower::new(core, self.options.clone(), parts).reporting(self.keepers.clone(), self.condition.clone());
         let mut follower = follower.signing(Arc::clone(&self.sign));
         if let Some(relay) = &self.relay {
-            follower = follower.with_rider(relay.rider()).passing(relay.acks());
+            follower = follower.with_hook(relay.hook()).passing(relay.acks());
         }
         self.health.send_replace(FollowerHealth::Running(follower.status()));
         Ok(follower)

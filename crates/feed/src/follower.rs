@@ -1,14 +1,14 @@
 //! The edge half: follow the chain, verify everything, and publish only what is durable.
 //!
 //! A change passes through `stream.rs` (the async loop of a [`Follower`]), `core.rs` (the synchronous [`FollowerCore`]) and `verify.rs`.
-//! `run.rs` chooses the upstream, and `lookout.rs` decides when to leave it.
+//! `run.rs` chooses the upstream, and `failover.rs` decides when to leave it.
 //! `recovery.rs` has the steps at start, and `snapshots.rs` handles whole copies of the state. This file defines what they need from the
 //! edge.
 
 mod core;
+mod failover;
 #[cfg(feature = "fuzz")]
 mod forms;
-mod lookout;
 mod mark;
 mod mutated;
 mod pace;
@@ -16,14 +16,14 @@ mod past;
 mod probe;
 mod record;
 mod recovery;
-mod rider;
 mod run;
 mod sender;
 mod snapshots;
 mod status;
 mod stream;
+mod stream_hook;
 mod table;
-mod turns;
+mod upstreams;
 mod upward;
 mod values;
 mod verify;
@@ -41,11 +41,11 @@ pub use self::forms::{FORMS, Form};
 pub use self::{
     core::{Base, DurablePosition, FollowerCore, HandleOutcome},
     mark::HighWaterMark,
-    rider::Rider,
     run::{Follower, FollowerOptions, FollowerParts},
     sender::SnapshotProgress,
     snapshots::SnapshotJob,
     status::{FollowerStatus, SyncState},
+    stream_hook::StreamHook,
     values::LARGE_VALUE_KEY,
 };
 use crate::{Anchor, window::CHAIN_POINT_EVERY_REVISIONS};

@@ -37,11 +37,11 @@ mod blocking;
 mod chain_points;
 mod changes;
 mod error;
+mod fanout;
 mod follower;
 mod frames;
 mod head;
 mod messages;
-mod outlet;
 mod publisher;
 mod relay;
 mod reports;
@@ -58,7 +58,7 @@ pub use changes::{Changes, Changing};
 pub use error::{Fault, FeedError};
 pub use follower::{
     Base, CoreOptions, CoreParts, DurablePosition, Follower, FollowerCore, FollowerOptions, FollowerParts, FollowerStatus, HandleOutcome,
-    HighWaterMark, KeyReceiver, LARGE_VALUE_KEY, NoKeys, OpenTable, Publish, Rider, SnapshotJob, SnapshotProgress, SyncState, Tables,
+    HighWaterMark, KeyReceiver, LARGE_VALUE_KEY, NoKeys, OpenTable, Publish, SnapshotJob, SnapshotProgress, StreamHook, SyncState, Tables,
     VerifiedCheckpoint,
 };
 #[cfg(feature = "fuzz")]

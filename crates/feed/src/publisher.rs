@@ -20,7 +20,7 @@ use wire::internal as proto;
 
 use crate::{
     Acks, Offload, Signers, SigningKey,
-    outlet::{Outlet, Sealing, Touched},
+    fanout::{Fanout, Sealing, Touched},
     window::WindowLimits,
 };
 
@@ -94,10 +94,10 @@ pub struct PublisherParts {
 
 /// Everything that the streams of one control node share.
 pub struct Publisher {
-    pub(crate) outlet: Arc<Outlet>,
+    pub(crate) fanout: Arc<Fanout>,
     handover: Arc<dyn Handover>,
     key: Arc<Signers>,
-    /// Take this lock before those of the outlet.
+    /// Take this lock before those of the fanout.
     applied: Mutex<Applied>,
     /// Calls one stream to release the waiting changes after the pause. So there is one timer, however many streams there are.
     pacer: Notify,
@@ -105,13 +105,13 @@ pub struct Publisher {
 
 struct Applied {
     state: State,
-    /// The change sets that lead from the outlet's state to `state`.
+    /// The change sets that lead from the fanout's state to `state`.
     waiting: Vec<Arc<ChangeSet>>,
     /// The monotonic time of the last release.
     released: Option<Duration>,
-    /// This is true if the outlet's state was released without its state root.
+    /// This is true if the fanout's state was released without its state root.
     is_unsealed: bool,
-    /// The last tick, if the outlet has not got it yet.
+    /// The last tick, if the fanout has not got it yet.
     tick: Option<(Propagated, UnixMillis)>,
     /// Since this time on the monotonic clock, ticks have been too far from this node's clock. Each warning moves it ahead.
     unsigned_since: Option<Duration>,
@@ -143,10 +143,10 @@ impl Publisher {
     pub fn new(options: PublisherOptions, key: SigningKey, parts: PublisherParts, state: &State) -> Arc<Self> {
         register_counters();
         let (PublisherParts { clock, offload, handover, acks }, key) = (parts, Arc::new(Signers::new(key)));
-        let outlet = Outlet::new(options, Some(key.clone()), clock, offload, acks);
+        let fanout = Fanout::new(options, Some(key.clone()), clock, offload, acks);
         let applied =
             Applied { state: state.clone(), waiting: Vec::new(), released: None, is_unsealed: false, tick: None, unsigned_since: None };
-        let publisher = Arc::new(Self { outlet, handover, key, applied: Mutex::new(applied), pacer: Notify::new() });
+        let publisher = Arc::new(Self { fanout, handover, key, applied: Mutex::new(applied), pacer: Notify::new() });
         publisher.replaced(state);
         publisher
     }
@@ -156,7 +156,7 @@ impl Publisher {
         let mut applied = self.applied.lock();
         (applied.state, applied.tick, applied.is_unsealed) = (state.clone(), None, false);
         applied.waiting.clear();
-        self.outlet.replace(state.propagated(), Sealing::Own);
+        self.fanout.replace(state.propagated(), Sealing::Own);
     }
 
     /// Takes change sets that were applied. `state` is the state after the last of them. Never waits for a stream.
@@ -169,7 +169,7 @@ impl Publisher {
         }
         let is_first = applied.waiting.is_empty();
         applied.waiting.extend_from_slice(sets);
-        // Streams read keys and revocations from the newest state, so the outlet must not lag behind in those.
+        // Streams read keys and revocations from the newest state, so the fanout must not lag behind in those.
         let touched = Touched::by(sets);
         if touched.has_registry() || touched.has_epochs() || self.rest_of_pause(&applied).is_zero() {
             self.release(&mut applied);
@@ -181,12 +181,12 @@ impl Publisher {
     /// Takes a tick that was applied. `state` is the state after it. If this node's clock differs from `time` by more than a second, no
     /// checkpoint is signed for the tick. Then this node is replaying an old log, or one of the clocks is wrong.
     pub fn ticked(&self, state: &State, time: UnixMillis) {
-        let wall = self.outlet.clock.wall();
+        let wall = self.fanout.clock.wall();
         let skew = wall.since(time).max(time.since(wall));
         let mut applied = self.applied.lock();
         if skew > SKEW_MAX {
             metrics::counter!("cinnabar_feed_checkpoints_unsigned_total").increment(1);
-            let now = self.outlet.clock.monotonic();
+            let now = self.fanout.clock.monotonic();
             if now.saturating_sub(*applied.unsigned_since.get_or_insert(now)) >= REPLAY_MAX {
                 applied.unsigned_since = Some(now + WARN_EVERY);
                 tracing::warn!(
@@ -198,22 +198,22 @@ impl Publisher {
         }
         (applied.state, applied.tick, applied.unsigned_since) = (state.clone(), Some((state.propagated().clone(), time)), None);
         self.release(&mut applied);
-        self.outlet.drop_old(time);
+        self.fanout.drop_old(time);
     }
 
-    /// Hands everything that waits to the outlet.
+    /// Hands everything that waits to the fanout.
     fn release(&self, applied: &mut Applied) {
         let state = applied.state.propagated();
-        let is_due = applied.tick.is_some() || !self.outlet.options.is_sealed_at_ticks_only;
+        let is_due = applied.tick.is_some() || !self.fanout.options.is_sealed_at_ticks_only;
         let is_needed = self.subscribers() > 0 || is_due && state.len() < SMALL_STATE_RECORDS;
         if !applied.waiting.is_empty() || applied.is_unsealed && is_needed {
             let sealing = if is_needed { Sealing::Own } else { Sealing::Skipped };
-            self.outlet.advance(&applied.waiting, state, sealing, &Touched::by(&applied.waiting));
+            self.fanout.advance(&applied.waiting, state, sealing, &Touched::by(&applied.waiting));
             applied.waiting.clear();
-            (applied.released, applied.is_unsealed) = (Some(self.outlet.clock.monotonic()), !is_needed);
+            (applied.released, applied.is_unsealed) = (Some(self.fanout.clock.monotonic()), !is_needed);
         }
         if let Some((state, time)) = applied.tick.take_if(|_| is_needed) {
-            self.outlet.add_own_tick(&state, time);
+            self.fanout.add_own_tick(&state, time);
         }
     }
 
@@ -223,8 +223,8 @@ impl Publisher {
 
     fn rest_of_pause(&self, applied: &Applied) -> Duration {
         let streams = u32::try_from(self.subscribers()).unwrap_or(u32::MAX);
-        let pause = PAUSE_PER_STREAM.saturating_mul(streams).min(self.outlet.options.pause_max);
-        applied.released.map_or(Duration::ZERO, |released| (released + pause).saturating_sub(self.outlet.clock.monotonic()))
+        let pause = PAUSE_PER_STREAM.saturating_mul(streams).min(self.fanout.options.pause_max);
+        applied.released.map_or(Duration::ZERO, |released| (released + pause).saturating_sub(self.fanout.clock.monotonic()))
     }
 
     /// Releases waiting changes when their pause is over. Every stream runs this, and one of them is called each time.
@@ -240,7 +240,7 @@ impl Publisher {
             self.pacer.notified().await;
             let _release = Release(self);
             let rest = self.rest_of_pause(&self.applied.lock());
-            self.outlet.clock.sleep(rest).await;
+            self.fanout.clock.sleep(rest).await;
         }
     }
 
@@ -252,7 +252,7 @@ impl Publisher {
     /// Signs a statement that is not part of the feed. Returns none if `state` does not list this node as a signer.
     pub fn sign<T: state::Statement>(&self, statement: T, state: &State) -> Option<state::Signed<T>> {
         let set = crate::sign::set_in_force(state.propagated());
-        let node = self.outlet.options.node;
+        let node = self.fanout.options.node;
         self.key.select(state.propagated(), node).map(|key| key.sign(statement, node, set))
     }
 
@@ -260,7 +260,7 @@ impl Publisher {
     /// node can check the signature. If this node may not sign, the refusal proves nothing.
     pub(crate) fn prove_revocation(&self, node: NodeId) -> proto::Refused {
         let state = self.state();
-        let Some(signed) = self.sign(RevocationStatement { cluster: self.outlet.options.cluster, node }, &state) else {
+        let Some(signed) = self.sign(RevocationStatement { cluster: self.fanout.options.cluster, node }, &state) else {
             return proto::Refused::default();
         };
         let first = state.first_signer_set().ok().flatten().map_or(signed.signer_set, |set| set.version);
@@ -274,7 +274,7 @@ impl Publisher {
 
     /// Signs the signer set that will follow the one in force at `state`. Returns none if that one does not list this node.
     pub fn sign_signer_set(&self, state: &State, next: &state::record::SignerSetRecord) -> Option<state::record::SetSignature> {
-        let PublisherOptions { node, cluster, .. } = self.outlet.options;
+        let PublisherOptions { node, cluster, .. } = self.fanout.options;
         Some(crate::sign_signer_set(&*self.key.select(state.propagated(), node)?, node, cluster, next))
     }
 
@@ -298,22 +298,22 @@ impl Publisher {
     }
 
     pub fn acks(&self) -> &Arc<Acks> {
-        &self.outlet.acks
+        &self.fanout.acks
     }
 
     /// Returns the chain points. The owner keeps them across restarts.
     pub fn chain_points(&self) -> Vec<(Position, Hash)> {
-        self.outlet.chain_points()
+        self.fanout.chain_points()
     }
 
     /// Takes back the chain points from before a restart.
     pub fn restore_chain_points(&self, chain_points: impl IntoIterator<Item = (Position, Hash)>) {
-        self.outlet.restore_chain_points(chain_points);
+        self.fanout.restore_chain_points(chain_points);
     }
 
     /// Returns the number of open streams.
     pub fn subscribers(&self) -> usize {
-        self.outlet.subscribers()
+        self.fanout.subscribers()
     }
 
     pub(crate) fn state(&self) -> State {

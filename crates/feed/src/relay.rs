@@ -20,7 +20,7 @@
 //!    a relay finds its own subscriber in one, and ends its stream.
 
 mod below;
-mod rider;
+mod stream_hook;
 
 use std::{
     collections::BTreeMap,
@@ -43,8 +43,8 @@ use types::{ClusterId, NodeId, Position};
 use self::below::KeysBelow;
 pub(crate) use self::below::NODES_BELOW_MAX;
 use crate::{
-    Acks, AcksOptions, Offload, PublisherOptions, Rider,
-    outlet::{Outlet, Sealing, Touched},
+    Acks, AcksOptions, Offload, PublisherOptions, StreamHook,
+    fanout::{Fanout, Sealing, Touched},
 };
 
 /// No honest tree is deeper. The limit keeps a made-up path small.
@@ -73,7 +73,7 @@ pub struct RelayParts {
 
 /// Everything that the streams of one relay share. It outlives the followers that feed it.
 pub struct Relay {
-    pub(crate) outlet: Arc<Outlet>,
+    pub(crate) fanout: Arc<Fanout>,
     neighbours: Mutex<Neighbours>,
     below: KeysBelow,
     /// This is true after an upstream has proved that this relay was revoked.
@@ -94,32 +94,32 @@ impl Relay {
         let RelayParts { clock, offload, disk } = parts;
         let below = KeysBelow::open(disk, &options.folder, clock.monotonic());
         let acks = Acks::new(AcksOptions::default(), clock.clone());
-        let outlet = Outlet::new(options.stream, None, clock, offload, acks);
-        Arc::new(Self { outlet, neighbours: Mutex::default(), below, is_shut: AtomicBool::new(false) })
+        let fanout = Fanout::new(options.stream, None, clock, offload, acks);
+        Arc::new(Self { fanout, neighbours: Mutex::default(), below, is_shut: AtomicBool::new(false) })
     }
 
-    /// Returns the part that talks to the upstream. Give it to [`Follower::with_rider`](crate::Follower::with_rider).
-    pub fn rider(self: &Arc<Self>) -> Box<dyn Rider> {
-        Box::new(rider::RelayRider::new(self.clone()))
+    /// Returns the part that talks to the upstream. Give it to [`Follower::with_hook`](crate::Follower::with_hook).
+    pub fn hook(self: &Arc<Self>) -> Box<dyn StreamHook> {
+        Box::new(stream_hook::RelayHook::new(self.clone()))
     }
 
     /// Returns the newest position that this relay has verified.
     pub fn head(&self) -> Position {
-        self.outlet.head()
+        self.fanout.head()
     }
 
     /// Returns the number of open streams.
     pub fn subscribers(&self) -> usize {
-        self.outlet.subscribers()
+        self.fanout.subscribers()
     }
 
     pub fn acks(&self) -> &Arc<Acks> {
-        &self.outlet.acks
+        &self.fanout.acks
     }
 
     /// Returns the nodes through which the chain comes, as the upstream tells them. This relay is the last.
     pub fn path(&self) -> Vec<NodeId> {
-        self.neighbours.lock().above.iter().copied().chain([self.outlet.options.node]).collect()
+        self.neighbours.lock().above.iter().copied().chain([self.fanout.options.node]).collect()
     }
 
     pub(crate) fn has_upstream(&self) -> bool {
@@ -129,22 +129,22 @@ impl Relay {
     /// Starts anew at a verified state, to which no change sets lead.
     pub(crate) fn replace(&self, state: &Propagated, seal: Bytes) {
         if !self.is_shut.load(Ordering::Relaxed) {
-            self.outlet.replace(state, Sealing::Received(seal));
+            self.fanout.replace(state, Sealing::Received(seal));
         }
     }
 
     /// Passes on verified change sets. `seal` is the signed statement for `state`, the state after them.
     pub(crate) fn pass_on(&self, sets: &[Arc<ChangeSet>], state: &Propagated, seal: Bytes) {
         if !self.is_shut.load(Ordering::Relaxed) {
-            self.outlet.advance(sets, state, Sealing::Received(seal), &Touched::by(sets));
+            self.fanout.advance(sets, state, Sealing::Received(seal), &Touched::by(sets));
         }
     }
 
     /// Ends all streams and serves no more, if the proof of a revocation names this relay.
     pub(crate) fn shut_if_named(&self, revoked: NodeId) {
-        if revoked == self.outlet.options.node {
+        if revoked == self.fanout.options.node {
             self.is_shut.store(true, Ordering::Relaxed);
-            self.outlet.replace(&self.outlet.state(), Sealing::Skipped);
+            self.fanout.replace(&self.fanout.state(), Sealing::Skipped);
         }
     }
 
@@ -160,7 +160,7 @@ impl Relay {
 
     /// Tells if this relay may follow an upstream with this path.
     fn may_follow(&self, neighbours: &Neighbours, path: &[u64]) -> bool {
-        let is_below = |node: NodeId| node == self.outlet.options.node || neighbours.children.contains_key(&node);
+        let is_below = |node: NodeId| node == self.fanout.options.node || neighbours.children.contains_key(&node);
         path.len() < PATH_NODES_MAX && !path.iter().copied().map(NodeId::new).any(is_below) || mutation::is_on(Mutation::LoopUnnoticed)
     }
 
@@ -172,7 +172,7 @@ impl Relay {
         }
         neighbours.above = path.iter().take(PATH_NODES_MAX).copied().map(NodeId::new).collect();
         drop(neighbours);
-        self.outlet.announce_path();
+        self.fanout.announce_path();
         true
     }
 }

@@ -51,7 +51,7 @@ pub async fn serve_subscriber<M: From<Frame> + 'static>(
 
 async fn serve_link(link: Link<Frame, SubscribeUp>, source: Source, session: Session) -> ServeEnd {
     let Link { sender, mut receiver, peer } = link;
-    let mut sender = Sender::new(sender, source.outlet().clock.clone(), session.send_within);
+    let mut sender = Sender::new(sender, source.fanout().clock.clone(), session.send_within);
     let wanted = Wanted::new(&source, session.node);
     let end = match serve(&mut sender, &mut *receiver, &source, &session, &wanted).await {
         Ok(()) => return ServeEnd::Probed,
@@ -79,12 +79,12 @@ async fn serve(
     session: &Session,
     wanted: &Wanted<'_>,
 ) -> Result<(), ServeEnd> {
-    let (outlet, node) = (source.outlet(), session.node);
-    let _permit = outlet.take_permit().ok_or_else(|| refuse(RefusedKind::Busy, "no room for another stream here"))?;
-    let hello = admit::receive_hello(receiver, outlet, session).await?;
+    let (fanout, node) = (source.fanout(), session.node);
+    let _permit = fanout.take_permit().ok_or_else(|| refuse(RefusedKind::Busy, "no room for another stream here"))?;
+    let hello = admit::receive_hello(receiver, fanout, session).await?;
     let greeting = Greeting::read(&hello)?;
     // Subscribe before the checks, so that no revocation is missed in between.
-    let registry = outlet.registry.changes();
+    let registry = fanout.registry.changes();
     admit::check_subscriber(sender, source, session, &greeting).await?;
     if greeting.is_probe {
         return answer_probe(sender, source).await;
@@ -111,7 +111,7 @@ async fn serve(
 /// Shows how recent this node's copy is, to a node that compares its upstreams.
 async fn answer_probe(sender: &mut Sender, source: &Source) -> Result<(), ServeEnd> {
     sender.send(Message::Welcome(source.make_welcome())).await?;
-    match source.outlet().find_checkpoint(LAST_POSITION, 0) {
+    match source.fanout().find_checkpoint(LAST_POSITION, 0) {
         Some((_, checkpoint)) => sender.send(checkpoint).await,
         None => Ok(()),
     }

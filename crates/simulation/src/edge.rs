@@ -195,7 +195,7 @@ impl Following {
         let key = node_key(self.node);
         let follower = Follower::new(core, options, parts).signing(Arc::new(move |bytes: &[u8]| Some((0, key.sign_bytes(bytes).to_vec()))));
         Ok(match &self.relay {
-            Some(relay) => follower.with_rider(relay.rider()).passing(relay.acks()),
+            Some(relay) => follower.with_hook(relay.hook()).passing(relay.acks()),
             None => follower,
         })
     }

@@ -214,7 +214,7 @@ impl FollowerCore {
                 (self.sender.place, handled.queued) = (Some(queued.place), true);
                 Ok(())
             }
-            // These are for the follower's riders.
+            // These are for the follower's hooks.
             Message::AckWanted(_) | Message::KeysBelow(_) | Message::Path(_) => Ok(()),
             Message::Generation(begun) => {
                 self.flush_staged(staged, handled)?;
@@ -301,7 +301,7 @@ impl FollowerCore {
         let last = newest.map(|checkpoint| checkpoint.statement.time).unwrap_or_default();
         match verify_checkpoint(&staged.held, last, encoded) {
             Ok(checkpoint) => {
-                self.relay.iter().for_each(|relay| relay.outlet.add_checkpoint(&checkpoint));
+                self.relay.iter().for_each(|relay| relay.fanout.add_checkpoint(&checkpoint));
                 staged.checkpoint = Some(checkpoint);
                 handled.fresh = true;
             }

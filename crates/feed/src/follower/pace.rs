@@ -1,4 +1,4 @@
-//! Decides from when on a stream is in doubt. A stream in doubt is not dropped: the follower asks the other upstreams (`lookout.rs`).
+//! Decides from when on a stream is in doubt. A stream in doubt is not dropped: the follower asks the other upstreams (`failover.rs`).
 //!
 //! The control plane signs a time into each change set and checkpoint. The smallest difference between the monotonic clock here and such a
 //! time, the *offset*, belongs to the quickest delivery so far. With it the follower knows how old its newest signed time is, whatever the

@@ -1,6 +1,6 @@
 //! The async loop around the [`FollowerCore`]: choose an upstream, follow its stream (`stream.rs`), and begin again when that ends.
 //!
-//! If a stream fails, the follower dials the next upstream at once. It pauses only after all have failed in turn ([`PeerTurns`]).
+//! If a stream fails, the follower dials the next upstream at once. It pauses only after all have failed in turn ([`UpstreamSelector`]).
 //!
 //! **Concurrency**: one task, which also does the core's blocking work. So a change is read, verified, synced and published without a hop
 //! between threads, and the task needs a thread of its own. Only snapshot files are written elsewhere, where [`Offload`] says. A token
@@ -15,10 +15,10 @@ use types::{Backoff, ClusterId, FeatureLevel, NodeId, Position, jitter_between, 
 use wire::internal::{self as proto, SubscribeDown, SubscribeUp};
 
 use super::{
-    FollowerCore, FollowerStatus, KeyReceiver, Rider, SyncState,
-    lookout::Leave,
+    FollowerCore, FollowerStatus, KeyReceiver, StreamHook, SyncState,
+    failover::Leave,
     pace::Offset,
-    turns::{PeerTurns, StreamRecord},
+    upstreams::{StreamRecord, UpstreamSelector},
     upward::Upward,
 };
 use crate::{Acks, FeedError, Offload, SignReport, blocking::run_blocking};
@@ -79,8 +79,8 @@ pub struct Follower {
     pub(super) status: watch::Sender<FollowerStatus>,
     pub(super) snapshot: Option<oneshot::Receiver<Result<Position, FeedError>>>,
     pub(super) upward: Upward,
-    pub(super) riders: Vec<Box<dyn Rider>>,
-    pub(super) turns: PeerTurns,
+    pub(super) hooks: Vec<Box<dyn StreamHook>>,
+    pub(super) upstreams: UpstreamSelector,
     pub(super) offset: Offset,
     revocation: CancellationToken,
 }
@@ -108,8 +108,8 @@ impl Follower {
             status: watch::Sender::new(status),
             snapshot: None,
             upward: Upward::new(&options, &parts),
-            riders: Vec::new(),
-            turns: PeerTurns::new(parts.dial.peers(), parts.dial.relays(), parts.entropy.number()),
+            hooks: Vec::new(),
+            upstreams: UpstreamSelector::new(parts.dial.peers(), parts.dial.relays(), parts.entropy.number()),
             offset: Offset::new(parts.clock.monotonic(), parts.clock.wall()),
             revocation: CancellationToken::new(),
             options,
@@ -139,8 +139,8 @@ impl Follower {
     }
 
     #[must_use]
-    pub fn with_rider(mut self, rider: Box<dyn Rider>) -> Self {
-        self.riders.push(rider);
+    pub fn with_hook(mut self, hook: Box<dyn StreamHook>) -> Self {
+        self.hooks.push(hook);
         self
     }
 
@@ -160,7 +160,7 @@ impl Follower {
     /// open a new [`FollowerCore`]. Everything that was published stays valid.
     pub async fn run(mut self, stop: CancellationToken) -> Result<(), FeedError> {
         let Some(error) = stop.run_until_cancelled(Box::pin(self.run_streams())).await else {
-            self.riders.iter_mut().for_each(|rider| rider.end());
+            self.hooks.iter_mut().for_each(|hook| hook.end());
             return self.core.close();
         };
         self.report_loss(&error);
@@ -180,9 +180,9 @@ impl Follower {
                 return error;
             }
             let peers = self.parts.dial.peers();
-            self.turns.resize(peers);
+            self.upstreams.resize(peers);
             // The list may have become shorter since the choice.
-            let peer = chosen.take().filter(|peer| *peer < peers).unwrap_or_else(|| self.turns.choose(self.parts.clock.monotonic()));
+            let peer = chosen.take().filter(|peer| *peer < peers).unwrap_or_else(|| self.upstreams.choose(self.parts.clock.monotonic()));
             let (end, record) = self.run_stream(peer).await;
             self.core.forget_stream();
             let error = match end {
@@ -197,16 +197,16 @@ impl Follower {
                 StreamEnd::Left(name, Leave::Return(preferred)) => {
                     metrics::counter!("cinnabar_feed_upstream_changes_total", "reason" => "return").increment(1);
                     tracing::info!(from = name, "returning to a preferred relay, which is up to date again");
-                    self.turns.record_success(peer, record);
+                    self.upstreams.record_success(peer, record);
                     chosen = Some(preferred);
                     continue;
                 }
             };
             self.report_loss(&error);
             let now = self.parts.clock.monotonic();
-            let failures = self.turns.record_end(peer, &error, record, now, self.parts.entropy.number());
+            let failures = self.upstreams.record_end(peer, &error, record, now, self.parts.entropy.number());
             if chosen.is_none()
-                && let Err(error) = self.pause(now + self.backoff(failures).max(self.turns.requested_wait(now))).await
+                && let Err(error) = self.pause(now + self.backoff(failures).max(self.upstreams.requested_wait(now))).await
             {
                 return error;
             }

@@ -63,13 +63,13 @@ impl FollowerCore {
 
     /// Hands the held state to `relay`, and from now on everything that this core verifies.
     pub fn feed_relay(&mut self, relay: Arc<Relay>) {
-        relay.outlet.drop_cuts();
+        relay.fanout.drop_cuts();
         if let Some(signed) = &self.held.signed {
             relay.replace(&self.held.state, signed.encode());
-            relay.outlet.restore_chain_points(self.chain_points().iter().copied());
+            relay.fanout.restore_chain_points(self.chain_points().iter().copied());
         }
         if let Some(checkpoint) = &self.checkpoint {
-            relay.outlet.add_checkpoint(checkpoint);
+            relay.fanout.add_checkpoint(checkpoint);
         }
         self.relay = Some(relay);
     }

@@ -8,13 +8,13 @@ use types::{NodeId, Position, to_millis};
 use wire::internal::{Hello, RefusedKind, SubscribeDown, SubscribeUp, subscribe_down::Message, subscribe_up::Message as Up};
 
 use super::{
-    Follower, Rider, SyncState,
+    Follower, StreamHook, SyncState,
     core::SET_OVERHEAD,
-    lookout::{Lookout, Surroundings},
+    failover::{Failover, FailoverContext},
     pace::{Offset, Pace, Progress},
     probe::Answer,
     run::StreamEnd,
-    turns::StreamRecord,
+    upstreams::StreamRecord,
 };
 use crate::FeedError;
 
@@ -42,29 +42,30 @@ enum Event {
 impl Follower {
     /// Follows the upstream with the number `peer` until its stream ends.
     pub(super) async fn follow_link(&mut self, mut link: UpstreamLink, peer: usize) -> (StreamEnd, StreamRecord) {
-        let (began, lenience, options) = (self.parts.clock.monotonic(), self.turns.lenience(), &self.options);
-        let patience = if self.turns.has_others() { (options.quiet_max * lenience).min(options.silence_max) } else { options.silence_max };
-        let mut lookout = Lookout::new(peer, Pace::new(self.read_progress(), patience, lenience, began), patience);
-        self.core.begin_stream(self.turns.is_relay(peer));
-        let Err(end) = self.handle_events(&mut link, &mut lookout).await;
-        self.riders.iter_mut().for_each(|rider| rider.end());
+        let (began, lenience, options) = (self.parts.clock.monotonic(), self.upstreams.lenience(), &self.options);
+        let patience =
+            if self.upstreams.has_others() { (options.quiet_max * lenience).min(options.silence_max) } else { options.silence_max };
+        let mut failover = Failover::new(peer, Pace::new(self.read_progress(), patience, lenience, began), patience);
+        self.core.begin_stream(self.upstreams.is_relay(peer));
+        let Err(end) = self.handle_events(&mut link, &mut failover).await;
+        self.hooks.iter_mut().for_each(|hook| hook.end());
         if matches!(&end, StreamEnd::Failed(error) if error.is_of_disk()) {
             self.report_failed_disk(link).await;
         }
         self.upward.reporter.end();
         let lasted = self.parts.clock.monotonic().saturating_sub(began);
-        (end, StreamRecord { lasted, was_fresh: lookout.pace.was_fresh, was_current: lookout.pace.was_current })
+        (end, StreamRecord { lasted, was_fresh: failover.pace.was_fresh, was_current: failover.pace.was_current })
     }
 
-    async fn handle_events(&mut self, link: &mut UpstreamLink, lookout: &mut Lookout) -> Result<Infallible, StreamEnd> {
+    async fn handle_events(&mut self, link: &mut UpstreamLink, failover: &mut Failover) -> Result<Infallible, StreamEnd> {
         let mut hello = Hello { queues: true, ..self.upward.begin(&self.core) };
-        self.riders.iter_mut().for_each(|rider| rider.begin(&mut hello));
-        self.send(link, Up::Hello(hello), lookout.patience).await?;
+        self.hooks.iter_mut().for_each(|hook| hook.begin(&mut hello));
+        self.send(link, Up::Hello(hello), failover.patience).await?;
         self.status.send_modify(|status| status.peer = Some(link.peer.clone()));
         let (mut alarm, mut alarm_at) = (self.parts.clock.sleep(Duration::ZERO), Duration::MAX);
         loop {
             let now = self.parts.clock.monotonic();
-            let due = lookout.look(&mut self.surroundings(), now).map_err(|why| StreamEnd::Left(link.peer.clone(), why))?;
+            let due = failover.look(&mut self.failover_context(), now).map_err(|why| StreamEnd::Left(link.peer.clone(), why))?;
             // Each change moves the deadline away. An alarm that rings too early costs less than a new one for each change.
             let due = due.min(now + self.options.silence_max);
             if due < alarm_at {
@@ -80,20 +81,20 @@ impl Follower {
             let event = tokio::select! {
                 biased;
                 written = snapshot => Event::Snapshot(written),
-                answer = lookout.next_answer() => Event::Answer(answer),
-                message = next_outgoing(&mut self.riders) => Event::Outgoing(Box::new(message)),
+                answer = failover.next_answer() => Event::Answer(answer),
+                message = next_outgoing(&mut self.hooks) => Event::Outgoing(Box::new(message)),
                 message = link.receiver.recv() => Event::Message(message),
                 () = &mut alarm => Event::Alarm,
                 () = self.upward.reporter.until_due() => Event::Reports,
             };
             match event {
-                Event::Message(first) => self.handle_waiting(link, first, lookout).await?,
-                Event::Outgoing(message) => self.send(link, *message, lookout.patience).await?,
-                Event::Reports => self.send_reports(link, lookout.patience).await?,
+                Event::Message(first) => self.handle_waiting(link, first, failover).await?,
+                Event::Outgoing(message) => self.send(link, *message, failover.patience).await?,
+                Event::Reports => self.send_reports(link, failover.patience).await?,
                 Event::Answer(mut answer) => {
-                    answer.welcome.take_if(|welcome| !self.riders.iter().all(|rider| rider.accepts(welcome)));
+                    answer.welcome.take_if(|welcome| !self.hooks.iter().all(|hook| hook.accepts(welcome)));
                     let now = self.parts.clock.monotonic();
-                    lookout.judge(&mut self.surroundings(), answer, now).map_err(|why| StreamEnd::Left(link.peer.clone(), why))?;
+                    failover.judge(&mut self.failover_context(), answer, now).map_err(|why| StreamEnd::Left(link.peer.clone(), why))?;
                 }
                 Event::Snapshot(written) => self.finish_snapshot(written)?,
                 Event::Alarm => alarm_at = Duration::MAX,
@@ -107,7 +108,7 @@ impl Follower {
         &mut self,
         link: &mut UpstreamLink,
         first: Result<SubscribeDown, LinkClosed>,
-        lookout: &mut Lookout,
+        failover: &mut Failover,
     ) -> Result<(), FeedError> {
         let mut messages = Vec::new();
         let ended = self.collect_waiting(link, first, &mut messages);
@@ -125,14 +126,14 @@ impl Follower {
             tracing::debug!(fault = fault.name(), "skipped: {fault}");
         }
         if handled.queued {
-            lookout.pace.record_queued(now);
+            failover.pace.record_queued(now);
         }
         if handled.fresh {
             let progress = self.read_progress();
-            lookout.pace.record_news(&mut self.offset, progress, bytes, now.saturating_sub(began), now);
+            failover.pace.record_news(&mut self.offset, progress, bytes, now.saturating_sub(began), now);
         }
         self.upward.after_work(&handled);
-        self.send_reports(link, lookout.patience).await?;
+        self.send_reports(link, failover.patience).await?;
         self.status.send_modify(|status| status.record_progress(&self.core, SyncState::Following));
         self.start_snapshot_if_due();
         ended
@@ -148,7 +149,7 @@ impl Follower {
         let (mut next, mut bytes) = (Some(first), 0);
         while let Some(received) = next {
             let message = received.map_err(|closed| FeedError::Closed { peer: link.peer.clone(), reason: closed.reason })?;
-            let observed = self.riders.iter_mut().try_for_each(|rider| rider.observe(&message));
+            let observed = self.hooks.iter_mut().try_for_each(|hook| hook.observe(&message));
             observed.map_err(|error| name_peer(error, &link.peer, self.options.node))?;
             self.upward.reporter.observe(&message);
             bytes += record_bytes(&message).max(MESSAGE_BYTES_MIN);
@@ -199,17 +200,17 @@ impl Follower {
         }
     }
 
-    fn surroundings(&mut self) -> Surroundings<'_> {
-        let Self { options, parts, core, upward, turns, offset, .. } = self;
-        Surroundings { options, parts, core, upward, turns, offset }
+    fn failover_context(&mut self) -> FailoverContext<'_> {
+        let Self { options, parts, core, upward, upstreams, offset, .. } = self;
+        FailoverContext { options, parts, core, upward, upstreams, offset }
     }
 }
 
-async fn next_outgoing(riders: &mut [Box<dyn Rider>]) -> Up {
-    if riders.is_empty() {
+async fn next_outgoing(hooks: &mut [Box<dyn StreamHook>]) -> Up {
+    if hooks.is_empty() {
         return std::future::pending().await;
     }
-    select_all(riders.iter_mut().map(|rider| rider.next_message())).await.0
+    select_all(hooks.iter_mut().map(|hook| hook.next_message())).await.0
 }
 
 /// Returns the size of the change sets or records in a message.

@@ -9,7 +9,7 @@ use state::{BatchStatement, ChainError, ChangeSet, CheckpointStatement, Propagat
 use types::{ClusterId, Position, UnixMillis};
 use wire::internal::{self as proto, SubscribeDown, subscribe_down::Message};
 
-use crate::{Fault, is_valid_signature, messages::CHAIN, outlet::Touched, sign::Trust};
+use crate::{Fault, fanout::Touched, is_valid_signature, messages::CHAIN, sign::Trust};
 
 /// A state with its signed statement, and the signers that are trusted there.
 #[derive(Clone)]

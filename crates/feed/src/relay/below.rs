@@ -44,7 +44,7 @@ pub(super) struct KeysBelow {
     disk: Arc<dyn Disk>,
     folder: PathBuf,
     list: Mutex<List>,
-    /// This wakes the rider when the list has other nodes.
+    /// This wakes the hook when the list has other nodes.
     changed: Notify,
     /// This lock is held while the file is written. Take it before `list`.
     writing: Mutex<()>,
@@ -143,7 +143,7 @@ impl Relay {
     }
 
     pub(crate) fn release_keys(&self, nodes: impl IntoIterator<Item = NodeId>) {
-        let (now, list) = (self.outlet.clock.monotonic(), &mut *self.below.list.lock());
+        let (now, list) = (self.fanout.clock.monotonic(), &mut *self.below.list.lock());
         for node in nodes {
             let is_full = list.nodes.len() > NODES_BELOW_MAX;
             let Some(listed) = list.nodes.get_mut(&node) else { continue };
@@ -182,13 +182,13 @@ impl Relay {
         list.is_unsaved |= !changed.is_empty();
         drop(list);
         if !changed.is_empty() {
-            self.outlet.announce_keys(changed);
+            self.fanout.announce_keys(changed);
         }
     }
 
     /// Drops the nodes that have stayed away, and writes the file, when these are due.
     pub(super) fn tend_keys(self: &Arc<Self>) {
-        let (now, mut list) = (self.outlet.clock.monotonic(), self.below.list.lock());
+        let (now, mut list) = (self.fanout.clock.monotonic(), self.below.list.lock());
         if now >= list.next_sweep {
             list.next_sweep = now + SWEEP_EVERY;
             let is_gone = |listed: &Listed| listed.streams == 0 && now.saturating_sub(listed.idle_since) > IDLE_MAX;
@@ -203,7 +203,7 @@ impl Relay {
             list.next_save = now + PAUSE_PER_NODE.saturating_mul(u32::try_from(list.nodes.len()).unwrap_or(u32::MAX));
             drop(list);
             let relay = self.clone();
-            self.outlet.offload.run(Box::new(move || relay.below.write_file()));
+            self.fanout.offload.run(Box::new(move || relay.below.write_file()));
         }
     }
 }

@@ -18,8 +18,8 @@ use super::{
 };
 use crate::{
     changes::Changes,
+    fanout::Fanout,
     messages::{CHAIN, CHAIN_POINTS_MAX, ChainPoint, LAST_POSITION, chain_points_from_proto, hash_from_bytes},
-    outlet::Outlet,
     sign::{level_in_force, read_generation_start},
     snapshot::PartialSnapshot,
 };
@@ -86,16 +86,16 @@ impl Greeting {
 /// Receives the hello and checks its cluster, node and chain.
 pub(super) async fn receive_hello(
     receiver: &mut dyn RecvHalf<SubscribeUp>,
-    outlet: &Outlet,
+    fanout: &Fanout,
     session: &Session,
 ) -> Result<proto::Hello, ServeEnd> {
-    let first = timeout(&*outlet.clock, session.hello_within, receiver.recv()).await;
+    let first = timeout(&*fanout.clock, session.hello_within, receiver.recv()).await;
     let first = first.ok_or_else(|| refuse(RefusedKind::TooSlow, "no hello was received"))?.map_err(ServeEnd::Closed)?;
     let Some(Up::Hello(hello)) = first.message else {
         return Err(refuse(RefusedKind::Protocol, "the first message must be a hello"));
     };
-    if hello.cluster[..] != outlet.options.cluster.as_bytes()[..] {
-        return Err(refuse(RefusedKind::WrongCluster, format!("this is cluster {}", outlet.options.cluster)));
+    if hello.cluster[..] != fanout.options.cluster.as_bytes()[..] {
+        return Err(refuse(RefusedKind::WrongCluster, format!("this is cluster {}", fanout.options.cluster)));
     }
     if hello.node != session.node.get() {
         let message = format!("the hello names node {}, but the connection belongs to node {}", hello.node, session.node);
@@ -109,22 +109,22 @@ pub(super) async fn receive_hello(
 
 /// Checks that this node can serve the subscriber, and that the subscriber may follow it.
 pub(super) async fn check_subscriber(sender: &mut Sender, source: &Source, session: &Session, greeting: &Greeting) -> Result<(), ServeEnd> {
-    let (outlet, node) = (source.outlet(), session.node);
+    let (fanout, node) = (source.fanout(), session.node);
     match source {
         Source::Control(publisher) => publisher.release_now(),
         Source::Relay(relay) => {
-            let is_known = || relay.find_proof(node).is_some() || !matches!(outlet.state().node(node), Ok(None));
+            let is_known = || relay.find_proof(node).is_some() || !matches!(fanout.state().node(node), Ok(None));
             source.wait_until(RECORD_WITHIN, is_known).await;
-            outlet.check_may_serve()?;
-            check_registered_key(outlet, session)?;
-            source.wait_until(LEVEL_WITHIN, || greeting.is_probe || greeting.position() <= Some(outlet.head())).await;
+            fanout.check_may_serve()?;
+            check_registered_key(fanout, session)?;
+            source.wait_until(LEVEL_WITHIN, || greeting.is_probe || greeting.position() <= Some(fanout.head())).await;
         }
     }
-    check_feature_level(outlet, greeting.level)?;
+    check_feature_level(fanout, greeting.level)?;
     if let Err(refused) = check_standing(source, node) {
         // Announce a newer generation first: the node needs its signers to check the proof of the revocation.
-        if let Some(held) = greeting.position().filter(|held| held.generation < outlet.head().generation) {
-            announce_generations(sender, outlet, held).await?;
+        if let Some(held) = greeting.position().filter(|held| held.generation < fanout.head().generation) {
+            announce_generations(sender, fanout, held).await?;
         }
         return Err(refused);
     }
@@ -132,19 +132,19 @@ pub(super) async fn check_subscriber(sender: &mut Sender, source: &Source, sessi
         return Err(refuse_loop(node));
     }
     check_history(source, greeting)?;
-    Ok(outlet.check_may_serve()?)
+    Ok(fanout.check_may_serve()?)
 }
 
-fn has_other_key(outlet: &Outlet, session: &Session) -> bool {
+fn has_other_key(fanout: &Fanout, session: &Session) -> bool {
     session
         .public_key
         .as_ref()
-        .is_some_and(|key| matches!(outlet.state().node(session.node), Ok(Some(record)) if record.public_key != *key))
+        .is_some_and(|key| matches!(fanout.state().node(session.node), Ok(Some(record)) if record.public_key != *key))
 }
 
-fn check_registered_key(outlet: &Outlet, session: &Session) -> Result<(), ServeEnd> {
-    let Ok(Some(record)) = outlet.state().node(session.node) else { return Ok(()) };
-    if has_other_key(outlet, session) {
+fn check_registered_key(fanout: &Fanout, session: &Session) -> Result<(), ServeEnd> {
+    let Ok(Some(record)) = fanout.state().node(session.node) else { return Ok(()) };
+    if has_other_key(fanout, session) {
         return Err(refuse(RefusedKind::NotRegistered, "the certificate's key is not the one registered for this node"));
     }
     if record.role == NodeRole::Control {
@@ -158,7 +158,7 @@ pub(super) fn check_standing(source: &Source, node: NodeId) -> Result<(), ServeE
     let record = match source {
         Source::Control(publisher) => publisher.state().node_even_former(node),
         Source::Relay(_) if mutation::is_on(Mutation::RevokedFed) => return Ok(()),
-        Source::Relay(relay) => relay.outlet.state().node(node),
+        Source::Relay(relay) => relay.fanout.state().node(node),
     };
     let record = record.map_err(|_| refuse(RefusedKind::Unavailable, "the node's record cannot be read here"))?;
     let is_revoked = match (record, source) {
@@ -183,11 +183,11 @@ pub(super) fn refuse_loop(node: NodeId) -> ServeEnd {
 /// a subscriber in a newer generation, because a recovery has then replaced this control plane. A node that has just started cannot tell
 /// that yet. The state on its disk may be older than the generation that its own cluster is in, and so may the state of a relay.
 fn check_history(source: &Source, greeting: &Greeting) -> Result<(), ServeEnd> {
-    let (outlet, head) = (source.outlet(), source.outlet().head());
+    let (fanout, head) = (source.fanout(), source.fanout().head());
     // The chain points count too, because an edge that has lost its state may still have them.
     let held = greeting.held.iter().chain(&greeting.chain_points).map(|(position, _)| *position).max();
     let newer = held.filter(|held| held.generation > head.generation);
-    if let Some(held) = newer.filter(|_| !outlet.knows_generation()) {
+    if let Some(held) = newer.filter(|_| !fanout.knows_generation()) {
         let message = match source {
             Source::Control(_) => format!("this control node has just started and is still at {head}, while the edge is at {held}"),
             Source::Relay(_) => format!("this relay is still at {head}, while the edge is at {held}"),
@@ -200,7 +200,7 @@ fn check_history(source: &Source, greeting: &Greeting) -> Result<(), ServeEnd> {
         let message = format!("this control plane is in generation {}, which a recovery has replaced", head.generation);
         return Err(refuse(RefusedKind::Generation, message));
     }
-    match greeting.chain_points.iter().find(|(position, hash)| outlet.contradicts(*position, *hash)) {
+    match greeting.chain_points.iter().find(|(position, hash)| fanout.contradicts(*position, *hash)) {
         Some((position, _)) => Err(refuse_fork(*position)),
         None => Ok(()),
     }
@@ -208,8 +208,8 @@ fn check_history(source: &Source, greeting: &Greeting) -> Result<(), ServeEnd> {
 
 /// Refuses a node that does not know the cluster's feature level, because it could not read new records. This runs at the start of a stream
 /// and whenever the settings change ([`watch_registry`]).
-fn check_feature_level(outlet: &Outlet, level: FeatureLevel) -> Result<(), ServeEnd> {
-    let in_force = level_in_force(&outlet.state());
+fn check_feature_level(fanout: &Fanout, level: FeatureLevel) -> Result<(), ServeEnd> {
+    let in_force = level_in_force(&fanout.state());
     if level >= in_force {
         return Ok(());
     }
@@ -225,19 +225,19 @@ pub(super) async fn watch_registry(
     level: FeatureLevel,
 ) -> Result<Infallible, ServeEnd> {
     loop {
-        if has_other_key(source.outlet(), session) {
+        if has_other_key(source.fanout(), session) {
             return Err(refuse(RefusedKind::Unavailable, "the node's keys were replaced: reconnect with the new ones"));
         }
         registry.changed().await;
         check_standing(source, session.node)?;
-        check_feature_level(source.outlet(), level)?;
+        check_feature_level(source.fanout(), level)?;
     }
 }
 
 /// Sends an edge in an older generation the signed statements about the newer ones. Without a statement, the edge would refuse the snapshot
 /// that follows.
-pub(super) async fn announce_generations(sender: &mut Sender, outlet: &Outlet, held: Position) -> Result<(), ServeEnd> {
-    let state = outlet.state();
+pub(super) async fn announce_generations(sender: &mut Sender, fanout: &Fanout, held: Position) -> Result<(), ServeEnd> {
+    let state = fanout.state();
     let newest = state.generation();
     for generation in held.generation.get().saturating_add(1)..=newest.get() {
         let generation = Generation::new(generation);

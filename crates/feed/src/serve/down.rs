@@ -20,8 +20,8 @@ use super::{
 use crate::{
     Cut,
     blocking::run_blocking,
+    fanout::{Next, Round, Ticket},
     messages::{ChainPoint, chain_points_to_proto},
-    outlet::{Next, Round, Ticket},
     window::{After, Tail},
 };
 
@@ -64,14 +64,14 @@ impl<'a> Downward<'a> {
     /// Sends what follows the subscriber's position until the stream ends.
     pub(super) async fn run(mut self) -> Result<Infallible, ServeEnd> {
         let (source, wanted) = (self.source, self.wanted);
-        let outlet = source.outlet();
-        let (mut wake, mut hold) = (outlet.wake.changes(), Some(outlet.hold_window()));
+        let fanout = source.fanout();
+        let (mut wake, mut hold) = (fanout.wake.changes(), Some(fanout.hold_window()));
         self.send_welcome().await?;
         wanted.wait_for_keys(&self.greeting).await?;
         let mut presented = false;
         loop {
             wake.read_latest();
-            let Next { after, round, head } = outlet.find_next(self.held)?;
+            let Next { after, round, head } = fanout.find_next(self.held)?;
             self.send_news(round).await?;
             if !presented && matches!(after, After::Tail(_) | After::Current | After::Behind) {
                 // The subscriber's history agrees with this node's, so the position that it presents counts from now on.
@@ -80,13 +80,13 @@ impl<'a> Downward<'a> {
             }
             let is_last = matches!(&after, After::Current) || matches!(&after, After::Tail(tail) if tail.end.position == head);
             let skips = self.keys.take_missed_epoch() && matches!(after, After::Tail(_));
-            hold = (skips || !is_last).then(|| hold.unwrap_or_else(|| outlet.hold_window()));
+            hold = (skips || !is_last).then(|| hold.unwrap_or_else(|| fanout.hold_window()));
             match after {
                 After::Tail(tail) if !skips => self.send_tail(tail).await?,
                 After::Current => {}
                 After::Tail(_) | After::Behind => Box::pin(self.send_snapshot()).await?,
                 After::OtherGeneration => {
-                    announce_generations(self.sender, outlet, self.position()).await?;
+                    announce_generations(self.sender, fanout, self.position()).await?;
                     Box::pin(self.send_snapshot()).await?;
                 }
                 After::Ahead => {
@@ -142,7 +142,7 @@ impl<'a> Downward<'a> {
 
     async fn send_tail(&mut self, tail: Tail) -> Result<(), ServeEnd> {
         let end = tail.end;
-        let frames = self.source.outlet().batch_frames(self.position(), tail);
+        let frames = self.source.fanout().batch_frames(self.position(), tail);
         for frame in frames.iter() {
             self.sender.send(frame.clone()).await?;
         }
@@ -155,7 +155,7 @@ impl<'a> Downward<'a> {
 
     /// Sends the newest checkpoint that the subscriber lacks, and that does not go beyond its position.
     async fn send_checkpoint(&mut self) -> Result<(), ServeEnd> {
-        let Some((number, checkpoint)) = self.source.outlet().find_checkpoint(self.position(), self.last_checkpoint) else { return Ok(()) };
+        let Some((number, checkpoint)) = self.source.fanout().find_checkpoint(self.position(), self.last_checkpoint) else { return Ok(()) };
         self.last_checkpoint = number;
         self.sender.send(checkpoint).await
     }
@@ -170,15 +170,15 @@ impl<'a> Downward<'a> {
     /// Sends a snapshot, or the rest of one, when it is this stream's turn.
     async fn send_snapshot(&mut self) -> Result<(), ServeEnd> {
         let source = self.source;
-        let outlet = source.outlet();
+        let fanout = source.fanout();
         let mut turn = self.wait_for_turn().await?;
-        let (resume, ends) = (self.greeting.resume.take(), outlet.clock.monotonic() + TURN_MAX);
-        let cut = outlet.plan_snapshot(resume, self.held).await;
+        let (resume, ends) = (self.greeting.resume.take(), fanout.clock.monotonic() + TURN_MAX);
+        let cut = fanout.plan_snapshot(resume, self.held).await;
         let cut = cut.ok_or_else(|| refuse(RefusedKind::Unavailable, "cannot prepare the snapshot"))??;
-        if self.round.is_none_or(|round| round.keys != outlet.round().keys) {
+        if self.round.is_none_or(|round| round.keys != fanout.round().keys) {
             // The snapshot is newer than the keys that were sent.
-            let mut sending = std::pin::pin!(self.send_news(outlet.round()));
-            let sent = timeout(&*outlet.clock, STALLED_AFTER, &mut sending).await;
+            let mut sending = std::pin::pin!(self.send_news(fanout.round()));
+            let sent = timeout(&*fanout.clock, STALLED_AFTER, &mut sending).await;
             turn.take_if(|_| sent.is_none());
             match sent {
                 Some(sent) => sent?,
@@ -188,14 +188,14 @@ impl<'a> Downward<'a> {
         let first_chunk = resume.filter(|begun| cut.continues(begun)).map_or(0, |begun| begun.next_chunk);
         // Nobody signs chain points, so an edge takes them only from a control node.
         let marks = match source {
-            Source::Control(_) => chain_points_to_proto(&outlet.chain_points_until(cut.position())),
+            Source::Control(_) => chain_points_to_proto(&fanout.chain_points_until(cut.position())),
             Source::Relay(_) => Vec::new(),
         };
         let begin = Message::SnapshotBegin(proto::SnapshotBegin { marks, ..cut.begin(first_chunk) });
         self.sender.send_holding(begin.into(), &mut turn).await?;
         for index in first_chunk..cut.chunks() {
             let Some(chunk) = make_chunk(source, &cut, index).await else {
-                outlet.drop_cuts();
+                fanout.drop_cuts();
                 return Err(refuse(RefusedKind::Unavailable, "cannot build a snapshot chunk"));
             };
             metrics::counter!("cinnabar_feed_snapshot_sent_bytes_total").increment(chunk.records.len() as u64);
@@ -203,12 +203,12 @@ impl<'a> Downward<'a> {
             if let Some(frame) = self.upward.due_message() {
                 self.sender.send_holding(frame, &mut turn).await?;
             }
-            turn.take_if(|_| outlet.clock.monotonic() >= ends);
+            turn.take_if(|_| fanout.clock.monotonic() >= ends);
         }
         drop(turn);
         self.sender.send(Message::SnapshotEnd(proto::SnapshotEnd {})).await?;
         self.held = Some((cut.position(), cut.chain_hash()));
-        if !outlet.have_epochs_changed_after(cut.position()) {
+        if !fanout.have_epochs_changed_after(cut.position()) {
             self.keys.take_missed_epoch();
         }
         Ok(())
@@ -217,9 +217,9 @@ impl<'a> Downward<'a> {
     /// Waits in the queue, and tells the subscriber its place. An older edge would take the wait for silence, so it need not wait.
     async fn wait_for_turn(&mut self) -> Result<Option<Ticket<'a>>, ServeEnd> {
         let source = self.source;
-        let (outlet, mut ticket) = (source.outlet(), None);
+        let (fanout, mut ticket) = (source.fanout(), None);
         while self.greeting.queues {
-            let place = ticket.get_or_insert_with(|| outlet.queue.join()).place();
+            let place = ticket.get_or_insert_with(|| fanout.queue.join()).place();
             if place == 0 {
                 break;
             }
@@ -229,7 +229,7 @@ impl<'a> Downward<'a> {
                 self.sender.send_holding(frame, &mut ticket).await?;
             }
             if let Some(ticket) = &ticket {
-                timeout(&*outlet.clock, PLACE_EVERY, ticket.called()).await;
+                timeout(&*fanout.clock, PLACE_EVERY, ticket.called()).await;
             }
         }
         Ok(ticket)
@@ -242,7 +242,7 @@ async fn make_chunk(source: &Source, cut: &Arc<Cut>, index: u32) -> Option<proto
         // A relay reads large values from its disk.
         Source::Relay(relay) => {
             let cut = cut.clone();
-            run_blocking(&*relay.outlet.offload, move || cut.make_chunk(index)).await.ok().flatten()
+            run_blocking(&*relay.fanout.offload, move || cut.make_chunk(index)).await.ok().flatten()
         }
     }
 }

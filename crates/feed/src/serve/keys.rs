@@ -1,7 +1,7 @@
 //! Key envelopes on a stream: those of the subscriber, and if it is a relay, those of the nodes below it.
 //!
 //! An envelope is sealed to one node, and the chain has the commitment of its key. So a relay can pass it on, but neither open nor forge
-//! it. Keys go down before the change sets that need them. A stream looks them up only when the outlet says that they may have changed,
+//! it. Keys go down before the change sets that need them. A stream looks them up only when the fanout says that they may have changed,
 //! and at each tick for a node that still lacks one.
 
 use std::{
@@ -26,8 +26,8 @@ use super::{
     source::Source,
 };
 use crate::{
+    fanout::Round,
     messages::{epoch_to_proto, read_epochs},
-    outlet::Round,
     relay::NODES_BELOW_MAX,
 };
 
@@ -69,7 +69,7 @@ impl<'a> Wanted<'a> {
 
     /// Takes the request of a relay. Nodes beyond the limits are left out.
     pub(super) fn update(&self, request: &proto::KeysWanted) {
-        let (state, below) = (self.source.outlet().state(), &mut *self.below.lock());
+        let (state, below) = (self.source.fanout().state(), &mut *self.below.lock());
         let strangers_max = if matches!(self.source, Source::Relay(_)) { STRANGERS_AT_RELAY_MAX } else { STRANGERS_MAX };
         let (mut added, mut dropped) = (Vec::new(), Vec::new());
         for node in request.dropped.iter().copied().map(NodeId::new) {
@@ -102,7 +102,7 @@ impl<'a> Wanted<'a> {
     /// Takes a request, and then waits if the relay asks too quickly. Each answer costs a lookup, and may cost a signature.
     pub(super) async fn update_slowly(&self, request: &proto::KeysWanted) {
         self.update(request);
-        let clock = &self.source.outlet().clock;
+        let clock = &self.source.fanout().clock;
         let nodes = u32::try_from(request.added.len() + request.dropped.len() + 1).unwrap_or(u32::MAX);
         let (now, cost) = (clock.monotonic(), TIME_PER_NODE.saturating_mul(nodes));
         let busy_until = self.below.lock().busy_until.max(now) + cost;
@@ -121,12 +121,12 @@ impl<'a> Wanted<'a> {
     /// refused: a new epoch wraps old data keys too, so it could no longer open what it serves now.
     pub(super) async fn wait_for_keys(&self, greeting: &Greeting) -> Result<(), ServeEnd> {
         let Source::Relay(relay) = self.source else { return Ok(()) };
-        let state = relay.outlet.state();
+        let state = relay.fanout.state();
         let domains = if greeting.is_relay { state.domains() } else { state.domains_of_node(self.subscriber).unwrap_or_default() };
         let is_needed =
             |epoch: &KekEpochRecord| matches!(epoch.state, KekState::Active | KekState::Retired) && domains.contains(&epoch.domain);
         let lacks_epoch = read_epochs(&state).iter().any(|epoch| is_needed(epoch) && !greeting.holds.contains(&epoch_to_proto(epoch)));
-        if !lacks_epoch && !relay.outlet.have_epochs_changed_after(greeting.position().unwrap_or_default()) {
+        if !lacks_epoch && !relay.fanout.have_epochs_changed_after(greeting.position().unwrap_or_default()) {
             return Ok(());
         }
         let holds_keys = |record: NodeRecord| record.role == NodeRole::Edge && record.revoked.is_none();
@@ -202,10 +202,10 @@ impl<'a> KeySender<'a> {
 
     /// Sends the keys that have changed between two rounds, and those that a relay has newly asked for.
     pub(super) async fn send_changes(&mut self, sender: &mut Sender, before: Option<Round>, round: Round) -> Result<(), ServeEnd> {
-        let outlet = self.source.outlet();
+        let fanout = self.source.fanout();
         let mut changed = match before {
             Some(before) if before.keys == round.keys => Some(Vec::new()),
-            Some(before) => outlet.nodes_changed_since(before),
+            Some(before) => fanout.nodes_changed_since(before),
             None => None,
         };
         if let Some(changed) = changed.as_mut().filter(|_| before.is_some_and(|before| before.ticks != round.ticks)) {
@@ -230,7 +230,7 @@ impl<'a> KeySender<'a> {
 
     /// Returns the subscriber's envelopes if they are not those that were sent last.
     fn find_new_envelopes(&mut self) -> Result<Option<Vec<proto::Envelope>>, RecordError> {
-        let state = self.source.outlet().state();
+        let state = self.source.fanout().state();
         let (epochs, found) = (read_epochs(&state), self.source.find_envelopes(self.node)?);
         self.note_if_lacking(&state, &epochs, self.node, found.as_deref().unwrap_or_default())?;
         let new = found.filter(|found| *found != self.envelopes);
@@ -253,10 +253,10 @@ impl<'a> KeySender<'a> {
 
     /// Takes nodes from `due` until their new keys fill one message.
     fn find_new_keys(&mut self, due: &mut BTreeSet<NodeId>) -> Result<Vec<proto::NodeKeys>, RecordError> {
-        let (outlet, mut nodes, mut bytes) = (self.source.outlet(), Vec::new(), 0);
-        let state = outlet.state();
+        let (fanout, mut nodes, mut bytes) = (self.source.fanout(), Vec::new(), 0);
+        let state = fanout.state();
         let epochs = read_epochs(&state);
-        while bytes < outlet.options.batch_bytes_max
+        while bytes < fanout.options.batch_bytes_max
             && let Some(node) = due.pop_first()
         {
             let Some(keys) = self.source.find_keys(node)? else { continue };

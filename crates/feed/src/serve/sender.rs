@@ -7,7 +7,7 @@ use seams::{BoxFuture, Clock, LinkClosed, SendHalf, timeout};
 use wire::internal::RefusedKind;
 
 use super::session::{ServeEnd, refuse};
-use crate::{Frame, outlet::Ticket};
+use crate::{Frame, fanout::Ticket};
 
 /// A subscriber that takes longer for one message loses its turn or its place in the queue.
 pub(super) const STALLED_AFTER: Duration = Duration::from_secs(1);

@@ -6,7 +6,7 @@ use seams::LinkClosed;
 use types::{NodeId, Position};
 use wire::internal::RefusedKind;
 
-use crate::outlet::CannotServe;
+use crate::fanout::CannotServe;
 
 /// The subscriber, and the time that it gets for each step.
 #[derive(Clone, Debug)]

@@ -10,7 +10,7 @@ use state::RecordError;
 use types::NodeId;
 use wire::internal as proto;
 
-use crate::{Publisher, Relay, outlet::Outlet, relay::Child, sign::level_in_force};
+use crate::{Publisher, Relay, fanout::Fanout, relay::Child, sign::level_in_force};
 
 /// A relay waits this long for its upstream to send the proof of a revocation.
 const PROOF_WITHIN: Duration = Duration::from_secs(2);
@@ -35,28 +35,28 @@ impl From<Arc<Relay>> for Source {
 }
 
 impl Source {
-    pub(super) fn outlet(&self) -> &Arc<Outlet> {
+    pub(super) fn fanout(&self) -> &Arc<Fanout> {
         match self {
-            Self::Control(publisher) => &publisher.outlet,
-            Self::Relay(relay) => &relay.outlet,
+            Self::Control(publisher) => &publisher.fanout,
+            Self::Relay(relay) => &relay.fanout,
         }
     }
 
     /// Returns the nodes through which the chain comes, with this one last.
     pub(super) fn path(&self) -> Vec<NodeId> {
         match self {
-            Self::Control(publisher) => vec![publisher.outlet.options.node],
+            Self::Control(publisher) => vec![publisher.fanout.options.node],
             Self::Relay(relay) => relay.path(),
         }
     }
 
     pub(super) fn make_welcome(&self) -> proto::Welcome {
-        let outlet = self.outlet();
+        let fanout = self.fanout();
         proto::Welcome {
-            cluster: outlet.options.cluster.as_bytes().to_vec().into(),
-            node: outlet.options.node.get(),
-            head: Some(outlet.head().into()),
-            feature_level: level_in_force(&outlet.state()).get(),
+            cluster: fanout.options.cluster.as_bytes().to_vec().into(),
+            node: fanout.options.node.get(),
+            head: Some(fanout.head().into()),
+            feature_level: level_in_force(&fanout.state()).get(),
             path: self.path().iter().map(|node| node.get()).collect(),
             ..Default::default()
         }
@@ -85,14 +85,14 @@ impl Source {
 
     /// Waits until `is_met` holds, but no longer than `limit`.
     pub(super) async fn wait_until(&self, limit: Duration, is_met: impl Fn() -> bool + Sync) {
-        let mut wake = self.outlet().wake.changes();
+        let mut wake = self.fanout().wake.changes();
         if !is_met() {
             let met = async {
                 while !is_met() {
                     wake.changed().await;
                 }
             };
-            timeout(&*self.outlet().clock, limit, met).await;
+            timeout(&*self.fanout().clock, limit, met).await;
         }
     }
 

@@ -35,7 +35,7 @@ pub(super) struct Upward {
 impl Upward {
     /// Makes this the stream that speaks for `node`.
     pub(super) fn begin(source: &Source, node: NodeId, hello: &proto::Hello) -> Self {
-        let acks = &source.outlet().acks;
+        let acks = &source.fanout().acks;
         let (claim, duplicate) = acks.claim_with_ids(node, FeatureLevel::new(hello.feature_level), hello.streams.as_ref());
         if let Some(keepers) = &hello.keepers {
             claim.report_keepers(keepers.clone());
@@ -49,7 +49,7 @@ impl Upward {
         }
         let inbox = Inbox::open(acks, node, hello);
         let is_on_demand =
-            hello.acks_on_demand && inbox.mode() == ReportMode::Direct && level_in_force(&source.outlet().state()) >= ON_DEMAND_LEVEL;
+            hello.acks_on_demand && inbox.mode() == ReportMode::Direct && level_in_force(&source.fanout().state()) >= ON_DEMAND_LEVEL;
         Self { source: source.clone(), claim, inbox, asked: is_on_demand.then(Mutex::default) }
     }
 
@@ -76,7 +76,7 @@ impl Upward {
 
     /// Returns the question for signed reports or for acknowledgements that should go down now.
     pub(super) fn due_message(&self) -> Option<Frame> {
-        let question = self.inbox.take_question(|| self.source.outlet().head()).or_else(|| self.take_own_question());
+        let question = self.inbox.take_question(|| self.source.fanout().head()).or_else(|| self.take_own_question());
         question.map(|question| Message::AckWanted(question).into())
     }
 
@@ -89,7 +89,7 @@ impl Upward {
 
     fn find_unasked_demand(&self) -> Option<Position> {
         let asked = *self.asked.as_ref()?.lock();
-        Some(self.source.outlet().acks.wanted()).filter(|wanted| *wanted > asked)
+        Some(self.source.fanout().acks.wanted()).filter(|wanted| *wanted > asked)
     }
 
     /// Completes when [`Upward::due_message`] has something. Safe to cancel.
@@ -97,7 +97,7 @@ impl Upward {
         if self.asked.is_none() {
             return self.inbox.until_question().await;
         }
-        let mut demand = self.source.outlet().acks.subscribe_demand();
+        let mut demand = self.source.fanout().acks.subscribe_demand();
         while self.find_unasked_demand().is_none() {
             tokio::select! {
                 biased;
@@ -116,9 +116,9 @@ impl Upward {
     }
 
     async fn receive_reports(&self, reports: proto::Reports) -> Result<(), ServeEnd> {
-        let outlet = self.source.outlet();
-        let (state, contradicts) = (outlet.state(), |position, hash| outlet.contradicts(position, hash));
-        let known = Known { cluster: outlet.options.cluster, state: &state, contradicts: &contradicts };
+        let fanout = self.source.fanout();
+        let (state, contradicts) = (fanout.state(), |position, hash| fanout.contradicts(position, hash));
+        let known = Known { cluster: fanout.options.cluster, state: &state, contradicts: &contradicts };
         self.inbox.receive(reports, &known).await.map_err(|bad| {
             metrics::counter!("cinnabar_feed_reports_refused_total").increment(1);
             tracing::error!(node = %self.claim.node, reason = %bad, "a subscriber has sent reports that no honest node would send, so its stream is closed. If this repeats, shut it out with `cinnabar node revoke`");
@@ -127,14 +127,14 @@ impl Upward {
     }
 
     fn receive_ack(&self, ack: proto::Ack) -> Result<(), ServeEnd> {
-        let outlet = self.source.outlet();
+        let fanout = self.source.fanout();
         let position: Position = ack.position.ok_or_else(|| refuse(RefusedKind::Protocol, "an acknowledgement without a position"))?.into();
         let hash = hash_from_bytes(&ack.chain_hash)
             .map_err(|_| refuse(RefusedKind::Protocol, "an acknowledgement's hash is not 32 bytes long"))?;
-        if position > outlet.head() {
+        if position > fanout.head() {
             return Err(refuse(RefusedKind::Protocol, format!("{position} is acknowledged, but was never sent")));
         }
-        if outlet.contradicts(position, hash) {
+        if fanout.contradicts(position, hash) {
             return Err(refuse_fork(position));
         }
         if let Some(keepers) = ack.keepers {

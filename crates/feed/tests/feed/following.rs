@@ -31,7 +31,7 @@ pub(crate) fn start(plane: &Plane, core: FollowerCore, node: NodeId) -> Running 
 
 pub(crate) fn start_relaying(plane: &Plane, mut core: FollowerCore, node: NodeId, relay: &Arc<feed::Relay>) -> Running {
     core.feed_relay(relay.clone());
-    spawn_follower(plane, core, node, Arc::new(Inline), |follower| follower.with_rider(relay.rider()))
+    spawn_follower(plane, core, node, Arc::new(Inline), |follower| follower.with_hook(relay.hook()))
 }
 
 fn start_with(plane: &Plane, core: FollowerCore, node: NodeId, offload: Arc<dyn Offload>) -> Running {

@@ -47,7 +47,7 @@ pub(super) struct StreamRecord {
 
 /// Counters and deadlines that outlive a stream. All times are monotonic.
 #[derive(Debug, Default)]
-pub(super) struct PeerTurns {
+pub(super) struct UpstreamSelector {
     peers: Vec<Peer>,
     relays: usize,
     /// The control node whose turn it is, counted from the first one.
@@ -60,13 +60,13 @@ pub(super) struct PeerTurns {
     all_away: Duration,
 }
 
-impl PeerTurns {
+impl UpstreamSelector {
     /// The first `relays` peers are relays. If one fails, `random` spreads its edges over the control nodes.
     pub(super) fn new(peers: usize, relays: usize, random: u64) -> Self {
         let control_turn = if relays == 0 { 0 } else { usize::from(random as u16) };
-        let mut turns = Self { relays, control_turn, ..Self::default() };
-        turns.resize(peers);
-        turns
+        let mut upstreams = Self { relays, control_turn, ..Self::default() };
+        upstreams.resize(peers);
+        upstreams
     }
 
     pub(super) fn resize(&mut self, peers: usize) {
@@ -223,10 +223,10 @@ mod tests {
 
     #[test]
     fn turns_go_by_rank_and_wait_only_when_all_peers_have_failed() {
-        let mut turns = PeerTurns::new(4, 2, 1);
+        let mut upstreams = UpstreamSelector::new(4, 2, 1);
         let mut fail = |stream| {
-            let peer = turns.choose(SECOND);
-            (peer, turns.record_end(peer, &refused(RefusedKind::Behind, 0), stream, SECOND, 0))
+            let peer = upstreams.choose(SECOND);
+            (peer, upstreams.record_end(peer, &refused(RefusedKind::Behind, 0), stream, SECOND, 0))
         };
         assert_eq!([FRUITLESS; 8].map(&mut fail), [(0, 0), (1, 0), (3, 0), (2, 1), (0, 0), (1, 0), (3, 0), (2, 2)]);
         assert_eq!([GOOD; 3].map(&mut fail), [(0, 0), (1, 0), (0, 0)], "relays that die in turn send nobody to a control node");
@@ -235,10 +235,10 @@ mod tests {
     #[test]
     fn turns_believe_a_refusal_for_all_peers_only_with_a_proof_or_from_a_control_node() {
         let wait = |peer, error: FeedError| {
-            let mut turns = PeerTurns::new(3, 1, 0);
-            turns.record_end(peer, &error, FRUITLESS, SECOND, 0);
-            assert_ne!(turns.choose(SECOND), peer);
-            turns.requested_wait(SECOND).as_secs()
+            let mut upstreams = UpstreamSelector::new(3, 1, 0);
+            upstreams.record_end(peer, &error, FRUITLESS, SECOND, 0);
+            assert_ne!(upstreams.choose(SECOND), peer);
+            upstreams.requested_wait(SECOND).as_secs()
         };
         assert_eq!(wait(0, refused(RefusedKind::Duplicate, 10_000)), 0);
         assert_eq!(wait(1, refused(RefusedKind::Duplicate, 10_000)), 10);
@@ -248,19 +248,19 @@ mod tests {
 
     #[test]
     fn turns_wait_for_the_first_peer_when_all_have_asked_for_a_pause() {
-        let mut turns = PeerTurns::new(2, 0, 0);
-        turns.record_end(0, &refused(RefusedKind::Fork, 60_000), FRUITLESS, SECOND, 0);
-        turns.record_end(1, &refused(RefusedKind::Fork, 60_000), FRUITLESS, 11 * SECOND, 0);
-        assert_eq!((turns.requested_wait(11 * SECOND), turns.choose(61 * SECOND)), (50 * SECOND, 0));
+        let mut upstreams = UpstreamSelector::new(2, 0, 0);
+        upstreams.record_end(0, &refused(RefusedKind::Fork, 60_000), FRUITLESS, SECOND, 0);
+        upstreams.record_end(1, &refused(RefusedKind::Fork, 60_000), FRUITLESS, 11 * SECOND, 0);
+        assert_eq!((upstreams.requested_wait(11 * SECOND), upstreams.choose(61 * SECOND)), (50 * SECOND, 0));
     }
 
     #[test]
     fn turns_grow_lenient_when_all_peers_are_too_slow() {
-        let mut turns = PeerTurns::new(2, 0, 0);
+        let mut upstreams = UpstreamSelector::new(2, 0, 0);
         let silent = FeedError::Silent { peer: "a".into(), silent_ms: 3000 };
         let grown = [FRUITLESS, FRUITLESS, FRUITLESS, FRUITLESS, GOOD].map(|stream| {
-            turns.record_end(0, &silent, stream, SECOND, 0);
-            turns.lenience()
+            upstreams.record_end(0, &silent, stream, SECOND, 0);
+            upstreams.lenience()
         });
         assert_eq!(grown, [1, 2, 2, 4, 1]);
     }

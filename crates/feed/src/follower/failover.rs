@@ -22,7 +22,7 @@ use super::{
     FollowerCore, FollowerOptions, FollowerParts,
     pace::{Offset, Pace},
     probe::{Answer, GRACE, probe},
-    turns::PeerTurns,
+    upstreams::UpstreamSelector,
     upward::Upward,
 };
 
@@ -46,13 +46,13 @@ pub(super) enum Leave {
     Return(usize),
 }
 
-/// The parts of the follower that the lookout uses.
-pub(super) struct Surroundings<'a> {
+/// The parts of the follower that failover uses.
+pub(super) struct FailoverContext<'a> {
     pub(super) options: &'a FollowerOptions,
     pub(super) parts: &'a FollowerParts,
     pub(super) core: &'a FollowerCore,
     pub(super) upward: &'a Upward,
-    pub(super) turns: &'a mut PeerTurns,
+    pub(super) upstreams: &'a mut UpstreamSelector,
     pub(super) offset: &'a mut Offset,
 }
 
@@ -74,7 +74,7 @@ struct Denial {
     by_control: bool,
 }
 
-pub(super) struct Lookout {
+pub(super) struct Failover {
     pub(super) pace: Pace,
     /// The stream may be behind for this long if another upstream is not.
     pub(super) patience: Duration,
@@ -91,7 +91,7 @@ pub(super) struct Lookout {
     claim: Option<(usize, Position)>,
 }
 
-impl Lookout {
+impl Failover {
     pub(super) fn new(own: usize, pace: Pace, patience: Duration) -> Self {
         let (open, planned) = Default::default();
         Self { pace, patience, own, question: None, open, planned, rounds: 0, next_round: Duration::ZERO, is_explained: false, claim: None }
@@ -106,23 +106,23 @@ impl Lookout {
     }
 
     /// Begins the probes that are due. Returns the time at which it must be called again at the latest.
-    pub(super) fn look(&mut self, around: &mut Surroundings<'_>, now: Duration) -> Result<Duration, Leave> {
-        around.offset.review_if_due(now, || around.parts.clock.wall());
-        let held = around.core.synced().map(|synced| synced.position);
+    pub(super) fn look(&mut self, context: &mut FailoverContext<'_>, now: Duration) -> Result<Duration, Leave> {
+        context.offset.review_if_due(now, || context.parts.clock.wall());
+        let held = context.core.synced().map(|synced| synced.position);
         self.claim.take_if(|(_, head)| Some(*head) <= held);
         let give_up_at = match self.claim {
             Some(_) => self.pace.heard + self.patience,
             None if self.is_explained => Duration::MAX,
-            None => self.pace.heard + around.options.silence_max,
+            None => self.pace.heard + context.options.silence_max,
         };
         if now >= give_up_at {
             return Err(self.claim.map_or(Leave::Silent(now.saturating_sub(self.pace.heard)), |(peer, _)| Leave::Overtaken(peer)));
         }
-        if !around.turns.has_others() {
+        if !context.upstreams.has_others() {
             return Ok(give_up_at);
         }
-        if now >= self.pace.doubt_at(around.offset) {
-            return Ok(self.ask_others(around, now).min(give_up_at));
+        if now >= self.pace.doubt_at(context.offset) {
+            return Ok(self.ask_others(context, now).min(give_up_at));
         }
         if self.question.take_if(|question| matches!(question, Question::Newer(_))).is_some() {
             self.planned.clear();
@@ -131,41 +131,41 @@ impl Lookout {
         }
         (self.rounds, self.is_explained, self.claim) = (0, false, None);
         self.next_round = self.next_round.min(now + ROUND_PAUSE);
-        Ok(self.ask_preferred(around, now).min(self.pace.doubt_at(around.offset)).min(give_up_at))
+        Ok(self.ask_preferred(context, now).min(self.pace.doubt_at(context.offset)).min(give_up_at))
     }
 
     /// Goes on with the round of probes, or begins one. Returns the time of the next step.
-    fn ask_others(&mut self, around: &mut Surroundings<'_>, now: Duration) -> Duration {
-        self.end_round_if_answered(around, now);
+    fn ask_others(&mut self, context: &mut FailoverContext<'_>, now: Duration) -> Duration {
+        self.end_round_if_answered(context, now);
         if !matches!(self.question, Some(Question::Newer(_))) {
             // The round that has just ended may have settled the doubt.
-            let due = self.next_round.max(self.pace.doubt_at(around.offset));
+            let due = self.next_round.max(self.pace.doubt_at(context.offset));
             if now < due {
                 return due;
             }
-            self.plan_round(around, now);
+            self.plan_round(context, now);
         }
         while let Some((_, peer)) = self.planned.front().copied().filter(|(at, _)| *at <= now) {
             self.planned.pop_front();
-            self.begin_probe(around, peer);
+            self.begin_probe(context, peer);
         }
         // The round may be empty, because all the others have asked the follower to stay away.
-        self.end_round_if_answered(around, now);
+        self.end_round_if_answered(context, now);
         let after_plan = if self.question.is_some() { Duration::MAX } else { self.next_round };
         self.planned.front().map_or(after_plan, |(at, _)| *at)
     }
 
-    fn plan_round(&mut self, around: &mut Surroundings<'_>, now: Duration) {
+    fn plan_round(&mut self, context: &mut FailoverContext<'_>, now: Duration) {
         self.open.clear();
         self.question = Some(Question::Newer(None));
-        let is_behind_relay = around.turns.is_relay(self.own);
+        let is_behind_relay = context.upstreams.is_relay(self.own);
         let mut control_at = now;
         if is_behind_relay {
-            control_at += jitter_between(CONTROL_DELAY.0, CONTROL_DELAY.1, around.parts.entropy.number());
+            control_at += jitter_between(CONTROL_DELAY.0, CONTROL_DELAY.1, context.parts.entropy.number());
         }
         let mut at = now;
-        for peer in around.turns.list_others(self.own, now) {
-            if around.turns.is_relay(peer) {
+        for peer in context.upstreams.list_others(self.own, now) {
+            if context.upstreams.is_relay(peer) {
                 self.planned.push_back((at, peer));
                 at += RELAY_STEP;
             } else if !(is_behind_relay && self.pace.is_filling(now)) {
@@ -177,23 +177,24 @@ impl Lookout {
         }
     }
 
-    fn end_round_if_answered(&mut self, around: &mut Surroundings<'_>, now: Duration) {
+    fn end_round_if_answered(&mut self, context: &mut FailoverContext<'_>, now: Duration) {
         let Some(Question::Newer(denial)) = self.question else { return };
         if !self.open.is_empty() || !self.planned.is_empty() {
             return;
         }
         if let Some(Denial { newest, seen, by_control }) = denial {
-            self.pace.correct_offset(around.offset, newest, seen, by_control);
+            self.pace.correct_offset(context.offset, newest, seen, by_control);
         }
-        let pause = Backoff::new(ROUND_PAUSE, around.options.backoff_max.max(ROUND_PAUSE)).pause_after(self.rounds);
-        self.next_round = now + jitter_between(pause / 2, pause, around.parts.entropy.number());
+        let pause = Backoff::new(ROUND_PAUSE, context.options.backoff_max.max(ROUND_PAUSE)).pause_after(self.rounds);
+        self.next_round = now + jitter_between(pause / 2, pause, context.parts.entropy.number());
         (self.question, self.is_explained, self.rounds) = (None, denial.is_some(), self.rounds.saturating_add(1));
     }
 
     /// Probes a preferred relay if one is due. Returns the time of the next such probe.
-    fn ask_preferred(&mut self, around: &mut Surroundings<'_>, now: Duration) -> Duration {
+    fn ask_preferred(&mut self, context: &mut FailoverContext<'_>, now: Duration) -> Duration {
         let may_ask = self.question.is_none() && self.pace.was_current;
-        let (Some((due, peer)), Some(checkpoint), true) = (around.turns.next_return(self.own), around.core.checkpoint_time(), may_ask)
+        let (Some((due, peer)), Some(checkpoint), true) =
+            (context.upstreams.next_return(self.own), context.core.checkpoint_time(), may_ask)
         else {
             return Duration::MAX;
         };
@@ -201,40 +202,40 @@ impl Lookout {
             return due;
         }
         self.question = Some(Question::Reached(checkpoint));
-        self.begin_probe(around, peer);
+        self.begin_probe(context, peer);
         Duration::MAX
     }
 
-    fn begin_probe(&mut self, around: &Surroundings<'_>, peer: usize) {
-        self.open.push(probe(around.parts, peer, around.upward.make_probe(around.core), self.patience));
+    fn begin_probe(&mut self, context: &FailoverContext<'_>, peer: usize) {
+        self.open.push(probe(context.parts, peer, context.upward.make_probe(context.core), self.patience));
     }
 
     /// Judges the answer to a probe.
-    pub(super) fn judge(&mut self, around: &mut Surroundings<'_>, answer: Answer, now: Duration) -> Result<(), Leave> {
+    pub(super) fn judge(&mut self, context: &mut FailoverContext<'_>, answer: Answer, now: Duration) -> Result<(), Leave> {
         let Answer { peer, welcome, checkpoint } = answer;
-        let proven = checkpoint.filter(|_| welcome.is_some()).and_then(|encoded| around.core.read_checkpoint_time(&encoded));
+        let proven = checkpoint.filter(|_| welcome.is_some()).and_then(|encoded| context.core.read_checkpoint_time(&encoded));
         match &mut self.question {
             Some(Question::Reached(time)) => {
                 let passed = proven >= Some(*time);
                 self.question = None;
-                if around.turns.record_probe(peer, passed, now, around.parts.entropy.number()) {
+                if context.upstreams.record_probe(peer, passed, now, context.parts.entropy.number()) {
                     return Err(Leave::Return(peer));
                 }
             }
             Some(Question::Newer(denial)) => {
                 let Some(head) = welcome.and_then(|welcome| welcome.head).map(Position::from) else { return Ok(()) };
                 if proven > Some(self.pace.signed_time()) {
-                    return if now >= self.pace.doubt_at(around.offset) { Err(Leave::Overtaken(peer)) } else { Ok(()) };
+                    return if now >= self.pace.doubt_at(context.offset) { Err(Leave::Overtaken(peer)) } else { Ok(()) };
                 }
-                let is_ahead = Some(head) > around.core.synced().map(|synced| synced.position);
-                if is_ahead && self.claim.is_none_or(|(other, _)| around.turns.is_shunned(other, now)) {
+                let is_ahead = Some(head) > context.core.synced().map(|synced| synced.position);
+                if is_ahead && self.claim.is_none_or(|(other, _)| context.upstreams.is_shunned(other, now)) {
                     self.claim = Some((peer, head));
                 }
                 // An upstream without a checkpoint explains nothing, unless this edge has none either.
-                if proven.is_some() || !is_ahead && around.core.checkpoint_time().is_none() {
-                    let by_control = !around.turns.is_relay(peer) && proven >= around.core.checkpoint_time();
+                if proven.is_some() || !is_ahead && context.core.checkpoint_time().is_none() {
+                    let by_control = !context.upstreams.is_relay(peer) && proven >= context.core.checkpoint_time();
                     if by_control {
-                        self.planned.retain(|(_, other)| around.turns.is_relay(*other));
+                        self.planned.retain(|(_, other)| context.upstreams.is_relay(*other));
                     }
                     if denial.is_none_or(|before| !before.by_control) {
                         *denial = Some(Denial { newest: self.pace.signed_time(), seen: now.saturating_sub(GRACE), by_control });

@@ -1,6 +1,6 @@
 //! The part that a control node and a relay have in common: the chain as they offer it to all their streams.
 //!
-//! An outlet has the newest state, a window of recent change sets, the last checkpoints, and some snapshots. At a control node it has a key
+//! A fanout has the newest state, a window of recent change sets, the last checkpoints, and some snapshots. At a control node it has a key
 //! too. The first stream that needs a signature makes it, and the others reuse it. So a node without edges signs nothing, and a node with a
 //! thousand edges signs once. At a relay, the signatures come with the data. Encoded messages are shared in both cases.
 //!
@@ -41,14 +41,14 @@ use crate::{
     window::{After, SigningPoint, Tail, Window},
 };
 
-/// The outlet keeps this many signatures and messages of each kind. Streams that are up to date need the newest ones, and those that catch
+/// The fanout keeps this many signatures and messages of each kind. Streams that are up to date need the newest ones, and those that catch
 /// up need older ones.
 const KEPT: usize = 32;
 
 /// A snapshot begins with 128 KiB of hashes. From this size of the window on, it is cheaper for an empty edge than all change sets.
 const REPLAYED_BYTES_MAX: usize = 256 << 10;
 
-pub(crate) struct Outlet {
+pub(crate) struct Fanout {
     pub(crate) options: PublisherOptions,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) offload: Arc<dyn Offload>,
@@ -128,8 +128,8 @@ pub(crate) enum CannotServe {
     NoCopy,
 }
 
-impl Outlet {
-    /// Makes an outlet that serves nothing until [`Outlet::replace`] gives it a state.
+impl Fanout {
+    /// Makes a fanout that serves nothing until [`Fanout::replace`] gives it a state.
     pub(crate) fn new(
         options: PublisherOptions,
         key: Option<Arc<Signers>>,
@@ -402,7 +402,7 @@ impl Outlet {
 }
 
 /// Permits one open stream. Dropping it makes room for another.
-pub(crate) struct StreamPermit<'a>(&'a Outlet);
+pub(crate) struct StreamPermit<'a>(&'a Fanout);
 
 impl Drop for StreamPermit<'_> {
     fn drop(&mut self) {
@@ -411,7 +411,7 @@ impl Drop for StreamPermit<'_> {
     }
 }
 
-pub(crate) struct WindowHold<'a>(&'a Outlet);
+pub(crate) struct WindowHold<'a>(&'a Fanout);
 
 impl Drop for WindowHold<'_> {
     fn drop(&mut self) {

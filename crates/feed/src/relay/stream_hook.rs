@@ -7,17 +7,17 @@ use wire::internal::{self as proto, RefusedKind, SubscribeDown, subscribe_down::
 
 use super::Relay;
 use crate::{
-    FeedError, Rider,
+    FeedError, StreamHook,
     messages::{epoch_to_proto, read_epochs},
 };
 
-pub(super) struct RelayRider {
+pub(super) struct RelayHook {
     relay: Arc<Relay>,
     /// This is true if the upstream answers requests for keys. An older control node would end the stream.
     may_ask: bool,
 }
 
-impl RelayRider {
+impl RelayHook {
     pub(super) const fn new(relay: Arc<Relay>) -> Self {
         Self { relay, may_ask: false }
     }
@@ -31,11 +31,11 @@ impl RelayRider {
     }
 }
 
-impl Rider for RelayRider {
+impl StreamHook for RelayHook {
     fn begin(&mut self, hello: &mut proto::Hello) {
         hello.below = Some(self.relay.below.list_all());
         // The nodes below may be in any key domain. If an epoch has come and gone, the relay must skip it for them.
-        hello.holds = read_epochs(&self.relay.outlet.state()).iter().map(epoch_to_proto).collect();
+        hello.holds = read_epochs(&self.relay.fanout.state()).iter().map(epoch_to_proto).collect();
     }
 
     fn observe(&mut self, message: &SubscribeDown) -> Result<(), FeedError> {

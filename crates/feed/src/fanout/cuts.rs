@@ -1,10 +1,10 @@
-//! The snapshots that an outlet keeps, so that many streams share one, and a broken stream can resume it.
+//! The snapshots that a fanout keeps, so that many streams share one, and a broken stream can resume it.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 
-use super::{CannotServe, Outlet, Sealing, signing_point};
+use super::{CannotServe, Fanout, Sealing, signing_point};
 use crate::{Cut, blocking::run_blocking, messages::ChainPoint, snapshot::PartialSnapshot};
 
 /// A snapshot is kept for this long. Until then a stream can resume it, or get a second one with only the changes since. It is not kept
@@ -19,18 +19,18 @@ pub(super) struct Cuts {
     planning: Arc<tokio::sync::Mutex<()>>,
 }
 
-impl Outlet {
+impl Fanout {
     /// Returns a snapshot for a subscriber that holds `held`, or none if the work was lost.
     pub(crate) async fn plan_snapshot(
         self: &Arc<Self>,
         resume: Option<PartialSnapshot>,
         held: Option<ChainPoint>,
     ) -> Option<Result<Arc<Cut>, CannotServe>> {
-        let (outlet, turn) = (self.clone(), self.cuts.planning.clone().lock_owned().await);
+        let (fanout, turn) = (self.clone(), self.cuts.planning.clone().lock_owned().await);
         let work = move || {
             // The turn ends with the work, even if the stream is dropped before that.
             let _turn = turn;
-            outlet.cut_snapshot(resume, held)
+            fanout.cut_snapshot(resume, held)
         };
         run_blocking(&*self.offload, work).await.ok()
     }
