@@ -4,7 +4,6 @@ mod accounts;
 mod audit;
 mod authority;
 mod bindings;
-mod candidate;
 mod cluster;
 mod consumers;
 mod contexts;
@@ -12,35 +11,28 @@ mod dashboard;
 mod deletion;
 mod doctor;
 mod domains;
-mod edge_reader;
 mod environment;
-mod execute;
 mod fetch;
 mod fleet;
 mod imports;
 mod issuers;
 mod keys;
-mod launch;
 mod levels;
 mod login;
 mod lookups;
 mod nodes;
 mod progress;
 mod readers;
-mod render;
 mod roles;
 mod rollouts;
 mod secret_rows;
 mod secrets;
 mod secrets_store;
-mod session;
 mod snapshots;
 mod status;
 mod stores;
-mod supervise;
 mod tokens;
 mod usage;
-mod variables;
 mod workers;
 
 use futures::future::LocalBoxFuture;
@@ -49,12 +41,14 @@ use runtime::{
     telemetry,
 };
 
-use self::session::Session;
 pub use snapshots::{LogEnd, SavedArchive, choose_archive_destination};
 
-use crate::{AuditCommand, Command, Failure, Global, SnapshotCommand};
+use crate::{
+    AuditCommand, Command, Failure, Global, SnapshotCommand,
+    agent::{exec, render},
+    session::Session,
+};
 
-pub use supervise::read_command_line;
 pub use tokens::recover as recover_access;
 
 /// Runs an operator command. The binary runs servers, `dev`, `bench`, `config` and `completion` itself.
@@ -103,7 +97,7 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
         Command::Token(command) => tokens::run(session, command).await,
         Command::Issuer(command) => issuers::run(session, command).await,
         Command::Snapshot(SnapshotCommand::Save(arguments)) => snapshots::save(session, &arguments.file, arguments.force).await,
-        Command::Exec(arguments) => execute::run(session, arguments).await,
+        Command::Exec(arguments) => exec::run(session, arguments).await,
         Command::Render(arguments) => render::run(session, arguments).await,
         Command::Get(arguments) => lookups::get(session, arguments).await,
         Command::Watch(arguments) => lookups::watch(session, arguments).await,

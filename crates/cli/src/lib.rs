@@ -12,6 +12,7 @@
 //!    command to show one, as with `get` and `consumer token create`.
 
 mod advice;
+mod agent;
 mod arguments;
 mod commands;
 mod context;
@@ -22,10 +23,12 @@ mod import;
 mod keyboard;
 mod output;
 mod overview;
+mod session;
 pub mod value;
 
+pub use agent::supervise::read_command_line;
 pub use arguments::explain_unreadable;
-pub use commands::{LogEnd, SavedArchive, choose_archive_destination, read_command_line, recover_access, run};
+pub use commands::{LogEnd, SavedArchive, choose_archive_destination, recover_access, run};
 pub use context::{Context, ContextError, Contexts, EdgeContext};
 pub use destination::{Destination, OpenDestination};
 pub use failure::{Failure, failed, misused};

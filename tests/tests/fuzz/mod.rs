@@ -176,7 +176,7 @@ const HARMLESS: &[(&str, &str)] = &[
     ("edge/src/workers.rs", "JSON of the signed state, by the library's own function"),
     ("control/src/api/rest/workers/bindings.rs", "JSON of the state, by the library's own function"),
     ("control/src/operations/workers/upload.rs", "JSON that the library's own function only passes over"),
-    ("cli/src/commands/render/filters.rs", "a value of bounded length, by the libraries' own functions"),
+    ("cli/src/agent/render/filters.rs", "a value of bounded length, by the libraries' own functions"),
     ("cinnabar/src/workers.rs", "names that the edge beside it lists, into plain JSON"),
     ("workers/src/logs.rs", "lines of a log, into types that serde derives"),
     ("workers/src/run.rs", "what the edge beside it answers, into types that serde derives"),

@@ -5,8 +5,8 @@ use rustls::pki_types::{CertificateDer, pem::PemObject};
 use serde::Serialize;
 use wire::v1;
 
-use super::{Session, environment, session::make_quick_client};
-use crate::{Context, ContextCommand, Contexts, Failure, Global, value};
+use super::{Session, environment};
+use crate::{Context, ContextCommand, Contexts, Failure, Global, session::make_quick_client, value};
 
 #[derive(Serialize)]
 struct ContextRow {

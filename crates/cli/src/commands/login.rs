@@ -9,8 +9,8 @@ use client::{ClientError, Token};
 use runtime::RealClock;
 use wire::{ErrorKind, v1};
 
-use super::{Session, edge_reader::refuses_caller, status};
-use crate::{Contexts, Failure, LoginArgs, value};
+use super::{Session, status};
+use crate::{Contexts, Failure, LoginArgs, agent::edge_reader::refuses_caller, value};
 
 /// A login lasts a day at most. One more hour allows for clocks that differ.
 const LOGIN_MS_MAX: u64 = 25 * 60 * 60 * 1000;

@@ -8,12 +8,14 @@ use types::{Position, to_millis};
 use wire::{PublicError, v1};
 use zeroize::Zeroizing;
 
-use super::{
-    Session,
-    edge_reader::{EdgeReader, refuses_caller},
-    variables,
+use super::Session;
+use crate::{
+    Failure, LookupArgs,
+    agent::{
+        edge_reader::{EdgeReader, refuses_caller},
+        variables,
+    },
 };
-use crate::{Failure, LookupArgs};
 
 #[derive(Serialize)]
 struct ValueRow<'a> {

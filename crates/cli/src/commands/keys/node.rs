@@ -8,8 +8,8 @@ use super::keepers::KeepersReport;
 use crate::{
     Failure,
     commands::{
+        Session,
         progress::{Progress, follow_job},
-        session::Session,
     },
 };
 

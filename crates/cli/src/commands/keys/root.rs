@@ -8,8 +8,8 @@ use super::keepers::KeepersReport;
 use crate::{
     Failure, RotateRoot,
     commands::{
+        Session,
         progress::{Progress, follow_job},
-        session::Session,
     },
 };
 

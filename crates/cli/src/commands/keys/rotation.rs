@@ -12,8 +12,8 @@ use crate::{
     Failure, KeySettings, RotateKek,
     arguments::parse_duration,
     commands::{
+        Session,
         progress::{Progress, follow_job},
-        session::Session,
     },
 };
 

@@ -8,7 +8,7 @@ use types::roughly;
 use wire::v1;
 
 use super::{keepers::KeepersReport, root::RootReport, rotation::RotationReport};
-use crate::{Failure, Output, commands::session::Session};
+use crate::{Failure, Output, commands::Session};
 
 #[derive(Serialize)]
 struct KeyReport {

@@ -5,7 +5,7 @@ use std::{collections::hash_map::RandomState, hash::BuildHasher, time::Duration}
 use super::{LOOK_EVERY, rollout_health::RolloutHealth, tree};
 use crate::{
     ExecArgs, Failure, Output,
-    commands::{
+    agent::{
         edge_reader::{EdgeReader, Following},
         launch::{Launch, choose_variables},
         variables::Variable,

@@ -30,7 +30,7 @@ use rustix::{
 use super::{explain, signals};
 use crate::{
     Cli, Failure, OnChange,
-    commands::launch::{self, HANDOVER},
+    agent::launch::{self, HANDOVER},
 };
 
 #[derive(Clone, Copy, PartialEq, Eq)]

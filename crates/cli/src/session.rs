@@ -21,7 +21,7 @@ const RELAYS_SHOWN: usize = 3;
 const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
 
 /// Makes a client that soon gives up.
-pub(super) fn make_quick_client(context: &Context, addresses: Vec<String>) -> Result<Client, Failure> {
+pub(crate) fn make_quick_client(context: &Context, addresses: Vec<String>) -> Result<Client, Failure> {
     let token = (!context.token.is_empty()).then(|| read_token(context)).transpose()?;
     Client::new(configure(context, addresses, token).timeout(ANSWERS_WITHIN)).map_err(explain_bad_context)
 }
@@ -45,11 +45,11 @@ pub(crate) struct Session {
     pub(crate) global: Global,
     pub(crate) out: Output,
     /// The highest version that a server has named of its list of trusted certificate authorities.
-    pub(super) trust: Arc<AtomicU32>,
+    pub(crate) trust: Arc<AtomicU32>,
     /// True once a control node has carried out a change.
-    pub(super) changed: Arc<AtomicBool>,
+    pub(crate) changed: Arc<AtomicBool>,
     /// Zero unless a control node has said that the token expires soon.
-    pub(super) token_expires_in_ms: Arc<AtomicU64>,
+    pub(crate) token_expires_in_ms: Arc<AtomicU64>,
 }
 
 impl Session {
@@ -84,7 +84,7 @@ impl Session {
         }
     }
 
-    pub(super) fn new(global: &Global) -> Self {
+    pub(crate) fn new(global: &Global) -> Self {
         Self {
             global: global.clone(),
             out: Output::new(global),
@@ -100,7 +100,7 @@ impl Session {
     }
 
     /// Returns the address of a control node that answers now, for programs that take only one. If none answers, it is the context's own.
-    pub(super) async fn find_live_address(&self) -> Result<String, Failure> {
+    pub(crate) async fn find_live_address(&self) -> Result<String, Failure> {
         let context = self.context()?;
         let addresses = context.addresses();
         for address in addresses.iter().filter(|_| addresses.len() > 1) {
@@ -123,7 +123,7 @@ impl Session {
     }
 
     /// Makes a client for each control node of the context, by address. It makes one attempt, of at most `within`.
-    pub(super) fn each_control(&self, within: Duration) -> Result<Vec<(String, Client)>, Failure> {
+    pub(crate) fn each_control(&self, within: Duration) -> Result<Vec<(String, Client)>, Failure> {
         let context = self.context()?;
         let connect = |address: String| {
             let config = configure(&context, vec![address.clone()], Some(read_token(&context)?));
@@ -136,7 +136,7 @@ impl Session {
 
     /// Lets a client wait for its server as long as `--timeout` says. When the usual attempts have failed, which takes about a second, the
     /// person learns what the command waits for.
-    pub(super) fn add_patience(&self, config: Config, whom: String) -> Config {
+    pub(crate) fn add_patience(&self, config: Config, whom: String) -> Config {
         let (out, said) = (self.out, AtomicBool::new(false));
         config.timeout(self.global.timeout).patience(move |error| {
             let (public, cause) = (&error.error, error.error.argument("cause"));
@@ -153,7 +153,7 @@ impl Session {
         })
     }
 
-    pub(super) fn warn_of_token_expiry(&self) {
+    pub(crate) fn warn_of_token_expiry(&self) {
         let left = Duration::from_millis(self.token_expires_in_ms.load(Ordering::Relaxed));
         if !left.is_zero() {
             self.out.warn(&format!("your token expires in {}: get a new one, and use it with `cinnabar login`", types::roughly(left)));
@@ -161,7 +161,7 @@ impl Session {
     }
 
     /// Says which cluster a command has changed, if the person has several.
-    pub(super) fn say_changed_cluster(&self) {
+    pub(crate) fn say_changed_cluster(&self) {
         if !self.changed.load(Ordering::Relaxed) {
             return;
         }
@@ -187,7 +187,7 @@ impl Session {
     }
 
     /// Parses a consumer for a call to an edge. This works without a context, because the edge knows the caller's account.
-    pub(super) fn consumer_at_edge(&self, text: &str) -> Result<v1::ConsumerRef, Failure> {
+    pub(crate) fn consumer_at_edge(&self, text: &str) -> Result<v1::ConsumerRef, Failure> {
         let context = || self.context().ok().and_then(|context| context.account);
         Self::parse_consumer(self.global.account.clone().or_else(context).unwrap_or_default(), text)
     }

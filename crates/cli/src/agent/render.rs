@@ -32,7 +32,7 @@ const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// The pauses before a failed write or command is tried again. They grow, because a command may restart a service even if it fails.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
 
-pub(super) async fn run(session: &Session, arguments: RenderArgs) -> Result<(), Failure> {
+pub(crate) async fn run(session: &Session, arguments: RenderArgs) -> Result<(), Failure> {
     // A signal takes effect only at an await, so it never comes between two renames.
     let stopped = cancelled_by_signals(Hangup::Ignored).map_err(|error| Failure::failed(format!("cannot receive signals: {error}")))?;
     match stopped.run_until_cancelled(Box::pin(render_files(session, &arguments))).await {

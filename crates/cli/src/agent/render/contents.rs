@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     Failure,
-    commands::{
+    agent::{
         candidate::{Candidate, Standing},
         edge_reader::EdgeReader,
         variables::parse_path,

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     Failure, Output,
-    commands::{candidate::Candidate, edge_reader::EdgeReader},
+    agent::{candidate::Candidate, edge_reader::EdgeReader},
 };
 
 /// A message names at most this many files.

@@ -30,7 +30,7 @@ const READS_MAX: usize = 5;
 
 type Outcome = Result<v1::Found, PublicError>;
 
-pub(super) struct EdgeReader {
+pub(crate) struct EdgeReader {
     edge: EdgeContext,
     consumer: v1::ConsumerRef,
     /// Without a token, the edge identifies the caller by its user.
@@ -54,7 +54,7 @@ struct TokenFile {
 
 impl EdgeReader {
     /// Makes a reader whose calls wait for the edge, for up to `--timeout`. At boot a service may start before its edge.
-    pub(super) fn new(
+    pub(crate) fn new(
         session: &Session,
         consumer: v1::ConsumerRef,
         edge: Option<&str>,
@@ -71,20 +71,20 @@ impl EdgeReader {
 
     /// Begins to follow the edge, with a read `every` so often. From now on calls no longer wait for an edge that is away, because
     /// [`Following`] must learn of that.
-    pub(super) fn follow(&self, session: &Session, every: Duration) -> Result<Following, Failure> {
+    pub(crate) fn follow(&self, session: &Session, every: Duration) -> Result<Following, Failure> {
         let mut connection = self.connection.lock();
         *connection = Connection::new(&self.edge, Config::unix(&self.edge.socket), connection.token.clone())?;
         Ok(Following { follower: Follower::new(Arc::new(RealClock::new()), every), out: session.out })
     }
 
     /// Lists the secrets that the consumer may read, all from one state. A new value has a new tag.
-    pub(super) async fn list_bound(&self) -> Result<v1::ListBoundReply, Failure> {
+    pub(crate) async fn list_bound(&self) -> Result<v1::ListBoundReply, Failure> {
         let request = v1::ListBoundRequest { consumer: Some(self.consumer.clone()), freshness: None };
         self.call(async |client| client.list_bound(request.clone()).await).await
     }
 
     /// Reads any number of secrets, all from one state. If they need several calls, they are read until two passes agree.
-    pub(super) async fn get_many(&self, wanted: Vec<v1::Wanted>) -> Result<Vec<Outcome>, Failure> {
+    pub(crate) async fn get_many(&self, wanted: Vec<v1::Wanted>) -> Result<Vec<Outcome>, Failure> {
         let mut earlier = Vec::new();
         for _ in 0..READS_MAX {
             let mut outcomes = Vec::with_capacity(wanted.len());
@@ -102,13 +102,13 @@ impl EdgeReader {
         Err(Failure::with_kind(ErrorKind::Busy, "the secrets kept changing while they were read: try again"))
     }
 
-    pub(super) async fn report_failure(&self, wanted: v1::Wanted, reason: &str) -> Result<(), Failure> {
+    pub(crate) async fn report_failure(&self, wanted: v1::Wanted, reason: &str) -> Result<(), Failure> {
         let request = v1::GetRequest { consumer: Some(self.consumer.clone()), wanted: Some(wanted), freshness: None };
         self.call(async |client| client.report_failure(request.clone(), reason).await).await
     }
 
     /// Makes a call. If the edge refuses the token and the file has another one by now, it repeats the call with that.
-    pub(super) async fn call<T>(&self, send: impl AsyncFn(Client) -> Result<T, ClientError>) -> Result<T, Failure> {
+    pub(crate) async fn call<T>(&self, send: impl AsyncFn(Client) -> Result<T, ClientError>) -> Result<T, Failure> {
         let client = || self.connection.lock().client.clone();
         match send(client()).await {
             Err(error) if refuses_caller(error.kind()) && self.renew_token()? => Ok(send(client()).await?),
@@ -131,7 +131,7 @@ impl EdgeReader {
 }
 
 /// Tells if another token could mend an error of this kind.
-pub(super) fn refuses_caller(kind: ErrorKind) -> bool {
+pub(crate) fn refuses_caller(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::Revoked | ErrorKind::Unauthenticated | ErrorKind::Denied)
 }
 
@@ -156,14 +156,14 @@ impl TokenFile {
 }
 
 /// Makes the reads of a command that runs for long.
-pub(super) struct Following {
+pub(crate) struct Following {
     follower: Follower<Failure>,
     out: Output,
 }
 
 impl Following {
     /// Pauses, and calls `read` until it succeeds. It says once why that fails, and once that it works again, also with `--quiet`.
-    pub(super) async fn next<T>(&mut self, read: impl AsyncFnMut() -> Result<T, Failure>) -> T {
+    pub(crate) async fn next<T>(&mut self, read: impl AsyncFnMut() -> Result<T, Failure>) -> T {
         let out = self.out;
         let report = |notice: Notice<'_, Failure>| match notice {
             Notice::Lost(failure) => out.warn(&format!("cannot follow new values, and will keep trying: {failure}")),

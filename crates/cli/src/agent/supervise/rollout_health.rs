@@ -7,7 +7,7 @@ use rustix::process::WaitStatus;
 
 use crate::{
     Failure,
-    commands::{
+    agent::{
         candidate::{Candidate, Standing},
         edge_reader::EdgeReader,
     },

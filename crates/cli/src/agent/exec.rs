@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{ExecArgs, Failure, OnChange};
 
-pub(super) async fn run(session: &Session, arguments: ExecArgs) -> Result<(), Failure> {
+pub(crate) async fn run(session: &Session, arguments: ExecArgs) -> Result<(), Failure> {
     if arguments.on_change == OnChange::Restart {
         return supervise::run(session, &arguments).await;
     }
