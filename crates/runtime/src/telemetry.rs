@@ -113,8 +113,29 @@ impl<W: std::io::Write + AsFd> std::io::Write for Lossy<W> {
     }
 }
 
+/// Log targets of released versions, and their names today.
+const RENAMED_TARGETS: &[(&str, &str)] = &[
+    ("doors", "lookup_server"),
+    ("offline", "node_admin"),
+    ("launch", "startup"),
+    ("launch", "dev_cluster"),
+    ("control::api::door", "control::api::admission"),
+    ("control::node::glue", "control::node::publish"),
+    ("control::node::lookups::doors", "control::node::lookups::listeners"),
+    ("edge::glue", "edge::publish"),
+    ("feed::outlet", "feed::fanout"),
+    ("feed::follower::lookout", "feed::follower::failover"),
+];
+
 pub(crate) fn parse_filter(filter: &str) -> Result<EnvFilter, TelemetryError> {
-    EnvFilter::builder().parse(filter).map_err(|source| TelemetryError::Filter { filter: filter.to_owned(), source })
+    let mut directives = Vec::new();
+    for directive in filter.split(',').map(str::trim) {
+        directives.extend(RENAMED_TARGETS.iter().filter_map(|(old, new)| Some(format!("{new}{}", directive.strip_prefix(old)?))));
+        // Targets match by prefix, and `lookup` must not include `lookup_server`.
+        let is_lookup = directive.split(['=', '[']).next() == Some("lookup");
+        directives.push(if is_lookup { directive.replacen("lookup", "lookup::", 1) } else { directive.to_owned() });
+    }
+    EnvFilter::builder().parse(directives.join(",")).map_err(|source| TelemetryError::Filter { filter: filter.to_owned(), source })
 }
 
 /// Buckets in seconds, from 1 µs to 10 s. A lookup takes a few microseconds, a write milliseconds, and a snapshot seconds.
@@ -253,5 +274,22 @@ mod tests {
         assert!(parse_filter("info,feed=debug").is_ok());
         let error = parse_filter("info,feed=loud").unwrap_err().to_string();
         assert!(error.starts_with("\"info,feed=loud\""), "{error}");
+    }
+
+    #[test]
+    fn released_filter_selects_the_same_code_under_its_new_name() {
+        let logged = |filter| {
+            let log = tempfile::NamedTempFile::new().unwrap();
+            let subscriber = tracing_subscriber::fmt().with_env_filter(parse_filter(filter).unwrap()).with_writer(log.reopen().unwrap());
+            tracing::subscriber::with_default(subscriber.finish(), || {
+                tracing::info!(target: "lookup_server::bind", "#1");
+                tracing::info!(target: "lookup::path", "#2");
+                tracing::info!(target: "startup::joining", "#3");
+                tracing::info!(target: "feed::fanout::cuts", "#4");
+            });
+            std::fs::read_to_string(log.path()).unwrap().lines().filter_map(|line| line.chars().last()).collect::<String>()
+        };
+        let filters = ["warn,doors=info", "doors::bind", "info,lookup=off", "info,launch=off", "feed::outlet=info", "lookup_server"];
+        assert_eq!(filters.map(logged), ["1", "1", "134", "124", "4", "1"]);
     }
 }
