@@ -23,6 +23,7 @@ mod files;
 pub mod follow;
 pub mod health;
 pub mod http;
+pub mod jobs;
 mod level;
 pub mod listen;
 mod lock;

@@ -1,0 +1,172 @@
+//! Runs the periodic background jobs of a node. Each job has its own task, so a slow one delays no other.
+//!
+//! A job that fails is retried with backoff, and is logged once when it begins to fail and once when it recovers. If it keeps failing, the
+//! node's reports name it, and so does `cinnabar doctor`.
+
+use std::{collections::BTreeMap, error::Error, sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use seams::{BoxFuture, Clock, Entropy, Spawn};
+use types::{Backoff, jitter_between, to_millis};
+
+use crate::TokioSpawn;
+
+/// A waiting job checks this often whether it may run.
+const TICK: Duration = Duration::from_secs(1);
+/// A job is reported once it has failed for this long, which is more than an election takes.
+const REPORT_AFTER: Duration = Duration::from_secs(10);
+
+/// The schedule of a job.
+#[derive(Clone, Copy)]
+pub struct Job {
+    /// Appears in logs, metrics and findings.
+    pub name: &'static str,
+    pub interval: Duration,
+    /// The wait before the first run.
+    pub delay: Duration,
+    pub backoff: Backoff,
+    /// A shutdown waits for a run that writes files, and cancels any other.
+    pub writes_files: bool,
+}
+
+impl Job {
+    pub const fn new(name: &'static str, interval: Duration) -> Self {
+        let backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(5));
+        Self { name, interval, delay: Duration::ZERO, backoff, writes_files: false }
+    }
+}
+
+/// How a run ended, if it did not fail.
+pub enum Outcome {
+    Done,
+    /// It succeeded, and this pause replaces the interval.
+    RunAgainIn(Duration),
+    /// It neither succeeded nor failed.
+    Skipped,
+}
+
+impl From<()> for Outcome {
+    fn from((): ()) -> Self {
+        Self::Done
+    }
+}
+
+pub type JobResult = Result<Outcome, Box<dyn Error + Send + Sync>>;
+
+/// Boxes one run of a job.
+pub fn step<'a>(run: impl Future<Output = Result<impl Into<Outcome>, impl Into<Box<dyn Error + Send + Sync>>>> + Send + 'a) -> Step<'a> {
+    Box::pin(async { run.await.map(Into::into).map_err(Into::into) })
+}
+
+pub type Step<'a> = BoxFuture<'a, JobResult>;
+
+/// The job runner of one node. Clones share the list of failing jobs.
+#[derive(Clone)]
+pub struct Jobs {
+    node: String,
+    tasks: TokioSpawn,
+    clock: Arc<dyn Clock>,
+    entropy: Arc<dyn Entropy>,
+    may_run: Arc<dyn Fn() -> bool + Send + Sync>,
+    /// The last error of each job that keeps failing.
+    failing: Arc<Mutex<BTreeMap<&'static str, String>>>,
+}
+
+impl Jobs {
+    pub fn new(node: String, tasks: TokioSpawn, clock: Arc<dyn Clock>, entropy: Arc<dyn Entropy>) -> Self {
+        Self { node, tasks, clock, entropy, may_run: Arc::new(|| true), failing: Arc::default() }
+    }
+
+    /// Returns a runner whose jobs run only while `condition` holds. Whenever it begins to hold, they are due within a second.
+    #[must_use]
+    pub fn only_while(&self, condition: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        Self { may_run: Arc::new(condition), ..self.clone() }
+    }
+
+    /// Runs a job until the node stops. Each run gets `state`.
+    pub fn start<S: Send + 'static>(&self, job: Job, state: S, run: impl FnMut(&mut S) -> Step<'_> + Send + 'static) {
+        self.tasks.spawn(job.name, Box::pin(self.clone().repeat(job, state, run)));
+    }
+
+    /// Starts a job that neither waits nor fails.
+    pub fn watch(&self, job: Job, mut look: impl FnMut() + Send + 'static) {
+        self.start(job, (), move |()| {
+            look();
+            Box::pin(async { Ok(Outcome::Done) })
+        });
+    }
+
+    /// Names the jobs that keep failing, with the error of the last of them. It is empty if there are none.
+    pub fn describe_failing(&self) -> String {
+        let failing = self.failing.lock();
+        let names = failing.keys().copied().collect::<Vec<_>>().join(", ");
+        failing.last_key_value().map(|(_, error)| format!("{names}: {error}")).unwrap_or_default()
+    }
+
+    async fn repeat<S>(self, job: Job, mut state: S, mut run: impl FnMut(&mut S) -> Step<'_>) {
+        // Prometheus reserves the label `job`.
+        let labels = [("node", self.node.clone()), ("name", job.name.to_owned())];
+        let last_success = metrics::gauge!("cinnabar_job_last_success_timestamp_seconds", &labels);
+        let failures = metrics::counter!("cinnabar_job_failures_total", &labels);
+        last_success.set(f64::NAN);
+        let (stop, mut due, mut streak) = (self.tasks.token(), self.clock.monotonic() + job.delay, None);
+        while stop.run_until_cancelled(self.sleep_towards(due)).await.is_some() {
+            if !(self.may_run)() {
+                self.failing.lock().remove(job.name);
+                last_success.set(f64::NAN);
+                (due, streak) = (self.schedule(job.interval.min(TICK)), None);
+            }
+            if self.clock.monotonic() < due {
+                continue;
+            }
+            let result = if job.writes_files { Some(run(&mut state).await) } else { stop.run_until_cancelled(run(&mut state)).await };
+            due = match result {
+                None => return,
+                Some(Ok(Outcome::Skipped)) => self.schedule(job.interval),
+                Some(Ok(outcome)) => {
+                    last_success.set(self.clock.wall().get() as f64 / 1000.0);
+                    if streak.take().is_some() {
+                        self.failing.lock().remove(job.name);
+                        tracing::info!(job = job.name, "background job recovered");
+                    }
+                    if let Outcome::RunAgainIn(pause) = outcome { self.clock.monotonic() + pause } else { self.schedule(job.interval) }
+                }
+                Some(Err(error)) => {
+                    failures.increment(1);
+                    self.record_failure(&job, &mut streak, types::with_causes(&*error))
+                }
+            };
+        }
+    }
+
+    /// Returns the time of the retry. `streak` holds the time of the first failure in a row.
+    fn record_failure(&self, job: &Job, streak: &mut Option<(Duration, Backoff)>, error: String) -> Duration {
+        let now = self.clock.monotonic();
+        let (since, backoff) = streak.get_or_insert_with(|| {
+            tracing::warn!(job = job.name, error, "background job failed; retrying");
+            (now, job.backoff)
+        });
+        if now >= *since + REPORT_AFTER {
+            self.failing.lock().insert(job.name, error);
+        }
+        let pause = backoff.next_pause();
+        now + jitter_between(pause / 2, pause, self.entropy.number())
+    }
+
+    /// Short intervals end at a multiple of their length, so that jobs wake their thread together. That costs more than most of them do.
+    fn schedule(&self, interval: Duration) -> Duration {
+        let now = self.clock.monotonic();
+        if interval > TICK {
+            now + interval
+        } else {
+            Duration::from_millis((to_millis(now) + 1).next_multiple_of(to_millis(interval).max(1)))
+        }
+    }
+
+    fn sleep_towards(&self, due: Duration) -> BoxFuture<'static, ()> {
+        self.clock.sleep(due.min(self.schedule(TICK)).saturating_sub(self.clock.monotonic()))
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,103 @@
+//! The runner in virtual time.
+
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use seams::sim::{ManualClock, SimEntropy};
+use tokio_util::sync::CancellationToken;
+
+use super::*;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+struct Node {
+    jobs: Jobs,
+    clock: Arc<ManualClock>,
+    fails: Arc<AtomicBool>,
+    runs: Arc<Mutex<Vec<Duration>>>,
+}
+
+impl Node {
+    fn new() -> Self {
+        let (clock, tasks) =
+            (Arc::new(ManualClock::default()), TokioSpawn::new(tokio::runtime::Handle::current(), CancellationToken::new()));
+        let jobs = Jobs::new("n1".to_owned(), tasks, clock.clone(), Arc::new(SimEntropy::new(1)));
+        Self { jobs, clock, fails: Arc::default(), runs: Arc::default() }
+    }
+
+    fn start(&self, jobs: &Jobs, job: Job) {
+        jobs.start(job, (self.clock.clone(), self.fails.clone(), self.runs.clone()), |(clock, fails, runs)| {
+            runs.lock().push(clock.monotonic());
+            step(async { if fails.load(Relaxed) { Err("disk full") } else { Ok(()) } })
+        });
+    }
+
+    /// Lets time pass, and returns when the job ran meanwhile.
+    async fn pass(&self, seconds: u32) -> Vec<Duration> {
+        for _ in 0..seconds * 100 {
+            tokio::task::yield_now().await;
+            self.clock.advance(SECOND / 100);
+        }
+        std::mem::take(&mut self.runs.lock())
+    }
+}
+
+#[tokio::test]
+async fn job_keeps_its_schedule_beside_one_that_hangs() {
+    let node = Node::new();
+    node.jobs.start(Job::new("hangs", SECOND), (), |()| Box::pin(std::future::pending()));
+    node.start(&node.jobs, Job { delay: SECOND * 2, ..Job::new("sweep", SECOND * 5) });
+    assert_eq!(node.pass(15).await, [2, 7, 12].map(Duration::from_secs));
+}
+
+#[tokio::test]
+async fn failing_job_backs_off_and_is_reported_until_it_recovers() {
+    let (metrics, node) = (crate::telemetry::init_metrics().unwrap(), Node::new());
+    let read = |name: &str| -> f64 {
+        let prefix = format!("cinnabar_job_{name}{{node=\"n1\",name=\"backups\"}} ");
+        metrics.render().lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok()).unwrap()
+    };
+    node.start(&node.jobs, Job { backoff: Backoff::new(SECOND, SECOND * 8), ..Job::new("backups", SECOND) });
+    node.pass(2).await;
+    let last_success = read("last_success_timestamp_seconds");
+
+    node.fails.store(true, Relaxed);
+    let mut runs = node.pass(9).await;
+    assert_eq!(node.jobs.describe_failing(), "");
+    runs.extend(node.pass(30).await);
+    assert_eq!(node.jobs.describe_failing(), "backups: disk full");
+    for (run, most) in [1, 2, 4, 8, 8, 8].into_iter().enumerate() {
+        assert!((SECOND * most / 2..=SECOND * most).contains(&(runs[run + 1] - runs[run])), "{runs:?}");
+    }
+    assert_eq!((read("failures_total"), read("last_success_timestamp_seconds")), (runs.len() as f64, last_success));
+
+    node.fails.store(false, Relaxed);
+    node.pass(9).await;
+    assert_eq!((node.jobs.describe_failing().as_str(), node.pass(3).await.len()), ("", 3));
+    assert!(read("last_success_timestamp_seconds") > last_success + 45.0);
+}
+
+#[tokio::test]
+async fn leader_job_runs_soon_after_an_election_and_a_follower_does_not_report_it() {
+    let (node, leads) = (Node::new(), Arc::new(AtomicBool::new(false)));
+    let reader = leads.clone();
+    node.start(&node.jobs.only_while(move || reader.load(Relaxed)), Job::new("sweep", SECOND * 3600));
+    assert!(node.pass(5).await.is_empty());
+    node.fails.store(true, Relaxed);
+    leads.store(true, Relaxed);
+    assert!(node.pass(20).await[0] <= SECOND * 6);
+    assert_eq!(node.jobs.describe_failing(), "sweep: disk full");
+    leads.store(false, Relaxed);
+    assert_eq!((node.pass(2).await, node.jobs.describe_failing()), (Vec::new(), String::new()));
+}
+
+#[tokio::test]
+async fn shutdown_waits_only_for_a_run_that_writes_files() {
+    let node = Node::new();
+    for (name, writes_files) in [("calls", false), ("writes", true)] {
+        node.jobs.start(Job { writes_files, ..Job::new(name, SECOND) }, (), |()| Box::pin(std::future::pending()));
+    }
+    node.pass(1).await;
+    node.jobs.tasks.token().cancel();
+    node.pass(1).await;
+    assert_eq!(node.jobs.tasks.drain(Duration::ZERO).await.unwrap_err().tasks, ["writes"]);
+}
