@@ -10,7 +10,7 @@ use std::{
 
 use consensus::{ClockStanding, Consensus};
 use feed::Publisher;
-use runtime::{TokioSpawn, listen::Peer, tls::PeerCertificate};
+use runtime::{TokioSpawn, jobs::Jobs, listen::Peer, tls::PeerCertificate};
 use seal::KeyRing;
 use seams::{Clock, Entropy, Spawn, timeout};
 use tokio::sync::Semaphore;
@@ -60,6 +60,7 @@ pub(crate) struct Core {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) tasks: Arc<TokioSpawn>,
+    pub(crate) jobs: Jobs,
     /// Each change in progress holds a permit. When none is left, the next change is refused with `busy`.
     pub(crate) changes: Arc<Semaphore>,
     pub(crate) limits: RateLimits,
@@ -115,7 +116,13 @@ impl Core {
         self.tasks.spawn(name, Box::pin(task));
     }
 
-    /// Sleeps between two rounds of a background task. Returns false as soon as the node stops.
+    /// Returns the runner for jobs that only the leader does. Two nodes that took the same step would only fill the log.
+    pub(crate) fn leader_jobs(self: &Arc<Self>) -> Jobs {
+        let core = self.clone();
+        self.jobs.only_while(move || core.is_leader())
+    }
+
+    /// Sleeps, and returns false as soon as the node stops.
     pub(crate) async fn pause(&self, duration: Duration) -> bool {
         timeout(&*self.clock, duration, self.tasks.token().cancelled()).await.is_none()
     }

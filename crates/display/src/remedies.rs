@@ -60,6 +60,7 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
         FindingKind::LinkCut => "Open the way between these nodes, in both directions. `cinnabar cluster members` shows their addresses.",
         FindingKind::SingleVoter => "Add two control nodes: `cinnabar node token create control`",
         FindingKind::NotVoting => "`cinnabar cluster add NODE` and `cinnabar cluster promote NODE`, or, once it is no member, `cinnabar node revoke NODE`",
+        FindingKind::JobFailing => "Fix the cause that the error names. The node's log has each job's error, under \"background job failed\".",
         FindingKind::VersionsDiffer => "Install the new version there, and restart the node. `cinnabar fleet` shows all versions.",
         FindingKind::LevelNotRaised => "After some days on the new version: `cinnabar cluster level raise`",
         FindingKind::KeysInTheClear => "Add a [[keeper]] to its configuration, check it with `cinnabar keeper test --config FILE`, and restart the node.",

@@ -65,6 +65,7 @@ pub(crate) const KEEPER_NAME_BYTES_MAX: usize = 64;
 pub(crate) const KEEPER_PROBLEM_BYTES_MAX: usize = 300;
 const VERSION_BYTES_MAX: usize = 32;
 const UNREADY_BYTES_MAX: usize = 128;
+const FAILING_JOBS_BYTES_MAX: usize = 256;
 
 /// Other tasks get a turn after this many verifications, which take about a millisecond.
 const VERIFIED_IN_ONE_TURN: usize = 16;
@@ -148,6 +149,7 @@ pub(crate) fn shorten_keepers(mut report: KeeperReport) -> KeeperReport {
 pub(crate) fn shorten_condition(mut condition: NodeCondition) -> NodeCondition {
     shorten(&mut condition.version, VERSION_BYTES_MAX);
     shorten(&mut condition.unready, UNREADY_BYTES_MAX);
+    shorten(&mut condition.failing_jobs, FAILING_JOBS_BYTES_MAX);
     condition
 }
 

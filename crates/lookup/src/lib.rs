@@ -44,7 +44,7 @@ pub use listing::{BoundName, Listing, Unreadable, count_excluded};
 pub use path::{Allowed, Lookup, Stage};
 pub use prepare::Query;
 pub use prepared::RawTarget;
-pub use served::{ReaderTable, SecretReader};
+pub use served::{READERS_MAX, ReaderTable, SecretReader, queue_readers};
 pub use serving::Serving;
 pub use watch::Watch;
 pub use wire::parse::{ConsumerTarget, FreshnessTarget, LookupTarget, VersionChoice};

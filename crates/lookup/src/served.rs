@@ -95,6 +95,16 @@ impl ReaderTable {
     }
 }
 
+/// At most this many rows wait to be reported.
+pub const READERS_MAX: usize = 10_000;
+
+/// Adds new rows, which must be sorted, behind those that wait already. Each row is there once. If there are too many, the oldest go.
+pub fn queue_readers(waiting: &mut Vec<SecretReader>, new: Vec<SecretReader>) {
+    waiting.retain(|row| new.binary_search(row).is_err());
+    waiting.extend(new);
+    waiting.drain(..waiting.len().saturating_sub(READERS_MAX));
+}
+
 #[cfg(test)]
 mod tests {
     use types::AccountId;
@@ -127,5 +137,25 @@ mod tests {
         assert_eq!(served.take().len(), 1);
         assert!(served.add(STORE, b, &reader("worker/web")));
         assert_eq!(served.take()[0].secret, b);
+    }
+
+    fn rows(store: u8, count: usize) -> Vec<SecretReader> {
+        let reader = ConsumerRef::parse(types::AccountId::from_bytes([7; 16]), "worker/web").unwrap();
+        let row = |number: usize| {
+            let mut secret = [0; 16];
+            secret[8..].copy_from_slice(&(number as u64).to_be_bytes());
+            SecretReader { store: StoreId::from_bytes([store; 16]), secret: SecretId::from_bytes(secret), reader: reader.clone() }
+        };
+        (0..count).map(row).collect()
+    }
+
+    #[test]
+    fn rows_that_are_too_many_push_out_the_oldest_and_not_those_of_one_store() {
+        let mut waiting = Vec::new();
+        queue_readers(&mut waiting, rows(2, READERS_MAX));
+        queue_readers(&mut waiting, rows(1, 5));
+        queue_readers(&mut waiting, rows(1, 5));
+        let new = waiting.iter().filter(|row| row.store == StoreId::from_bytes([1; 16])).count();
+        assert_eq!((new, waiting.len()), (5, READERS_MAX));
     }
 }

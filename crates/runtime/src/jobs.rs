@@ -77,7 +77,7 @@ impl Jobs {
         Self { node, tasks, clock, entropy, may_run: Arc::new(|| true), failing: Arc::default() }
     }
 
-    /// Returns a runner whose jobs run only while `condition` holds. Whenever it begins to hold, they are due within a second.
+    /// Returns a runner whose jobs run only while `condition` holds. After their delay, they are due whenever it begins to hold.
     #[must_use]
     pub fn only_while(&self, condition: impl Fn() -> bool + Send + Sync + 'static) -> Self {
         Self { may_run: Arc::new(condition), ..self.clone() }
@@ -109,12 +109,13 @@ impl Jobs {
         let last_success = metrics::gauge!("cinnabar_job_last_success_timestamp_seconds", &labels);
         let failures = metrics::counter!("cinnabar_job_failures_total", &labels);
         last_success.set(f64::NAN);
-        let (stop, mut due, mut streak) = (self.tasks.token(), self.clock.monotonic() + job.delay, None);
+        let first = self.clock.monotonic() + job.delay;
+        let (stop, mut due, mut streak) = (self.tasks.token(), first, None);
         while stop.run_until_cancelled(self.sleep_towards(due)).await.is_some() {
             if !(self.may_run)() {
                 self.failing.lock().remove(job.name);
                 last_success.set(f64::NAN);
-                (due, streak) = (self.schedule(job.interval.min(TICK)), None);
+                (due, streak) = (self.schedule(job.interval.min(TICK)).max(first), None);
             }
             if self.clock.monotonic() < due {
                 continue;

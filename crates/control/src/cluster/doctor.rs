@@ -19,12 +19,17 @@ mod workers;
 use std::{fs, path::Path, sync::Arc, time::Duration};
 
 use futures::FutureExt;
-use runtime::{config::ControlConfig, listen::Entrance, tls::ServerTls};
+use runtime::{
+    config::ControlConfig,
+    jobs::{Job, JobResult, Outcome, step},
+    listen::Entrance,
+    tls::ServerTls,
+};
 use state::{State, limits::PAGE_MAX};
 use types::{LogIndex, NodeId};
 use wire::{
     PublicError,
-    internal::{ControlCondition, DiskRecord},
+    internal::{ControlCondition, DiskRecord, NodeCondition},
     v1::{self, FindingKind},
 };
 
@@ -105,9 +110,11 @@ fn take_stock(core: &Core, state: &State) -> Result<(), state::RecordError> {
 /// Starts to report this node's condition to the others, and to show the findings as metrics.
 pub(crate) fn start(core: &Arc<Core>, config: &ControlConfig, tls: ServerTls, entrance: Entrance) {
     core.spawn("report this node's condition", report_condition(core.clone(), config.clone(), tls, entrance));
-    core.spawn("check the setup", setup::watch(core.clone(), Arc::new(config.clone())));
-    core.spawn("take stock", keep_stock(core.clone()));
-    core.spawn("publish findings", publish_findings(core.clone()));
+    setup::watch(core, Arc::new(config.clone()));
+    let job = |name, interval| Job { delay: interval, ..Job::new(name, interval) };
+    core.jobs.start(job("scan_secrets", STOCK_EVERY), core.clone(), |core| step(refresh_stock(core)));
+    core.jobs
+        .start(job("diagnose", PUBLISH_EVERY_MIN), (core.clone(), Vec::new()), |(core, lagging)| step(publish_findings(core, lagging)));
 }
 
 /// Runs even before the node serves, because a node that went back never gets that far.
@@ -118,8 +125,9 @@ async fn report_condition(core: Arc<Core>, config: ControlConfig, tls: ServerTls
         let members: Vec<NodeId> = status.voters.iter().chain(&status.learners).map(|(node, _)| *node).collect();
         let has_write_failed = status.snapshot_trouble.is_some() || stop_reason.is_some() && !is_writable(&config.node.data_dir);
         let kept_end = status.durable_end.min(status.applied.map_or(0, |applied| applied.get() + 1));
+        let machine = enrol::measure_condition(&config.node.data_dir, &config.join, &tls, &entrance, has_write_failed);
         let condition = ControlCondition {
-            machine: Some(enrol::measure_condition(&config.node.data_dir, &config.join, &tls, &entrance, has_write_failed)),
+            machine: Some(NodeCondition { failing_jobs: core.jobs.describe_failing(), ..machine }),
             stop_reason: stop_reason.clone().unwrap_or_default(),
             disk: Some(DiskRecord { started_ms, end_at_start: status.durable_end_at_start, kept_end }),
             rolled_back: core.standings.list_rolled_back().into_iter().map(NodeId::get).collect(),
@@ -158,30 +166,23 @@ pub(crate) async fn wait_for_last_report(core: &Core) {
     }
 }
 
-async fn keep_stock(core: Arc<Core>) {
-    while core.pause(STOCK_EVERY.max(core.doctor.stock().took * STOCK_PAUSE_FACTOR)).await {
-        let counting = core.clone();
-        // `damaged` logs the error. The last stock stays until the next round.
-        drop(tokio::task::spawn_blocking(move || take_stock(&counting, &counting.consensus.local_state()).map_err(damaged)).await);
-    }
+async fn refresh_stock(core: &Arc<Core>) -> JobResult {
+    let counting = core.clone();
+    run_blocking(move || take_stock(&counting, &counting.consensus.local_state())).await?.map_err(damaged)?;
+    Ok(Outcome::RunAgainIn(STOCK_EVERY.max(core.doctor.stock().took * STOCK_PAUSE_FACTOR)))
 }
 
-async fn publish_findings(core: Arc<Core>) {
-    let (mut lagging, mut pause) = (Vec::new(), PUBLISH_EVERY_MIN);
-    while core.pause(pause).await {
-        // A node that does not serve yet knows too little.
-        if !core.is_open() {
-            continue;
-        }
-        let leader = core.leader().await;
-        // `damaged` has logged the error.
-        let Ok(diagnosis) = diagnose(&core, core.consensus.local_state(), leader).await else { continue };
-        let leads = leader == Some(core.node);
-        set_gauges(&diagnosis, leads);
-        let edges = diagnosis.summary.as_ref().map_or(0, |summary| summary.edges);
-        pause = (PUBLISH_PAUSE_PER_EDGE * edges).clamp(PUBLISH_EVERY_MIN, PUBLISH_EVERY_MAX);
-        lagging = if leads { log_lagging(&diagnosis.findings, &lagging) } else { Vec::new() };
+async fn publish_findings(core: &Arc<Core>, lagging: &mut Vec<(String, FindingKind)>) -> JobResult {
+    // A node that does not serve yet knows too little.
+    if !core.is_open() {
+        return Ok(Outcome::Skipped);
     }
+    let leader = core.leader().await;
+    let (diagnosis, leads) = (diagnose(core, core.consensus.local_state(), leader).await?, leader == Some(core.node));
+    set_gauges(&diagnosis, leads);
+    *lagging = if leads { log_lagging(&diagnosis.findings, lagging) } else { Vec::new() };
+    let edges = diagnosis.summary.map_or(0, |summary| summary.edges);
+    Ok(Outcome::RunAgainIn((PUBLISH_PAUSE_PER_EDGE * edges).clamp(PUBLISH_EVERY_MIN, PUBLISH_EVERY_MAX)))
 }
 
 fn set_gauges(diagnosis: &v1::DiagnoseReply, leads: bool) {

@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use runtime::jobs::{Job, Outcome, step};
 use state::{CommandBody, CommandKind, RecordError, limits::ITEMS_MAX};
 use wire::PublicError;
 
@@ -12,27 +13,16 @@ const EVERY: Duration = Duration::from_secs(2);
 /// The leader reads the whole registry this often.
 const UNLIST_EVERY: Duration = Duration::from_secs(10 * 60);
 
-/// Runs until the node stops.
-pub(crate) async fn run(core: Arc<Core>) {
-    let (mut gone, mut unlist_at) = (None, Duration::ZERO);
-    while core.pause(EVERY).await {
+pub(crate) fn start_jobs(core: &Arc<Core>) {
+    let job = Job { delay: EVERY, ..Job::new("unlist_nodes", UNLIST_EVERY) };
+    core.leader_jobs().start(job, core.clone(), |core| step(unlist_due_nodes(core)));
+    let (core, mut gone) = (core.clone(), None);
+    core.jobs.clone().watch(Job { delay: EVERY, ..Job::new("forget_nodes", EVERY) }, move || {
         let gone_now = count_gone(&core).ok();
         if std::mem::replace(&mut gone, gone_now) != gone_now {
             forget_acknowledgements(&core);
         }
-        if !core.is_leader() || core.clock.monotonic() < unlist_at {
-            continue;
-        }
-        match unlist_due_nodes(&core).await {
-            Ok(true) => continue,
-            Ok(false) => {}
-            Err(error) => {
-                let (kind, reason) = (error.kind.name(), error.message);
-                tracing::warn!(kind, reason, "cannot take former nodes out of the registry; the leader will try again");
-            }
-        }
-        unlist_at = core.clock.monotonic() + UNLIST_EVERY;
-    }
+    });
 }
 
 fn count_gone(core: &Core) -> Result<u32, RecordError> {
@@ -51,11 +41,11 @@ fn forget_acknowledgements(core: &Core) {
     }
 }
 
-/// Proposes one command. Returns true if more nodes may be due.
-async fn unlist_due_nodes(core: &Core) -> Result<bool, PublicError> {
+/// Proposes at most one command.
+async fn unlist_due_nodes(core: &Core) -> Result<Outcome, PublicError> {
     let state = core.consensus.local_state();
     if state.feature_level().map_err(damaged)? < CommandKind::UnlistNodes.level() {
-        return Ok(false);
+        return Ok(Outcome::Done);
     }
     let now = keys::now(core, &state);
     let list = move || -> Result<Vec<_>, RecordError> {
@@ -72,5 +62,5 @@ async fn unlist_due_nodes(core: &Core) -> Result<bool, PublicError> {
     if !nodes.is_empty() {
         core.propose_own(CommandBody::UnlistNodes { nodes }).await?;
     }
-    Ok(is_full)
+    Ok(if is_full { Outcome::RunAgainIn(EVERY) } else { Outcome::Done })
 }

@@ -15,6 +15,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::join_all};
 use oidc::{SignedToken, TokenError, ValidToken};
+use runtime::jobs::{Job, step};
 use state::{
     CommandBody, RuleMatch, RuleRef, State,
     record::{IssuerRecord, RuleRecord},
@@ -30,8 +31,6 @@ use crate::{
 };
 
 const FETCH_EVERY: Duration = Duration::from_secs(60);
-/// A round begins at most this long after it is due.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// A valid token, and the rules that it matches, by name. There is at least one.
@@ -144,34 +143,32 @@ async fn refresh_keys(core: &Core, issuer: &IssuerName, record: &IssuerRecord) -
     result
 }
 
-/// Runs until the node stops. This is how edges get new keys, and how keys end that an issuer has withdrawn.
-pub(crate) async fn follow_keys(core: Arc<Core>) {
+/// This is how edges get new keys, and how keys end that an issuer has withdrawn.
+pub(crate) fn start_job(core: &Arc<Core>) {
     // After a restore or a long stop, the stored keys may be old.
     let has_issuers = core.consensus.local_state().issuers().is_ok_and(|issuers| !issuers.is_empty());
-    let mut due = core.clock.monotonic() + if has_issuers { Duration::ZERO } else { FETCH_EVERY };
-    while core.pause(LOOK_EVERY).await {
-        if core.clock.monotonic() < due {
-            continue;
-        }
-        due = core.clock.monotonic() + FETCH_EVERY;
-        let issuers = core.consensus.local_state().issuers().map_err(damaged).unwrap_or_default();
-        let round = join_all(issuers.iter().map(|(issuer, record)| refresh_keys(&core, issuer, record)).collect::<Vec<_>>());
-        let Some(outcomes) = core.tasks.token().run_until_cancelled(round).await else { return };
-        let (before, mut failures) = (core.doctor.fetch_failures(), FetchFailures::new());
-        for ((issuer, record), outcome) in issuers.iter().zip(outcomes) {
-            match (&outcome, before.contains_key(issuer)) {
-                (Err(error), false) => {
-                    tracing::warn!(%issuer, reason = error.message, "cannot fetch an issuer's keys; those not known to be withdrawn stay in force");
-                }
-                (Ok(()), true) => tracing::info!(%issuer, "the issuer's keys can be fetched again"),
-                _ => {}
+    let job = Job { delay: if has_issuers { Duration::ZERO } else { FETCH_EVERY }, ..Job::new("fetch_issuer_keys", FETCH_EVERY) };
+    core.jobs.start(job, core.clone(), |core| step(refresh_all(core)));
+}
+
+/// An issuer that is down has its own finding, and does not change the schedule of the others.
+async fn refresh_all(core: &Arc<Core>) -> Result<(), PublicError> {
+    let issuers = core.consensus.local_state().issuers().map_err(damaged)?;
+    let outcomes = join_all(issuers.iter().map(|(issuer, record)| refresh_keys(core, issuer, record)).collect::<Vec<_>>()).await;
+    let (before, mut failures) = (core.doctor.fetch_failures(), FetchFailures::new());
+    for ((issuer, record), outcome) in issuers.iter().zip(outcomes) {
+        match (&outcome, before.contains_key(issuer)) {
+            (Err(error), false) => {
+                tracing::warn!(%issuer, reason = error.message, "cannot fetch an issuer's keys; those not known to be withdrawn stay in force");
             }
-            // Revoking keys modifies the record, which the doctor must not take for a repair.
-            let current = core.consensus.local_state().issuer(issuer).ok().flatten();
-            let modified =
-                current.filter(|current| current.settings == record.settings).map_or(record.modified, |current| current.modified);
-            failures.extend(outcome.err().map(|error| (issuer.clone(), (modified, error.message))));
+            (Ok(()), true) => tracing::info!(%issuer, "the issuer's keys can be fetched again"),
+            _ => {}
         }
-        core.doctor.record_fetch_failures(failures);
+        // Revoking keys modifies the record, which the doctor must not take for a repair.
+        let current = core.consensus.local_state().issuer(issuer).ok().flatten();
+        let modified = current.filter(|current| current.settings == record.settings).map_or(record.modified, |current| current.modified);
+        failures.extend(outcome.err().map(|error| (issuer.clone(), (modified, error.message))));
     }
+    core.doctor.record_fetch_failures(failures);
+    Ok(())
 }

@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use runtime::health::Check;
+use runtime::{
+    health::Check,
+    jobs::{Job, JobResult, Outcome, step},
+};
 use seams::timeout;
 use state::State;
 use wire::{ErrorKind, PublicError};
@@ -68,23 +71,23 @@ impl Core {
 }
 
 /// Reports in `/readyz` and in a metric whether there is a leader with a majority. An ordinary election is not reported.
-pub(crate) async fn watch(core: Arc<Core>, check: Check) {
-    loop {
-        if core.leader().await.is_some() {
-            metrics::gauge!("cinnabar_control_has_leader").set(1.0);
-            check.ready();
-        } else if core.is_removed() {
-            // The cluster may well have a leader, so this must raise no alarm.
-            metrics::gauge!("cinnabar_control_has_leader").set(f64::NAN);
-            check.not_ready(NO_MEMBER);
-        } else if core.time_without_leader() >= TOLD_AFTER {
-            metrics::gauge!("cinnabar_control_has_leader").set(0.0);
-            check.not_ready(explain_no_leader(&core));
-        }
-        if !core.pause(LOOK_EVERY).await {
-            return;
-        }
+pub(crate) fn watch(core: &Arc<Core>, check: Check) {
+    core.jobs.start(Job::new("check_quorum", LOOK_EVERY), (core.clone(), check), |(core, check)| step(check_quorum(core, check)));
+}
+
+async fn check_quorum(core: &Core, check: &Check) -> JobResult {
+    if core.leader().await.is_some() {
+        metrics::gauge!("cinnabar_control_has_leader").set(1.0);
+        check.ready();
+    } else if core.is_removed() {
+        // The cluster may well have a leader, so this must raise no alarm.
+        metrics::gauge!("cinnabar_control_has_leader").set(f64::NAN);
+        check.not_ready(NO_MEMBER);
+    } else if core.time_without_leader() >= TOLD_AFTER {
+        metrics::gauge!("cinnabar_control_has_leader").set(0.0);
+        check.not_ready(explain_no_leader(core));
     }
+    Ok(Outcome::Done)
 }
 
 fn explain_no_leader(core: &Core) -> String {

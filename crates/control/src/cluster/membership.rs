@@ -2,7 +2,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use runtime::health::Check;
+use runtime::{
+    health::Check,
+    jobs::{Job, JobResult, Outcome, step},
+};
 use types::LogIndex;
 
 use crate::core::Core;
@@ -20,9 +23,10 @@ impl Core {
 }
 
 /// Shows in `/readyz` whether this node is a working member, and what to do if it is not.
-pub(crate) async fn watch(core: Arc<Core>, check: Check) {
-    let (mut was_member, mut logged) = (false, None);
-    loop {
+pub(crate) fn watch(core: &Arc<Core>, check: Check) {
+    core.jobs.start(Job::new("announce_address", LOOK_EVERY), core.clone(), |core| step(announce_address(core)));
+    let (core, mut was_member, mut logged) = (core.clone(), false, None);
+    core.jobs.clone().watch(Job::new("check_membership", LOOK_EVERY), move || {
         let (name, address) = (&core.name, &core.advertised);
         let members = core.consensus.membership();
         let known = members.address(core.node);
@@ -39,29 +43,21 @@ pub(crate) async fn watch(core: Arc<Core>, check: Check) {
                     tracing::warn!("{trouble}");
                 }
             }
-            (None, Some(known)) => {
-                check.ready();
-                if known != address {
-                    tell_address(&core, known).await;
-                }
-            }
+            (None, Some(_)) => check.ready(),
             (None, None) => check.not_ready(format!(
                 "waiting to be added: run `cinnabar cluster add {name} --address {address}`, then `cinnabar cluster promote {name}`"
             )),
         }
         logged = trouble;
-        if !core.pause(LOOK_EVERY).await {
-            return;
-        }
-    }
+    });
 }
 
-/// Tells the members this node's address, because they know another one. The leader records it.
-async fn tell_address(core: &Core, known: &str) {
-    match core.consensus.add_learner(core.node, core.advertised.clone()).await {
-        Ok(()) => tracing::info!(known, address = core.advertised, "told the members this node's new address"),
-        Err(error) => {
-            tracing::warn!(known, address = core.advertised, %error, "the other control nodes have an old address of this node, and could not be told the new one; trying again")
-        }
+/// Tells the members this node's address if they know another one. The leader records it.
+async fn announce_address(core: &Core) -> JobResult {
+    let (members, is_working) = (core.consensus.membership(), !core.is_removed() && !core.consensus.status().went_back);
+    if let Some(known) = members.address(core.node).filter(|known| is_working && *known != core.advertised) {
+        core.consensus.add_learner(core.node, core.advertised.clone()).await?;
+        tracing::info!(known, address = core.advertised, "told the members this node's new address");
     }
+    Ok(Outcome::Done)
 }

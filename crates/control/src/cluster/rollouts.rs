@@ -5,8 +5,9 @@
 
 use std::{sync::Arc, time::Duration};
 
+use runtime::jobs::{self, Job, Outcome};
 use state::{CommandBody, RecordError, State};
-use types::UnixMillis;
+use types::{Backoff, UnixMillis};
 use wire::{ErrorKind, PublicError};
 
 use crate::{core::Core, error::damaged, keys};
@@ -16,39 +17,22 @@ const EVERY: Duration = Duration::from_millis(200);
 /// A look may read the registry of a large fleet for each rollout. The leader rests this many times as long as the last look took.
 const REST_FACTOR: u32 = 4;
 
-/// Runs until the node stops. Failed rollouts have a loop of their own, so they never wait for the slow looks at the others.
-pub(crate) async fn run(core: Arc<Core>) {
-    tokio::join!(Box::pin(watch_rollouts(&core, true)), Box::pin(watch_rollouts(&core, false)));
-}
-
-/// Looks after the rollouts that have failed, or after the others.
-async fn watch_rollouts(core: &Core, have_failed: bool) {
-    let (mut rest, mut is_failing) = (EVERY, false);
-    while core.pause(rest).await {
-        rest = EVERY;
-        if !core.is_leader() {
-            continue;
-        }
-        let result = take_due_steps(core, have_failed).await;
-        match (&result, is_failing) {
-            (Err(error), false) => tracing::warn!(reason = error.message, "cannot move rollouts on; the leader will try again"),
-            (Ok(_), true) => tracing::info!("rollouts move on again"),
-            _ => {}
-        }
-        is_failing = result.is_err();
-        rest = (result.unwrap_or_default() * REST_FACTOR).max(EVERY);
+/// Failed rollouts have their own job, so a rollback never waits for the slow looks at the others.
+pub(crate) fn start_jobs(core: &Arc<Core>) {
+    for (name, have_failed) in [("roll_back", true), ("advance_rollouts", false)] {
+        let job = Job { backoff: Backoff::new(EVERY, Duration::from_secs(1)), ..Job::new(name, EVERY) };
+        core.leader_jobs().start(job, core.clone(), move |core| jobs::step(take_due_steps(core, have_failed)));
     }
 }
 
-/// Returns how long it took to find the steps.
-async fn take_due_steps(core: &Core, have_failed: bool) -> Result<Duration, PublicError> {
+async fn take_due_steps(core: &Core, have_failed: bool) -> Result<Outcome, PublicError> {
     let state = core.consensus.local_state();
     if state.list_running_rollouts().is_empty() {
-        return Ok(Duration::ZERO);
+        return Ok(Outcome::Done);
     }
     let (began, now) = (core.clock.monotonic(), keys::now(core, &state));
     let steps = keys::run_blocking(move || list_due_steps(&state, have_failed, now)).await?.map_err(damaged)?;
-    let mut result = Ok(core.clock.monotonic().saturating_sub(began));
+    let mut result = Ok(Outcome::RunAgainIn(EVERY.max(core.clock.monotonic().saturating_sub(began) * REST_FACTOR)));
     for step in steps {
         // A step that fails must not hold up the others. A precondition fails if somebody has changed the rollout meanwhile.
         if let Err(error) = core.propose_own(step).await

@@ -7,6 +7,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use runtime::jobs::{Job, step};
 use seams::timeout;
 use state::{
     CommandBody, CommandKind, State,
@@ -144,24 +145,14 @@ pub(crate) fn keep_report(core: &Core, report: &RunnerReport) -> Result<RunnerRe
     Ok(RunnerReported {})
 }
 
-/// Forgets silent runners, and retires replaced versions while this node leads. It runs until the node stops.
-pub(crate) async fn follow_reports(core: Arc<Core>) {
-    let (started, mut is_failing) = (core.clock.monotonic(), false);
-    while core.pause(RETIRE_EVERY).await {
-        let now = core.clock.monotonic();
-        core.runners.0.lock().retain(|_, report| now.saturating_sub(report.received) < FORGOTTEN_AFTER);
-        // A node that has just started has not heard all runners yet.
-        if !core.is_leader() || now.saturating_sub(started) < FORGOTTEN_AFTER {
-            continue;
-        }
-        let result = retire_versions(&core).await;
-        match (&result, is_failing) {
-            (Err(error), false) => tracing::warn!(reason = error.message, "cannot retire replaced versions of workers; will try again"),
-            (Ok(()), true) => tracing::info!("replaced versions of workers are retired again"),
-            _ => {}
-        }
-        is_failing = result.is_err();
-    }
+/// Forgets silent runners, and retires replaced versions while this node leads.
+pub(crate) fn start_jobs(core: &Arc<Core>) {
+    // A node that has just started has not heard all runners yet.
+    let (core, job) = (core.clone(), Job { delay: FORGOTTEN_AFTER, ..Job::new("retire_worker_versions", RETIRE_EVERY) });
+    core.leader_jobs().start(job, core.clone(), |core| step(retire_versions(core)));
+    core.jobs.clone().watch(Job::new("forget_runners", RETIRE_EVERY), move || {
+        core.runners.0.lock().retain(|_, report| core.clock.monotonic() < report.received + FORGOTTEN_AFTER);
+    });
 }
 
 async fn retire_versions(core: &Core) -> Result<(), PublicError> {

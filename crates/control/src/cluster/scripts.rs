@@ -16,6 +16,7 @@ use std::{
 use bytes::Bytes;
 use futures::{StreamExt, stream::FuturesUnordered};
 use parking_lot::Mutex;
+use runtime::jobs::{Job, step};
 use storage::scripts::{ScriptFiles, hash_of_script};
 use types::{Hash, NodeId};
 use wire::{
@@ -155,16 +156,9 @@ impl Core {
 }
 
 /// Keeps the folder of scripts in step with the state until the node stops.
-pub(crate) async fn follow_state(core: Arc<Core>) {
-    let mut reported = BTreeSet::new();
-    loop {
-        if let Err(error) = core.compare_scripts(&mut reported).await {
-            tracing::debug!(reason = error.message, "cannot compare the stored scripts with the state; this node will try again");
-        }
-        if !core.pause(COMPARE_EVERY).await {
-            return;
-        }
-    }
+pub(crate) fn start_job(core: &Arc<Core>) {
+    let job = Job { writes_files: true, ..Job::new("sync_scripts", COMPARE_EVERY) };
+    core.jobs.start(job, (core.clone(), BTreeSet::new()), |(core, reported)| step(core.compare_scripts(reported)));
 }
 
 /// The log has the cause.

@@ -6,7 +6,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use runtime::health::Check;
+use runtime::{
+    health::Check,
+    jobs::{Job, step},
+};
 use seal::{NodePublicKey, RootProvider as _, SealError};
 use state::{
     CommandBody, EnvelopeHolder, KekStep, State,
@@ -54,13 +57,14 @@ impl Inventory {
     }
 }
 
-/// Runs until the node stops. `unlocked` reports whether this node holds the active epochs.
-pub(crate) async fn maintain_epochs(core: Arc<Core>, unlocked: Check) {
-    let (mut complete, mut rounds): (Option<Inventory>, u32) = (None, 0);
-    let mut was_unlocked = None;
+/// `unlocked` reports whether this node holds the active epochs.
+pub(crate) fn start_jobs(core: &Arc<Core>, unlocked: Check) {
+    let job = Job::new("distribute_keks", EVERY);
+    core.jobs.start(job, (core.clone(), None, 0), |(core, complete, rounds)| step(distribute_if_due(core, complete, rounds)));
+    let (core, mut was_unlocked) = (core.clone(), None);
     // These were found in the last round. Log each problem only once.
     let mut problems: Vec<String> = Vec::new();
-    loop {
+    core.jobs.clone().watch(Job::new("unlock_keks", EVERY), move || {
         let state = core.consensus.local_state();
         let found = keys::refresh_ring(&core, &state);
         for problem in found.iter().filter(|problem| !problems.contains(problem)) {
@@ -72,33 +76,27 @@ pub(crate) async fn maintain_epochs(core: Arc<Core>, unlocked: Check) {
             was_unlocked = Some(is_unlocked);
             if is_unlocked { unlocked.ready() } else { unlocked.not_ready("locked: the log says why") }
         }
-        rounds = rounds.saturating_add(1);
-        let leads = core.is_leader();
-        let inventory = Inventory::read(&state);
-        drop(state);
-        let due = inventory != complete && (leads || rounds >= ROUNDS_IF_NOT_LEADING) || rounds >= ROUNDS_AT_MOST;
-        if is_unlocked && due {
-            let since = inventory.as_ref().zip(complete.as_ref()).filter(|_| rounds < ROUNDS_AT_MOST);
-            let served = since.and_then(|(now, complete)| now.find_served_since(complete));
-            // A look at the new nodes alone does not put off the next look at all of them.
-            if served.is_none() || !leads {
-                rounds = 0;
-            }
-            match complete_envelopes(&core, served).await {
-                Ok(()) => complete = inventory,
-                Err(error) => {
-                    tracing::warn!(
-                        kind = error.kind.name(),
-                        reason = error.message,
-                        "cannot add the missing key envelopes; this node will try again"
-                    );
-                }
-            }
-        }
-        if !core.pause(EVERY).await {
-            return;
-        }
+    });
+}
+
+/// `complete` is the inventory at which nobody lacked an envelope, and `rounds` counts the runs since the last look at all nodes.
+async fn distribute_if_due(core: &Core, complete: &mut Option<Inventory>, rounds: &mut u32) -> Result<(), PublicError> {
+    *rounds = rounds.saturating_add(1);
+    let (leads, inventory) = (core.is_leader(), Inventory::read(&core.consensus.local_state()));
+    let due = inventory != *complete && (leads || *rounds >= ROUNDS_IF_NOT_LEADING) || *rounds >= ROUNDS_AT_MOST;
+    if !due {
+        return Ok(());
     }
+    // The ring must hold the epochs of this inventory. The other job logs the problems.
+    keys::refresh_ring(core, &core.consensus.local_state());
+    if holds_active(core, &core.consensus.local_state()) {
+        let since = inventory.as_ref().zip(complete.as_ref()).filter(|_| *rounds < ROUNDS_AT_MOST);
+        let served = since.and_then(|(now, complete)| now.find_served_since(complete));
+        complete_envelopes(core, served).await?;
+        // A look at the new nodes alone does not put off the next look at all of them.
+        (*complete, *rounds) = (inventory, if served.is_some() && leads { *rounds } else { 0 });
+    }
+    Ok(())
 }
 
 /// Returns true if this node holds the active epoch of every domain, which new values need.
@@ -110,7 +108,7 @@ pub(crate) fn holds_active(core: &Core, state: &State) -> bool {
 async fn complete_envelopes(core: &Core, served: Option<NodeId>) -> Result<(), PublicError> {
     for (domain, epoch) in core.ring.epochs() {
         let mut after = served;
-        while !core.tasks.token().is_cancelled() {
+        loop {
             // Read the state anew for each command: `apply` refuses an envelope for a node that has left meanwhile.
             let state = core.consensus.local_state();
             if state.kek_epoch(&domain, epoch).map_err(damaged)?.is_none_or(|record| record.state == KekState::Destroyed) {

@@ -1,11 +1,14 @@
 //! Runs the leader's work on keys: it rotates KEKs, retires old epochs, seals values again, and deletes unused data keys.
 //!
 //! All progress is in the state. Each job looks at the state and proposes at most one command. So after a crash or a change of leader, the
-//! new leader simply takes the next step. A job that fails waits longer each time, and does not hold up the others.
+//! new leader simply takes the next step.
 
 use std::{sync::Arc, time::Duration};
 
+use runtime::jobs::{Job, Outcome, step};
 use state::CommandBody;
+use tokio::sync::Mutex;
+use types::Backoff;
 use wire::{ErrorKind, PublicError};
 
 use crate::{
@@ -20,71 +23,36 @@ const EVERY: Duration = Duration::from_millis(500);
 const REST_MIN: Duration = Duration::from_millis(25);
 /// Looking for unused data keys reads the head of every value, so it is done seldom.
 const SWEEP_EVERY: Duration = Duration::from_secs(60 * 60);
-/// The pause after a failure doubles up to this time.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
+const BACKOFF: Backoff = Backoff::new(EVERY, Duration::from_secs(60));
 
-/// Runs until the node stops.
-pub(crate) async fn run(core: Arc<Core>) {
-    let [mut rotating, mut retiring, mut resealing, mut sweeping] =
-        ["rotate the KEK", "retire an old key epoch", "seal values again", "delete unused data keys"].map(Job::new);
-    let mut rest = EVERY;
-    while core.pause(rest).await {
-        rest = EVERY;
-        report_metrics(&core);
-        if !core.is_leader() {
-            continue;
-        }
-        let began = core.clock.monotonic();
-        let mut has_worked = rotating.try_step(&core, rotate::propose_next_step(&core)).await == Some(true);
-        has_worked |= retiring.try_step(&core, retire::propose_next_step(&core)).await == Some(true);
-        has_worked |= resealing.try_step(&core, reseal::propose_next_step(&core)).await == Some(true);
-        match sweeping.try_step(&core, delete_unused(&core)).await {
-            Some(false) => sweeping.not_before = core.clock.monotonic() + SWEEP_EVERY,
-            swept => has_worked |= swept.is_some(),
-        }
-        if has_worked {
-            rest = core.clock.monotonic().saturating_sub(began).clamp(REST_MIN, EVERY);
-        }
-    }
+pub(crate) fn start(core: &Arc<Core>) {
+    let (jobs, work) = (core.leader_jobs(), Arc::new(KeyWork { core: core.clone(), turn: Mutex::new(()) }));
+    let job = |name, interval| Job { delay: EVERY, backoff: BACKOFF, ..Job::new(name, interval) };
+    jobs.start(job("rotate_kek", EVERY), work.clone(), |work| step(work.take_step(rotate::propose_next_step(&work.core))));
+    jobs.start(job("retire_kek", EVERY), work.clone(), |work| step(work.take_step(retire::propose_next_step(&work.core))));
+    jobs.start(job("reseal", EVERY), work.clone(), |work| step(work.take_step(reseal::propose_next_step(&work.core))));
+    jobs.start(job("delete_data_keys", SWEEP_EVERY), work.clone(), |work| step(work.take_step(delete_unused(&work.core))));
+    core.jobs.watch(job("key_metrics", EVERY), move || report_metrics(&work.core));
 }
 
-struct Job {
-    name: &'static str,
-    /// A time of the monotonic clock.
-    not_before: Duration,
-    /// The pause after the last failure. It is zero while the job works.
-    pause: Duration,
+struct KeyWork {
+    core: Arc<Core>,
+    /// The jobs change the same keys, so they take turns.
+    turn: Mutex<()>,
 }
 
-impl Job {
-    const fn new(name: &'static str) -> Self {
-        Self { name, not_before: Duration::ZERO, pause: Duration::ZERO }
-    }
-
-    /// Returns whether the step had something to do, or `None` if the job is paused or has failed.
-    async fn try_step(&mut self, core: &Core, step: impl Future<Output = Result<bool, PublicError>>) -> Option<bool> {
-        if core.clock.monotonic() < self.not_before {
-            return None;
+impl KeyWork {
+    /// `propose` returns whether it had something to do.
+    async fn take_step(&self, propose: impl Future<Output = Result<bool, PublicError>>) -> Result<Outcome, PublicError> {
+        let (_turn, clock) = (self.turn.lock().await, &self.core.clock);
+        let began = clock.monotonic();
+        match propose.await {
+            Ok(false) => return Ok(Outcome::Done),
+            // `Reseal` means that a writer has replaced the data key at the same moment. The next step uses that key.
+            Err(error) if error.kind != ErrorKind::Reseal => return Err(error),
+            _ => clock.sleep(clock.monotonic().saturating_sub(began).clamp(REST_MIN, EVERY)).await,
         }
-        match step.await {
-            Ok(has_worked) => {
-                if !std::mem::take(&mut self.pause).is_zero() {
-                    tracing::info!(job = self.name, "the job works again");
-                }
-                Some(has_worked)
-            }
-            // A writer has replaced the data key at the same moment. The next step uses that key.
-            Err(error) if error.kind == ErrorKind::Reseal => None,
-            Err(error) => {
-                if self.pause.is_zero() {
-                    let (kind, reason) = (error.kind.name(), error.message);
-                    tracing::warn!(job = self.name, kind, reason, "a step has failed; the leader will try again");
-                }
-                self.pause = (self.pause * 2).clamp(EVERY, PAUSE_MAX);
-                self.not_before = core.clock.monotonic() + self.pause;
-                None
-            }
-        }
+        Ok(Outcome::RunAgainIn(Duration::ZERO))
     }
 }
 

@@ -54,13 +54,7 @@ fn describe_blocker(node: &v1::NodeKeepers) -> Option<String> {
 }
 
 /// Retires the root key if nothing stands in the way. Only the leader calls this, again and again.
-pub(crate) async fn retire_if_due(core: &Core) {
-    if let Err(error) = propose_if_due(core).await {
-        tracing::warn!(kind = error.kind.name(), reason = error.message, "cannot retire the root key; this node will try again");
-    }
-}
-
-async fn propose_if_due(core: &Core) -> Result<(), PublicError> {
+pub(crate) async fn retire_if_due(core: &Core) -> Result<(), PublicError> {
     let state = core.consensus.local_state();
     // Look at this node first, because a cluster without keepers comes here twice a second for ever.
     let has_keeper = core.standings.keepers(core.node).is_some_and(|report| !report.keepers.is_empty());

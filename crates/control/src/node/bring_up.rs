@@ -10,6 +10,7 @@ use consensus::ReadError;
 use runtime::{
     config::{ControlConfig, NewCluster},
     health::Check,
+    jobs::Job,
     listen::Entrance,
 };
 use seal::{FileRoot, NodePublicKey, RootProvider};
@@ -22,7 +23,7 @@ use types::NodeId;
 use crate::{
     cluster::{
         bootstrap::{self, FoundingOptions},
-        majority, membership,
+        former, issuers, majority, membership, rollouts,
     },
     core::Core,
     keys::{self, epochs},
@@ -58,10 +59,10 @@ pub(crate) struct Checks {
 pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), ControlError> {
     let Startup { config, root, signing_key, register, checks } = parts;
     let Checks { member, majority, clock, accepting, snapshot_file, replayed, unlocked, serving } = checks;
-    core.spawn("watch the membership", membership::watch(core.clone(), member.clone()));
-    core.spawn("watch the leader", majority::watch(core.clone(), majority.clone()));
-    core.spawn("watch the clock", clock::watch(core.clone(), clock));
-    core.spawn("watch connections and the snapshot file", watch_trouble(core.clone(), accepting, snapshot_file));
+    membership::watch(core, member.clone());
+    majority::watch(core, majority.clone());
+    clock::watch(core.clone(), clock);
+    watch_trouble(core.clone(), accepting, snapshot_file);
     loop {
         match core.consensus.recovered().await {
             Ok(()) => break,
@@ -120,18 +121,19 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
         serving.not_ready("the nodes in the configuration cannot be registered yet: this node's log says why");
         core.clock.sleep(LOOK_EVERY).await;
     }
-    housekeeping::report_address_and_level(core).await;
+    // If this fails, a job retries it and logs the error.
+    let _ = housekeeping::report_address_and_level(core).await;
     core.publisher.acks().expect_nodes(list_subscribers(&core.consensus.local_state())?);
     let file = config.node.data_dir.join("marks");
     chain_points::restore(&core.publisher, &file);
-    core.spawn("keep marks", chain_points::save_periodically(core.clone(), file));
-    core.spawn("save snapshots", snapshots::run(core.clone(), config.snapshots.clone()));
-    core.spawn("keep key epochs", epochs::maintain_epochs(core.clone(), unlocked));
-    core.spawn("rotate keys", keys::jobs::run(core.clone()));
-    core.spawn("housekeeping", housekeeping::run(core.clone()));
-    core.spawn("follow the keys of issuers", crate::cluster::issuers::follow_keys(core.clone()));
-    core.spawn("move rollouts on", crate::cluster::rollouts::run(core.clone()));
-    core.spawn("clear away former nodes", crate::cluster::former::run(core.clone()));
+    chain_points::start_job(core, file);
+    snapshots::start_jobs(core, config.snapshots.clone());
+    epochs::start_jobs(core, unlocked);
+    keys::jobs::start(core);
+    housekeeping::start_jobs(core);
+    issuers::start_job(core);
+    rollouts::start_jobs(core);
+    former::start_jobs(core);
 
     core.open();
     serving.ready();
@@ -161,8 +163,8 @@ async fn add_recovery_slot(core: &Core) {
 }
 
 /// Shows in `/readyz` when callers are turned away, and when no snapshot file can be written. The node goes on in both cases.
-async fn watch_trouble(core: Arc<Core>, (accepting, entrance): (Check, Entrance), snapshot_file: Check) {
-    loop {
+fn watch_trouble(core: Arc<Core>, (accepting, entrance): (Check, Entrance), snapshot_file: Check) {
+    core.jobs.clone().watch(Job::new("check_resources", LOOK_EVERY), move || {
         match entrance.describe_recent_refusals() {
             None => accepting.ready(),
             Some(why) => accepting.ready_with_limits(why),
@@ -171,10 +173,7 @@ async fn watch_trouble(core: Arc<Core>, (accepting, entrance): (Check, Entrance)
             None => snapshot_file.ready(),
             Some(trouble) => snapshot_file.ready_with_limits(format!("the last one was not written, so the log grows: {trouble}")),
         }
-        if !core.pause(LOOK_EVERY).await {
-            return;
-        }
-    }
+    });
 }
 
 /// Lists the edges and relays in the registry that are not revoked.

@@ -4,8 +4,9 @@
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use feed::Publisher;
+use runtime::jobs::{Job, Outcome};
 
-use crate::core::Core;
+use crate::{core::Core, keys::run_blocking};
 
 /// New chain points are written this often. A crash loses the newest ones, and the replayed log makes them again.
 const EVERY: Duration = Duration::from_secs(60);
@@ -26,22 +27,17 @@ pub(crate) fn restore(publisher: &Publisher, file: &PathBuf) {
     }
 }
 
-/// Writes new chain points until the node stops.
-pub(crate) async fn save_periodically(core: Arc<Core>, file: PathBuf) {
-    let mut written = None;
-    while core.pause(EVERY).await {
-        let chain_points = core.publisher.chain_points();
-        let newest = chain_points.last().copied();
-        if newest == written {
-            continue;
-        }
-        let (bytes, to) = (feed::encode_chain_points(&chain_points), file.clone());
-        match tokio::task::spawn_blocking(move || runtime::write_secret_file(&to, &bytes)).await {
-            Ok(Ok(())) => written = newest,
-            Ok(Err(error)) => {
-                tracing::warn!(error = &error as &dyn std::error::Error, "cannot write the chain's marks; this node will try again")
+pub(crate) fn start_job(core: &Arc<Core>, file: PathBuf) {
+    let job = Job { delay: EVERY, writes_files: true, ..Job::new("save_chain_points", EVERY) };
+    core.jobs.start(job, (core.publisher.clone(), None), move |(publisher, written)| {
+        let (chain_points, file) = (publisher.chain_points(), file.clone());
+        Box::pin(async move {
+            let newest = chain_points.last().copied();
+            if newest != *written {
+                run_blocking(move || runtime::write_secret_file(&file, &feed::encode_chain_points(&chain_points))).await??;
+                *written = newest;
             }
-            Err(_) => return,
-        }
-    }
+            Ok(Outcome::Done)
+        })
+    });
 }

@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use consensus::ClockStanding;
-use runtime::health::Check;
+use runtime::{health::Check, jobs::Job};
 use state::State;
 use types::roughly;
 
@@ -35,10 +35,10 @@ impl Core {
 }
 
 /// Shows in `/readyz` whether this node's clock or cluster time is wrong.
-pub(crate) async fn watch(core: Arc<Core>, check: Check) {
+pub(crate) fn watch(core: Arc<Core>, check: Check) {
     let mut wrong = 0;
     check.ready();
-    loop {
+    core.jobs.clone().watch(Job::new("check_clock", LOOK_EVERY), move || {
         match core.consensus.clocks().standing {
             ClockStanding::Differs { ahead_ms } => {
                 wrong += 1;
@@ -57,10 +57,7 @@ pub(crate) async fn watch(core: Arc<Core>, check: Check) {
             // Nothing new is known, so the check stays as it is.
             ClockStanding::Unknown => {}
         }
-        if !core.pause(LOOK_EVERY).await {
-            return;
-        }
-    }
+    });
 }
 
 fn describe_skew(ahead_ms: i64) -> String {

@@ -3,7 +3,9 @@
 
 use std::{sync::Arc, time::Duration};
 
+use runtime::jobs::{Job, step};
 use state::CommandBody;
+use wire::PublicError;
 
 use crate::{cluster::enrol::replace, core::Core, keys::root_key};
 
@@ -13,34 +15,30 @@ const EVERY: Duration = Duration::from_millis(500);
 /// At most this many reminders are counted. A larger number would say no more.
 const OVERDUE_MAX: usize = 10_000;
 
-/// Runs until the node stops. A step that fails is tried again in the next round. Jobs are part of the state, so none is lost.
-pub(crate) async fn run(core: Arc<Core>) {
-    while core.pause(EVERY).await {
-        count_overdue(&core);
-        report_address_and_level(&core).await;
-        replace::note_own_certificate(&core).await;
-        // Only the leader takes steps, because two nodes that take the same one would only fill the log.
-        if !core.is_leader() {
-            continue;
-        }
-        continue_time_reset(&core).await;
-        replace::maintain_authorities(&core).await;
-        root_key::retire_if_due(&core).await;
-        while let Some(job) = core.consensus.local_state().next_job().filter(|_| !core.tasks.token().is_cancelled()) {
-            if let Err(error) = core.propose_own(CommandBody::Step { job }).await {
-                tracing::warn!(%job, kind = error.kind.name(), reason = error.message, "a background step failed; this node will try again");
-                break;
-            }
-        }
-    }
+pub(crate) fn start_jobs(core: &Arc<Core>) {
+    let (core, leader, job) = (core.clone(), core.leader_jobs(), |name| Job { delay: EVERY, ..Job::new(name, EVERY) });
+    leader.start(job("purge_deleted"), core.clone(), |core| step(purge_deleted(core)));
+    leader.start(job("reset_time"), core.clone(), |core| step(continue_time_reset(core)));
+    leader.start(job("rotate_ca"), core.clone(), |core| step(replace::maintain_authorities(core)));
+    leader.start(job("retire_root_key"), core.clone(), |core| step(root_key::retire_if_due(core)));
+    core.jobs.start(job("update_registry"), core.clone(), |core| step(report_address_and_level(core)));
+    core.jobs.start(job("record_certificate"), core.clone(), |core| step(replace::note_own_certificate(core)));
+    core.jobs.clone().watch(job("count_overdue"), move || count_overdue(&core));
 }
 
-async fn continue_time_reset(core: &Core) {
-    if matches!(core.consensus.local_state().time_reset(), Ok(Some(reset)) if !reset.is_complete)
-        && let Err(error) = core.propose_own(CommandBody::ContinueTimeReset).await
-    {
-        tracing::warn!(reason = error.message, "cannot correct the remaining future timestamps; retrying");
+/// The remaining work is part of the state, so none is lost.
+async fn purge_deleted(core: &Core) -> Result<(), PublicError> {
+    while let Some(job) = core.consensus.local_state().next_job() {
+        core.propose_own(CommandBody::Step { job }).await?;
     }
+    Ok(())
+}
+
+async fn continue_time_reset(core: &Core) -> Result<(), PublicError> {
+    if matches!(core.consensus.local_state().time_reset(), Ok(Some(reset)) if !reset.is_complete) {
+        core.propose_own(CommandBody::ContinueTimeReset).await?;
+    }
+    Ok(())
 }
 
 /// Counts the secrets whose reminder is overdue: by kind, without names. The cost grows with their number, which is bounded.
@@ -53,18 +51,11 @@ fn count_overdue(core: &Core) {
 
 /// Reports this node's address and feature level if the registry has others, for example after an update. A node that is not registered
 /// reports nothing.
-pub(crate) async fn report_address_and_level(core: &Core) {
-    let Some(record) = core.consensus.local_state().node(core.node).ok().flatten() else { return };
+pub(crate) async fn report_address_and_level(core: &Core) -> Result<(), PublicError> {
+    let Some(record) = core.consensus.local_state().node(core.node).ok().flatten() else { return Ok(()) };
     let (node, address, feature_level) = (core.node, Some(core.advertised.clone()), core.level_max);
     if record.revoked.is_some() || record.address == address && record.feature_level == feature_level {
-        return;
+        return Ok(());
     }
-    let update = CommandBody::UpdateNode { node, address, feature_level };
-    if let Err(error) = core.propose_own(update).await {
-        tracing::debug!(
-            kind = error.kind.name(),
-            reason = error.message,
-            "cannot report this node's address and feature level; will try again"
-        );
-    }
+    core.propose_own(CommandBody::UpdateNode { node, address, feature_level }).await.map(drop)
 }

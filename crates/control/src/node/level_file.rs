@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use runtime::jobs::{Job, JobResult, Outcome, step};
 use state::FEATURE_LEVEL_MAX;
 use types::FeatureLevel;
 
@@ -24,14 +25,16 @@ pub(super) fn require_supported(data: &Path) -> Result<(), ControlError> {
     read_level(data).filter(|level| *level > FEATURE_LEVEL_MAX).map_or(Ok(()), |level| Err(ControlError::TooOld { level }))
 }
 
-pub(super) async fn keep_current(core: Arc<Core>, data: PathBuf) {
-    let mut recorded = read_level(&data);
-    while core.pause(LOOK_EVERY).await {
-        let Some(level) = core.consensus.local_state().feature_level().ok().filter(|level| Some(*level) > recorded) else { continue };
-        let file = data.join(FILE);
-        if let Ok(Err(error)) = run_blocking(move || runtime::write_checked_file(&file, format!("{level}\n").as_bytes())).await {
-            tracing::warn!(error = types::with_causes(&error), "cannot record the feature level until the next start");
-        }
-        recorded = Some(level);
+pub(super) fn start_job(core: &Arc<Core>, data: &Path) {
+    let (job, file) = (Job { delay: LOOK_EVERY, writes_files: true, ..Job::new("save_level", LOOK_EVERY) }, data.join(FILE));
+    core.jobs.start(job, (core.clone(), read_level(data)), move |(core, saved)| step(save_level(core, file.clone(), saved)));
+}
+
+async fn save_level(core: &Core, file: PathBuf, saved: &mut Option<FeatureLevel>) -> JobResult {
+    let level = core.consensus.local_state().feature_level()?;
+    if Some(level) > *saved {
+        run_blocking(move || runtime::write_checked_file(&file, format!("{level}\n").as_bytes())).await??;
+        *saved = Some(level);
     }
+    Ok(Outcome::Done)
 }

@@ -16,6 +16,7 @@ use runtime::{
     DataLock, TokioSpawn,
     config::{ControlConfig, IDENTITY_FOLDER},
     health::{self, Check, Readiness},
+    jobs::Jobs,
     listen::{AcceptLimits, accept_tls},
     prepare_room,
     tls::{ClientCertificates, PeerIdentity, ServerTls},
@@ -192,6 +193,7 @@ impl Control {
         })
         .await?;
         let core = Arc::new(Core {
+            jobs: Jobs::new(config.node.name.to_string(), (*tasks).clone(), clock.clone(), entropy.clone()),
             cluster,
             node,
             name: config.node.name.clone(),
@@ -232,9 +234,9 @@ impl Control {
         if let Some(serves) = &core.lookups {
             lookups::open(&core, serves, listeners, &config, tls.clone(), &readiness);
         }
-        core.spawn("follow runners", runners::follow_reports(core.clone()));
-        core.spawn("record the feature level", level_file::keep_current(core.clone(), data.clone()));
-        core.spawn("keep scripts", scripts::follow_state(core.clone()));
+        runners::start_jobs(&core);
+        level_file::start_job(&core, &data);
+        scripts::start_job(&core);
         keepers::start_upkeep(&core, readiness.clone(), config.keys.root.clone());
         let exchange = Exchange::new(&core, tls.clone());
         let listening = watermarks::listen(exchange.clone(), core.clone(), core.entropy.clone(), core.tasks.token().clone());

@@ -9,7 +9,7 @@ use state::State;
 use crate::core::Core;
 pub(crate) use age::{describe, note_saved};
 pub use schedule::find_newer_archive;
-pub(crate) use schedule::run;
+pub(crate) use schedule::start_jobs;
 
 /// Prepares the archive of a state, signed by this node. Blocks.
 pub(crate) fn draft_archive(core: &Core, state: State) -> Result<Draft, ArchiveError> {

@@ -54,6 +54,7 @@ pub(super) const KINDS: &[Kind] = &[
     fault(FindingKind::WorkerNotStarting, "The deployed code fails at startup. The older version keeps its own secrets, even those that were replaced or deleted since."),
     warning(FindingKind::NoRecentArchive, "No schedule saves archives. If all control nodes are lost, so is everything since the last one."),
     warning(FindingKind::ArchiveOutdated, "A restore from it would undo a withdrawal of access, or a change of the keys or the certificate authority."),
+    warning(FindingKind::JobFailing, "The background job cannot write a file, lacks a key, or cannot reach a quorum. The node keeps retrying it."),
     warning(FindingKind::ReloadFailed, "Its configuration file has a mistake. The old rules stay in force, and its next start will fail."),
     warning(FindingKind::IssuerFails, "Its server is down, has a new certificate authority or sends no usable key, or a firewall is in the way. Its new keys are rejected. While it is unreachable, withdrawn keys stay valid."),
     warning(FindingKind::TokenExpires, "Tokens are not renewed automatically. Whoever uses this one loses access when it expires."),

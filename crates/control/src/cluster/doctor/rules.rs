@@ -239,6 +239,9 @@ fn judge_machine(survey: &Survey, node: &Node, cases: &mut Cases) {
     if machine.cannot_call {
         cases.add(FindingKind::EdgeCannotCall, name, "has a feed, but cannot call a control node");
     }
+    if !machine.failing_jobs.is_empty() {
+        cases.add(FindingKind::JobFailing, name, format!("keeps failing to run {}", machine.failing_jobs));
+    }
     if machine.reload_failed {
         cases.add(FindingKind::ReloadFailed, name, "has refused its configuration at the last reload");
     }
@@ -411,6 +414,7 @@ mod tests {
             (|survey| survey.nodes[3].certificate_ends_in = Some(HOUR), "certificate_ends:n3"),
             (|survey| survey.nodes[3].machine.refuses_callers = true, "callers_refused:n3"),
             (|survey| survey.nodes[3].machine.unready = "no socket".into(), "edge_not_ready:n3"),
+            (|survey| survey.nodes[3].machine.failing_jobs = "report_reads: timeout".into(), "job_failing:n3"),
             (|survey| survey.authority_expires_in = Some(2000 * HOUR), "authority_expires:"),
             (|survey| survey.nodes[3].machine.stale = true, "edge_stale:n3"),
             (|survey| (survey.nodes[3].machine.stale, survey.nodes[3].contact) = (true, Contact::Silent(Some(HOUR))), "edge_silent:n3"),

@@ -3,7 +3,12 @@
 
 use std::{sync::Arc, time::Duration};
 
-use runtime::{RealDisk, config::ControlConfig, tls::BrowserTls};
+use runtime::{
+    RealDisk,
+    config::ControlConfig,
+    jobs::{Job, step},
+    tls::BrowserTls,
+};
 use seams::Disk;
 use types::{to_millis, with_causes};
 use wire::internal::SetupReport;
@@ -13,13 +18,12 @@ use crate::{core::Core, keys::run_blocking};
 
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 
-pub(super) async fn watch(core: Arc<Core>, config: Arc<ControlConfig>) {
-    while core.pause(CHECK_EVERY).await {
-        let (checking, config) = (core.clone(), config.clone());
+pub(super) fn watch(core: &Arc<Core>, config: Arc<ControlConfig>) {
+    core.jobs.start(Job { delay: CHECK_EVERY, ..Job::new("check_setup", CHECK_EVERY) }, (core.clone(), config), |shared| {
+        let (core, config) = shared.clone();
         // Backups often go to a network mount, which can hang.
-        let report = core.tasks.token().run_until_cancelled(run_blocking(move || check_setup(&checking, &config))).await;
-        *core.doctor.setup.lock() = report.and_then(Result::ok);
-    }
+        step(run_blocking(move || *core.doctor.setup.lock() = Some(check_setup(&core, &config))))
+    });
 }
 
 fn check_setup(core: &Core, config: &ControlConfig) -> SetupReport {

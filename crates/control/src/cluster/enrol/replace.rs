@@ -52,40 +52,29 @@ pub(crate) async fn try_rotate(core: &Core, call: &Call, principal: Principal, s
 }
 
 /// Runs only on the leader. Replaces the CA if its key was exposed, and drops former CAs whose time is over.
-pub(crate) async fn maintain_authorities(core: &Core) {
+pub(crate) async fn maintain_authorities(core: &Core) -> Result<(), PublicError> {
     let state = core.consensus.local_state();
-    let Ok(Some(trust)) = state.trust() else { return };
-    if trust.exposed.is_some()
-        && let Err(error) = rotate_if_exposed(core).await
-    {
-        tracing::warn!(reason = error.message, "cannot replace the certificate authority; this node will try again");
-        return;
+    let Some(trust) = state.trust().map_err(damaged)? else { return Ok(()) };
+    if trust.exposed.is_some() {
+        rotate_if_exposed(core).await?;
     }
     let now = keys::now(core, &state);
-    if !trust.former.iter().any(|former| former.is_over(now, true)) {
-        return;
+    let is_over = |all_renewed| trust.former.iter().any(|former| former.is_over(now, all_renewed));
+    if is_over(true) && is_over(nodes_behind(&state, trust.issuing)?.names.is_empty()) {
+        core.propose_own(CommandBody::FinishAuthority { number: trust.issuing, force: false }).await?;
+        tracing::warn!(issuing = trust.issuing, "former certificate authorities are no longer trusted");
     }
-    let Ok(behind) = nodes_behind(&state, trust.issuing) else { return };
-    if trust.former.iter().any(|former| former.is_over(now, behind.names.is_empty())) {
-        let finish = CommandBody::FinishAuthority { number: trust.issuing, force: false };
-        match core.propose_own(finish).await {
-            Ok(_) => tracing::warn!(issuing = trust.issuing, "former certificate authorities are no longer trusted"),
-            Err(error) => tracing::info!(reason = error.message, "cannot drop former certificate authorities; this node will try again"),
-        }
-    }
+    Ok(())
 }
 
 /// Records in the state that this node's own certificate comes from the CA that issues now, unless the state says so already.
-pub(crate) async fn note_own_certificate(core: &Core) {
+pub(crate) async fn note_own_certificate(core: &Core) -> Result<(), PublicError> {
     let authority = core.enrolment.certified_by.load(Ordering::Relaxed);
     let noted = core.consensus.local_state().certified_by(core.node).unwrap_or(authority);
-    if authority <= noted {
-        return;
+    if authority > noted {
+        core.propose_own(CommandBody::NoteCertificate { node: core.node, authority }).await?;
     }
-    let note = CommandBody::NoteCertificate { node: core.node, authority };
-    if let Err(error) = core.propose_own(note).await {
-        tracing::debug!(reason = error.message, "cannot record this node's certificate; this node will try again");
-    }
+    Ok(())
 }
 
 /// Records in the state that a node gets a certificate from the CA that issues now.

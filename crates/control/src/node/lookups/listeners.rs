@@ -5,13 +5,15 @@ use std::{sync::Arc, time::Duration};
 use lookup::{Lookup, ReaderTable, SecretReader};
 use lookup_server::{BindError, ListenAddresses, LookupLimits, Offer, Rules};
 use runtime::{
-    config::{ControlConfig, DurationOrNever},
+    config::ControlConfig,
     health::{Check, Readiness},
+    jobs::{Job, step},
     listen::{Entrance, PassedSockets},
     tls::ServerTls,
 };
 use state::ReportedRead;
 use types::ConsumerRef;
+use wire::PublicError;
 
 use super::Lookups;
 use crate::{audit::reads, core::Core};
@@ -20,8 +22,6 @@ use crate::{audit::reads, core::Core};
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 /// If no majority was found in time, the node pauses for this long and then tries again.
 const RECOVERY_PAUSE: Duration = Duration::from_secs(1);
-/// This many readers of secrets can wait to be reported, as at an edge.
-const SERVED_ROWS_MAX: usize = 10_000;
 
 /// Binds the sockets in the configuration.
 pub(crate) async fn bind(config: &ControlConfig, rules: Rules) -> Result<lookup_server::Listeners, BindError> {
@@ -42,15 +42,17 @@ pub(crate) fn open(
     if let Some(address) = listeners.address() {
         let _ = lookups.address.set(address);
     }
-    let lookup = Lookup::new(lookups.serving().clone(), Arc::new(ReaderTable::new(SERVED_ROWS_MAX)), &core.name);
+    let lookup = Lookup::new(lookups.serving().clone(), Arc::new(ReaderTable::new(lookup::READERS_MAX)), &core.name);
     let limits = LookupLimits {
         watches_max: config.lookups.watches_max,
         pipelined_max: config.lookups.pipelined_max,
         request_timeout: config.connections.request_timeout,
     };
     let (authenticator, stop) = (listeners.rules().authenticator(), core.tasks.token().child_token());
-    let served = Arc::clone(lookup.served());
-    core.spawn("report reads", report_reads(core.clone(), served, config.lookups.reads_every));
+    if let Some(every) = config.lookups.reads_every.duration() {
+        let state = (core.clone(), Arc::clone(lookup.served()), Vec::new());
+        core.jobs.start(Job::new("report_reads", every), state, |(core, served, waiting)| step(report_reads(core, served, waiting)));
+    }
     core.spawn("wipe keys", lookups.serving().clone().wipe_useless_keys(stop.clone()));
     let offer = Offer::lookups(Arc::new(lookup), authenticator, core.name.clone(), limits, readiness.clone(), stop);
     let entrance = listeners.entrance();
@@ -61,26 +63,17 @@ pub(crate) fn open(
 }
 
 /// Notes who has read which secrets here, as edges report it for theirs.
-async fn report_reads(core: Arc<Core>, served: Arc<ReaderTable>, every: DurationOrNever) {
-    let Some(every) = every.duration() else { return };
-    // The oldest reads come first.
-    let mut waiting: Vec<SecretReader> = Vec::new();
-    while core.pause(every).await {
-        let new = served.take();
-        waiting.retain(|row| new.binary_search(row).is_err());
-        waiting.extend(new);
-        let read = |row: &SecretReader| {
-            let ConsumerRef { kind, name, .. } = row.reader.clone();
-            ReportedRead { store: row.store, secret: row.secret, kind, name, node: core.node }
-        };
-        match reads::note_all(&core, waiting.iter().map(read).collect()).await {
-            Ok(()) => waiting.clear(),
-            Err(error) => {
-                tracing::debug!(reason = error.message, "cannot record who read which secrets; this node will try again");
-                waiting.drain(..waiting.len().saturating_sub(SERVED_ROWS_MAX));
-            }
-        }
+async fn report_reads(core: &Core, served: &ReaderTable, waiting: &mut Vec<SecretReader>) -> Result<(), PublicError> {
+    lookup::queue_readers(waiting, served.take());
+    let read = |row: &SecretReader| {
+        let ConsumerRef { kind, name, .. } = row.reader.clone();
+        ReportedRead { store: row.store, secret: row.secret, kind, name, node: core.node }
+    };
+    if !waiting.is_empty() {
+        reads::note_all(core, waiting.iter().map(read).collect()).await?;
+        waiting.clear();
     }
+    Ok(())
 }
 
 /// Shows the state once the log is replayed and confirmed, however long there is no majority.

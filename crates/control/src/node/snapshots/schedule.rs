@@ -15,20 +15,24 @@ use std::{
 };
 
 use archive::{ArchiveError, Origin};
-use runtime::{RealDisk, config::SnapshotsConfig};
+use runtime::{
+    RealDisk,
+    config::SnapshotsConfig,
+    jobs::{Job, JobResult, Outcome, step},
+};
 use seams::{Disk, PendingFile};
 use state::{
     State,
     record::{LastArchiveRecord, OutdatingRecord},
 };
-use types::{LogIndex, Position, UnixMillis};
+use types::{Backoff, LogIndex, Position, UnixMillis};
 
 use super::{draft_archive, note_saved};
-use crate::{core::Core, error::damaged};
+use crate::{core::Core, error::damaged, keys::run_blocking};
 
 /// The node checks this often whether an archive is due.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// After a failure, the next attempt waits for this long, or for the interval of the schedule if that is shorter.
+/// After a failure, the next attempt waits at most this long, or for the interval of the schedule if that is shorter.
 const AGAIN_AFTER: Duration = Duration::from_secs(300);
 
 /// After a save, an extra archive waits this many times as long as that took. So a row of revocations cannot keep the leader busy.
@@ -63,66 +67,71 @@ enum ScheduleError {
     },
     #[error("the snapshot was saved at position {written}, but reading it back shows {read}")]
     Other { written: Position, read: Position },
-    #[error("the thread that saves snapshots ended unexpectedly")]
-    Ended,
 }
 
-/// Saves one archive at a time until the node stops. Returns at once if the schedule is off. Each archive is read back with the node's
-/// envelope key.
-pub(crate) async fn run(core: Arc<Core>, config: SnapshotsConfig) {
+/// Starts the scheduled backups, if they are on.
+pub(crate) fn start_jobs(core: &Arc<Core>, config: SnapshotsConfig) {
     let Some(every) = config.every.duration() else { return };
     // An alarm sees the first failure only if it knows the number from before.
     for outcome in ["ok", "failed"] {
         metrics::counter!("cinnabar_control_snapshots_saved_total", "outcome" => outcome).increment(0);
     }
-    let (mut led, mut not_before, mut rest_until) = (false, Duration::ZERO, Duration::ZERO);
     let mut warned = Vec::new();
-    // The folder may go away. The age of the last archive that was seen there must grow all the same.
-    let mut last = None;
-    // The newest archive in the folder holds the log up to this index, or further.
     let mut covered = LogIndex::new(0);
     if let Some(found) = list_past_archives(&config.folder, core.clock.wall(), &mut warned).pop() {
-        let older = find_outdating(&core).filter(|change| change.time.plus(NAME_INEXACT) < found.saved);
+        let older = find_outdating(core).filter(|change| change.time.plus(NAME_INEXACT) < found.saved);
         covered = older.map_or(covered, |change| change.index);
         core.archives.remember(LastArchiveRecord { index: covered, saved: found.saved });
     }
-    while core.pause(LOOK_EVERY).await {
-        if !core.is_leader() {
-            if std::mem::take(&mut led) {
-                // The new leader reports the age now.
-                metrics::gauge!("cinnabar_control_snapshot_age_seconds").set(f64::NAN);
-            }
-            continue;
+    let (core, folder, retry) = (core.clone(), config.folder.clone(), AGAIN_AFTER.min(every));
+    let job = Job { delay: LOOK_EVERY, backoff: Backoff::new(retry / 8, retry), writes_files: true, ..Job::new("backup", LOOK_EVERY) };
+    let schedule = Schedule { core: core.clone(), config, every, covered, rest_until: Duration::ZERO };
+    core.leader_jobs().start(job, schedule, |schedule| step(schedule.save_if_due()));
+    // The directory may go away. The age of the last backup that was seen there must grow all the same.
+    let mut last = None;
+    core.jobs.clone().watch(Job::new("backup_age", LOOK_EVERY), move || {
+        let (now, leads) = (core.clock.wall(), core.is_leader());
+        if leads {
+            last = list_past_archives(&folder, now, &mut warned).pop().or(last);
         }
-        led = true;
-        let (now, began) = (core.clock.wall(), core.clock.monotonic());
-        let files = list_past_archives(&config.folder, now, &mut warned);
-        last = files.last().map(|file| file.saved).or(last);
-        if let Some(saved) = last {
-            metrics::gauge!("cinnabar_control_snapshot_age_seconds").set(now.since(saved).as_secs_f64());
+        if let Some(file) = last {
+            metrics::gauge!("cinnabar_control_snapshot_age_seconds").set(if leads {
+                now.since(file.saved).as_secs_f64()
+            } else {
+                f64::NAN
+            });
         }
-        let is_due = files.iter().rfind(|file| !file.is_extra).is_none_or(|file| now.since(file.saved) >= every);
-        let is_outdated = began >= rest_until && find_outdating(&core).is_some_and(|change| change.index > covered);
-        if began < not_before || !(is_due || is_outdated) {
-            continue;
+    });
+}
+
+struct Schedule {
+    core: Arc<Core>,
+    config: SnapshotsConfig,
+    every: Duration,
+    /// The newest backup in the directory holds the log up to this index, or further.
+    covered: LogIndex,
+    rest_until: Duration,
+}
+
+impl Schedule {
+    async fn save_if_due(&mut self) -> JobResult {
+        let core = &self.core;
+        let (now, began, files) = (core.clock.wall(), core.clock.monotonic(), list_archives(&self.config.folder).unwrap_or_default());
+        let is_due =
+            files.iter().rfind(|file| !file.is_extra && !file.is_future(now)).is_none_or(|file| now.since(file.saved) >= self.every);
+        if is_due || began >= self.rest_until && find_outdating(core).is_some_and(|change| change.index > self.covered) {
+            // The node leads, so apart from changes in progress its own state is the newest.
+            let (saving, config, state) = (core.clone(), self.config.clone(), core.consensus.local_state());
+            let index = state.applied_index();
+            let saved = run_blocking(move || save_file(&saving, &config, state, !is_due)).await?;
+            metrics::counter!("cinnabar_control_snapshots_saved_total", "outcome" => if saved.is_ok() { "ok" } else { "failed" })
+                .increment(1);
+            let (path, position) = saved?;
+            tracing::info!(path = %path.display(), %position, "saved a scheduled snapshot, and read it back");
+            (self.covered, self.rest_until) = (index, began + core.clock.monotonic().saturating_sub(began) * REST_TIMES);
+            note_saved(core, index);
         }
-        // The node leads, so apart from changes in progress its own state is the newest.
-        let (saving, plan, state) = (core.clone(), config.clone(), core.consensus.local_state());
-        let index = state.applied_index();
-        let saved = tokio::task::spawn_blocking(move || save_file(&saving, &plan, state, !is_due)).await;
-        match saved.unwrap_or(Err(ScheduleError::Ended)) {
-            Ok((path, position)) => {
-                metrics::counter!("cinnabar_control_snapshots_saved_total", "outcome" => "ok").increment(1);
-                tracing::info!(path = %path.display(), %position, "saved a scheduled snapshot, and read it back");
-                (covered, rest_until) = (index, began + core.clock.monotonic().saturating_sub(began) * REST_TIMES);
-                note_saved(&core, index);
-            }
-            Err(error) => {
-                metrics::counter!("cinnabar_control_snapshots_saved_total", "outcome" => "failed").increment(1);
-                tracing::error!(error = types::with_causes(&error), folder = %config.folder.display(), "no snapshot was saved at the scheduled time; the node will try again");
-                not_before = began + AGAIN_AFTER.min(every);
-            }
-        }
+        Ok(Outcome::Done)
     }
 }
 
