@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use runtime::{config::Join, tls::ServerTls};
+use runtime::{config::Join, jobs::Jobs, tls::ServerTls};
 use seams::sleep_to_beat;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -29,6 +29,7 @@ pub(crate) struct ConditionWatch {
     pub(crate) join: Join,
     pub(crate) upstreams: Upstreams,
     pub(crate) tls: ServerTls,
+    pub(crate) jobs: Jobs,
 }
 
 impl ConditionWatch {
@@ -57,9 +58,9 @@ impl ConditionWatch {
             let lasting = std::mem::replace(&mut unready_before, unready).and(unready).unwrap_or_default();
             stale_looks = if status.position.is_none() || status.has_recent_checkpoint() { 0 } else { stale_looks + 1 };
             let cannot_call = self.upstreams.probe().is_failing.load(Ordering::Relaxed);
-            let stale = stale_looks >= STALE_AFTER_LOOKS;
+            let (stale, failing_jobs) = (stale_looks >= STALE_AFTER_LOOKS, self.jobs.describe_failing());
             let (condition, now) =
-                (NodeCondition { unready: lasting.to_owned(), stale, cannot_call, ..self.measure() }, clock.wall().get());
+                (NodeCondition { unready: lasting.to_owned(), stale, cannot_call, failing_jobs, ..self.measure() }, clock.wall().get());
             reports.send_if_modified(|last| {
                 (last.disk_free_bytes, last.disk_bytes) = (condition.disk_free_bytes, condition.disk_bytes);
                 let is_news = *last != condition || now.abs_diff(told) >= REPEAT_EVERY_MS;

@@ -12,6 +12,7 @@ use runtime::{
     TokioSpawn, Undrained,
     config::{EdgeConfig, RelayConfig},
     health::{self, Readiness},
+    jobs::Jobs,
     listen::AcceptLimits,
     tls::{CertifiedRole, ClientCertificates, ClientTls, Expect, NodeSigner, PeerIdentity, ServerTls, TlsIdentity},
 };
@@ -32,11 +33,9 @@ use crate::{
     keys::EdgeKeys,
     probe::probe_tunnel,
     publish::StatePublisher,
-    reads::{self, Reporter},
     relay::{self, RelayPort},
+    reporter::{Reporter, reads, rollout_health, runners::RunnerReports},
     revoked::RevocationFlag,
-    rollout_health::report_trials,
-    runners::RunnerReports,
     status::{self, Checks, StatusService, StatusSource},
     upstream::Upstream,
     workers::Workers,
@@ -125,7 +124,7 @@ impl Edge {
         let port_tls = config.relay.as_ref().map(|_| ServerTls::load(&identity, ClientCertificates::Required)).transpose()?;
         let upstreams = Upstreams::new(config.control.relays.clone(), config.control.endpoints.clone());
         let relay = config.relay.as_ref().map(|wanted| relay::open(wanted, (cluster, node), data.join("feed"), &clock, &disk));
-        let lookup = Arc::new(Lookup::new(Arc::clone(&serving), Arc::new(ReaderTable::new(reads::ROWS_MAX)), &config.node.name));
+        let lookup = Arc::new(Lookup::new(Arc::clone(&serving), Arc::new(ReaderTable::new(lookup::READERS_MAX)), &config.node.name));
         let keys = Arc::new(EdgeKeys::open(node, pair, ring, Arc::clone(&disk), data.join("keks"))?);
         if config.only_relays() {
             keys.forget();
@@ -181,7 +180,9 @@ impl Edge {
             publish: Box::new(move |report| drop(reports.send_replace(report))),
         });
         tasks.spawn("look after keepers", upkeep.run(tasks.token().child_token()));
+        let jobs = Jobs::new(config.node.name.to_string(), tasks.clone(), Arc::clone(&clock), Arc::clone(&entropy));
         let machine = ConditionWatch {
+            jobs: jobs.clone(),
             source: Arc::clone(&source),
             data: data.clone(),
             join: config.join.clone(),
@@ -207,17 +208,15 @@ impl Edge {
             sign: Arc::new(move |bytes: &[u8]| signer.sign(bytes)),
             health: follower_health,
         };
+        let reporter = Reporter { upstreams: upstreams.clone(), tls: client_tls.clone(), clock: Arc::clone(&clock) };
         if let Some(every) = config.control.reads_every.duration() {
-            let (served, upstreams) = (Arc::clone(lookup.served()), upstreams.clone());
-            let reporter = Reporter { served, upstreams, tls: client_tls.clone(), every, clock: Arc::clone(&clock) };
-            tasks.spawn("report reads", Box::pin(reporter.run(tasks.token().child_token())));
+            reads::start(&jobs, reporter.clone(), Arc::clone(lookup.served()), every);
         }
         if !config.control.relays.is_empty() {
-            let probing = probe_tunnel(Arc::clone(&source), upstreams.clone(), client_tls.clone(), Arc::clone(&entropy));
+            let probing = probe_tunnel(Arc::clone(&source), reporter.clone(), Arc::clone(&entropy));
             tasks.spawn("probe the tunnel", Box::pin(tasks.token().child_token().run_until_cancelled_owned(probing).map(drop)));
         }
-        let reporting = report_trials(Arc::clone(lookup.serving()), upstreams.clone(), client_tls.clone(), entropy);
-        tasks.spawn("report trials", Box::pin(tasks.token().child_token().run_until_cancelled_owned(reporting).map(drop)));
+        rollout_health::start(&jobs, reporter.clone(), Arc::clone(lookup.serving()), entropy);
         let follower = following.open().await?;
         if let (Some(wanted), Some(listener), Some(tls), Some(relay)) = (&config.relay, relay_listener, port_tls, relay) {
             let limits = AcceptLimits { entrance: listeners.entrance(), ..AcceptLimits::from(&config.connections) };
@@ -228,11 +227,8 @@ impl Edge {
         }
         tasks.spawn("follow", Box::pin(following.run(follower, tasks.token().child_token())));
 
-        let reports = Arc::new(RunnerReports::default());
-        let sending = Arc::clone(&reports).send_all(config.control.upstreams(), client_tls.clone(), Arc::clone(&clock));
-        tasks.spawn("report runners", Box::pin(tasks.token().child_token().run_until_cancelled_owned(sending).map(drop)));
         let workers = Workers {
-            reports,
+            reports: RunnerReports::start(&jobs, reporter),
             serving: Arc::clone(lookup.serving()),
             authenticator: rules.authenticator(),
             files: script_files,

@@ -6,11 +6,13 @@ use std::{
     time::Duration,
 };
 
-use runtime::tls::ClientTls;
 use seams::{Entropy, sleep_to_beat};
 use types::{Backoff, jitter_between};
 
-use crate::{Upstreams, rollout_health::send_to_any, status::StatusSource};
+use crate::{
+    reporter::{Reporter, rollout_health},
+    status::StatusSource,
+};
 
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Each probe costs a control node a handshake.
@@ -18,8 +20,8 @@ const PROBE_EVERY: Duration = Duration::from_secs(600);
 const RETRY: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(30));
 
 /// Runs until it is dropped.
-pub(crate) async fn probe_tunnel(source: Arc<StatusSource>, upstreams: Upstreams, tls: ClientTls, entropy: Arc<dyn Entropy>) {
-    let (clock, probe) = (source.lookup.serving().clock(), upstreams.probe());
+pub(crate) async fn probe_tunnel(source: Arc<StatusSource>, reporter: Reporter, entropy: Arc<dyn Entropy>) {
+    let (clock, probe) = (&reporter.clock, reporter.upstreams.probe());
     let (mut due, mut failures) = (Duration::ZERO, 0);
     loop {
         sleep_to_beat(&**clock, LOOK_EVERY).await;
@@ -27,7 +29,7 @@ pub(crate) async fn probe_tunnel(source: Arc<StatusSource>, upstreams: Upstreams
         if !source.read_status().has_recent_checkpoint() {
             (due, failures) = (Duration::ZERO, 0);
         } else if probe.is_wanted.swap(false, Ordering::Relaxed) || clock.monotonic() >= due {
-            failures = if send_to_any(&**clock, &upstreams, &tls, &[]).await.is_ok() { 0 } else { failures + 1 };
+            failures = if rollout_health::send_all(&reporter, &[]).await.is_ok() { 0 } else { failures + 1 };
             let pause = if failures == 0 { PROBE_EVERY } else { RETRY.pause_after(failures.min(8) - 1) };
             due = clock.monotonic() + jitter_between(pause / 2, pause, entropy.number());
         }

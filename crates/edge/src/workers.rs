@@ -37,7 +37,7 @@ use wire::{
 };
 use workers::{AccountPlan, BindingPlan, ModulePlan, Plan, Report, SharePlan, VersionPlan, VersionState, WorkerPlan};
 
-use crate::runners::RunnerReports;
+use crate::reporter::runners::RunnerReports;
 
 /// The longest time that an answer may wait for a change.
 const WAIT_MAX: Duration = Duration::from_secs(25);

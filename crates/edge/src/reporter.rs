@@ -1,0 +1,56 @@
+//! Sends an edge's reports to the control plane. Each kind of report is a background job in a module below.
+//!
+//! A call has TLS from here to a control node, also through relays, so a relay can neither read nor change a report.
+
+pub(crate) mod reads;
+pub(crate) mod rollout_health;
+pub(crate) mod runners;
+
+use std::{sync::Arc, time::Duration};
+
+use runtime::{config::HostPort, tls::ClientTls};
+use seams::{Clock, timeout};
+use tonic::{Status, transport::Channel};
+use wire::PublicError;
+
+use crate::Upstreams;
+
+/// An upstream has this long to accept a report, plus the time that the report takes on a slow link.
+const DEADLINE: Duration = Duration::from_secs(5);
+const SLOW_LINK_BYTES_PER_SECOND: u64 = 4096;
+
+/// The connection that took a job's last report. Only frequent reports keep it, because it occupies a tunnel at each relay.
+pub(crate) type Connection = Option<(HostPort, Channel)>;
+
+#[derive(Clone)]
+pub(crate) struct Reporter {
+    pub(crate) upstreams: Upstreams,
+    pub(crate) tls: ClientTls,
+    pub(crate) clock: Arc<dyn Clock>,
+}
+
+impl Reporter {
+    /// Tries `connection`, and then each upstream, until one accepts the report. It may arrive more than once.
+    pub(crate) async fn send<M, R, F>(&self, connection: &mut Connection, report: M, call: fn(Channel, M) -> F) -> Result<(), String>
+    where
+        M: prost::Message + Clone,
+        F: Future<Output = Result<R, Status>>,
+    {
+        let deadline = DEADLINE + Duration::from_secs(report.encoded_len() as u64 / SLOW_LINK_BYTES_PER_SECOND);
+        let mut endpoints = self.upstreams.list_for_calls();
+        // The same server comes last. It may be frozen, or the connection may only have outlived its certificate.
+        endpoints.sort_by_key(|endpoint| connection.as_ref().is_some_and(|(kept, _)| kept == endpoint));
+        let (mut endpoints, mut error) = (endpoints.into_iter(), "no control node is configured".to_owned());
+        while let Some((to, channel)) = connection.take().or_else(|| endpoints.next().map(|to| (to.clone(), self.tls.channel(&to)))) {
+            error = match timeout(&*self.clock, deadline, call(channel.clone(), report.clone())).await {
+                Some(Ok(_)) => {
+                    *connection = Some((to, channel));
+                    return Ok(());
+                }
+                Some(Err(status)) => format!("{to}: {}", PublicError::from_status(&status)),
+                None => format!("{to}: no response within {deadline:?}"),
+            };
+        }
+        Err(error)
+    }
+}
