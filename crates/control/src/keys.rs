@@ -168,7 +168,7 @@ pub(crate) fn unlock(core: &Core, root: Option<&dyn RootProvider>) -> Result<(),
 }
 
 /// Makes the ring follow the state. It takes epochs that are sealed for this node, and drops destroyed ones. If an epoch cannot be opened,
-/// the node stays as locked as it was. The result says why, and [`epochs::maintain_epochs`] logs it.
+/// the node stays as locked as it was. The result says why, and [`epochs::start_jobs`] logs it.
 pub(crate) fn refresh_ring(core: &Core, state: &State) -> Vec<String> {
     let epochs = match all_epochs(state) {
         Ok(epochs) => epochs,

@@ -59,7 +59,7 @@ const REPORT_BYTES_MAX: usize = 4096;
 const SIGNATURE_BYTES_MAX: usize = 1024;
 const CHALLENGE_BYTES_MAX: usize = 64;
 
-/// With these bounds, a message of 1,000 rows between control nodes stays below 1 MiB.
+/// With these bounds, a message of 1,000 rows between control nodes stays well below gRPC's limit of 4 MiB.
 pub(crate) const KEEPERS_MAX: usize = 8;
 pub(crate) const KEEPER_NAME_BYTES_MAX: usize = 64;
 pub(crate) const KEEPER_PROBLEM_BYTES_MAX: usize = 300;

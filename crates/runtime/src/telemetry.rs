@@ -113,18 +113,13 @@ impl<W: std::io::Write + AsFd> std::io::Write for Lossy<W> {
     }
 }
 
-/// Log targets of released versions, and their names today.
+/// Log targets of released versions, and their names today. Other renamed modules log nothing.
 const RENAMED_TARGETS: &[(&str, &str)] = &[
     ("doors", "lookup_server"),
-    ("offline", "node_admin"),
     ("launch", "startup"),
-    ("launch", "dev_cluster"),
-    ("control::api::door", "control::api::admission"),
-    ("control::node::glue", "control::node::publish"),
     ("control::node::lookups::doors", "control::node::lookups::listeners"),
     ("edge::glue", "edge::publish"),
     ("feed::outlet", "feed::fanout"),
-    ("feed::follower::lookout", "feed::follower::failover"),
 ];
 
 pub(crate) fn parse_filter(filter: &str) -> Result<EnvFilter, TelemetryError> {

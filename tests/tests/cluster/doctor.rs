@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fs, process::Command};
 
 use tests::process::{Fleet, Role, until};
 
-use super::ground::{find_seen, log, metric, others, text, until_diagnosed};
+use super::ground::{find_seen, log, metric, others, text, until_diagnosed, until_reported};
 
 async fn until_ready_page_says(fleet: &mut Fleet, node: &str, words: &str) {
     until(&format!("{node} to say: {words}"), async || match fleet.server(node).health("/readyz") {
@@ -99,4 +99,23 @@ async fn node_with_an_unusable_dashboard_or_backup_directory_starts_and_doctor_s
         let report = until_diagnosed(&fleet, &[("dashboard_fails", "control-1"), ("backup_fails", "control-1")]).await;
         assert!(find_seen(&report, "dashboard_fails", "control-1").unwrap().contains(cause), "{report}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_names_a_job_that_keeps_failing_until_it_recovers() {
+    let mut fleet = Fleet::start(1, 0).await;
+    fleet.stop("control-1").await;
+    // A file cannot replace a directory.
+    let level = fleet.data("control-1").join("level");
+    let _ = std::fs::remove_file(&level);
+    std::fs::create_dir(&level).unwrap();
+    fleet.start_node("control-1").await;
+    let report = until_diagnosed(&fleet, &[("job_failing", "control-1")]).await;
+    let seen = find_seen(&report, "job_failing", "control-1").unwrap();
+    assert!(seen.contains("save_level") && seen.contains(level.to_str().unwrap()), "{seen}");
+
+    std::fs::remove_dir(&level).unwrap();
+    until_reported(&fleet, "the job to recover", |report| find_seen(report, "job_failing", "control-1").is_none()).await;
+    let log = log(&fleet, "control-1");
+    assert_eq!(log.matches("save_level").count(), 2, "{log}");
 }
