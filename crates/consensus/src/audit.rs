@@ -10,7 +10,7 @@
 //! 2. A stored sequence is never stored again.
 //! 3. A cut leaves a record of where the chain goes on ([`AuditCut`]). The node signs the record, and the record is durable before the
 //!    first file is removed. The state itself holds the newest hash of the chain. So the entries that are kept can be verified without a
-//!    cluster ([`verify_entries`]).
+//!    cluster (`cinnabar audit verify`).
 //!
 //! **Concurrency**: The applying task calls `emit`, which takes a lock that is never held during I/O. `sync` blocks, so it must run where
 //! blocking work runs.
@@ -33,7 +33,7 @@ use storage::LogError;
 use types::{Hash, LogIndex, UnixMillis};
 
 use parts::{LentPart, Parts};
-pub use proof::{AuditFault, CutSignature, CutSigner, audit_head_signing_bytes, verify_entries};
+pub use proof::{AuditFault, CutSignature, CutSigner, audit_head_signing_bytes};
 
 /// Takes the audit entries that `apply` emits, from the applying task and in the order of their sequence.
 ///

@@ -1,7 +1,5 @@
-//! Proves the audit log without its cluster: signs the record of a cut, and checks a row of entries.
+//! Proves the audit log without its cluster: the signatures of a cut and of an export.
 
-use bytes::Bytes;
-use state::{AuditEntry, FormatError};
 use types::{ClusterId, Hash, NodeId};
 
 use super::AuditCut;
@@ -113,7 +111,7 @@ pub fn audit_head_signing_bytes(cluster: ClusterId, node: NodeId, first: (u64, H
     bytes
 }
 
-/// The reason why a row of entries is not the one that was written.
+/// The reason why the record of a cut is not genuine.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AuditFault {
     /// The record at the cut has no signature.
@@ -130,65 +128,4 @@ pub enum AuditFault {
         /// The node that the record names.
         node: NodeId,
     },
-    /// An entry cannot be read.
-    #[error("entry {sequence} cannot be read")]
-    Entry {
-        /// The sequence at which the entry stands.
-        sequence: u64,
-        #[source]
-        source: FormatError,
-    },
-    /// An entry is missing, or another one stands in its place.
-    #[error("entry {expected} is missing: entry {found} follows instead")]
-    Gap {
-        /// The sequence that should follow.
-        expected: u64,
-        /// The sequence that was found.
-        found: u64,
-    },
-    /// An entry does not continue the one before it.
-    #[error("entry {sequence} does not follow from the one before it: one of them was changed")]
-    Broken {
-        /// The sequence of the later entry.
-        sequence: u64,
-    },
-    /// The row does not end where the state says.
-    #[error("the entries end at {last}, which is not the newest entry that the cluster knows ({head}): the end is missing or was changed")]
-    Head {
-        /// The sequence of the last entry, or 0 if there is none.
-        last: u64,
-        /// The sequence that the state says.
-        head: u64,
-    },
-}
-
-/// Checks a row of stored entries, as [`AuditLog::read`](super::AuditLog::read) returns them. There must be no gap, and each entry must
-/// name the hash of the one before it. The first entry must follow `after`, which is the cut, or zeros at the beginning of the log. If
-/// `after` is none, the row may begin anywhere. If the caller gives a `head`, the row must end with it. Returns the sequence and hash of
-/// the last entry.
-///
-/// # Errors
-/// [`AuditFault`], which names the entry.
-pub fn verify_entries(
-    after: Option<(u64, Hash)>,
-    entries: impl IntoIterator<Item = (u64, Bytes)>,
-    head: Option<(u64, Hash)>,
-) -> Result<Option<(u64, Hash)>, AuditFault> {
-    let mut last = after;
-    for (at, stored) in entries {
-        let entry = AuditEntry::decode(&stored).map_err(|source| AuditFault::Entry { sequence: at, source })?;
-        let expected = last.map_or(at, |(sequence, _)| sequence + 1);
-        // Check where the entry stands and what it says of itself. Somebody who moves an entry changes one of the two.
-        if let Some(found) = [at, entry.sequence].into_iter().find(|found| *found != expected) {
-            return Err(AuditFault::Gap { expected, found });
-        }
-        if last.is_some_and(|(_, hash)| hash != entry.previous) {
-            return Err(AuditFault::Broken { sequence: at });
-        }
-        last = Some((at, AuditEntry::hash_of(&stored)));
-    }
-    match head {
-        Some(head) if last != Some(head) => Err(AuditFault::Head { last: last.map_or(0, |(sequence, _)| sequence), head: head.0 }),
-        _ => Ok(last),
-    }
 }

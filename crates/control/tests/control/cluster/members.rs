@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use client::Client;
-use consensus::{AuditLog, AuditOptions, verify_entries};
+use consensus::{AuditLog, AuditOptions};
 use prost::Message;
 use runtime::RealDisk;
 use state::{AuditEntry, AuditOutcome, AuditPrincipal, ChangePhase, MemberChange};
@@ -137,7 +137,8 @@ async fn changes_of_the_membership_are_audited_before_and_after_with_who_asked_a
     let log = AuditLog::open(Arc::new(RealDisk), AuditOptions::new(cluster.ground(1).data().join("audit"))).unwrap();
     let stored = log.read(0..u64::MAX, usize::MAX).unwrap();
     drop(log);
-    verify_entries(None, stored.clone(), Some((head.sequence, head.hash))).unwrap();
+    assert!(stored.windows(2).all(|pair| AuditEntry::decode(&pair[1].1).unwrap().previous == AuditEntry::hash_of(&pair[0].1)));
+    assert_eq!(stored.last().map(|(sequence, entry)| (*sequence, AuditEntry::hash_of(entry))), Some((head.sequence, head.hash)));
     let told: Vec<_> = stored.iter().filter_map(|(_, entry)| told(&AuditEntry::decode(entry).unwrap())).collect();
     let expected = [(2, "add", "done"), (2, "promote", "done"), (2, "transfer", "done"), (3, "promote", "failed"), (2, "remove", "done")];
     let expected: Vec<_> = expected.into_iter().flat_map(|(node, change, end)| [(node, change, "asked"), (node, change, end)]).collect();
