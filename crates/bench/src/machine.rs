@@ -31,13 +31,6 @@ pub fn file_system(folder: &Path) -> String {
     mounts.lines().filter_map(mount).max_by_key(|(length, _)| *length).map_or_else(|| "unknown".to_owned(), |(_, text)| text)
 }
 
-/// Returns the resident memory of this process, in bytes.
-pub(crate) fn resident_bytes() -> u64 {
-    let text = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
-    let pages = text.split(' ').nth(1).and_then(|pages| pages.parse::<u64>().ok()).unwrap_or(0);
-    pages * rustix::param::page_size() as u64
-}
-
 /// Returns the time that all cores have spent in this process.
 pub fn processor_time() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);

@@ -58,14 +58,14 @@ struct Write {
 async fn measure_cluster(ground: &Ground, arguments: &BenchPropagate, edges: u16, report: &mut Report) -> Result<()> {
     let changes = (ground.rounds * (arguments.writes + RECEIPTS) + WARM_UP) as usize;
     let milestones = Milestones::new(ground.clock, edges, changes);
-    let before = machine::resident_bytes();
+    let before = crate::usage::memory(std::process::id()).0;
     let watchers = Watchers { control: Some(milestones.control()), edges: milestones.edges(), ..Watchers::default() };
     let cluster = ground.cluster(edges, watchers).await?;
     let bar = ground.bar("making records", u64::from(arguments.secrets));
     let records = Records::make(&cluster, arguments.secrets, arguments.value_bytes, &bar).await?;
     records.wait_live(cluster.control.position()).await?;
     bar.finish_and_clear();
-    let resident = machine::resident_bytes().saturating_sub(before);
+    let resident = crate::usage::memory(std::process::id()).0.saturating_sub(before);
 
     let client = ground.callers().client(|| cluster.operator(1))?;
     milestones.begin(cluster.control.position());

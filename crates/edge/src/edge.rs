@@ -7,13 +7,13 @@ use feed::{CoreOptions, FollowerOptions};
 use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 use keeper::{KeyName, KeyStore};
 use lookup::{Lookup, ReaderTable, Serving};
-use lookup_server::{ListenAddresses, Listeners, LookupLimits, Offer, Rules, bind_tcp};
+use lookup_server::{ListenAddresses, Listeners, LookupLimits, Offer, Rules};
 use runtime::{
     TokioSpawn, Undrained,
     config::{EdgeConfig, RelayConfig},
     health::{self, Readiness},
     jobs::Jobs,
-    listen::AcceptLimits,
+    listen::{AcceptLimits, bind_tcp},
     tls::{CertifiedRole, ClientCertificates, ClientTls, Expect, NodeSigner, PeerIdentity, ServerTls, TlsIdentity},
 };
 use seal::{KeyRing, NodeKeyPair};

@@ -51,14 +51,8 @@ pub enum EdgeError {
         #[source]
         source: io::Error,
     },
-    #[error("edge: cannot listen on {address} ({key})")]
-    Listen {
-        /// The configuration key that has this address.
-        key: &'static str,
-        address: String,
-        #[source]
-        source: io::Error,
-    },
+    #[error(transparent)]
+    Listen(#[from] runtime::listen::BindError),
     /// The follower could not open its log and snapshot files.
     #[error("edge: the local copy cannot be opened")]
     Feed(#[from] FeedError),
@@ -70,12 +64,5 @@ pub enum EdgeError {
 impl EdgeError {
     pub(crate) fn disk(operation: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Disk { operation, path: path.into(), source }
-    }
-}
-
-impl From<lookup_server::BindError> for EdgeError {
-    fn from(error: lookup_server::BindError) -> Self {
-        let lookup_server::BindError { key, address, source } = error;
-        Self::Listen { key, address, source }
     }
 }

@@ -12,13 +12,15 @@ use runtime::{
     follow::{Cause, Follower, Notice},
     health::{self, Check, Readiness},
     http::{BUFFER_BYTES_MAX, TrustError, pooled_client},
-    listen::{AcceptLimits, BrowserConnection, Connection, UnixConnection, UnixSocket, accept_browsers, accept_unix, bind_unix_for_group},
+    listen::{
+        AcceptLimits, BrowserConnection, Connection, UnixConnection, UnixSocket, accept_browsers, accept_unix, bind_tcp,
+        bind_unix_for_group,
+    },
     telemetry::Metrics,
 };
 use seams::Spawn;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
-    net::TcpListener,
     runtime::Handle,
 };
 use tokio_util::sync::CancellationToken;
@@ -43,8 +45,8 @@ const LINGER: Duration = Duration::from_secs(2);
 pub enum RunError {
     #[error("{key}: {message}")]
     Config { key: &'static str, message: String },
-    #[error("cannot listen on {address} (the key {key})")]
-    Listen { key: &'static str, address: SocketAddr, source: io::Error },
+    #[error(transparent)]
+    Listen(#[from] runtime::listen::BindError),
     #[error("there is no group {group} (the key upstream.group): create it with groupadd")]
     NoGroup { group: String },
     #[error(transparent)]
@@ -68,8 +70,8 @@ pub struct Running {
 /// Starts the gateway. It does not wait for the edge: until that answers, `/readyz` fails and requests get 503.
 pub async fn run(config: GatewayConfig, metrics: Metrics) -> Result<Running, RunError> {
     let upstreams = Upstreams::new(&config).map_err(|(key, message)| RunError::Config { key, message })?;
-    let (http, http_address) = bind_port("listen", config.listen).await?;
-    let (health, health_address) = bind_port("health", config.health).await?;
+    let (http, http_address) = bind_tcp("listen", config.listen).await?;
+    let (health, health_address) = bind_tcp("health", config.health).await?;
     let sockets = upstreams.sockets().map(|socket| Ok((Arc::new(socket.clone()), bind_socket(socket)?)));
     let sockets = sockets.collect::<Result<Vec<_>, RunError>>()?;
 
@@ -110,13 +112,6 @@ impl Running {
             tracing::warn!("cut the requests that were still open after limits.drain_max");
         }
     }
-}
-
-async fn bind_port(key: &'static str, address: SocketAddr) -> Result<(TcpListener, SocketAddr), RunError> {
-    let failed = |source| RunError::Listen { key, address, source };
-    let listener = TcpListener::bind(address).await.map_err(failed)?;
-    let bound = listener.local_addr().map_err(failed)?;
-    Ok((listener, bound))
 }
 
 fn bind_socket(socket: &Socket) -> Result<UnixSocket, RunError> {

@@ -7,23 +7,13 @@ use futures::FutureExt;
 use runtime::{
     TokioSpawn,
     config::{ConnectionLimits, UnixListen},
-    listen::{AcceptLimits, Entrance, PassedSockets, UnixSocket, accept_tls, accept_unix, adopt_unix, bind_unix},
+    listen::{AcceptLimits, BindError, Entrance, PassedSockets, UnixSocket, accept_tls, accept_unix, adopt_unix, bind_tcp, bind_unix},
     tls::ServerTls,
 };
 use seams::{Clock, Spawn};
 use tokio::net::TcpListener;
 
 use crate::{Offer, Rules, credentials, grpc, socket, turn_away};
-
-#[derive(Debug, thiserror::Error)]
-#[error("cannot listen on {address} ({key})")]
-pub struct BindError {
-    /// The key of the address in the configuration.
-    pub key: &'static str,
-    /// The address, or the path of the socket.
-    pub address: String,
-    pub source: io::Error,
-}
 
 /// The configured addresses of the listeners. Each comes with its key in the configuration.
 #[derive(Clone, Copy, Debug)]
@@ -65,12 +55,12 @@ impl Listeners {
             );
         }
         let unix = match (unix, addresses.unix) {
-            (None, Some((key, listen))) => Some(bind_unix(listen).map_err(BindError::at_path(key, listen))?),
+            (None, Some((key, listen))) => Some(bind_unix(listen).map_err(fail_at_path(key, listen))?),
             (adopted, _) => adopted,
         };
         let credentials = match (credentials, addresses.credentials) {
             (None, Some((_, listen))) if rules.watch_units().borrow().is_empty() => Some(CredentialSocket::Unneeded(listen.clone())),
-            (None, Some((key, listen))) => Some(CredentialSocket::Bound(bind_unix(listen).map_err(BindError::at_path(key, listen))?)),
+            (None, Some((key, listen))) => Some(CredentialSocket::Bound(bind_unix(listen).map_err(fail_at_path(key, listen))?)),
             (adopted, _) => adopted.map(CredentialSocket::Bound),
         };
         let tls = match (tls, addresses.tls) {
@@ -141,26 +131,16 @@ impl CredentialSocket {
     }
 }
 
-impl BindError {
-    fn at_path(key: &'static str, listen: &UnixListen) -> impl FnOnce(io::Error) -> Self {
-        move |source| Self { key, address: listen.path.display().to_string(), source }
-    }
+fn fail_at_path(key: &'static str, listen: &UnixListen) -> impl FnOnce(io::Error) -> BindError {
+    move |source| BindError { key, address: listen.path.display().to_string(), source }
 }
 
 fn take_unix(passed: &mut PassedSockets, key: &'static str, listen: &UnixListen) -> Result<Option<UnixSocket>, BindError> {
     let adopted = passed.take_unix(&listen.path).and_then(|taken| taken.map(|listener| adopt_unix(listener, listen)).transpose());
-    adopted.map_err(BindError::at_path(key, listen))
+    adopted.map_err(fail_at_path(key, listen))
 }
 
 fn take_tcp(passed: &mut PassedSockets, key: &'static str, address: SocketAddr) -> Result<Option<(TcpListener, SocketAddr)>, BindError> {
     let adopted = passed.take_tcp(address).and_then(|taken| taken.map(TcpListener::from_std).transpose());
     Ok(adopted.map_err(|source| BindError { key, address: address.to_string(), source })?.map(|listener| (listener, address)))
-}
-
-/// Binds the TCP address of a key in the configuration. Returns the listener and its actual address.
-pub async fn bind_tcp(key: &'static str, address: SocketAddr) -> Result<(TcpListener, SocketAddr), BindError> {
-    let failed = |source| BindError { key, address: address.to_string(), source };
-    let listener = TcpListener::bind(address).await.map_err(failed)?;
-    let bound = listener.local_addr().map_err(failed)?;
-    Ok((listener, bound))
 }

@@ -27,7 +27,7 @@ mod service;
 mod socket;
 mod turn_away;
 
-pub use bind::{BindError, ListenAddresses, Listeners, bind_tcp};
+pub use bind::{ListenAddresses, Listeners};
 pub use health::HealthService;
 pub use offer::{LookupLimits, Offer};
 pub use rules::Rules;

@@ -19,6 +19,7 @@
 //! for example because too many files are open, the oldest stranger loses its slot, and the loop retries after 100 ms. An overload must
 //! not stop a server.
 
+mod bind;
 mod callers;
 mod connection;
 mod passed;
@@ -44,12 +45,12 @@ pub use passed::PassedSockets;
 pub use relay::{Tunnels, accept_at_relay};
 pub use unix::{UnixSocket, accept_unix, adopt_unix, bind_unix, bind_unix_for_group};
 
+pub use self::bind::{BindError, bind_tcp};
 pub use self::slots::{Entrance, network};
 use self::{
     connection::Transport,
     slots::{Holder, Slot, Slots},
 };
-pub use crate::tls::unix_channel;
 use crate::{
     TokioSpawn,
     config::ConnectionLimits,

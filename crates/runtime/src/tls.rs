@@ -35,7 +35,7 @@ use std::sync::{Arc, OnceLock};
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 
 pub use browsers::BrowserTls;
-pub use client::{ClientTls, ClientTlsStream, ConnectError, Expect, ServerCheck, channel_over, unix_channel};
+pub use client::{ClientTls, ClientTlsStream, ConnectError, Expect, ServerCheck, channel_over};
 pub use endorsement::Endorsements;
 pub use identity::{CertifiedRole, IdentityError, PeerCertificate, PeerIdentity};
 pub use issue::{

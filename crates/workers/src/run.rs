@@ -8,11 +8,12 @@ use runtime::{
     config::WorkersConfig,
     follow::{Follower, Notice},
     health::{self, Check, Readiness},
+    listen::bind_tcp,
     telemetry::Metrics,
 };
 use seams::{Clock, timeout};
 use tempfile::TempDir;
-use tokio::{net::TcpListener, sync::watch};
+use tokio::sync::watch;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
@@ -29,13 +30,8 @@ const WAIT: Duration = Duration::from_secs(20);
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
     /// The address is in use, or does not belong to this machine.
-    #[error("cannot listen on {address} ({key})")]
-    Listen {
-        /// The key in the configuration.
-        key: &'static str,
-        address: SocketAddr,
-        source: io::Error,
-    },
+    #[error(transparent)]
+    Listen(#[from] runtime::listen::BindError),
     /// There is no place for the sockets of `workerd`.
     #[error("cannot make a folder for sockets in {}", folder.display())]
     Folder { folder: PathBuf, source: io::Error },
@@ -58,8 +54,8 @@ pub async fn run(config: WorkersConfig, clock: Arc<dyn Clock>, metrics: Metrics)
     let place = runtime::variable("RUNTIME_DIRECTORY").map_or_else(std::env::temp_dir, PathBuf::from);
     let folder = tempfile::Builder::new().prefix("cinnabar-workers-").tempdir_in(&place);
     let folder = folder.map_err(|source| RunError::Folder { folder: place, source })?;
-    let (http, http_address) = listen("listen.http", config.listen.http).await?;
-    let (health, health_address) = listen("listen.health", config.listen.health).await?;
+    let (http, http_address) = bind_tcp("listen.http", config.listen.http).await?;
+    let (health, health_address) = bind_tcp("listen.health", config.listen.health).await?;
     let (tasks, cancel, readiness) = (TaskTracker::new(), CancellationToken::new(), Readiness::new());
     tasks.spawn(health::serve(health, readiness.clone(), metrics, cancel.clone()));
     let edge = EdgeSocket::new(&config.edge.socket, clock.clone());
@@ -84,13 +80,6 @@ impl Running {
         self.tasks.close();
         self.tasks.wait().await;
     }
-}
-
-async fn listen(key: &'static str, address: SocketAddr) -> Result<(TcpListener, SocketAddr), RunError> {
-    let failed = |source| RunError::Listen { key, address, source };
-    let listener = TcpListener::bind(address).await.map_err(failed)?;
-    let bound = listener.local_addr().map_err(failed)?;
-    Ok((listener, bound))
 }
 
 /// Passes each new plan on. While the edge is away, the last plan holds. If the edge is revoked or too stale, there is none.

@@ -61,7 +61,7 @@ pub fn connect(address: SocketAddr, ca_pem: &str, certificate: Option<&TlsFiles>
 }
 
 pub fn connect_unix(path: &std::path::Path) -> Channel {
-    runtime::listen::unix_channel(path)
+    tonic::transport::Endpoint::from_shared(format!("unix://{}", path.display())).unwrap().connect_lazy()
 }
 
 /// Sends `body` as it is. The caller also writes the five bytes that gRPC has before each message.

@@ -30,3 +30,16 @@ pub(crate) use transport::{Transport, classify_failure};
 
 /// The largest message. An append holds about 2 MiB of entries, or one entry of any size.
 const MESSAGE_BYTES_MAX: usize = 16 << 20;
+
+/// The receiving half of a gRPC stream from another node.
+pub(crate) struct GrpcReceiver<M>(pub(crate) tonic::Streaming<M>);
+
+impl<M: Send + 'static> seams::RecvHalf<M> for GrpcReceiver<M> {
+    fn recv(&mut self) -> seams::BoxFuture<'_, Result<M, seams::LinkClosed>> {
+        let closed = |reason| seams::LinkClosed { reason };
+        Box::pin(async move {
+            let message = self.0.message().await.map_err(|status| closed(format!("the stream broke: {}", status.message())))?;
+            message.ok_or_else(|| closed("the other node closed the stream".to_owned()))
+        })
+    }
+}

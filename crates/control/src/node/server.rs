@@ -150,7 +150,7 @@ impl Control {
         let audit = Arc::new(AuditLog::open_signing(disk.clone(), kept, Some(cuts.clone())).map_err(ControlError::Audit)?);
         let script_files = ScriptFiles::new(disk.clone(), data.join("scripts"));
         let spool = Spool::open(disk.clone(), data).map_err(ControlError::Audit)?;
-        let unbound = |lookup_server::BindError { key, address, source }| ControlError::Io {
+        let unbound = |runtime::listen::BindError { key, address, source }| ControlError::Io {
             operation: "listen at",
             what: format!("{address} ({key})"),
             source,
@@ -235,7 +235,7 @@ impl Control {
             lookups::open(&core, serves, listeners, &config, tls.clone(), &readiness);
         }
         runners::start_jobs(&core);
-        level_file::start_job(&core, &data);
+        level_file::start_job(&core, data);
         scripts::start_job(&core);
         keepers::start_upkeep(&core, readiness.clone(), config.keys.root.clone());
         let exchange = Exchange::new(&core, tls.clone());

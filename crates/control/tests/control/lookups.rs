@@ -13,7 +13,6 @@ use control::{Control, ControlOptions};
 use runtime::{
     RealClock,
     config::{ControlConfig, PeerRule, UnixListen},
-    listen::unix_channel,
     tls::{ClientTls, Expect},
 };
 use seal::FileRoot;
@@ -79,7 +78,7 @@ fn config(ground: &Ground) -> ControlConfig {
 }
 
 fn unix(ground: &Ground) -> Channel {
-    unix_channel(&ground.at("control.sock"))
+    tonic::transport::Endpoint::from_shared(format!("unix://{}", ground.at("control.sock").display())).unwrap().connect_lazy()
 }
 
 /// The smallest request, with or without a token.

@@ -16,7 +16,7 @@ use crate::plane;
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
 pub(crate) fn unix(edge: &Edge) -> Channel {
-    runtime::listen::unix_channel(&edge.addresses().unix)
+    tonic::transport::Endpoint::from_shared(format!("unix://{}", edge.addresses().unix.display())).unwrap().connect_lazy()
 }
 
 pub(crate) fn get(plane: &Plane, variable: &str, min_position: Option<Position>, max_age_ms: Option<u64>) -> Request<v1::GetRequest> {

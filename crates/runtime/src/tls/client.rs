@@ -16,7 +16,7 @@ use rustls::{
     server::ParsedCertificate,
     sign::CertifiedKey,
 };
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint, Uri};
 use types::{ClusterId, Hash, NodeId};
@@ -221,19 +221,6 @@ pub fn channel_over(stream: ClientTlsStream, to: &HostPort) -> Channel {
         std::future::ready(stream.take().map(TokioIo::new).ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected)))
     });
     endpoint(&to.to_string()).connect_with_connector_lazy(connector)
-}
-
-/// A gRPC channel over a UNIX socket. It connects at the first call, and reconnects when the connection was lost.
-pub fn unix_channel(path: &Path) -> Channel {
-    let path = path.to_owned();
-    let connector = tower::service_fn(move |_: Uri| {
-        let path = path.clone();
-        async move {
-            let failed = |source| ConnectError::Tcp { address: path.display().to_string(), source };
-            UnixStream::connect(&path).await.map(TokioIo::new).map_err(failed)
-        }
-    });
-    endpoint("localhost").connect_with_connector_lazy(connector)
 }
 
 /// The connector decides where to connect. The URI only sets the `:authority` header. Its scheme is `http`, because we do TLS ourselves,

@@ -10,7 +10,7 @@ use runtime::{
     listen::{Peer, TlsConnection},
     sleep_until,
 };
-use seams::{Link, LinkClosed, RecvHalf, SendHalf};
+use seams::{Link, LinkClosed, SendHalf};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming, async_trait};
@@ -21,7 +21,7 @@ use wire::{
 };
 
 use super::Services;
-use crate::{api::admission::check_open, cluster::subscribers::identify_subscriber, core::Core};
+use crate::{api::admission::check_open, cluster::peers::GrpcReceiver, cluster::subscribers::identify_subscriber, core::Core};
 
 /// A subscriber must send its first message within this time.
 const HELLO_WITHIN: Duration = Duration::from_secs(10);
@@ -102,20 +102,6 @@ struct GrpcSender(mpsc::Sender<Result<SubscribeDown, Status>>);
 impl SendHalf<SubscribeDown> for GrpcSender {
     fn send(&mut self, message: SubscribeDown) -> BoxFuture<'_, Result<(), LinkClosed>> {
         Box::pin(async { self.0.send(Ok(message)).await.map_err(|_| LinkClosed { reason: "the edge went away".into() }) })
-    }
-}
-
-struct GrpcReceiver(Streaming<SubscribeUp>);
-
-impl RecvHalf<SubscribeUp> for GrpcReceiver {
-    fn recv(&mut self) -> BoxFuture<'_, Result<SubscribeUp, LinkClosed>> {
-        Box::pin(async {
-            match self.0.message().await {
-                Ok(Some(message)) => Ok(message),
-                Ok(None) => Err(LinkClosed { reason: "the edge closed the stream".into() }),
-                Err(status) => Err(LinkClosed { reason: format!("the stream broke: {}", status.message()) }),
-            }
-        })
     }
 }
 

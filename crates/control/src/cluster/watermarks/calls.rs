@@ -4,8 +4,8 @@ use std::{error::Error, time::Duration};
 
 use feed::LastSeen;
 use futures::future::BoxFuture;
-use seams::{DialError, LinkClosed, RecvHalf};
-use tonic::{Streaming, transport::Channel};
+use seams::{DialError, RecvHalf};
+use tonic::transport::Channel;
 use types::NodeId;
 use wire::{
     ErrorKind, PublicError,
@@ -13,7 +13,7 @@ use wire::{
 };
 
 use super::PeerCalls;
-use crate::core::Core;
+use crate::{cluster::peers::GrpcReceiver, core::Core};
 
 impl PeerCalls for Core {
     fn other_members(&self) -> Vec<NodeId> {
@@ -32,7 +32,7 @@ impl PeerCalls for Core {
                 }
                 failed(node, status.message())
             })?;
-            Ok(Box::new(ReportStream(stream.into_inner())) as Box<dyn RecvHalf<_>>)
+            Ok(Box::new(GrpcReceiver(stream.into_inner())) as Box<dyn RecvHalf<_>>)
         })
     }
 
@@ -61,18 +61,4 @@ impl Core {
 
 fn failed(node: NodeId, source: impl Into<Box<dyn Error + Send + Sync>>) -> DialError {
     DialError { peer: node.to_string(), source: source.into() }
-}
-
-struct ReportStream(Streaming<WatermarksReply>);
-
-impl RecvHalf<WatermarksReply> for ReportStream {
-    fn recv(&mut self) -> BoxFuture<'_, Result<WatermarksReply, LinkClosed>> {
-        Box::pin(async {
-            match self.0.message().await {
-                Ok(Some(message)) => Ok(message),
-                Ok(None) => Err(LinkClosed { reason: "it ended the stream".into() }),
-                Err(status) => Err(LinkClosed { reason: status.message().to_owned() }),
-            }
-        })
-    }
 }

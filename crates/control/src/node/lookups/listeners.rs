@@ -3,12 +3,12 @@
 use std::{sync::Arc, time::Duration};
 
 use lookup::{Lookup, ReaderTable, SecretReader};
-use lookup_server::{BindError, ListenAddresses, LookupLimits, Offer, Rules};
+use lookup_server::{ListenAddresses, LookupLimits, Offer, Rules};
 use runtime::{
     config::ControlConfig,
     health::{Check, Readiness},
     jobs::{Job, step},
-    listen::{Entrance, PassedSockets},
+    listen::{BindError, Entrance, PassedSockets},
     tls::ServerTls,
 };
 use state::ReportedRead;
