@@ -268,7 +268,7 @@ fn product_holds_nothing_that_is_for_tests() {
         let line = text.lines().find(|line| line.starts_with(&own)).unwrap_or_else(|| panic!("{name} is no part of cinnabar"));
         line.trim_end_matches(" (*)").split_once('|').expect("two parts, as asked for").1.to_owned()
     };
-    assert_eq!(["types", "seams", "runtime", "feed", "lookup", "consensus", "control"].map(features), [""; 7]);
+    assert_eq!(["types", "seams", "runtime", "feed", "lookup", "consensus", "control", "storage"].map(features), [""; 8]);
     // One function in the scripts builds the product for users, and all other scripts call it.
     let text = fs::read_to_string(root().join("scripts/needs.sh")).expect("a script can be read");
     let builds: Vec<_> = text.lines().filter(|line| line.contains("cargo build")).collect();

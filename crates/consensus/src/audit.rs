@@ -56,24 +56,6 @@ pub trait AuditSink: Send + Sync + 'static {
     fn close(&self) -> io::Result<()>;
 }
 
-/// A sink that drops everything, for tests.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct NoAudit;
-
-impl AuditSink for NoAudit {
-    fn emit(&self, _entries: Vec<AuditEntry>, _now: UnixMillis) -> io::Result<bool> {
-        Ok(false)
-    }
-
-    fn sync(&self) -> io::Result<()> {
-        Ok(())
-    }
-
-    fn close(&self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
 /// The folder of the audit log, and how much of the log is kept.
 #[derive(Clone, Debug)]
 pub struct AuditOptions {

@@ -62,7 +62,7 @@ mod write;
 #[cfg(test)]
 mod tests;
 
-pub use audit::{AuditCut, AuditFault, AuditLog, AuditOptions, AuditSink, CutSignature, CutSigner, NoAudit, audit_head_signing_bytes};
+pub use audit::{AuditCut, AuditFault, AuditLog, AuditOptions, AuditSink, CutSignature, CutSigner, audit_head_signing_bytes};
 pub use clock::{ClockStanding, Clocks};
 pub use consensus::Consensus;
 pub use engine::Engine;

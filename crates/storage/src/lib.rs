@@ -1,7 +1,7 @@
 //! Everything that Cinnabar keeps on disk: the segment log, tables (in sled or in memory), and snapshot files, each with its stored format.
 //!
 //! - [`log`]: the append-only log with group commit, used as the Raft log and as an edge's log of change sets.
-//! - [`table`]: the ordered local copy of a state ([`SledTable`], [`MemTable`]). [`WriteBehind`] updates it in the background.
+//! - [`table`]: the ordered local copy of a state ([`SledTable`]). [`WriteBehind`] updates it in the background.
 //! - [`values`]: keeps the large values of a table in separate files ([`SplitTable`]).
 //! - [`scripts`]: files of workers' scripts, each under the hash of its bytes.
 //! - [`snapshot`]: plain files of records from which a table is rebuilt.
@@ -22,7 +22,9 @@ pub mod values;
 
 pub use log::{Done, Drive, LogError, LogOptions, LogReader, LogWriter, Slot, TornEnd, completion};
 pub use snapshot::{SnapshotError, SnapshotFolder, SnapshotInfo, SnapshotReader, SnapshotWriter};
+#[cfg(any(test, feature = "sim"))]
+pub use table::MemTable;
 pub use table::{
-    Durable, MemTable, OpenedTable, SledOptions, SledTable, WriteBehind, WriteBehindError, WriteBehindOptions, open_anew, open_or_set_aside,
+    Durable, OpenedTable, SledOptions, SledTable, WriteBehind, WriteBehindError, WriteBehindOptions, open_anew, open_or_set_aside,
 };
 pub use values::{SplitTable, ValueFiles};

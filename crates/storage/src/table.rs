@@ -1,6 +1,6 @@
 //! Tables: a node's ordered local copy of a state, kept in sled or in memory, and updated in the background.
 //!
-//! [`SledTable`] and [`MemTable`] pass the same contract test. [`WriteBehind`] queues batches, applies them on its own thread, and reports
+//! [`SledTable`] and `MemTable` pass the same contract test. [`WriteBehind`] queues batches, applies them on its own thread, and reports
 //! which of them are durable. A node starts with [`open_or_set_aside`], which scans the whole table. If anything is wrong with the folder,
 //! it moves the folder aside and returns an empty table, which the caller fills again.
 //!
@@ -24,6 +24,7 @@
 //! Tables have no transactions across each other, and keep no old versions of records.
 
 mod behind;
+#[cfg(any(test, feature = "sim"))]
 mod memory;
 mod open;
 mod sled;
@@ -32,6 +33,7 @@ mod sled;
 mod tests;
 
 pub use behind::{Deferred, Durable, WriteBehind, WriteBehindError, WriteBehindOptions};
+#[cfg(any(test, feature = "sim"))]
 pub use memory::MemTable;
 pub use open::{OpenedTable, SetAside, Visit, open_anew, open_or_set_aside};
 use seams::{TableBatch, TableError};

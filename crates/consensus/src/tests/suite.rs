@@ -16,7 +16,6 @@ use storage::{Drive, LogOptions, LogWriter};
 
 use super::rig::SEGMENT_BYTES;
 use crate::{
-    NoAudit,
     log::{RaftLog, SnapshotReach},
     machine::{Machine, Shared},
     offload::Offload,
@@ -99,5 +98,23 @@ async fn log_is_purged_below_two_snapshot_files_and_never_above_the_newest() {
         log.purge(crate::raft::log_id(1, wanted)).await.unwrap();
         assert_eq!(log.get_log_state().await.unwrap().last_purged_log_id, purged.map(|index| crate::raft::log_id(1, index)));
         assert!(log.purge(crate::raft::log_id(1, file + 1)).await.is_err());
+    }
+}
+
+/// A sink that drops everything.
+#[derive(Clone, Copy, Debug, Default)]
+struct NoAudit;
+
+impl crate::AuditSink for NoAudit {
+    fn emit(&self, _entries: Vec<state::AuditEntry>, _now: types::UnixMillis) -> std::io::Result<bool> {
+        Ok(false)
+    }
+
+    fn sync(&self) -> std::io::Result<()> {
+        Ok(())
+    }
+
+    fn close(&self) -> std::io::Result<()> {
+        Ok(())
     }
 }
