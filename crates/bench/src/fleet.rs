@@ -26,8 +26,8 @@ use wire::v1;
 
 use crate::{
     entrance::Entrance,
+    launcher::{NodeConfig, Place, Ports},
     node::{self, Process},
-    ports::Ports,
 };
 
 /// `cluster init` writes this context.
@@ -53,17 +53,6 @@ struct Node {
     grpc: SocketAddr,
     health: SocketAddr,
     process: Option<Process>,
-}
-
-/// The place of an edge in a tree.
-#[derive(Clone, Default)]
-pub(crate) struct Place {
-    /// The edge follows these relays, and prefers the first one.
-    pub(crate) relays: Vec<SocketAddr>,
-    /// It follows these control nodes if it has no relay.
-    pub(crate) controls: Vec<SocketAddr>,
-    /// It has the role `relay`, and feeds others at this address.
-    pub(crate) listen: Option<SocketAddr>,
 }
 
 pub struct Fleet {
@@ -310,49 +299,33 @@ impl Fleet {
     }
 
     fn configure_voter(&self, name: &str, token: Option<&Path>) -> Result<()> {
+        let (own, mut others) = (self.address(name)?, self.voter_addresses());
+        others.retain(|address| *address != own);
+        let text = self.describe_node(name, token.map(|token| (token, &others[..])))?.render();
         // Switch off the limit for a single token, because the bench measures the whole cluster.
-        let mut text = "\n[rates]\nwrites_per_second = 0\n".to_owned();
-        if let Some(token) = token {
-            let (own, mut others) = (self.address(name)?, self.voter_addresses());
-            others.retain(|address| *address != own);
-            text += &format!("\n[join]\ntoken_file = {token:?}\nendpoints = {}\n", list_addresses(&others));
-        }
-        self.write_configuration(name, &text).map(drop)
+        self.write_configuration(name, text + "\n[rates]\nwrites_per_second = 0\n").map(drop)
     }
 
     /// Makes a new edge known, and returns its configuration file. `edges` is the number of edges that there will be.
     pub(crate) fn configure_edge(&mut self, name: &str, place: &Place, entrance: Option<&Entrance>, edges: usize) -> Result<PathBuf> {
         self.assign_ports(name.to_owned(), Role::Edge)?;
-        let mut text = format!("unix = {{ path = {:?}, mode = \"0600\" }}\n", self.socket(name));
-        match place.listen {
-            Some(listen) => text += &format!("\n[relay]\nlisten = \"{listen}\"\nonly = true\n"),
-            None => {
-                let uid = rustix::process::getuid().as_raw();
-                text += &format!("\n[[peer]]\nuid = {uid}\naccount = {:?}\nconsumers = [\"*\"]\n", self.account);
-            }
-        }
-        text += &format!("\n[control]\nendpoints = {}\n", list_addresses(&place.controls));
-        // Older programs do not know the keys for relays.
-        if !place.relays.is_empty() {
-            text += &format!("relays = {}\n", list_addresses(&place.relays));
-        }
+        let at = entrance.map(Entrance::address);
+        let node = self.describe_node(name, entrance.map(|entrance| (entrance.token_file(), at.as_slice())))?;
+        let mut text = node.render_edge(place, place.listen.is_none().then_some((&self.account, "*")));
         if edges >= MANY_EDGES {
             text += "\n[limits]\nlog_segment_bytes = \"4MiB\"\n";
         }
-        if let Some(entrance) = entrance {
-            text += &format!("\n[join]\ntoken_file = {:?}\nendpoints = [\"{}\"]\n", entrance.token_file(), entrance.address());
-        }
-        self.write_configuration(name, &text)
+        self.write_configuration(name, text)
     }
 
-    /// Writes a node's configuration file. `rest` continues the section `[listen]`.
-    fn write_configuration(&self, name: &str, rest: &str) -> Result<PathBuf> {
-        let Node { grpc, health, .. } = self.nodes.get(name).with_context(|| format!("there is no {name}"))?;
-        let (data, file) = (self.data(name), self.path(name, "toml"));
-        let text = format!(
-            "[node]\nname = {name:?}\ndata_dir = {data:?}\n\n[log]\nfilter = \"warn\"\n\n[listen]\ngrpc = \"{grpc}\"\nhealth = \"{health}\"\n{rest}"
-        );
-        fs::write(&file, text).with_context(|| format!("cannot write the configuration of {name}"))?;
+    fn describe_node<'a>(&'a self, name: &'a str, join: Option<(&'a Path, &'a [SocketAddr])>) -> Result<NodeConfig<'a>> {
+        let &Node { grpc, health, .. } = self.nodes.get(name).with_context(|| format!("there is no {name}"))?;
+        Ok(NodeConfig { directory: self.folder.path(), name, grpc, health, join })
+    }
+
+    fn write_configuration(&self, name: &str, text: String) -> Result<PathBuf> {
+        let file = self.path(name, "toml");
+        fs::write(&file, text + "\n[log]\nfilter = \"warn\"\n").with_context(|| format!("cannot write the configuration of {name}"))?;
         Ok(file)
     }
 
@@ -370,9 +343,4 @@ impl Fleet {
             }
         }
     }
-}
-
-/// Writes addresses as a list in TOML.
-fn list_addresses(addresses: &[SocketAddr]) -> String {
-    format!("{:?}", addresses.iter().map(SocketAddr::to_string).collect::<Vec<_>>())
 }

@@ -1,23 +1,20 @@
 //! Runs a node as a separate process, and reads its readiness and its metrics.
 
 use std::{
-    fs::{self, OpenOptions},
-    io,
+    fs, io,
     net::SocketAddr,
     os::unix::fs::MetadataExt,
-    path::{Path, PathBuf},
-    process::{Child, Command, Output, Stdio},
+    path::Path,
+    process::{Command, Output, Stdio},
     time::Duration,
 };
 
 use anyhow::{Context, Result, bail, ensure};
 use runtime::RealClock;
-use rustix::process::{Pid, Signal, kill_process, setpriority_process};
+use rustix::process::{Pid, Signal, setpriority_process};
 use seams::Clock;
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
-};
+
+use crate::launcher;
 
 /// All metrics begin with this.
 const PREFIX: &str = "cinnabar";
@@ -27,16 +24,13 @@ pub(crate) const POLL: Duration = Duration::from_millis(5);
 const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
 /// A node must be ready within this time, and must end within it.
 const PATIENCE: Duration = Duration::from_secs(300);
-/// Read at most this many bytes of an answer.
-const ANSWER_BYTES_MAX: u64 = 4 << 20;
 const LOWEST_PRIORITY: i32 = 19;
 /// Show this many lines of a node's log if the node fails.
 const TAIL_LINES: usize = 8;
 
 /// A running node. Dropping it kills it.
 pub(crate) struct Process {
-    child: Child,
-    log: PathBuf,
+    server: launcher::Process,
     health: SocketAddr,
     clock: RealClock,
     started: Duration,
@@ -45,10 +39,9 @@ pub(crate) struct Process {
 impl Process {
     /// Starts `PROGRAM ARGUMENTS`, and appends what it prints to `log`.
     pub(crate) fn start(program: &Path, arguments: &[&str], log: &Path, health: SocketAddr, clock: RealClock) -> Result<Self> {
-        let output = OpenOptions::new().create(true).append(true).open(log)?;
         let started = clock.monotonic();
-        let child = command(program, arguments).stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).spawn();
-        Ok(Self { child: child.context("cannot start a node")?, log: log.to_owned(), health, clock, started })
+        let server = launcher::Process::start(&mut command(program, arguments), log, None).context("cannot start a node")?;
+        Ok(Self { server, health, clock, started })
     }
 
     /// Waits until a path of the node's health port answers 200. Returns how long that was after the start.
@@ -62,13 +55,13 @@ impl Process {
         loop {
             let answer = self.health(path).await;
             let now = self.clock.monotonic();
-            if let Some(status) = self.child.try_wait()? {
-                bail!("a node exited with {status}:\n{}", self.tail());
+            if let Some(status) = self.server.child.try_wait()? {
+                bail!("a node exited with {status}:\n{}", self.server.read_tail(TAIL_LINES));
             }
             match answer {
                 Ok((200, _)) => return Ok(now - self.started),
-                Ok((_, body)) if now > deadline => bail!("a node did not become ready:\n{body}\n{}", self.tail()),
-                Err(error) if now > deadline => bail!("a node does not answer: {error}\n{}", self.tail()),
+                Ok((_, body)) if now > deadline => bail!("a node did not become ready:\n{body}\n{}", self.server.read_tail(TAIL_LINES)),
+                Err(error) if now > deadline => bail!("a node does not answer: {error}\n{}", self.server.read_tail(TAIL_LINES)),
                 _ => self.clock.sleep(pause).await,
             }
         }
@@ -76,10 +69,10 @@ impl Process {
 
     /// Sends SIGTERM, and waits until the node has ended.
     pub(crate) async fn stop(mut self) -> Result<()> {
-        kill_process(Pid::from_child(&self.child), Signal::TERM).context("cannot signal a node")?;
+        self.server.signal(Signal::TERM).context("cannot signal a node")?;
         let deadline = self.clock.monotonic() + PATIENCE;
-        while self.child.try_wait()?.is_none() {
-            ensure!(self.clock.monotonic() < deadline, "a node did not exit:\n{}", self.tail());
+        while self.server.child.try_wait()?.is_none() {
+            ensure!(self.clock.monotonic() < deadline, "a node did not exit:\n{}", self.server.read_tail(TAIL_LINES));
             self.clock.sleep(POLL).await;
         }
         Ok(())
@@ -93,30 +86,16 @@ impl Process {
 
     /// Call this right after the start, because it reaches only the first thread and those that begin later.
     pub(crate) fn lower_priority(&self) -> Result<()> {
-        setpriority_process(Some(Pid::from_child(&self.child)), LOWEST_PRIORITY).context("cannot lower the priority of a node")
+        setpriority_process(Some(Pid::from_child(&self.server.child)), LOWEST_PRIORITY).context("cannot lower the priority of a node")
     }
 
     pub(crate) fn pid(&self) -> u32 {
-        self.child.id()
+        self.server.child.id()
     }
 
     async fn health(&self, path: &str) -> io::Result<(u16, String)> {
-        let late = |_| io::Error::new(io::ErrorKind::TimedOut, "no answer in time");
-        tokio::time::timeout(ANSWERS_WITHIN, http(self.health, path)).await.map_err(late)?
-    }
-
-    fn tail(&self) -> String {
-        let text = fs::read_to_string(&self.log).unwrap_or_default();
-        let lines: Vec<_> = text.lines().collect();
-        lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n")
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        // Ignore errors: the node may have ended already.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        let (address, path) = (self.health, path.to_owned());
+        tokio::task::spawn_blocking(move || launcher::fetch_page(address, &path, ANSWERS_WITHIN)).await?
     }
 }
 
@@ -149,16 +128,6 @@ fn command(program: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(program);
     command.args(arguments).env_clear();
     command
-}
-
-async fn http(address: SocketAddr, path: &str) -> io::Result<(u16, String)> {
-    let mut stream = TcpStream::connect(address).await?;
-    stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n").as_bytes()).await?;
-    let mut answer = String::new();
-    stream.take(ANSWER_BYTES_MAX).read_to_string(&mut answer).await?;
-    let status = answer.split(' ').nth(1).and_then(|status| status.parse().ok());
-    let status = status.ok_or_else(|| io::Error::other("no HTTP answer"))?;
-    Ok((status, answer.split_once("\r\n\r\n").map_or_else(String::new, |(_, body)| body.to_owned())))
 }
 
 /// Returns how many bytes are allocated for a folder on its disk. Files that vanish meanwhile do not count.

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use bench::Ports;
+use bench::launcher::Ports;
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject};
 use tokio::net::TcpStream;

@@ -1,12 +1,12 @@
 //! Runs the servers of other systems.
 
 use std::{
-    fs::{self, File},
-    path::{Path, PathBuf},
-    process::{Child, Command, Stdio},
+    path::Path,
+    process::{Command, Stdio},
     time::Duration,
 };
 
+use bench::launcher::Process;
 use runtime::RealClock;
 use seams::Clock;
 
@@ -16,38 +16,24 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(300);
 const POLL: Duration = Duration::from_millis(5);
 
 /// Dropping it kills the server.
-pub(crate) struct Peer {
-    child: Child,
-    log: PathBuf,
-}
+pub(crate) struct Peer(Process);
 
 impl Peer {
     /// Starts a program from the folder `programs`. Its output goes to `log`.
     pub(crate) fn start(programs: &Path, program: &str, arguments: &[String], log: &Path) -> Self {
-        let output = File::create(log).expect("a log");
-        let mut command = command(&programs.join(program));
-        command.args(arguments).stdout(output.try_clone().expect("a second handle")).stderr(output);
-        let child = command.spawn().unwrap_or_else(|error| panic!("cannot start {program}: {error}"));
-        Self { child, log: log.to_owned() }
+        let started = Process::start(command(&programs.join(program)).args(arguments), log, None);
+        Self(started.unwrap_or_else(|error| panic!("cannot start {program}: {error}")))
     }
 
     pub(crate) fn pid(&self) -> u32 {
-        self.child.id()
+        self.0.child.id()
     }
 
     /// Panics with the server's output if it has ended.
     pub(crate) fn must_run(&mut self) {
-        if let Some(status) = self.child.try_wait().expect("a child can be asked") {
-            panic!("a server ended with {status}:\n{}", fs::read_to_string(&self.log).unwrap_or_default());
+        if let Some(status) = self.0.child.try_wait().expect("a child can be asked") {
+            panic!("a server ended with {status}:\n{}", self.0.read_log());
         }
-    }
-}
-
-impl Drop for Peer {
-    fn drop(&mut self) {
-        // The server may have ended already, so ignore errors.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 

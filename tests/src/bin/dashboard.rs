@@ -63,7 +63,7 @@ async fn main() {
     let Arguments { secrets, nodes, rounds } = Arguments::parse();
     let (mut cluster, mut ports) = (Cluster::prepare(0), Ports::default());
     prepare(&cluster.data(), nodes, ChosenPorts::EachStart, Admission::Registered).expect("keys and certificates for the edges");
-    let address = ports.claim();
+    let address = ports.claim().expect("a free port");
     cluster.configure_control(|config| config.dashboard = Some(DashboardConfig::plain(address)));
     cluster.start_control().await;
     let (operator, count) = (cluster.operator(), secrets as usize);

@@ -31,7 +31,7 @@ pub struct Provider {
 impl Provider {
     pub async fn start(home: &Path) -> Self {
         let mut ports = Ports::default();
-        let (address, log) = (ports.claim(), home.join("provider.log"));
+        let (address, log) = (ports.claim().expect("a free port"), home.join("provider.log"));
         let mut command = Self::prepare_person(home).command(Path::new("node"));
         command.args([Self::PROGRAM, "serve", &address.port().to_string()]).stdin(Stdio::piped()).stdout(Stdio::null());
         let child = command.stderr(fs::File::create(&log).expect("a log")).spawn().expect("Node starts");

@@ -51,11 +51,11 @@ impl Cluster {
 
     /// Gives the cluster ports of its own, so that they are free when a server is started again.
     fn move_ports(&mut self) {
-        let (grpc, health) = (self.ports.claim(), self.ports.claim());
+        let (grpc, health) = (self.ports.claim().expect("a free port"), self.ports.claim().expect("a free port"));
         self.configure_control(|config| (config.listen.grpc, config.listen.health) = (grpc, health));
         let control = self.control_config().listen.grpc;
         for number in 1..=self.edges.len() {
-            let (grpc, health) = (self.ports.claim(), self.ports.claim());
+            let (grpc, health) = (self.ports.claim().expect("a free port"), self.ports.claim().expect("a free port"));
             self.configure_edge(number, |config| {
                 config.control.endpoints = vec![control.into()];
                 (config.listen.grpc, config.listen.health) = (grpc, health);

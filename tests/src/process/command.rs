@@ -8,13 +8,14 @@ use std::{
     time::Duration,
 };
 
-use super::{PATIENCE, server::command, wait::until_within};
+use super::{PATIENCE, server::bare, wait::until_within};
 use crate::canary::hear;
 
 /// Runs `cinnabar` with a context file of its own.
 pub struct Cli {
     folder: PathBuf,
     config: PathBuf,
+    pub(super) program: Option<PathBuf>,
     shown: bool,
     environment: Vec<(String, String)>,
 }
@@ -41,7 +42,7 @@ impl Run {
 impl Cli {
     /// Prepares commands that use `config` as their context file. While they run, their output is kept in files below `folder`.
     pub fn new(folder: &Path, config: &Path) -> Self {
-        Self { folder: folder.to_owned(), config: config.to_owned(), shown: false, environment: Vec::new() }
+        Self { folder: folder.to_owned(), config: config.to_owned(), program: None, shown: false, environment: Vec::new() }
     }
 
     /// Replaces the additional environment variables of later commands.
@@ -54,6 +55,11 @@ impl Cli {
     pub fn shown(mut self, shown: bool) -> Self {
         self.shown = shown;
         self
+    }
+
+    /// Uses another binary than the current build.
+    pub(super) fn with_program(self, program: Option<PathBuf>) -> Self {
+        Self { program, ..self }
     }
 
     pub(crate) const fn is_shown(&self) -> bool {
@@ -86,7 +92,8 @@ impl Cli {
         let environment = self.environment.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         let environment: Vec<_> = environment.chain([("CINNABAR_CONFIG", config.as_str())]).collect();
         let what = format!("cinnabar {}", arguments.join(" "));
-        let mut command = command(arguments, &environment);
+        let program = self.program.clone().unwrap_or_else(super::binary).display().to_string();
+        let mut command = bare(&[&[program.as_str()], arguments].concat(), &environment);
         run(&mut command, &what, stdin, &self.folder).await
     }
 }

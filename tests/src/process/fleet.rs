@@ -5,6 +5,7 @@
 //!
 //! Every server tells the others the address of its relay ([`Net`]), so that a test can cut the connections between any two of them.
 
+mod faults;
 mod tree;
 
 use std::{
@@ -16,17 +17,19 @@ use std::{
     time::Duration,
 };
 
+use bench::launcher::{NodeConfig, Place};
 use client::{Client, ClientError, Config, Retries, Tls, Token};
-use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 use wire::v1;
 
 pub use self::tree::Tier;
-use super::{Cli, Lost, Net, Operator, Ports, Power, Reader, Server, Wires, clients::CONTEXT, disk::SmallDisk, preload, until};
+use super::{Cli, Net, Operator, Ports, Power, Reader, Server, Wires, clients::CONTEXT, disk::SmallDisk, preload, until};
 use crate::canary::Canary;
 
 /// The id of the operator's account. This process's uid may read there as any worker, at the sockets of the edges.
 const ACCOUNT: &str = "5ca1ab1e5ca1ab1e5ca1ab1e5ca1ab1e";
+const READER: (&str, &str) = (ACCOUNT, "worker/*");
+const QUICK_RECONNECT: &str = "reconnect_max = \"500ms\"\n";
 
 /// The deadline for asking who leads. It covers all control nodes together.
 const ASKED_FOR: Duration = Duration::from_secs(10);
@@ -103,6 +106,8 @@ pub struct Extra {
     pub dashboard: bool,
     /// All dashboards have this `url`. Without it, each has its own address.
     pub dashboard_url: Option<String>,
+    /// This binary creates the cluster and runs its nodes, until [`Fleet::use_current_build`].
+    pub release: Option<PathBuf>,
 }
 
 /// Decides which writes survive when a test cuts the power.
@@ -170,7 +175,7 @@ impl Fleet {
             fs::create_dir(folder.path().join(name)).expect("a folder");
         }
         let contexts = folder.path().join("cli/contexts.toml");
-        let cli = Cli::new(&folder.path().join("cli"), &contexts).shown(shown);
+        let cli = Cli::new(&folder.path().join("cli"), &contexts).shown(shown).with_program(extra.release.clone());
         let power = (extra.disks != Disks::Plain).then(|| Power::new(folder.path(), extra.disks == Disks::Lying));
         let environment = environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
         let environment = environment.chain(power.iter().flat_map(Power::environment)).collect();
@@ -222,41 +227,30 @@ impl Fleet {
 
     /// Chooses the addresses of a new node, and starts its relay. If nodes are [apart](Extra::apart), it gets a network of its own instead.
     async fn place(&mut self, name: &str, role: Role) {
-        let (mut grpc, mut health) = (self.ports.claim(), self.ports.claim());
+        let (mut grpc, mut health) = (self.ports.claim().expect("a free port"), self.ports.claim().expect("a free port"));
         if self.extra.apart {
             let address = self.wires.lay(name).into();
             grpc.set_ip(address);
             health.set_ip(address);
         }
         let direct = self.extra.direct || self.extra.apart;
-        let relay = if direct { grpc } else { self.ports.claim() };
+        let relay = if direct { grpc } else { self.ports.claim().expect("a free port") };
         if !direct {
             self.net.relay(name, relay, grpc).await;
         }
-        let dashboard = (self.extra.dashboard && role == Role::Control).then(|| self.ports.claim());
+        let dashboard = (self.extra.dashboard && role == Role::Control).then(|| self.ports.claim().expect("a free port"));
         self.nodes
             .insert(name.to_owned(), Node { role, grpc, health, relay, dashboard, server: None, frozen: false, disk: None, sockets: None });
     }
 
     /// Writes a node's configuration file. A node that is to join needs `token`, the file with its join token.
     fn configure(&self, name: &str, token: Option<&Path>) {
-        let (node, data) = (&self.nodes[name], self.data(name).display().to_string());
-        let controls = self.nodes.iter().filter(|(other, node)| node.role == Role::Control && *other != name);
-        let endpoints = controls.map(|(_, node)| format!("{:?}", node.relay.to_string())).collect::<Vec<_>>().join(", ");
-        let mut text =
-            format!("[node]\nname = {name:?}\ndata_dir = {data:?}\n\n[listen]\ngrpc = \"{}\"\nhealth = \"{}\"\n", node.grpc, node.health);
-        match node.role {
-            Role::Control => text += &format!("advertise = \"{}\"\n", node.relay),
-            Role::Edge => {
-                let uid = rustix::process::getuid().as_raw();
-                text += &format!("unix = {{ path = \"{}\", mode = \"0600\" }}\n", self.socket(name).display());
-                text += &format!("\n[control]\nendpoints = [{endpoints}]\nreconnect_max = \"500ms\"\n");
-                text += &format!("\n[[peer]]\nuid = {uid}\naccount = \"{ACCOUNT}\"\nconsumers = [\"worker/*\"]\n");
-            }
-        }
-        if let Some(token) = token {
-            text += &format!("\n[join]\ntoken_file = \"{}\"\nendpoints = [{endpoints}]\n", token.display());
-        }
+        let (node, controls) = (&self.nodes[name], self.list_controls_except(name));
+        let config = self.describe_node(name, token.map(|token| (token, &controls[..])));
+        let mut text = match node.role {
+            Role::Control => config.render() + &format!("advertise = \"{}\"\n", node.relay),
+            Role::Edge => config.render_edge(&Place { controls: controls.clone(), ..Place::default() }, Some(READER)) + QUICK_RECONNECT,
+        };
         if let Some(listen) = node.dashboard {
             text += &format!("\n[dashboard]\nlisten = \"{listen}\"\n");
             text.extend(self.extra.dashboard_url.iter().map(|url| format!("url = {url:?}\n")));
@@ -267,6 +261,14 @@ impl Fleet {
         };
         text += &extra.replace("{node}", name);
         fs::write(self.config(name), text).expect("the configuration can be written");
+    }
+
+    fn describe_node<'a>(&'a self, name: &'a str, join: Option<(&'a Path, &'a [SocketAddr])>) -> NodeConfig<'a> {
+        NodeConfig { directory: self.folder(), name, grpc: self.nodes[name].grpc, health: self.nodes[name].health, join }
+    }
+
+    fn list_controls_except(&self, name: &str) -> Vec<SocketAddr> {
+        self.nodes.iter().filter(|(other, node)| node.role == Role::Control && *other != name).map(|(_, node)| node.relay).collect()
     }
 
     pub fn socket(&self, name: &str) -> PathBuf {
@@ -366,13 +368,14 @@ impl Fleet {
         let environment = preload::merge(self.environment.iter().cloned().chain(as_caller.into_iter().flatten()));
         let environment: Vec<_> = environment.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         let enter_command = node.disk.as_ref().map(SmallDisk::enter_command).or_else(|| self.wires.enter_command(name)).unwrap_or_default();
+        let program = self.extra.release.clone().unwrap_or_else(super::binary);
         let arguments = [node.role.word(), "--config", &file];
         let server = match &node.sockets {
             Some(sockets) => {
                 let sockets = sockets.each_ref().map(|socket| socket.try_clone().expect("a second handle"));
-                Server::start_edge_with_sockets(name, (Path::new(&file), &environment), sockets, &log, Some(node.health))
+                Server::start_edge_with_sockets(name, (&program, Path::new(&file), &environment), sockets, &log, Some(node.health))
             }
-            None => Server::start_behind(&enter_command, name, (&arguments, &environment), &log, Some(node.health)),
+            None => Server::start_behind((&enter_command, &program), name, (&arguments, &environment), &log, Some(node.health)),
         };
         let node = self.node(name);
         (node.server, node.frozen) = (Some(server), false);
@@ -385,6 +388,11 @@ impl Fleet {
     /// Replaces the environment variables. Nodes get the new ones when they start the next time.
     pub fn set_environment(&mut self, environment: &[(&str, &str)]) {
         self.environment = environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+    }
+
+    /// Upgrades the command line, and each node at its next start.
+    pub fn use_current_build(&mut self) {
+        (self.extra.release, self.cli.program) = (None, None);
     }
 
     /// Returns the process of a node that runs.
@@ -413,75 +421,6 @@ impl Fleet {
         if let Some(server) = self.node(name).server.take() {
             server.kill();
         }
-    }
-
-    /// Kills all nodes at the same moment, and undoes all writes that their disks had not synced.
-    ///
-    /// # Panics
-    /// If the disks are [`Disks::Plain`].
-    pub fn cut_power(&mut self) -> Lost {
-        let running: Vec<String> = self.nodes.iter().filter(|(_, node)| node.server.is_some()).map(|(name, _)| name.clone()).collect();
-        running.iter().for_each(|name| self.signal(name, Signal::KILL));
-        running.iter().for_each(|name| self.kill(name));
-        self.power.as_ref().expect("disks that lose what is not synced").cut()
-    }
-
-    /// Sends SIGTERM to a node, and waits until it has ended.
-    pub async fn stop(&mut self, name: &str) {
-        let server = self.node(name).server.take().expect("the node runs");
-        assert!(server.stop().await.success(), "{name} drains");
-    }
-
-    /// Sends SIGSTOP to a node. Its process stays there, but does nothing.
-    pub fn freeze(&mut self, name: &str) {
-        self.signal(name, Signal::STOP);
-        self.node(name).frozen = true;
-    }
-
-    /// Sends SIGCONT to a frozen node, so that it goes on.
-    pub fn thaw(&mut self, name: &str) {
-        self.signal(name, Signal::CONT);
-        self.node(name).frozen = false;
-    }
-
-    fn signal(&mut self, name: &str, signal: Signal) {
-        let pid = Pid::from_raw(i32::try_from(self.server(name).pid()).expect("a pid")).expect("a pid is not 0");
-        kill_process(pid, signal).expect("the process can be signalled");
-    }
-
-    /// Moves a node's data to a disk of `bytes` bytes that only this node sees. The node must be down. A `fragile` disk can
-    /// [break](Self::break_disk), but needs a loop device.
-    ///
-    /// A node can get such a disk only once. A second one would start with the content that the folder had before the first.
-    pub fn give_disk(&mut self, name: &str, bytes: u64, fragile: bool) {
-        assert!(self.node(name).server.is_none(), "{name} must be down");
-        assert!(self.node(name).disk.is_none(), "{name} has a disk of its own");
-        self.node(name).disk = Some(SmallDisk::below(&self.data(name), bytes, fragile));
-    }
-
-    fn disk(&self, name: &str) -> &SmallDisk {
-        self.nodes[name].disk.as_ref().expect("the node has a disk of its own")
-    }
-
-    /// Fills a node's own disk up.
-    pub fn fill_disk(&self, name: &str) {
-        self.disk(name).fill();
-    }
-
-    /// Makes room on a node's own disk again.
-    pub fn clear_disk(&self, name: &str) {
-        self.disk(name).clear();
-    }
-
-    /// Makes a node's own disk read-only, even for files that are open.
-    pub fn break_disk(&self, name: &str) {
-        self.disk(name).breaks();
-    }
-
-    /// Removes all data of a node, including its keys and certificates. The node must be down.
-    pub fn lose_disk(&mut self, name: &str) {
-        assert!(self.node(name).server.is_none(), "{name} must be down");
-        fs::remove_dir_all(self.data(name)).expect("the folder can be removed");
     }
 
     /// Replaces a lost control node. The cluster removes the old one for good. The new one has the same address, but a name and keys of its

@@ -280,7 +280,7 @@ mod tests {
     #[tokio::test]
     async fn cut_between_two_sides_holds_bytes_back_until_it_is_mended_and_knows_who_calls() {
         let mut ports = Ports::default();
-        let (relay, server) = (ports.claim(), ports.claim());
+        let (relay, server) = (ports.claim().expect("a free port"), ports.claim().expect("a free port"));
         let mut net = Net::default();
         echo(server).await;
         net.relay("server", relay, server).await;
@@ -306,7 +306,7 @@ mod tests {
     #[tokio::test]
     async fn cut_of_one_direction_lets_the_other_through() {
         let mut ports = Ports::default();
-        let (relay, server) = (ports.claim(), ports.claim());
+        let (relay, server) = (ports.claim().expect("a free port"), ports.claim().expect("a free port"));
         let mut net = Net::default();
         echo(server).await;
         net.relay("server", relay, server).await;
@@ -328,7 +328,7 @@ mod tests {
     #[tokio::test]
     async fn cable_that_is_long_brings_everything_late_and_in_order() {
         let mut ports = Ports::default();
-        let (relay, server) = (ports.claim(), ports.claim());
+        let (relay, server) = (ports.claim().expect("a free port"), ports.claim().expect("a free port"));
         let mut net = Net::default();
         echo(server).await;
         net.relay("server", relay, server).await;

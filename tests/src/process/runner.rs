@@ -30,7 +30,7 @@ impl Runner {
     /// Like [`start`](Self::start), beside whatever answers at `socket`. Its files lie in `folder`.
     pub async fn start_at(socket: &Path, folder: &Path, log: &Path, name: &str, workerd: &Path, more: &str) -> Self {
         let mut ports = Ports::default();
-        let (http, health) = (ports.claim(), ports.claim());
+        let (http, health) = (ports.claim().expect("a free port"), ports.claim().expect("a free port"));
         let file = folder.join(format!("{name}.toml"));
         let text = format!(
             "[edge]\nsocket = {:?}\n[listen]\nhttp = \"{http}\"\nhealth = \"{health}\"\n[workerd]\nprogram = {:?}\n{more}",

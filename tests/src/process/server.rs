@@ -1,16 +1,15 @@
 //! One running process, with its log and its health port.
 
 use std::{
-    fs::{self, OpenOptions},
-    io::{Read, Write},
-    net::{SocketAddr, TcpStream},
+    net::SocketAddr,
     os::fd::OwnedFd,
-    path::{Path, PathBuf},
-    process::{Child, Command, ExitStatus, Stdio},
+    path::Path,
+    process::{Command, ExitStatus, Stdio},
     time::Duration,
 };
 
-use rustix::process::{Pid, Signal, kill_process};
+use bench::launcher::{Process, fetch_page};
+use rustix::process::Signal;
 
 use super::{binary, until};
 
@@ -22,51 +21,44 @@ const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
 /// A process of `cinnabar`. It is killed when this is dropped.
 pub struct Server {
     name: String,
-    child: Child,
-    log: PathBuf,
+    process: Process,
     health: Option<SocketAddr>,
 }
 
 impl Server {
     /// Starts `cinnabar ARGUMENTS`. Everything that it prints is appended to `log`.
     pub fn start(name: &str, arguments: &[&str], environment: &[(&str, &str)], log: &Path, health: Option<SocketAddr>) -> Self {
-        Self::start_behind(&[], name, (arguments, environment), log, health)
+        Self::start_behind((&[], &binary()), name, (arguments, environment), log, health)
     }
 
     /// Like [`start`](Self::start), but with the words in `enter_command` before the command. They run it in another namespace.
     pub(super) fn start_behind(
-        enter_command: &[String],
+        (enter_command, program): (&[String], &Path),
         name: &str,
         (arguments, environment): (&[&str], &[(&str, &str)]),
         log: &Path,
         health: Option<SocketAddr>,
     ) -> Self {
-        let output = OpenOptions::new().create(true).append(true).open(log).expect("the log can be written");
-        let binary = binary().display().to_string();
+        let binary = program.display().to_string();
         let words: Vec<&str> = enter_command.iter().map(String::as_str).chain([binary.as_str()]).chain(arguments.iter().copied()).collect();
-        let child = bare(&words, environment)
-            .stdin(Stdio::null())
-            .stdout(output.try_clone().expect("a second handle"))
-            .stderr(output)
-            .spawn()
-            .expect("the binary starts");
-        Self { name: name.to_owned(), child, log: log.to_owned(), health }
+        let process = Process::start(&mut bare(&words, environment), log, None).expect("the binary starts");
+        Self { name: name.to_owned(), process, health }
     }
 
     /// Starts an edge as systemd does behind two sockets, which the caller holds on to.
     pub fn start_edge_with_sockets(
         name: &str,
-        (config, environment): (&Path, &[(&str, &str)]),
-        [first, second]: [OwnedFd; 2],
+        (program, config, environment): (&Path, &Path, &[(&str, &str)]),
+        sockets: [OwnedFd; 2],
         log: &Path,
         health: Option<SocketAddr>,
     ) -> Self {
         // Without `unsafe`, a child gets only the three standard files. The shell moves them to where systemd puts sockets.
         let script = r#"exec 3<&0 4<&1 </dev/null >&2; export LISTEN_PID=$$ LISTEN_FDS=2; exec "$0" edge --config "$1""#;
-        let output = OpenOptions::new().create(true).append(true).open(log).expect("the log can be written");
+
         let mut command = bare(&["/bin/sh", "-c", script], environment);
-        let child = command.arg(binary()).arg(config).stdin(first).stdout(second).stderr(output).spawn().expect("the shell starts");
-        Self { name: name.to_owned(), child, log: log.to_owned(), health }
+        let process = Process::start(command.arg(program).arg(config), log, Some(sockets.map(Stdio::from))).expect("the shell starts");
+        Self { name: name.to_owned(), process, health }
     }
 
     /// Waits until `/readyz` answers with 200. The test fails if the process ends before that.
@@ -88,7 +80,7 @@ impl Server {
     }
 
     pub fn pid(&self) -> u32 {
-        self.child.id()
+        self.process.child.id()
     }
 
     pub fn name(&self) -> &str {
@@ -97,12 +89,12 @@ impl Server {
 
     /// Returns how the process ended, or none while it runs.
     pub fn exited(&mut self) -> Option<ExitStatus> {
-        self.child.try_wait().expect("a child can be asked")
+        self.process.child.try_wait().expect("a child can be asked")
     }
 
     /// Returns the whole log, with the output of earlier processes that had the same log.
     pub fn log(&self) -> String {
-        String::from_utf8_lossy(&fs::read(&self.log).expect("the log can be read")).into_owned()
+        self.process.read_log()
     }
 
     /// Returns the status and body of a page of the health port.
@@ -112,19 +104,17 @@ impl Server {
 
     /// Like [`health`](Self::health), with another deadline.
     pub fn health_within(&self, path: &str, time: Duration) -> std::io::Result<(u16, String)> {
-        http_within(self.health.ok_or(std::io::ErrorKind::NotConnected)?, path, time)
+        fetch_page(self.health.ok_or(std::io::ErrorKind::NotConnected)?, path, time)
     }
 
     /// Sends SIGCONT. The process may be frozen, or already gone.
     pub(crate) fn wakes(&self) {
-        if let Some(pid) = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw) {
-            let _ = kill_process(pid, Signal::CONT);
-        }
+        let _ = self.process.signal(Signal::CONT);
     }
 
     /// Ends the process with `kill -9`, and waits until it is gone.
-    pub fn kill(mut self) {
-        self.end();
+    pub fn kill(self) {
+        drop(self);
     }
 
     /// Sends SIGTERM, and returns at once.
@@ -137,9 +127,8 @@ impl Server {
         self.send(Signal::HUP);
     }
 
-    fn send(&self, signal: Signal) {
-        let pid = Pid::from_raw(i32::try_from(self.child.id()).expect("a pid")).expect("a pid is not 0");
-        kill_process(pid, signal).expect("the process can be signalled");
+    pub(super) fn send(&self, signal: Signal) {
+        self.process.signal(signal).expect("the process can be signalled");
     }
 
     /// Waits until the process ends by itself.
@@ -153,20 +142,12 @@ impl Server {
         self.terminate();
         self.ended().await
     }
-
-    fn end(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.end();
         if std::thread::panicking() {
-            let log = self.log();
-            let lines: Vec<_> = log.lines().filter(|line| !line.contains("TRACE") && !line.contains("DEBUG")).collect();
-            let tail = lines[lines.len().saturating_sub(TAIL_LINES)..].join("\n");
+            let tail = self.process.read_tail(TAIL_LINES);
             eprintln!("---- the end of what {} printed ----\n{tail}\n----", self.name);
         }
     }
@@ -178,7 +159,7 @@ pub fn command(arguments: &[&str], environment: &[(&str, &str)]) -> Command {
     bare(&[&[binary.as_str()], arguments].concat(), environment)
 }
 
-fn bare(words: &[&str], environment: &[(&str, &str)]) -> Command {
+pub(super) fn bare(words: &[&str], environment: &[(&str, &str)]) -> Command {
     let mut command = Command::new(words[0]);
     command.args(&words[1..]).env_clear().env("CINNABAR_ANY_PORT", "1").envs(environment.iter().copied());
     command
@@ -186,16 +167,5 @@ fn bare(words: &[&str], environment: &[(&str, &str)]) -> Command {
 
 /// Sends a GET request over plain HTTP/1, and returns the status and body of the answer.
 pub fn http(address: SocketAddr, path: &str) -> std::io::Result<(u16, String)> {
-    http_within(address, path, ANSWERS_WITHIN)
-}
-
-fn http_within(address: SocketAddr, path: &str, time: Duration) -> std::io::Result<(u16, String)> {
-    let mut stream = TcpStream::connect_timeout(&address, time)?;
-    stream.set_read_timeout(Some(time))?;
-    stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\n\r\n").as_bytes())?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer)?;
-    let status = answer.split(' ').nth(1).and_then(|status| status.parse().ok());
-    let status = status.ok_or_else(|| std::io::Error::other(format!("no HTTP answer: {answer:?}")))?;
-    Ok((status, answer.split_once("\r\n\r\n").map_or_else(String::new, |(_, body)| body.to_owned())))
+    fetch_page(address, path, ANSWERS_WITHIN)
 }

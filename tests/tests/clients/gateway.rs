@@ -36,7 +36,7 @@ impl Scene {
         let edge = format!("\n[[peer]]\nuid = {uid}\naccount = \"{account}\"\nconsumers = [\"gateway/main\"]\n");
         let ground = Ground { fleet: Fleet::start_with(1, 1, Extra { edge, ..Extra::default() }).await };
         let (fleet, mut ports) = (&ground.fleet, Ports::default());
-        let (provider, listen, health) = (ports.claim(), ports.claim(), ports.claim());
+        let (provider, listen, health) = (ports.claim().unwrap(), ports.claim().unwrap(), ports.claim().unwrap());
         let child = Command::new("python3").args(["-c", PROVIDER, &provider.port().to_string()]).kill_on_drop(true).spawn().unwrap();
 
         let mut config = format!("account = \"{account}\"\nlisten = \"{listen}\"\nhealth = \"{health}\"\n");

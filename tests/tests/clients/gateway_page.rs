@@ -78,7 +78,7 @@ async fn quick_start_of_the_gateway_does_as_printed() {
 
     let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/gateway.md")).unwrap();
     let mut steps = page.split("\n## ").find(|section| section.starts_with("Quick start")).unwrap().to_owned();
-    let [provider, listen, health] = [(); 3].map(|()| ports.claim());
+    let [provider, listen, health] = [(); 3].map(|()| ports.claim().unwrap());
     // A placeholder comes first, because a new port may contain the digits of another old one.
     let replaced = [("8789", provider), ("8788", listen), ("7602", health)];
     for (port, _) in replaced {

@@ -48,7 +48,7 @@ async fn edge_joins_by_its_pod_and_programs_beside_it_follow_their_token_files()
     assert!(unmatched.stderr.contains("no rule matches"), "{unmatched:?}");
     allow("edge", &["--edge"]).await;
     assert!(cli.ok(&["issuer", "test", &own]).await.stdout.contains("matches, and gives an edge"));
-    let (control, grpc, health) = (fleet.address("control-1"), ports.claim(), ports.claim());
+    let (control, grpc, health) = (fleet.address("control-1"), ports.claim().unwrap(), ports.claim().unwrap());
     let config = format!(
         "[node]\nname = 'machine-1'\ndata_dir = '{data}'\n[control]\nendpoints = ['{control}']\n\
          [listen]\ngrpc = '{grpc}'\nhealth = '{health}'\nunix.path = '{socket}'\n[join]\npod_token_file = '{own}'\npin_file = '{pin}'\n"
@@ -68,7 +68,7 @@ async fn edge_joins_by_its_pod_and_programs_beside_it_follow_their_token_files()
 
     // A deleted rule ends a token at once, so the test need not wait until it expires.
     project(&gate, "lookup", "old");
-    let (account, listen, health) = (Fleet::ACCOUNT, ports.claim(), ports.claim());
+    let (account, listen, health) = (Fleet::ACCOUNT, ports.claim().unwrap(), ports.claim().unwrap());
     let config = format!("account = '{account}'\nlisten = '{listen}'\nhealth = '{health}'\nedge = '{socket}'\ntoken_file = '{gate}'\n");
     let gateway = start(&["gateway", "run"], config, health);
     until_readiness(&gateway, 200).await;
@@ -86,7 +86,7 @@ async fn start_edge(fleet: &Fleet, kubernetes: &Signer, ports: &mut Ports, (name
     let claims = json!({ "sub": "system:serviceaccount:shop:edge", "kubernetes.io": { "node": { "name": name, "uid": uid } } });
     runtime::write_secret_file(&token, kubernetes.sign(&text(&audiences, "admission"), &claims).as_bytes()).unwrap();
     fs::write(&pin, text(&audiences, "pin")).unwrap();
-    let (control, grpc, health) = (fleet.address("control-1"), ports.claim(), ports.claim());
+    let (control, grpc, health) = (fleet.address("control-1"), ports.claim().unwrap(), ports.claim().unwrap());
     let settings = format!(
         "[node]\nname = '{name}'\ndata_dir = {data:?}\n[control]\nendpoints = ['{control}']\n\
          [listen]\ngrpc = '{grpc}'\nhealth = '{health}'\nunix.path = {socket:?}\n\

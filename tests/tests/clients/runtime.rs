@@ -81,7 +81,7 @@ async fn workerd_of_ones_own_reads_what_is_bound_to_its_consumer() {
     let printed = ground.fleet.cli.ok(&["worker", "config", "worker/web", "--edge", &socket]).await.stdout;
 
     let (folder, mut ports) = (ground.fleet.folder().join("own"), Ports::default());
-    let address = ports.claim();
+    let address = ports.claim().unwrap();
     fs::create_dir(&folder).unwrap();
     fs::write(folder.join("web.capnp"), printed.replace("127.0.0.1:8080", &address.to_string())).unwrap();
     fs::write(folder.join("worker.js"), "export default { fetch: async (_, env) => new Response(await env.DB.get()) };").unwrap();

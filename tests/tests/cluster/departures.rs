@@ -8,7 +8,7 @@ use super::{ground::text, revocation::until_refused};
 
 /// Restarts both edges, so that `edge-2` is the only upstream of `edge-1`.
 async fn put_behind_relay(fleet: &mut Fleet, ports: &mut Ports) {
-    let relay = ports.claim();
+    let relay = ports.claim().unwrap();
     let (relaying, behind) = (format!("[relay]\nlisten = '{relay}'\n[control]\n"), format!("[control]\nrelays = ['{relay}']\n# "));
     for (edge, section) in [("edge-2", relaying), ("edge-1", behind)] {
         fleet.stop(edge).await;

@@ -37,7 +37,7 @@ impl Scene {
         cluster.start_control().await;
         cluster.start_edge(1).await;
         let (cli, mut ports) = (cluster.cli().await, Ports::default());
-        let (listen, health, (upstream, arrivals)) = (ports.claim(), ports.claim(), start_upstream().await);
+        let (listen, health, (upstream, arrivals)) = (ports.claim().unwrap(), ports.claim().unwrap(), start_upstream().await);
         let file = cluster.data().join("gateway.toml");
         let text = format!(
             "account = '{}'\nlisten = '{listen}'\nhealth = '{health}'\n[log]\nfilter = 'trace'\n\

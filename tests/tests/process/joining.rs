@@ -46,7 +46,7 @@ impl Ground {
         let contexts = folder.path().join("cli/contexts.toml");
         let cli = Cli::new(&folder.path().join("cli"), &contexts);
         let mut ports = Ports::default();
-        let (control, health) = (ports.claim(), ports.claim());
+        let (control, health) = (ports.claim().unwrap(), ports.claim().unwrap());
         let ground = Self { canary: Canary::random(), ports, cli, control, health, extra, folder };
         let data = ground.at("control-1");
         fs::write(
@@ -123,7 +123,7 @@ impl Ground {
 
     /// Writes the configuration of a control node that joins, and returns its health address.
     fn second_control(&mut self, name: &str, token: &Path) -> SocketAddr {
-        let (grpc, health) = (self.ports.claim(), self.ports.claim());
+        let (grpc, health) = (self.ports.claim().unwrap(), self.ports.claim().unwrap());
         let (data, first, extra) = (self.at(name), self.control, self.extra);
         let text = format!(
             "[node]\nname = \"{name}\"\ndata_dir = {data:?}\n[listen]\ngrpc = \"{grpc}\"\nhealth = \"{health}\"\n[log]\nformat = \"pretty\"\n[join]\ntoken_file = {token:?}\nendpoints = [\"{first}\"]\n{extra}\n"
@@ -134,7 +134,7 @@ impl Ground {
 
     /// Writes the configuration of an edge, and returns its health address.
     fn edge(&mut self, name: &str, account: &str, join: &str) -> SocketAddr {
-        let (grpc, health, uid) = (self.ports.claim(), self.ports.claim(), rustix::process::getuid().as_raw());
+        let (grpc, health, uid) = (self.ports.claim().unwrap(), self.ports.claim().unwrap(), rustix::process::getuid().as_raw());
         let (data, socket, control) = (self.at(name), self.socket(name), self.control);
         let text = format!(
             "[node]\nname = \"{name}\"\ndata_dir = {data:?}\n[control]\nendpoints = [\"{control}\"]\nreconnect_max = \"500ms\"\n[listen]\ngrpc = \"{grpc}\"\nhealth = \"{health}\"\nunix = {{ path = {socket:?}, mode = \"0600\" }}\n[log]\nformat = \"pretty\"\n[[peer]]\nuid = {uid}\naccount = \"{account}\"\nconsumers = [\"*\"]\n{join}\n"

@@ -214,7 +214,7 @@ async fn dev_folder_of_every_release_still_has_its_secret() {
 /// Gives a node new ports. Those in its configuration were free when it was written, and may be taken now.
 fn move_ports(file: &Path, ports: &mut Ports) {
     let move_port = |line: &str| match line.split_once(" = ") {
-        Some((key @ ("grpc" | "health"), _)) => format!("{key} = \"{}\"\n", ports.claim()),
+        Some((key @ ("grpc" | "health"), _)) => format!("{key} = \"{}\"\n", ports.claim().unwrap()),
         _ => format!("{line}\n"),
     };
     let text: String = fs::read_to_string(file).unwrap().lines().map(move_port).collect();

@@ -34,7 +34,13 @@ impl HeldSockets {
 
     fn start_edge(&self, cluster: &Cluster) -> Server {
         let sockets = [self.tcp.try_clone().unwrap().into(), self.unix.try_clone().unwrap().into()];
-        Server::start_edge_with_sockets("edge-1", (&cluster.edge_file(1), &[]), sockets, &cluster.logs().join("edge-1.log"), None)
+        Server::start_edge_with_sockets(
+            "edge-1",
+            (&tests::process::binary(), &cluster.edge_file(1), &[]),
+            sockets,
+            &cluster.logs().join("edge-1.log"),
+            None,
+        )
     }
 }
 

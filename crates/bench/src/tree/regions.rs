@@ -18,7 +18,8 @@ use wire::v1;
 
 use super::stage::{Run, Stage, edge_name, relay_name, rotate};
 use crate::{
-    fleet::{Fleet, Place},
+    fleet::Fleet,
+    launcher::Place,
     proxy::Proxy,
     records::Records,
     report::{Latencies, Measurement, Report},

@@ -8,8 +8,9 @@ use seams::Clock;
 use types::Position;
 
 use crate::{
-    fleet::{Fleet, Place},
+    fleet::Fleet,
     ground::Ground,
+    launcher::Place,
     records::Records,
     report::{Measurement, median},
     usage::Usage,

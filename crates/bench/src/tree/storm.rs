@@ -10,7 +10,8 @@ use wire::v1;
 
 use super::stage::{Run, edge_name, rotate, to_us};
 use crate::{
-    fleet::{Fleet, Place},
+    fleet::Fleet,
+    launcher::Place,
     proxy::Proxy,
     report::{Latencies, Measurement, Report},
     usage::Usage,

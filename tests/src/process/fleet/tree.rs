@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use super::{ACCOUNT, Fleet, Role};
+use super::{Fleet, Place, QUICK_RECONNECT, READER, Role};
 
 /// The work of a node in a tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,31 +22,19 @@ impl Fleet {
         let token = self.folder().join(format!("{name}.token")).display().to_string();
         let role = if tier == Tier::Relay { "relay" } else { "edge" };
         self.cli.ok(&["node", "token", "create", role, "--name", name, "--out", &token]).await;
-        let upstreams = match relays {
-            [] => format!("endpoints = {:?}", self.endpoints()),
-            _ => format!("relays = {:?}", relays.iter().map(|relay| self.read_relay_port(relay)).collect::<Vec<_>>()),
+        let place = Place {
+            controls: if relays.is_empty() { self.list_controls_except(name) } else { Vec::new() },
+            relays: relays.iter().map(|relay| self.read_relay_port(relay)).collect(),
+            listen: (tier != Tier::Edge).then(|| self.ports.claim().expect("a free port")),
         };
-        let (node, data, socket) = (&self.nodes[name], self.data(name), self.socket(name));
-        let mut text = format!(
-            "[node]\nname = {name:?}\ndata_dir = {data:?}\n\
-             [listen]\ngrpc = \"{}\"\nhealth = \"{}\"\nunix = {{ path = {socket:?}, mode = \"0600\" }}\n\
-             [join]\ntoken_file = {token:?}\n\
-             [control]\n{upstreams}\nreconnect_max = \"500ms\"\nreads_every = \"100ms\"\n",
-            node.grpc, node.health
-        );
-        if tier != Tier::Edge {
-            text += &format!("[relay]\nlisten = \"{}\"\nonly = {}\n", self.ports.claim(), tier == Tier::Relay);
-        }
-        if tier != Tier::Relay {
-            text +=
-                &format!("[[peer]]\nuid = {}\naccount = \"{ACCOUNT}\"\nconsumers = [\"worker/*\"]\n", rustix::process::getuid().as_raw());
-        }
+        let text = self.describe_node(name, Some((token.as_ref(), &[]))).render_edge(&place, (tier != Tier::Relay).then_some(READER));
+        let text = text + QUICK_RECONNECT + "reads_every = \"100ms\"\n";
         fs::write(self.config(name), text).expect("the configuration can be written");
         self.start_node(name).await;
     }
 
-    fn read_relay_port(&self, name: &str) -> String {
+    fn read_relay_port(&self, name: &str) -> std::net::SocketAddr {
         let config: runtime::config::EdgeConfig = runtime::config::load(&self.config(name)).expect("the relay's configuration");
-        config.relay.expect("the node relays").listen.to_string()
+        config.relay.expect("the node relays").listen
     }
 }

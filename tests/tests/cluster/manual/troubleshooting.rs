@@ -205,7 +205,7 @@ async fn find_call(site: &mut Site) {
 }
 
 async fn move_majority(site: &mut Site, ports: &mut Ports) {
-    let moves = ["control-2", "control-3"].map(|node| (node, site.fleet.address(node).to_string(), ports.claim().to_string()));
+    let moves = ["control-2", "control-3"].map(|node| (node, site.fleet.address(node).to_string(), ports.claim().unwrap().to_string()));
     let rewrite = |file: String| moves.iter().fold(file, |file, (_, old, new)| file.replace(old, new));
     let controls = site.fleet.names(Role::Control);
     for node in controls.iter().rev() {

@@ -47,7 +47,7 @@ impl Cluster {
         cli.set_environment(&borrow(&clock.environment()));
 
         let mut ports = Ports::default();
-        let [control, control_health, edge, edge_health] = array::from_fn(|_| ports.claim());
+        let [control, control_health, edge, edge_health] = array::from_fn(|_| ports.claim().unwrap());
         let addresses = Addresses { control, control_health, edge, edge_health, _ports: ports };
         let cluster = Self { cli, addresses, clock, folder };
         cluster.configure();

@@ -5,8 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use anyhow::{Result, bail};
 use runtime::OsEntropy;
 
-/// These ports are below those that the system uses for outgoing connections, which begin at 32768 on Linux.
-const PORTS: std::ops::Range<u16> = 10_000..30_000;
+/// Linux gives ports from 32768 on to outgoing connections. Browsers and Node reject some ports up to 10080.
+const PORTS: std::ops::Range<u16> = 10_081..30_000;
 /// Try at most this many ports.
 const TRIES: u32 = 1000;
 /// A port is claimed by listening on it at this other address. So no other bench or test takes it while its server is down.
@@ -29,5 +29,23 @@ impl Ports {
             }
         }
         bail!("no free loopback port from {} to {}", PORTS.start, PORTS.end)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn port_that_is_claimed_is_given_to_nobody_else_until_it_is_dropped() {
+        let mut ours = Ports::default();
+        let port = ours.claim().unwrap().port();
+        assert!(TcpListener::bind((CLAIMS, port)).is_err());
+        // The server may listen, stop, and listen again.
+        for _ in 0..2 {
+            TcpListener::bind((Ipv4Addr::LOCALHOST, port)).unwrap();
+        }
+        drop(ours);
+        TcpListener::bind((CLAIMS, port)).unwrap();
     }
 }

@@ -1,0 +1,10 @@
+//! Starts the nodes of a cluster as processes on this machine: it claims their ports, writes their configurations, and runs them. The
+//! benchmarks, the development tools and the tests all start their servers with it.
+
+mod config;
+mod ports;
+mod process;
+
+pub use config::{NodeConfig, Place};
+pub use ports::Ports;
+pub use process::{Process, fetch_page};
