@@ -65,10 +65,11 @@ const PLAN: &[(&str, &str)] = &[
     ("dev_cluster", "types seams seal state wire runtime keeper enrol feed dashboard control edge client cli node_admin startup"),
     ("bench", "types seams seal state wire runtime enrol feed oidc lookup consensus control edge client cli startup dev_cluster"),
     // Compares the product with other systems. It is apart from `tests`, so that it can reuse the product's optimised build.
-    ("peers", "types seams wire runtime enrol edge client bench"),
+    ("bench_compare", "types seams wire runtime enrol edge client bench"),
     ("cinnabar", EVERYTHING),
     ("simulation", EVERYTHING),
     ("tests", EVERYTHING),
+    ("cluster_tools", "* tests"),
 ];
 
 /// All crates that have a row above `cinnabar`.
@@ -162,7 +163,7 @@ fn crates_depend_only_on_what_the_plan_allows() {
         };
         for dependency in package.dependencies.iter().filter(|dependency| inner.contains(&dependency.name)) {
             let to = dependency.name.as_str();
-            // A crate's tests may use more crates than the crate itself, and may enable other features of it. But nobody may use `tests`.
+            // A crate's tests may use more crates than the crate itself, and may enable other features of it. But only the tools may use `tests`.
             let for_tests = dependency.kind == DependencyKind::Development && to != "tests";
             if !for_tests && !allowed.contains(&to) {
                 wrong.push(format!("{name} depends on {to}, which the plan does not allow"));
@@ -199,9 +200,12 @@ fn workspace_is_flat_and_virtual_and_folders_are_named_for_crates() {
     assert!(!manifest.lines().any(|line| line.trim() == "[package]"), "the root manifest is virtual");
     for package in members() {
         let folder = package.manifest_path.parent().expect("a manifest lies in a folder").as_std_path();
-        let expected =
-            if package.name.as_str() == "tests" { root().join("tests") } else { root().join("crates").join(package.name.as_str()) };
-        assert_eq!(folder, expected);
+        let parent = match package.name.as_str() {
+            "tests" => "",
+            "bench_compare" | "cluster_tools" => "tools",
+            _ => "crates",
+        };
+        assert_eq!(folder, root().join(parent).join(package.name.as_str()));
         let own = fs::read_to_string(&package.manifest_path).expect("a manifest can be read");
         assert!(own.contains("[lints]\nworkspace = true"), "{} takes the lints of the workspace", package.name);
         assert_eq!(package.license.as_deref(), Some("Apache-2.0"), "{}", package.name);
@@ -331,6 +335,7 @@ fn checkout_top_level_holds_what_the_plan_says() {
         "rustfmt.toml",
         "scripts",
         "tests",
+        "tools",
     ];
     let top: BTreeSet<String> = tracked().iter().filter_map(|path| path.split('/').next().map(str::to_owned)).collect();
     let odd: Vec<_> = top.iter().filter(|name| !name.starts_with('.') && !KNOWN.contains(&name.as_str())).collect();
