@@ -7,7 +7,7 @@ pub mod imports;
 pub mod linear;
 pub mod process;
 
-/// Returns the number that an environment variable of `scripts/drill` sets, or `otherwise` in the usual suite.
+/// Returns a size of a heavy test, which an environment variable can change. `scripts/drill` lists them.
 ///
 /// # Panics
 /// If the variable is not a number.
@@ -16,9 +16,4 @@ pub fn drill_number<N: std::str::FromStr>(variable: &str, otherwise: N) -> N {
     let Ok(text) = std::env::var(variable) else { return otherwise };
     let Ok(number) = text.parse() else { panic!("{variable} is not a number: {text}") };
     number
-}
-
-/// Returns true if everything is to be tried, as `scripts/drill` does. The usual suite leaves out cases that show nothing new.
-pub fn is_drill() -> bool {
-    std::env::var_os("CINNABAR_DRILL_ALL").is_some()
 }

@@ -1,7 +1,7 @@
 //! Seeded runs of whole clusters. The promises hold through crashes, cuts in the network, lost disks and changes of members, and the same
 //! seed always gives the same history. `docs/testing.md` explains the simulation.
 //!
-//! The suite runs the first three seeds. `scripts/simulate` runs any others on all cores, and replays one with its trace.
+//! The tests run fixed seeds. `scripts/simulate` runs any others on all cores, and replays one with its trace.
 #![allow(
     clippy::print_stdout,
     clippy::panic,
@@ -37,7 +37,7 @@ fn run_until_one_counts(seed: u64) {
 
 // Seed 1 runs twice in a test of its own, below.
 #[test]
-fn simulation_keeps_its_promises_without_relays() {
+fn heavy_simulation_keeps_its_promises_without_relays() {
     run_until_one_counts(2);
 }
 
@@ -47,7 +47,7 @@ fn simulation_keeps_its_promises_with_a_long_circle_of_relays() {
 }
 
 #[test]
-fn simulation_of_the_same_seed_has_the_same_history() {
+fn heavy_simulation_of_the_same_seed_has_the_same_history() {
     let (first, second) = (run_kept(1), run_kept(1));
     assert_eq!((&first.hash, first.events), (&second.hash, second.events), "a seed has two histories: something in it is not simulated");
     assert!(first.count("faults of relays") > 0 && first.count("times of a relay that lies") > 0, "the seed has no tree");
@@ -80,7 +80,7 @@ fn keeps_promises_with_somebody_in_the_middle(seed: u64, tricks: [Trick; 3]) {
 }
 
 #[test]
-fn simulation_keeps_its_promises_with_somebody_who_drops_turns_and_repeats() {
+fn heavy_simulation_keeps_its_promises_with_somebody_who_drops_turns_and_repeats() {
     keeps_promises_with_somebody_in_the_middle(4, [Trick::DropsChangeSets, Trick::TurnsBits, Trick::RepeatsCheckpoints]);
 }
 
@@ -97,22 +97,22 @@ fn mutations_are_caught(first: usize) {
 }
 
 #[test]
-fn simulation_catches_deliberate_bugs_group_0() {
+fn heavy_simulation_catches_deliberate_bugs_group_0() {
     mutations_are_caught(0);
 }
 
 #[test]
-fn simulation_catches_deliberate_bugs_group_1() {
+fn heavy_simulation_catches_deliberate_bugs_group_1() {
     mutations_are_caught(1);
 }
 
 #[test]
-fn simulation_catches_deliberate_bugs_group_2() {
+fn heavy_simulation_catches_deliberate_bugs_group_2() {
     mutations_are_caught(2);
 }
 
 #[test]
-fn simulation_catches_deliberate_bugs_group_3() {
+fn heavy_simulation_catches_deliberate_bugs_group_3() {
     mutations_are_caught(3);
 }
 

@@ -146,7 +146,7 @@ async fn answer(stream: TcpStream) -> std::io::Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn examples_of_the_guides_work_in_a_deployed_worker() {
+async fn heavy_examples_of_the_guides_work_in_a_deployed_worker() {
     const NEW: Wrangler = Wrangler::New;
     let ground = Arc::new(Ground::new(1).await);
     let token = ground.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;

@@ -107,7 +107,7 @@ fn check_report(report: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn libraries_get_answers_and_streams_print_the_gateways_errors_and_notice_a_cut() {
+async fn heavy_libraries_get_answers_and_streams_print_the_gateways_errors_and_notice_a_cut() {
     let scene = Scene::new().await;
     let fleet = &scene.ground.fleet;
     let user = Programs::new(&fleet.folder().join("application"), "").without("SSL_CERT_FILE").with(&[

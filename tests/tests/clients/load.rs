@@ -25,9 +25,9 @@ use super::ground::{Ground, text};
 
 /// Number of clients that write, and of clients that read. `CINNABAR_DRILL_CLIENTS` overrides it. It must be even, because half of them
 /// belong to each account.
-const CLIENTS: usize = 10;
+const CLIENTS: usize = 50;
 /// Number of leaders that are killed. `CINNABAR_DRILL_KILLS` overrides it.
-const KILLS: usize = 1;
+const KILLS: usize = 10;
 /// Writes per client, on average, that must be acknowledged after each kill.
 const WRITES: usize = 4;
 /// One write in this many creates a new secret. The others set a new value for the client's own secret.
@@ -209,7 +209,7 @@ impl Load {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writers_and_readers_over_rest_lose_double_and_leak_nothing_when_leaders_are_killed() {
+async fn heavy_writers_and_readers_over_rest_lose_double_and_leak_nothing_when_leaders_are_killed() {
     let mut ground = Ground::of_three().await;
     let accounts = [("left", Fleet::ACCOUNT.to_owned()), ("right", ground.account("right").await)];
     let mut made = Vec::new();

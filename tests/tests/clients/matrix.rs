@@ -195,13 +195,16 @@ impl Caller {
     /// permission, but only for the first account (`own`). Among the callers of one account, only the most powerful one is needed.
     fn tells(&self, own: bool) -> bool {
         let most = self.role == Role::SuperAdministrator && Permission::ALL.iter().all(|other| self.permission >= *other);
-        tests::is_drill() || if self.account.is_some() { most } else { own }
+        if self.account.is_some() { most } else { own }
     }
 
     fn shown(&self) -> String {
         format!("{} with {} in {}", self.role.name(), self.permission.name(), self.account.as_deref().unwrap_or("the cluster"))
     }
 }
+
+/// Chooses the callers to try, given whether the object is in the first account.
+type Select = fn(&Caller, bool) -> bool;
 
 /// Returns what a call such as `Stores.List` is declared to need.
 fn need_of(call: &str) -> Need {
@@ -228,21 +231,31 @@ fn matrix_has_every_right() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn matrix_of_calls_is_as_the_table_says() {
+    check_calls(Caller::tells).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_matrix_of_calls_holds_for_every_caller_in_both_accounts() {
+    check_calls(|_, _| true).await;
+}
+
+async fn check_calls(select: Select) {
     let (fleet, tenants, callers) = ground().await;
     // Both accounts are tested at the same time, because each caller spends most of its time waiting.
-    let wrong =
-        join_all(tenants.iter().map(|tenant| wrong_calls(&fleet, tenant, &callers, tenant.account == tenants[0].account))).await.concat();
+    let wrong = join_all(tenants.iter().map(|tenant| wrong_calls(&fleet, tenant, &callers, select, tenant.account == tenants[0].account)))
+        .await
+        .concat();
     assert!(wrong.is_empty(), "{} are wrong:\n{}", wrong.len(), wrong.join("\n"));
 }
 
 /// Makes every call about an object in `tenant` as every caller, and returns the results that contradict the tables.
-async fn wrong_calls(fleet: &Fleet, tenant: &Tenant, callers: &[Caller], own: bool) -> Vec<String> {
+async fn wrong_calls(fleet: &Fleet, tenant: &Tenant, callers: &[Caller], select: Select, own: bool) -> Vec<String> {
     let (ca, _) = fleet.credentials();
     let mut channel = raw::connect(fleet.address("control-1"), &ca, None);
     let mut wrong = Vec::new();
     for call in calls::all() {
         let need = need_of(call.name);
-        for caller in callers.iter().filter(|caller| caller.tells(own)) {
+        for caller in callers.iter().filter(|caller| select(caller, own)) {
             let fresh = calls::fresh(fleet, tenant, call.fresh).await;
             let message = (call.message)(tenant, &fresh);
             let named = message.windows(tenant.account.len()).any(|part| part == tenant.account.as_bytes());
@@ -288,6 +301,15 @@ fn matrix_has_every_call() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn matrix_of_routes_is_as_the_table_says_and_has_every_route() {
+    check_routes(Caller::tells).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_matrix_of_routes_holds_for_every_caller_in_both_accounts() {
+    check_routes(|_, _| true).await;
+}
+
+async fn check_routes(select: Select) {
     let (fleet, tenants, callers) = ground().await;
     let (ca, token) = fleet.credentials();
     let mut root = tests::clients::Rest::new(fleet.address("control-1"), &ca, &token);
@@ -298,7 +320,7 @@ async fn matrix_of_routes_is_as_the_table_says_and_has_every_route() {
     for route in &routes {
         let need = need_of(route.call);
         for (tenant, own) in tenants.iter().zip([true, false]) {
-            for caller in callers.iter().filter(|caller| caller.tells(own)) {
+            for caller in callers.iter().filter(|caller| select(caller, own)) {
                 let path = route.path(tenant, &calls::fresh(&fleet, tenant, route.fresh).await);
                 let answer = route.ask(&mut root.token(&caller.token), &path, tenant).await;
                 let got = routes::verdict(&answer);

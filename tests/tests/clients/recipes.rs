@@ -5,7 +5,7 @@ use tests::{clients::Pipeline, process::Fleet};
 use super::ground::Ground;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn recipes_for_ci_systems_write_secrets_and_write_them_again() {
+async fn heavy_recipes_for_ci_systems_write_secrets_and_write_them_again() {
     let ground = Ground::new(1).await;
     let fleet = &ground.fleet;
     let (ca, _) = fleet.credentials();

@@ -205,10 +205,19 @@ async fn deploy(fleet: &Fleet, name: &str, body: &str, binding: v1::worker_bindi
     client.deploy_worker(v1::DeployWorkerRequest { worker, shares, ..Default::default() }).await.unwrap();
 }
 
-/// `scripts/drill deploys_in_a_row` makes 50 changes.
 #[tokio::test(flavor = "multi_thread")]
 async fn deploys_in_a_row_under_load_fail_no_request() {
-    let rounds = tests::drill_number("CINNABAR_DRILL_DEPLOYS", 10_u32).div_ceil(2);
+    deploy_in_a_row(10).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_fifty_deploys_in_a_row_fail_no_request() {
+    deploy_in_a_row(tests::drill_number("CINNABAR_DRILL_DEPLOYS", 50)).await;
+}
+
+#[expect(clippy::print_stdout, reason = "`scripts/drill` shows the figures")]
+async fn deploy_in_a_row(changes: u32) {
+    let rounds = changes.div_ceil(2);
     let ground = Ground::new(1).await;
     let fleet = &ground.fleet;
     fleet.operator().try_create("STORED", b"stored").await.unwrap();

@@ -33,7 +33,7 @@ fn worker(name: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn worker_of_any_kind_runs_and_a_bad_one_leaves_the_others_alone() {
+async fn heavy_worker_of_any_kind_runs_and_a_bad_one_leaves_the_others_alone() {
     const NEW: Wrangler = Wrangler::New;
     let ground = Ground::new(1).await;
     let token = ground.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;

@@ -149,16 +149,20 @@ async fn names_in(rest: &mut Rest, secrets: &str) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn guides_do_as_printed_in_wrangler_in_our_commands_in_curl_and_by_request() {
+async fn guides_do_as_printed_in_pipelines_in_our_commands_in_curl_and_by_request() {
     let ground = Ground::new(0).await;
-    // wrangler takes seconds to start, and the tests in `wrangler.rs` cover these commands too. So the suite replays only the pipelines,
-    // for the shell around them.
-    let theirs: Vec<_> = BLOCKS.iter().filter(|block| tests::is_drill() || block.shell.contains("npx")).collect();
-    replay(&ground, "theirs", Wrangler::New.call(), &theirs, |block| block.wrangler).await;
+    let pipelines: Vec<_> = BLOCKS.iter().filter(|block| block.shell.contains("npx")).collect();
+    replay(&ground, "theirs", Wrangler::New.call(), &pipelines, |block| block.wrangler).await;
     let ours: Vec<_> = BLOCKS.iter().collect();
     replay(&ground, "ours", (binary(), Vec::new()), &ours, |block| block.ours).await;
     curl_shows_credentials_in_two_ways(&ground).await;
     requests_are_answered_as_printed(&ground).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_guides_do_as_printed_in_wrangler() {
+    let (ground, blocks) = (Ground::new(0).await, BLOCKS.iter().collect::<Vec<_>>());
+    replay(&ground, "theirs", Wrangler::New.call(), &blocks, |block| block.wrangler).await;
 }
 
 async fn curl_shows_credentials_in_two_ways(ground: &Ground) {

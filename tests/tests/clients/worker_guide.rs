@@ -24,7 +24,7 @@ fn config(store: &str, bindings: &[(&str, &str)]) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn migration_and_rotation_end_without_a_failed_request_and_a_broken_deploy_is_reported() {
+async fn heavy_migration_and_rotation_end_without_a_failed_request_and_a_broken_deploy_is_reported() {
     let ground = Ground::new(1).await;
     let token = ground.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
     let (user, cli) = (ground.user("team", &token, Some(Fleet::ACCOUNT)), &ground.fleet.cli);

@@ -59,7 +59,7 @@ async fn runners(fleet: &Fleet, workerd: &Path) -> [Runner; 2] {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn deployed_worker_answers_with_each_new_value_also_without_the_control_plane() {
+async fn heavy_deployed_worker_answers_with_each_new_value_also_without_the_control_plane() {
     const NEW: Wrangler = Wrangler::New;
     let mut ground = Ground::new(2).await;
     let token = ground.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
@@ -177,12 +177,10 @@ async fn commands(which: Wrangler, ground: &Ground) {
     refuse_wrangler(which, &user, "", &["versions", "list"], &["no worker shop", "10007"]).await;
 }
 
-/// Deploys and changes secrets, which the two versions of wrangler do with different requests. A drill runs all commands instead.
+/// Deploys and changes secrets, which the two versions of wrangler do with different requests.
 async fn deploy_and_change_secrets(which: Wrangler) {
     let ground = Ground::new(0).await;
-    if tests::is_drill() {
-        return commands(which, &ground).await;
-    }
+
     let token = ground.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
     let user = ground.user("team", &token, Some(Fleet::ACCOUNT));
     project(&user, PLAIN, &[("index.js", "export default { fetch: () => new Response('hello') };"), ("more.json", r#"{"A":"1"}"#)]);
@@ -203,6 +201,16 @@ async fn wrangler_newest_deploys_and_changes_secrets() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn wrangler_of_node_20_deploys_and_changes_secrets() {
+async fn heavy_wrangler_of_node_20_deploys_and_changes_secrets() {
     deploy_and_change_secrets(Wrangler::Old).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_wrangler_newest_does_every_command_for_workers() {
+    commands(Wrangler::New, &Ground::new(0).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_wrangler_of_node_20_does_every_command_for_workers() {
+    commands(Wrangler::Old, &Ground::new(0).await).await;
 }

@@ -119,9 +119,7 @@ async fn account_that_is_not_named(which: Wrangler, ground: &Ground) {
     let token = ground.token("found", &[format!("super-administrator@{account}")]).await;
     let user = ground.user("found", &token, None);
     done(which, &user, "", &["store", "create", "team"]).await;
-    if !tests::is_drill() {
-        return;
-    }
+
     // If the token sees several accounts, wrangler asks for one.
     let (_, everywhere) = ground.fleet.credentials();
     refused(which, &ground.user("root", &everywhere, None), "", &["store", "list"], "More than one account available").await;
@@ -132,21 +130,25 @@ async fn account_that_is_not_named(which: Wrangler, ground: &Ground) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn wrangler_newest_does_every_command_and_finds_its_account() {
-    let ground = Ground::new(1).await;
-    commands(Wrangler::New, &ground).await;
-    account_that_is_not_named(Wrangler::New, &ground).await;
-    if tests::is_drill() {
-        refusals(Wrangler::New, &ground).await;
-    }
+async fn heavy_wrangler_newest_does_every_command() {
+    commands(Wrangler::New, &Ground::new(1).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn wrangler_of_node_20_makes_secrets_and_says_why_a_command_is_refused() {
-    let ground = Ground::new(1).await;
+async fn heavy_wrangler_newest_finds_its_account_and_explains_errors() {
+    let ground = Ground::new(0).await;
+    refusals(Wrangler::New, &ground).await;
+    account_that_is_not_named(Wrangler::New, &ground).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_wrangler_of_node_20_does_every_command() {
+    commands(Wrangler::Old, &Ground::new(1).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_wrangler_of_node_20_finds_its_account_and_explains_errors() {
+    let ground = Ground::new(0).await;
     refusals(Wrangler::Old, &ground).await;
-    if tests::is_drill() {
-        commands(Wrangler::Old, &ground).await;
-        account_that_is_not_named(Wrangler::Old, &ground).await;
-    }
+    account_that_is_not_named(Wrangler::Old, &ground).await;
 }

@@ -7,7 +7,7 @@ use tests::process::{Fleet, Weather, until};
 use super::ground::{clients, followed_by, go_on, judge, log, metric, others, until_diagnosed, until_no_fault, until_silent};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cluster_with_cut_long_and_lossy_cables_loses_nothing() {
+async fn heavy_cluster_with_cut_long_and_lossy_cables_loses_nothing() {
     let mut fleet = Fleet::start(3, 2).await;
     let (mut writers, readers) = clients(&fleet).await;
 

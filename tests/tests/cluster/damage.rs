@@ -22,7 +22,7 @@ const WRITES: usize = 2;
 /// Number of rounds. Each one damages every file once, and even rounds damage it in the other way than odd ones. `CINNABAR_DRILL_ROUNDS`
 /// overrides the number.
 fn rounds() -> u64 {
-    drill_number("CINNABAR_DRILL_ROUNDS", 1)
+    drill_number("CINNABAR_DRILL_ROUNDS", 4)
 }
 
 /// Seed for the places of the damage, and for the order in which nodes are killed. `CINNABAR_DRILL_SEED` overrides it.
@@ -170,7 +170,7 @@ impl Patient {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn control_node_and_edge_with_damage_in_any_file_heal_or_name_it_and_say_what_to_do() {
+async fn heavy_control_node_and_edge_with_damage_in_any_file_heal_or_name_it_and_say_what_to_do() {
     let mut fleet = Fleet::start(3, 2).await;
     let mut writers = Writers::start((0..2).map(|_| fleet.operator()).collect()).await;
     fleet.operator().create_bound("HEALED", b"0").await;

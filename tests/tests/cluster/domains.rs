@@ -189,7 +189,7 @@ async fn restore(fleet: &mut Fleet) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn revocations_in_a_row_wait_for_room_and_an_edge_that_missed_an_epoch_skips_the_states_that_need_it() {
+async fn heavy_revocations_in_a_row_wait_for_room_and_an_edge_that_missed_an_epoch_skips_the_states_that_need_it() {
     let mut fleet = Fleet::start(1, 0).await;
     // With so many domains, the epochs are crowded, and old ones are destroyed within seconds.
     let domains: Vec<_> = (1..state::limits::DOMAINS_MAX).map(|number| format!("d{number}")).collect();

@@ -13,12 +13,12 @@ use wire::{ErrorKind, v1};
 
 use super::{
     damage::seed,
-    ground::{clients, go_on, judge, once, others, until_all_unreachable, until_silent},
+    ground::{AFTER_EXIT, AFTER_SILENCE, clients, fail_over, go_on, judge, once, others, until_all_unreachable, until_silent},
 };
 
-/// Number of kills in a row. The usual suite kills the leader, an edge and a follower.
+/// Number of kills in a row.
 fn kills() -> usize {
-    drill_number("CINNABAR_DRILL_KILLS", 3)
+    drill_number("CINNABAR_DRILL_KILLS", 10)
 }
 
 /// Writes at each control node, and reads each value at every edge.
@@ -36,7 +36,7 @@ async fn every_node_takes_part(fleet: &Fleet) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_killed_in_turn_and_all_at_once_under_writers_lose_nothing() {
+async fn heavy_nodes_killed_in_turn_and_all_at_once_under_writers_lose_nothing() {
     let mut fleet = Fleet::start(3, 2).await;
     every_node_takes_part(&fleet).await;
     let (mut writers, readers) = clients(&fleet).await;
@@ -82,7 +82,7 @@ async fn kill(fleet: &mut Fleet, writers: &mut Writers, name: &str) {
     let edge = fleet.role(name) == Role::Edge;
     let before = if edge { stands(fleet, name).await } else { Position::default() };
     fleet.kill(name);
-    go_on(writers, &format!("{name} killed")).await;
+    fail_over(writers, &format!("{name} killed"), AFTER_EXIT).await;
     until_silent(fleet, name).await;
     fleet.start_node(name).await;
     let after = if edge { stands(fleet, name).await } else { before };
@@ -118,7 +118,7 @@ async fn until_refused(thief: &Client) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leader_frozen_or_cut_off_under_writers_is_followed_by_another_and_does_not_disturb_when_it_returns() {
+async fn heavy_leader_frozen_or_cut_off_under_writers_is_followed_by_another_and_does_not_disturb_when_it_returns() {
     let mut fleet = Fleet::start(3, 2).await;
     fleet.operator().create_bound("AFTERWARDS", b"nothing yet").await;
     let (mut writers, readers) = clients(&fleet).await;
@@ -135,7 +135,7 @@ async fn leader_frozen_or_cut_off_under_writers_is_followed_by_another_and_does_
             _ => fleet.net.part_from_all(&leader),
         }
         tokio::join!(takes_over(&fleet, &survivors[0], &leader), takes_over(&fleet, &survivors[1], &leader));
-        go_on(&mut writers, &format!("{leader} {fault}")).await;
+        fail_over(&mut writers, &format!("{leader} {fault}"), AFTER_SILENCE).await;
         until_silent(&fleet, &leader).await;
         // The token is revoked while the old leader is away. No node may accept it, not even the old leader when it returns and has not
         // heard of this.
@@ -144,7 +144,7 @@ async fn leader_frozen_or_cut_off_under_writers_is_followed_by_another_and_does_
         let refused = until_refused(&thief);
         let repaired = fleet.repair(&leader);
         tokio::join!(refused, repaired);
-        go_on(&mut writers, &format!("{leader} back")).await;
+        fail_over(&mut writers, &format!("{leader} back"), AFTER_SILENCE).await;
     }
     name_made_anew_is_found_by_a_sleeper(&mut fleet).await;
     judge(&fleet, writers, readers).await;

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tests::process::{Extra, Fleet, Operator, Readers, until};
 
 use super::{
-    ground::{clients, find_seen, go_on, judge, log, metric, others, text, until_diagnosed},
+    ground::{AFTER_EXIT, clients, fail_over, find_seen, judge, log, metric, others, text, until_diagnosed},
     manual::Drill,
 };
 
@@ -72,7 +72,7 @@ async fn says(fleet: &mut Fleet, edge: &str, line: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs root: it mounts small disks"]
-async fn disk_that_is_full_or_breaks_stops_a_voter_and_leaves_an_edge_serving() {
+async fn heavy_disk_that_is_full_or_breaks_stops_a_voter_and_leaves_an_edge_serving() {
     let mut fleet = Fleet::start_with(3, 2, small_segments()).await;
     let operator = fleet.operator();
     operator.try_create("LARGE", &LARGE).await.unwrap();
@@ -93,7 +93,7 @@ async fn disk_that_is_full_or_breaks_stops_a_voter_and_leaves_an_edge_serving() 
     }
     let report = until_diagnosed(&fleet, &[("control_silent", &follower), ("disk_failing", &follower)]).await;
     assert!(find_seen(&report, "control_silent", &follower).unwrap().contains("the disk is full"), "{report}");
-    go_on(&mut writers, &format!("no room at {follower}")).await;
+    fail_over(&mut writers, &format!("no room at {follower}"), AFTER_EXIT).await;
     fleet.clear_disk(&follower);
     fleet.launch(&follower);
 

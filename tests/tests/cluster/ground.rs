@@ -3,6 +3,7 @@
 use std::{
     fs,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use client::{Client, Config, Retries, Tls, Token};
@@ -99,12 +100,11 @@ pub(crate) async fn until_no_fault(fleet: &Fleet) {
     until_reported(fleet, "doctor to find no fault", is_well).await;
 }
 
-/// Waits until `doctor` calls a node silent. For an edge that takes 5 s, so the usual suite leaves edges to the test `doctor`.
+/// Waits until `doctor` calls a node silent.
 pub(crate) async fn until_silent(fleet: &Fleet, node: &str) {
     match fleet.role(node) {
         Role::Control => drop(until_diagnosed(fleet, &[("control_silent", node), ("no_spare_voter", "")]).await),
-        Role::Edge if tests::is_drill() => drop(until_diagnosed(fleet, &[("edge_silent", node)]).await),
-        Role::Edge => {}
+        Role::Edge => drop(until_diagnosed(fleet, &[("edge_silent", node)]).await),
     }
 }
 
@@ -123,9 +123,22 @@ pub(crate) async fn clients(fleet: &Fleet) -> (Writers, Readers) {
 
 /// Waits until writes have gone on, and prints how long the fault has stopped them. `scripts/drill` shows this.
 #[expect(clippy::print_stdout, reason = "a drill shows what each fault costs")]
-pub(crate) async fn go_on(writers: &mut Writers, fault: &str) {
+pub(crate) async fn go_on(writers: &mut Writers, fault: &str) -> Duration {
     writers.go_on(WRITES).await;
-    println!("{fault}: no write for {:?}", writers.longest_silence());
+    let pause = writers.longest_silence();
+    println!("{fault}: no write for {pause:?}");
+    pause
+}
+
+/// The longest pauses in writes that `docs/faults.md` allows: when a node exits, when the leader falls silent, and when it hears nobody.
+pub(crate) const AFTER_EXIT: Duration = Duration::from_secs(3);
+pub(crate) const AFTER_SILENCE: Duration = Duration::from_secs(4);
+pub(crate) const AFTER_ONE_WAY_LOSS: Duration = Duration::from_secs(6);
+
+/// Like [`go_on`], with a limit for the pause. Only tests of the part `failover` may call this, because they have the machine to themselves.
+pub(crate) async fn fail_over(writers: &mut Writers, fault: &str, bound: Duration) {
+    let pause = go_on(writers, fault).await;
+    assert!(pause <= bound, "{fault}: writes paused for {pause:?}, and docs/faults.md allows {bound:?}");
 }
 
 /// Checks that every acknowledged write is at every edge exactly once, that no read was refused, and that all control nodes agree.
@@ -143,11 +156,9 @@ pub(crate) async fn judge(fleet: &Fleet, writers: Writers, readers: Readers) {
 
 /// Waits until an edge serves this value as `DB`, from a copy whose age is known to be low.
 pub(crate) async fn until_served_fresh(fleet: &Fleet, edge: &str, value: &[u8]) {
-    until(&format!("{edge} to serve a fresh value"), async || {
-        match fleet.reader(edge).get_within("DB", std::time::Duration::from_secs(10)).await {
-            Ok(found) if found.value == value => Ok(()),
-            other => Err(format!("{other:?}")),
-        }
+    until(&format!("{edge} to serve a fresh value"), async || match fleet.reader(edge).get_within("DB", Duration::from_secs(10)).await {
+        Ok(found) if found.value == value => Ok(()),
+        other => Err(format!("{other:?}")),
     })
     .await;
 }

@@ -3,7 +3,7 @@
 use tests::process::Fleet;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn voter_that_slept_while_all_its_peers_were_replaced_hears_those_that_it_never_knew() {
+async fn heavy_voter_that_slept_while_all_its_peers_were_replaced_hears_those_that_it_never_knew() {
     let mut fleet = Fleet::start(3, 0).await;
     fleet.stop("control-3").await;
     fleet.add_all(&["control-4", "control-5"].map(str::to_owned), &[]).await;

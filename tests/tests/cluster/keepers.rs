@@ -150,7 +150,7 @@ async fn stolen_folders_open_nothing_and_a_lost_root_leaves_the_recovery_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cluster_takes_keepers_through_kills_and_is_restored_and_unlocked() {
+async fn heavy_cluster_takes_keepers_through_kills_and_is_restored_and_unlocked() {
     let mut fleet = Fleet::start(1, 1).await;
     let position = fleet.operator().create_bound("DB", b"kept").await;
     fleet.operator().live(position).await;

@@ -1,19 +1,15 @@
 //! The procedures of `docs/operating.md` and `docs/troubleshooting.md`, step by step, while a writer and two readers work.
 //!
 //! Each procedure prints a row, and `scripts/drill manual` makes a table of them. The rows for an upgrade and for a full disk come from
-//! the tests `rolling` and `full_disk`. The usual suite runs only the procedures that no other test shows on whole processes.
+//! the tests `rolling` and `full_disk`.
 
 mod operating;
 mod troubleshooting;
 
-use std::{fs, panic::AssertUnwindSafe, path::Path};
+use std::{fs, path::Path};
 
-use futures::FutureExt;
 use serde_json::Value;
-use tests::{
-    is_drill,
-    process::{Extra, Fleet, Reader, Readers, Writers, until},
-};
+use tests::process::{Extra, Fleet, Reader, Readers, Writers, until};
 
 /// The readers ask these edges. A procedure that takes an edge away uses a third one.
 const EDGES: [&str; 2] = ["edge-1", "edge-2"];
@@ -133,26 +129,4 @@ async fn until_certified(fleet: &Fleet) {
 
 fn with_held_sockets() -> Extra {
     Extra { held_sockets: true, ..Extra::default() }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn procedures_of_the_manual_lose_no_write_and_fail_no_read() {
-    let mut clusters = vec![troubleshooting::mend_what_doctor_finds().boxed_local()];
-    if is_drill() {
-        clusters.extend([
-            operating::do_daily_work().boxed_local(),
-            troubleshooting::mend_keepers_and_addresses().boxed_local(),
-            operating::withdraw_trust().boxed_local(),
-            operating::renew_certificates().boxed_local(),
-            troubleshooting::sit_out_outages().boxed_local(),
-            troubleshooting::go_on_from_a_survivor().boxed_local(),
-            troubleshooting::restore_a_lost_control_plane().boxed_local(),
-        ]);
-    }
-    // A failure ends only its own cluster, so that the table has the other rows.
-    let mut failed = 0;
-    for cluster in clusters {
-        failed += usize::from(AssertUnwindSafe(cluster).catch_unwind().await.is_err());
-    }
-    assert_eq!(failed, 0, "procedures have failed, as the messages above say");
 }

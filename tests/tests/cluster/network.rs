@@ -3,12 +3,12 @@
 
 use tests::process::{Extra, Fleet, in_own_network};
 
-use super::ground::{clients, go_on, judge, others, until_silent};
+use super::ground::{AFTER_ONE_WAY_LOSS, AFTER_SILENCE, clients, fail_over, go_on, judge, others, until_silent};
 
 #[test]
 #[ignore = "needs root: it gives each node its own network"]
-fn leader_whose_packets_are_lost_one_way_is_followed_by_another_and_nothing_is_lost() {
-    if in_own_network("cluster::network::leader_whose_packets_are_lost_one_way_is_followed_by_another_and_nothing_is_lost") {
+fn heavy_leader_whose_packets_are_lost_one_way_is_followed_by_another_and_nothing_is_lost() {
+    if in_own_network("cluster::network::heavy_leader_whose_packets_are_lost_one_way_is_followed_by_another_and_nothing_is_lost") {
         tokio::runtime::Runtime::new().unwrap().block_on(lost_one_way());
     }
 }
@@ -21,7 +21,8 @@ async fn lost_one_way() {
         let ways = others(&fleet, &leader).into_iter().map(|other| if heard { (other, leader.clone()) } else { (leader.clone(), other) });
         let ways: Vec<_> = ways.collect();
         ways.iter().for_each(|(from, to)| fleet.wires.cut(from, to));
-        go_on(&mut writers, &format!("{leader} {}", if heard { "deaf" } else { "dumb" })).await;
+        let (fault, bound) = if heard { ("receives nothing", AFTER_ONE_WAY_LOSS) } else { ("reaches nobody", AFTER_SILENCE) };
+        fail_over(&mut writers, &format!("{leader} {fault}"), bound).await;
         assert_ne!(fleet.leader().await, leader, "it is not reached, and leads");
         until_silent(&fleet, &leader).await;
         ways.iter().for_each(|(from, to)| fleet.wires.mend(from, to));

@@ -67,7 +67,7 @@ async fn keys_from_before_the_first_keeper_decrypt_no_new_value_and_raise_an_ale
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn replacement_disturbs_no_client_and_nodes_that_were_down_catch_up() {
+async fn heavy_replacement_disturbs_no_client_and_nodes_that_were_down_catch_up() {
     let mut fleet = Fleet::start(3, 2).await;
     let (writers, readers) = clients(&fleet).await;
     fleet.cli.ok(&["key", "rotate", "node", "control-1", "control-2", "control-3", "edge-1", "--timeout", "50s"]).await;
@@ -92,7 +92,7 @@ async fn replacement_disturbs_no_client_and_nodes_that_were_down_catch_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn replacement_survives_a_kill_after_each_step_and_a_restore_from_before() {
+async fn heavy_replacement_survives_a_kill_after_each_step_and_a_restore_from_before() {
     let mut fleet = Fleet::start(1, 0).await;
     fleet.operator().create_bound("DB", b"before").await;
     fleet.add_to_tree("relay-1", Tier::Relay, &[]).await;

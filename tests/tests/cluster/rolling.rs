@@ -1,4 +1,4 @@
-//! A rolling update under load. Every node in turn is stopped and started as a newer build. At the end the feature level is raised.
+//! A rolling upgrade under load, from the binary of the last release to this build. At the end the feature level is raised.
 
 use std::sync::{
     Arc,
@@ -15,7 +15,7 @@ use super::{
     manual::Drill,
 };
 
-/// The newest feature level, and the one before it. Nodes that stand for an older build are held at the older one.
+/// The newest feature level, and the one before it. The release is held at the older one, even if it knows the newest.
 const NEWEST: u32 = FEATURE_LEVEL_MAX.get();
 const OLDER: u32 = NEWEST - 1;
 /// Writes between two steps.
@@ -63,9 +63,10 @@ async fn known(fleet: &Fleet, name: &str) -> Option<u64> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_node_is_updated_in_turn_under_load_and_the_level_is_raised_with_no_request_lost() {
-    let mut fleet =
-        Fleet::founded(Extra { held_sockets: true, ..Extra::default() }, &[("CINNABAR_LEVEL_MAX", &OLDER.to_string())], false).await;
+async fn heavy_every_node_is_updated_in_turn_under_load_and_the_level_is_raised_with_no_request_lost() {
+    let release = std::env::var_os("CINNABAR_RELEASE_BINARY").expect("CINNABAR_RELEASE_BINARY is set, as by `scripts/test --full upgrade`");
+    let extra = Extra { held_sockets: true, release: Some(release.into()), ..Extra::default() };
+    let mut fleet = Fleet::founded(extra, &[("CINNABAR_LEVEL_MAX", &OLDER.to_string())], false).await;
     for voter in ["control-2", "control-3"] {
         fleet.add_voter(voter).await;
     }
@@ -87,14 +88,15 @@ async fn every_node_is_updated_in_turn_under_load_and_the_level_is_raised_with_n
     fleet.cli.ok(&["snapshot", "save", &text(&fleet.folder().join("before.cbsnap"))]).await;
     // The voters come first, with the leader as the last of them, and then the edges.
     fleet.set_environment(&[]);
+    fleet.use_current_build();
     let leader = fleet.leader().await;
     let mut order: Vec<String> = others(&fleet, &leader);
     order.push(leader.clone());
     order.extend(fleet.names(Role::Edge));
     for name in &order {
         writers.go_on(WRITES).await;
-        let refused = fleet.cli.expect(5, &["cluster", "level", "raise", "--yes"]).await;
-        assert!(refused.stderr.contains(&format!("supports feature levels up to {OLDER}, not {NEWEST}")), "{refused:?}");
+        let rejected = fleet.cli.quiet(&["cluster", "level", "raise", "--to", &NEWEST.to_string(), "--yes"]).await;
+        assert!(rejected.code != 0 && rejected.stderr.contains(&format!("up to {OLDER}")), "{rejected:?}");
         let others: Vec<_> = fleet.readers().into_iter().filter(|(edge, _)| edge != name).collect();
         let readers = Readers::start(others);
         fleet.stop(name).await;

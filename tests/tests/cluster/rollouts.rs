@@ -43,7 +43,7 @@ async fn until_rollout(fleet: &Fleet, state: RolloutState, stage: u32, reason: &
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rollout_survives_a_new_leader_an_outage_a_restore_and_an_edge_that_was_away() {
+async fn heavy_rollout_survives_a_new_leader_an_outage_a_restore_and_an_edge_that_was_away() {
     let mut fleet = start(3).await;
     for edge in ["edge-2", "edge-3"] {
         fleet.add_to_tree(edge, Tier::Edge, &[]).await;

@@ -122,8 +122,8 @@ async fn assert_all_is_new(operator: &Operator, count: usize) -> v1::ResealStatu
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn root_and_kek_rotate_and_values_are_resealed_under_load_and_readers_notice_nothing() {
-    let (count, outside) = (drill_number("CINNABAR_DRILL_VALUES", 600), tempfile::tempdir().unwrap());
+async fn heavy_root_and_kek_rotate_and_values_are_resealed_under_load_and_readers_notice_nothing() {
+    let (count, outside) = (drill_number("CINNABAR_DRILL_VALUES", 100_000), tempfile::tempdir().unwrap());
     runtime::write_secret_file(&outside.path().join("root"), &[7; 32]).unwrap();
     let keeper = format!("\n[[keeper]]\nname = 'root'\nkind = 'file'\npath = {:?}\n", outside.path().join("root"));
     let fleet = Fleet::start_with(3, 2, Extra { control: keeper.clone(), edge: keeper, direct: true, ..Extra::default() }).await;
@@ -160,7 +160,7 @@ async fn root_and_kek_rotate_and_values_are_resealed_under_load_and_readers_noti
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn rotation_and_reseal_end_although_the_leader_is_killed_after_each_step_that_shows() {
+async fn heavy_rotation_and_reseal_end_although_the_leader_is_killed_after_each_step_that_shows() {
     let count = 600;
     let mut fleet = Fleet::start_with(3, 1, Extra { direct: true, ..Extra::default() }).await;
     let (operator, ending) = (fleet.operator(), Arc::new(AtomicBool::new(false)));

@@ -138,3 +138,26 @@ fn pages_that_other_files_name_exist() {
     }
     assert!(wrong.is_empty(), "these do not exist:\n{}", wrong.join("\n"));
 }
+
+/// Lists the names of tests in a text. No other identifier in the manual has as many words.
+fn list_named_tests(text: &str) -> impl Iterator<Item = &str> {
+    let is_name =
+        |span: &&str| span.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_') && !span.starts_with("cinnabar_");
+    text.split('`').filter(is_name).filter(|name| name.matches('_').count() >= 4)
+}
+
+#[test]
+fn tests_that_pages_name_exist() {
+    let read = |path: &String| std::fs::read_to_string(super::root().join(path)).unwrap();
+    let sources: String = list_files().iter().filter(|path| path.ends_with(".rs")).map(read).collect();
+    let functions: BTreeSet<&str> = sources.split("fn ").filter_map(|rest| rest.split('(').next()).collect();
+    let pages = ["guarantees.md", "security.md", "testing.md", "faults.md"].map(super::page).concat();
+    assert_eq!(list_named_tests(&pages).filter(|name| !functions.contains(name)).collect::<Vec<_>>(), [""; 0]);
+}
+
+#[test]
+fn every_guarantee_names_a_test_of_the_quick_tier() {
+    let page = super::page("guarantees.md");
+    let is_covered = |section| list_named_tests(section).any(|name| !name.starts_with("heavy_"));
+    assert_eq!(page.split("\n## P").skip(1).map(is_covered).collect::<Vec<_>>(), [true; 12]);
+}

@@ -5,7 +5,7 @@ use std::time::Duration;
 use tests::process::{binary, run_within};
 
 #[tokio::test]
-async fn bench_of_trees_measures_every_row_and_leaves_nothing_behind() {
+async fn heavy_bench_of_trees_measures_every_row_and_leaves_nothing_behind() {
     let (folder, data) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let mut bench = std::process::Command::new(binary());
     bench.args(["bench", "propagate", "--rows", "all", "--tiny", "--rounds", "1", "--secrets", "10", "--format", "json", "--data"]);

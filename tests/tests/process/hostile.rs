@@ -89,7 +89,7 @@ async fn open(address: SocketAddr, count: usize, first: &'static [u8]) -> Vec<Tc
 const IDLE: usize = 10_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn strangers_who_flood_stall_and_send_garbage_hold_up_no_honest_client() {
+async fn heavy_strangers_who_flood_stall_and_send_garbage_hold_up_no_honest_client() {
     // Raise the limit of open files as far as this process may. The servers inherit it.
     let files = getrlimit(Resource::Nofile).maximum;
     assert!(files.is_none_or(|files| files >= 12_000), "10,000 connections need a hard limit of 12,000 open files or more, not {files:?}");
@@ -243,7 +243,7 @@ fn with_descriptors_again(server: &Server, limit: Rlimit) {
 /// An edge and then the leader have only a handful of file descriptors left, and strangers take them. Clients that are already connected
 /// must be served, and new ones as soon as there is room.
 #[tokio::test(flavor = "multi_thread")]
-async fn edge_and_leader_without_descriptors_serve_who_is_connected_lose_nothing_and_recover() {
+async fn heavy_edge_and_leader_without_descriptors_serve_who_is_connected_lose_nothing_and_recover() {
     let mut fleet = Fleet::start(3, 1).await;
     let (mut writers, readers) = clients(&fleet).await;
     let reader = fleet.reader("edge-1");

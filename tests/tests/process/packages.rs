@@ -118,7 +118,7 @@ dpkg-deb -Znone --build later later.deb
 dpkg --install later.deb";
 
 #[tokio::test]
-async fn packages_of_the_same_binary_and_checkout_have_the_same_bytes_and_the_files_that_their_docs_name() {
+async fn heavy_packages_of_the_same_binary_and_checkout_have_the_same_bytes_and_the_files_that_their_docs_name() {
     let folder = tempfile::tempdir().unwrap();
     pack(folder.path(), "022").await;
     let packages = read_packages(folder.path());
@@ -130,7 +130,7 @@ async fn packages_of_the_same_binary_and_checkout_have_the_same_bytes_and_the_fi
 
 #[tokio::test]
 #[ignore = "needs root: it installs the package into an overlay of this machine"]
-async fn packages_run_without_a_checkout_and_leave_configuration_services_and_data_to_the_operator() {
+async fn heavy_packages_run_without_a_checkout_and_leave_configuration_services_and_data_to_the_operator() {
     let folder = tempfile::tempdir().unwrap();
     pack(folder.path(), "022").await;
     let machine = Machine::new(folder.path());

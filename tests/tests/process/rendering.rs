@@ -203,9 +203,19 @@ async fn command_that_is_running_is_not_run_again_by_a_second_render() {
     assert_eq!(machine.read("runs"), "run");
 }
 
-/// The pair rotates without a pause, until the command has seen `CINNABAR_DRILL_ROTATIONS` new pairs.
 #[tokio::test(flavor = "multi_thread")]
 async fn certificate_and_key_that_rotate_together_never_reach_their_command_as_a_wrong_pair() {
+    rotate_pair(2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_certificate_and_key_match_through_200_rotations() {
+    rotate_pair(drill_number("CINNABAR_DRILL_ROTATIONS", 200)).await;
+}
+
+/// The pair rotates without a pause, until the command has seen this many new pairs.
+#[expect(clippy::print_stdout, reason = "`scripts/drill` shows the figures")]
+async fn rotate_pair(pairs: usize) {
     let machine = Machine::start(&[("CERT", "0"), ("KEY", "0")]).await;
     let reload = "on_change = ['sh', '-c', 'cd HERE; crt=$(cat crt); sleep 0.2; echo $crt $(cat key) >>pairs']";
     machine.write("key.template", "{{ secret('KEY') }}");
@@ -214,7 +224,7 @@ async fn certificate_and_key_that_rotate_together_never_reach_their_command_as_a
     let _render = machine.render("log", &["--watch"]);
     machine.until_has("pairs", "0 0\n").await;
     let (cli, mut rotations) = (machine.cluster.cli().await, 0);
-    for reloads in 1..=drill_number("CINNABAR_DRILL_ROTATIONS", 2) {
+    for reloads in 1..=pairs {
         until("the next reload", async || {
             while machine.read("pairs").lines().count() <= reloads {
                 rotations += 1;

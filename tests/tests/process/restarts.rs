@@ -11,7 +11,10 @@ use hyper::{Request, client::conn::http1};
 use hyper_util::rt::TokioIo;
 use runtime::RealClock;
 use seams::Clock;
-use tests::process::{Cluster, PATIENCE, Reader, Server, until};
+use tests::{
+    drill_number,
+    process::{Cluster, PATIENCE, Reader, Server, until},
+};
 use tokio::net::UnixStream;
 use tokio_stream::wrappers::IntervalStream;
 use tokio_util::sync::CancellationToken;
@@ -87,13 +90,18 @@ async fn repeat(stop: &CancellationToken, tally: &Mutex<Tally>, mut lookup: impl
     }
 }
 
-fn read_variable(name: &str, otherwise: u32) -> u32 {
-    std::env::var(name).map_or(otherwise, |text| text.parse().unwrap())
+#[tokio::test(flavor = "multi_thread")]
+async fn edge_behind_held_sockets_restarts_without_a_failed_lookup() {
+    restart_under_lookups(2, 100).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn edge_behind_held_sockets_restarts_without_a_failed_lookup() {
-    let (restarts, rate) = (read_variable("CINNABAR_DRILL_RESTARTS", 2), read_variable("CINNABAR_DRILL_LOOKUPS", 100));
+async fn heavy_edge_restarts_20_times_without_a_failed_lookup() {
+    restart_under_lookups(drill_number("CINNABAR_DRILL_RESTARTS", 20), drill_number("CINNABAR_DRILL_LOOKUPS", 1000)).await;
+}
+
+#[expect(clippy::print_stdout, reason = "`scripts/drill` shows the figures")]
+async fn restart_under_lookups(restarts: u32, rate: u32) {
     let mut cluster = Cluster::prepare(1);
     cluster.configure_edge(1, |config| config.log.filter = "info".to_owned());
     cluster.start_control().await;

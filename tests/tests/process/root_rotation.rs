@@ -20,7 +20,7 @@ async fn read_keepers(fleet: &Fleet) -> Value {
 }
 
 #[tokio::test]
-async fn root_rotation_ends_after_the_leader_was_killed_in_it_and_an_edge_was_off() {
+async fn heavy_root_rotation_ends_after_the_leader_was_killed_in_it_and_an_edge_was_off() {
     let outside = tempfile::tempdir().unwrap();
     let (old_key, script) = (outside.path().join("old"), outside.path().join("new"));
     runtime::write_secret_file(&old_key, &[7; 32]).unwrap();

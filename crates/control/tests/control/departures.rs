@@ -63,7 +63,16 @@ async fn list_exposed(client: &Client, node: &str) -> Vec<String> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn departures_share_one_epoch_that_the_leader_makes_within_an_hour_even_after_a_restart() {
     // These are more edges than one command has envelopes for.
-    let last: u64 = std::env::var("CINNABAR_DRILL_EDGES").map_or(300, |edges| edges.parse().unwrap());
+    share_one_epoch(300).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn heavy_departures_from_12_000_edges_share_one_epoch() {
+    share_one_epoch(12_000).await;
+}
+
+#[expect(clippy::print_stdout, reason = "`scripts/drill` shows the figures")]
+async fn share_one_epoch(last: u64) {
     let cluster = Cluster::new(1).await;
     register_edges(&cluster, last).await;
     let node = cluster.start(1).await;

@@ -61,9 +61,17 @@ fn enrol(node: NewNode, epoch: u32) -> CommandBody {
 
 #[test]
 fn edges_join_and_leave_for_two_weeks_and_the_copy_of_an_edge_does_not_grow() {
+    join_and_leave(75);
+}
+
+#[test]
+fn heavy_departures_of_more_edges_than_level_7_could_register() {
+    join_and_leave(750);
+}
+
+fn join_and_leave(a_day: u32) {
     const DAYS: u32 = 14;
-    // `scripts/drill departures` goes beyond the 10,000 nodes at which the registry ends below feature level 8.
-    let a_day: u32 = std::env::var("CINNABAR_DRILL_JOINS").map_or(75, |joins| joins.parse().unwrap());
+
     let mut cluster = Cluster::found();
     let (labels, expires) = (new_edge(3, "any").labels, cluster.now.plus(Duration::from_secs(29 * 86_400)));
     let fleet = NewJoinToken { id: token("fleet"), role: NodeRole::Edge, name: None, labels, uses: 100_000, expires };

@@ -201,7 +201,15 @@ fn login_ends_with_its_rule_its_member_or_a_restore() {
 
 #[test]
 fn expired_logins_leave_nothing_behind() {
-    let logins: usize = std::env::var("CINNABAR_DRILL_LOGINS").map_or(300, |logins| logins.parse().unwrap());
+    expire_logins(300);
+}
+
+#[test]
+fn heavy_ten_thousand_expired_logins_leave_nothing_behind() {
+    expire_logins(10_000);
+}
+
+fn expire_logins(logins: usize) {
     let mut world = World::with_issuers();
     world.add_rule(Preset::Github, "/repository_id", give_logins(LOGINS_MAX, LOGINS_MAX));
     let list_records = |state: &State| -> Vec<_> {

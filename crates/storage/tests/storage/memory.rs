@@ -11,7 +11,7 @@ fn resident() -> u64 {
 }
 
 #[test]
-fn table_written_in_large_batches_frees_what_it_replaced() {
+fn heavy_table_written_in_large_batches_frees_what_it_replaced() {
     const BATCHES: u64 = 30;
     const RECORDS: u64 = 5000;
     let folder = tempfile::tempdir().unwrap();

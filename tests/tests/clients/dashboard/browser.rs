@@ -34,7 +34,7 @@ async fn read(fleet: &Fleet, consumer: &str, binding: &str) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn browser_walks_the_guide_by_mouse_and_by_keyboard_and_the_edge_has_every_byte() {
+async fn heavy_browser_walks_the_guide_by_mouse_and_by_keyboard_and_the_edge_has_every_byte() {
     let fleet = start(1, 1, None).await;
     let programs = prepare(&fleet);
     fs::write(programs.home().join("PEM"), PEM).unwrap();
@@ -74,7 +74,7 @@ async fn browser_sends_any_value_and_leaves_it_nowhere() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn browser_adds_an_issuer_and_signs_in_there() {
+async fn heavy_browser_adds_an_issuer_and_signs_in_there() {
     let fleet = start(1, 0, None).await;
     let provider = Provider::start(&fleet.folder().join("provider")).await;
     fleet.cli.ok(&["role", "grant", "operations", "reporter"]).await;

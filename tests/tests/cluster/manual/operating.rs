@@ -7,7 +7,8 @@ use tests::process::{Extra, Fleet, Role, until};
 use super::{EDGES, Site, edit, json, log_in, log_in_as_new, troubleshooting, until_certified, with_held_sockets};
 use crate::cluster::ground::{log, others, text, until_diagnosed, until_no_fault};
 
-pub(super) async fn do_daily_work() {
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_daily_operations() {
     let mut site = Site::start(2, with_held_sockets()).await;
     site.run("Reload rules", reload_rules).await;
     site.run_with_edge_restarts("Restart nodes", restart_nodes).await;
@@ -16,7 +17,8 @@ pub(super) async fn do_daily_work() {
     site.run("The certificate authority", replace_authority).await;
 }
 
-pub(super) async fn withdraw_trust() {
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_revoking_access() {
     let fleet = Fleet::start(3, 3).await;
     // The writer needs a token of its own, because the first one will be stolen.
     let (_, first) = fleet.credentials();
@@ -29,7 +31,8 @@ pub(super) async fn withdraw_trust() {
     site.run("After a theft", shut_thief_out).await;
 }
 
-pub(super) async fn renew_certificates() {
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_renewing_certificates() {
     const LIFETIME: &str = "lifetime = \"20s\"\n";
     let mut site = Site::start(2, Extra { control: format!("\n[certificates]\n{LIFETIME}"), ..Extra::default() }).await;
     let steps = async |site: &mut Site| {

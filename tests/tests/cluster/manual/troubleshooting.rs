@@ -7,7 +7,8 @@ use tests::process::{Extra, Fleet, Ports, Role, WallClock, until};
 use super::{Drill, EDGES, Site, edit, json, log_in, log_in_as_new, operating::remove_edge, until_certified, with_held_sockets};
 use crate::cluster::ground::{log, others, text, until_diagnosed, until_no_fault};
 
-pub(super) async fn mend_what_doctor_finds() {
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_fixing_what_doctor_reports() {
     let mut site = Site::start(2, Extra::default()).await;
     site.run("No token works", recover_token).await;
     site.run("Verification failures: a voter with an older disk", replace_voter_with_older_disk).await;
@@ -29,7 +30,8 @@ pub(super) async fn mend_what_doctor_finds() {
     site.run("Clock skew", skew_clocks).await;
 }
 
-pub(super) async fn sit_out_outages() {
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_waiting_out_outages() {
     let mut site = Site::start(2, Extra::default()).await;
     site.run("A control node is down", start_lost_leader).await;
     site.run("No majority", start_lost_majority).await;
@@ -38,7 +40,8 @@ pub(super) async fn sit_out_outages() {
     site.run("Find a call in the logs", find_call).await;
 }
 
-pub(super) async fn mend_keepers_and_addresses() {
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_fixing_keepers_and_addresses() {
     let roots = tempfile::tempdir().unwrap();
     for node in ["control-1", "control-2", "control-3"].into_iter().chain(EDGES) {
         runtime::write_secret_file(&roots.path().join(node), &[7; 32]).unwrap();
@@ -60,7 +63,8 @@ pub(super) async fn mend_keepers_and_addresses() {
     site.run_with_edge_restarts("Control nodes have new addresses", async |site| move_majority(site, &mut ports).await).await;
 }
 
-pub(super) async fn go_on_from_a_survivor() {
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_recovery_from_quorum_loss() {
     let mut site = Site::start(2, Extra::default()).await;
     let steps = async |site: &mut Site| {
         let fleet = &mut site.fleet;
@@ -81,7 +85,8 @@ pub(super) async fn go_on_from_a_survivor() {
     site.run("Go on from a survivor: two of three control nodes destroyed", steps).await;
 }
 
-pub(super) async fn restore_a_lost_control_plane() {
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_restore_of_a_lost_control_plane() {
     const WRITES_AFTER: usize = 20;
     let Site { mut fleet, mut writers } = Site::start(2, Extra::default()).await;
     let drill = Drill::begin("Restore a lost control plane: all three destroyed", &fleet, &writers);
