@@ -58,6 +58,13 @@ use_clients() {
     PATH=$clients/debian/bin:$clients/node/bin:$clients/nextest/bin:$PATH:$clients/keepers/bin
 }
 
+# Builds with clippy instead of rustc: it compiles the same and also lints. `cargo clippy` would compile everything a second time, because
+# cargo stores checked code apart from built code. These are the variables with which cargo itself calls clippy.
+use_clippy() {
+    RUSTC_WORKSPACE_WRAPPER=$(command -v clippy-driver)
+    export RUSTC_WORKSPACE_WRAPPER CLIPPY_ARGS=-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__
+}
+
 # Builds cargo-nextest, which runs the tests, below target/clients if the machine does not have it.
 need_nextest() {
     cargo nextest --version >/dev/null 2>&1 && return

@@ -1,0 +1,107 @@
+# shellcheck shell=bash
+# The parts of `scripts/test --full`, which reads this file with `.`. docs/testing.md describes them.
+
+# `tools` is last, because it replaces the binary that the others test.
+# shellcheck disable=SC2034
+all_parts=(failover drills procedures clients simulation upgrade keepers gateway kubernetes tools)
+
+# The heavy tests of each part. `drills` takes all others, so that no new test is left out.
+declare -A filters=(
+    [failover]='test(/^cluster::(faults|network|full_disk)::/)'
+    [procedures]='test(/^cluster::manual::/)'
+    [clients]='test(/^clients::/)'
+    [simulation]='package(simulation)'
+    [upgrade]='test(/^cluster::rolling::/)'
+)
+
+# run_parts PART...: a part that fails does not stop the others.
+run_parts() {
+    local part broken=()
+    export CINNABAR_DRILL_SEED=${CINNABAR_DRILL_SEED:-$SRANDOM} CINNABAR_BINARY=${CINNABAR_BINARY:-$(target_folder)/debug/cinnabar}
+    echo "To repeat this run, set CINNABAR_DRILL_SEED=$CINNABAR_DRILL_SEED"
+    for part in "$@"; do
+        stage "$part" "part_$part" || broken+=("$part")
+    done
+    ((${#broken[@]} == 0)) || { echo "Failed parts: ${broken[*]}" >&2 && return 1; }
+}
+
+# run_heavy FILTER OPTION...
+run_heavy() {
+    run_nextest full --run-ignored all -E "$@"
+}
+
+# Counts a command as one test.
+count() {
+    if "$@" </dev/null; then
+        passed=$((passed + 1))
+    else
+        failed=$((failed + 1))
+        return 1
+    fi
+}
+
+# These tests assert how long writes pause, so they run one at a time.
+part_failover() {
+    run_heavy "${filters[failover]}" --test-threads 1 --success-output immediate
+}
+
+part_drills() {
+    run_heavy "not ($(IFS='|' && echo "${filters[*]}"))"
+}
+
+part_procedures() {
+    run_heavy "${filters[procedures]}"
+}
+
+part_clients() {
+    run_heavy "${filters[clients]}"
+}
+
+part_simulation() {
+    run_heavy "${filters[simulation]}" && count "$(target_folder)/debug/simulate" --seeds 20 --from "$CINNABAR_DRILL_SEED"
+}
+
+part_upgrade() {
+    local release
+    if [[ -z ${CINNABAR_RELEASE_BINARY:-} ]]; then
+        # Each directory is named for its commit or tag.
+        release=$(find tests/released -mindepth 1 -maxdepth 1 -type d -printf '%f\n' | xargs git rev-list --topo-order --max-count 1) || {
+            echo "test: this clone lacks the released commits. Fetch its whole history, or set CINNABAR_RELEASE_BINARY." >&2
+            return 1
+        }
+        install_once "$(target_folder)/clients/release" "Cinnabar $release" build_release "$release" || return 1
+        export CINNABAR_RELEASE_BINARY
+        CINNABAR_RELEASE_BINARY=$(target_folder)/clients/release/cinnabar
+    fi
+    run_heavy "${filters[upgrade]}" --success-output immediate && count scripts/try-release "$CINNABAR_RELEASE_BINARY"
+}
+
+# build_release COMMIT DIRECTORY: it needs a build directory of its own, because cargo would take its crates for today's.
+build_release() (
+    unset RUSTC_WORKSPACE_WRAPPER CARGO_TARGET_DIR CINNABAR_PROFILE
+    git archive --prefix source/ "$1" | tar -x -C "$2" && cd "$2/source" && build_cinnabar && mv "$(cinnabar_binary)" "$2" && rm -rf "$2/source"
+)
+
+part_keepers() {
+    count scripts/try-keepers --binary "$CINNABAR_BINARY"
+}
+
+part_gateway() {
+    count scripts/try-gateway
+}
+
+part_kubernetes() {
+    count scripts/check-kubernetes
+}
+
+part_tools() {
+    local built
+    built=$(target_folder)/debug
+    # With `--tests`, the libraries keep the features that they were built with.
+    cargo build --locked --workspace --bins --tests &&
+        run_nextest default --workspace -E 'package(bench_compare)' &&
+        count "$built/fault-demo" --once &&
+        count "$built/bench-api" --writers 1 --seconds 1 --secrets 10 &&
+        count "$built/bench-dashboard" --secrets 10 --nodes 2 --rounds 1 &&
+        count env -u RUSTC_WORKSPACE_WRAPPER -u CINNABAR_BINARY scripts/run --once
+}
