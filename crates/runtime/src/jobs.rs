@@ -88,8 +88,11 @@ impl Jobs {
         self.tasks.spawn(job.name, Box::pin(self.clone().repeat(job, state, run)));
     }
 
-    /// Starts a job that neither waits nor fails.
+    /// Starts a job that neither waits nor fails. Without a delay, it has run once when this returns, so its readiness checks are set.
     pub fn watch(&self, job: Job, mut look: impl FnMut() + Send + 'static) {
+        if job.delay.is_zero() && (self.may_run)() {
+            look();
+        }
         self.start(job, (), move |()| {
             look();
             Box::pin(async { Ok(Outcome::Done) })
@@ -116,6 +119,7 @@ impl Jobs {
                 self.failing.lock().remove(job.name);
                 last_success.set(f64::NAN);
                 (due, streak) = (self.schedule(job.interval.min(TICK)).max(first), None);
+                continue;
             }
             if self.clock.monotonic() < due {
                 continue;
