@@ -44,7 +44,11 @@ impl Sources {
     pub fn read(folder: &Path) -> Self {
         let root = ["lib.rs", "main.rs"].map(|name| folder.join(name)).into_iter().find(|path| path.exists());
         let mut sources = Self { modules: BTreeMap::new() };
-        sources.add(Vec::new(), &root.expect("a crate has a root"), folder);
+        if let Some(root) = root {
+            sources.add(Vec::new(), &root, folder);
+        } else {
+            assert!(folder.join("bin").is_dir(), "{} has no crate root", folder.display());
+        }
         sources
     }
 

@@ -127,7 +127,7 @@ async fn closed_tunnel_is_a_finding_and_a_nodes_only_tunnel_clears_it() {
     let usual = fs::read_to_string(fleet.config("top")).unwrap();
     let restart_relay = async |fleet: &mut Fleet, line: &str| {
         fleet.stop("top").await;
-        fs::write(fleet.config("top"), format!("{usual}{line}\n")).unwrap();
+        fs::write(fleet.config("top"), usual.replace("[relay]\n", &format!("[relay]\n{line}\n"))).unwrap();
         fleet.start_node("top").await;
     };
     fleet.add_to_tree("edge-1", Tier::Edge, &["top"]).await;

@@ -139,7 +139,7 @@ fn pages_that_other_files_name_exist() {
     assert!(wrong.is_empty(), "these do not exist:\n{}", wrong.join("\n"));
 }
 
-/// Lists the names of tests in a text. No other identifier in the manual has as many words.
+/// Lists the names of tests in a text. Few other identifiers in the manual have as many words.
 fn list_named_tests(text: &str) -> impl Iterator<Item = &str> {
     let is_name =
         |span: &&str| span.chars().all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_') && !span.starts_with("cinnabar_");
@@ -152,7 +152,8 @@ fn tests_that_pages_name_exist() {
     let sources: String = list_files().iter().filter(|path| path.ends_with(".rs")).map(read).collect();
     let functions: BTreeSet<&str> = sources.split("fn ").filter_map(|rest| rest.split('(').next()).collect();
     let pages = ["guarantees.md", "security.md", "testing.md", "faults.md"].map(super::page).concat();
-    assert_eq!(list_named_tests(&pages).filter(|name| !functions.contains(name)).collect::<Vec<_>>(), [""; 0]);
+    let is_json_key = |name: &str| sources.contains(&format!("\"{name}\":"));
+    assert_eq!(list_named_tests(&pages).filter(|name| !functions.contains(name) && !is_json_key(name)).collect::<Vec<_>>(), [""; 0]);
 }
 
 #[test]
