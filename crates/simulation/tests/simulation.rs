@@ -42,7 +42,7 @@ fn heavy_simulation_keeps_its_promises_without_relays() {
 }
 
 #[test]
-fn simulation_keeps_its_promises_with_a_long_circle_of_relays() {
+fn heavy_simulation_keeps_its_promises_with_a_long_circle_of_relays() {
     run_until_one_counts(3);
 }
 

@@ -67,7 +67,7 @@ fn create_checkout(folder: &Path, dev: &Dev) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn quick_start_of_the_gateway_does_as_printed() {
+async fn heavy_quick_start_of_the_gateway_does_as_printed() {
     let mut dev = Dev::new();
     dev.serve().await;
     let (checkout, mut ports) = (tempfile::tempdir().unwrap(), Ports::default());

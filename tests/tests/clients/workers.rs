@@ -196,7 +196,7 @@ async fn deploy_and_change_secrets(which: Wrangler) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn wrangler_newest_deploys_and_changes_secrets() {
+async fn heavy_wrangler_newest_deploys_and_changes_secrets() {
     deploy_and_change_secrets(Wrangler::New).await;
 }
 

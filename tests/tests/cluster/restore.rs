@@ -56,7 +56,7 @@ async fn join_tokens(fleet: &Fleet) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_running_edges() {
+async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_running_edges() {
     let scheduled = tempfile::tempdir().unwrap();
     let folder = scheduled.path().join("archives");
     let control = format!("\n[snapshots]\nfolder = \"{}\"\nevery = \"1s\"\nkeep = {KEPT}\n", folder.display());

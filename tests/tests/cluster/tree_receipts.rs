@@ -11,7 +11,7 @@ const CONTROLS: [&str; 3] = ["control-1", "control-2", "control-3"];
 const RECEIPT_WITHIN: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn edges_behind_relays_report_on_demand_at_any_control_node_and_a_dead_relay_gets_the_blame() {
+async fn heavy_edges_behind_relays_report_on_demand_at_any_control_node_and_a_dead_relay_gets_the_blame() {
     let mut fleet = Fleet::start_with(3, 0, Extra { direct: true, ..Extra::default() }).await;
     fleet.add_to_tree("top", Tier::Relay, &[]).await;
     fleet.add_to_tree("middle", Tier::RelayingEdge, &["top"]).await;

@@ -142,7 +142,7 @@ async fn marked_values_and_tokens_are_in_no_file_output_or_argument() {
 
 #[tokio::test]
 #[ignore = "needs root: it reads the memory and the environment of hardened processes"]
-async fn marked_values_are_in_no_memory_or_environment() {
+async fn heavy_marked_values_are_in_no_memory_or_environment() {
     let Used { cluster, operator, needles, .. } = use_values_everywhere().await;
     let search = Search::new(&needles.each_ref());
     for server in cluster.servers() {

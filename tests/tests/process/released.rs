@@ -31,6 +31,11 @@ struct Release {
     folder: PathBuf,
 }
 
+/// Its data passes through every migration.
+fn is_oldest(release: &Release) -> bool {
+    release.folder.ends_with("fc36c43")
+}
+
 /// All releases, oldest names first. Each prints its folder when its turn comes, so a failed test shows which release it was about.
 #[allow(clippy::print_stdout, reason = "it is shown when a test fails")]
 fn releases() -> impl Iterator<Item = Release> {
@@ -113,8 +118,17 @@ async fn data_of_every_release_rises_to_the_highest_level_and_clients_see_the_sa
 }
 
 #[tokio::test]
-async fn data_of_every_release_takes_a_keeper_and_rotates_and_clients_see_the_same() {
-    for release in releases() {
+async fn data_of_the_oldest_release_takes_a_keeper_and_rotates_and_clients_see_the_same() {
+    add_keeper_and_rotate(releases().filter(is_oldest)).await;
+}
+
+#[tokio::test]
+async fn heavy_data_of_each_later_release_takes_a_keeper_and_rotates_and_clients_see_the_same() {
+    add_keeper_and_rotate(releases().filter(|release| !is_oldest(release))).await;
+}
+
+async fn add_keeper_and_rotate(releases: impl Iterator<Item = Release>) {
+    for release in releases {
         let cluster = Cluster::unpack(&release);
         let (mut control, edge) = (cluster.start_control().await, cluster.start_edge().await);
         let old_roots = if cluster.has_released_keeper() {

@@ -470,7 +470,7 @@ async fn audit_log_over_rest_has_the_shapes_of_both_forms() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn events_far_apart_are_all_found_by_who_stops_at_an_empty_page() {
+async fn heavy_events_far_apart_are_all_found_by_who_stops_at_an_empty_page() {
     const SECRETS: usize = 1000;
     let ground = Ground::new();
     let node = ground.start().await;
