@@ -78,24 +78,25 @@ async fn heavy_disk_that_is_full_or_breaks_stops_a_voter_and_leaves_an_edge_serv
     operator.try_create("LARGE", &LARGE).await.unwrap();
     let (mut writers, readers) = clients(&fleet).await;
     readers.end().await;
-    let follower = others(&fleet, &fleet.leader().await).remove(0);
+    let voter = others(&fleet, &fleet.leader().await).remove(0);
     on_a_small_disk(&mut fleet, "edge-1", false).await;
-    on_a_small_disk(&mut fleet, &follower, false).await;
+    on_a_small_disk(&mut fleet, &voter, false).await;
+    fleet.cli.ok(&["cluster", "transfer", &voter]).await;
     let drill = Drill::begin("Disk full", &fleet, &writers);
 
-    // The disk is full. The last line of a voter's log must name the file, the problem and the remedy. Either log may need space first, the
+    // The leader's disk is full. Its last log line must name the file, the problem and the remedy. Either log may need space first, the
     // audit log or the Raft log.
-    fleet.fill_disk(&follower);
-    let last = until_it_ends(&mut fleet, &follower, &operator).await;
+    fleet.fill_disk(&voter);
+    let last = until_it_ends(&mut fleet, &voter, &operator).await;
     assert!(last.contains("/raft/log/") || last.contains("/audit/"), "no file is named: {last}");
     for part in ["the disk is full; free space", "restart the node"] {
         assert!(last.contains(part), "{part} is not said: {last}");
     }
-    let report = until_diagnosed(&fleet, &[("control_silent", &follower), ("disk_failing", &follower)]).await;
-    assert!(find_seen(&report, "control_silent", &follower).unwrap().contains("the disk is full"), "{report}");
-    fail_over(&mut writers, &format!("no room at {follower}"), AFTER_EXIT).await;
-    fleet.clear_disk(&follower);
-    fleet.launch(&follower);
+    let report = until_diagnosed(&fleet, &[("control_silent", &voter), ("disk_failing", &voter)]).await;
+    assert!(find_seen(&report, "control_silent", &voter).unwrap().contains("the disk is full"), "{report}");
+    fail_over(&mut writers, &format!("no room at {voter}"), AFTER_EXIT).await;
+    fleet.clear_disk(&voter);
+    fleet.launch(&voter);
 
     let bound = operator.create_bound("SHOWN", b"before").await;
     operator.live(bound).await;
@@ -126,13 +127,13 @@ async fn heavy_disk_that_is_full_or_breaks_stops_a_voter_and_leaves_an_edge_serv
     fleet.clear_disk("edge-1");
     operator.live(operator.set("SHOWN", b"after").await.1).await;
     says(&mut fleet, "edge-1", "[+] following ready").await;
-    fleet.until_health(&follower, "/readyz", 200).await;
+    fleet.until_health(&voter, "/readyz", 200).await;
     drill.end(&fleet, &mut writers).await;
     judge(&fleet, writers, Readers::start(fleet.readers())).await;
 
     // When a disk fails, the kernel makes it read-only from one moment to the next.
     on_a_small_disk(&mut fleet, "edge-2", true).await;
-    let node = others(&fleet, &follower).remove(0);
+    let node = others(&fleet, &voter).remove(0);
     on_a_small_disk(&mut fleet, &node, true).await;
     fleet.cli.ok(&["cluster", "transfer", &node]).await;
     let readers = Readers::start(fleet.readers());
