@@ -230,7 +230,7 @@ fn matrix_has_every_right() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn matrix_of_calls_is_as_the_table_says() {
+async fn matrix_of_calls_holds_for_a_sample_of_callers() {
     check_calls(Caller::tells).await;
 }
 
@@ -248,7 +248,7 @@ async fn check_calls(select: Select) {
     assert!(wrong.is_empty(), "{} are wrong:\n{}", wrong.len(), wrong.join("\n"));
 }
 
-/// Makes every call about an object in `tenant` as every caller, and returns the results that contradict the tables.
+/// Makes every call about an object in `tenant` as each selected caller, and returns the results that contradict the tables.
 async fn wrong_calls(fleet: &Fleet, tenant: &Tenant, callers: &[Caller], select: Select, own: bool) -> Vec<String> {
     let (ca, _) = fleet.credentials();
     let mut channel = raw::connect(fleet.address("control-1"), &ca, None);
@@ -300,7 +300,7 @@ fn matrix_has_every_call() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn matrix_of_routes_is_as_the_table_says_and_has_every_route() {
+async fn matrix_of_routes_holds_for_a_sample_of_callers_and_has_every_route() {
     check_routes(Caller::tells).await;
 }
 

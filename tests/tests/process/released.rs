@@ -119,7 +119,7 @@ async fn data_of_every_release_rises_to_the_highest_level_and_clients_see_the_sa
 
 #[tokio::test]
 async fn data_of_the_oldest_release_takes_a_keeper_and_rotates_and_clients_see_the_same() {
-    add_keeper_and_rotate(releases().filter(is_oldest)).await;
+    add_keeper_and_rotate([releases().find(is_oldest).unwrap()]).await;
 }
 
 #[tokio::test]
@@ -127,7 +127,7 @@ async fn heavy_data_of_each_later_release_takes_a_keeper_and_rotates_and_clients
     add_keeper_and_rotate(releases().filter(|release| !is_oldest(release))).await;
 }
 
-async fn add_keeper_and_rotate(releases: impl Iterator<Item = Release>) {
+async fn add_keeper_and_rotate(releases: impl IntoIterator<Item = Release>) {
     for release in releases {
         let cluster = Cluster::unpack(&release);
         let (mut control, edge) = (cluster.start_control().await, cluster.start_edge().await);
