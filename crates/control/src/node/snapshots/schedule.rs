@@ -15,6 +15,7 @@ use std::{
 };
 
 use archive::{ArchiveError, Origin};
+use parking_lot::Mutex;
 use runtime::{
     RealDisk,
     config::SnapshotsConfig,
@@ -83,23 +84,15 @@ pub(crate) fn start_jobs(core: &Arc<Core>, config: SnapshotsConfig) {
         covered = older.map_or(covered, |change| change.index);
         core.archives.remember(LastArchiveRecord { index: covered, saved: found.saved });
     }
-    let (core, folder, retry) = (core.clone(), config.folder.clone(), AGAIN_AFTER.min(every));
+    let (core, newest, retry) = (core.clone(), Arc::<Mutex<_>>::default(), AGAIN_AFTER.min(every));
     let job = Job { delay: LOOK_EVERY, backoff: Backoff::new(retry / 8, retry), writes_files: true, ..Job::new("backup", LOOK_EVERY) };
-    let schedule = Schedule { core: core.clone(), config, every, covered, rest_until: Duration::ZERO };
+    let schedule = Schedule { core: core.clone(), config, every, covered, rest_until: Duration::ZERO, warned, newest: newest.clone() };
     core.leader_jobs().start(job, schedule, |schedule| step(schedule.save_if_due()));
-    // The directory may go away. The age of the last backup that was seen there must grow all the same.
-    let mut last = None;
+    // The directory may go away or hang. The age of the last backup that was seen there must grow all the same.
     core.jobs.clone().watch(Job::new("backup_age", LOOK_EVERY), move || {
-        let (now, leads) = (core.clock.wall(), core.is_leader());
-        if leads {
-            last = list_past_archives(&folder, now, &mut warned).pop().or(last);
-        }
-        if let Some(file) = last {
-            metrics::gauge!("cinnabar_control_snapshot_age_seconds").set(if leads {
-                now.since(file.saved).as_secs_f64()
-            } else {
-                f64::NAN
-            });
+        if let Some(saved) = *newest.lock() {
+            let age = if core.is_leader() { core.clock.wall().since(saved).as_secs_f64() } else { f64::NAN };
+            metrics::gauge!("cinnabar_control_snapshot_age_seconds").set(age);
         }
     });
 }
@@ -111,14 +104,22 @@ struct Schedule {
     /// The newest backup in the directory holds the log up to this index, or further.
     covered: LogIndex,
     rest_until: Duration,
+    warned: Vec<ArchiveFile>,
+    newest: Arc<Mutex<Option<UnixMillis>>>,
 }
 
 impl Schedule {
     async fn save_if_due(&mut self) -> JobResult {
         let core = &self.core;
-        let (now, began, files) = (core.clock.wall(), core.clock.monotonic(), list_archives(&self.config.folder).unwrap_or_default());
-        let is_due =
-            files.iter().rfind(|file| !file.is_extra && !file.is_future(now)).is_none_or(|file| now.since(file.saved) >= self.every);
+        let (now, began) = (core.clock.wall(), core.clock.monotonic());
+        // A network mount can block for any length of time.
+        let (folder, mut warned) = (self.config.folder.clone(), self.warned.clone());
+        let (files, warned) = run_blocking(move || (list_past_archives(&folder, now, &mut warned), warned)).await?;
+        self.warned = warned;
+        if let Some(file) = files.last() {
+            *self.newest.lock() = Some(file.saved);
+        }
+        let is_due = files.iter().rfind(|file| !file.is_extra).is_none_or(|file| now.since(file.saved) >= self.every);
         if is_due || began >= self.rest_until && find_outdating(core).is_some_and(|change| change.index > self.covered) {
             // The node leads, so apart from changes in progress its own state is the newest.
             let (saving, config, state) = (core.clone(), self.config.clone(), core.consensus.local_state());
