@@ -162,3 +162,15 @@ fn every_guarantee_names_a_test_of_the_quick_tier() {
     let is_covered = |section| list_named_tests(section).any(|name| !name.starts_with("heavy_"));
     assert_eq!(page.split("\n## P").skip(1).map(is_covered).collect::<Vec<_>>(), [true; 12]);
 }
+
+#[test]
+fn log_lines_that_alerts_and_pages_search_for_exist() {
+    let sources: String = super::sources().into_iter().map(|(_, text)| text).collect();
+    let calls: Vec<&str> = sources.split("tracing::").filter_map(|call| call.split(");").next()).collect();
+    let text = fs::read_to_string(root().join("deploy/monitoring/prometheus-rules.yml")).unwrap() + &super::page("metrics.md");
+    let phrases: BTreeSet<&str> = text.split(" -g \"").skip(1).filter_map(|rest| rest.split('"').next()).collect();
+    assert!(phrases.contains("no snapshot"));
+    for phrase in phrases {
+        assert!(calls.iter().any(|call| call.contains(phrase)), "nothing logs {phrase:?}");
+    }
+}

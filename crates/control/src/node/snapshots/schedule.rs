@@ -127,7 +127,10 @@ impl Schedule {
             let saved = run_blocking(move || save_file(&saving, &config, state, !is_due)).await?;
             metrics::counter!("cinnabar_control_snapshots_saved_total", "outcome" => if saved.is_ok() { "ok" } else { "failed" })
                 .increment(1);
-            let (path, position) = saved?;
+            // Released alert rules tell operators to search for this line.
+            let (path, position) = saved.inspect_err(|error| {
+                tracing::error!(error = types::with_causes(error), "no snapshot was saved at the scheduled time; retrying");
+            })?;
             tracing::info!(path = %path.display(), %position, "saved a scheduled snapshot, and read it back");
             (self.covered, self.rest_until) = (index, began + core.clock.monotonic().saturating_sub(began) * REST_TIMES);
             note_saved(core, index);
