@@ -1,7 +1,7 @@
 //! Runs the periodic background jobs of a node. Each job has its own task, so a slow one delays no other.
 //!
-//! A job that fails is retried with backoff, and is logged once when it begins to fail and once when it recovers. If it keeps failing, the
-//! node's reports name it, and so does `cinnabar doctor`.
+//! A job that fails is retried with backoff, and is logged when it begins to fail, when its error changes and when it recovers. If it
+//! keeps failing, the node's reports name it, and so does `cinnabar doctor`.
 
 use std::{collections::BTreeMap, error::Error, sync::Arc, time::Duration};
 
@@ -15,6 +15,8 @@ use crate::TokioSpawn;
 const TICK: Duration = Duration::from_secs(1);
 /// A job is reported once it has failed for this long, which is more than an election takes.
 const REPORT_AFTER: Duration = Duration::from_secs(10);
+/// An error that keeps changing is logged at most this often.
+const LOG_EVERY: Duration = Duration::from_secs(60);
 
 /// The schedule of a job.
 #[derive(Clone, Copy)]
@@ -59,6 +61,13 @@ pub fn step<'a>(run: impl Future<Output = Result<impl Into<Outcome>, impl Into<B
 }
 
 pub type Step<'a> = BoxFuture<'a, JobResult>;
+
+/// The failures of one job since its last success.
+struct Streak {
+    since: Duration,
+    backoff: Backoff,
+    logged: Option<(Duration, String)>,
+}
 
 /// The job runner of one node. Clones share the list of failing jobs.
 #[derive(Clone)]
@@ -144,13 +153,14 @@ impl Jobs {
         }
     }
 
-    /// Returns the time of the retry. `streak` holds the time of the first failure in a row.
-    fn record_failure(&self, job: &Job, streak: &mut Option<(Duration, Backoff)>, error: String) -> Duration {
+    /// Returns the time of the retry.
+    fn record_failure(&self, job: &Job, streak: &mut Option<Streak>, error: String) -> Duration {
         let now = self.clock.monotonic();
-        let (since, backoff) = streak.get_or_insert_with(|| {
+        let Streak { since, backoff, logged } = streak.get_or_insert(Streak { since: now, backoff: job.backoff, logged: None });
+        if logged.as_ref().is_none_or(|(at, text)| *text != error && now >= *at + LOG_EVERY) {
             tracing::warn!(job = job.name, error, "background job failed; retrying");
-            (now, job.backoff)
-        });
+            *logged = Some((now, error.clone()));
+        }
         if now >= *since + REPORT_AFTER {
             self.failing.lock().insert(job.name, error);
         }

@@ -113,10 +113,12 @@ impl<W: std::io::Write + AsFd> std::io::Write for Lossy<W> {
     }
 }
 
-/// Log targets of released versions, and their names today. Other renamed modules log nothing.
+/// Log targets of released versions, and their names today. The job runner logs on behalf of `control` and `edge`.
 const RENAMED_TARGETS: &[(&str, &str)] = &[
     ("doors", "lookup_server"),
     ("launch", "startup"),
+    ("control", "runtime::jobs"),
+    ("edge", "runtime::jobs"),
     ("control::node::lookups::doors", "control::node::lookups::listeners"),
     ("edge::glue", "edge::publish"),
     ("feed::outlet", "feed::fanout"),
@@ -281,10 +283,12 @@ mod tests {
                 tracing::info!(target: "lookup::path", "#2");
                 tracing::info!(target: "startup::joining", "#3");
                 tracing::info!(target: "feed::fanout::cuts", "#4");
+                tracing::info!(target: "runtime::jobs", "#5");
             });
             std::fs::read_to_string(log.path()).unwrap().lines().filter_map(|line| line.chars().last()).collect::<String>()
         };
         let filters = ["warn,doors=info", "doors::bind", "info,lookup=off", "info,launch=off", "feed::outlet=info", "lookup_server"];
-        assert_eq!(filters.map(logged), ["1", "1", "134", "124", "4", "1"]);
+        assert_eq!(filters.map(logged), ["1", "1", "1345", "1245", "4", "1"]);
+        assert_eq!(["control=info", "edge", "control::keys"].map(logged), ["5", "5", ""]);
     }
 }
