@@ -14,7 +14,9 @@ use super::Reporter;
 const REPORTED_MAX: usize = 1000;
 
 pub(crate) fn start(jobs: &Jobs, reporter: Reporter, served: Arc<ReaderTable>, every: Duration) {
-    let job = Job { backoff: Backoff::new(Duration::from_secs(10), every), ..Job::new("report_reads", every) };
+    // A long pause would keep `job_failing` raised after an outage has ended.
+    let backoff = Backoff::new(Duration::from_secs(10), every.min(Duration::from_secs(60)));
+    let job = Job { backoff, ..Job::new("report_reads", every) };
     jobs.start(job, (reporter, Vec::new()), move |(reporter, waiting)| {
         lookup::queue_readers(waiting, served.take());
         step(send_all(reporter, waiting))
