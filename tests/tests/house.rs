@@ -163,7 +163,8 @@ fn crates_depend_only_on_what_the_plan_allows() {
         };
         for dependency in package.dependencies.iter().filter(|dependency| inner.contains(&dependency.name)) {
             let to = dependency.name.as_str();
-            // A crate's tests may use more crates than the crate itself, and may enable other features of it. But only the tools may use `tests`.
+            // A crate's tests may use more crates than the crate itself, and may enable other features of it. But only the tools may use
+            // `tests`.
             let for_tests = dependency.kind == DependencyKind::Development && to != "tests";
             if !for_tests && !allowed.contains(&to) {
                 wrong.push(format!("{name} depends on {to}, which the plan does not allow"));

@@ -14,8 +14,8 @@
 //!
 //! **Invariants**
 //! 1. A value is sealed before it is proposed, so the log and everything that is derived from it hold only ciphertext.
-//! 2. A front end reaches an operation only through its declaration, which names the right. The operation must identify its caller and check
-//!    that right: a test tries every call as every role. `apply` checks the rights again for each command.
+//! 2. A front end reaches an operation only through its declaration, which names the right. The operation must identify its caller and
+//!    check that right: a test tries every call as every role. `apply` checks the rights again for each command.
 //! 3. Metadata is read from the newest state, or the answer is `unavailable`. A node without a majority never claims that something is
 //!    absent.
 //! 4. An accepted change runs in a task of its own, so a client that hangs up cannot stop it between proposal and reply.

@@ -1,7 +1,8 @@
 //! The dashboard shows the operations of a control node as web pages.
 //!
-//! It is a third front end beside gRPC and REST, and has no rule of its own: each page sends gRPC requests to its node, within the process and
-//! in the name of the visitor's session. Pages are links and forms, rendered here. One stylesheet and one script are part of the binary.
+//! It is a third front end beside gRPC and REST, and has no rule of its own: each page sends gRPC requests to its node, within the process
+//! and in the name of the visitor's session. Pages are links and forms, rendered here. One stylesheet and one script are part of the
+//! binary.
 //!
 //! | module | what happens there |
 //! |---|---|

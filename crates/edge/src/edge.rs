@@ -69,8 +69,8 @@ pub struct Edge {
 }
 
 impl Edge {
-    /// Binds the sockets, recovers the last good state from disk, opens the listeners, and begins to follow the control plane. When it returns,
-    /// the edge serves that state, with or without a control plane. Call it on a tokio runtime; the edge runs its tasks there.
+    /// Binds the sockets, recovers the last good state from disk, opens the listeners, and begins to follow the control plane. When it
+    /// returns, the edge serves that state, with or without a control plane. Call it on a tokio runtime; the edge runs its tasks there.
     ///
     /// # Errors
     /// [`EdgeError`] if a key, a certificate, an address or the data folder cannot be used.

@@ -1,4 +1,5 @@
-//! Parses files of secrets: lines as in `.env` and `.dev.vars`, or JSON. This crate reads and writes nothing, so every front end can use it.
+//! Parses files of secrets: lines as in `.env` and `.dev.vars`, or JSON. This crate reads and writes nothing, so every front end can use
+//! it.
 //!
 //! A file is accepted as a whole or refused as a whole. A refusal names all faults at once, each
 //! with its line. Programs that read `.env` files disagree about some lines (see `env.rs`). Such

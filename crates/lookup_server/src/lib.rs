@@ -1,6 +1,6 @@
 //! Services read secrets through the listeners of a node. On a UNIX socket, a node answers lookups over HTTP, over gRPC and in frames. Over
-//! TLS, it answers them over HTTP and gRPC. Edges have these listeners, and so do control nodes that serve lookups. An edge also has a socket
-//! where systemd loads the credentials of its units.
+//! TLS, it answers them over HTTP and gRPC. Edges have these listeners, and so do control nodes that serve lookups. An edge also has a
+//! socket where systemd loads the credentials of its units.
 //!
 //! [`Listeners::bind`] reserves the addresses, or takes the sockets that systemd holds for them. [`Offer`] lists the services, and
 //! [`Listeners::open`] serves them. A layer turns the identity that the transport has proved ([`runtime::listen::Peer`]) into a

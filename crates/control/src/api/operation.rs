@@ -4,8 +4,8 @@
 //! pub(crate) static SHOW: Operation<v1::ShowStoreRequest, v1::Store> = Operation::read("stores.show", Need::Of(Right::ReadMetadata), &show);
 //! ```
 //!
-//! Every front end calls `stores::SHOW.run(&core, call, message)`. The function itself is private, so a front end cannot pair it with another right,
-//! or skip its limits, metrics and audit notes.
+//! Every front end calls `stores::SHOW.run(&core, call, message)`. The function itself is private, so a front end cannot pair it with
+//! another right, or skip its limits, metrics and audit notes.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -127,8 +127,8 @@ impl<M: Send, R: Send> Operation<M, R> {
         self.declaration.name
     }
 
-    /// Runs the operation, whatever front end the call came by. The call is counted, its time is limited, its error is labelled, and the audit
-    /// log may get a note.
+    /// Runs the operation, whatever front end the call came by. The call is counted, its time is limited, its error is labelled, and the
+    /// audit log may get a note.
     pub(crate) fn run(&'static self, core: &Arc<Core>, mut call: Call, message: M) -> Pending<R> {
         call.need = Some(self.declaration.need);
         (self.runner)(self, core.clone(), call, message)

@@ -1,5 +1,5 @@
-//! The audit log also says what known callers read, and what the admission layer refused them. These calls make no command. So this node counts
-//! them, and writes the counts to the audit log as notes.
+//! The audit log also says what known callers read, and what the admission layer refused them. These calls make no command. So this node
+//! counts them, and writes the counts to the audit log as notes.
 //!
 //! A call adds to a row of a bounded table in memory. The table becomes a note ([`CallNotes`]) once a second if a call was refused, and
 //! once a minute if there were only reads. The notes of a node form a chain. A note is first appended to the spool, which is a log in the

@@ -1,4 +1,5 @@
-//! Signs people in to the dashboard, and out again. The admission layer turns a session into its token, so other operations know nothing of sessions.
+//! Signs people in to the dashboard, and out again. The admission layer turns a session into its token, so other operations know nothing of
+//! sessions.
 //!
 //! These changes have no request id. A code or a session is shown only once, so a repeated request could not get its first answer.
 

@@ -6,8 +6,8 @@
 //! **Invariants**
 //! 1. The number, name and kind of a released reason never change, and neither do the names and the text of its arguments.
 //! 2. An argument is a name, an id or a number. It is never a sentence or a value.
-//! 3. The wording may change at any time. It says what happened, and names no command or option, because each front end adds its own advice.
-//!    It leaves out a part in square brackets if an argument in that part is empty.
+//! 3. The wording may change at any time. It says what happened, and names no command or option, because each front end adds its own
+//!    advice. It leaves out a part in square brackets if an argument in that part is empty.
 
 use types::{
     AccountId, BindingName, ConsumerRef, DekId, FeatureLevel, IssuerName, KekEpoch, KeyDomain, NodeId, NodeName, Position, PrincipalName,
