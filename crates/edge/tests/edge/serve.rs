@@ -73,6 +73,8 @@ async fn greeting(plane: &mut Plane, config: EdgeConfig) -> Edge {
     let position = plane.bind("API_KEY", "GREETING");
     plane.tick();
     assert!(edge.serving().wait_until_reached(position, PATIENCE).await);
+    // A new edge is not ready before its first checkpoint, which follows the data.
+    until(&edge, "/readyz", "HTTP/1.1 200").await;
     edge
 }
 
@@ -209,7 +211,7 @@ async fn edge_tells_a_client_of_http_1_which_answer_is_the_last() {
         stream.write_all(request.as_bytes()).await.unwrap();
         answers += 1;
         while received.windows(5).filter(|bytes| bytes == b"hello").count() < answers {
-            assert!(stream.read_buf(&mut received).await.unwrap() > 0, "the edge closed without notice, after {answers} requests");
+            assert!(stream.read_buf(&mut received).await.unwrap() > 0, "closed without notice: {}", received.escape_ascii());
         }
         if String::from_utf8_lossy(&received).contains("connection: close") {
             break;
