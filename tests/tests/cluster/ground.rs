@@ -135,8 +135,7 @@ pub(crate) const AFTER_EXIT: Duration = Duration::from_secs(3);
 pub(crate) const AFTER_SILENCE: Duration = Duration::from_secs(4);
 pub(crate) const AFTER_ONE_WAY_LOSS: Duration = Duration::from_secs(6);
 
-/// Like [`go_on`], with a limit for the pause. Only tests of the part `failover` may call this, because they have the machine to
-/// themselves.
+/// Like [`go_on`], with a limit for the pause. Only tests of the part `failover` may call this, because they run alone.
 pub(crate) async fn fail_over(writers: &mut Writers, fault: &str, bound: Duration) {
     let pause = go_on(writers, fault).await;
     assert!(pause <= bound, "{fault}: writes paused for {pause:?}, and docs/faults.md allows {bound:?}");
