@@ -155,7 +155,7 @@ impl Bench {
             let begin = self.clock.monotonic();
             let listed = operator.client.list_secrets(v1::ListSecretsRequest { store: listed(), page, filter: None }).await;
             times.push(self.clock.monotonic() - begin);
-            assert_eq!(listed.expect("a list").secrets.len(), 100);
+            assert_eq!(listed.expect("a list").secrets.len(), count.min(100));
         }
         println!("| first page over gRPC | {count} | {} |", shown(&times));
     }
