@@ -308,8 +308,25 @@ groups:
           first_command: 'on the control nodes: journalctl -u cinnabar-control -g "cannot be opened"'
   - name: cinnabar-this-week
     rules:
+      - alert: CinnabarRolloutUnfinished
+        expr: max without (instance, grade) (cinnabar_control_findings{kind=~"rollout_stuck|rollout_dropped"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: 'A new value has not taken effect: {{ $labels.kind }} (count: {{ $value }}).'
+          description: >-
+            Its rollout is stuck or was rolled back. Services still use the old value, so do not revoke it.
+          first_command: 'cinnabar doctor --all'
+      - alert: CinnabarAccessLogIncomplete
+        expr: increase(cinnabar_access_log_lost_total[15m]) > 0 or ignoring (name) increase(cinnabar_job_failures_total{name="access_log"}[15m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: 'The access log on {{ $labels.node }} is incomplete.'
+          description: >-
+            The log cannot be written, or one of its limits was reached. Lookups are still served, but some are not recorded.
+          first_command: 'cinnabar doctor --all'
       - alert: CinnabarWarning
-        expr: max without (instance, grade) (cinnabar_control_findings{grade="warning", kind!~"keys_in_the_clear"}) > 0
+        expr: max without (instance, grade) (cinnabar_control_findings{grade="warning", kind!~"keys_in_the_clear|rollout_stuck|rollout_dropped"}) > 0
         for: 15m
         labels: {severity: info}
         annotations:

@@ -4,6 +4,7 @@
 mod candidate;
 pub(crate) mod edge_reader;
 pub(crate) mod exec;
+mod in_use;
 mod launch;
 pub(crate) mod render;
 pub(crate) mod supervise;

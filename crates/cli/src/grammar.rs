@@ -37,7 +37,7 @@ pub use level::{LevelArgs, LevelCommand};
 pub use nodes::{JoinTokenCommand, NodeCommand, NodeKind};
 pub use roles::{Permission, RoleCommand, TokenCommand};
 pub use rollout::{PlanArgs, RolloutCommand, StagingArgs, SteerArgs};
-pub use secret::{FileForm, ImportArgs, SecretCommand, SourceArgs};
+pub use secret::{FileForm, ImportArgs, SecretCommand, SourceArgs, UsageArgs};
 pub use secrets_store::{AliasSecretCommand, AliasStoreCommand, PageArgs, RemoteArgs, SecretArgs, SecretsStoreCommand, ValueArgs};
 pub use snapshot::{FromData, SnapshotCommand, SnapshotRestore, SnapshotSave, SnapshotVerify};
 pub use worker::{WorkerCommand, WorkerRelease, WorkerRun};

@@ -39,7 +39,8 @@ pub use grammar::{
     KeeperPkcs11, KeyCommand, KeySettings, LevelArgs, LevelCommand, LoginArgs, LookupArgs, NodeCommand, NodeKind, OnChange, PageArgs,
     Permission, PlanArgs, QuotaCommand, RemoteArgs, RenderArgs, RoleCommand, RolloutCommand, RotateCommand, RotateKek, RotateRoot,
     RuleCommand, RuleCreate, SecretArgs, SecretCommand, SecretsStoreCommand, ServerArgs, SnapshotCommand, SnapshotRestore, SnapshotSave,
-    SnapshotVerify, SourceArgs, StagingArgs, SteerArgs, StoreCommand, TokenCommand, ValueArgs, WorkerCommand, WorkerRelease, WorkerRun,
+    SnapshotVerify, SourceArgs, StagingArgs, SteerArgs, StoreCommand, TokenCommand, UsageArgs, ValueArgs, WorkerCommand, WorkerRelease,
+    WorkerRun,
 };
 pub use keyboard::Keyboard;
 pub use output::Output;

@@ -97,6 +97,12 @@ impl Client {
         .await
     }
 
+    /// Reports which values this instance has in use.
+    pub async fn report_use(&self, request: v1::ReportUseRequest) -> Result<v1::ReportUseReply, ClientError> {
+        let send = |channel, request| async move { v1::lookup_client::LookupClient::new(channel).report_use(request).await };
+        self.call("lookup.report_use", Ticket::lookup(), request, send).await
+    }
+
     /// Lists the names under which the caller reads secrets, without their values.
     pub async fn list_bound(&self, request: v1::ListBoundRequest) -> Result<v1::ListBoundReply, ClientError> {
         self.call("lookup.list", Ticket::lookup(), request, |channel, request| async move {

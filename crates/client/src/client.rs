@@ -45,6 +45,7 @@ struct Shared {
     /// Counts the calls, so that they take the connections in turn.
     turn: AtomicUsize,
     token: Option<Token>,
+    reader: Option<(wire::ReaderKind, String)>,
     retries: Retries,
     patience: Option<Patience>,
     changes_seen: Option<Arc<AtomicBool>>,
@@ -124,10 +125,11 @@ impl Client {
     /// Returns [`ConfigError`] if an address, certificate or key cannot be used.
     pub fn new(config: Config) -> Result<Self, ConfigError> {
         let (token, timeout, retries, servers) = (config.token.clone(), config.timeout, config.retries, config.servers());
-        let (patience, changes_seen) = (config.patience.clone(), config.changes_seen.clone());
+        let (reader, patience, changes_seen) = (config.reader.clone(), config.patience.clone(), config.changes_seen.clone());
         let (every, trust) = (config.trust_asked_every, Trust::new(config)?);
         let (current, turn) = (AtomicUsize::new(0), AtomicUsize::new(0));
-        let client = Self { shared: Arc::new(Shared { trust, servers, current, turn, token, retries, patience, changes_seen }), timeout };
+        let client =
+            Self { shared: Arc::new(Shared { trust, servers, current, turn, token, reader, retries, patience, changes_seen }), timeout };
         if let Some(every) = every {
             let shared = Arc::downgrade(&client.shared);
             tokio::spawn(trust::ask_every(every, move || Some(Self { shared: shared.upgrade()?, timeout })));
@@ -324,6 +326,12 @@ impl Client {
             // This keeps the token out of the transport's `Debug` output and out of its header compression table.
             bearer.set_sensitive(true);
             request.metadata_mut().insert("authorization", bearer);
+        }
+        if let Some((kind, instance)) = &self.shared.reader {
+            request.metadata_mut().insert(wire::READER_METADATA, MetadataValue::from_static(kind.name()));
+            if let Ok(instance) = MetadataValue::try_from(instance) {
+                request.metadata_mut().insert(wire::INSTANCE_METADATA, instance);
+            }
         }
         if !id.is_empty()
             && let Ok(id) = MetadataValue::try_from(id)

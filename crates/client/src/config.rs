@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use wire::ReaderKind;
 use zeroize::Zeroizing;
 
 use crate::{ClientError, ConfigError, Retries};
@@ -104,6 +105,7 @@ pub struct Config {
     pub(crate) trust_file: Option<PathBuf>,
     pub(crate) trust_asked_every: Option<Duration>,
     pub(crate) control_only: bool,
+    pub(crate) reader: Option<(ReaderKind, String)>,
 }
 
 impl Config {
@@ -131,6 +133,7 @@ impl Config {
             trust_file: None,
             trust_asked_every: None,
             control_only: false,
+            reader: None,
         }
     }
 
@@ -145,6 +148,13 @@ impl Config {
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
+        self
+    }
+
+    /// Tells edges how this client uses values, and which instance it is. `instance` may be empty, or up to 200 printable ASCII characters.
+    #[must_use]
+    pub fn reader(mut self, kind: ReaderKind, instance: impl Into<String>) -> Self {
+        self.reader = Some((kind, instance.into()));
         self
     }
 

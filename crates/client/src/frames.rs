@@ -94,7 +94,7 @@ impl Frames {
                 && let Some(get) = requests.next()
             {
                 self.tag += 1;
-                frames::append(&v1::StreamRequest { tag: self.tag, get: Some(get), identify: None, failure: None }, &mut self.out);
+                frames::append(&v1::StreamRequest { tag: self.tag, get: Some(get), ..Default::default() }, &mut self.out);
             }
             if self.out.is_empty() {
                 return Ok(outcomes);

@@ -40,4 +40,4 @@ pub use lookup::{Replies, Requests, Watch};
 pub use retry::Retries;
 pub use snapshots::SavedParts;
 pub use trust::{trust_pem, trust_version};
-pub use wire::{ErrorKind, PublicError, v1};
+pub use wire::{ErrorKind, PublicError, ReaderKind, v1};

@@ -33,8 +33,17 @@ impl Client {
     /// # Errors
     /// Returns [`ClientError`] if the edge has not served this consumer a candidate under that name, or the rollout is over.
     pub async fn report_failure(&self, get: v1::GetRequest, reason: &str) -> Result<(), ClientError> {
+        self.report_result(get, v1::UseResult::Unspecified, Some(reason)).await
+    }
+
+    /// Reports the result of using a rollout candidate.
+    ///
+    /// # Errors
+    /// See [`Client::report_failure`].
+    pub async fn report_result(&self, get: v1::GetRequest, result: v1::UseResult, failure: Option<&str>) -> Result<(), ClientError> {
         const CALL: &str = "lookup.report_failure";
-        let request = v1::StreamRequest { tag: 1, get: Some(get), identify: None, failure: Some(reason.to_owned()) };
+        let (result, failure) = (result.into(), failure.map(str::to_owned));
+        let request = v1::StreamRequest { tag: 1, get: Some(get), result, failure, ..Default::default() };
         let opened = self.open(CALL, tokio_stream::once(request), |channel, request| async move {
             let mut replies = LookupClient::new(channel).stream(request).await?.into_inner();
             replies.message().await.map(tonic::Response::new)
@@ -60,7 +69,7 @@ impl Requests {
     /// # Errors
     /// Returns [`ClientError`] if the stream has ended. [`Replies::next`] returns the reason.
     pub async fn send(&self, tag: u64, get: v1::GetRequest) -> Result<(), ClientError> {
-        let sent = self.sender.send(v1::StreamRequest { tag, get: Some(get), identify: None, failure: None }).await;
+        let sent = self.sender.send(v1::StreamRequest { tag, get: Some(get), ..Default::default() }).await;
         let ended = || PublicError::new(ErrorKind::Unavailable, "the stream is closed: open a new one");
         sent.map_err(|_| ClientError::new("lookup.stream", &self.server, ended()))
     }

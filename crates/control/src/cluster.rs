@@ -17,4 +17,5 @@ pub(crate) mod runners;
 pub(crate) mod scripts;
 pub(crate) mod subscribers;
 pub(crate) mod unregistered;
+pub(crate) mod usage;
 pub(crate) mod watermarks;

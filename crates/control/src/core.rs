@@ -22,7 +22,7 @@ use crate::{
     audit::log::Audit,
     cluster::{
         doctor::memory::Memory, enrol::enrolment::Enrolment, peers::Transport, runners::Runners, scripts::Scripts,
-        unregistered::Unregistered, watermarks::Standings,
+        unregistered::Unregistered, usage::UsageReports, watermarks::Standings,
     },
     node::{archives::Archives, lookups::Lookups, recent::RecentChanges},
     operations::sorted::SortCache,
@@ -57,6 +57,7 @@ pub(crate) struct Core {
     pub(crate) dashboard: OnceLock<String>,
     pub(crate) scripts: Scripts,
     pub(crate) runners: Runners,
+    pub(crate) usage: UsageReports,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) tasks: Arc<TokioSpawn>,
@@ -79,6 +80,21 @@ pub(crate) struct Core {
 }
 
 impl Core {
+    /// Passes a report on to the other control nodes, and returns those that did not take it within a second.
+    pub(crate) async fn forward_report<F: Future<Output = bool>>(&self, send: impl Fn(tonic::transport::Channel) -> F) -> Vec<NodeId> {
+        let members = self.consensus.membership();
+        let others = members.voters.into_iter().chain(members.learners).filter(|(node, _)| *node != self.node);
+        let mut calls = Vec::new();
+        for (node, address) in others {
+            let call = self.transport.channel(node, &address).ok().map(&send);
+            calls.push(async move {
+                let Some(call) = call else { return Some(node) };
+                (seams::timeout(&*self.clock, Duration::from_secs(1), call).await != Some(true)).then_some(node)
+            });
+        }
+        futures::future::join_all(calls).await.into_iter().flatten().collect()
+    }
+
     /// Returns the time by which certificates and tokens are judged and dated. This is the node's wall clock, corrected if it is known to
     /// differ from the clocks of a majority of the voters. Log time would be wrong here: it stands still without a majority, so after days
     /// of downtime it would be days behind.

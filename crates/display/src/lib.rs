@@ -2,6 +2,7 @@
 //! consistent.
 
 pub mod audit;
+pub mod holders;
 pub mod issuers;
 pub mod remedies;
 pub mod rollouts;

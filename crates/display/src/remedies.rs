@@ -69,6 +69,8 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
         FindingKind::WorkerNotStarting => "`cinnabar worker list` shows the error. Fix the code and run `wrangler deploy`",
         FindingKind::WorkerSecretOutdated => "Deploy the newest version, or set the value again: `wrangler secret put NAME --name WORKER`",
         FindingKind::SecretsExposed => "List the secrets with `cinnabar node exposure NODE`, and rotate each with `cinnabar secret set STORE/NAME`",
+        FindingKind::RolloutStuck => "See what it is waiting for: `cinnabar rollout show STORE/NAME`",
+        FindingKind::RolloutDropped => "See why with `cinnabar rollout show STORE/NAME`. Then write a new value, destroy that version, or run `cinnabar rollout retry STORE/NAME`",
         FindingKind::SecretsOverdue => "Find the overdue secrets with `cinnabar secret list STORE`, and rotate each with `cinnabar secret set STORE/NAME`",
     }
 }

@@ -51,3 +51,12 @@ pub fn name_secrets(rollout: &v1::Rollout) -> String {
     let first = rollout.secrets.first().map_or("", |secret| secret.name.as_str());
     format!("{}/{first}{}", rollout.store_name, if rollout.secrets.len() > 1 { " and others" } else { "" })
 }
+
+/// Names the secrets that lack evidence, as in `DB (worker/pay), API_KEY (no known reader)`.
+pub fn describe_untried(rollout: &v1::Rollout) -> Option<String> {
+    let describe = |secret: &v1::RolloutSecret| {
+        let readers = if secret.untried_by.is_empty() { "no known reader".to_owned() } else { secret.untried_by.join(", ") };
+        secret.untried.then(|| format!("{} ({readers})", secret.name))
+    };
+    rollout.secrets.iter().filter_map(describe).reduce(|all, next| format!("{all}, {next}"))
+}

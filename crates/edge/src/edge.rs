@@ -6,8 +6,8 @@ use enrol::{KeyReplacement, KeyUpkeep, Layout, Peers, Reload, Remote, Renewal, T
 use feed::{CoreOptions, FollowerOptions};
 use futures::{FutureExt, TryFutureExt, future::BoxFuture};
 use keeper::{KeyName, KeyStore};
-use lookup::{Lookup, ReaderTable, Serving};
-use lookup_server::{ListenAddresses, Listeners, LookupLimits, Offer, Rules};
+use lookup::{Lookup, Serving};
+use lookup_server::{AccessLog, ListenAddresses, Listeners, LookupLimits, Offer, Rules};
 use runtime::{
     TokioSpawn, Undrained,
     config::{EdgeConfig, RelayConfig},
@@ -64,6 +64,7 @@ pub struct Edge {
     source: Arc<StatusSource>,
     rules: Rules,
     shut_out: CancellationToken,
+    access_log: Option<Arc<AccessLog>>,
     tasks: TokioSpawn,
     _lock: runtime::DataLock,
 }
@@ -124,7 +125,7 @@ impl Edge {
         let port_tls = config.relay.as_ref().map(|_| ServerTls::load(&identity, ClientCertificates::Required)).transpose()?;
         let upstreams = Upstreams::new(config.control.relays.clone(), config.control.endpoints.clone());
         let relay = config.relay.as_ref().map(|wanted| relay::open(wanted, (cluster, node), data.join("feed"), &clock, &disk));
-        let lookup = Arc::new(Lookup::new(Arc::clone(&serving), Arc::new(ReaderTable::new(lookup::READERS_MAX)), &config.node.name));
+        let lookup = Arc::new(Lookup::new(Arc::clone(&serving), &config.node.name));
         let keys = Arc::new(EdgeKeys::open(node, pair, ring, Arc::clone(&disk), data.join("keks"))?);
         if config.only_relays() {
             keys.forget();
@@ -209,15 +210,13 @@ impl Edge {
             health: follower_health,
         };
         let reporter = Reporter { upstreams: upstreams.clone(), tls: client_tls.clone(), clock: Arc::clone(&clock) };
-        if let Some(every) = config.control.reads_every.duration() {
-            reads::start(&jobs, reporter.clone(), Arc::clone(lookup.served()), every);
-        }
+
         if !config.control.relays.is_empty() {
             let probing = probe_tunnel(Arc::clone(&source), reporter.clone(), Arc::clone(&entropy));
             tasks.spawn("probe the tunnel", Box::pin(tasks.token().child_token().run_until_cancelled_owned(probing).map(drop)));
         }
-        rollout_health::start(&jobs, reporter.clone(), Arc::clone(lookup.serving()), entropy);
         let follower = following.open().await?;
+        let access_log = start_reports(&config, &lookup, &jobs, &reporter, entropy);
         if let (Some(wanted), Some(listener), Some(tls), Some(relay)) = (&config.relay, relay_listener, port_tls, relay) {
             let limits = AcceptLimits { entrance: listeners.entrance(), ..AcceptLimits::from(&config.connections) };
             let (serving, upstreams) = (Arc::clone(lookup.serving()), upstreams.clone());
@@ -245,7 +244,7 @@ impl Edge {
             status::wait_until_answering(&source).await;
         }
         listeners.open(offer, &config.connections, server_tls, &tasks, &clock);
-        let edge = Self { addresses, lookup, checks, source, rules, shut_out, tasks, _lock: lock };
+        let edge = Self { addresses, lookup, checks, source, rules, shut_out, access_log, tasks, _lock: lock };
         let status = edge.status();
         tracing::info!(node = %config.node.name, id = %node, position = ?status.position, age_ms = status.age_ms, grpc = %edge.addresses.grpc, health = %edge.addresses.health, "edge started");
         Ok(edge)
@@ -286,8 +285,33 @@ impl Edge {
     /// [`Undrained`], which names what was dropped. The state on disk is good in any case.
     pub async fn shutdown(self, deadline: Duration) -> Result<(), Undrained> {
         self.checks.begin_draining();
-        self.tasks.drain(deadline).await
+        let drained = self.tasks.drain(deadline).await;
+        if let Some(log) = &self.access_log {
+            log.close().await;
+        }
+        drained
     }
+}
+
+/// Starts the access log and the reports about readers, once the state is recovered from disk. A relay has no readers.
+fn start_reports(
+    config: &EdgeConfig,
+    lookup: &Arc<Lookup>,
+    jobs: &Jobs,
+    reporter: &Reporter,
+    entropy: Arc<dyn seams::Entropy>,
+) -> Option<Arc<AccessLog>> {
+    if config.only_relays() {
+        return None;
+    }
+    let serving = lookup.serving();
+    let served_until = serving.served_state().map(|served| served.state.head().time);
+    let log = AccessLog::start(&config.access_log, (&config.node, "edge"), serving.clone(), served_until, jobs);
+    if let Some(every) = config.control.reads_every.duration() {
+        reads::start(jobs, reporter.clone(), lookup.clone(), every);
+    }
+    rollout_health::start(jobs, reporter.clone(), serving.clone(), entropy);
+    Some(log)
 }
 
 /// Lists everything that must load a renewed certificate.

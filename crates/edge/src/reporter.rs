@@ -10,8 +10,11 @@ use std::{sync::Arc, time::Duration};
 
 use runtime::{config::HostPort, tls::ClientTls};
 use seams::{Clock, timeout};
-use tonic::{Status, transport::Channel};
-use wire::PublicError;
+use tonic::{Code, Status, transport::Channel};
+use wire::{
+    PublicError,
+    internal::{UsageReport, usage_client::UsageClient},
+};
 
 use crate::Upstreams;
 
@@ -30,6 +33,15 @@ pub(crate) struct Reporter {
 }
 
 impl Reporter {
+    /// A control node of an earlier release has no use for the report, which is no failure.
+    pub(crate) async fn send_usage(&self, report: UsageReport) -> Result<(), String> {
+        let call = |channel, report| async {
+            let sent = UsageClient::new(channel).report(report).await;
+            sent.map(drop).or_else(|status| if status.code() == Code::Unimplemented { Ok(()) } else { Err(status) })
+        };
+        self.send(&mut None, report, call).await
+    }
+
     /// Tries `connection`, and then each upstream, until one accepts the report. It may arrive more than once.
     pub(crate) async fn send<M, R, F>(&self, connection: &mut Connection, report: M, call: fn(Channel, M) -> F) -> Result<(), String>
     where

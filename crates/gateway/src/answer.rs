@@ -6,29 +6,29 @@
 mod download;
 mod error_code;
 mod mask;
+mod peek;
 mod refusal;
 
 use hyper::{
     HeaderMap, Response, StatusCode,
-    body::Incoming,
     header::{self, HeaderValue},
 };
 
 use self::mask::Masker;
-pub(crate) use self::{download::Download, refusal::Refusal};
+pub(crate) use self::{download::Download, peek::PeekedBody, refusal::Refusal};
 use crate::{key::Key, record::Record, request::remove_hop_headers};
 
 /// An answer whose head is clean. Its body must still go through the masker.
 pub(crate) struct Filtered {
-    pub(crate) response: Response<Incoming>,
+    pub(crate) response: Response<PeekedBody>,
     pub(crate) masker: Masker,
 }
 
-pub(crate) async fn filter_answer(answer: Response<Incoming>, keys: Vec<Key>, record: &mut Record) -> Result<Filtered, Refusal> {
-    let (head, body) = answer.into_parts();
+pub(crate) async fn filter_answer(answer: Response<PeekedBody>, keys: Vec<Key>, record: &mut Record) -> Result<Filtered, Refusal> {
+    let (head, mut body) = answer.into_parts();
     let (status, mut headers) = (head.status, head.headers);
     if matches!(status.as_u16(), 401 | 403 | 407) && !keys.is_empty() {
-        let code = error_code::read_error_code(body).await.filter(|code| Masker::new(keys).mask_text(code.as_bytes()).is_none());
+        let code = error_code::read_error_code(&body.peek().await).filter(|code| Masker::new(keys).mask_text(code.as_bytes()).is_none());
         record.cause.clone_from(&code);
         return Err(Refusal::KeyRefused { status, code });
     }

@@ -86,6 +86,10 @@ pub struct UpstreamConfig {
     /// Aliases that the `cf-aig-byok-alias` header can select for `{key}`. Without the header, the alias is `default`.
     #[serde(default)]
     pub aliases: Vec<String>,
+    /// Responses with which the upstream rejects a key, in addition to 401 and those of a preset. One such response fails a rollout. Each
+    /// entry is a status, optionally followed by a text that the body must contain, such as `"400 invalid_key"`.
+    #[serde(default)]
+    pub key_errors: Vec<String>,
     /// Also serve this upstream on a UNIX socket, with no token and no `/v1/ACCOUNT/GATEWAY/NAME` path prefix.
     ///
     /// Example: `"/run/cinnabar-gateway/billing.sock"`

@@ -1,5 +1,5 @@
 //! The gateway's two questions to its edge: whose token is this, and what is this key now? Nothing is cached. It also tells the edge
-//! when an upstream refuses a key that a rollout is trying.
+//! whether an upstream accepts a key that a rollout is trying.
 
 mod link;
 
@@ -27,7 +27,14 @@ impl Edge {
     pub(crate) fn new(config: &GatewayConfig) -> Self {
         let kind = v1::ConsumerKind::from(ConsumerKind::Gateway).into();
         let own = v1::ConsumerRef { account: config.account.to_string(), kind, name: config.name.clone() };
-        Self { link: Link::start(&config.edge, config.token_file.clone()), own, store: config.store.clone(), binding: config.binding() }
+        let identify = Some(v1::IdentifyRequest { consumer: Some(own.clone()), token: String::new() });
+        let greeting = v1::StreamRequest { identify, reader: wire::ReaderKind::Requests.name().to_owned(), ..Default::default() };
+        Self {
+            link: Link::start(&config.edge, config.token_file.clone(), greeting),
+            own,
+            store: config.store.clone(),
+            binding: config.binding(),
+        }
     }
 
     /// Checks that the edge answers, and that it lets this process be the gateway.
@@ -72,7 +79,7 @@ impl Edge {
             Ok(v1::Found { value, version, fallback_version, position, .. }) => {
                 let candidate = (fallback_version != 0).then(|| Box::new(select(Some(v1::wanted::Which::Version(version)))));
                 let Some(mut key) = Key::new(&Zeroizing::new(value), version) else {
-                    self.report_failure(candidate.as_deref(), "the value cannot be sent as a key").await;
+                    self.report_result(candidate.as_deref(), Err("the value cannot be sent as a key".to_owned())).await;
                     return Err(Refusal::KeyUnusable { secret: secret() });
                 };
                 key.candidate = candidate;
@@ -86,13 +93,15 @@ impl Edge {
         }
     }
 
-    /// Does nothing for an ordinary key. If a report is lost, the next request that fails repeats it.
-    pub(crate) async fn report_failure(&self, candidate: Option<&v1::GetRequest>, reason: &str) {
+    /// Does nothing for an ordinary key. If a report is lost, the next request repeats it.
+    pub(crate) async fn report_result(&self, candidate: Option<&v1::GetRequest>, result: Result<v1::UseResult, String>) {
         let Some(get) = candidate else { return };
-        let reply =
-            self.link.ask(v1::StreamRequest { get: Some(get.clone()), failure: Some(reason.to_owned()), ..Default::default() }).await;
-        if let Err(error) = reply.and_then(|reply| reply.outcome.map(v1::Outcome::into_result).transpose()) {
-            tracing::warn!(reason = error.message, "cannot report a failed rollout candidate");
+        let (result, failure) = (result.as_ref().map_or(0, |result| (*result).into()), result.err());
+        let reply = self.link.ask(v1::StreamRequest { get: Some(get.clone()), result, failure, ..Default::default() }).await;
+        if let Err(error) = reply.and_then(|reply| reply.outcome.map(v1::Outcome::into_result).transpose())
+            && error.kind != ErrorKind::Precondition
+        {
+            tracing::warn!(reason = error.message, "cannot report the result of a rollout candidate");
         }
     }
 

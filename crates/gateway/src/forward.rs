@@ -5,7 +5,7 @@ use std::{borrow::Cow, sync::Arc};
 use bytes::Bytes;
 use http_body_util::{Either, Full};
 use hyper::{
-    HeaderMap, Request, Response, StatusCode, Uri, Version,
+    HeaderMap, Request, Response, Uri, Version,
     body::{Body, Incoming},
     header,
     http::request::Parts,
@@ -17,7 +17,7 @@ use runtime::{http::PooledClient, listen::Peer};
 use crate::{
     GatewayConfig, GatewayLimits,
     activity::Activity,
-    answer::{Download, Filtered, Refusal, filter_answer},
+    answer::{Download, Filtered, PeekedBody, Refusal, filter_answer},
     edge::Edge,
     key::Key,
     record::Record,
@@ -104,12 +104,22 @@ impl Gateway {
         let keys = self.replace_credentials(&upstream, rule, origin, &mut head.headers).await?;
         record.key_version = keys.first().map(|key| key.version);
         let answer = send_once(&self.client, &self.limits, Request::from_parts(head, body), &origin.activity, record).await?;
-        if answer.status() == StatusCode::UNAUTHORIZED {
-            for key in &keys {
-                self.edge.report_failure(key.candidate.as_deref(), "the upstream returned 401").await;
-            }
-        }
+        let mut answer = answer.map(PeekedBody::new);
+        self.report_to_rollouts(&upstream, &keys, &mut answer).await;
         filter_answer(answer, keys, record).await
+    }
+
+    async fn report_to_rollouts(&self, upstream: &Upstream, keys: &[Key], answer: &mut Response<PeekedBody>) {
+        let (health, status) = (&upstream.key_health, answer.status());
+        if keys.iter().any(|key| key.candidate.is_some()) {
+            let body = if health.needs_body(status) { answer.body_mut().peek().await } else { Vec::new() };
+            let Some(result) = health.judge(status, &body) else { return };
+            for key in keys {
+                self.edge.report_result(key.candidate.as_deref(), result.clone()).await;
+            }
+        } else if !keys.is_empty() {
+            health.note_old_key(status);
+        }
     }
 
     /// The token comes first, so that a stranger learns nothing about the upstreams.

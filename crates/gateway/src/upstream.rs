@@ -1,6 +1,7 @@
 //! The checked table of upstreams. A preset and a header rule are the same thing here: a fixed URL, header templates, and allowed requests.
 
 mod allow;
+mod key_health;
 mod presets;
 mod template;
 
@@ -24,6 +25,7 @@ pub(crate) struct Upstreams(Vec<Arc<Upstream>>);
 
 pub(crate) struct Upstream {
     pub(crate) name: Arc<str>,
+    pub(crate) key_health: key_health::KeyHealth,
     headers: HeaderRule,
     /// Replaces `headers` below [`GOOGLE_OPENAI`].
     bearer_headers: Option<HeaderRule>,
@@ -98,8 +100,11 @@ impl Upstream {
         let allow: Vec<String> = table.allow.clone().or(of_preset).ok_or_else(|| missing("upstream.allow"))?;
         let allow = allow.iter().map(|rule| AllowRule::parse(rule).map_err(|message| ("upstream.allow", message)));
         let extra = table.allow_extra.iter().map(|rule| AllowRule::parse(rule).map_err(|message| ("upstream.allow_extra", message)));
+        let malformed =
+            || ("upstream.key_errors", r#"each entry must be a status, optionally with a text, such as "400 invalid_key""#.into());
         Ok(Self {
             name: table.name.as_str().into(),
+            key_health: key_health::KeyHealth::new(&table.name, &table.key_errors).ok_or_else(malformed)?,
             headers: make_rule(headers)?,
             bearer_headers: has_bearer_paths.then(|| make_rule(to_map(BEARER))).transpose()?,
             takes_own_keys: table.headers.is_none(),

@@ -13,6 +13,7 @@
 use std::{
     collections::BTreeSet,
     fmt,
+    net::IpAddr,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -25,9 +26,9 @@ use seams::mutation::{self, Mutation};
 use state::Propagated;
 use tokio::sync::watch;
 use types::{AccountId, ConsumerKind, ConsumerName, ConsumerRef, UnixMillis, prefixes};
-use wire::parse::ConsumerTarget;
+use wire::{ReaderKind, parse::ConsumerTarget};
 
-use crate::{LookupError, Serving, pods::PodToken, prepared::hash_key};
+use crate::{LookupError, Origin, Reader, Serving, pods::PodToken, prepared::hash_key};
 
 /// The identity that the transport has proved. The server puts it into the extensions of each request. If it is missing, nothing was
 /// proved.
@@ -41,6 +42,14 @@ pub struct ProvenPeer {
     pub uid: Option<u32>,
     /// A call on this connection has succeeded before. Later calls are checked all the same, but may send larger requests from the start.
     pub has_called: bool,
+    pub pid: Option<i32>,
+    pub address: Option<IpAddr>,
+}
+
+impl ProvenPeer {
+    pub fn origin(&self) -> Origin {
+        Origin { uid: self.uid, pid: self.pid, address: self.address, ..Origin::default() }
+    }
 }
 
 /// The consumers of an account that a rule allows.
@@ -89,6 +98,7 @@ pub struct Caller {
     hash: u64,
     proof: Proof,
     wanted: Option<ConsumerTarget>,
+    origin: Origin,
 }
 
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -165,8 +175,8 @@ impl Authenticator {
             }
             (None, None, None) => return Err(LookupError::Unauthenticated),
         };
-        let hash = hash_key((&proof, &wanted));
-        Ok(Caller { hash, proof, wanted })
+        let hash = hash_key((&proof, &wanted, connection.pid, connection.address));
+        Ok(Caller { hash, proof, wanted, origin: connection.origin() })
     }
 
     /// Finds the consumer that `uid` acts as.
@@ -219,6 +229,36 @@ fn rules_for_uid(peers: &[LocalUserRule], uid: u32) -> impl Iterator<Item = &Loc
 }
 
 impl Caller {
+    /// Adds what the client says about itself.
+    #[must_use]
+    pub fn with_mark(mut self, kind: ReaderKind, instance: Option<Arc<str>>) -> Self {
+        self.hash ^= kind as u64 ^ instance.as_ref().map_or(0, hash_key);
+        (self.origin.kind, self.origin.instance) = (kind, instance);
+        self
+    }
+
+    /// Says whose credential this is, even if it has expired. Nothing is kept of an unknown token.
+    pub(crate) fn describe(&self, serving: &Serving, state: Option<&Propagated>) -> Reader {
+        let mut origin = self.origin.clone();
+        let (consumer, token) = match &self.proof {
+            // A uid rule admits any name, and the name may be a pasted value.
+            Proof::Consumer { consumer, uid: Some(_), .. } => {
+                (state.and_then(|state| state.consumer(consumer).ok()?).map(|_| consumer.clone()), None)
+            }
+            Proof::Consumer { consumer, .. } => (Some(consumer.clone()), None),
+            Proof::Token(hash) => {
+                let token = state.and_then(|state| state.consumer_by_token(*hash).ok()?);
+                token.map(|token| (token.consumer, token.token_id.to_string().into())).unzip()
+            }
+            Proof::Pod(token) => serving.pod_tokens.find(token).map_or((None, None), |known| {
+                origin.instance = origin.instance.take().or_else(|| known.pod.clone());
+                (state.and_then(|state| self.choose_consumer(&known.consumers, state).ok()?), Some(known.subject.clone()))
+            }),
+        };
+        origin.instance.take_if(|_| consumer.is_none());
+        Reader { consumer, token, origin }
+    }
+
     /// Returns a number that is the same for equal callers.
     pub(crate) const fn hash(&self) -> u64 {
         self.hash
@@ -227,7 +267,12 @@ impl Caller {
     /// Returns an equal caller that is cheap to keep. Otherwise each prepared lookup of a pod would hold its own copy of the token.
     pub(crate) fn copy_to_keep(&self, serving: &Serving) -> Self {
         let Proof::Pod(token) = &self.proof else { return self.clone() };
-        Self { hash: self.hash, proof: Proof::Pod(serving.pod_tokens.share(token)), wanted: self.wanted.clone() }
+        Self {
+            hash: self.hash,
+            proof: Proof::Pod(serving.pod_tokens.share(token)),
+            wanted: self.wanted.clone(),
+            origin: self.origin.clone(),
+        }
     }
 
     /// Returns the consumer that the proof stands for in `state` now.

@@ -18,6 +18,7 @@
 //! The crate `feed` supplies new states, and `lookup_server` implements the protocols and listeners. Deployments and Worker versions are
 //! handled elsewhere.
 
+mod access;
 mod age;
 mod caller;
 mod counters;
@@ -29,12 +30,13 @@ mod pods;
 mod prepare;
 mod prepared;
 mod rollout_health;
-mod served;
+
 mod serving;
 mod watch;
 #[cfg(any(test, feature = "sim"))]
 pub mod world;
 
+pub use access::{Access, AccessEvent, AccessOutcome, Accesses, Origin, Reader, SecretReader, ServedValue, holders::Holders};
 pub use age::{Age, Checkpoint};
 pub use caller::{Authenticator, Caller, LocalUserRule, PeerPattern, ProvenPeer};
 pub use error::LookupError;
@@ -43,7 +45,7 @@ pub use listing::{BoundName, Listing, Unreadable, count_excluded};
 pub use path::{Allowed, Lookup, Stage};
 pub use prepare::Query;
 pub use prepared::RawTarget;
-pub use served::{READERS_MAX, ReaderTable, SecretReader, queue_readers};
+pub use rollout_health::{CandidateResult, RolloutReports};
 pub use serving::Serving;
 pub use watch::Watch;
 pub use wire::parse::{ConsumerTarget, FreshnessTarget, LookupTarget, VersionChoice};

@@ -1,6 +1,6 @@
 //! Lists which secrets a consumer may read, and which consumers have a binding.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use state::{
     Propagated, RecordError,
@@ -17,6 +17,7 @@ use wire::{
 
 use crate::{
     Caller, Lookup, LookupError, Tag,
+    access::holders::{Holding, UseReport},
     caller::is_same_consumer,
     prepare::{check_freshness, find_staged, identify_caller},
     serving::View,
@@ -68,7 +69,26 @@ impl Lookup {
         }
         let consumer = identify_caller(self.serving(), view, caller, freshness)?;
         check_freshness(self.serving(), view, freshness)?;
-        list_readable(view, &consumer)
+        list_readable(view, &consumer, |_, _| ())
+    }
+
+    /// Takes a client's report of the values that it has in use.
+    pub fn report_use(&self, caller: &Caller, report: &v1::ReportUseRequest) -> Result<v1::ReportUseReply, LookupError> {
+        let (serving, view) = (self.serving(), self.serving().view());
+        let view = view.as_deref().ok_or(LookupError::NotSynced)?;
+        let consumer = caller.consumer(serving, &view.state)?;
+        let pending = report.pending_tags.iter().map(|tag| (*tag, false));
+        let tags: BTreeMap<u64, bool> = report.tags.iter().map(|tag| (*tag, true)).chain(pending).collect();
+        let (mut values, mut has_candidate, now) = (Vec::new(), false, serving.clock().wall());
+        list_readable(view, &consumer, |id, record| {
+            for entry in record.versions.iter().filter(|entry| tags.contains_key(&entry.value_id.tag())) {
+                has_candidate |= record.candidate == Some(entry.version);
+                values.push((id, Holding::new(record.store, entry.version, entry.value_id.tag(), now)));
+            }
+        })?;
+        let report = UseReport { tags, values, has_candidate, is_partial: report.partial, is_following: report.following };
+        serving.table.queue_report(caller.describe(serving, Some(&view.state)), report);
+        Ok(v1::ReportUseReply { has_candidate })
     }
 
     /// Lists the consumers that `may` accepts and that have the given binding, or any binding. This reads all bindings of the accounts,
@@ -102,7 +122,7 @@ impl Lookup {
 
 /// Lists the secrets that a consumer may read, under the consumer's own names for them. A list that is too long is refused and not cut,
 /// because a service would start without the other secrets.
-fn list_readable(view: &View, consumer: &ConsumerRef) -> Result<Listing, LookupError> {
+fn list_readable(view: &View, consumer: &ConsumerRef, mut visit: impl FnMut(SecretId, &SecretRecord)) -> Result<Listing, LookupError> {
     let (mut found, mut unreadable, mut exclusions) = (Vec::new(), Vec::new(), Vec::new());
     let (state, scope) = (&view.state, Scope::of_kind(consumer.kind));
     let mut add = |binding: &BindingName, secret: Option<SecretName>, id: SecretId, record: &SecretRecord| -> Result<bool, LookupError> {
@@ -114,6 +134,7 @@ fn list_readable(view: &View, consumer: &ConsumerRef) -> Result<Listing, LookupE
         if found.len() == LISTED_MAX {
             return Err(LookupError::TooManyNames { consumer: consumer.clone(), max: LISTED_MAX });
         }
+        visit(id, record);
         found.push(BoundName { binding: binding.clone(), secret, version: entry.version, tag: entry.value_id.into() });
         Ok(true)
     };

@@ -12,12 +12,14 @@ use seal::SealError;
 use tokio::sync::Semaphore;
 use types::{ConsumerRef, Generation, NodeName, Position, SecretId, UnixMillis, Version};
 use wire::{
+    ErrorKind,
     parse::{FreshnessTarget, LookupTarget},
     v1,
 };
 
 use crate::{
-    Age, Caller, LookupError, OpenedValue, ReaderTable, Serving, Tag,
+    Age, Caller, CandidateResult, LookupError, OpenedValue, Origin, Reader, SecretReader, Serving, Tag,
+    access::table::Row,
     counters::Counters,
     prepare::{
         Chosen, Disk, Query, check_domain, check_freshness, check_permission, choose_version, convert_seal_error, identify_caller, prepare,
@@ -47,16 +49,16 @@ pub enum Stage {
 /// Answers callers from the state in [`Serving`].
 pub struct Lookup {
     serving: Arc<Serving>,
-    served: Arc<ReaderTable>,
+
     counters: Counters,
     disk_reads: Arc<Semaphore>,
 }
 
 impl Lookup {
-    /// Reads from `serving`, and notes each reader in `served`. The metrics have the label `node`, and their recorder must be installed
+    /// Reads from `serving`. The metrics have the label `node`, and their recorder must be installed
     /// before.
-    pub fn new(serving: Arc<Serving>, served: Arc<ReaderTable>, node: &NodeName) -> Self {
-        Self { serving, served, counters: Counters::new(node), disk_reads: Arc::new(Semaphore::new(DISK_READS_MAX)) }
+    pub fn new(serving: Arc<Serving>, node: &NodeName) -> Self {
+        Self { serving, counters: Counters::new(node), disk_reads: Arc::new(Semaphore::new(DISK_READS_MAX)) }
     }
 
     #[inline]
@@ -64,9 +66,14 @@ impl Lookup {
         &self.serving
     }
 
-    /// Returns the table of readers since the last report.
-    pub fn served(&self) -> &Arc<ReaderTable> {
-        &self.served
+    /// Adds those who have read since the last call to `waiting`, for the daily record of reads.
+    pub async fn queue_readers(self: &Arc<Self>, waiting: &mut Vec<SecretReader>) {
+        let (lookup, mut queue) = (self.clone(), std::mem::take(waiting));
+        let work = move || {
+            lookup.counters.readers_left_out.increment(lookup.serving.collect_accesses().queue_readers(&mut queue));
+            queue
+        };
+        *waiting = tokio::task::spawn_blocking(work).await.unwrap_or_default();
     }
 
     /// Looks up one value in the current state. It never waits for `min_position`, but refuses an older state. It may wait for the disk if
@@ -109,14 +116,16 @@ impl Lookup {
 
     /// Returns none, and counts nothing, if the value is on the disk.
     fn allow_in_memory(&self, view: Option<&View>, query: &Query<'_>) -> Option<Result<Allowed, LookupError>> {
-        self.decide(view, query, Disk::MayNot, |_| ()).map_err(|error| self.count_refusal(error)).transpose()
+        self.decide(view, query, Disk::MayNot, |_| ()).map_err(|error| self.deny(query.caller, Some(query.wanted), error)).transpose()
     }
 
     /// Reads a large value on the calling thread.
     fn allow_blocking(&self, view: Option<&View>, query: &Query<'_>, end_stage: impl FnMut(Stage)) -> Result<Allowed, LookupError> {
         let decided = self.decide(view, query, Disk::May, end_stage);
         // `Disk::May` always gives an outcome, so this error never occurs.
-        decided.and_then(|allowed| allowed.ok_or(LookupError::Unreadable)).map_err(|error| self.count_refusal(error))
+        decided
+            .and_then(|allowed| allowed.ok_or(LookupError::Unreadable))
+            .map_err(|error| self.deny(query.caller, Some(query.wanted), error))
     }
 
     /// Decides one lookup in one state. Returns none if the value is on the disk and `disk` forbids to wait for it. Outside the bench,
@@ -207,19 +216,25 @@ impl Lookup {
 
     /// Counts a lookup whose value was opened, and notes who reads it.
     fn count_opened<T>(&self, prepared: &Prepared, value: Result<T, SealError>) -> Result<T, LookupError> {
-        let value = value.map_err(|error| self.count_refusal(convert_seal_error(prepared.read.secret, error)))?;
+        let value =
+            value.map_err(|error| self.deny(&prepared.caller, Some(&prepared.wanted), convert_seal_error(prepared.read.secret, error)))?;
         self.counters.found.increment(1);
-        if !self.served.note(&prepared.read) {
-            self.counters.readers_left_out.increment(1);
-        }
+        self.serving.table.count_read(prepared.read.row.as_deref());
         Ok(value)
     }
 
-    /// Counts a refusal in the metrics, and hands the error back.
-    pub fn count_refusal(&self, error: impl Into<LookupError>) -> LookupError {
-        let error = error.into();
+    /// Counts a denial in the metrics and the access log, and hands the error back.
+    pub fn deny(&self, caller: &Caller, wanted: Option<&LookupTarget>, error: impl Into<LookupError>) -> LookupError {
+        let (error, view) = (error.into(), self.serving.view());
         self.counters.count_refusal(error.kind());
+        self.serving.table.count_denial(caller.describe(&self.serving, view.as_ref().map(|view| &view.state)), error.kind(), wanted);
         error
+    }
+
+    /// Counts the denial of a request whose consumer is not known.
+    pub fn deny_unidentified(&self, origin: Origin, kind: ErrorKind) {
+        self.counters.count_refusal(kind);
+        self.serving.table.count_denial(Reader { origin, ..Reader::default() }, kind, None);
     }
 
     /// Returns the consumer that `caller` stands for now, and the time when its credential expires.
@@ -292,11 +307,11 @@ impl Lookup {
         Ok((permitted.id, version, permitted.view.position().generation, value.into()))
     }
 
-    /// Notes that the candidate which `wanted` selects has failed. The edge reports that to the control plane.
+    /// Notes the result of using the candidate that `wanted` selects. The edge reports that to the control plane.
     ///
     /// # Errors
     /// Returns the errors of a lookup, or [`LookupError::NoCandidateServed`].
-    pub fn report_failure(&self, caller: &Caller, wanted: &LookupTarget, reason: &str) -> Result<(), LookupError> {
+    pub fn report_result(&self, caller: &Caller, wanted: &LookupTarget, result: CandidateResult<'_>) -> Result<(), LookupError> {
         let (view, query) = (self.serving.view(), Query { caller, wanted, freshness: FreshnessTarget::default() });
         let permitted = check_permission(&self.serving, require_view(&self.serving, view.as_deref(), &query)?, &query)?;
         let rollout = match choose_version(&permitted, wanted) {
@@ -304,7 +319,15 @@ impl Lookup {
             Err(LookupError::NoSuchVersion { .. }) => None,
             chosen => chosen?.rollout,
         };
-        self.serving.health.note_failure(rollout.ok_or(LookupError::NoCandidateServed)?, permitted.reader, reason)
+        let rollout = rollout.ok_or(LookupError::NoCandidateServed)?;
+        let result = match (result, permitted.view.state.selection(rollout)?) {
+            // The rollout keeps the rules of feature level 8.
+            (CandidateResult::Suspect(reason), None) => CandidateResult::Failure(reason),
+            (CandidateResult::Error, None) => return Ok(()),
+            _ => result,
+        };
+        let now = self.serving.clock().monotonic();
+        self.serving.health.note_result(rollout, permitted.id, &permitted.reader, result, now).ok_or(LookupError::NoCandidateServed)
     }
 
     /// Runs `work` on a thread that may block, with permits for `values` reads. If the caller gives up, the work still runs to its end.
@@ -334,6 +357,10 @@ pub struct Allowed {
 }
 
 impl Allowed {
+    pub(crate) fn row(&self) -> Option<Arc<Row>> {
+        self.prepared.read.row.clone()
+    }
+
     #[inline]
     pub fn reader(&self) -> &ConsumerRef {
         &self.prepared.read.reader

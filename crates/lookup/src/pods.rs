@@ -16,7 +16,7 @@ use std::{
     sync::{Arc, LazyLock},
 };
 
-use oidc::{Purpose, SignedToken, TokenError};
+use oidc::{Purpose, SignedToken, TokenError, ValidToken};
 use parking_lot::RwLock;
 use state::{
     Propagated,
@@ -67,6 +67,9 @@ pub(crate) struct AcceptedToken {
     pub(crate) expires: UnixMillis,
     /// The consumers of the matching rules, in the order of the rules' names.
     pub(crate) consumers: Vec<ConsumerRef>,
+    /// The issuer and the subject.
+    pub(crate) subject: Arc<str>,
+    pub(crate) pod: Option<Arc<str>>,
 }
 
 #[derive(Default)]
@@ -75,12 +78,12 @@ pub(crate) struct PodTokens(RwLock<BTreeMap<u64, Arc<AcceptedToken>>>);
 impl PodTokens {
     pub(crate) fn accept(&self, token: &PodToken, state: &Propagated, now: UnixMillis) -> Result<Arc<AcceptedToken>, LookupError> {
         let edition = state.issuers_edition()?;
-        let known = self.0.read().get(&token.hash).cloned();
-        if let Some(known) = known.filter(|known| known.token == *token && known.edition == edition && now < known.expires) {
+        if let Some(known) = self.find(token).filter(|known| known.edition == edition && now < known.expires) {
             return Ok(known);
         }
-        let (expires, consumers) = check_token(&token.text, state, now)?;
-        let accepted = Arc::new(AcceptedToken { token: token.clone(), edition, expires, consumers });
+        let (valid, consumers) = check_token(&token.text, state, now)?;
+        let (subject, pod) = (format!("{}:{}", valid.issuer, valid.describe_holder()).into(), valid.describe_pod().map(Into::into));
+        let accepted = Arc::new(AcceptedToken { token: token.clone(), edition, expires: valid.expires, consumers, subject, pod });
         if accepted.consumers.is_empty() {
             return Ok(accepted);
         }
@@ -93,9 +96,13 @@ impl PodTokens {
         Ok(accepted)
     }
 
+    pub(crate) fn find(&self, token: &PodToken) -> Option<Arc<AcceptedToken>> {
+        self.0.read().get(&token.hash).filter(|known| known.token == *token).cloned()
+    }
+
     /// Returns the remembered copy of a token, if there is one.
     pub(crate) fn share(&self, token: &PodToken) -> PodToken {
-        self.0.read().get(&token.hash).map(|known| &known.token).filter(|known| *known == token).unwrap_or(token).clone()
+        self.find(token).map_or_else(|| token.clone(), |known| known.token.clone())
     }
 
     pub(crate) fn forget_expired(&self, now: UnixMillis) {
@@ -106,7 +113,7 @@ impl PodTokens {
     }
 }
 
-fn check_token(text: &str, state: &Propagated, now: UnixMillis) -> Result<(UnixMillis, Vec<ConsumerRef>), LookupError> {
+fn check_token(text: &str, state: &Propagated, now: UnixMillis) -> Result<(ValidToken, Vec<ConsumerRef>), LookupError> {
     let revoked = |what: String| LookupError::Revoked { what, position: state.position() };
     let refuse = |error: TokenError| match error {
         // A later state may change these, or the pod's next token.
@@ -123,5 +130,6 @@ fn check_token(text: &str, state: &Propagated, now: UnixMillis) -> Result<(UnixM
         RuleResult::Consumer(consumer) => Some(consumer),
         RuleResult::Login(_) | RuleResult::Edge(_) => None,
     });
-    Ok((token.expires, consumers.collect()))
+    let consumers = consumers.collect();
+    Ok((token, consumers))
 }

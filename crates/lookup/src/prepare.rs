@@ -5,7 +5,7 @@
 //! 1. All steps read the same immutable state of the cluster.
 //! 2. A failed step ends the lookup. No step names anything that a later step could still refuse.
 
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicBool;
 
 use seal::{DekWrap, ReadyValue, SealError, ValueContext};
 use seams::mutation::{self, Mutation};
@@ -17,7 +17,7 @@ use types::{BindingName, ConsumerRef, Position, Scope, SecretId, SecretName, Sto
 use wire::parse::{FieldError, FreshnessTarget, LookupTarget, VersionChoice};
 
 use crate::{
-    Age, Caller, LookupError, Serving,
+    Age, Caller, LookupError, Reader, ServedValue, Serving,
     prepared::{Prepared, ReadBy},
     serving::View,
 };
@@ -62,10 +62,12 @@ pub(crate) fn prepare(serving: &Serving, view: &View, query: &Query<'_>, disk: D
     });
     let Some((Permitted { reader, store, id, secret, .. }, chosen, value, expires)) = decided? else { return Ok(None) };
     let Chosen { version, value_id, rollout } = chosen;
+    let who = Reader { consumer: Some(reader.clone()), ..caller.describe(serving, Some(&view.state)) };
     if let Some(rollout) = rollout {
-        serving.health.note_served(rollout, &reader, serving.clock().monotonic());
+        serving.health.note_served(rollout, id, &who, serving.clock().monotonic());
     }
-    let read = ReadBy { store, secret: id, reader, noted: AtomicU64::new(0) };
+    let served = ServedValue { store, secret: id, name: secret.name, version, tag: value_id.tag(), which: wanted.which };
+    let read = ReadBy { secret: id, reader, row: serving.table.open_row(who, served) };
     Ok(Some(Prepared {
         caller: caller.copy_to_keep(serving),
         wanted: wanted.clone(),
@@ -217,7 +219,7 @@ pub(crate) struct Chosen {
 pub(crate) fn find_staged(view: &View, id: SecretId, secret: &SecretRecord) -> Result<Option<(Version, Position)>, LookupError> {
     let (Some(candidate), Some(edge)) = (secret.candidate, view.edge) else { return Ok(None) };
     let Some(staged) = view.state.staged(id)?.filter(|staged| staged.version == candidate) else { return Ok(None) };
-    let is_reached = view.state.is_reached(&staged.reach, edge)? || mutation::is_on(Mutation::StageIgnored);
+    let is_reached = view.state.is_reached(staged.rollout, &staged.reach, edge)? || mutation::is_on(Mutation::StageIgnored);
     Ok(is_reached.then_some((candidate, staged.rollout)))
 }
 
@@ -233,6 +235,7 @@ pub(crate) fn choose_version(permitted: &Permitted<'_>, wanted: &LookupTarget) -
     let version = match wanted.which {
         VersionChoice::Current => Some(current),
         VersionChoice::Previous => previous,
+        VersionChoice::Exact(version) if permitted.view.state.dropped(permitted.id, version)?.is_some() => None,
         VersionChoice::Exact(version) => Some(version).filter(|version| hidden != Some(*version)),
     };
     let entry = version.and_then(|version| secret.version(version));

@@ -16,7 +16,7 @@ use std::{
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash},
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -24,10 +24,10 @@ use std::{
 use arc_swap::ArcSwapOption;
 use seal::ReadyValue;
 use state::Basis;
-use types::{ConsumerRef, SecretId, StoreId, UnixMillis, Version};
+use types::{ConsumerRef, SecretId, UnixMillis, Version};
 use wire::parse::{LookupTarget, VersionChoice};
 
-use crate::{Caller, Serving, Tag, serving::View};
+use crate::{Caller, Serving, Tag, access::table::Row, serving::View};
 
 /// The most lookups that a node keeps. Each takes about a kilobyte, and its sealed value. An entry
 /// may stand in one of two slots, so nearly all of 100,000 different lookups find room.
@@ -36,6 +36,8 @@ pub(crate) const SLOTS: usize = 1 << 18;
 const VALUE_BYTES_MAX: usize = 1024;
 /// This many sweeps for useless entries cover all slots. Together they must take less than the half minute that P2 promises.
 const SWEEPS: usize = 32;
+/// Entries that were not used for this many rounds of sweeps are dropped. Most belong to processes that have exited.
+const IDLE_ROUNDS: usize = 4;
 pub(crate) const SWEEP_EVERY: Duration = Duration::from_millis(500);
 
 /// All that is needed to repeat a lookup.
@@ -60,11 +62,10 @@ pub(crate) struct Prepared {
 
 /// One consumer reads one secret.
 pub(crate) struct ReadBy {
-    pub(crate) store: StoreId,
     pub(crate) secret: SecretId,
     pub(crate) reader: ConsumerRef,
-    /// The last report in which [`ReaderTable`](crate::ReaderTable) has it.
-    pub(crate) noted: AtomicU64,
+    /// None if the access table was full.
+    pub(crate) row: Option<Arc<Row>>,
 }
 
 impl Prepared {
@@ -150,9 +151,12 @@ impl PreparedLookups {
     pub(crate) fn sweep(&self, serving: &Serving, view: &View) {
         let Some(slots) = self.slots.get() else { return };
         let part = slots.len() / SWEEPS;
-        let begin = self.sweep.fetch_add(1, Ordering::Relaxed) % SWEEPS * part;
+        let sweep = self.sweep.fetch_add(1, Ordering::Relaxed);
+        let (begin, drops_idle) = (sweep % SWEEPS * part, sweep / SWEEPS % IDLE_ROUNDS == IDLE_ROUNDS - 1);
+        // An entry without a row gets another chance to find one.
+        let is_idle = |kept: &Prepared| drops_idle && (!kept.used.swap(false, Ordering::Relaxed) || kept.read.row.is_none());
         for slot in &slots[begin..begin + part] {
-            if slot.load().as_ref().is_some_and(|kept| !kept.is_still_valid(serving, view)) {
+            if slot.load().as_ref().is_some_and(|kept| !kept.is_still_valid(serving, view) || is_idle(kept)) {
                 slot.store(None);
             }
         }

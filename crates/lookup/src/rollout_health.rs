@@ -1,30 +1,56 @@
-//! An edge judges the rollouts that have reached it. It notes which consumers got a candidate, takes their reports of failures, and says
-//! what the control plane should hear.
+//! An edge judges the rollouts that it sees. It notes which consumers got a candidate, takes their reports, and says what the control
+//! plane should hear: failures, and the state of each reader ([`evidence`]).
 //!
 //! The edge times the soak itself, and says nothing good before that has passed. So whoever holds its reports back can stall a rollout, but
 //! cannot make a failure look like health.
 //!
 //! **Invariants**
 //! 1. Only a consumer that was served a candidate of a rollout can report its failure.
-//! 2. After a failure, the edge reports nothing else about that rollout.
+//! 2. After a failure, the edge reports no success for that rollout.
 //!
 //! **Concurrency**: only preparing the lookup of a candidate takes the lock. Other lookups, and repeated ones, never come here.
 //!
 //! **Failure**: the notes are only in memory. After a restart, the soak begins again, and a candidate counts as unread until it is read.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+mod evidence;
+
+use std::{collections::BTreeMap, time::Duration};
 
 use parking_lot::Mutex;
-use state::{HealthReport, record::HealthOutcome};
-use types::{ConsumerRef, Position, escape_invisible};
+use state::{
+    EdgeEvidence, HealthReport,
+    record::{HealthOutcome, StagedRecord},
+};
+use types::{ConsumerRef, Position, SecretId, escape_invisible};
+use wire::ReaderKind;
 
-use crate::{LookupError, Serving};
+use crate::{
+    LookupError, Serving,
+    access::{Reader, holders::Moment},
+};
 
 /// A reason is cut after this many characters.
 const REASON_CHARACTERS_MAX: usize = 200;
+/// A single error may be the fault of its request. So a candidate fails only after this many in a row, over this time or the soak time.
+const ERRORS_MIN: u32 = 3;
+const ERRORS_LAST_MIN: Duration = Duration::from_secs(10);
+
+/// What a consumer reports about a candidate. `UseResult` in `lookup.proto` explains the cases.
+#[derive(Clone, Copy, Debug)]
+pub enum CandidateResult<'a> {
+    Success,
+    Error,
+    Suspect(&'a str),
+    Failure(&'a str),
+}
+
+/// Everything that an edge has to report about rollouts.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RolloutReports {
+    /// Failures, and the health of rollouts that began at feature level 8.
+    pub health: Vec<HealthReport>,
+    pub evidence: BTreeMap<Position, EdgeEvidence>,
+}
 
 /// The notes on each rollout, by its id. Times are those of the monotonic clock.
 #[derive(Default)]
@@ -34,46 +60,94 @@ pub(crate) struct RolloutHealth(Mutex<BTreeMap<Position, Notes>>);
 struct Notes {
     /// The stage of the rollout, and the time when this edge first saw it there.
     stage: Option<(u32, Duration)>,
-    readers: BTreeSet<ConsumerRef>,
+    trials: BTreeMap<ConsumerRef, BTreeMap<SecretId, Trial>>,
     /// The time when the newest of the readers first got a candidate.
     last_new_reader: Option<Duration>,
     failure: Option<HealthOutcome>,
 }
 
+/// What one consumer has done with one candidate.
+#[derive(Clone, Copy, Default)]
+struct Trial {
+    /// The first read by a client of which nothing more can be known.
+    read_at: Option<Duration>,
+    /// A client has read it that reports whether it works.
+    needs_proof: bool,
+    /// A plain `exec` has read it whose process this edge can see.
+    was_executed: bool,
+    succeeded_at: Option<Duration>,
+    /// The errors since the last success, and the time of the first.
+    errors: Option<(u32, Duration)>,
+}
+
 impl RolloutHealth {
-    pub(crate) fn note_served(&self, rollout: Position, reader: &ConsumerRef, now: Duration) {
-        let mut health = self.0.lock();
+    pub(crate) fn note_served(&self, rollout: Position, secret: SecretId, reader: &Reader, now: Duration) {
+        let (mut health, Some(consumer)) = (self.0.lock(), &reader.consumer) else { return };
         let notes = health.entry(rollout).or_default();
-        if notes.readers.insert(reader.clone()) {
+        if !notes.trials.contains_key(consumer) {
             notes.last_new_reader = Some(now);
+        }
+        let trial = notes.trials.entry(consumer.clone()).or_default().entry(secret).or_default();
+        match (reader.origin.kind, reader.origin.pid) {
+            (ReaderKind::Inspection, _) => {}
+            (ReaderKind::Unmarked, _) | (ReaderKind::Exec, None) => _ = trial.read_at.get_or_insert(now),
+            (ReaderKind::Exec, Some(_)) => trial.was_executed = true,
+            _ => trial.needs_proof = true,
         }
     }
 
-    pub(crate) fn note_failure(&self, rollout: Position, consumer: ConsumerRef, reason: &str) -> Result<(), LookupError> {
+    /// Returns `None` if the consumer was served no candidate of this rollout.
+    pub(crate) fn note_result(
+        &self,
+        rollout: Position,
+        secret: SecretId,
+        consumer: &ConsumerRef,
+        result: CandidateResult<'_>,
+        now: Duration,
+    ) -> Option<()> {
         let mut health = self.0.lock();
-        let notes = health.get_mut(&rollout).filter(|notes| notes.readers.contains(&consumer)).ok_or(LookupError::NoCandidateServed)?;
-        let reason: String = reason.chars().take(REASON_CHARACTERS_MAX).collect();
-        notes.failure.get_or_insert(HealthOutcome::Failed { consumer, reason: escape_invisible(&reason).into_owned() });
-        Ok(())
+        let notes = health.get_mut(&rollout)?;
+        let trial = notes.trials.get_mut(consumer)?.entry(secret).or_default();
+        match result {
+            CandidateResult::Success => (trial.succeeded_at, trial.errors) = (trial.succeeded_at.or(Some(now)), None),
+            CandidateResult::Error => trial.errors = Some(trial.errors.map_or((1, now), |(count, since)| (count.saturating_add(1), since))),
+            CandidateResult::Suspect(_) => *trial = Trial { needs_proof: true, ..Trial::default() },
+            CandidateResult::Failure(reason) => notes.fail(consumer.clone(), reason),
+        }
+        Some(())
     }
 }
 
 impl Notes {
-    /// Returns none while there is nothing to say yet.
-    fn judge(&mut self, stage: u32, soak: Duration, now: Duration) -> Option<HealthOutcome> {
+    fn fail(&mut self, consumer: ConsumerRef, reason: &str) {
+        let reason: String = reason.chars().take(REASON_CHARACTERS_MAX).collect();
+        self.failure.get_or_insert(HealthOutcome::Failed { consumer, reason: escape_invisible(&reason).into_owned() });
+    }
+
+    /// Returns true once this edge has served the candidates at this stage for the soak time.
+    fn time_stage(&mut self, stage: u32, soak: Duration, now: Duration) -> bool {
         let (_, since) = *self.stage.insert(self.stage.filter(|(seen, _)| *seen == stage).unwrap_or((stage, now)));
-        let has_soaked = |since: Duration| now.saturating_sub(since) >= soak;
-        match self.last_new_reader {
-            _ if self.failure.is_some() => self.failure.clone(),
-            _ if !has_soaked(since) => None,
-            None => Some(HealthOutcome::Unread),
-            Some(read) => has_soaked(read).then_some(HealthOutcome::Healthy),
+        now >= since + soak
+    }
+
+    /// A candidate that has worked before gets the whole soak time to recover, for example from a rate limit.
+    fn check_errors(&mut self, soak: Duration, now: Duration) {
+        let has_failed = |trial: &Trial| {
+            let patience = if trial.succeeded_at.is_some() { soak } else { soak.min(ERRORS_LAST_MIN) };
+            trial.errors.is_some_and(|(count, since)| count >= ERRORS_MIN && now >= since + patience)
+        };
+        if let Some((consumer, _)) = self.trials.iter().find(|(_, trials)| trials.values().any(has_failed)) {
+            self.fail(consumer.clone(), "requests with the new value keep failing");
         }
+    }
+
+    /// The rule of feature level 8, where any read counts. Returns none while there is nothing to say yet.
+    fn judge_by_reads(&self, soak: Duration, now: Duration) -> Option<HealthOutcome> {
+        self.last_new_reader.map_or(Some(HealthOutcome::Unread), |read| (now >= read + soak).then_some(HealthOutcome::Healthy))
     }
 }
 
 impl Serving {
-    /// Tells if this edge has notes on a rollout.
     pub fn has_rollouts(&self) -> bool {
         !self.health.0.lock().is_empty()
     }
@@ -83,48 +157,45 @@ impl Serving {
     ///
     /// # Errors
     /// Returns [`LookupError`] if the copy is damaged.
-    pub fn judge_rollouts(&self) -> Result<Vec<HealthReport>, LookupError> {
-        let view = self.view();
-        let Some(view) = view.as_deref().filter(|_| !self.only_relays) else { return Ok(Vec::new()) };
-        let Some(edge) = view.edge else { return Ok(Vec::new()) };
-        let running: BTreeMap<_, _> = view.state.all_staged()?.into_iter().map(|(_, staged)| (staged.rollout, staged)).collect();
-        let (now, mut due) = (self.clock().monotonic(), Vec::new());
-        let mut health = self.health.0.lock();
+    pub fn judge_rollouts(&self) -> Result<RolloutReports, LookupError> {
+        let (view, mut reports) = (self.view().clone().filter(|_| !self.only_relays), RolloutReports::default());
+        let Some((edge, view)) = view.and_then(|view| Some((view.edge?, view))) else { return Ok(reports) };
+        let mut running = BTreeMap::<Position, Vec<(SecretId, StagedRecord)>>::new();
+        for (secret, staged) in view.state.all_staged()?.into_iter().filter(|(_, staged)| !view.foreign.contains(&staged.reach.domain)) {
+            running.entry(staged.rollout).or_default().push((secret, staged));
+        }
         // A lookup may have read a newer state than this one.
-        health.retain(|rollout, _| running.contains_key(rollout) || *rollout > view.position());
-        for (rollout, staged) in running {
-            if view.state.is_reached(&staged.reach, edge)? {
-                let (account, stage) = (staged.account, staged.reach.stage());
-                let outcome = health.entry(rollout).or_default().judge(stage, Duration::from_millis(staged.soak_ms), now);
-                due.extend(outcome.map(|outcome| HealthReport { account, rollout, stage, outcome }));
-            } else if let Some(notes) = health.get_mut(&rollout).filter(|notes| notes.stage.is_some()) {
+        self.health.0.lock().retain(|rollout, _| running.contains_key(rollout) || *rollout > view.position());
+        if running.is_empty() {
+            return Ok(reports);
+        }
+        let (accesses, now) = (self.collect_accesses(), Moment::read(&**self.clock()));
+        for (rollout, secrets) in running {
+            let StagedRecord { account, reach, soak_ms, .. } = &secrets[0].1;
+            let (stage, soak, needs_evidence) = (reach.stage(), Duration::from_millis(*soak_ms), view.state.selection(rollout)?.is_some());
+            let is_reached = view.state.is_reached(rollout, reach, edge)?;
+            let mut health = self.health.0.lock();
+            let notes = health.entry(rollout).or_default();
+            if !is_reached && notes.stage.is_some() {
                 // The edge has lost its label. If it gets that back, the time in between is no soak.
                 *notes = Notes { failure: notes.failure.take(), ..Notes::default() };
             }
+            notes.check_errors(soak, now.monotonic);
+            let has_soaked = is_reached && notes.time_stage(stage, soak, now.monotonic) && notes.failure.is_none();
+            let outcome = if has_soaked && !needs_evidence { notes.judge_by_reads(soak, now.monotonic) } else { notes.failure.clone() };
+            reports.health.extend(outcome.filter(|_| is_reached).map(|outcome| HealthReport {
+                account: *account,
+                rollout,
+                stage,
+                outcome,
+            }));
+            let trials = notes.trials.clone();
+            drop(health);
+            if needs_evidence {
+                let found = evidence::gather(&view.state, &accesses.holders, &secrets, &trials, now)?;
+                reports.evidence.insert(rollout, EdgeEvidence { stage, has_soaked, ..found });
+            }
         }
-        Ok(due)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use types::AccountId;
-
-    use super::*;
-
-    #[test]
-    fn edge_is_silent_during_the_soak_and_only_a_reader_can_fail() {
-        let consumer = |name| ConsumerRef::parse(AccountId::from_bytes([7; 16]), name).unwrap();
-        let (health, rollout, second) = (RolloutHealth::default(), Position::default(), Duration::from_secs(1));
-        let judge = |stage, now: u32| health.0.lock().entry(rollout).or_default().judge(stage, second * 10, second * now);
-        assert_eq!([judge(1, 0), judge(1, 9), judge(1, 10)], [None, None, Some(HealthOutcome::Unread)]);
-
-        health.note_served(rollout, &consumer("worker/web"), second * 11);
-        assert_eq!([judge(1, 20), judge(1, 21)], [None, Some(HealthOutcome::Healthy)]);
-        assert_eq!([judge(2, 22), judge(2, 32)], [None, Some(HealthOutcome::Healthy)]);
-
-        assert_eq!(health.note_failure(rollout, consumer("worker/other"), "no"), Err(LookupError::NoCandidateServed));
-        health.note_failure(rollout, consumer("worker/web"), "no\nlogin").unwrap();
-        assert_eq!(judge(3, 33), Some(HealthOutcome::Failed { consumer: consumer("worker/web"), reason: r"no\nlogin".to_owned() }));
+        Ok(reports)
     }
 }

@@ -15,6 +15,7 @@ use std::{
 };
 
 use arc_swap::{ArcSwapOption, Guard};
+use parking_lot::Mutex;
 use seal::KeyRing;
 use seams::{Clock, sleep_to_beat};
 use state::{Propagated, ServedState, record::DomainSet};
@@ -24,6 +25,7 @@ use types::{NodeId, Position, UnixMillis};
 
 use crate::{
     Age, Checkpoint,
+    access::{Accesses, table::AccessTable},
     pods::PodTokens,
     prepared::{PreparedLookups, SLOTS, SWEEP_EVERY},
     rollout_health::RolloutHealth,
@@ -65,6 +67,8 @@ pub struct Serving {
     is_checkpoint_void: AtomicBool,
     prepared: PreparedLookups,
     pub(crate) health: RolloutHealth,
+    pub(crate) table: AccessTable,
+    pub(crate) accesses: Mutex<Accesses>,
     pub(crate) pod_tokens: PodTokens,
     /// Set once the chain says that this node is revoked.
     revoked: AtomicBool,
@@ -84,6 +88,8 @@ impl Serving {
             is_checkpoint_void: AtomicBool::new(false),
             prepared: PreparedLookups::new(SLOTS),
             health: RolloutHealth::default(),
+            table: AccessTable::default(),
+            accesses: Mutex::default(),
             pod_tokens: PodTokens::default(),
             revoked: AtomicBool::new(false),
             position: watch::Sender::new(None),
@@ -183,6 +189,11 @@ impl Serving {
     /// Returns the position that readers see, or none before the first state.
     pub fn position(&self) -> Option<Position> {
         *self.position.borrow()
+    }
+
+    /// Returns the shortest interval for routine reports in this fleet, or none before the first state.
+    pub fn report_interval(&self) -> Option<Duration> {
+        self.view.load().as_ref().map(|view| view.state.report_interval())
     }
 
     /// Returns the age of the state that readers see.

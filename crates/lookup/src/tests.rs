@@ -1,5 +1,6 @@
 //! These tests run lookups against states that are built by hand. So they can contain records that `apply` would never write.
 
+mod access;
 mod callers;
 mod large;
 mod lookups;

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use types::{Generation, Position, SecretId, Version};
 use wire::parse::{FreshnessTarget, LookupTarget};
 
-use crate::{Caller, Lookup, LookupError, OpenedValue, prepare::Query};
+use crate::{Allowed, Caller, Lookup, LookupError, OpenedValue, access::table::Row, prepare::Query};
 
 /// The time between two checks without a new state. The age, an expired token or a new key can change the answer without one.
 const RECHECK: Duration = Duration::from_secs(2);
@@ -31,13 +31,15 @@ pub struct Watch {
     freshness: FreshnessTarget,
     positions: watch::Receiver<Option<Position>>,
     last: Option<Fingerprint>,
+    /// The row of the last value. While the watch is open, its reader counts as following the secret.
+    row: Option<Arc<Row>>,
 }
 
 impl Watch {
     /// Watches the answer that a lookup with the same arguments would get.
     pub fn new(lookup: Arc<Lookup>, caller: Caller, wanted: LookupTarget, freshness: FreshnessTarget) -> Self {
         let positions = lookup.serving().watch_position();
-        Self { lookup, caller, wanted, freshness, positions, last: None }
+        Self { lookup, caller, wanted, freshness, positions, last: None, row: None }
     }
 
     pub fn caller(&self) -> &Caller {
@@ -71,10 +73,13 @@ impl Watch {
     async fn check_for_change(&mut self) -> Option<Result<OpenedValue, LookupError>> {
         let peeked = self.lookup.peek(&Query { caller: &self.caller, wanted: &self.wanted, freshness: self.freshness });
         if self.last == Some(peeked.as_ref().map(|&(secret, version, generation, _)| (secret, version, generation)).map_err(discriminant)) {
+            self.row.iter().for_each(|row| row.note_watched());
             return None;
         }
         // This lookup may read a newer state than the check above, so its own answer is compared again.
-        let answer = self.lookup.fetch(&self.caller, &self.wanted, self.freshness).await;
+        let allowed = self.lookup.allow(&Query { caller: &self.caller, wanted: &self.wanted, freshness: self.freshness }).await;
+        self.row = allowed.as_ref().ok().and_then(Allowed::row);
+        let answer = allowed.and_then(|allowed| self.lookup.open(&allowed));
         let fingerprint = answer.as_ref().map(|found| (found.secret, found.version, found.position.generation)).map_err(discriminant);
         (self.last.replace(fingerprint) != Some(fingerprint)).then_some(answer)
     }

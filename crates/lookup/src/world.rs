@@ -30,7 +30,7 @@ use types::{
 pub use self::disk::{Disk, DiskInner, on_disk};
 use crate::{
     Authenticator, Caller, Checkpoint, ConsumerTarget, FreshnessTarget, Lookup, LookupError, LookupTarget, OpenedValue, ProvenPeer,
-    ReaderTable, Serving, VersionChoice,
+    Serving, VersionChoice,
 };
 
 pub const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
@@ -91,7 +91,7 @@ pub fn at(revision: u64) -> Position {
 
 /// Returns the caller for a certificate.
 pub fn certified(text: &str) -> Caller {
-    let connection = ProvenPeer { identity: Some(consumer(text)), not_after: None, uid: None, has_called: false };
+    let connection = ProvenPeer { identity: Some(consumer(text)), not_after: None, uid: None, ..Default::default() };
     Authenticator::default().verify_caller(&connection, None, None).unwrap()
 }
 
@@ -121,7 +121,7 @@ impl World {
         let dek = keys.mint_dek(&entropy, &domain(), epoch(), ACCOUNT).unwrap();
         let clock = Arc::new(ManualClock::at(START));
         let serving = Arc::new(Serving::new(clock.clone(), keys).keeping_prepared(4096));
-        let lookup = Arc::new(Lookup::new(serving.clone(), Arc::new(ReaderTable::new(100)), &"edge-1".parse().unwrap()));
+        let lookup = Arc::new(Lookup::new(serving.clone(), &"edge-1".parse().unwrap()));
         let mut world = Self {
             clock,
             serving,

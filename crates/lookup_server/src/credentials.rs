@@ -12,11 +12,15 @@
 use std::{io, time::Duration};
 
 use futures::{Stream, StreamExt};
+use lookup::Origin;
 use runtime::{TokioSpawn, config::ConsumerPattern, listen::UnixConnection};
 use seams::Spawn;
 use tokio::{io::AsyncWriteExt, net::UnixStream};
 use types::ConsumerRef;
-use wire::parse::{self, LookupTarget, VersionChoice};
+use wire::{
+    ErrorKind,
+    parse::{self, LookupTarget, VersionChoice},
+};
 
 use crate::{Rules, service::Service};
 
@@ -54,7 +58,9 @@ pub(crate) fn serve(
 async fn answer_connection(mut connection: UnixConnection, service: &Service, rules: &Rules) {
     let address = connection.abstract_name().unwrap_or_default();
     let request = parse_address(&address).filter(|_| connection.peer().uid() == Some(0));
-    let sent = match fetch_credential(request.as_ref(), service, rules).await {
+    let origin =
+        Origin { instance: request.as_ref().map(|request| request.unit.into()), ..crate::grpc::convert_peer(connection.peer()).origin() };
+    let sent = match fetch_credential(request.as_ref(), origin, service, rules).await {
         Ok(found) => connection.write_all(found.value.expose()).await,
         Err(reason) => {
             let (unit, credential) = request.map_or(("", ""), |request| (request.unit, request.credential));
@@ -69,17 +75,24 @@ async fn answer_connection(mut connection: UnixConnection, service: &Service, ru
 
 async fn fetch_credential(
     request: Option<&CredentialRequest<'_>>,
+    origin: Origin,
     service: &Service,
     rules: &Rules,
 ) -> Result<lookup::OpenedValue, String> {
-    let request = request.ok_or("only systemd may use this socket")?;
-    let rule = rules.find_unit(request.unit).ok_or("this unit has no [[unit]] rule: add one to the configuration, and reload the edge")?;
+    let deny = |reason: &str| {
+        service.lookup.deny_unidentified(origin.clone(), ErrorKind::Denied);
+        reason.to_owned()
+    };
+    let request = request.ok_or_else(|| deny("only systemd may use this socket"))?;
+    let rule = rules
+        .find_unit(request.unit)
+        .ok_or_else(|| deny("this unit has no [[unit]] rule: add one to the configuration, and reload the edge"))?;
     let ConsumerPattern::One(kind, name) = &rule.consumer else {
         return Err("the [[unit]] rule must specify a single consumer, such as worker/shop".to_owned());
     };
     let consumer = ConsumerRef { account: rule.account, kind: *kind, name: name.clone() };
-    let wanted = parse_credential(request.credential).map_err(|error| error.to_string())?;
-    let found = service.fetch_patiently(consumer, &wanted, PATIENCE).await.map_err(|error| error.to_string())?;
+    let wanted = parse_credential(request.credential).map_err(|error| deny(&error.to_string()))?;
+    let found = service.fetch_patiently(consumer, request.unit, &wanted, PATIENCE).await.map_err(|error| error.to_string())?;
     if rules.find_unit(request.unit).as_ref() != Some(&rule) {
         return Err("the [[unit]] rule changed while the unit waited".to_owned());
     }

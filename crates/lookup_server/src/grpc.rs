@@ -129,5 +129,6 @@ pub(crate) fn convert_peer(peer: &Peer) -> lookup::ProvenPeer {
         Some(PeerIdentity::Node { .. }) | None => None,
     };
     let not_after = peer.certificate().map(|certificate| certificate.not_after);
-    lookup::ProvenPeer { identity, not_after, uid: peer.uid(), has_called: peer.keeps_slot() }
+    let address = peer.address().map(|address| address.ip().to_canonical());
+    lookup::ProvenPeer { identity, not_after, uid: peer.uid(), pid: peer.pid(), address, has_called: peer.keeps_slot() }
 }

@@ -14,6 +14,7 @@
 //! **Concurrency**: each listener has its own task. On cancellation, listeners stop accepting connections and finish serving existing ones.
 //! Connections still open after three seconds are closed.
 
+mod access_log;
 mod bind;
 mod credentials;
 mod grpc;
@@ -26,6 +27,7 @@ mod service;
 mod socket;
 mod turn_away;
 
+pub use access_log::{AccessLog, HolderReports};
 pub use bind::{ListenAddresses, Listeners};
 pub use health::HealthService;
 pub use offer::{LookupLimits, Offer};

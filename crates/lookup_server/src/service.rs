@@ -89,7 +89,7 @@ impl Default for ServiceOptions {
 /// The gRPC service. Clones share all of its state.
 #[derive(Clone)]
 pub(crate) struct Service {
-    lookup: Arc<Lookup>,
+    pub(crate) lookup: Arc<Lookup>,
     authenticator: Authenticator,
     node: NodeName,
     options: ServiceOptions,
@@ -128,14 +128,24 @@ impl Service {
         BoundedRequests::new(self)
     }
 
+    /// Counts the denial of a request that did not get as far as a lookup, and hands the error back.
+    fn reject(&self, credential: &Credential, error: impl Into<LookupError>) -> LookupError {
+        let error = error.into();
+        if let Ok(caller) = credential.verify_caller(&self.authenticator, None) {
+            return self.lookup.deny(&caller, None, error);
+        }
+        self.lookup.deny_unidentified(credential.origin(), error.kind());
+        error
+    }
+
     /// Verifies who calls, and counts a refusal.
     fn verify_caller(&self, credential: &Credential, consumer: Option<ConsumerTarget>) -> Result<Caller, LookupError> {
-        credential.verify_caller(&self.authenticator, consumer).map_err(|error| self.lookup.count_refusal(error))
+        credential.verify_caller(&self.authenticator, consumer).map_err(|error| self.reject(credential, error))
     }
 
     /// Fails, and counts a refusal, if new rules no longer admit the caller.
     fn confirm_caller(&self, caller: &Caller) -> Result<(), LookupError> {
-        self.authenticator.confirm_caller(caller).map_err(|error| self.lookup.count_refusal(error))
+        self.authenticator.confirm_caller(caller).map_err(|error| self.lookup.deny(caller, None, error))
     }
 
     /// Waits for the position that `freshness` demands, if any. The rules may change meanwhile.
@@ -184,7 +194,7 @@ impl Service {
     }
 
     async fn answer_get(&self, credential: Credential, request: v1::GetRequest) -> Result<Response<v1::Found>, LookupError> {
-        let get = GetTarget::try_from(request).map_err(|error| self.lookup.count_refusal(error))?;
+        let get = GetTarget::try_from(request).map_err(|error| self.reject(&credential, error))?;
         let caller = self.verify_caller(&credential, get.consumer)?;
         self.wait_for_position(&caller, get.freshness, credential.patience(&self.options)).await?;
         let allowed = self.lookup.allow(&Query { caller: &caller, wanted: &get.wanted, freshness: get.freshness }).await?;
@@ -197,7 +207,7 @@ impl Service {
         credential: Credential,
         request: v1::GetManyRequest,
     ) -> Result<Response<v1::GetManyReply>, LookupError> {
-        let many = GetManyTarget::try_from(request).map_err(|error| self.lookup.count_refusal(error))?;
+        let many = GetManyTarget::try_from(request).map_err(|error| self.reject(&credential, error))?;
         let caller = self.verify_caller(&credential, many.consumer)?;
         self.wait_for_position(&caller, many.freshness, credential.patience(&self.options)).await?;
         let good: Vec<_> = many.wanted.iter().filter_map(|wanted| wanted.as_ref().ok().cloned()).collect();
@@ -205,34 +215,35 @@ impl Service {
         if found.iter().all(Result::is_err) {
             // There are no values to count. A caller that the state does not know must still get an error, because a connection keeps its
             // permit after a good answer.
-            self.lookup.identify_reader(&caller, many.freshness).map_err(|error| self.lookup.count_refusal(error))?;
-            return Ok(Response::new(self.order_outcomes(many.wanted, found)));
+            self.lookup.identify_reader(&caller, many.freshness).map_err(|error| self.lookup.deny(&caller, None, error))?;
+            return Ok(Response::new(self.order_outcomes(&caller, many.wanted, found)));
         }
         let values = found.iter().flatten().map(|found| found.value.expose().len()).sum();
         let permit = self.take_reply_permit(&caller, values)?;
-        Ok(reply_with_permit(permit, self.order_outcomes(many.wanted, found)))
+        Ok(reply_with_permit(permit, self.order_outcomes(&caller, many.wanted, found)))
     }
 
     /// Puts the outcomes in the order of the request. `found` has one for each entry of `wanted` that was valid.
     fn order_outcomes(
         &self,
+        caller: &Caller,
         wanted: Vec<Result<LookupTarget, FieldError>>,
         found: Vec<Result<OpenedValue, LookupError>>,
     ) -> v1::GetManyReply {
         let mut found = found.into_iter();
         let outcomes = wanted.into_iter().filter_map(|wanted| match wanted {
             Ok(_) => found.next().map(|outcome| self.encode_outcome(outcome)),
-            Err(error) => Some(self.encode_outcome(Err(self.lookup.count_refusal(error)))),
+            Err(error) => Some(self.encode_outcome(Err(self.lookup.deny(caller, None, error)))),
         });
         v1::GetManyReply { outcomes: outcomes.collect() }
     }
 
     async fn list_bound(&self, credential: Credential, request: v1::ListBoundRequest) -> Result<Response<v1::ListBoundReply>, LookupError> {
-        let consumer = request.consumer.map(ConsumerTarget::try_from).transpose().map_err(|error| self.lookup.count_refusal(error))?;
+        let consumer = request.consumer.map(ConsumerTarget::try_from).transpose().map_err(|error| self.reject(&credential, error))?;
         let freshness = FreshnessTarget::from(request.freshness);
         let caller = self.verify_caller(&credential, consumer)?;
         self.wait_for_position(&caller, freshness, credential.patience(&self.options)).await?;
-        let listed = self.lookup.list(&caller, freshness).map_err(|error| self.lookup.count_refusal(error))?;
+        let listed = self.lookup.list(&caller, freshness).map_err(|error| self.lookup.deny(&caller, None, error))?;
         let bytes = listed.bytes();
         let bound = listed.bound.into_iter().map(|bound| v1::Bound {
             binding: bound.binding.to_string(),
@@ -255,10 +266,11 @@ impl Service {
     }
 
     async fn begin_watch(&self, credential: Credential, request: v1::GetRequest) -> Result<Watching, LookupError> {
-        let get = GetTarget::try_from(request).map_err(|error| self.lookup.count_refusal(error))?;
+        let get = GetTarget::try_from(request).map_err(|error| self.reject(&credential, error))?;
         let caller = self.verify_caller(&credential, get.consumer)?;
         self.wait_for_position(&caller, get.freshness, credential.patience(&self.options)).await?;
-        let known = self.lookup.identify_reader(&caller, get.freshness).map_err(|error| self.lookup.count_refusal(error))?;
+        let known =
+            self.lookup.identify_reader(&caller, get.freshness).map_err(|error| self.lookup.deny(&caller, Some(&get.wanted), error))?;
         let permit = self.watches.take(|| Holder::Consumer(known), 1)?;
         let watch = Watch::new(Arc::clone(&self.lookup), caller, get.wanted, get.freshness);
         Ok(Watching { service: self.clone(), watch, ended: false, _permit: permit })
@@ -269,11 +281,11 @@ impl Service {
         let holder = match credential.verify_caller(&self.authenticator, None) {
             Ok(caller) => {
                 let known = self.lookup.identify_reader(&caller, FreshnessTarget::default());
-                Holder::Consumer(known.map_err(|error| self.lookup.count_refusal(error))?)
+                Holder::Consumer(known.map_err(|error| self.lookup.deny(&caller, None, error))?)
             }
             // This user may act as several consumers, and each request names one.
             Err(LookupError::PeerAmbiguous { uid }) => Holder::Uid(uid),
-            Err(error) => return Err(self.lookup.count_refusal(error)),
+            Err(error) => return Err(self.reject(credential, error)),
         };
         self.streams.take(|| holder, 1)
     }
@@ -335,6 +347,14 @@ impl v1::lookup_server::Lookup for Service {
         let (credential, call_id) = (Credential::from_request(&request), CallId::from_headers(request.metadata().as_ref()));
         let listed = self.list_bound(credential, request.into_inner()).await;
         listed.map_err(|error| self.report_error("list", call_id.text(), &error))
+    }
+
+    async fn report_use(&self, request: Request<v1::ReportUseRequest>) -> Result<Response<v1::ReportUseReply>, Status> {
+        let (credential, call_id) = (Credential::from_request(&request), CallId::from_headers(request.metadata().as_ref()));
+        let consumer = request.get_ref().consumer.clone().map(ConsumerTarget::try_from).transpose().map_err(LookupError::from);
+        let taken =
+            consumer.and_then(|named| self.lookup.report_use(&credential.verify_caller(&self.authenticator, named)?, request.get_ref()));
+        taken.map(Response::new).map_err(|error| self.report_error("report_use", call_id.text(), &error))
     }
 
     type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::WatchReply, Status>> + Send>>;

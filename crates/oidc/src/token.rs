@@ -204,6 +204,12 @@ impl SignedToken {
         Ok(Machine { name: read(NODE_NAME)?, uid: read(NODE_UID)?, token_id: read("/jti")? })
     }
 
+    /// Returns `pod/NAMESPACE/NAME` for the token of a Kubernetes pod.
+    pub fn describe_pod(&self) -> Option<String> {
+        let read = |pointer| read_text(&self.claims, pointer).ok();
+        Some(show(&format!("pod/{}/{}", read("/kubernetes.io/namespace")?, read("/kubernetes.io/pod/name")?)))
+    }
+
     pub fn audited_claims(&self) -> Claims {
         AUDITED.into_iter().filter_map(|pointer| Some((pointer.to_owned(), show(read_text(&self.claims, pointer).ok()?)))).collect()
     }

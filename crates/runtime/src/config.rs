@@ -12,6 +12,7 @@
 //! **The doc comments of sections and keys are the manual.** `docs/reference/configuration.md` and the samples in `deploy` are generated from them:
 //! run the test `docs` with `CINNABAR_REGENERATE=1`. A key without a default ends its comment with a paragraph such as "Example: `1000`".
 
+mod access_log;
 mod audit;
 mod control;
 mod dashboard;
@@ -33,6 +34,7 @@ use std::{
 
 use serde::{Serialize, de::DeserializeOwned};
 
+pub use access_log::AccessLogConfig;
 pub use audit::AuditConfig;
 pub use control::{
     ControlCertificates, ControlConfig, ControlKeys, ControlLimits, ControlListen, NewCluster, Registered, RegisteredRole, Voters,

@@ -14,7 +14,7 @@ use feed::{
     Anchor, CoreOptions, CoreParts, FeedError, Follower, FollowerCore, FollowerOptions, FollowerParts, FollowerStatus, Inline, KeyReceiver,
     OpenTable, Publish, Relay, RelayOptions, RelayParts, Session, Tables, VerifiedCheckpoint, serve_subscriber,
 };
-use lookup::{Checkpoint, Lookup, ReaderTable, Serving};
+use lookup::{Checkpoint, Lookup, Serving};
 use openraft::AsyncRuntime;
 use seal::KeyRing;
 use seams::{Entropy, Table, TableError, sim::SimEntropy};
@@ -35,8 +35,7 @@ use super::{
 
 /// The pause before an edge opens a failed disk again, as in production.
 const REOPEN: Duration = Duration::from_secs(1);
-/// The number of secrets for which an edge counts lookups.
-const SERVED_ROWS: usize = 100;
+
 /// An edge keeps so few prepared lookups that they compete for their slots.
 const PREPARED_MAX: usize = 128;
 
@@ -309,7 +308,7 @@ impl Edge {
         let clock = Arc::new(SimClock::new(self.skew.clone()));
         let serving = Arc::new(Serving::new(clock.clone(), self.keys.clone()).for_edge(self.node).keeping_prepared(PREPARED_MAX));
         let name = format!("edge-{}", self.node).parse().expect("a name");
-        let lookup = Arc::new(Lookup::new(serving.clone(), Arc::new(ReaderTable::new(SERVED_ROWS)), &name));
+        let lookup = Arc::new(Lookup::new(serving.clone(), &name));
         let mut core = CoreOptions::new(CLUSTER, self.anchor, "edge");
         core.drive = Drive::Inline;
         // This is so small that most values of a run count as large.

@@ -296,6 +296,8 @@ impl Client {
         let account = Some(AccountTarget { id: Some(own.consumer.account), name: None });
         let named = ConsumerTarget { account, kind: own.consumer.kind, name: own.consumer.name.clone() };
         let caller = |named| authenticator.verify_caller(&ProvenPeer::default(), Some(text.expose()), named).expect("a token");
+        // These lookups happen on every edge, so they must not count as readers in a rollout.
+        let caller = |named| caller(named).with_mark(wire::ReaderKind::Inspection, None);
         let known = Token { hash, caller: caller(None), naming: caller(Some(named)) };
         own.made += 1;
         let body = CommandBody::CreateConsumerToken { consumer: own.consumer.clone(), token: id, hash, expires: None };
@@ -402,6 +404,13 @@ impl Client {
         let fate = if maybe_done && asked_anew { Fate::Open } else { Fate::Void };
         self.shared.oracle.answered(id, fate);
         fate
+    }
+
+    /// Sends a report, which makes a change set only if it is new.
+    pub(super) async fn report(&self, body: CommandBody) {
+        let id = self.shared.oracle.sent(Wish::Other);
+        self.send(&body, None).await;
+        self.shared.oracle.answered(id, Fate::Open);
     }
 
     /// Sends a command once. It may be refused for any reason.

@@ -1,20 +1,25 @@
-//! Rolls two secrets out together, again and again, while the faults go on. Labels change meanwhile, consumers fail, and other changes
-//! overtake the rollouts.
+//! Rolls two secrets out together, again and again, while the faults go on. Each secret has a service on a random subset of the edges.
+//! Some values are bad, labels change, and other changes overtake the rollouts.
 //!
-//! The edges judge each stage with the product's code. This client carries their reports to the voters, and proposes the leader's steps.
-//! The oracle judges every lookup, so an edge that serves a candidate outside the stages ends the run (P9).
+//! The edges and the leader judge with the product's code. This client carries the reports, and checks each decision against what the
+//! services have really done. The oracle judges every lookup, so an edge that serves a candidate outside the stages ends the run (P9).
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
-use lookup::{LookupTarget, VersionChoice};
+use lookup::{CandidateResult, FreshnessTarget, LookupTarget, VersionChoice};
 use seams::Entropy;
 use state::{
-    CommandBody, NewSecret, NewValue, RolloutAction,
-    record::{PlanStage, RolloutPlan},
+    CommandBody, Evidence, NewSecret, NewValue, RolloutAction, RolloutDecision,
+    record::{PlanStage, RolloutPlan, RolloutRecord},
 };
-use types::{Comment, ConsumerRef, Position, ScopeSet, SecretId, SecretName, StoreId, ValueId};
+use types::{Comment, ConsumerRef, NodeId, Position, ScopeSet, SecretId, SecretName, StoreId, ValueId, Version};
 
 use super::{
+    clock::elapsed,
     edge::Edge,
     keys::ACCOUNT,
     load::Client,
@@ -33,6 +38,10 @@ struct Stager {
     store: StoreId,
     consumer: ConsumerRef,
     secrets: [(SecretId, SecretName); 2],
+    /// The edges on which each secret's service runs. There may be none.
+    services: [BTreeSet<NodeId>; 2],
+    /// When a service first got each candidate, and whether that is a bad value.
+    tried: BTreeMap<(SecretId, Version), (Duration, bool)>,
 }
 
 /// Works until the clients are told to stop.
@@ -40,7 +49,8 @@ pub(super) async fn roll_out(client: Client, edges: Vec<Arc<Edge>>) {
     let names: [SecretName; 2] = STAGED.map(|name| name.parse().expect("a name"));
     let (store, consumer) = client.open_store_with(&names).await;
     let secrets = names.map(|name| (SecretId::from_bytes(client.entropy.id()), name));
-    let stager = Stager { client, edges, store, consumer, secrets };
+    let services = [(); 2].map(|()| EDGES.into_iter().filter(|_| client.draw(2) == 0).collect());
+    let mut stager = Stager { client, edges, store, consumer, secrets, services, tried: BTreeMap::new() };
     while !stager.client.shared.stopped() {
         stager.client.pause(PAUSE).await;
         stager.act().await;
@@ -48,14 +58,14 @@ pub(super) async fn roll_out(client: Client, edges: Vec<Arc<Edge>>) {
 }
 
 impl Stager {
-    async fn act(&self) {
+    async fn act(&mut self) {
         let (client, store, first) = (&self.client, self.store, self.secrets[0].0);
         // The voter may be behind, as a control node may be that plans a command.
         let Some(state) = client.shared.fleet.somebody(client.draw(u64::MAX)).and_then(|voter| voter.local_state()) else { return };
         let exists = state.secret(store, first).expect("a secret").is_some();
         let running = state.staged(first).expect("a rollout").map(|staged| staged.rollout);
         drop(state);
-        let body = match (running, client.draw(24)) {
+        let body = match (running, client.draw(40)) {
             _ if !exists => self.plan_creation(),
             (_, 0..3) => self.plan_label(),
             (_, 3) => self.plan_write(Vec::new()),
@@ -63,7 +73,7 @@ impl Stager {
             (Some(rollout), 5) => {
                 CommandBody::SteerRollout { account: ACCOUNT, store, rollout, action: RolloutAction::Abort, note: String::new() }
             }
-            (Some(_), 6 | 7) => return self.fail_somewhere(),
+
             (Some(rollout), _) => return self.report_and_step(rollout).await,
         };
         client.attempt(Wish::Other, body).await;
@@ -100,25 +110,73 @@ impl Stager {
         CommandBody::SetValuesByPlan { account: ACCOUNT, store: self.store, values, create: Vec::new(), new_dek: None, plan }
     }
 
-    /// The edge refuses the report unless it has served the candidate.
-    fn fail_somewhere(&self) {
-        let Some(lookup) = self.edges[self.client.draw(self.edges.len() as u64) as usize].lookup() else { return };
-        let all = lock(&self.client.shared.known);
-        let Some(known) = all.iter().find(|known| known.consumer == self.consumer) else { return };
-        let wanted = LookupTarget { binding: known.store.clone(), secret: Some(self.secrets[0].1.clone()), which: VersionChoice::Current };
-        if known.tokens.last().is_some_and(|token| lookup.report_failure(&token.caller, &wanted, "on purpose").is_ok()) {
-            self.client.shared.history.count("candidates failed");
+    /// Lets each service read its secret, and returns the secrets that were read.
+    fn run_services(&mut self) -> BTreeSet<SecretId> {
+        let (all, mut read) = (lock(&self.client.shared.known), BTreeSet::new());
+        let Some((known, token)) = all.iter().find(|known| known.consumer == self.consumer).and_then(|it| Some((it, it.tokens.last()?)))
+        else {
+            return read;
+        };
+        let caller = token.caller.clone().with_mark(wire::ReaderKind::Unmarked, Some("service".into()));
+        for ((secret, name), nodes) in self.secrets.iter().zip(&self.services) {
+            let wanted = LookupTarget { binding: known.store.clone(), secret: Some(name.clone()), which: VersionChoice::Current };
+            for lookup in self.edges.iter().filter(|edge| nodes.contains(&edge.node)).filter_map(|edge| edge.lookup()) {
+                let Ok(found) = lookup.get(&caller, &wanted, FreshnessTarget::default()) else { continue };
+                read.insert(*secret);
+                if found.fallback.is_some() && self.tried.entry((*secret, found.version)).or_insert((elapsed(), self.client.draw(5) == 0)).1
+                {
+                    lookup.report_result(&caller, &wanted, CandidateResult::Failure("on purpose")).expect("a served candidate");
+                }
+            }
+        }
+        read
+    }
+
+    async fn report_and_step(&mut self, rollout: Position) {
+        let (in_use, leader) = (self.run_services(), self.client.as_node());
+        let judge = |edge: &Arc<Edge>| Some((edge.node, edge.lookup()?.serving().judge_rollouts().expect("a sound copy")));
+        let reports: Vec<_> = self.edges.iter().filter_map(judge).collect();
+        for (node, report) in reports.iter().filter(|(_, report)| !report.health.is_empty()) {
+            leader.report(CommandBody::NoteTrials { node: *node, trials: report.health.clone() }).await;
+        }
+        let Some(state) = leader.shared.fleet.somebody(self.client.draw(u64::MAX)).and_then(|voter| voter.local_state()) else { return };
+        let Some(record) = state.rollout(ACCOUNT, rollout).expect("a rollout") else { return };
+        let edges = reports.iter().filter_map(|(node, report)| Some((*node, report.evidence.get(&rollout)?))).collect();
+        let judgement = state.judge_rollout(rollout, &record, &Evidence { edges, is_recovering: false }, state.last_time());
+        let Some(judgement) = judgement.expect("a sound state") else { return };
+        // A revoked edge may still serve its services, but takes no part.
+        let is_fleet_whole = judgement.edges as usize == EDGES.len();
+        if let Ok(decision) = &judgement.next {
+            self.check_decision(decision, &record, &if is_fleet_whole { in_use } else { BTreeSet::new() });
+        }
+        drop(state);
+        if let Some(command) = judgement.into_command(ACCOUNT, rollout, &record) {
+            leader.attempt(Wish::Other, command).await;
         }
     }
 
-    async fn report_and_step(&self, rollout: Position) {
-        let leader = self.client.as_node();
-        for edge in &self.edges {
-            let trials = edge.lookup().map(|lookup| lookup.serving().judge_rollouts().expect("a sound copy")).unwrap_or_default();
-            if !trials.is_empty() {
-                leader.attempt(Wish::Control, CommandBody::NoteTrials { node: edge.node, trials }).await;
+    fn check_decision(&self, decision: &RolloutDecision, record: &RolloutRecord, in_use: &BTreeSet<SecretId>) {
+        let has_soaked =
+            |candidate| self.tried.get(candidate).is_some_and(|(at, is_bad)| !is_bad && (elapsed() - *at).as_millis() >= SOAK_MS.into());
+        let (what, is_right) = match decision {
+            RolloutDecision::Select(edges) => {
+                ("rollout edges selected", edges.iter().all(|edge| self.services.iter().any(|nodes| nodes.contains(edge))))
             }
+            RolloutDecision::RollBack => {
+                ("rollouts rolled back", record.secrets.iter().any(|it| self.tried.get(it).is_some_and(|(_, is_bad)| *is_bad)))
+            }
+            RolloutDecision::Advance if record.reach.stages.len() < record.plan.stages.len() => return,
+            RolloutDecision::Advance => (
+                "rollouts promoted",
+                record.secrets.iter().any(has_soaked) && record.secrets.iter().all(|it| has_soaked(it) || !in_use.contains(&it.0)),
+            ),
+        };
+        self.client.shared.history.count(what);
+        if !is_right {
+            self.client
+                .shared
+                .history
+                .violated("P9", format_args!("{decision:?} for {:?} has no basis in {:?}", record.secrets, self.tried));
         }
-        leader.attempt(Wish::Other, CommandBody::StepRollout { account: ACCOUNT, rollout }).await;
     }
 }

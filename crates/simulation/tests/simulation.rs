@@ -54,6 +54,18 @@ fn heavy_simulation_of_the_same_seed_has_the_same_history() {
     assert!(first.count("KEKs rotated") > 0 && first.count("reseals") > 0, "no keys were rotated");
 }
 
+#[test]
+fn heavy_simulation_checks_each_kind_of_rollout_decision() {
+    let mut unseen = vec!["rollout edges selected", "rollouts promoted", "rollouts rolled back"];
+    for report in (5..15).map(run_kept) {
+        unseen.retain(|decision| report.count(decision) == 0);
+        if unseen.is_empty() {
+            return;
+        }
+    }
+    panic!("no seed had {unseen:?}");
+}
+
 /// Runs a plan in which something is wrong on purpose. Returns whether a promise breaks, and prints how.
 fn is_caught(name: &str, plan: Plan) -> bool {
     let Some(report) = mutants::find_violation(plan) else { return false };

@@ -28,6 +28,7 @@ mod deleted;
 mod departures;
 mod domain_commands;
 mod domains;
+mod dropped;
 mod enrolment;
 mod entry;
 mod gate;
@@ -230,6 +231,13 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
             rollouts::steer(view, key::Rollout { account: *account, rollout: *rollout }, *store, *action, note)
         }
         CommandBody::StepRollout { account, rollout } => rollouts::step(view, key::Rollout { account: *account, rollout: *rollout }),
+        CommandBody::DecideRollout { account, rollout, stage, stage_began, failures, decision } => {
+            rollouts::decide(view, key::Rollout { account: *account, rollout: *rollout }, (*stage, *stage_began, *failures), decision)
+        }
+        CommandBody::RetryRollout { account, store, secret, version, plan } => {
+            dropped::retry(view, secrets::SecretRef { account: *account, store: *store, secret: *secret }, *version, plan.as_ref())
+        }
+        CommandBody::PurgeCandidates => dropped::purge(view),
         CommandBody::NoteTrials { node, trials } => rollouts::note_trials(view, *node, trials),
         CommandBody::LabelNode { node, set, remove } => nodes::label(view, *node, set, remove),
         CommandBody::EditSecret { account, store, secret, scopes, comment } => {

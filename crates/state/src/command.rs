@@ -35,7 +35,7 @@ pub use body::{
 };
 pub use identity::{Admission, NewLogin, RuleMatch};
 pub use kind::CommandKind;
-pub use rollouts::{HealthReport, RolloutAction};
+pub use rollouts::{HealthReport, RolloutAction, RolloutDecision};
 pub use rotation::{KeyEdit, ResealPlace, ResealStep, ResealedValue};
 pub use secret_edit::{ReminderEdit, SecretEdit};
 pub use workers::{BindingSource, NewBinding, WorkerCode, WorkerEdit, WorkerUpload};

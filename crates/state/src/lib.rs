@@ -55,8 +55,8 @@ pub use command::{
     AccountEdit, Admission, AuthorityShare, BindingSource, ChangePhase, Command, CommandBody, CommandError, CommandKind, EnrolNode,
     HealthReport, InitCluster, KekStep, KeyEdit, LimitsEdit, MemberChange, MemberNote, NewBinding, NewDek, NewDeployment, NewEpoch,
     NewJoinToken, NewLogin, NewNode, NewSecret, NewSignerSet, NewValue, NodeEnvelope, Origin, PointerMove, Principal, Reminder,
-    ReminderEdit, ReportedRead, RequestKey, ResealPlace, ResealStep, ResealedValue, Rewrap, RolloutAction, RotateAuthority, RuleMatch,
-    SealedInput, SecretEdit, Stage, TokenHolder, WorkerCode, WorkerEdit, WorkerLimitsEdit, WorkerUpload,
+    ReminderEdit, ReportedRead, RequestKey, ResealPlace, ResealStep, ResealedValue, Rewrap, RolloutAction, RolloutDecision,
+    RotateAuthority, RuleMatch, SealedInput, SecretEdit, Stage, TokenHolder, WorkerCode, WorkerEdit, WorkerLimitsEdit, WorkerUpload,
 };
 pub use content::Content;
 pub use digest::{bucket_of, leaf as record_hash};
@@ -74,8 +74,8 @@ pub use reads::{Read, trace_reads};
 pub use refusal::{Arguments, Declaration, List, Optional, Reason, Refusal, RefusalKind};
 pub use reply::{Reply, ReplyBody};
 pub use state::{
-    Applied, DeletedStore, DeletionPreview, KeptSecret, LoadError, Operator, Page, RolloutStep, RolloutSurvey, SealingDek, StageCount,
-    State, Unused, Write, read_all_pages,
+    Applied, DeletedStore, DeletionPreview, EdgeEvidence, Evidence, Judgement, KeptSecret, LoadError, Obstacle, Operator, Page,
+    ReaderState, RolloutStep, RolloutSurvey, SealingDek, StageCount, State, Unused, Write, read_all_pages,
 };
 pub use statement::{AccessStatement, BatchStatement, CheckpointStatement, RevocationStatement, Signed, Statement, StatementError};
 
@@ -93,7 +93,7 @@ use types::FeatureLevel;
 /// | 6 | a list of the consumers that read a secret lately |
 /// | 7 | workers: versions and deployments |
 /// | 8 | [`CommandBody::SetValues`], which changes several secrets together; workers change in one command, and own their secrets; refusals are stored as [`Reason`]s; key domains; sessions in the dashboard; edges that leave; issuers and logins; rollouts |
-/// | 9 | replacing a node's keys; resetting cluster time; retries keep the first ids and versions; `apply` guards the own secrets of workers |
+/// | 9 | replacing a node's keys; resetting cluster time; retries keep the first ids and versions; `apply` guards the own secrets of workers; rollouts follow readers; dropped candidates are retained |
 ///
 /// A new cluster starts at this level, or at a lower one if `CINNABAR_LEVEL_MAX` limits its first node. Every build must be able
 /// to replay the logs of older clusters, so `apply` keeps the behaviour of each older level.

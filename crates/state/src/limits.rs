@@ -65,6 +65,10 @@ pub const STAGES_MAX: usize = 8;
 /// The most secrets of one store in running rollouts. Dropping a candidate takes three changes, and all of them must fit into one change
 /// set with a deletion or a write of [`ITEMS_MAX`] secrets.
 pub const STAGED_PER_STORE_MAX: usize = 300;
+/// The most dropped candidates that a secret retains beside its [`VERSIONS_MAX`] versions. An undelete must fit both into one change set.
+pub const DROPPED_MAX: usize = 48;
+/// The most edges that the percentages of one rollout select. Their ids must fit into one record.
+pub const SELECTED_EDGES_MAX: usize = 15_000;
 /// The longest soak time of a stage.
 pub const SOAK_MAX_DAYS: u64 = 7;
 /// The most reports about rollouts in one command.

@@ -38,8 +38,8 @@ pub use nodes::{GenerationRecord, MemberKey, NodeRecord, NodeRole, SetSignature,
 pub use readers::{ReaderRecord, ReadersRecord, ReadersSinceRecord};
 pub use registry::{Departure, DeparturesRecord, FormerNodeRecord, LastRevokedRecord, NodeKeyRecord, RegistryRecord, ReplacedKeysRecord};
 pub use rollouts::{
-    Failures, HealthOutcome, PlanStage, Reach, ReachedStage, RolloutEnd, RolloutEvent, RolloutPlan, RolloutRecord, StagedRecord,
-    TrialRecord,
+    DroppedRecord, Failures, HealthOutcome, PlanStage, Reach, ReachedStage, RolloutEnd, RolloutEvent, RolloutPlan, RolloutRecord,
+    SelectionRecord, StagedRecord, TrialRecord,
 };
 pub use rotation::{KekRotationRecord, KeySettingsRecord, OriginRecord, ResealRecord};
 pub use secrets::{AccountRecord, PreviousDek, SecretRecord, StoreRecord, ValueRecord, VersionEntry};

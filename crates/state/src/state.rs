@@ -5,6 +5,7 @@
 mod counted;
 mod deleted;
 mod domains;
+mod evidence;
 mod issuers;
 mod lists;
 mod load;
@@ -24,6 +25,7 @@ use bytes::Bytes;
 use types::{AccountId, DekId, FeatureLevel, KekEpoch, KeyDomain, LogIndex, NodeId, RequestId, StoreId, TokenId, UnixMillis};
 
 pub use deleted::DeletedStore;
+pub use evidence::{EdgeEvidence, Evidence, Judgement, Obstacle, ReaderState};
 pub use lists::{Page, read_all_pages};
 pub use load::LoadError;
 pub use operators::Operator;

@@ -45,6 +45,7 @@ const FILES: &[&str] = &[
     "cinnabar/internal/v1/enrol.proto",
     "cinnabar/internal/v1/scripts.proto",
     "cinnabar/internal/v1/runners.proto",
+    "cinnabar/internal/v1/usage.proto",
 ];
 
 fn main() -> Result<(), Box<dyn Error>> {

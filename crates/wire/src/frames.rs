@@ -173,7 +173,7 @@ mod tests {
 
     fn request(tag: u64) -> v1::StreamRequest {
         let wanted = Some(v1::Wanted { binding: "DB".into(), ..Default::default() });
-        v1::StreamRequest { tag, get: Some(v1::GetRequest { wanted, ..Default::default() }), identify: None, failure: None }
+        v1::StreamRequest { tag, get: Some(v1::GetRequest { wanted, ..Default::default() }), ..Default::default() }
     }
 
     #[test]
@@ -206,7 +206,7 @@ mod tests {
         let consumer = v1::ConsumerRef { name: "web".into(), ..Default::default() };
         let get = |wanted| v1::GetRequest { consumer: Some(consumer.clone()), wanted: Some(wanted), freshness: None };
         let of_store = v1::Wanted { binding: "ALL".into(), secret: "DB".into(), ..Default::default() };
-        let frame = v1::StreamRequest { tag: 300, get: Some(get(of_store.clone())), identify: None, failure: None }.encode_to_vec();
+        let frame = v1::StreamRequest { tag: 300, get: Some(get(of_store.clone())), ..Default::default() }.encode_to_vec();
         let (encoded, binding, secret) = (consumer.encode_to_vec(), b"ALL", b"DB");
         assert_eq!(BorrowedRequest::read(&frame), Some(BorrowedRequest { tag: 300, consumer: &encoded, binding, secret }));
         let frame = request(1).encode_to_vec();
@@ -217,10 +217,7 @@ mod tests {
         let previous = v1::Wanted { which: Some(v1::wanted::Which::Version(3)), ..of_store.clone() };
         let fresh = v1::GetRequest { freshness: Some(v1::Freshness { max_age_ms: Some(1), ..Default::default() }), ..get(of_store) };
         for get in [get(previous), fresh] {
-            assert_eq!(
-                BorrowedRequest::read(&v1::StreamRequest { tag: 1, get: Some(get), identify: None, failure: None }.encode_to_vec()),
-                None
-            );
+            assert_eq!(BorrowedRequest::read(&v1::StreamRequest { tag: 1, get: Some(get), ..Default::default() }.encode_to_vec()), None);
         }
     }
 

@@ -21,6 +21,7 @@ mod generated;
 mod kind;
 mod limits;
 pub mod parse;
+mod reader;
 pub mod reason;
 mod redact;
 mod reply;
@@ -30,4 +31,5 @@ pub use error::{ERROR_METADATA, PublicError, REQUEST_ID_METADATA, TOKEN_EXPIRY_M
 pub use generated::{Change, DESCRIPTORS, internal, v1};
 pub use kind::ErrorKind;
 pub use limits::{FEED_MESSAGE_BYTES_MAX, GET_MANY_MAX, LOOKUP_REPLY_BYTES_MAX, PAGE_MAX, PAGE_USUAL, REQUEST_BYTES_MAX};
+pub use reader::{INSTANCE_METADATA, READER_METADATA, ReaderKind};
 pub use timeout::read_grpc_timeout;

@@ -22,6 +22,7 @@ use crate::{
 };
 
 const EDGE_SECRETS: &str = include_str!("edge_secrets.js");
+const SECRET_BINDING: &str = include_str!("secret_binding.js");
 const HELPERS: &str = include_str!("helpers.js");
 /// The compatibility date of our own helper workers. Every supported `workerd` knows it.
 const OWN_DATE: &str = "2025-01-01";
@@ -55,7 +56,7 @@ fn write_program(out: &mut String, parts: &Parts) -> fmt::Result {
     write_outside(out, &parts.config)?;
     writeln!(
         out,
-        "    (name = \"helpers\", worker = (modules = [(name = \"helpers.js\", esModule = {})], compatibilityDate = {}, bindings = [(name = \"MARK\", text = {})])),",
+        "    (name = \"helpers\", worker = (modules = [(name = \"helpers.js\", esModule = {})], compatibilityDate = {}, bindings = [(name = \"MARK\", text = {}), (name = \"EDGE\", service = \"edge\")])),",
         Text(HELPERS),
         Text(OWN_DATE),
         Text(&parts.log_prefix)
@@ -63,7 +64,8 @@ fn write_program(out: &mut String, parts: &Parts) -> fmt::Result {
     for (service, member) in &parts.program.members {
         write_version(out, service, member, &parts.contents[service])?;
     }
-    out.push_str("  ],\n  sockets = [\n");
+    let module = format!("(name = \"cinnabar:secret\", internal = true, esModule = {})", Text(SECRET_BINDING));
+    writeln!(out, "  ],\n  extensions = [(modules = [{module}])],\n  sockets = [")?;
     for (socket, service) in [(WORKER_SOCKET, parts.program.main.to_string()), (PROBE_SOCKET, "helpers".to_owned())] {
         let address = format!("unix:{}", parts.folder.join(socket).display());
         let http = format!("http = (forwardedProtoHeader = \"X-Forwarded-Proto\", cfBlobHeader = {})", Text(CF_HEADER));
@@ -113,7 +115,7 @@ fn write_version(out: &mut String, service: &Service, member: &Member, contents:
     writeln!(out, "      compatibilityDate = {},", Text(&contents.compatibility_date))?;
     let flags: Vec<String> = version.compatibility_flags.iter().map(|flag| Text(flag).to_string()).collect();
     writeln!(out, "      compatibilityFlags = [{}],", flags.join(", "))?;
-    let props = serde_json::json!({ "worker": service.worker, "version": version.id }).to_string();
+    let props = serde_json::json!({ "worker": service.worker, "version": version.id, "paths": Vec::from_iter(paths.values()) }).to_string();
     writeln!(out, "      tails = [(name = \"helpers\", entrypoint = \"log\", props = (json = {}))],", Text(&props))?;
     out.push_str("      cacheApiOutbound = (name = \"helpers\", entrypoint = \"cache\"),\n");
     out.push_str("      modules = [\n");
@@ -155,7 +157,9 @@ fn write_binding(out: &mut String, binding: &BindingPlan, secrets: &str, member:
     match binding {
         BindingPlan::Secret { name, store_id, secret_name, .. } => {
             let props = serde_json::json!({ "store_id": store_id, "secret_name": secret_name }).to_string();
-            write_secret_binding(out, name, secrets, &props)
+            writeln!(out, "        (name = {}, wrapped = (moduleName = \"cinnabar:secret\", innerBindings = [", Text(name))?;
+            write_secret_binding(out, "secret", secrets, &props)?;
+            writeln!(out, "        ])),")
         }
         BindingPlan::OwnSecret { name, .. } => {
             let value = contents.secrets.get(name).map(|value| value.as_slice()).unwrap_or_default();

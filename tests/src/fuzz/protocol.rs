@@ -84,13 +84,13 @@ messages! {
     EditStoreRequest => |message: v1::EditStoreRequest| said(parse::scopes("scopes", &message.scopes)),
     CreateStoreRequest => |message: v1::CreateStoreRequest| said(parse::AccountTarget::parse_optional("account", message.account)),
     RevokeNodeRequest => |message: v1::RevokeNodeRequest| said(parse::IdOrName::<types::NodeId, types::NodeName>::parse("node", message.node)),
-    ListBoundRequest,
+    ListBoundRequest, ReportUseRequest,
 }
 
 messages! {
     REPLIES, v1:
     ErrorDetail => |message| Some(wire::PublicError::from_detail(message).to_string()),
-    Found, GetManyReply, WatchReply, StreamReply, ListBoundReply,
+    Found, GetManyReply, WatchReply, StreamReply, ListBoundReply, ReportUseReply,
 }
 
 messages! {
@@ -104,6 +104,7 @@ messages! {
     RegisterKeysRequest, RegisterKeysReply, ReadAuditRequest, ReadAuditReply,
     RecoverRequest, RecoverReply, WatermarksRequest, WatermarksReply, RaftRequest, RaftReply,
     HandOverRequest, HandOverReply, SeenRequest, SeenReply, FetchScriptRequest, ScriptFile, ScriptKept, RunnerReport, RunnerReported,
+    UsageReport, UsageReported,
 }
 
 /// Lists the messages that are fuzzed, such as `v1.GetRequest`. A test finds the messages of calls that are missing here.

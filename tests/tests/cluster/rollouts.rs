@@ -30,6 +30,13 @@ async fn until_read(fleet: &Fleet, edge: &str, value: &str) {
     .await;
 }
 
+/// Waits for a value on the canary, without giving evidence for it.
+async fn until_inspected(fleet: &Fleet, value: &str) {
+    let config = client::Config::unix(fleet.socket("edge-1")).reader(client::ReaderKind::Inspection, "");
+    let reader = tests::process::Reader::new(client::Client::new(config).unwrap(), Fleet::ACCOUNT);
+    until(value, async || reader.get("DB").await.ok().filter(|found| found.value == value.as_bytes()).ok_or_else(String::new)).await;
+}
+
 async fn until_rollout(fleet: &Fleet, state: RolloutState, stage: u32, reason: &str) {
     let operator = fleet.operator();
     let request = v1::ShowRolloutRequest { secret: Some(operator.secret("DB")), id: None };
@@ -53,7 +60,7 @@ async fn heavy_rollout_survives_a_new_leader_an_outage_a_restore_and_an_edge_tha
     fleet.stop("edge-2").await;
 
     roll_out(&fleet, "new", "canary=true,ring=two", "500ms").await;
-    until_rollout(&fleet, RolloutState::Waiting, 1, "read").await;
+    until_rollout(&fleet, RolloutState::Waiting, 1, "worker/web on edge-1").await;
     let leader = fleet.leader().await;
     fleet.kill(&leader);
     until_read(&fleet, "edge-1", "new").await;
@@ -101,7 +108,7 @@ async fn failures_of_exec_render_and_other_programs_take_the_value_back() {
     roll_out(&fleet, "first", "canary=true", "1h").await;
     until_read(&fleet, "edge-1", "first").await;
     fleet.kill("relay");
-    assert_eq!(fleet.cli.expect(3, &exec("echo $DB; exit 3")).await.stdout, "first\nold\n");
+    assert_eq!(fleet.cli.ok(&exec("echo $DB; [ $DB = old ] || exit 3")).await.stdout, "first\nold\n");
     fleet.start_node("relay").await;
     until_rollout(&fleet, RolloutState::Failed, 1, "exited with code 3").await;
     until_read(&fleet, "edge-1", "old").await;
@@ -199,18 +206,19 @@ async fn candidate_that_never_reaches_a_program_is_no_healthy_one() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn crash_is_reported_while_a_process_of_the_command_lingers() {
+async fn crash_is_no_evidence_while_a_process_of_the_command_lingers() {
     let fleet = start(1).await;
-    roll_out(&fleet, "wrong", "canary=true", "1h").await;
-    until_read(&fleet, "edge-1", "wrong").await;
+    roll_out(&fleet, "wrong", "canary=true", "2s").await;
+    until_inspected(&fleet, "wrong").await;
     let (socket, gate) = (text(&fleet.socket("edge-1")), text(&fleet.folder().join("gate")));
     let script = r#"[ "$DB" != old ] || exit 0; trap '' TERM; (until [ -e "$0" ]; do sleep 0.1; done; echo lingered) & exit 3"#;
     let command = ["exec", "worker/web", "--edge", &socket, "--on-change", "restart", "--", "/bin/sh", "-c", script, &gate];
     let open_gate = async {
-        until_rollout(&fleet, RolloutState::Failed, 1, "exited with code 3").await;
+        until_rollout(&fleet, RolloutState::Waiting, 1, "is not running with the new value").await;
         fs::write(&gate, "").unwrap();
     };
     assert_eq!(tokio::join!(fleet.cli.ok(&command), open_gate).0.stdout, "lingered\n");
+    until_rollout(&fleet, RolloutState::Failed, 1, "exited with code 3").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -239,4 +247,52 @@ async fn import_succeeds_after_the_promotion_if_its_plan_allows_the_dead_edge() 
     let import: Vec<_> = import.split(' ').collect();
     let (run, ()) = tokio::join!(fleet.cli.pipe(b"DB=new\nOTHER=new\n", &import), until_read(&fleet, "edge-1", "new"));
     assert!(run.code == 0 && run.stderr.contains("promoted"), "{run:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failure_with_both_values_neither_promotes_nor_rolls_back() {
+    let fleet = start(1).await;
+    let [socket, plan, file, outage, runs] = [fleet.socket("edge-1"), "render.toml".into(), "db".into(), "outage".into(), "runs".into()]
+        .map(|path| text(&fleet.folder().join(path)));
+    roll_out(&fleet, "new", "canary=true", "2s").await;
+    until_inspected(&fleet, "new").await;
+    let exec = ["exec", "worker/web", "--edge", &socket, "--on-change", "restart", "--", "/bin/sh", "-c", "echo $DB; exit 3"];
+    assert_eq!(fleet.cli.expect(3, &exec).await.stdout, "new\nold\n");
+    until_rollout(&fleet, RolloutState::Waiting, 1, "has exited").await;
+
+    // The outage ends after the command has failed with the old value.
+    let check = format!("read V <{file}; echo $V >>{runs}; [ -e {outage} ] || exit 0; [ $V = new ] || /bin/rm {outage}; exit 1");
+    let target = format!("path = {file:?}\nsecret = 'DB'\non_change = ['/bin/sh', '-c', '{check}']");
+    fs::write(&outage, "")
+        .and_then(|()| fs::write(&plan, format!("consumer = 'worker/web'\nedge = {socket:?}\n[[file]]\n{target}")))
+        .unwrap();
+    let _render = Server::start("render", &["render", &plan, "--watch"], &[], &fleet.logs().join("render.log"), None);
+    until_rollout(&fleet, RolloutState::Promoted, 1, "").await;
+    assert!(fs::read_to_string(runs).unwrap().ends_with("new\nold\nold\nnew\n"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cancelled_candidate_is_visible_unreadable_resealed_and_can_be_retried() {
+    let fleet = start(1).await;
+    let run = async |stdin: &str, command: &str| {
+        let run = fleet.cli.pipe(stdin.as_bytes(), &command.split(' ').collect::<Vec<_>>()).await;
+        run.stdout + &run.stderr
+    };
+    let expect = async |stdin, command, text| {
+        let printed = run(stdin, command).await;
+        assert!(printed.contains(text), "{command}: {printed}");
+    };
+    fleet.operator().create_bound("OTHER", b"old").await;
+    expect("DB=new\nOTHER=new", "secret import default - --update --stages canary=true --soak 500ms", "rollout show").await;
+    expect("", "secret list default", "pending,rollout-running").await;
+    expect("", "rollout show default/DB", "OTHER (no known reader)").await;
+    expect("third", "secret set default/OTHER --wait", "also ends the rollout of default/DB").await;
+    expect("", "secret list default", "active,rollout-dropped").await;
+    until("the finding", async || Some(run("", "doctor --all").await).filter(|it| it.contains("rollout_dropped")).ok_or_else(String::new))
+        .await;
+    fleet.cli.expect(3, &["get", "worker/web", "DB", "--exact", "2", "--edge", &text(&fleet.socket("edge-1"))]).await;
+    let exposed = fleet.cli.ok(&["--format", "json", "node", "exposure", "edge-1"]).await.json();
+    assert!(exposed.to_string().contains(r#""versions":[1,2]"#), "{exposed}");
+    fleet.cli.ok(&["key", "reseal"]).await;
+    tokio::join!(fleet.cli.ok(&["rollout", "retry", "default/DB", "--wait"]), until_read(&fleet, "edge-1", "new"));
 }

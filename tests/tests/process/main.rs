@@ -1,5 +1,6 @@
 //! Tests with one or a few processes. Each file has one promise or topic.
 
+mod access_log;
 mod applications;
 mod at_rest;
 mod bad_input;

@@ -51,9 +51,18 @@ impl Candidate {
 
     /// Reports the failure if the candidate is still being rolled out. A repeated report counts once.
     pub(super) async fn report_failure(&self, edge: &EdgeReader, reason: &str) -> Result<Standing, Failure> {
+        self.report(edge, v1::UseResult::Unspecified, Some(reason)).await
+    }
+
+    /// Reports a failure that counts only once the old value is known to work.
+    pub(super) async fn report_suspicion(&self, edge: &EdgeReader, reason: &str, does_old_value_work: bool) -> Result<Standing, Failure> {
+        self.report(edge, if does_old_value_work { v1::UseResult::Unspecified } else { v1::UseResult::Suspect }, Some(reason)).await
+    }
+
+    pub(super) async fn report(&self, edge: &EdgeReader, result: v1::UseResult, reason: Option<&str>) -> Result<Standing, Failure> {
         let standing = self.ask_standing(edge).await?;
         if standing == Standing::RollingOut {
-            edge.report_failure(self.select_version(self.version), reason).await?;
+            edge.report_result(self.select_version(self.version), result, reason).await?;
         }
         Ok(standing)
     }

@@ -15,7 +15,7 @@ use runtime::{
     RealClock,
     follow::{Follower, Notice},
 };
-use wire::{ErrorKind, PublicError, v1};
+use wire::{ErrorKind, PublicError, ReaderKind, v1};
 use zeroize::Zeroizing;
 
 use super::Session;
@@ -36,6 +36,8 @@ pub(crate) struct EdgeReader {
     /// Without a token, the edge identifies the caller by its user.
     token_file: Option<TokenFile>,
     timeout: Duration,
+    /// The settings for calls that do not wait for the edge.
+    impatient: Config,
     connection: Mutex<Connection>,
 }
 
@@ -59,21 +61,23 @@ impl EdgeReader {
         consumer: v1::ConsumerRef,
         edge: Option<&str>,
         token_file: Option<&Path>,
+        (kind, instance): (ReaderKind, String),
     ) -> Result<Self, Failure> {
         let (edge, timeout) = (choose_edge(session, edge)?, session.global.timeout);
         let token_file =
             token_file.map(|path| TokenFile { path: path.into(), can_be_read_again: path != Path::new("-") && path.is_file() });
         let token = token_file.as_ref().map(|file| file.read(timeout)).transpose()?;
-        let config = session.add_patience(Config::unix(&edge.socket), "the edge".to_owned());
+        let impatient = Config::unix(&edge.socket).reader(kind, instance);
+        let config = session.add_patience(impatient.clone(), "the edge".to_owned());
         let connection = Mutex::new(Connection::new(&edge, config, token)?);
-        Ok(Self { edge, consumer, token_file, timeout, connection })
+        Ok(Self { edge, consumer, token_file, timeout, impatient, connection })
     }
 
     /// Begins to follow the edge, with a read `every` so often. From now on calls no longer wait for an edge that is away, because
     /// [`Following`] must learn of that.
     pub(crate) fn follow(&self, session: &Session, every: Duration) -> Result<Following, Failure> {
         let mut connection = self.connection.lock();
-        *connection = Connection::new(&self.edge, Config::unix(&self.edge.socket), connection.token.clone())?;
+        *connection = Connection::new(&self.edge, self.impatient.clone(), connection.token.clone())?;
         Ok(Following { follower: Follower::new(Arc::new(RealClock::new()), every), out: session.out })
     }
 
@@ -102,9 +106,14 @@ impl EdgeReader {
         Err(Failure::with_kind(ErrorKind::Busy, "the secrets kept changing while being read: try again"))
     }
 
-    pub(crate) async fn report_failure(&self, wanted: v1::Wanted, reason: &str) -> Result<(), Failure> {
+    pub(crate) async fn report_use(&self, report: v1::ReportUseRequest) -> Result<v1::ReportUseReply, Failure> {
+        let request = v1::ReportUseRequest { consumer: Some(self.consumer.clone()), ..report };
+        self.call(async |client| client.report_use(request.clone()).await).await
+    }
+
+    pub(crate) async fn report_result(&self, wanted: v1::Wanted, result: v1::UseResult, reason: Option<&str>) -> Result<(), Failure> {
         let request = v1::GetRequest { consumer: Some(self.consumer.clone()), wanted: Some(wanted), freshness: None };
-        self.call(async |client| client.report_failure(request.clone(), reason).await).await
+        self.call(async |client| client.report_result(request.clone(), result, reason).await).await
     }
 
     /// Makes a call. If the edge refuses the token and the file has another one by now, it repeats the call with that.

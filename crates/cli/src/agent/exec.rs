@@ -4,7 +4,7 @@
 //! restart`, it [supervises](super::supervise) the command instead.
 
 use super::{
-    Session,
+    Session, in_use,
     launch::{self, Launch},
     supervise,
 };
@@ -14,11 +14,13 @@ pub(crate) async fn run(session: &Session, arguments: ExecArgs) -> Result<(), Fa
     if arguments.on_change == OnChange::Restart {
         return supervise::run(session, &arguments).await;
     }
-    let (_, launch) = Launch::connect_and_read(session, &arguments).await?;
+    let (edge, launch) =
+        Launch::connect_and_read(session, &arguments, (wire::ReaderKind::Exec, in_use::name_unit().unwrap_or_default())).await?;
+    in_use::report_once(&edge, launch.describe_use()).await;
     launch.report_left_out(session.out);
     if !launch.list_candidates().is_empty() {
         session.out.warn(
-            "a rollout is testing a new value on this edge. Without `--on-change restart`, it cannot detect whether the command fails",
+            "a rollout is testing a new value on this edge. Without `--on-change restart`, a failure of the command does not roll it back",
         );
     }
     runtime::process::restore_inherited().map_err(|error| Failure::failed(format!("cannot restore the umask and limits: {error}")))?;

@@ -17,7 +17,7 @@ use rustix::{
     fs::Access,
     process::{Resource, getrlimit},
 };
-use wire::{ErrorKind, v1};
+use wire::{ErrorKind, ReaderKind, v1};
 use zeroize::Zeroizing;
 
 use super::{
@@ -53,9 +53,13 @@ pub(super) struct Launch {
 
 impl Launch {
     /// Waits for the edge, and reads the values for the first start.
-    pub(super) async fn connect_and_read(session: &Session, arguments: &ExecArgs) -> Result<(EdgeReader, Self), Failure> {
+    pub(super) async fn connect_and_read(
+        session: &Session,
+        arguments: &ExecArgs,
+        mark: (ReaderKind, String),
+    ) -> Result<(EdgeReader, Self), Failure> {
         let consumer = session.consumer_at_edge(&arguments.consumer)?;
-        let edge = EdgeReader::new(session, consumer, arguments.edge.as_deref(), arguments.token_file.as_deref())?;
+        let edge = EdgeReader::new(session, consumer, arguments.edge.as_deref(), arguments.token_file.as_deref(), mark)?;
         let mut launch = Self::default();
         launch.fill_with_usable(&edge, arguments, &[], &[]).await?;
         if launch.values.is_empty() && launch.left_out.is_empty() {
@@ -211,6 +215,10 @@ impl Launch {
 
     pub(super) fn variables(&self) -> Vec<Variable> {
         self.values.iter().map(|(variable, _)| variable.clone()).collect()
+    }
+
+    pub(super) fn describe_use(&self) -> v1::ReportUseRequest {
+        v1::ReportUseRequest { tags: self.values.iter().map(|(variable, _)| variable.tag).collect(), ..Default::default() }
     }
 
     /// Lists the candidates that the command gets.

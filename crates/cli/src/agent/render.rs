@@ -16,6 +16,7 @@ mod filters;
 mod plan;
 mod reload;
 mod sets;
+mod suspects;
 mod template;
 
 use std::{fs, time::Duration};
@@ -23,8 +24,12 @@ use std::{fs, time::Duration};
 use runtime::process::{Hangup, cancelled_by_signals, notify_ready};
 use types::Backoff;
 
-use self::{contents::Basis, plan::Plan, sets::Sets};
-use super::{Session, edge_reader::EdgeReader};
+use self::{contents::Basis, plan::Plan, sets::Sets, suspects::Suspects};
+use super::{
+    Session,
+    edge_reader::EdgeReader,
+    in_use::{self, InUse},
+};
 use crate::{Failure, RenderArgs};
 
 /// Look for changes this often.
@@ -50,23 +55,29 @@ async fn render_files(session: &Session, arguments: &RenderArgs) -> Result<(), F
     if let Some(account) = &plan.account {
         consumer.account.clone_from(account);
     }
-    let edge = EdgeReader::new(session, consumer, plan.edge.as_deref(), plan.token_file.as_deref())?;
+    let mark = (wire::ReaderKind::Render, in_use::name_rendered_files(&arguments.file));
+    let (suspects, in_use) = (Suspects::default(), InUse::default());
+    let edge = EdgeReader::new(session, consumer, plan.edge.as_deref(), plan.token_file.as_deref(), mark)?;
     let listed = edge.list_bound().await?;
     let templates = read_templates(&plan);
-    let (contents, basis) = contents::make_all(&edge, &plan, listed).await?;
+    let (contents, basis) = contents::make_all(&edge, &plan, listed, &suspects).await?;
 
     // At the start a mistake ends the command before it writes. It would otherwise only reach the log of a service that seems to run.
     contents::refuse_mistakes(&contents)?;
     plan.file.iter().try_for_each(|target| files::find_owners(target).map(drop))?;
 
-    let mut sets = Sets::new(&plan, &edge, session.out, arguments.watch);
-    sets.write(contents, &basis.candidates);
+    let mut sets = Sets::new(&plan, &edge, (&suspects, &in_use), session.out, arguments.watch);
+    sets.write(contents, &basis.files);
     if !arguments.watch || sets.are_all_held_back() {
         return sets.finish().await;
     }
     // This comes before the commands. One may restart a service that systemd starts only after this unit is ready.
     notify_ready("files written");
-    follow_changes(session, &plan, &edge, sets, basis, templates).await
+    tokio::select! {
+        biased;
+        ended = follow_changes(session, &plan, &edge, sets, basis, templates) => ended,
+        never = in_use.keep_reporting(&edge) => match never {},
+    }
 }
 
 async fn follow_changes(
@@ -77,18 +88,20 @@ async fn follow_changes(
     mut basis: Basis,
     mut templates: Vec<Option<Vec<u8>>>,
 ) -> Result<(), Failure> {
-    let mut following = edge.follow(session, LOOK_EVERY)?;
+    let (mut following, suspects) = (edge.follow(session, LOOK_EVERY)?, sets.suspects);
     loop {
         // Look at the disk before the pause, so that an editor has time to finish a template.
         let before = std::mem::replace(&mut templates, read_templates(plan));
-        let is_needed = before != templates || sets.need_writing();
+        let mut is_needed = before != templates || sets.need_writing();
         let look = following.next(async || {
             let listed = edge.list_bound().await?;
+            suspects.report(edge).await?;
+            is_needed |= suspects.have_changed.take();
             let is_due = is_needed || basis.is_outdated_by(&listed) || basis.has_rollout_ended(edge).await?;
-            if is_due { contents::make_all(edge, plan, listed).await.map(Some) } else { Ok(None) }
+            if is_due { contents::make_all(edge, plan, listed, suspects).await.map(Some) } else { Ok(None) }
         });
         if let Some((contents, newer)) = sets.run_commands_during(Box::pin(look)).await {
-            sets.write(contents, &newer.candidates);
+            sets.write(contents, &newer.files);
             basis = newer;
         }
     }

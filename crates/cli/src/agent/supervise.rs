@@ -30,6 +30,7 @@ use std::{convert::Infallible, ffi::OsStr, io, time::Duration};
 
 use rustix::process::{Signal, WaitStatus};
 use tokio::{sync::oneshot, time::Instant};
+use wire::{ReaderKind, v1};
 
 pub use self::handover::read_command_line;
 use self::{
@@ -38,7 +39,12 @@ use self::{
     signals::{Arrival, SignalSorter},
     tree::{END_WITHIN, ProcessTree},
 };
-use super::{Session, edge_reader::EdgeReader, launch::Launch};
+use super::{
+    Session,
+    edge_reader::EdgeReader,
+    in_use::{self, InUse},
+    launch::Launch,
+};
 use crate::{ExecArgs, Failure, Output};
 
 /// Ask the edge for new values this often.
@@ -62,20 +68,38 @@ fn explain(error: io::Error) -> Failure {
 /// Runs the command until it is not to be started again. Returns how it ended.
 async fn supervise(session: &Session, arguments: &ExecArgs, handover: Handover) -> Result<WaitStatus, Failure> {
     let mut supervisor = Supervisor::new(handover, session.out).map_err(explain)?;
-    let (edge, mut launch) = tokio::select! {
+    let (edge, launch) = tokio::select! {
         biased;
         failure = supervisor.wait_for_fatal_signal() => return Err(failure),
-        first = Launch::connect_and_read(session, arguments) => first?,
+        first = Launch::connect_and_read(session, arguments, (ReaderKind::Supervisor, in_use::name_supervisor())) => first?,
     };
+    let in_use = InUse::default();
+    let ended = tokio::select! {
+        biased;
+        ended = Box::pin(run_and_restart(session, arguments, supervisor, (&edge, &in_use), launch)) => ended,
+        never = Box::pin(in_use.keep_reporting(&edge)) => match never {},
+    };
+    in_use::report_once(&edge, v1::ReportUseRequest::default()).await;
+    ended
+}
+
+async fn run_and_restart(
+    session: &Session,
+    arguments: &ExecArgs,
+    mut supervisor: Supervisor,
+    (edge, in_use): (&EdgeReader, &InUse),
+    mut launch: Launch,
+) -> Result<WaitStatus, Failure> {
     let mut following = edge.follow(session, LOOK_EVERY)?;
     let mut health = RolloutHealth::default();
     loop {
         let held = launch.variables();
-        health.running = launch.list_candidates();
+        health.note_start(launch.list_candidates());
+        in_use.set(launch.describe_use());
         supervisor.start_command(arguments, launch).map_err(explain)?;
         let (tell_of_end, child_ended) = oneshot::channel();
-        let early_report = Box::pin(report_early(&edge, health.clone(), child_ended));
-        let next_start = Box::pin(restart::prepare_next(session.out, &edge, &mut following, arguments, &held, &mut health));
+        let early_report = Box::pin(report_early(edge, in_use, health.clone(), child_ended));
+        let next_start = Box::pin(restart::prepare_next(session.out, edge, &mut following, arguments, &held, &mut health));
         let ended = tokio::select! {
             biased;
             ended = supervisor.attend_command(next_start, tell_of_end) => ended,
@@ -85,12 +109,16 @@ async fn supervise(session: &Session, arguments: &ExecArgs, handover: Handover) 
             Ok(next) => next,
             Err(status) if supervisor.is_told_to_end() => return Ok(status),
             Err(status) => {
-                let Some(reason) = health.blame(status) else { return Ok(status) };
+                in_use.doubt();
+                let Some(reason) = health.blame(status) else {
+                    health.conclude(edge, status, session.out).await;
+                    return Ok(status);
+                };
                 session.out.warn(&format!("{reason} during a rollout; restarting it with the old value"));
                 let fallback = tokio::select! {
                     biased;
                     failure = supervisor.wait_for_fatal_signal() => return Err(failure),
-                    next = Box::pin(restart::prepare_fallback(session.out, &edge, &mut following, arguments, &held, &mut health)) => next,
+                    next = Box::pin(restart::prepare_fallback(session.out, edge, &mut following, arguments, &held, &mut health)) => next,
                 };
                 let Ok(next) = fallback.inspect_err(|failure| session.out.warn(&format!("cannot restart the command: {failure}"))) else {
                     return Ok(status);
@@ -102,8 +130,14 @@ async fn supervise(session: &Session, arguments: &ExecArgs, handover: Handover) 
 }
 
 /// Reports a failed command while its other processes are still ending. That may take longer than a rollout's soak.
-async fn report_early(edge: &EdgeReader, mut health: RolloutHealth, child_ended: oneshot::Receiver<WaitStatus>) -> Infallible {
+async fn report_early(
+    edge: &EdgeReader,
+    in_use: &InUse,
+    mut health: RolloutHealth,
+    child_ended: oneshot::Receiver<WaitStatus>,
+) -> Infallible {
     if child_ended.await.is_ok_and(|status| health.blame(status).is_some()) {
+        in_use.doubt();
         // The report is repeated before the next start, which also tells of an error.
         let _ = health.exchange_news(edge).await;
     }

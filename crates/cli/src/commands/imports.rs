@@ -217,6 +217,11 @@ async fn import_entries(session: &Session, client: &Client, arguments: &ImportAr
         check_quota(client, &store.account, fresh.len(), longest).await?;
     }
     if arguments.update {
+        let written: Vec<&str> =
+            known.iter().filter(|entry| present[&entry.name].staged_version != 0).map(|entry| entry.name.as_str()).collect();
+        if !written.is_empty() {
+            super::rollouts::warn_of_cancellations(session, client, &store.store, Some(&written)).await;
+        }
         warn_of_lost_scopes(session, client, arguments, (&store, &present), &known).await?;
     }
     if arguments.dry_run {

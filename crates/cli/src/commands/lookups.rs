@@ -1,11 +1,11 @@
 //! Runs `get` and `watch`, which read secrets from an edge as a consumer does.
 
-use std::time::Duration;
+use std::{io::IsTerminal, time::Duration};
 
 use client::Watch;
 use serde::Serialize;
 use types::{Position, to_millis};
-use wire::{PublicError, v1};
+use wire::{PublicError, ReaderKind, v1};
 use zeroize::Zeroizing;
 
 use super::Session;
@@ -86,7 +86,10 @@ async fn open_watch(edge: &EdgeReader, request: &v1::GetRequest) -> Result<(Watc
 }
 
 fn make_reader(session: &Session, arguments: &LookupArgs) -> Result<EdgeReader, Failure> {
-    EdgeReader::new(session, session.consumer_at_edge(&arguments.consumer)?, arguments.edge.as_deref(), arguments.token_file.as_deref())
+    // Output that goes to a pipe or a file may be a script's.
+    let kind = if std::io::stdout().is_terminal() { ReaderKind::Inspection } else { ReaderKind::Unmarked };
+    let consumer = session.consumer_at_edge(&arguments.consumer)?;
+    EdgeReader::new(session, consumer, arguments.edge.as_deref(), arguments.token_file.as_deref(), (kind, String::new()))
 }
 
 fn build_request(session: &Session, arguments: &LookupArgs) -> Result<v1::GetRequest, Failure> {

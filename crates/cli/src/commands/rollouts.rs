@@ -5,12 +5,12 @@ use std::time::Duration;
 use client::{Client, ClientError};
 use display::{
     format_time, non_empty, or_dash,
-    rollouts::{describe_edges, describe_plan, describe_stage, list_stages, name_secrets, name_state},
+    rollouts::{describe_edges, describe_plan, describe_stage, describe_untried, list_stages, name_secrets, name_state},
     time_or_none,
 };
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
-use types::{Position, escape_invisible, to_millis};
+use types::{Position, escape_invisible, join_first, to_millis};
 use wire::{
     ErrorKind,
     v1::{self, RolloutAction, RolloutState},
@@ -19,6 +19,11 @@ use wire::{
 use super::{Session, fetch};
 use crate::{Failure, PlanArgs, RolloutCommand, StagingArgs, SteerArgs};
 
+/// Edges report their readers within this time.
+const WARNING_WITHIN: Duration = Duration::from_secs(5);
+/// A write waits this long to learn which rollouts it cancels.
+const PREVIEW_WITHIN: Duration = Duration::from_secs(1);
+const SECRETS_NAMED: usize = 10;
 const ASK_EVERY: Duration = Duration::from_millis(500);
 
 #[derive(Serialize)]
@@ -28,6 +33,7 @@ struct RolloutRow {
     secrets: Vec<VersionRow>,
     state: &'static str,
     reason: Option<String>,
+    warning: Option<String>,
     stage: u32,
     plan: PlanRow,
     edges: u32,
@@ -42,6 +48,8 @@ struct RolloutRow {
 struct VersionRow {
     name: String,
     version: u64,
+    untried: bool,
+    untried_by: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -70,12 +78,14 @@ impl From<v1::RolloutPlan> for PlanRow {
 
 impl From<v1::Rollout> for RolloutRow {
     fn from(rollout: v1::Rollout) -> Self {
+        let make_row = |v1::RolloutSecret { name, version, untried, untried_by, .. }| VersionRow { name, version, untried, untried_by };
         Self {
             id: display::format_position(rollout.id),
             store: rollout.store_name.clone(),
-            secrets: rollout.secrets.iter().map(|secret| VersionRow { name: secret.name.clone(), version: secret.version }).collect(),
+            secrets: rollout.secrets.iter().cloned().map(make_row).collect(),
             state: name_state(rollout.state()),
             reason: non_empty(rollout.reason.clone()),
+            warning: non_empty(rollout.warning.clone()),
             stage: rollout.stage,
             plan: rollout.plan.clone().unwrap_or_default().into(),
             edges: rollout.edges,
@@ -115,6 +125,25 @@ pub(super) async fn run(session: &Session, command: RolloutCommand) -> Result<()
         RolloutCommand::Resume(arguments) => steer(session, &client, RolloutAction::Resume, arguments).await,
         RolloutCommand::Promote(arguments) => steer(session, &client, RolloutAction::Promote, arguments).await,
         RolloutCommand::Abort(arguments) => steer(session, &client, RolloutAction::Abort, arguments).await,
+        RolloutCommand::Retry { secret, exact, plan, wait } => {
+            let (found, plan) =
+                (fetch::secret(&client, session.secret(&secret)?).await?, (!plan.stages.is_empty()).then(|| build_plan(&plan)));
+            let secret = session.secret_by_id(&found)?;
+            if found.staged_version != 0 && exact.is_some() {
+                warn_of_siblings(session, &client, &secret).await;
+            }
+            let request = v1::RetryRolloutRequest { secret: Some(secret), version: exact.unwrap_or(0), plan, ..Default::default() };
+            let reply = client.retry_rollout(request).await.map_err(|error| fetch::explain_old_node(error, "retry rollouts"))?;
+            let rollout = reply.rollout.unwrap_or_default();
+            print_rollout(session, rollout.clone())?;
+            attend(session, &client, (rollout.id.unwrap_or_default(), &found), wait).await
+        }
+        RolloutCommand::Exempt { secret, remove } => {
+            let edits = vec![v1::secret_edit::Edit::PlanExempt(!remove).into()];
+            client.change_secret(v1::ChangeSecretRequest { secret: Some(session.secret(&secret)?), edits, ..Default::default() }).await?;
+            session.out.say(&format!("new values of {secret} {} the store's default plan", if remove { "follow" } else { "skip" }));
+            Ok(())
+        }
         RolloutCommand::Default { store, plan, none } => {
             let request =
                 v1::SetDefaultPlanRequest { store: Some(session.store(&store)?), plan: Some(build_plan(&plan)), ..Default::default() };
@@ -149,6 +178,8 @@ fn print_rollout(session: &Session, rollout: v1::Rollout) -> Result<(), Failure>
         ("began", row.began.clone()),
     ];
     fields.push(row.ended.clone().map_or_else(|| ("reached", describe_edges(&row.message)), |ended| ("ended", ended)));
+    fields.extend(describe_untried(&row.message).map(|untried| ("untried", untried)));
+    fields.extend(row.warning.clone().filter(|_| row.warning != row.reason).map(|warning| ("warning", warning)));
     session.out.record(&row, &fields)
 }
 
@@ -182,13 +213,56 @@ pub(super) async fn attend(
     (id, secret): (v1::Position, &v1::Secret),
     wait: bool,
 ) -> Result<(), Failure> {
+    let request = v1::ShowRolloutRequest { secret: Some(session.secret_by_id(secret)?), id: Some(id) };
+    let _ = tokio::time::timeout(WARNING_WITHIN, warn_if_blocked(session, client, &request)).await;
     if !wait {
         let name = format!("{}/{}", secret.store_name, secret.name);
         session.out.say(&format!("the new value is being rolled out in stages: watch it with `cinnabar rollout show {name} --wait`"));
         return Ok(());
     }
-    let ended = follow(session, client, v1::ShowRolloutRequest { secret: Some(session.secret_by_id(secret)?), id: Some(id) }).await?;
+    let ended = follow(session, client, request).await?;
     confirm_promotion(session, client, &ended).await
+}
+
+async fn warn_if_blocked(session: &Session, client: &Client, request: &v1::ShowRolloutRequest) {
+    while let Ok(rollout) = client.show_rollout(request.clone()).await {
+        if !rollout.warning.is_empty() {
+            session.out.warn(&format!("warning: the rollout may not finish by itself: {}", escape_invisible(&rollout.warning)));
+        }
+        if !rollout.gathering {
+            return;
+        }
+        pause().await;
+    }
+}
+
+pub(super) async fn warn_of_siblings(session: &Session, client: &Client, secret: &v1::SecretRef) {
+    warn_of_cancellations(session, client, &secret.store, Some(&[&secret.secret])).await;
+}
+
+/// Names the other secrets whose rollouts end if these secrets change, or the whole store. All are given by name or id. An error here
+/// must not hold up the change, which loses no value.
+pub(super) async fn warn_of_cancellations(session: &Session, client: &Client, store: &str, changed: Option<&[&str]>) {
+    let is_changed = |secret: &v1::RolloutSecret| changed.into_iter().flatten().any(|name| *name == secret.name || *name == secret.id);
+    let preview = async {
+        let running = client.list_rollouts(v1::ListRolloutsRequest { account: session.account()?, only_running: true }).await?.rollouts;
+        for mut rollout in running.into_iter().filter(|rollout| ["", &rollout.store_id, &rollout.store_name].contains(&store)) {
+            // The list has only the first secrets of each rollout.
+            if let Some(listed) = rollout.secrets.get(SECRETS_NAMED - 1) {
+                rollout = client.show_rollout(v1::ShowRolloutRequest { secret: Some(session.secret(&listed.id)?), id: rollout.id }).await?;
+            }
+            let others = rollout.secrets.iter().filter(|secret| !is_changed(secret));
+            let others: Vec<_> = others.map(|secret| format!("{}/{}", rollout.store_name, secret.name)).collect();
+            if let Some(first) = others.first().filter(|_| changed.is_none() || others.len() < rollout.secrets.len()) {
+                let names = join_first(&others, SECRETS_NAMED);
+                session
+                    .out
+                    .warn(&format!("warning: this change also ends the rollout of {names}. `cinnabar rollout retry {first}` restarts it"));
+            }
+        }
+        Ok::<(), Failure>(())
+    };
+    let _ = tokio::time::timeout(PREVIEW_WITHIN, Box::pin(preview)).await;
 }
 
 /// Returns the rollout once it has ended. `--timeout` limits each call and not the whole, because a rollout may take days.

@@ -21,6 +21,8 @@ pub(super) struct SecretRow {
     pub(super) version: u64,
     pub(super) tag: String,
     candidate: Option<u64>,
+    rollout: Option<String>,
+    plan_exempt: bool,
     pub(super) created: String,
     pub(super) modified: String,
     pub(super) expires: Option<String>,
@@ -53,6 +55,8 @@ impl From<v1::Secret> for SecretRow {
             version: secret.current_version,
             tag: format!("{:016x}", secret.tag),
             candidate: (secret.candidate_version != 0).then_some(secret.candidate_version),
+            rollout: display::non_empty(secret.rollout),
+            plan_exempt: secret.plan_exempt,
             created: format_time(secret.created_ms),
             modified: format_time(secret.modified_ms),
             expires: time_or_none(secret.expires_ms),
@@ -80,6 +84,8 @@ impl SecretRow {
         ];
         // Few secrets have these fields, so the others get no empty lines for them.
         fields.extend(self.candidate.map(|version| ("candidate", format!("version {version}, which is not current everywhere yet"))));
+        fields.extend(self.rollout.clone().map(|state| ("rollout", state)));
+        fields.extend(self.plan_exempt.then(|| ("default plan", "exempt".to_owned())));
         fields.extend(self.last_read.clone().map(|day| ("last read", day)));
         fields.extend(self.expires.clone().map(|expires| ("expires", expires)));
         fields.extend(self.rotate_every_ms.map(|every| ("rotate every", format_duration(every))));
@@ -124,7 +130,9 @@ pub(super) async fn list(
     session.out.rows(&["name", "id", "version", "status", "scopes", "modified", "due", "comment"], &rows, |row| {
         let scopes = or_dash(&row.scopes.join(","));
         let version = row.version.to_string();
-        vec![name(row), row.id.clone(), version, row.status.into(), scopes, row.modified.clone(), row.due(), or_dash(&row.comment)]
+        // The status stays one word, for scripts that split the columns.
+        let status = row.rollout.as_ref().map_or_else(|| row.status.to_owned(), |state| format!("{},rollout-{state}", row.status));
+        vec![name(row), row.id.clone(), version, status, scopes, row.modified.clone(), row.due(), or_dash(&row.comment)]
     })
 }
 

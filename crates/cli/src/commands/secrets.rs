@@ -51,6 +51,7 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             }
             let value =
                 value::read_or_generate(&value, &format!("new value of {secret}"), session.global.timeout, |said| session.out.say(said))?;
+            rollouts::warn_of_siblings(session, &client, &reference).await;
             let (secret, value) = (Some(reference), value.to_vec());
             let plan = rollouts::choose_plan(&staging);
             let stage = rollouts::choose_stage(plan.as_ref());
@@ -87,7 +88,7 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
                 vec![row.version.to_string(), row.created.clone(), or_dash(&row.pointers.join(", "))]
             })
         }
-        SecretCommand::Usage { secret } => usage::run(session, &client, &secret).await,
+        SecretCommand::Usage(arguments) => usage::run(session, &client, &arguments).await,
         SecretCommand::Import(arguments) => imports::run(session, &client, arguments).await,
         SecretCommand::Copy { source, target, scopes, wait } => {
             let reference = session.secret(&source)?;
@@ -108,6 +109,7 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             print_when_live(session, &client, reply.secret.unwrap_or_default(), wait, reply.receipt).await
         }
         SecretCommand::Rollback { secret, to, wait } => {
+            rollouts::warn_of_siblings(session, &client, &session.secret(&secret)?).await;
             let request = v1::MovePointerRequest {
                 secret: Some(session.secret(&secret)?),
                 r#move: v1::PointerMove::Rollback.into(),
@@ -128,6 +130,11 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
                 Some(version) => format!("version {version} of {secret}"),
                 None => format!("the deleted secret {secret}"),
             };
+            if version.is_some()
+                && fetch::secret(&client, session.secret(&secret)?).await.is_ok_and(|found| version == Some(found.staged_version))
+            {
+                rollouts::warn_of_siblings(session, &client, &session.secret(&secret)?).await;
+            }
             session.confirm(&format!("destroying {what}"), yes)?;
             let secret = session.secret(&secret)?;
             let store = (!secret.store.is_empty()).then(|| v1::StoreRef { account: secret.account.clone(), store: secret.store.clone() });
@@ -204,7 +211,12 @@ async fn print_when_live(
 }
 
 fn version_row(version: &v1::SecretVersion) -> VersionRow {
-    let pointers = [(version.current, "current"), (version.previous, "previous"), (version.candidate, "candidate")];
+    let pointers = [
+        (version.current, "current"),
+        (version.previous, "previous"),
+        (version.candidate, "candidate"),
+        (version.dropped_until_ms > 0, "dropped"),
+    ];
     let pointers = pointers.into_iter().filter_map(|(is, name)| is.then_some(name)).collect();
     VersionRow { version: version.version, tag: format!("{:016x}", version.tag), created: format_time(version.created_ms), pointers }
 }
@@ -224,6 +236,9 @@ async fn delete_secret(session: &Session, client: &Client, secret: &str, force: 
     if !yes && is_bound && !force {
         // The cluster would refuse the deletion. So do not ask whether to go on.
         return Err(deletion::refuse_without_force(&readers));
+    }
+    if found.staged_version != 0 {
+        rollouts::warn_of_siblings(session, client, &session.secret_by_id(&found)?).await;
     }
     let what = deletion::describe_secret(secret, preview.as_ref());
     session.ask(&if readers.is_empty() { what } else { format!("{what}. {readers}") }, yes)?;

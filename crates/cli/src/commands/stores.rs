@@ -169,6 +169,9 @@ async fn create_store(session: &Session, client: &Client, name: String, domain: 
 
 async fn move_store(session: &Session, client: &Client, store: &str, domain: String, yes: bool, wait: bool) -> Result<(), Failure> {
     let before = StoreRow::from(fetch::store(client, session.store(store)?).await?);
+    if before.domain != domain {
+        super::rollouts::warn_of_cancellations(session, client, &before.id, None).await;
+    }
     let losing = domains::list_losing_edges(client, &before.domain, &domain).await?;
     if !losing.is_empty() {
         let edges = join_first(&losing, EDGES_SHOWN);

@@ -1,5 +1,7 @@
 //! Runs `secret usage`, which lists the consumers that read a secret. It also words the cluster's previews of whom a change would cut off.
 
+mod holders;
+
 use std::io::IsTerminal;
 
 use client::{Client, ClientError};
@@ -14,7 +16,7 @@ use super::{
     Session, fetch,
     readers::{describe_absent_edges, format_day},
 };
-use crate::Failure;
+use crate::{Failure, grammar::UsageArgs};
 
 /// This takes the place of a preview. Silence would look as if nobody were cut off.
 const NO_PREVIEW: &str = "warning: the control node is too old to report which consumers will lose access";
@@ -49,7 +51,21 @@ impl From<v1::SecretUse> for UsageRow {
     }
 }
 
-pub(super) async fn run(session: &Session, client: &Client, secret: &str) -> Result<(), Failure> {
+pub(super) async fn run(session: &Session, client: &Client, arguments: &UsageArgs) -> Result<(), Failure> {
+    let shows_bindings = !arguments.holders && !arguments.denied && arguments.exact.is_none();
+    if shows_bindings {
+        print_bindings(session, client, &arguments.secret).await?;
+    }
+    if !shows_bindings || !session.out.is_json() {
+        holders::print(session, client, arguments, shows_bindings).await?;
+    }
+    if let Some(missing) = describe_absent_edges(client).await {
+        session.out.say(&missing);
+    }
+    Ok(())
+}
+
+async fn print_bindings(session: &Session, client: &Client, secret: &str) -> Result<(), Failure> {
     let reference = session.secret(secret)?;
     let uses = fetch::all_pages(|page| {
         let request = v1::ListUsageRequest { secret: Some(reference.clone()), page: Some(page) };
@@ -75,11 +91,7 @@ pub(super) async fn run(session: &Session, client: &Client, secret: &str) -> Res
             or_dash(&row.edges.join(", ")),
             some_or_dash(note.as_ref()),
         ]
-    })?;
-    if let Some(missing) = describe_absent_edges(client).await {
-        session.out.say(&missing);
-    }
-    Ok(())
+    })
 }
 
 /// Names the consumers that a deletion would cut off. Returns `None` if there are none, or if they are not known.

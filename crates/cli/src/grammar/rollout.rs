@@ -31,6 +31,29 @@ pub enum RolloutCommand {
     Promote(SteerArgs),
     /// Abort a rollout and roll every edge back to the old value
     Abort(SteerArgs),
+    /// Roll out a dropped value again, with its previous plan unless you specify another
+    Retry {
+        /// The secret, by store and name or by id. Others from the same rollout are included, unless they were written since
+        #[arg(value_name = "STORE/NAME")]
+        secret: String,
+        /// Retry this version instead of the newest one
+        #[arg(long, value_name = "VERSION", value_parser = clap::value_parser!(u64).range(1..))]
+        exact: Option<u64>,
+        #[command(flatten)]
+        plan: PlanArgs,
+        /// Wait for the rollout to finish, and exit with 1 unless the value is promoted
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Exempt a secret from its store's default plan. Use this for signing keys and shared tokens
+    Exempt {
+        /// The secret, by store and name or by id
+        #[arg(value_name = "STORE/NAME")]
+        secret: String,
+        /// Remove the exemption
+        #[arg(long)]
+        remove: bool,
+    },
     /// Set a store's default rollout plan. It also applies to writes from wrangler and the REST API
     #[command(group = ArgGroup::new("choice").args(["stages", "none"]).required(true))]
     Default {
@@ -59,7 +82,7 @@ pub struct SteerArgs {
 
 #[derive(Debug, Clone, Args)]
 pub struct PlanArgs {
-    /// Roll out the new value in these stages. Each is an edge label or a percentage of edges, as in `canary=true,10%,50%`
+    /// Roll out the new value in these stages. Each is an edge label or a percentage of the edges that use the secret, as in `canary=true,10%,50%`
     #[arg(long, value_name = "STAGE", value_delimiter = ',')]
     pub stages: Vec<String>,
     /// How long a stage's consumers must use the value without a failure before the rollout advances. Defaults to 5m

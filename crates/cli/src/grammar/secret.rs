@@ -113,12 +113,8 @@ pub enum SecretCommand {
         #[arg(value_name = "STORE/NAME")]
         secret: String,
     },
-    /// List the consumers bound to a secret, including those denied by a missing scope
-    Usage {
-        /// The secret, by store and name or by id
-        #[arg(value_name = "STORE/NAME")]
-        secret: String,
-    },
+    /// Show who may read a secret, and who still holds which version
+    Usage(UsageArgs),
     /// Copy a secret's current value to a new secret in the same store.
     ///
     /// Scopes and comment are not copied.
@@ -281,4 +277,20 @@ pub enum FileForm {
     Export,
     /// The `docker run --env-file` format, where quotes and `#` are part of the value
     Docker,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct UsageArgs {
+    /// The secret, by store and name or by id
+    #[arg(value_name = "STORE/NAME")]
+    pub secret: String,
+    /// Show only the holders. JSON output has the bindings unless you specify this
+    #[arg(long)]
+    pub holders: bool,
+    /// Show only the holders of this version
+    #[arg(long, value_name = "VERSION", value_parser = clap::value_parser!(u64).range(1..))]
+    pub exact: Option<u64>,
+    /// Show recently denied lookups instead. Requires permission to read the audit log
+    #[arg(long, alias = "refused", conflicts_with_all = ["holders", "exact"])]
+    pub denied: bool,
 }

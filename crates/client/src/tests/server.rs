@@ -435,6 +435,10 @@ fn look_up(wanted: Option<v1::Wanted>) -> Result<v1::Found, PublicError> {
 
 #[tonic::async_trait]
 impl v1::lookup_server::Lookup for Script {
+    async fn report_use(&self, _: Request<v1::ReportUseRequest>) -> Result<Response<v1::ReportUseReply>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
     type WatchStream = tokio_stream::Once<Result<v1::WatchReply, Status>>;
     type StreamStream = Pin<Box<dyn Stream<Item = Result<v1::StreamReply, Status>> + Send>>;
 

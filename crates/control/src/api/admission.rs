@@ -36,7 +36,7 @@ const STREAMS: [&str; 2] = ["/cinnabar.internal.v1.Feed/Subscribe", "/cinnabar.i
 /// A browser makes these calls before it has a credential.
 const SIGN_IN: [&str; 3] = ["/cinnabar.v1.Sessions/Start", "/cinnabar.v1.Logins/Describe", "/cinnabar.v1.Logins/Create"];
 /// The internal services that edges call. A relay with `nodes_only` exposes nothing else.
-const NODE_SERVICES: [&str; 5] = ["Enrol", "Feed", "Reads", "Runners", "Scripts"];
+const NODE_SERVICES: [&str; 6] = ["Enrol", "Feed", "Reads", "Runners", "Scripts", "Usage"];
 
 const RESET_TIME: &str = "/cinnabar.v1.Cluster/ResetTime";
 

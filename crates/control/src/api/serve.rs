@@ -15,7 +15,7 @@ use wire::{
     FEED_MESSAGE_BYTES_MAX, REQUEST_BYTES_MAX,
     internal::{
         enrol_server::EnrolServer, feed_server::FeedServer, reads_server::ReadsServer, runners_server::RunnersServer,
-        scripts_server::ScriptsServer,
+        scripts_server::ScriptsServer, usage_server::UsageServer,
     },
     v1,
 };
@@ -96,6 +96,7 @@ fn build_routes(core: &Arc<Core>, raft: RaftService, peers: PeersService, readin
         .max_decoding_message_size(scripts::MESSAGE_BYTES_MAX)
         .max_encoding_message_size(scripts::MESSAGE_BYTES_MAX);
     let for_nodes = routes().add_service(ReadsServer::new(services())).add_service(RunnersServer::new(services())).add_service(scripts);
+    let for_nodes = for_nodes.add_service(UsageServer::new(services()));
     let feed =
         FeedServer::new(services()).max_decoding_message_size(FEED_MESSAGE_BYTES_MAX).max_encoding_message_size(FEED_MESSAGE_BYTES_MAX);
     let for_all = routes()

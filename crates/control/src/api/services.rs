@@ -5,6 +5,7 @@ mod feed;
 mod reads;
 mod runners;
 mod scripts;
+mod usage;
 
 use std::sync::Arc;
 

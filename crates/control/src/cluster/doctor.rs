@@ -10,6 +10,7 @@
 pub(crate) mod expiry;
 mod kinds;
 pub(crate) mod memory;
+mod rollouts;
 mod rules;
 mod setup;
 mod survey;
@@ -93,14 +94,14 @@ fn take_stock(core: &Core, state: &State) -> Result<(), state::RecordError> {
     };
     let is_first_token_valid = state::read_all_pages(|after| state.operators(after, PAGE_MAX, is_first)).next().transpose()?.is_some();
     let exposed = exposure::count_exposed(state, &core.runners, COUNTED_MAX)?;
-    let workers = workers::list_outdated(state, &core.runners)?;
+    let cases = [workers::list_outdated(state, &core.runners)?, rollouts::list_unfinished(state)?].concat();
     let overdue = state.overdue(now, COUNTED_MAX).iter().map(|(_, count)| count).sum();
     let expiring = expiry::find_expiring_tokens(state, now.max(state.last_time()))?;
     core.doctor.record_stock(Stock {
         is_first_token_valid,
         expiring,
         exposed,
-        workers,
+        cases,
         overdue,
         took: core.clock.monotonic().saturating_sub(started),
     });

@@ -1,6 +1,6 @@
 //! Runs the leader's work on rollouts: it proposes a step for each rollout that is due for one.
 //!
-//! Plans and reports are all in the state, so a new leader simply goes on. `apply` decides again which step is due. Without a leader
+//! Plans and failures are in the state, and every control node gets the evidence, so a new leader simply continues. Without a leader
 //! nothing moves, and each edge stays at its stage.
 
 use std::{sync::Arc, time::Duration};
@@ -10,7 +10,7 @@ use state::{CommandBody, RecordError, State};
 use types::{Backoff, UnixMillis};
 use wire::{ErrorKind, PublicError};
 
-use crate::{core::Core, error::damaged, keys};
+use crate::{cluster::usage, core::Core, error::damaged, keys};
 
 /// The leader looks this often, so a reported failure is taken back this soon.
 const EVERY: Duration = Duration::from_millis(200);
@@ -23,15 +23,25 @@ pub(crate) fn start_jobs(core: &Arc<Core>) {
         let job = Job { backoff: Backoff::new(EVERY, Duration::from_secs(1)), ..Job::new(name, EVERY) };
         core.leader_jobs().start(job, core.clone(), move |core| jobs::step(take_due_steps(core, have_failed)));
     }
+    core.leader_jobs().start(Job::new("purge_candidates", Duration::from_secs(5)), core.clone(), |core| jobs::step(purge_candidates(core)));
 }
 
-async fn take_due_steps(core: &Core, have_failed: bool) -> Result<Outcome, PublicError> {
+async fn purge_candidates(core: &Core) -> Result<(), PublicError> {
+    let state = core.consensus.local_state();
+    if !keys::run_blocking(move || state.list_expired_candidates(state.last_time())).await?.map_err(damaged)?.is_empty() {
+        core.propose_own(CommandBody::PurgeCandidates).await?;
+    }
+    Ok(())
+}
+
+async fn take_due_steps(core: &Arc<Core>, have_failed: bool) -> Result<Outcome, PublicError> {
     let state = core.consensus.local_state();
     if state.list_running_rollouts().is_empty() {
         return Ok(Outcome::Done);
     }
     let (began, now) = (core.clock.monotonic(), keys::now(core, &state));
-    let steps = keys::run_blocking(move || list_due_steps(&state, have_failed, now)).await?.map_err(damaged)?;
+    let judging = core.clone();
+    let steps = keys::run_blocking(move || list_due_steps(&judging, &state, have_failed, now)).await?.map_err(damaged)?;
     let mut result = Ok(Outcome::RunAgainIn(EVERY.max(core.clock.monotonic().saturating_sub(began) * REST_FACTOR)));
     for step in steps {
         // A step that fails must not hold up the others. A precondition fails if somebody has changed the rollout meanwhile.
@@ -44,15 +54,14 @@ async fn take_due_steps(core: &Core, have_failed: bool) -> Result<Outcome, Publi
     result
 }
 
-fn list_due_steps(state: &State, have_failed: bool, now: UnixMillis) -> Result<Vec<CommandBody>, RecordError> {
+fn list_due_steps(core: &Core, state: &State, have_failed: bool, now: UnixMillis) -> Result<Vec<CommandBody>, RecordError> {
     let mut steps = Vec::new();
     for (account, rollout) in state.list_running_rollouts() {
-        if let Some(record) = state.rollout(account, rollout)?
-            && record.has_failed() == have_failed
-            && state.find_rollout_step(rollout, &record, now)?.is_due()
-        {
-            steps.push(CommandBody::StepRollout { account, rollout });
-        }
+        let Some(record) = state.rollout(account, rollout)?.filter(|record| record.has_failed() == have_failed) else { continue };
+        steps.extend(match usage::judge_rollout(core, state, rollout, &record, now)? {
+            Some(judgement) => judgement.into_command(account, rollout, &record),
+            None => state.find_rollout_step(rollout, &record, now)?.is_due().then_some(CommandBody::StepRollout { account, rollout }),
+        });
     }
     Ok(steps)
 }

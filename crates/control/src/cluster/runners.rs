@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use runtime::jobs::{Job, step};
-use seams::timeout;
+
 use state::{
     CommandBody, CommandKind, State,
     limits::WORKER_DRAIN,
@@ -26,8 +26,7 @@ use crate::{core::Core, error::damaged};
 
 /// A runner that was silent for this long is forgotten.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(16);
-/// Another control node must take a report within this time. If it does not, it gets the next one.
-const PASSED_WITHIN: Duration = Duration::from_secs(1);
+
 const RETIRE_EVERY: Duration = Duration::from_secs(2);
 const RUNNERS_PER_EDGE_MAX: usize = 16;
 const VERSIONS_MAX: usize = 20_000;
@@ -114,15 +113,8 @@ impl Report {
 pub(crate) async fn take_from_edge(core: &Core, edge: NodeId, report: RunnerReport) -> Result<RunnerReported, PublicError> {
     let report = RunnerReport { edge: edge.get(), ..report };
     keep_report(core, &report)?;
-    let members = core.consensus.membership();
-    let others = members.voters.into_iter().chain(members.learners).filter(|(node, _)| *node != core.node);
-    let pass_on = async |(node, address): (NodeId, String)| {
-        let Ok(channel) = core.transport.channel(node, &address) else { return };
-        if !matches!(timeout(&*core.clock, PASSED_WITHIN, RunnersClient::new(channel).report(report.clone())).await, Some(Ok(_))) {
-            tracing::debug!(%node, "could not forward a runner's report to a control node; it will receive the next report");
-        }
-    };
-    futures::future::join_all(others.map(pass_on).collect::<Vec<_>>()).await;
+    // A control node that misses this report gets the next one.
+    core.forward_report(|channel| async { RunnersClient::new(channel).report(report.clone()).await.is_ok() }).await;
     Ok(RunnerReported {})
 }
 

@@ -41,13 +41,14 @@ pub(crate) struct Lookups {
     open: Mutex<bool>,
     /// Lookups over TLS are served at this address.
     pub(crate) address: OnceLock<SocketAddr>,
+    pub(crate) access_log: OnceLock<Arc<lookup_server::AccessLog>>,
 }
 
 impl Lookups {
     /// Makes lookups that serve nothing yet.
     pub(crate) fn new(node: NodeId, clock: Arc<dyn Clock>, keys: Arc<KeyRing>) -> Self {
         let serving = Arc::new(Serving::new(clock, keys));
-        Self { node, serving, open: Mutex::new(false), address: OnceLock::new() }
+        Self { node, serving, open: Mutex::new(false), address: OnceLock::new(), access_log: OnceLock::new() }
     }
 
     pub(crate) fn serving(&self) -> &Arc<Serving> {

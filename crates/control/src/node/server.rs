@@ -47,6 +47,7 @@ use crate::{
         peers::{RaftService, Registry, Transport},
         runners,
         scripts::{self, Scripts},
+        usage,
         watermarks::{self, Exchange, PeersService, Standings},
     },
     core::Core,
@@ -215,6 +216,7 @@ impl Control {
             dashboard: OnceLock::new(),
             scripts: Scripts::new(script_files),
             runners: runners::Runners::default(),
+            usage: usage::UsageReports::default(),
             limits: limits::RateLimits::new(&config.rates, &clock),
             clock,
             entropy,
@@ -235,6 +237,7 @@ impl Control {
             lookups::open(&core, serves, listeners, &config, tls.clone(), &readiness);
         }
         runners::start_jobs(&core);
+        usage::start_job(&core);
         level_file::start_job(&core, data);
         scripts::start_job(&core);
         keepers::start_upkeep(&core, readiness.clone(), config.keys.root.clone());
@@ -376,6 +379,9 @@ impl Control {
         let drained = self.core.tasks.drain(deadline).await;
         if let Err(undrained) = &drained {
             tracing::warn!(?undrained, "cancelled tasks that did not finish before the shutdown deadline");
+        }
+        if let Some(log) = self.core.lookups.as_ref().and_then(|lookups| lookups.access_log.get()) {
+            log.close().await;
         }
         self.core.consensus.shutdown().await;
         drained.is_ok()

@@ -355,7 +355,7 @@ fn sort_secrets(core: &Core, state: &State, question: &SortQuery, most: usize) -
             Order::Comment => SortKey::Text(record.comment.as_str().to_owned()),
             Order::Created => SortKey::Number(record.created.get()),
             Order::Modified => SortKey::Number(record.modified.get()),
-            Order::Status => SortKey::Number(u64::from(!show::is_live(core, id, *live, Position::default()))),
+            Order::Status => SortKey::Number(u64::from(!show::is_active(core, state, id, *live, Position::default()))),
         };
         first.push(SortEntry { key, name: record.name, id, descending: *descending });
         if first.len() > most {

@@ -6,7 +6,7 @@ pub(crate) mod wording;
 use std::sync::Arc;
 
 use state::{
-    CommandBody, CommandKind, Principal, ReplyBody, Right, RolloutAction, RolloutStep, State,
+    CommandBody, CommandKind, Obstacle, Principal, ReplyBody, Right, RolloutAction, RolloutStep, StageCount, State,
     limits::{PAGE_MAX, ROLLOUT_TEXT_BYTES_MAX},
     record::{RolloutEnd, RolloutRecord},
 };
@@ -23,8 +23,9 @@ use crate::{
         caller::Caller,
         operation::{Need, Operation},
     },
+    cluster::usage,
     core::Core,
-    error::{damaged, unexpected},
+    error::{damaged, level_needed, unexpected},
     keys,
     operations::{
         lists,
@@ -35,6 +36,7 @@ use crate::{
 
 /// A list names this many secrets of each rollout.
 const SECRETS_LISTED: usize = 10;
+const CONSUMERS_LISTED: usize = 10;
 
 pub(crate) static LIST: Operation<v1::ListRolloutsRequest, v1::ListRolloutsReply> =
     Operation::read("rollouts.list", Need::Of(Right::ReadMetadata), &list);
@@ -47,7 +49,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListRolloutsRequest) -> 
     lists::run_aside(move || {
         let mut reply = v1::ListRolloutsReply::default();
         for id in state.list_rollouts(account) {
-            let Some(mut record) = state.rollout(account, id).map_err(damaged)? else { continue };
+            let Some(record) = state.rollout(account, id).map_err(damaged)? else { continue };
             if !caller.sees_store(account, record.store) || (only_running && record.end.is_some()) {
                 continue;
             }
@@ -55,8 +57,9 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListRolloutsRequest) -> 
                 reply.left_out += 1;
                 continue;
             }
-            record.secrets.truncate(SECRETS_LISTED);
-            reply.rollouts.push(show_rollout(&state, id, &record, now)?);
+            let mut shown = show_rollout(&core, &state, id, &record, now)?;
+            shown.secrets.truncate(SECRETS_LISTED);
+            reply.rollouts.push(shown);
         }
         Ok(reply)
     })
@@ -75,7 +78,7 @@ async fn show(core: Arc<Core>, call: Call, message: v1::ShowRolloutRequest) -> R
     };
     let missing = || PublicError::new(ErrorKind::NotFound, format!("there is no rollout of {}", target.secret)).with_subject("rollout");
     let ((id, record), now) = (found.ok_or_else(missing)?, keys::now(&core, &state));
-    keys::run_blocking(move || show_rollout(&state, id, &record, now)).await?
+    keys::run_blocking(move || show_rollout(&core, &state, id, &record, now)).await?
 }
 
 type Found = Option<(Position, RolloutRecord)>;
@@ -146,10 +149,35 @@ async fn steer(core: Arc<Core>, call: Call, message: v1::SteerRolloutRequest) ->
     Ok(v1::SteerRolloutReply { rollout, receipt: Some(reply.position.into()) })
 }
 
-async fn show_after_change(core: &Core, account: AccountId, id: Position) -> Result<Option<v1::Rollout>, PublicError> {
+async fn show_after_change(core: &Arc<Core>, account: AccountId, id: Position) -> Result<Option<v1::Rollout>, PublicError> {
     let state = core.consensus.local_state();
     let (record, now) = (state.rollout(account, id).map_err(damaged)?, keys::now(core, &state));
-    keys::run_blocking(move || record.map(|record| show_rollout(&state, id, &record, now)).transpose()).await?
+    let core = core.clone();
+    keys::run_blocking(move || record.map(|record| show_rollout(&core, &state, id, &record, now)).transpose()).await?
+}
+
+pub(crate) static RETRY: Operation<v1::RetryRolloutRequest, v1::RetryRolloutReply> =
+    Operation::change("rollouts.retry", Need::Of(CommandKind::RetryRollout.right()), &retry);
+
+async fn retry(core: Arc<Core>, call: Call, message: v1::RetryRolloutRequest) -> Result<v1::RetryRolloutReply, PublicError> {
+    let target: SecretTarget = parse_required("secret", message.secret)?;
+    let (version, plan) = ((message.version > 0).then(|| Version::new(message.version)), message.plan.map(plans::parse_plan).transpose()?);
+    let make_command = |state: &State, caller: &Caller| {
+        let ResolvedSecret { store, id: secret, .. } = resolve::secret(state, caller, &target)?;
+        require_level(state, "retrying a rollout")?;
+        Ok(CommandBody::RetryRollout { account: store.account, store: store.id, secret, version, plan: plan.clone() })
+    };
+    let (_, reply) = commit_command(&core, &call, make_command).await?;
+    let ReplyBody::RolloutStarted { rollout: id, .. } = reply.body else { return Err(unexpected()) };
+    let account = core.find(&call, |state, caller| resolve::account(state, caller, target.account.as_ref())).await?;
+    let rollout = show_after_change(&core, account, id).await?.or_else(|| Some(v1::Rollout { id: Some(id.into()), ..Default::default() }));
+    Ok(v1::RetryRolloutReply { rollout, receipt: Some(reply.position.into()) })
+}
+
+/// Keeps a command out of the log while nodes may be running that cannot decode it.
+pub(crate) fn require_level(state: &State, what: &str) -> Result<(), PublicError> {
+    let needed = CommandKind::RetryRollout.level();
+    if state.feature_level().map_err(damaged)? < needed { Err(level_needed(ErrorKind::Level, what, needed)) } else { Ok(()) }
 }
 
 pub(crate) static SET_DEFAULT: Operation<v1::SetDefaultPlanRequest, v1::SetDefaultPlanReply> =
@@ -167,14 +195,20 @@ async fn set_default(core: Arc<Core>, call: Call, message: v1::SetDefaultPlanReq
 }
 
 /// For a running rollout, this reads the whole registry.
-fn show_rollout(state: &State, id: Position, record: &RolloutRecord, now: UnixMillis) -> Result<v1::Rollout, PublicError> {
+pub(crate) fn show_rollout(
+    core: &Core,
+    state: &State,
+    id: Position,
+    record: &RolloutRecord,
+    now: UnixMillis,
+) -> Result<v1::Rollout, PublicError> {
     let show_secret = |&(secret, version): &(SecretId, Version)| -> Result<v1::RolloutSecret, PublicError> {
         let found = match state.secret_even_deleting(record.store, secret).map_err(damaged)? {
             None => state.deleted_secret(record.store, secret).map_err(damaged)?.map(|deleted| deleted.secret),
             found => found,
         };
         let name = found.map_or_else(|| secret.to_string(), |found| found.name.to_string());
-        Ok(v1::RolloutSecret { id: secret.to_string(), name, version: version.get() })
+        Ok(v1::RolloutSecret { id: secret.to_string(), name, version: version.get(), ..Default::default() })
     };
     let mut shown = v1::Rollout {
         id: Some(id.into()),
@@ -194,7 +228,22 @@ fn show_rollout(state: &State, id: Position, record: &RolloutRecord, now: UnixMi
             RolloutEnd::Aborted { .. } => v1::RolloutState::Aborted,
             RolloutEnd::Replaced | RolloutEnd::RolledBack | RolloutEnd::Deleted | RolloutEnd::Moved => v1::RolloutState::Overtaken,
         });
-        return Ok(v1::Rollout { ended_ms: ended.get(), reason: wording::describe_end(end), ..shown });
+        return Ok(v1::Rollout { ended_ms: ended.get(), reason: wording::describe_result(end, record), ..shown });
+    }
+    let show_stage = |count: &StageCount| v1::RolloutStage { edges: count.edges, healthy: count.healthy, failed: count.failed };
+    if let Some(judgement) = usage::judge_rollout(core, state, id, record, now).map_err(damaged)? {
+        shown.set_state(match judgement.next {
+            Err(Obstacle::Paused) => v1::RolloutState::Paused,
+            _ if now < record.soak_end() => v1::RolloutState::Soaking,
+            _ => v1::RolloutState::Waiting,
+        });
+        for (secret, untried) in shown.secrets.iter_mut().zip(record.secrets.iter().map(|(id, _)| judgement.untried.get(id))) {
+            (secret.untried, secret.untried_by) =
+                (untried.is_some(), untried.into_iter().flatten().take(CONSUMERS_LISTED).cloned().collect());
+        }
+        let (reason, warning) = wording::describe_judgement(&judgement, &shown.secrets, record, now);
+        let (gathering, stages) = (judgement.next == Err(Obstacle::Gathering), judgement.stages.iter().map(show_stage).collect());
+        return Ok(v1::Rollout { reason, warning, gathering, stages, edges: judgement.edges, ..shown });
     }
     let step = state.find_rollout_step(id, record, now).map_err(damaged)?;
     shown.set_state(match step {
@@ -203,6 +252,6 @@ fn show_rollout(state: &State, id: Position, record: &RolloutRecord, now: UnixMi
         _ => v1::RolloutState::Waiting,
     });
     let survey = state.survey_rollout(id, record).map_err(damaged)?;
-    let stages = survey.stages.iter().map(|count| v1::RolloutStage { edges: count.edges, healthy: count.healthy, failed: count.failed });
+    let stages = survey.stages.iter().map(show_stage);
     Ok(v1::Rollout { reason: wording::describe_step(&step, record, now), stages: stages.collect(), edges: survey.edges, ..shown })
 }

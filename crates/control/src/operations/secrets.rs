@@ -28,7 +28,7 @@ pub(crate) use self::{
 pub(crate) use super::{
     browse::BROWSE,
     deleted::{DESTROY, LIST_DELETED, UNDELETE},
-    usage::{PREVIEW_CHANGE, USAGE},
+    usage::{PREVIEW_CHANGE, USAGE, holders::HOLDERS},
 };
 use super::{
     lists, outcome, page_token, parse_page,
@@ -332,7 +332,8 @@ pub(crate) static VERSIONS: Operation<v1::ListVersionsRequest, v1::ListVersionsR
 async fn versions(core: Arc<Core>, call: Call, message: v1::ListVersionsRequest) -> Result<v1::ListVersionsReply, PublicError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
-    Ok(v1::ListVersionsReply { versions: show::versions(&resolve::secret(state, caller, &target)?.record) })
+    let secret = resolve::secret(state, caller, &target)?;
+    Ok(v1::ListVersionsReply { versions: show::versions(state, secret.id, &secret.record)? })
 }
 
 pub(crate) static READERS: Operation<v1::ListReadersRequest, v1::ListReadersReply> =

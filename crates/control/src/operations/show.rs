@@ -72,7 +72,7 @@ pub(crate) fn secret(
     written: Position,
 ) -> Result<v1::Secret, PublicError> {
     let store = state.store_even_deleting(record.store).map_err(damaged)?;
-    let status = match is_live(core, id, live, written) {
+    let status = match is_active(core, state, id, live, written) {
         _ if record.deleting => v1::SecretStatus::Deleted,
         true => v1::SecretStatus::Active,
         false => v1::SecretStatus::Pending,
@@ -80,12 +80,24 @@ pub(crate) fn secret(
     let reminder = state.reminder(record.store, id).map_err(damaged)?;
     let due = reminder.as_ref().and_then(|record| record.due());
     Ok(v1::Secret {
+        rollout: name_rollout_state(state, id, record).map_err(damaged)?.to_owned(),
         status: status.into(),
         changed: (!record.deleting).then(|| core.recent.changed_at(id).max(written).into()),
         last_read_ms: state.readers(record.store, id).map_err(damaged)?.first().map_or(0, |reader| reader.last_read().get()),
         due_ms: due.map_or(0, UnixMillis::get),
         overdue: due.is_some_and(|due| due <= state.last_time()),
         ..common_fields(state, id, record, store, reminder.map(|record| record.reminder).unwrap_or_default())?
+    })
+}
+
+fn name_rollout_state(state: &State, id: SecretId, record: &SecretRecord) -> Result<&'static str, state::RecordError> {
+    let running = state.staged(id)?.map(|staged| state.rollout(record.account, staged.rollout)).transpose()?.flatten();
+    Ok(match running {
+        Some(rollout) if rollout.is_stuck(state.last_time()) => "stuck",
+        Some(rollout) if rollout.is_paused => "paused",
+        Some(_) => "running",
+        None if record.version(record.newest).is_some() && state.dropped(id, record.newest)?.is_some() => "dropped",
+        None => "",
     })
 }
 
@@ -110,6 +122,7 @@ fn common_fields(
         current_version: record.current.get(),
         previous_version: record.previous.map_or(0, Version::get),
         candidate_version: record.candidate.map_or(0, Version::get),
+        plan_exempt: state.is_plan_exempt(id),
         staged_version: staged.map_or(0, |staged| staged.version.get()),
         store_name: store.map(|store| store.name.to_string()).unwrap_or_default(),
         tag: record.current_entry().map_or(0, |entry| entry.value_id.tag()),
@@ -130,9 +143,9 @@ pub(crate) fn deleted(state: &State, id: SecretId, record: &DeletedRecord) -> Re
     })
 }
 
-/// Returns true if every edge that counts holds the newest change of the secret; see [`secret`].
-pub(crate) fn is_live(core: &Core, id: SecretId, live: Option<Position>, written: Position) -> bool {
-    live.is_some_and(|live| live >= core.recent.changed_at(id).max(written))
+/// Returns true if the secret has no running rollout, and every edge that counts holds its newest change; see [`secret`].
+pub(crate) fn is_active(core: &Core, state: &State, id: SecretId, live: Option<Position>, written: Position) -> bool {
+    matches!(state.staged(id), Ok(None)) && live.is_some_and(|live| live >= core.recent.changed_at(id).max(written))
 }
 
 /// Shows a secret as it is now.
@@ -212,14 +225,17 @@ impl RequestedSecret<'_> {
 }
 
 /// Lists a secret's versions, newest first.
-pub(crate) fn versions(record: &SecretRecord) -> Vec<v1::SecretVersion> {
-    let one = |entry: &state::record::VersionEntry| v1::SecretVersion {
-        version: entry.version.get(),
-        created_ms: entry.created.get(),
-        current: record.current == entry.version,
-        previous: record.previous == Some(entry.version),
-        candidate: record.candidate == Some(entry.version),
-        tag: entry.value_id.tag(),
+pub(crate) fn versions(state: &State, id: SecretId, record: &SecretRecord) -> Result<Vec<v1::SecretVersion>, PublicError> {
+    let one = |entry: &state::record::VersionEntry| {
+        Ok(v1::SecretVersion {
+            version: entry.version.get(),
+            created_ms: entry.created.get(),
+            current: record.current == entry.version,
+            previous: record.previous == Some(entry.version),
+            candidate: record.candidate == Some(entry.version),
+            tag: entry.value_id.tag(),
+            dropped_until_ms: state.dropped(id, entry.version).map_err(damaged)?.map_or(0, |dropped| dropped.until.get()),
+        })
     };
     record.versions.iter().rev().map(one).collect()
 }

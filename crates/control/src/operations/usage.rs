@@ -5,6 +5,8 @@
 //!
 //! Whoever sees a store may list the bindings to it and to its secrets. So the check of rights in `resolve` covers everything shown here.
 
+pub(super) mod holders;
+
 use std::{collections::BTreeSet, sync::Arc};
 
 use state::{

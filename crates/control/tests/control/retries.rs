@@ -93,6 +93,8 @@ async fn change_secrets(client: &Client, sent: &mut Vec<Sent>) {
     let plan = v1::RolloutPlan { stages: vec!["50%".into()], soak_ms: 3_600_000, ..Default::default() };
     send!(client, sent, set_default_plan, SetDefaultPlanRequest { store: store("default"), plan: plan });
     send!(client, sent, set_value, set("C", "staged"));
+    send!(client, sent, steer_rollout, SteerRolloutRequest { secret: secret("C"), action: v1::RolloutAction::Abort });
+    send!(client, sent, retry_rollout, RetryRolloutRequest { secret: secret("C") });
     send!(client, sent, steer_rollout, SteerRolloutRequest { secret: secret("C"), action: v1::RolloutAction::Promote });
 }
 

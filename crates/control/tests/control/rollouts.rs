@@ -4,7 +4,7 @@ use client::Client;
 use types::AccountId;
 use wire::{
     ErrorKind,
-    internal::{self, reads_client::ReadsClient},
+    internal::{self, reads_client::ReadsClient, usage_client::UsageClient},
     v1::{self, RolloutAction, RolloutState},
 };
 
@@ -17,7 +17,7 @@ fn plan(stages: &[&str]) -> Option<v1::RolloutPlan> {
 async fn wait_for(client: &Client, stage: u32, state: RolloutState) -> v1::Rollout {
     until("the rollout gets there", async || {
         let shown = client.show_rollout(v1::ShowRolloutRequest { secret: secret("A"), id: None }).await.ok();
-        shown.filter(|shown| (shown.stage, shown.state()) == (stage, state))
+        shown.filter(|shown| !shown.gathering && (shown.stage, shown.state()) == (stage, state))
     })
     .await
 }
@@ -25,8 +25,14 @@ async fn wait_for(client: &Client, stage: u32, state: RolloutState) -> v1::Rollo
 /// Reports as an edge does. The control node may not have applied the stage yet, so this is repeated until the rollout has moved on.
 async fn report_until_taken(cluster: &Cluster, at: u64, edges: &[u64], trial: internal::TrialReport) {
     let client = cluster.client(&[at]);
+    let secret_id: types::SecretId = show(&client, "A").await.unwrap().id.parse().unwrap();
+    let state = if trial.healthy { state::ReaderState::Proven } else { state::ReaderState::Following } as u32;
+    let readers = vec![internal::ReaderEvidence { secret_id: secret_id.as_bytes().to_vec().into(), consumer: "worker/web".into(), state }];
+    let rollouts = vec![internal::RolloutEvidence { rollout: trial.rollout, stage: trial.stage, soaked: true, partial: false, readers }];
+    let usage = internal::UsageReport { evidence: Some(internal::EvidenceReport { rollouts }), ..Default::default() };
     until("the reports take effect", async || {
         for edge in edges {
+            UsageClient::new(cluster.channel(*edge, at)).report(usage.clone()).await.ok()?;
             let report = internal::TrialsReport { trials: vec![trial.clone()] };
             ReadsClient::new(cluster.channel(*edge, at)).report_trials(report).await.ok()?;
         }

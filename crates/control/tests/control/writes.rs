@@ -102,11 +102,8 @@ async fn pointers_move_without_a_new_value() {
     let versions = client.list_versions(v1::ListVersionsRequest { secret: secret("A") }).await.unwrap().versions;
     let flags: Vec<_> = versions.iter().map(|one| (one.version, one.current, one.previous, one.candidate)).collect();
     assert!(flags.is_sorted_by(|a, b| a.0 > b.0), "newest first: {flags:?}");
-    assert_eq!(
-        flags,
-        [(3, false, true, false), (2, true, false, false), (1, false, false, false)],
-        "the candidate that was dropped is gone"
-    );
+    assert_eq!(flags, [(4, false, false, false), (3, false, true, false), (2, true, false, false), (1, false, false, false)]);
+    assert!(versions.iter().all(|one| (one.dropped_until_ms > 0) == (one.version == 4)));
     node.stop().await;
 }
 

@@ -1,6 +1,6 @@
 //! The list of an account's rollouts, and the card that shows and steers one on the page of its secret.
 
-use display::rollouts::{describe_edges, describe_plan, describe_stage, name_secrets, name_state};
+use display::rollouts::{describe_edges, describe_plan, describe_stage, describe_untried, name_secrets, name_state};
 use maud::{Markup, html};
 use wire::{
     ErrorKind,
@@ -22,7 +22,7 @@ const ACTIONS: [(RolloutAction, &str, &str); 4] = [
     (RolloutAction::Pause, "pause", "The rollout stays at its current stage. A failure still rolls it back."),
     (RolloutAction::Resume, "resume", "The rollout advances when its stage is healthy."),
     (RolloutAction::Promote, "promote", "The new value becomes current on all edges, skipping the remaining stages."),
-    (RolloutAction::Abort, "abort", "The new value is discarded, and all edges roll back to the old one."),
+    (RolloutAction::Abort, "abort", "All edges roll back to the old value. You can retry the new one later."),
 ];
 
 pub(crate) async fn list(visit: &Visit) -> Answer {
@@ -75,13 +75,15 @@ pub(crate) async fn render_card(visit: &Visit, secret_id: &str) -> Result<Markup
         }
     };
     let versions: Vec<_> = rollout.secrets.iter().map(|secret| format!("{} v{}", secret.name, secret.version)).collect();
-    let facts = [
+    let mut facts = vec![
         ("State", html! { (render_state(&rollout)) " " (ui::user_text(&rollout.reason)) }),
         ("New values", ui::chips(&versions, "none")),
         ("Plan", ui::user_text(&rollout.plan.as_ref().map(describe_plan).unwrap_or_default())),
         ("Stage", ui::user_text(&describe_stage(&rollout))),
         if is_running { ("Began", ui::when(rollout.began_ms)) } else { ("Ended", ui::when(rollout.ended_ms)) },
     ];
+    facts.extend(describe_untried(&rollout).map(|untried| ("Untried", ui::user_text(&untried))));
+    facts.extend((!rollout.reason.contains(&rollout.warning)).then(|| ("Warning", ui::user_text(&rollout.warning))));
     let reached: u32 = rollout.stages.iter().map(|stage| stage.edges).sum();
     let body = html! {
         @if is_running {

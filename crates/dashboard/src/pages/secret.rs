@@ -5,6 +5,7 @@ use wire::v1;
 
 use super::{live, rollouts, secrets::render_status, services::link_consumer};
 use crate::{
+    problem::Problem,
     ui::{
         self, Tone,
         command_template::{ACCOUNT, SCOPES},
@@ -26,6 +27,7 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
     )?;
     let live = live::describe(visit, secret.changed.unwrap_or_default().into(), Some(visit.store()), 0).await?;
     let rollout = rollouts::render_card(visit, &secret.id).await?;
+    let holders = render_holders(visit).await?;
     let has_candidate = secret.candidate_version != 0;
     let actions = html! {
         @if visit.may("secrets.delete") { a.button href=(visit.secret_url("/delete")) { "Delete" } }
@@ -61,8 +63,37 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
             }
             (rollout)
             (ui::card("Used by", html! {}, render_usage(visit, &usage, &readers.readers)))
+            (holders)
             div #versions data-renewed[has_candidate] { (ui::card("Versions", history, render_versions(visit, &secret.id, &versions.versions))) }
         })
+}
+
+async fn render_holders(visit: &Visit) -> Result<Markup, Problem> {
+    let reply = match visit.api.call(v1::ListHoldersRequest { secret: Some(visit.secret()), ..Default::default() }).await {
+        // A node of an earlier release may respond.
+        Err(error) if error.kind == wire::ErrorKind::Unsupported => return Ok(Markup::default()),
+        reply => reply?,
+    };
+    let rows = html! {
+        @for holder in &reply.holders {
+            @let tone = if holder.version == reply.current_version { Tone::Plain } else { Tone::Warn };
+            tr {
+                td.top { (ui::user_text(&holder.consumer)) }
+                td { (ui::badge(tone, display::holders::describe_holding(holder.version, reply.current_version, holder.certain))) }
+                td { (holder.node) }
+                td.wide { (ui::when(holder.last_seen_ms)) }
+                td.wide { (ui::user_text(&holder.instance)) }
+            }
+        }
+    };
+    let body = html! {
+        @if reply.holders.is_empty() { (ui::empty("No known holders", "Services appear here shortly after they read the secret.", html! {})) }
+        @else { (ui::table(&["Service", "Holds", "Node", "~Last seen", "~Instance"], rows)) }
+    };
+    Ok(html! {
+        (ui::card("Held by", html! {}, body))
+        @for gap in display::holders::describe_missing_holders(&reply) { (ui::callout(Tone::Warn, html! { p { "Holders: " (gap) "." } })) }
+    })
 }
 
 fn render_duplicate(visit: &Visit, secret: &v1::Secret, store: &v1::Store) -> Markup {
@@ -85,17 +116,18 @@ fn render_duplicate(visit: &Visit, secret: &v1::Secret, store: &v1::Store) -> Ma
 fn render_versions(visit: &Visit, id: &str, versions: &[v1::SecretVersion]) -> Markup {
     let path = visit.secret_path();
     let rows = html! {
-        @for v1::SecretVersion { version, created_ms, current, previous, candidate, .. } in versions {
+        @for v1::SecretVersion { version, created_ms, current, previous, candidate, dropped_until_ms, .. } in versions {
             tr {
                 td {
                     span.name { "v" (version) } " "
                     @if *current { (ui::badge(Tone::Good, "Current")) }
                     @if *previous { (ui::badge(Tone::Plain, "Previous")) }
                     @if *candidate { (ui::badge(Tone::Warn, "Candidate")) }
+                    @if *dropped_until_ms > 0 { (ui::badge(Tone::Bad, "Dropped")) }
                 }
                 td.wide { (ui::when(*created_ms)) }
                 td.buttons {
-                    @if !current && !candidate && visit.may("secrets.move_pointer") {
+                    @if !current && !candidate && *dropped_until_ms == 0 && visit.may("secrets.move_pointer") {
                         @let form = Form::new(visit.secret_url("/rollback"), visit.command(format!("secret rollback {path} {version}")));
                         @let text = html! { p { "Every edge will serve the value of this version. The current one is kept." } };
                         (form.with("id", id).with("version", version).dialog(("Roll back", "small"), &format!("Roll back to version {version}?"), text, submit("Roll back")))

@@ -149,6 +149,7 @@ pub(crate) fn render_status(secret: &v1::Secret) -> Markup {
     let is_due = secret.due_ms != 0 && secret.due_ms <= runtime::RealClock::wall_millis() + DUE_WITHIN_DAYS * DAY_MS;
     match secret.status() {
         _ if secret.overdue => ui::badge(Tone::Bad, "Overdue"),
+        _ if !secret.rollout.is_empty() => ui::badge(Tone::Warn, format!("Rollout {}", secret.rollout)),
         v1::SecretStatus::Pending => ui::badge(Tone::Warn, "Pending"),
         _ if is_due => ui::badge(Tone::Warn, "Due soon"),
         _ => ui::badge(Tone::Good, "Active"),

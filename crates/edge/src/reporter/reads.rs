@@ -1,9 +1,10 @@
-//! Reports who read which secrets. The rows of a failed report are sent again with the next one.
+//! Reports who read and who holds which secrets. The reads of a failed report are sent again with the next one.
 
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use lookup::{ReaderTable, SecretReader};
+use lookup::{Lookup, SecretReader};
+use lookup_server::HolderReports;
 use runtime::jobs::{Job, Jobs, step};
 use types::Backoff;
 use wire::internal::{ReadsReport, SecretRead, reads_client::ReadsClient};
@@ -13,17 +14,19 @@ use super::Reporter;
 /// One call has at most this many rows.
 const REPORTED_MAX: usize = 1000;
 
-pub(crate) fn start(jobs: &Jobs, reporter: Reporter, served: Arc<ReaderTable>, every: Duration) {
+pub(crate) fn start(jobs: &Jobs, reporter: Reporter, lookup: Arc<Lookup>, every: Duration) {
     // A long pause would keep `job_failing` raised after an outage has ended.
     let backoff = Backoff::new(Duration::from_secs(10), every.min(Duration::from_secs(60)));
-    let job = Job { backoff, ..Job::new("report_reads", every) };
-    jobs.start(job, (reporter, Vec::new()), move |(reporter, waiting)| {
-        lookup::queue_readers(waiting, served.take());
-        step(send_all(reporter, waiting))
+    let job = Job { backoff, ..Job::new("report_holders", Duration::from_secs(1)) };
+    jobs.start(job, (reporter.clone(), HolderReports::new(lookup.serving().clone(), every)), |(reporter, reports)| {
+        step(reports.send_if_due(|report| reporter.send_usage(report)))
     });
+    let job = Job { backoff, ..Job::new("report_reads", every) };
+    jobs.start(job, (reporter, lookup, Vec::new()), |(reporter, lookup, waiting)| step(send_all(reporter, lookup, waiting)));
 }
 
-async fn send_all(reporter: &Reporter, waiting: &mut Vec<SecretReader>) -> Result<(), String> {
+async fn send_all(reporter: &Reporter, lookup: &Arc<Lookup>, waiting: &mut Vec<SecretReader>) -> Result<(), String> {
+    lookup.queue_readers(waiting).await;
     let mut connection = None;
     while !waiting.is_empty() {
         let report = ReadsReport { reads: waiting.iter().take(REPORTED_MAX).map(encode_read).collect() };

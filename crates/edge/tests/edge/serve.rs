@@ -233,7 +233,7 @@ async fn edge_answers_in_frames_on_the_same_socket_to_tokens_and_uids() {
         let mut bytes = frames::PREFACE.to_vec();
         frames::append_bytes(hello.as_bytes(), &mut bytes);
         let get = get(&plane, "API_KEY", None, None).into_inner();
-        frames::append(&v1::StreamRequest { tag: 5, get: Some(get), identify: None, failure: None }, &mut bytes);
+        frames::append(&v1::StreamRequest { tag: 5, get: Some(get), ..Default::default() }, &mut bytes);
         stream.write_all(&bytes).await.unwrap();
         let mut received = Vec::new();
         let reply: v1::StreamReply = loop {

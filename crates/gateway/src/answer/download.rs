@@ -12,14 +12,14 @@ use std::{
 use bytes::Bytes;
 use hyper::{
     Response,
-    body::{Body, Frame, Incoming, SizeHint},
+    body::{Body, Frame, SizeHint},
 };
 
-use super::{Filtered, mask::Masker};
+use super::{Filtered, PeekedBody, mask::Masker};
 use crate::{activity::Activity, record::Record};
 
 pub(crate) struct Download {
-    body: Incoming,
+    body: PeekedBody,
     masker: Masker,
     record: Record,
     activity: Activity,

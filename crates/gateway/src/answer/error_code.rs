@@ -3,15 +3,8 @@
 //! A code passes only if it consists of known words, so it cannot carry a fragment of a random key. It is not compared with parts of the
 //! key: an upstream may echo the caller's text, and the caller could then guess the key piece by piece.
 
-use std::time::Duration;
-
-use http_body_util::{BodyExt, Limited};
-use hyper::body::Incoming;
 use serde_json::Value;
-use tokio::time::timeout;
 
-const BODY_BYTES_MAX: usize = 16 << 10;
-const BODY_TIMEOUT: Duration = Duration::from_secs(2);
 const CODE_BYTES_MAX: usize = 64;
 /// The most specific field comes first.
 const FIELDS: [&str; 7] = ["/error/code", "/error/details/0/reason", "/error/status", "/error/type", "/error", "/code", "/type"];
@@ -23,9 +16,8 @@ const WORDS: &str = "access account address allowed api archived argument auth a
     subscription supported suspended terms territory tier token type unauthenticated unauthorized unavailable unknown unsupported user \
     verification verified violation workspace";
 
-pub(super) async fn read_error_code(body: Incoming) -> Option<String> {
-    let body = timeout(BODY_TIMEOUT, Limited::new(body, BODY_BYTES_MAX).collect()).await.ok()?.ok()?;
-    let json: Value = serde_json::from_slice(&body.to_bytes()).ok()?;
+pub(super) fn read_error_code(body: &[u8]) -> Option<String> {
+    let json: Value = serde_json::from_slice(body).ok()?;
     // Some APIs wrap the error in an array.
     let json = json.get(0).unwrap_or(&json);
     FIELDS.iter().filter_map(|field| json.pointer(field)?.as_str()).find(|code| has_only_known_words(code)).map(str::to_owned)

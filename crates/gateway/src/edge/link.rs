@@ -36,10 +36,10 @@ type Question = (v1::StreamRequest, oneshot::Sender<Reply>);
 pub(super) struct Link(mpsc::Sender<Question>);
 
 impl Link {
-    /// The task ends when the link is dropped.
-    pub(super) fn start(socket: &Path, token_file: Option<PathBuf>) -> Self {
+    /// Each connection begins with `greeting`. The task ends when the link is dropped.
+    pub(super) fn start(socket: &Path, token_file: Option<PathBuf>, greeting: v1::StreamRequest) -> Self {
         let (sender, questions) = mpsc::channel(WAITING_MAX);
-        tokio::spawn(keep_connected(socket.to_owned(), token_file, questions));
+        tokio::spawn(keep_connected(socket.to_owned(), token_file, greeting, questions));
         Self(sender)
     }
 
@@ -64,7 +64,12 @@ impl Link {
     }
 }
 
-async fn keep_connected(socket: PathBuf, token_file: Option<PathBuf>, mut questions: mpsc::Receiver<Question>) {
+async fn keep_connected(
+    socket: PathBuf,
+    token_file: Option<PathBuf>,
+    greeting: v1::StreamRequest,
+    mut questions: mpsc::Receiver<Question>,
+) {
     while let Some(first) = questions.recv().await {
         let mut session = match token_file.as_deref().map(read_credential).transpose() {
             Ok(credential) => Session::new(credential.as_ref().map_or("", |text| text.as_str())),
@@ -73,6 +78,7 @@ async fn keep_connected(socket: PathBuf, token_file: Option<PathBuf>, mut questi
                 continue;
             }
         };
+        session.enqueue((greeting.clone(), oneshot::channel().0));
         session.enqueue(first);
         let Err(error) = session.run(&socket, &mut questions).await else { return };
         for asker in session.waiting.into_values() {

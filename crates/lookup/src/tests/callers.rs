@@ -69,7 +69,7 @@ fn caller_without_any_proof_is_unauthenticated() {
 
 #[test]
 fn token_that_is_sent_decides_alone() {
-    let connection = ProvenPeer { identity: Some(consumer("worker/web")), not_after: None, uid: Some(0), has_called: false };
+    let connection = ProvenPeer { identity: Some(consumer("worker/web")), not_after: None, uid: Some(0), ..Default::default() };
     assert!(Authenticator::default().verify_caller(&connection, Some("cbc_bad"), None).is_err());
 }
 
@@ -87,7 +87,7 @@ fn certificate_reads_while_its_consumer_exists() {
 fn certificate_reads_no_longer_than_it_lasts_though_its_connection_does() {
     let world = World::new();
     let not_after = Some(START.plus(Duration::from_secs(60)));
-    let connection = ProvenPeer { identity: Some(consumer("worker/web")), not_after, uid: None, has_called: false };
+    let connection = ProvenPeer { identity: Some(consumer("worker/web")), not_after, uid: None, ..Default::default() };
     let caller = Authenticator::default().verify_caller(&connection, None, None).unwrap();
     assert!(get(&world, &caller).is_ok());
     assert_eq!(world.lookup.whoami(&caller).unwrap().1, not_after);
@@ -140,7 +140,7 @@ fn uid_acts_as_the_consumers_that_the_rules_allow() {
     ]);
     let act = |uid, wanted: Option<ConsumerTarget>| {
         let caller = authenticator.verify_caller(
-            &ProvenPeer { identity: None, not_after: None, uid: Some(uid), has_called: false },
+            &ProvenPeer { identity: None, not_after: None, uid: Some(uid), ..Default::default() },
             None,
             wanted,
         )?;

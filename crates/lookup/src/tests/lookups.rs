@@ -17,7 +17,9 @@ fn lookup_finds_the_current_value_with_version_position_and_age() {
     let found = world.lookup.get(&certified("worker/web"), &wanted("API_KEY"), unbounded()).unwrap();
     assert_eq!((found.value.expose(), found.version.get()), (&b"second"[..], 2));
     assert_eq!((found.position, found.age), (position, Age::Known(Duration::from_millis(700))));
-    assert_eq!(world.lookup.served().take().len(), 1, "one reader of one secret");
+    let mut readers = Vec::new();
+    world.serving.collect_accesses().queue_readers(&mut readers);
+    assert_eq!(readers.len(), 1, "one reader of one secret");
 }
 
 #[test]
@@ -51,7 +53,7 @@ fn lookup_by_version_finds_previous_and_exact_ones_and_no_candidate() {
 pub(super) fn lookup_before_the_first_state_says_not_synced_and_never_absent() {
     let world = World::new();
     let empty = Serving::new(world.clock.clone(), world.serving.keys().clone());
-    let lookup = std::sync::Arc::new(crate::Lookup::new(empty.into(), crate::ReaderTable::new(1).into(), &"edge-1".parse().unwrap()));
+    let lookup = std::sync::Arc::new(crate::Lookup::new(empty.into(), &"edge-1".parse().unwrap()));
     for name in ["API_KEY", "NOTHING"] {
         assert_eq!(opened(lookup.get(&certified("worker/web"), &wanted(name), unbounded())), Err(LookupError::NotSynced));
     }
@@ -203,7 +205,7 @@ fn lookup_in_another_account_finds_nothing_through_a_forged_binding() {
     let key = TypedKey::Binding { consumer: stranger.clone(), name: binding("API_KEY") };
     world.put(key, state::record::BindingRecord { target: world.to_secret(id), created: START }.encode());
     world.publish();
-    let connection = crate::ProvenPeer { identity: Some(stranger), not_after: None, uid: None, has_called: false };
+    let connection = crate::ProvenPeer { identity: Some(stranger), not_after: None, uid: None, ..Default::default() };
     let caller = crate::Authenticator::default().verify_caller(&connection, None, None).unwrap();
     assert!(matches!(opened(world.lookup.get(&caller, &wanted("API_KEY"), unbounded())), Err(LookupError::Deleted { .. })));
 }
@@ -249,7 +251,7 @@ fn lookup_of_unknown_age_is_within_no_bound_but_served_where_there_is_none() {
     let served = world.served();
     let restarted = std::sync::Arc::new(Serving::new(world.clock.clone(), world.serving.keys().clone()));
     restarted.publish(served);
-    let lookup = std::sync::Arc::new(crate::Lookup::new(restarted.clone(), crate::ReaderTable::new(1).into(), &"edge-1".parse().unwrap()));
+    let lookup = std::sync::Arc::new(crate::Lookup::new(restarted.clone(), &"edge-1".parse().unwrap()));
     let get = |freshness| lookup.get(&certified("worker/web"), &wanted("API_KEY"), freshness);
     let found = get(unbounded()).unwrap();
     assert_eq!((found.age, found.age.millis()), (Age::Unknown, None));

@@ -1,13 +1,17 @@
 use std::{sync::Arc, time::Duration};
 
 use state::{
-    TypedKey,
-    record::{HealthOutcome, NodeRecord, NodeRole, Reach, ReachedStage, StagedRecord},
+    ReaderState, TypedKey,
+    record::{HealthOutcome, NodeRecord, NodeRole, Reach, ReachedStage, SelectionRecord, StagedRecord},
 };
 use types::{FeatureLevel, NodeId, Version};
+use wire::ReaderKind;
 
-use super::watches::told;
-use crate::{Lookup, LookupTarget, ReaderTable, Serving, VersionChoice, Watch, world::*};
+use super::{
+    access::{process, read, report_use},
+    watches::told,
+};
+use crate::{CandidateResult, Lookup, LookupTarget, Serving, VersionChoice, Watch, world::*};
 
 const EDGE: NodeId = NodeId::new(7);
 
@@ -39,7 +43,7 @@ fn stage(world: &mut World, stages: &[ReachedStage]) {
 fn make_edge() -> World {
     let mut world = World::new();
     world.serving = Arc::new(Serving::new(world.clock.clone(), world.serving.keys().clone()).for_edge(EDGE));
-    world.lookup = Arc::new(Lookup::new(world.serving.clone(), Arc::new(ReaderTable::new(100)), &"edge-7".parse().unwrap()));
+    world.lookup = Arc::new(Lookup::new(world.serving.clone(), &"edge-7".parse().unwrap()));
     world.checkpoint();
     let secret = world.first();
     let candidate = world.set(secret, "second");
@@ -55,9 +59,9 @@ fn edge_that_gets_its_label_back_soaks_again_and_needs_a_new_reader() {
         label_edge(&mut world, canary);
         world.publish();
         assert!(!is_read || world.get().is_ok());
-        assert_eq!(world.serving.judge_rollouts().unwrap(), []);
+        assert_eq!(world.serving.judge_rollouts().unwrap().health, []);
         world.advance(Duration::from_millis(1));
-        world.serving.judge_rollouts().unwrap().pop().map(|trial| trial.outcome)
+        world.serving.judge_rollouts().unwrap().health.pop().map(|trial| trial.outcome)
     };
     assert_eq!(judge_after_soak("true", true), Some(HealthOutcome::Healthy));
     assert_eq!(judge_after_soak("false", false), None);
@@ -91,4 +95,72 @@ fn kept_lookups_lists_and_watches_have_the_candidate_only_while_a_stage_has_thei
     expect_change_to(&mut world, "second", 2);
     world.remove(TypedKey::Staged { secret });
     expect_change_to(&mut world, "first", 1);
+}
+
+/// Makes a canary in a rollout that needs evidence.
+fn make_canary() -> World {
+    let mut world = make_edge();
+    label_edge(&mut world, "true");
+    stage(&mut world, &[ReachedStage::Label { key: "canary".into(), value: "true".into() }]);
+    world.put(TypedKey::Selection { rollout: at(2) }, SelectionRecord::default().encode());
+    world.publish();
+    world
+}
+
+/// Lets the soak time pass, and returns the state of the only reader.
+fn soak(world: &World) -> Option<ReaderState> {
+    world.serving.judge_rollouts().unwrap();
+    world.advance(Duration::from_millis(1));
+    Some(world.serving.judge_rollouts().unwrap().evidence[&at(2)].readers.get(&world.first())?["worker/web"])
+}
+
+#[test]
+fn unmarked_read_is_evidence_and_an_inspection_is_not() {
+    for (kind, state) in [(ReaderKind::Unmarked, Some(ReaderState::Proven)), (ReaderKind::Inspection, None)] {
+        let world = make_canary();
+        read(&world, &process(1, kind, None));
+        assert_eq!(soak(&world), state);
+    }
+}
+
+#[test]
+fn process_is_evidence_only_while_it_runs() {
+    for (kind, following) in [(ReaderKind::Supervisor, true), (ReaderKind::Exec, false)] {
+        let (world, caller) = (make_canary(), process(1, kind, None));
+        for state in [if following { ReaderState::Trying } else { ReaderState::Proven }, ReaderState::Proven] {
+            report_use(&world, &caller, read(&world, &caller), following);
+            assert_eq!(soak(&world), Some(state), "{kind:?}");
+        }
+        world.serving.collect_accesses().holders.is_running = Some(|_| false);
+        assert_eq!(soak(&world), Some(ReaderState::Unconfirmed), "{kind:?}");
+    }
+}
+
+#[test]
+fn requests_need_a_success_and_only_a_series_of_errors_fails_them() {
+    let (world, caller) = (make_canary(), process(1, ReaderKind::Requests, None));
+    let report = |result| world.lookup.report_result(&caller, &wanted("API_KEY"), result);
+    assert!(report(CandidateResult::Failure("never served")).is_err());
+    read(&world, &caller);
+    assert_eq!(soak(&world), Some(ReaderState::Unconfirmed));
+    for result in [CandidateResult::Success, CandidateResult::Error, CandidateResult::Error] {
+        report(result).unwrap();
+        assert_eq!((soak(&world), world.serving.judge_rollouts().unwrap().health), (Some(ReaderState::Proven), vec![]));
+    }
+    report(CandidateResult::Error).unwrap();
+    assert!(matches!(world.serving.judge_rollouts().unwrap().health[0].outcome, HealthOutcome::Failed { .. }));
+}
+
+#[test]
+fn suspicion_fails_only_a_rollout_of_feature_level_8() {
+    let (mut world, caller) = (make_canary(), certified("worker/web"));
+    for failure in [None, Some(HealthOutcome::Failed { consumer: consumer("worker/web"), reason: r"no\nlogin".to_owned() })] {
+        if failure.is_some() {
+            world.remove(TypedKey::Selection { rollout: at(2) });
+            world.publish();
+        }
+        read(&world, &caller);
+        world.lookup.report_result(&caller, &wanted("API_KEY"), CandidateResult::Suspect("no\nlogin")).unwrap();
+        assert_eq!(world.serving.judge_rollouts().unwrap().health.pop().map(|report| report.outcome), failure);
+    }
 }

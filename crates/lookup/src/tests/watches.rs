@@ -127,7 +127,7 @@ async fn lookup_that_waits_for_a_position_also_waits_for_the_first_checkpoint() 
     let mut world = World::new();
     let served = world.served();
     let serving = std::sync::Arc::new(crate::Serving::new(world.clock.clone(), world.serving.keys().clone()));
-    let lookup = std::sync::Arc::new(crate::Lookup::new(serving.clone(), crate::ReaderTable::new(1).into(), &"edge-1".parse().unwrap()));
+    let lookup = std::sync::Arc::new(crate::Lookup::new(serving.clone(), &"edge-1".parse().unwrap()));
     let freshness = crate::FreshnessTarget { min_position: Some(at(2)), max_age: None };
     let waiting = tokio::spawn({
         let lookup = lookup.clone();

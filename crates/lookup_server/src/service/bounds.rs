@@ -43,7 +43,7 @@ const UNKNOWN_BYTES_MAX: usize = 2 << 10;
 const UNKNOWN_CALLS_MAX: usize = 2048;
 
 /// The calls whose requests may name many secrets.
-const MANY_NAMES: [&str; 2] = ["/GetMany", "/Stream"];
+const MANY_NAMES: [&str; 3] = ["/GetMany", "/ReportUse", "/Stream"];
 
 /// The service for tonic's router. It limits the size of each request by its sender.
 #[derive(Clone)]
@@ -121,7 +121,8 @@ where
             Ok((server, permit)) => (server.clone().call(request), permit),
             Err(error) => {
                 let call_id = CallId::from_headers(request.headers()).text();
-                let refusal = self.0.service.report_error("head", call_id, &self.0.service.lookup.count_refusal(error)).into_http();
+                let credential = Credential::from_head(request.headers(), request.extensions());
+                let refusal = self.0.service.report_error("head", call_id, &self.0.service.reject(&credential, error)).into_http();
                 return Box::pin(async move { Ok(refusal) });
             }
         };

@@ -1,13 +1,13 @@
 //! A credential is everything that one call brings to prove who makes it.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use lookup::{Authenticator, Caller, LookupError, ProvenPeer};
+use lookup::{Authenticator, Caller, LookupError, Origin, ProvenPeer};
 use tonic::{
     Request,
     codegen::http::{Extensions, HeaderMap, HeaderValue},
 };
-use wire::parse::ConsumerTarget;
+use wire::{ReaderKind, parse::ConsumerTarget};
 
 use super::ServiceOptions;
 
@@ -19,6 +19,8 @@ pub struct Credential {
     connection: ProvenPeer,
     bearer: Option<Result<zeroize::Zeroizing<String>, LookupError>>,
     timeout: Option<Duration>,
+    pub(super) kind: ReaderKind,
+    pub(super) instance: Option<Arc<str>>,
 }
 
 impl Credential {
@@ -33,6 +35,8 @@ impl Credential {
             connection: extensions.get::<ProvenPeer>().cloned().unwrap_or_default(),
             bearer: headers.get("authorization").map(|value| parse_bearer(value.as_bytes())),
             timeout: wire::read_grpc_timeout(headers),
+            kind: headers.get(wire::READER_METADATA).map(|name| ReaderKind::from_name(name.as_bytes())).unwrap_or_default(),
+            instance: headers.get(wire::INSTANCE_METADATA).and_then(|name| Origin::parse_instance(name.as_bytes())),
         }
     }
 
@@ -40,13 +44,19 @@ impl Credential {
     /// has no token.
     pub(crate) fn in_frames(connection: ProvenPeer, authorization: &[u8]) -> Self {
         let bearer = (!authorization.is_empty()).then(|| parse_bearer(authorization));
-        Self { connection, bearer, timeout: None }
+        Self { connection, bearer, timeout: None, kind: ReaderKind::Unmarked, instance: None }
+    }
+
+    /// Leaves out what the client says about itself, which counts only once it is authenticated.
+    pub(super) fn origin(&self) -> Origin {
+        self.connection.origin()
     }
 
     /// Verifies who calls. If the request names a consumer, the caller acts as that one.
     pub fn verify_caller(&self, authenticator: &Authenticator, consumer: Option<ConsumerTarget>) -> Result<Caller, LookupError> {
         let bearer = self.bearer.as_ref().map(|bearer| bearer.as_ref().map_err(LookupError::clone)).transpose()?;
-        authenticator.verify_caller(&self.connection, bearer.map(|text| text.as_str()), consumer)
+        let caller = authenticator.verify_caller(&self.connection, bearer.map(|text| text.as_str()), consumer)?;
+        Ok(caller.with_mark(self.kind, self.instance.clone()))
     }
 
     /// Returns how long the call may wait for a position. If the call has a

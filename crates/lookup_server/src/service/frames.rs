@@ -20,7 +20,7 @@ use zeroize::Zeroize;
 use super::{
     Service,
     credential::Credential,
-    pipeline::{Decided, StreamLookups},
+    pipeline::{Decided, StreamLookups, is_lookup},
 };
 
 /// The buffer space for one read.
@@ -194,12 +194,8 @@ fn answer_frames(
             Some(decided) => Some(decided),
             None => match frames::decode::<v1::StreamRequest>(frame)? {
                 request if request.tag == frames::TAG_OF_CONNECTION => return Err(FrameError::Malformed),
-                v1::StreamRequest { tag, identify: Some(request), .. } => {
-                    frames::append(&lookups.answer_identify(tag, request), out);
-                    None
-                }
-                v1::StreamRequest { tag, get, failure: Some(reason), .. } => {
-                    frames::append(&lookups.answer_failure(tag, get, &reason), out);
+                request if !is_lookup(&request) => {
+                    frames::append(&lookups.answer_other(request), out);
                     None
                 }
                 request => lookups.begin(request, plain.map(|request| request.consumer)),

@@ -7,6 +7,7 @@
 //! | `/v1/secrets/STORE/NAME` | the same for a secret of a bound store |
 //! | `/v1/consumers/KIND/NAME/secrets…` | the same for a user who may act as several consumers |
 //! | `POST /v1/secrets/DB?failure=REASON` | nothing: the caller reports that the candidate of a rollout has failed |
+//! | `POST /v1/secrets/DB?result=success` | nothing: the caller reports the result of one request with the candidate |
 //!
 //! The path says what to read. The headers and the connection say who reads. So a request needs no body. The same code as for gRPC checks
 //! the permission.
@@ -22,7 +23,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::Full;
-use lookup::{BoundName, Caller, LookupError, OpenedValue, Query, Tag};
+use lookup::{BoundName, Caller, CandidateResult, LookupError, OpenedValue, Query, Tag};
 use percent_encoding::percent_decode_str;
 use tonic::{
     body::Body,
@@ -56,6 +57,7 @@ pub(super) struct UrlTarget {
     pub(super) freshness: FreshnessTarget,
     wait: Option<Duration>,
     failure: Option<String>,
+    result: Option<CandidateResult<'static>>,
 }
 
 impl UrlTarget {
@@ -115,11 +117,11 @@ impl Service {
             return Err(Refusal::Method);
         }
         read_query(&mut target, uri.query().unwrap_or_default())?;
-        match (target.failure.take(), is_read) {
+        match (target.failure.as_deref().map(CandidateResult::Failure).or(target.result), is_read) {
             (None, true) => {}
             (None, false) => return Err(Refusal::Method),
             (Some(_), true) => return Err(FieldError::new("failure", "is a report: send it with POST").into()),
-            (Some(reason), false) => return self.take_failure(&credential, target, &reason).await,
+            (Some(result), false) => return self.take_result(&credential, &target, result).await,
         }
         let as_json = headers.get(header::ACCEPT).is_some_and(|accept| wants_json(accept.as_bytes()));
         let Some(wanted) = &target.wanted else { return self.list_names(&credential, &target).await };
@@ -128,14 +130,15 @@ impl Service {
             // Leave time to wait for the position before, and to read the value after.
             let limit = self.options.patience_max;
             let wait = wait.min(limit - self.options.patience.min(limit / 10));
-            let reader = self.lookup.identify_reader(&caller, target.freshness)?;
+            let deny = |error| self.lookup.deny(&caller, Some(wanted), error);
+            let reader = self.lookup.identify_reader(&caller, target.freshness).map_err(deny)?;
             // The answer may take long. Until then the caller would count as a stranger, and lose its connection to others.
             proven();
             let _permit = self.watches.take(|| Holder::Consumer(reader), 1)?;
             let query = Query { caller: &caller, wanted, freshness: target.freshness };
             let is_unchanged = || {
                 self.confirm_caller(&caller)?;
-                self.lookup.peek(&query).map(|(.., tag)| matches_etag(headers, tag))
+                self.lookup.peek(&query).map(|(.., tag)| matches_etag(headers, tag)).map_err(deny)
             };
             self.wait_while(wait, LOOK_EVERY, is_unchanged).await?;
         }
@@ -154,11 +157,16 @@ impl Service {
         Ok(response)
     }
 
-    async fn take_failure(&self, credential: &Credential, target: UrlTarget, reason: &str) -> Result<http::Response<Body>, Refusal> {
+    async fn take_result(
+        &self,
+        credential: &Credential,
+        target: &UrlTarget,
+        result: CandidateResult<'_>,
+    ) -> Result<http::Response<Body>, Refusal> {
         let wanted =
             target.wanted.as_ref().ok_or_else(|| FieldError::new("failure", "needs a secret in the path, as in /v1/secrets/NAME"))?;
-        let caller = self.find_http_caller(credential, &target).await?;
-        self.lookup.report_failure(&caller, wanted, reason)?;
+        let caller = self.find_http_caller(credential, target).await?;
+        self.lookup.report_result(&caller, wanted, result)?;
         let mut response = http::Response::new(Body::empty());
         *response.status_mut() = StatusCode::NO_CONTENT;
         Ok(response)
@@ -171,12 +179,15 @@ impl Service {
         let binding = target.wanted.as_ref().map(|wanted| &wanted.binding);
         let proven = match credential.verify_caller(&self.authenticator, target.consumer.clone()) {
             Err(LookupError::PeerAmbiguous { uid }) => Err(uid),
-            other => Ok(other.map_err(|error| self.lookup.count_refusal(error))?),
+            other => Ok(other.map_err(|error| self.reject(credential, error))?),
         };
         self.lookup.wait_for_position(freshness, credential.patience(&self.options)).await;
         let uid = match proven {
             Ok(caller) if account.is_some() => {
-                let reader = self.lookup.identify_reader(&caller, freshness).map_err(|error| self.lookup.count_refusal(error))?;
+                let reader = self
+                    .lookup
+                    .identify_reader(&caller, freshness)
+                    .map_err(|error| self.lookup.deny(&caller, target.wanted.as_ref(), error))?;
                 let named = ConsumerTarget { account: account.cloned(), kind: reader.kind, name: reader.name };
                 return Ok(self.verify_caller(credential, Some(named))?);
             }
@@ -185,13 +196,14 @@ impl Service {
         };
         let may = |consumer: &ConsumerRef| self.authenticator.may_act_as(uid, consumer);
         let readers = self.lookup.list_readers(&self.authenticator.list_accounts(uid), account, binding, may, freshness);
-        let readers = readers.map_err(|error| self.lookup.count_refusal(error))?;
+        let readers = readers.map_err(|error| self.reject(credential, error))?;
         let Some(first) = readers.first() else {
             let what = binding.map_or_else(|| "any binding".to_owned(), |binding| format!("a binding {binding}"));
             let within = account.map(|account| format!(" in account {account}")).unwrap_or_default();
             let message = format!(
                 "no consumer{within} that uid {uid} may act as has {what}: bind the secret with `cinnabar bind KIND/NAME VAR=STORE/NAME`"
             );
+            self.lookup.deny_unidentified(credential.origin(), ErrorKind::NotBound);
             return Err(Refusal::Request(PublicError::new(ErrorKind::NotBound, message)));
         };
         if readers.len() > 1 {
@@ -205,7 +217,7 @@ impl Service {
 
     async fn list_names(&self, credential: &Credential, target: &UrlTarget) -> Result<http::Response<Body>, Refusal> {
         let caller = self.find_http_caller(credential, target).await?;
-        let listed = self.lookup.list(&caller, target.freshness).map_err(|error| self.lookup.count_refusal(error))?;
+        let listed = self.lookup.list(&caller, target.freshness).map_err(|error| self.lookup.deny(&caller, None, error))?;
         let row = |bound: &BoundName| {
             let name = join_name(&bound.binding, bound.secret.as_ref());
             // Names have no characters that need escaping in JSON.
@@ -289,8 +301,11 @@ fn read_query(target: &mut UrlTarget, query: &str) -> Result<(), Refusal> {
             "min_position" => target.freshness.min_position = Some(value.parse().map_err(|error| FieldError::new("min_position", error))?),
             "wait" => target.wait = Some(duration()?.min(WAIT_MAX)),
             "failure" => target.failure = Some(value.to_string()),
+            "result" if value == "success" => target.result = Some(CandidateResult::Success),
+            "result" if value == "error" => target.result = Some(CandidateResult::Error),
+            "result" => return Err(FieldError::new("result", "must be success or error").into()),
             _ => {
-                let reason = "has an unknown parameter: use previous, version, max_age, min_position, wait or failure";
+                let reason = "has an unknown parameter: use previous, version, max_age, min_position, wait, failure or result";
                 return Err(FieldError::new("query", reason).into());
             }
         }
@@ -321,6 +336,9 @@ fn build_value_response(found: &OpenedValue, status: StatusCode, body: Body) -> 
     put(header::ETAG, format!("\"{:016x}\"", found.tag.0));
     put(HeaderName::from_static("cinnabar-version"), found.version.to_string());
     put(HeaderName::from_static("cinnabar-position"), found.position.to_string());
+    if let Some(fallback) = found.fallback {
+        put(HeaderName::from_static("cinnabar-fallback-version"), fallback.to_string());
+    }
     if let Some(age) = found.age.millis() {
         put(HeaderName::from_static("cinnabar-age-ms"), age.to_string());
     }

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use lookup::{LookupError, OpenedValue, ProvenPeer, Query};
 use types::ConsumerRef;
-use wire::parse::{FreshnessTarget, LookupTarget};
+use wire::{
+    ReaderKind,
+    parse::{FreshnessTarget, LookupTarget},
+};
 
 use super::Service;
 
@@ -16,11 +19,12 @@ impl Service {
     pub(crate) async fn fetch_patiently(
         &self,
         consumer: ConsumerRef,
+        unit: &str,
         wanted: &LookupTarget,
         patience: Duration,
     ) -> Result<OpenedValue, LookupError> {
         let connection = ProvenPeer { identity: Some(consumer), ..ProvenPeer::default() };
-        let caller = self.authenticator.verify_caller(&connection, None, None)?;
+        let caller = self.authenticator.verify_caller(&connection, None, None)?.with_mark(ReaderKind::Unmarked, Some(unit.into()));
         let query = Query { caller: &caller, wanted, freshness: FreshnessTarget::default() };
         let is_temporary = |error: LookupError| error.kind().retryable() && !error.is_final();
         self.wait_while(patience, TRY_EVERY, || Ok(self.lookup.peek(&query).is_err_and(is_temporary))).await?;

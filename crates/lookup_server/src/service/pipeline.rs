@@ -1,10 +1,10 @@
 //! The pipelined stream receives lookups and sends each outcome as soon as it is ready, in any order.
 
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
-use lookup::{Allowed, Caller, LookupError, ProvenPeer, Query, RawTarget};
+use lookup::{Allowed, Caller, CandidateResult, LookupError, ProvenPeer, Query, RawTarget};
 use tonic::{Status, Streaming};
 use wire::{
-    ErrorKind,
+    ErrorKind, ReaderKind,
     frames::BorrowedRequest,
     parse::{ConsumerTarget, GetTarget, VersionChoice},
     v1,
@@ -31,34 +31,33 @@ pub(super) struct StreamLookups {
 /// The tag of a lookup, and its outcome before the value is opened.
 pub(super) type Decided = (u64, Result<Allowed, LookupError>);
 
+pub(super) fn is_lookup(request: &v1::StreamRequest) -> bool {
+    request.identify.is_none() && request.failure.is_none() && request.result() == v1::UseResult::Unspecified
+}
+
 impl Pipeline {
     /// Returns the next reply, and the stream for the one after it.
     pub(super) async fn step(mut self) -> Option<(Result<v1::StreamReply, Status>, Self)> {
         while !(self.ended && self.lookups.waiting.is_empty()) {
             let reading = self.lookups.has_room() && !self.ended;
             let (tag, outcome) = tokio::select! {
-                biased;
-                () = self.lookups.service.stop.cancelled() => return self.end_with(LookupError::Stopping.public().into()),
-                Some(decided) = self.lookups.waiting.next() => decided,
-                request = self.requests.message(), if reading => match request {
-                    Ok(Some(v1::StreamRequest { tag, identify: Some(request), .. })) => {
-                        return Some((Ok(self.lookups.answer_identify(tag, request)), self));
-                    }
-                    Ok(Some(v1::StreamRequest { tag, get, failure: Some(reason), .. })) => {
-                        return Some((Ok(self.lookups.answer_failure(tag, get, &reason)), self));
-                    }
-                    Ok(Some(request)) => match self.lookups.begin(request, None) {
-                        Some(decided) => decided,
-                        None => continue,
-                    },
+                            biased;
+                            () = self.lookups.service.stop.cancelled() => return self.end_with(LookupError::Stopping.public().into()),
+                            Some(decided) = self.lookups.waiting.next() => decided,
+                            request = self.requests.message(), if reading => match request {
+                                Ok(Some(request)) if !is_lookup(&request) => return Some((Ok(self.lookups.answer_other(request)), self)),
+            Ok(Some(request)) => match self.lookups.begin(request, None) {
+                                    Some(decided) => decided,
+                                    None => continue,
+                                },
 
-                    Ok(None) => {
-                        self.ended = true;
-                        continue;
-                    }
-                    Err(status) => return self.end_with(status),
-                },
-            };
+                                Ok(None) => {
+                                    self.ended = true;
+                                    continue;
+                                }
+                                Err(status) => return self.end_with(status),
+                            },
+                        };
             let service = &self.lookups.service;
             let outcome = outcome.and_then(|allowed| service.lookup.open(&allowed));
             let reply = v1::StreamReply { tag, outcome: Some(service.encode_outcome(outcome)), identity: None };
@@ -94,7 +93,7 @@ impl StreamLookups {
         let parsed = parsed.and_then(|get| Ok((callers.caller(service, get.consumer, consumer)?, get.wanted, get.freshness)));
         let (caller, wanted, freshness) = match parsed {
             Ok(parsed) => parsed,
-            Err(error) => return Some((tag, Err(service.lookup.count_refusal(error)))),
+            Err(error) => return Some((tag, Err(service.reject(&callers.credential, error)))),
         };
         let lookup = &service.lookup;
         if let Some(outcome) = lookup.allow_at_once(&Query { caller, wanted: &wanted, freshness }) {
@@ -109,20 +108,33 @@ impl StreamLookups {
         None
     }
 
-    /// Takes the report that a candidate has failed.
-    pub(super) fn answer_failure(&mut self, tag: u64, get: Option<v1::GetRequest>, reason: &str) -> v1::StreamReply {
+    /// Answers a request for an identity, or takes a report about a candidate.
+    pub(super) fn answer_other(&mut self, request: v1::StreamRequest) -> v1::StreamReply {
+        let (result, v1::StreamRequest { tag, get, identify, failure, reader, .. }) = (request.result(), request);
+        if !reader.is_empty() {
+            (self.callers.credential.kind, self.callers.last) = (ReaderKind::from_name(reader.as_bytes()), None);
+        }
+        if let Some(request) = identify {
+            return self.answer_identify(tag, request);
+        }
+        let result = match (result, failure.as_deref()) {
+            (v1::UseResult::Suspect, reason) => CandidateResult::Suspect(reason.unwrap_or_default()),
+            (_, Some(reason)) => CandidateResult::Failure(reason),
+            (v1::UseResult::Success, None) => CandidateResult::Success,
+            (_, None) => CandidateResult::Error,
+        };
         let Self { service, callers, .. } = self;
         let get = GetTarget::try_from(get.unwrap_or_default()).map_err(LookupError::from);
-        let taken = get.and_then(|get| service.lookup.report_failure(callers.caller(service, get.consumer, None)?, &get.wanted, reason));
+        let taken = get.and_then(|get| service.lookup.report_result(callers.caller(service, get.consumer, None)?, &get.wanted, result));
         v1::StreamReply { tag, outcome: taken.err().map(|error| service.encode_outcome(Err(error))), identity: None }
     }
 
     /// Says whose token a proxy was shown.
-    pub(super) fn answer_identify(&mut self, tag: u64, request: v1::IdentifyRequest) -> v1::StreamReply {
+    fn answer_identify(&mut self, tag: u64, request: v1::IdentifyRequest) -> v1::StreamReply {
         match self.identify(request) {
             Ok(identity) => v1::StreamReply { tag, outcome: None, identity: Some(identity) },
             Err(error) => {
-                let outcome = self.service.encode_outcome(Err(self.service.lookup.count_refusal(error)));
+                let outcome = self.service.encode_outcome(Err(self.service.reject(&self.callers.credential, error)));
                 v1::StreamReply { tag, outcome: Some(outcome), identity: None }
             }
         }

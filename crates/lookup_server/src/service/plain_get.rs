@@ -14,9 +14,9 @@ use std::{
 use bytes::{Buf, BytesMut};
 use httparse::{EMPTY_HEADER, Header, Request, Status};
 use httpdate::HttpDate;
-use lookup::{Allowed, ProvenPeer, Query};
+use lookup::{Allowed, Origin, ProvenPeer, Query};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
-use wire::v1;
+use wire::{ReaderKind, v1};
 use zeroize::Zeroize;
 
 use super::{
@@ -36,6 +36,8 @@ const SPECIAL_HEADERS: [&str; 6] = ["content-length", "transfer-encoding", "cont
 struct PlainGet<'a> {
     path: &'a str,
     authorization: Option<&'a [u8]>,
+    kind: Option<&'a [u8]>,
+    instance: Option<&'a [u8]>,
     /// The length of the whole request.
     bytes: usize,
 }
@@ -81,7 +83,9 @@ impl Service {
     /// Returns none, and counts no refusal, if the request is not allowed or its value is on the disk.
     fn allow_plain_get(&self, request: &PlainGet<'_>, connection: &ProvenPeer) -> Option<Allowed> {
         let UrlTarget { account: None, consumer, wanted, freshness, .. } = read_path(request.path).ok()? else { return None };
-        let credential = Credential::in_frames(connection.clone(), request.authorization.unwrap_or_default());
+        let mut credential = Credential::in_frames(connection.clone(), request.authorization.unwrap_or_default());
+        credential.kind = request.kind.map(ReaderKind::from_name).unwrap_or_default();
+        credential.instance = request.instance.and_then(Origin::parse_instance);
         let (caller, wanted) = (credential.verify_caller(&self.authenticator, consumer).ok()?, wanted?);
         self.lookup.allow_again(&caller, (&wanted).into()).or_else(|| {
             let query = Query { caller: &caller, wanted: &wanted, freshness };
@@ -98,6 +102,9 @@ impl Service {
         let date = HttpDate::from(UNIX_EPOCH + Duration::from_millis(self.lookup.serving().clock().wall().get()));
         write!(out, "HTTP/1.1 200 OK\r\netag: \"{tag:016x}\"\r\ncinnabar-version: {version}\r\n").ok()?;
         write!(out, "cinnabar-position: {}\r\n", types::Position::from(position)).ok()?;
+        if found.fallback_version != 0 {
+            write!(out, "cinnabar-fallback-version: {}\r\n", found.fallback_version).ok()?;
+        }
         if let Some(age) = found.age_ms {
             write!(out, "cinnabar-age-ms: {age}\r\n").ok()?;
         }
@@ -130,6 +137,7 @@ impl<'a> PlainGet<'a> {
                 return None;
             }
         }
-        Some(Self { path, authorization, bytes })
+        let find = |name: &str| request.headers.iter().find(|header| header.name.eq_ignore_ascii_case(name)).map(|header| header.value);
+        Some(Self { path, authorization, kind: find(wire::READER_METADATA), instance: find(wire::INSTANCE_METADATA), bytes })
     }
 }

@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use types::{NodeId, NodeName};
 
 use super::{
-    AuditConfig, ByteSize, Checks, ConnectionLimits, DashboardConfig, DurationOrNever, Fault, HostPort, Join, KeeperConfig, LogConfig,
-    Node, PeerRule, Rates, Shutdown, SnapshotsConfig, TlsFiles, UnixListen, check_range, check_range_ms,
+    AccessLogConfig, AuditConfig, ByteSize, Checks, ConnectionLimits, DashboardConfig, DurationOrNever, Fault, HostPort, Join,
+    KeeperConfig, LogConfig, Node, PeerRule, Rates, Shutdown, SnapshotsConfig, TlsFiles, UnixListen, check_range, check_range_ms,
     keepers::check_keepers,
     sections::{check_names, identity_path, resolve_paths},
     units::duration,
@@ -44,6 +44,7 @@ pub struct ControlConfig {
     pub audit: AuditConfig,
     pub snapshots: SnapshotsConfig,
     pub log: LogConfig,
+    pub access_log: AccessLogConfig,
     pub shutdown: Shutdown,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub register: Vec<Registered>,
@@ -69,7 +70,7 @@ pub struct ControlLookups {
     pub pipelined_max: usize,
     /// Maximum number of open watches.
     pub watches_max: usize,
-    /// How often the node reports which consumers have read which secrets. `"never"` disables these reports.
+    /// How often the node reports who reads and holds which secrets. `"never"` disables these reports.
     pub reads_every: DurationOrNever,
 }
 
@@ -264,6 +265,7 @@ impl Default for ControlConfig {
             audit: AuditConfig::default(),
             snapshots: SnapshotsConfig::default(),
             log: LogConfig::default(),
+            access_log: AccessLogConfig::default(),
             shutdown: Shutdown::default(),
             register: Vec::new(),
             peer: Vec::new(),
@@ -428,6 +430,7 @@ impl Checks for ControlConfig {
         self.snapshots.check()?;
         self.audit.check()?;
         self.log.check()?;
+        self.access_log.check()?;
         self.shutdown.check()
     }
 }

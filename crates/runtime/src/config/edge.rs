@@ -9,8 +9,8 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::{
-    ByteSize, Checks, ConnectionLimits, ConsumerPattern, DurationOrNever, Fault, FileMode, HostPort, Join, KeeperConfig, LogConfig, Node,
-    PeerRule, RelayConfig, Shutdown, TlsFiles, UnitRule, UnixListen, check_range, check_range_ms,
+    AccessLogConfig, ByteSize, Checks, ConnectionLimits, ConsumerPattern, DurationOrNever, Fault, FileMode, HostPort, Join, KeeperConfig,
+    LogConfig, Node, PeerRule, RelayConfig, Shutdown, TlsFiles, UnitRule, UnixListen, check_range, check_range_ms,
     control::{CHANGE_SET_BYTES_MAX, LOG_SEGMENT_BYTES_MAX, node_name, without_last_dot},
     keepers::check_keepers,
     sections::{MAX_WAIT_MS, check_names, identity_path, resolve_paths, socket_mode},
@@ -38,6 +38,7 @@ pub struct EdgeConfig {
     pub connections: ConnectionLimits,
     pub limits: EdgeLimits,
     pub log: LogConfig,
+    pub access_log: AccessLogConfig,
     pub shutdown: Shutdown,
     pub peer: Vec<PeerRule>,
     pub unit: Vec<UnitRule>,
@@ -62,7 +63,7 @@ pub struct ControlPlane {
     /// upstream sends a checkpoint every second.
     #[serde(with = "duration")]
     pub silence_max: Duration,
-    /// How often the edge reports which consumers have read which secrets. `"never"` disables these reports.
+    /// How often the edge reports who reads and holds which secrets. `"never"` disables these reports.
     pub reads_every: DurationOrNever,
 }
 
@@ -150,6 +151,7 @@ impl Default for EdgeConfig {
             connections: ConnectionLimits::default(),
             limits: EdgeLimits::default(),
             log: LogConfig::default(),
+            access_log: AccessLogConfig::default(),
             shutdown: Shutdown::default(),
             peer: Vec::new(),
             unit: Vec::new(),
@@ -290,6 +292,7 @@ impl Checks for EdgeConfig {
         }
         self.connections.check()?;
         self.log.check()?;
+        self.access_log.check()?;
         self.shutdown.check()
     }
 }

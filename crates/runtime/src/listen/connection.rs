@@ -99,6 +99,14 @@ impl Peer {
             Transport::Unix { uid, .. } => Some(*uid),
         }
     }
+
+    /// Returns none for a process outside this PID namespace, for which the kernel reports 0.
+    pub fn pid(&self) -> Option<i32> {
+        match &self.0.0 {
+            Transport::Tcp { .. } => None,
+            Transport::Unix { pid, .. } => pid.filter(|pid| *pid > 0),
+        }
+    }
 }
 
 /// The form for logs and audit entries: `10.0.0.7:41234`, or `unix uid=1000 pid=4711`.

@@ -196,9 +196,11 @@ impl Books {
 /// Returns the candidate that an edge must serve. This reads the stages itself, and does not ask the product's rule.
 fn find_candidate(state: &Propagated, secret: SecretId, edge: NodeId) -> Result<Option<Version>, RecordError> {
     let (Some(staged), Some(node)) = (state.staged(secret)?, state.node(edge)?) else { return Ok(None) };
+    let selection = state.selection(staged.rollout)?.unwrap_or_default();
     let has_edge = |stage: &ReachedStage| match stage {
         ReachedStage::Label { key, value } => node.labels.get(key) == Some(value),
         ReachedStage::Places { last } => staged.reach.place_of(edge) <= *last,
+        ReachedStage::Selected => selection.edges.contains_key(&edge),
     };
-    Ok(staged.reach.stages.iter().any(has_edge).then_some(staged.version))
+    Ok((staged.reach.stages.iter().any(has_edge) && !selection.failed.contains(&edge)).then_some(staged.version))
 }

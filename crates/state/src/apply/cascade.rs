@@ -11,7 +11,7 @@ use types::{AccountId, SecretId, StoreId};
 use super::{
     Halt, Verdict, View,
     deleted::{self, Trash},
-    readers, refuse, reminders, rollouts,
+    dropped, readers, refuse, reminders, rollouts,
     secrets::{SecretRef, find_secret},
 };
 use crate::{
@@ -190,6 +190,7 @@ fn remove_secret(view: &mut View<'_>, store: StoreId, secret: SecretId, trash: O
         view.delete(key::Value { secret, value: version.value_id });
     }
     view.delete(key);
+    deleted::forget_secret(view, store, secret);
     Ok(true)
 }
 
@@ -208,9 +209,10 @@ fn release_secret(view: &mut View<'_>, at: SecretRef, record: &SecretRecord, tra
     readers::forget(view, at);
     let mut copy = record.clone();
     if rollouts::overtake(view, at, RolloutEnd::Deleted)?
-        && let Some(dropped) = copy.candidate.take()
+        && let Some(candidate) = copy.candidate.take()
+        && !dropped::retain(view, at, candidate)?
     {
-        copy.versions.retain(|entry| entry.version != dropped);
+        copy.versions.retain(|entry| entry.version != candidate);
     }
     trash.map_or(Ok(()), |trash| trash.keep_secret(view, at, &copy, reminder))
 }

@@ -112,8 +112,16 @@ pub(super) fn destroy(view: &mut View<'_>, store: StoreId, secret: SecretId) -> 
     held.deleted_secrets = held.deleted_secrets.saturating_sub(1);
     held.deleted_bytes = held.deleted_bytes.saturating_sub(record.bytes);
     view.put(key::Holdings { account: Some(account) }, &held);
+    forget_secret(view, store, secret);
     forget_store(view, account, store);
     Ok(record.secret.versions.len() + 3)
+}
+
+/// Forgets a secret's settings once neither it nor a copy is left.
+pub(super) fn forget_secret(view: &mut View<'_>, store: StoreId, secret: SecretId) {
+    if view.state.is_plan_exempt(secret) && !view.has(key::Secret { store, secret }) && !view.has(key::Deleted { store, secret }) {
+        view.delete(key::PlanExempt { secret });
+    }
 }
 
 pub(super) fn keep_store(view: &mut View<'_>, store: StoreId, record: &StoreRecord) -> Result<(), Halt> {
@@ -213,10 +221,10 @@ pub(super) fn undelete(view: &mut View<'_>, at: SecretRef) -> Verdict<ReplyBody>
     for entry in &record.secret.versions {
         view.copy_record(key::DeletedValue { secret, value: entry.value_id }, key::Value { secret, value: entry.value_id });
     }
-    destroy(view, store, secret)?;
     let back = SecretRecord { modified: view.time, ..record.secret };
     view.put(by_name, &secret);
     view.put(key, &back);
+    destroy(view, store, secret)?;
     reminders::put(view, at, &back, record.reminder);
     Ok(ReplyBody::SecretUndeleted { current: back.current })
 }

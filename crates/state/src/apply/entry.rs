@@ -4,8 +4,8 @@ use types::{AccountId, ConsumerRef, FeatureLevel, PrincipalName};
 
 use super::{Halt, Identity, View, identity_entry, operators};
 use crate::{
-    AccountEdit, AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget, Command, CommandBody, Grant, GrantScope,
-    MemberRef, NewEpoch, NodePublicKeys, Origin, Permission, Principal, Refusal, Reply, ReplyBody, TokenHolder, key,
+    AccountEdit, AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget, Command, CommandBody, CommandKind, Grant,
+    GrantScope, MemberRef, NewEpoch, NodePublicKeys, Origin, Permission, Principal, Refusal, Reply, ReplyBody, TokenHolder, key,
     limits::{DOMAINS_MAX, GRANTS_MAX, REACH_MAX},
     record::{AuditHeadRecord, BoundTo, OperatorTokenRecord, RuleResult},
     state::{member_of, own_account},
@@ -63,11 +63,18 @@ pub(super) fn append_audit_entry(
     if !view.rollout_events.is_empty() {
         detail = Some(AuditDetail { rollouts: copy_at_most(&view.rollout_events, ROLLOUT_EVENTS_MAX), ..detail.unwrap_or_default() });
     }
-    if let (CommandBody::SteerRollout { account, rollout, .. } | CommandBody::StepRollout { account, rollout }, Ok(_)) =
-        (&command.body, result)
+    if let (
+        CommandBody::SteerRollout { account, rollout, .. }
+        | CommandBody::StepRollout { account, rollout }
+        | CommandBody::DecideRollout { account, rollout, .. },
+        Ok(_),
+    ) = (&command.body, result)
         && let Some(record) = view.state.rollout(*account, *rollout)?
     {
         (target.store, target.secrets) = (Some(record.store), record.secrets.iter().map(|(secret, _)| *secret).collect());
+    }
+    if let (CommandBody::RetryRollout { .. }, Ok(Reply { body: ReplyBody::RolloutStarted { values, .. }, .. })) = (&command.body, result) {
+        target.secrets = values.iter().map(|(secret, _)| *secret).collect();
     }
     // The auditors of an account see when its tokens sign in and out.
     if let (
@@ -83,7 +90,11 @@ pub(super) fn append_audit_entry(
         index: view.index,
         time: view.time,
         principal: describe_caller(view, identity, command)?,
-        action: command.body.kind(),
+        // Programs that follow rollouts in the audit log know this action.
+        action: match command.body.kind() {
+            CommandKind::DecideRollout => CommandKind::StepRollout,
+            kind => kind,
+        },
         target: AuditTarget { value_modified: result.as_ref().is_ok_and(|reply| modifies_value(&command.body, reply)), ..target },
         outcome: match result {
             Ok(reply) if let CommandBody::NoteCalls(notes) = &command.body => {
@@ -243,6 +254,7 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         | CommandBody::EditWorkerLimits { account, .. }
         | CommandBody::ChangeAccount { account, .. }
         | CommandBody::StepRollout { account, .. }
+        | CommandBody::DecideRollout { account, .. }
         | CommandBody::MintDek { account, .. } => AuditTarget { account: Some(*account), ..none },
         CommandBody::CreateStore { account, store, .. }
         | CommandBody::CreateStoreInDomain { account, store, .. }
@@ -260,6 +272,7 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         | CommandBody::EditWithReminder { account, store, secret, .. }
         | CommandBody::ChangeSecret { account, store, secret, .. }
         | CommandBody::Undelete { account, store, secret }
+        | CommandBody::RetryRollout { account, store, secret, .. }
         | CommandBody::Destroy { account, store, secret, .. }
         | CommandBody::MovePointer { account, store, secret, .. }
         | CommandBody::ResealValue { account, store, secret, .. } => {
@@ -375,6 +388,7 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         | CommandBody::SetSignerSet { .. }
         | CommandBody::ResetTime { .. }
         | CommandBody::ContinueTimeReset
+        | CommandBody::PurgeCandidates
         | CommandBody::RotateRoot
         | CommandBody::RetireRootKey
         | CommandBody::RotateAuthority(_)

@@ -164,6 +164,7 @@ fn list_reaches(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<GrantScope>>
         | CommandBody::SetValuesByPlan { account, store, .. }
         | CommandBody::SetDefaultPlan { account, store, .. }
         | CommandBody::SteerRollout { account, store, .. }
+        | CommandBody::RetryRollout { account, store, .. }
         | CommandBody::EditSecret { account, store, .. }
         | CommandBody::DeleteSecrets { account, store, .. }
         | CommandBody::DuplicateSecret { account, store, .. }

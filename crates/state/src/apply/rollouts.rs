@@ -4,7 +4,7 @@
 //! ```text
 //! plan      canary=true, 10%                   secret: current 4, candidate 5
 //! stage 1   edges with the label               serve 5, all others 4
-//! stage 2   also those with the lowest places  serve 5, all others 4
+//! stage 2   also those that the leader picks   serve 5, all others 4
 //! end       the record is deleted              current 5 if promoted, else still 4
 //! ```
 //!
@@ -17,22 +17,25 @@
 
 use std::collections::BTreeSet;
 
-use types::{AccountId, NodeId, Position, SecretId, StoreId, Version};
+use types::{AccountId, FeatureLevel, NodeId, Position, SecretId, StoreId, UnixMillis, Version};
 
 use super::{
     Halt, Verdict, View, archives, refuse,
     secrets::{self, SecretRef},
 };
 use crate::{
-    HealthReport, NewValue, Prefix, Reason, ReplyBody, RolloutAction, RolloutStep, key,
+    CommandKind, HealthReport, NewValue, Prefix, Reason, ReplyBody, RolloutAction, RolloutDecision, RolloutStep, key,
     limits::{
         ENDED_ROLLOUTS_KEPT, HEALTH_REPORTS_MAX, LABEL_BYTES_MAX, ROLLOUT_TEXT_BYTES_MAX, SOAK_MAX_DAYS, STAGED_PER_STORE_MAX, STAGES_MAX,
     },
     record::{
-        Failures, HealthOutcome, PlanStage, Reach, ReachedStage, RolloutEnd, RolloutEvent, RolloutPlan, RolloutRecord, StagedRecord,
-        TrialRecord,
+        Failures, HealthOutcome, PlanStage, Reach, ReachedStage, RolloutEnd, RolloutEvent, RolloutPlan, RolloutRecord, SelectionRecord,
+        StagedRecord, TrialRecord,
     },
 };
+
+/// Rollouts that begin at this level follow their secrets' readers.
+pub(super) const EVIDENCE_LEVEL: FeatureLevel = CommandKind::DecideRollout.level();
 
 fn check_plan(plan: &RolloutPlan) -> Verdict<()> {
     if plan.stages.len() > STAGES_MAX {
@@ -122,6 +125,9 @@ pub(super) fn start(
     let reach = Reach { domain: view.state.domain_of_store(store)?, seed, stages: Vec::new() };
     let (rollout, began) = (view.next_position()?, view.time);
     let record = RolloutRecord { store, secrets, plan, reach, began, stage_began: began, is_paused: false, failures: None, end: None };
+    if view.level()? >= EVIDENCE_LEVEL {
+        view.put(key::Selection { rollout }, &SelectionRecord::default());
+    }
     move_on(view, key::Rollout { account, rollout }, record)?;
     Ok(rollout)
 }
@@ -142,6 +148,7 @@ fn move_on(view: &mut View<'_>, at: key::Rollout, mut record: RolloutRecord) -> 
     };
     let reached = match stage.clone() {
         PlanStage::Label { key, value } => ReachedStage::Label { key, value },
+        PlanStage::Share { .. } if view.has(key::Selection { rollout: at.rollout }) => ReachedStage::Selected,
         PlanStage::Share { percent } => ReachedStage::Places { last: find_last_place(view, &record.reach, percent)? },
     };
     record.reach.stages.push(reached);
@@ -183,6 +190,7 @@ fn end(view: &mut View<'_>, at: key::Rollout, record: RolloutRecord, why: Rollou
     for trial in state.keys(&Prefix::trials(rollout)) {
         view.delete(trial);
     }
+    view.delete(key::Selection { rollout });
     forget_oldest_ends(view, account)?;
     // A restore of an archive that has this rollout would let it go on.
     if !why.is_promotion() && view.read(key::LastArchive)?.is_some_and(|last| last.saved >= record.began) {
@@ -244,11 +252,36 @@ pub(super) fn steer(view: &mut View<'_>, at: key::Rollout, store: StoreId, actio
     Ok(ReplyBody::RolloutChanged { rollout })
 }
 
-/// Takes the step that is due now. A failure or a pause may have come in since the leader proposed this.
+/// Applies the leader's decision. `seen` has the stage, its start and the number of failed edges on which that was based.
+pub(super) fn decide(
+    view: &mut View<'_>,
+    at: key::Rollout,
+    seen: (u32, UnixMillis, u32),
+    decision: &RolloutDecision,
+) -> Verdict<ReplyBody> {
+    let rollout = at.rollout;
+    let record = view.require(at.clone(), || Reason::RolloutNotRunning { rollout })?;
+    let mut selection = view.require(key::Selection { rollout }, || Reason::RolloutNotDue { rollout })?;
+    let is_outdated = record.is_paused || seen != (record.reach.stage(), record.stage_began, record.count_failed_edges());
+    match (decision, record.failures.clone()) {
+        (RolloutDecision::RollBack, Some(failures)) => end(view, at, record, RolloutEnd::Failed(failures), None)?,
+        (RolloutDecision::Advance, _) if !is_outdated && view.time >= record.soak_end() => move_on(view, at, record)?,
+        (RolloutDecision::Select(edges), _) if !is_outdated => {
+            selection.edges.extend(edges.iter().map(|edge| (*edge, record.reach.stage())));
+            view.put(key::Selection { rollout }, &selection);
+            view.put(at, &RolloutRecord { stage_began: view.time, ..record });
+        }
+        _ => return refuse(Reason::RolloutNotDue { rollout }),
+    }
+    Ok(ReplyBody::RolloutChanged { rollout })
+}
+
+/// Takes the step that is due for a rollout of feature level 8. A failure or a pause may have come in since the leader proposed this.
 pub(super) fn step(view: &mut View<'_>, at: key::Rollout) -> Verdict<ReplyBody> {
     let rollout = at.rollout;
     let mut record = view.require(at.clone(), || Reason::RolloutNotRunning { rollout })?;
     match view.state.find_rollout_step(rollout, &record, view.time)? {
+        _ if view.has(key::Selection { rollout }) => return refuse(Reason::RolloutNotDue { rollout }),
         RolloutStep::Drop(failures) => end(view, at, record, RolloutEnd::Failed(failures), None)?,
         RolloutStep::MoveOn => move_on(view, at, record)?,
         RolloutStep::ChooseAgain => {
@@ -278,6 +311,9 @@ pub(super) fn note_trials(view: &mut View<'_>, node: NodeId, trials: &[HealthRep
             let first = Failures { edges: 0, node: view.node(node)?.name, consumer: consumer.clone(), reason: reason.clone() };
             record.failures.get_or_insert(first).edges += 1;
             view.put(at, &record);
+            if view.has(key::Selection { rollout }) {
+                view.update(key::Selection { rollout }, |selection| selection.failed.extend([node]))?;
+            }
         }
         view.put(key::Trial { rollout, node }, &TrialRecord { stage, outcome });
     }

@@ -7,7 +7,7 @@ use super::{
     secrets::{SecretRef, check_scopes, find_secret},
     verdict::split_refusal,
 };
-use crate::{List, Reason, Refusal, ReplyBody, SecretEdit, State, record::SecretRecord};
+use crate::{List, Reason, Refusal, ReplyBody, SecretEdit, State, key, record::SecretRecord};
 
 pub(super) fn edit(view: &mut View<'_>, at: SecretRef, edits: &[SecretEdit]) -> Verdict<ReplyBody> {
     let before = find_secret(view, at)?;
@@ -50,6 +50,8 @@ pub(super) fn apply_edits(view: &mut View<'_>, at: SecretRef, record: &mut Secre
             }
             SecretEdit::SetComment(comment) => record.comment = comment.clone(),
             SecretEdit::SetExpiry(expires) => reminders::edit(view, at, record, |reminder| reminder.expires = *expires)?,
+            SecretEdit::SetPlanExempt(true) => view.put(key::PlanExempt { secret: at.secret }, &()),
+            SecretEdit::SetPlanExempt(false) => view.delete(key::PlanExempt { secret: at.secret }),
             SecretEdit::SetRotation(every_ms) => {
                 reminders::check_interval(*every_ms)?;
                 reminders::edit(view, at, record, |reminder| reminder.rotate_every_ms = *every_ms)?;

@@ -7,10 +7,10 @@ use types::{
     mutation::{self, Mutation},
 };
 
-use super::{Halt, Verdict, View, deks, refuse, reminders, rollouts, rotation, secret_edits};
+use super::{Halt, Verdict, View, deks, dropped, refuse, reminders, rollouts, rotation, secret_edits};
 use crate::{
-    CommandKind, NewDek, NewSecret, NewValue, PointerMove, Reason, Reminder, ReplyBody, SealedInput, SecretEdit, Stage, key,
-    limits::{ITEMS_MAX, VERSIONS_MAX},
+    CommandKind, NewDek, NewSecret, NewValue, PointerMove, Prefix, Reason, Reminder, ReplyBody, SealedInput, SecretEdit, Stage, key,
+    limits::{DROPPED_MAX, ITEMS_MAX, VERSIONS_MAX},
     record::{RolloutEnd, RolloutPlan, SecretRecord, ValueRecord, VersionEntry},
 };
 
@@ -186,15 +186,15 @@ pub(super) fn set_values(
 ) -> Verdict<ReplyBody> {
     view.store(account, store)?;
     check_count(values.len() + create.len())?;
-    let plan = rollouts::choose_plan(view, store, plan)?;
-    let stage = if plan.is_some() { Stage::Candidate } else { Stage::Current };
+    let (has_own_plan, plan) = (plan.is_some(), rollouts::choose_plan(view, store, plan)?);
     let repeated = rollouts::find_repeated(view, (account, store), values, plan.as_ref())?;
     // An account that is over its quota may still change the secrets that it has.
     if !create.is_empty() {
         reserve_quota(view, account, create.len())?;
     }
     deks::install_if_new(view, account, new_dek)?;
-    let (mut seen, mut versions, mut written) = (BTreeSet::new(), Vec::with_capacity(values.len()), Vec::new());
+    let (mut seen, mut versions, mut staged) = (BTreeSet::new(), Vec::with_capacity(values.len()), Vec::new());
+    let mut modified = !create.is_empty();
     for new in values {
         let at = SecretRef { account, store, secret: new.secret };
         let record = find_secret(view, at)?;
@@ -214,17 +214,18 @@ pub(super) fn set_values(
             secret_edits::edit(view, at, &edits)?;
             same
         } else {
-            let version = set_value(view, at, &new.value, new.expect, stage, &edits)?;
-            written.push((new.secret, version));
+            let is_staged = plan.is_some() && (has_own_plan || !view.state.is_plan_exempt(new.secret));
+            let version = set_value(view, at, &new.value, new.expect, if is_staged { Stage::Candidate } else { Stage::Current }, &edits)?;
+            staged.extend(is_staged.then_some((new.secret, version)));
+            modified = true;
             version
         };
         versions.push((new.secret, version));
     }
     let created = insert_all(view, account, store, create)?;
-    let modified = !written.is_empty() || !create.is_empty();
     let rollout = match (repeated, plan) {
         (Some(running), _) => running,
-        (None, Some(plan)) if !written.is_empty() => rollouts::start(view, (account, store), written, plan)?,
+        (None, Some(plan)) if !staged.is_empty() => rollouts::start(view, (account, store), staged, plan)?,
         _ => return Ok(ReplyBody::ValuesSet { values: versions, created, modified }),
     };
     Ok(ReplyBody::RolloutStarted { rollout, values: versions, created, modified })
@@ -239,7 +240,9 @@ pub(super) fn set_value_by_default_plan(
     stage: Stage,
     edits: &[SecretEdit],
 ) -> Verdict<ReplyBody> {
-    let Some(plan) = rollouts::choose_plan(view, at.store, None)?.filter(|_| stage == Stage::Current) else {
+    let Some(plan) =
+        rollouts::choose_plan(view, at.store, None)?.filter(|_| stage == Stage::Current && !view.state.is_plan_exempt(at.secret))
+    else {
         return Ok(ReplyBody::ValueSet { version: set_value(view, at, value, expect, stage, edits)? });
     };
     let values = vec![(at.secret, set_value(view, at, value, expect, Stage::Candidate, edits)?)];
@@ -258,7 +261,8 @@ pub(super) fn set_value(
 ) -> Verdict<Version> {
     let mut record = find_secret(view, at)?;
     check_replaced_version(view, at, &record, expect)?;
-    if record.candidate.is_some() && rollouts::overtake(view, at, RolloutEnd::Replaced)? {
+    let replaced = record.candidate;
+    if replaced.is_some() && rollouts::overtake(view, at, RolloutEnd::Replaced)? {
         drop_candidate(view, at, &mut record)?;
     }
     secret_edits::apply_edits(view, at, &mut record, edits)?;
@@ -274,18 +278,18 @@ pub(super) fn set_value(
             record.candidate = Some(version);
         }
     }
-    prune_versions(view, at, &mut record)?;
+    prune_versions(view, at, &mut record, replaced)?;
     view.put(at.key(), &record);
     reminders::update_due_time(view, at, &record)?;
     Ok(version)
 }
 
-/// Drops the candidate, if there is one. If it was never live, its value may have been staged by mistake. So delete it, because
-/// it could still be read by its version number.
-fn drop_candidate(view: &mut View<'_>, at: SecretRef, record: &mut SecretRecord) -> Result<(), Halt> {
+/// Drops the candidate, if there is one. If it was never live, its value may have been staged by mistake. So it is hidden or
+/// deleted, because it could still be read by its version number.
+pub(super) fn drop_candidate(view: &mut View<'_>, at: SecretRef, record: &mut SecretRecord) -> Result<(), Halt> {
     let Some(staged) = record.candidate.take() else { return Ok(()) };
     let was_live = staged == record.current || record.previous == Some(staged);
-    if view.level()? < LEVEL || was_live {
+    if view.level()? < LEVEL || was_live || dropped::retain(view, at, staged)? {
         return Ok(());
     }
     if let Some(entry) = record.version(staged) {
@@ -313,18 +317,24 @@ fn set_current(record: &mut SecretRecord, version: Version) {
     record.current = version;
 }
 
-/// While there are too many versions, drops the oldest one that no pointer and no version of a worker names.
-fn prune_versions(view: &mut View<'_>, at: SecretRef, record: &mut SecretRecord) -> Result<(), Halt> {
-    if record.versions.len() <= VERSIONS_MAX {
+/// While there are too many versions, drops the oldest one that no pointer and no version of a worker names. Dropped candidates have a
+/// limit of their own, so that they and the versions that were live do not push each other out.
+fn prune_versions(view: &mut View<'_>, at: SecretRef, record: &mut SecretRecord, replaced: Option<Version>) -> Result<(), Halt> {
+    if record.versions.len() <= VERSIONS_MAX.min(DROPPED_MAX) {
         return Ok(());
     }
     let mut needed = view.state.values_needed_by_worker(at.account, at.secret)?;
     needed.extend([Some(record.current), record.previous, record.candidate].into_iter().flatten());
-    while record.versions.len() > VERSIONS_MAX
-        && let Some(oldest) = record.versions.iter().position(|entry| !needed.contains(&entry.version))
-    {
-        let dropped = record.versions.remove(oldest);
-        view.delete(key::Value { secret: at.secret, value: dropped.value_id });
+    let all = Prefix::dropped(at.secret);
+    let mut dropped: BTreeSet<Version> = view.state.keys_of::<key::Dropped>(&all).map(|key| key.version).collect();
+    // This command may have dropped the candidate that its value replaces.
+    dropped.extend(replaced.filter(|version| view.has(key::Dropped { secret: at.secret, version: *version })));
+    for (is_dropped, max) in [(true, DROPPED_MAX), (false, VERSIONS_MAX)] {
+        let counts = |entry: &VersionEntry| dropped.contains(&entry.version) == is_dropped;
+        let excess = record.versions.iter().filter(|entry| counts(entry)).count().saturating_sub(max);
+        for oldest in record.versions.extract_if(.., |entry| counts(entry) && !needed.contains(&entry.version)).take(excess) {
+            view.delete(key::Value { secret: at.secret, value: oldest.value_id });
+        }
     }
     Ok(())
 }
@@ -369,6 +379,7 @@ pub(super) fn move_pointer(view: &mut View<'_>, at: SecretRef, to: PointerMove, 
             if record.version(to).is_none() {
                 return refuse(Reason::NoVersion { secret: record.name.clone(), version: to });
             }
+            view.delete(key::Dropped { secret: at.secret, version: to });
             if to != record.current {
                 set_current(&mut record, to);
             }

@@ -10,8 +10,8 @@ use types::{
 };
 
 use super::{
-    AccountEdit, Admission, HealthReport, KeyEdit, NewLogin, ReminderEdit, ResealPlace, ResealStep, RolloutAction, SecretEdit, WorkerEdit,
-    WorkerUpload,
+    AccountEdit, Admission, HealthReport, KeyEdit, NewLogin, ReminderEdit, ResealPlace, ResealStep, RolloutAction, RolloutDecision,
+    SecretEdit, WorkerEdit, WorkerUpload,
 };
 use crate::{
     CallNotes, EnvelopeHolder, Grant, GrantScope, JobId, MemberRef, Permission, RuleRef,
@@ -653,6 +653,12 @@ pub enum CommandBody {
     ReplaceNodeKeys { node: NodeId, replaces: Vec<u8>, public_key: Vec<u8>, envelope_key: Vec<u8>, signer_set: Option<NewSignerSet> },
     /// Records that somebody has claimed to be this node with a key that was replaced.
     NoteOldNodeKey { node: NodeId },
+    /// Applies the leader's decision, unless the stage, its start or the number of failed edges has changed since.
+    DecideRollout { account: AccountId, rollout: Position, stage: u32, stage_began: UnixMillis, failures: u32, decision: RolloutDecision },
+    /// Rolls out a dropped candidate again. The defaults are the secret's newest version and the plan that it had.
+    RetryRollout { account: AccountId, store: StoreId, secret: SecretId, version: Option<Version>, plan: Option<RolloutPlan> },
+    /// Destroys some of the dropped candidates whose retention period is over.
+    PurgeCandidates,
 }
 
 impl fmt::Debug for CommandBody {

@@ -162,6 +162,9 @@ kinds! {
     RequestNodeKeys = 132, "request-node-keys", level 9, needs ManageKekEpochs;
     ReplaceNodeKeys = 133, "replace-node-keys", level 9, needs EnrolNodes;
     NoteOldNodeKey = 134, "note-old-node-key", level 9, needs Housekeep;
+    DecideRollout = 135, "decide-rollout", level 9, needs Housekeep;
+    RetryRollout = 136, "retry-rollout", level 9, needs ManageSecrets;
+    PurgeCandidates = 137, "purge-candidates", level 9, needs Housekeep;
 }
 
 impl CommandKind {

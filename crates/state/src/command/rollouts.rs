@@ -1,7 +1,7 @@
 //! The parts of commands about rollouts.
 
 use serde::{Deserialize, Serialize};
-use types::{AccountId, Position};
+use types::{AccountId, NodeId, Position};
 
 use crate::record::HealthOutcome;
 
@@ -24,4 +24,14 @@ pub struct HealthReport {
     /// The stage as the edge has seen it.
     pub stage: u32,
     pub outcome: HealthOutcome,
+}
+
+/// A step that the leader has derived from the edges' reports, which are not part of the state.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RolloutDecision {
+    /// Adds edges to the current stage, and restarts its soak time.
+    Select(Vec<NodeId>),
+    /// Begins the next stage, or promotes the candidates after the last one.
+    Advance,
+    RollBack,
 }

@@ -20,6 +20,8 @@ pub enum SecretEdit {
     SetExpiry(Option<UnixMillis>),
     /// Sets the milliseconds after which the secret should get a new value.
     SetRotation(Option<u64>),
+    /// Sets whether writes ignore the store's default rollout plan. Since feature level 9.
+    SetPlanExempt(bool),
 }
 
 impl SecretEdit {

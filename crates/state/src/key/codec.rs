@@ -5,7 +5,7 @@ use std::str::FromStr;
 use types::{
     AccountId, BindingName, ConsumerKind, ConsumerName, ConsumerRef, DekId, Generation, IssuerName, KekEpoch, KeyDomain, LogIndex, NodeId,
     NodeName, Position, PrincipalName, RequestId, Revision, RootKeyId, RuleName, SecretId, SecretName, StoreId, StoreName, TokenId,
-    UnixMillis, ValueId, WorkerName, WorkerVersionId,
+    UnixMillis, ValueId, Version, WorkerName, WorkerVersionId,
 };
 
 use super::{BoundTo, EnvelopeHolder, JobId, Key, KeyError, Keyspace, ReminderKind, Repr, RequestOwner, SHORT_MAX, TypedKey};
@@ -169,7 +169,7 @@ macro_rules! parts {
 
 parts!(u8, u32, u64: |number, key| key.put_bytes(&number.to_be_bytes()), |key| key.take_bytes().map(Self::from_be_bytes));
 parts!([u8; 32]: |hash, key| key.put_bytes(hash), |key| key.take_bytes());
-parts!(Generation, KekEpoch, LogIndex, NodeId, Revision, UnixMillis: |number, key| key.part(&number.get()), |key| key.next().map(Self::new));
+parts!(Generation, KekEpoch, LogIndex, NodeId, Revision, UnixMillis, Version: |number, key| key.part(&number.get()), |key| key.next().map(Self::new));
 parts!(Position: |at, key| key.part(&at.generation).part(&at.revision), |key| Some(Self::new(key.next()?, key.next()?)));
 parts!(JobId: |job, key| key.part(&job.index()), |key| key.next().map(Self::new));
 parts!(

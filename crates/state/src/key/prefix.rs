@@ -125,6 +125,11 @@ impl Prefix {
         Self(Writer::new(Keyspace::EndedRollout).part(&account).end_prefix())
     }
 
+    /// All dropped candidates of a secret.
+    pub fn dropped(secret: types::SecretId) -> Self {
+        Self(Writer::new(Keyspace::Dropped).part(&secret).end_prefix())
+    }
+
     /// All reports about a rollout.
     pub fn trials(rollout: Position) -> Self {
         Self(Writer::new(Keyspace::Trial).part(&rollout).end_prefix())

@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use types::{
     AccountId, BindingName, ConsumerRef, DekId, IssuerName, KeyDomain, LogIndex, NodeId, Position, RequestId, ScopeSet, SecretId, StoreId,
-    TokenId, UnixMillis, ValueId, WorkerName, WorkerVersionId,
+    TokenId, UnixMillis, ValueId, Version, WorkerName, WorkerVersionId,
 };
 
 use super::{
@@ -148,6 +148,10 @@ keyspaces! {
     0x12 => WorkerServing { account: AccountId, worker: WorkerName }: record::WorkerServingRecord,
     /// The edges at which a secret's candidate is current.
     0x13 => Staged { secret: SecretId }: record::StagedRecord,
+    /// The edges selected for a running rollout. Rollouts that began below feature level 9 have no such record.
+    0x14 => Selection { rollout: Position }: record::SelectionRecord,
+    /// Dropped candidates, which lookups must not serve.
+    0x15 => Dropped { secret: SecretId, version: Version }: record::DroppedRecord,
     /// The signed statements that began each generation after the first.
     0x20 => Generation { generation: types::Generation }: record::GenerationRecord,
     /// The certificate authorities that nodes trust, one record.
@@ -310,6 +314,8 @@ keyspaces! {
     0xe2 => Trial { rollout: Position, node: NodeId }: record::TrialRecord,
     /// The default plans of stores. A deleted store keeps its plan while it can be undeleted.
     0xe3 => DefaultPlan { store: StoreId }: record::RolloutPlan,
+    /// Secrets that ignore their store's default plan. A deleted secret keeps this while it can be undeleted.
+    0xe4 => PlanExempt { secret: SecretId }: (),
     /// When a token was rolled with a grace period, for as long as the token exists.
     0xf0 => TokenRolled { token: TokenId }: UnixMillis,
     /// The last key replacement of each node.

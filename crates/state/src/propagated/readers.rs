@@ -1,8 +1,8 @@
 //! Typed reads of propagated records.
 
 use types::{
-    AccountId, BindingName, ConsumerRef, DekId, Generation, IssuerName, KekEpoch, KeyDomain, NodeId, ScopeSet, SecretId, SecretName,
-    SecretScopes, StoreId, StoreName, ValueId, WorkerName, WorkerVersionId,
+    AccountId, BindingName, ConsumerRef, DekId, Generation, IssuerName, KekEpoch, KeyDomain, NodeId, Position, ScopeSet, SecretId,
+    SecretName, SecretScopes, StoreId, StoreName, ValueId, Version, WorkerName, WorkerVersionId,
 };
 
 use super::Propagated;
@@ -11,10 +11,10 @@ use crate::{
     format::Stored,
     key::{self, RecordKey},
     record::{
-        AccountRecord, BindingRecord, ConsumerRecord, ConsumerTokenRecord, DekRecord, DomainSet, GenerationRecord, IssuerRecord,
-        IssuersEdition, KekEpochRecord, KekState, NodeRecord, RecoveryRecord, RootRotationRecord, SecretRecord, SettingsRecord,
-        SignerSetRecord, StagedRecord, StoreRecord, TimeResetRecord, TrustRecord, ValueRecord, WorkerRecord, WorkerServingRecord,
-        WorkerVersionRecord,
+        AccountRecord, BindingRecord, ConsumerRecord, ConsumerTokenRecord, DekRecord, DomainSet, DroppedRecord, GenerationRecord,
+        IssuerRecord, IssuersEdition, KekEpochRecord, KekState, NodeRecord, RecoveryRecord, RootRotationRecord, SecretRecord,
+        SelectionRecord, SettingsRecord, SignerSetRecord, StagedRecord, StoreRecord, TimeResetRecord, TrustRecord, ValueRecord,
+        WorkerRecord, WorkerServingRecord, WorkerVersionRecord,
     },
 };
 
@@ -130,6 +130,10 @@ impl Propagated {
         secret_even_deleting(store: StoreId, secret: SecretId) -> SecretRecord = key::Secret { store, secret };
         /// The edges at which a secret's candidate is current; `None` if the secret has no running rollout.
         staged(secret: SecretId) -> StagedRecord = key::Staged { secret };
+        /// `None` if the rollout has finished, or follows the rules of feature level 8.
+        selection(rollout: Position) -> SelectionRecord = key::Selection { rollout };
+        /// `None` unless this version is a dropped candidate.
+        dropped(secret: SecretId, version: Version) -> DroppedRecord = key::Dropped { secret, version };
         /// The scopes of a store; `None` stands for `workers`.
         store_scopes(store: StoreId) -> ScopeSet = key::StoreScopes { store };
         /// The id of a store by name.

@@ -1,6 +1,10 @@
 //! Rollouts: their plans, the edges that they have reached, and what these edges have reported.
 
-use std::{collections::BTreeMap, fmt};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    time::Duration,
+};
 
 use serde::{Deserialize, Serialize};
 use types::{AccountId, ConsumerRef, KeyDomain, NodeId, NodeName, Position, SecretId, StoreId, UnixMillis, Version};
@@ -27,7 +31,7 @@ pub enum PlanStage {
         key: String,
         value: String,
     },
-    /// A share of the edges that hold the store's key domain, rounded up.
+    /// A share of the edges on which a secret is in use, rounded up. At feature level 8, it was a share of the whole key domain.
     Share {
         percent: u8,
     },
@@ -63,6 +67,8 @@ pub enum ReachedStage {
     Places {
         last: u64,
     },
+    /// The edges that the [`SelectionRecord`] lists for this stage.
+    Selected,
 }
 
 impl Reach {
@@ -78,14 +84,40 @@ impl Reach {
     }
 
     /// Tells for each stage that was reached whether it has this edge.
-    pub(crate) fn match_stages<'a>(&'a self, edge: NodeId, labels: &'a BTreeMap<String, String>) -> impl Iterator<Item = bool> {
-        let place = self.place_of(edge);
-        self.stages.iter().map(move |stage| match stage {
+    pub(crate) fn match_stages<'a>(
+        &'a self,
+        edge: NodeId,
+        labels: &'a BTreeMap<String, String>,
+        selection: &'a SelectionRecord,
+    ) -> impl Iterator<Item = bool> {
+        self.stages.iter().zip(1..).map(move |(stage, number)| match stage {
             ReachedStage::Label { key, value } => labels.get(key) == Some(value),
-            ReachedStage::Places { last } => place <= *last,
+            ReachedStage::Places { last } => self.place_of(edge) <= *last,
+            ReachedStage::Selected => selection.edges.get(&edge) == Some(&number),
         })
     }
 }
+
+/// The edges that the leader has selected for a rollout's percentages. Propagated.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SelectionRecord {
+    /// Each edge has the number of its stage.
+    pub edges: BTreeMap<NodeId, u32>,
+    /// These edges have reported a failure, and serve the old values again.
+    pub failed: BTreeSet<NodeId>,
+}
+stored!(SelectionRecord, "a rollout's selected edges");
+
+/// Marks a version as a dropped candidate. Propagated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DroppedRecord {
+    pub store: StoreId,
+    /// The value is destroyed at this log time.
+    pub until: UnixMillis,
+    /// The id and the plan of the candidate's rollout, if it had one.
+    pub rollout: Option<(Position, RolloutPlan)>,
+}
+stored!(DroppedRecord, "a dropped candidate");
 
 /// Makes a secret's candidate current at some edges. It is stored under the secret's id while the rollout runs. Propagated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,6 +150,19 @@ pub struct RolloutRecord {
 stored!(RolloutRecord, "a rollout record");
 
 impl RolloutRecord {
+    pub fn count_failed_edges(&self) -> u32 {
+        self.failures.as_ref().map_or(0, |failures| failures.edges)
+    }
+
+    pub fn soak_end(&self) -> UnixMillis {
+        self.stage_began.plus(Duration::from_millis(self.plan.soak_ms))
+    }
+
+    /// Tells if the stage has lasted longer than slow restarts explain: twice the soak time plus a minute, or plus a day if paused.
+    pub fn is_stuck(&self, now: UnixMillis) -> bool {
+        now.since(self.soak_end()) > Duration::from_millis(self.plan.soak_ms) + Duration::from_mins(if self.is_paused { 1440 } else { 1 })
+    }
+
     /// Returns true if the candidates have failed at as many edges as the plan names.
     pub fn has_failed(&self) -> bool {
         self.failures.as_ref().is_some_and(|failures| failures.edges >= self.plan.failures)

@@ -286,6 +286,8 @@ reasons! {
         "this store would have too many secrets in rollouts ({count}, limit {max}); promote or abort some rollouts, or write without a plan";
     579 StagedVersionNotExpected { staged: Version, secret: SecretName, expected: Version }: Precondition,
         "version {staged} of {secret} is being rolled out, but this write expects version {expected}; it may have been changed concurrently";
+    580 NothingToRetry { secret: SecretName, version: Version }: Precondition, "version {version} of {secret} is not a dropped candidate";
+    581 RetryNeedsPlan { secret: SecretName }: InvalidArgument, "the dropped candidate of {secret} has no rollout plan: specify the stages";
 
     // Key replacement.
     590 NodeKeysChanged { node: NodeId }: Precondition, "node {node} has since registered different keys";

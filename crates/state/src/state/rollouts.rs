@@ -1,15 +1,16 @@
-//! Reads about rollouts, and the rule that decides their next step. The leader asks that rule when to propose a step, `apply` asks it
-//! which one to take, and people are told its answer.
+//! Reads about rollouts, and the rule that decides the next step of those that began at feature level 8. `evidence.rs` has the rule for all
+//! later ones.
 
 use std::time::Duration;
 
-use types::{AccountId, KeyDomain, NodeId, NodeName, Position, SecretId, StoreId, UnixMillis};
+use types::{AccountId, KeyDomain, NodeId, NodeName, Position, SecretId, StoreId, UnixMillis, Version};
 
 use super::State;
 use crate::{
     HealthReport, Keyspace, Prefix, Propagated, RecordError, TypedKey, key,
+    key::RecordKey,
     propagated::decode_content,
-    record::{Failures, HealthOutcome, NodeRecord, NodeRole, Reach, ReachedStage, RolloutPlan, RolloutRecord, StagedRecord},
+    record::{DroppedRecord, Failures, HealthOutcome, NodeRecord, NodeRole, Reach, ReachedStage, RolloutPlan, RolloutRecord, StagedRecord},
 };
 
 /// The next step of a running rollout, or the reason why there is none.
@@ -73,10 +74,18 @@ impl Propagated {
         Ok(staged)
     }
 
-    /// Returns true if the node is an edge in one of the stages that were reached. This lists no records, so a lookup can keep the result.
-    pub fn is_reached(&self, reach: &Reach, node: NodeId) -> Result<bool, RecordError> {
+    /// Returns true if the node is an edge that serves the candidates. This lists no records, so a lookup can keep the result.
+    pub fn is_reached(&self, rollout: Position, reach: &Reach, node: NodeId) -> Result<bool, RecordError> {
         let Some(record) = self.node(node)? else { return Ok(false) };
-        Ok(self.is_edge_of(&reach.domain, node, &record)? && reach.match_stages(node, &record.labels).any(|has_edge| has_edge))
+        let selection = self.selection(rollout)?.unwrap_or_default();
+        let is_in_stage = reach.match_stages(node, &record.labels, &selection).any(|has_edge| has_edge);
+        Ok(is_in_stage && !selection.failed.contains(&node) && self.is_edge_of(&reach.domain, node, &record)?)
+    }
+
+    /// Returns the shortest interval for routine reports. It grows with the fleet, because each costs a control node a handshake.
+    pub fn report_interval(&self) -> Duration {
+        let nodes = self.scan(&Prefix::keyspace(Keyspace::Node)).take(1000).count();
+        (Duration::from_millis(60) * nodes as u32).max(Duration::from_secs(3))
     }
 
     fn is_edge_of(&self, domain: &KeyDomain, node: NodeId, record: &NodeRecord) -> Result<bool, RecordError> {
@@ -88,6 +97,31 @@ impl Propagated {
 impl State {
     pub fn default_plan(&self, store: StoreId) -> Result<Option<RolloutPlan>, RecordError> {
         self.read_control(key::DefaultPlan { store })
+    }
+
+    pub fn is_plan_exempt(&self, secret: SecretId) -> bool {
+        self.stored(&key::PlanExempt { secret }.encode()).is_some()
+    }
+
+    /// Lists the dropped candidates of all accounts. Some of their versions may have been destroyed.
+    pub fn list_dropped(&self) -> Result<Vec<(SecretId, Version, DroppedRecord)>, RecordError> {
+        let (all, mut dropped) = (Prefix::keyspace(Keyspace::Dropped), Vec::new());
+        for key::Dropped { secret, version } in self.keys_of(&all) {
+            dropped.extend(self.dropped(secret, version)?.map(|record| (secret, version, record)));
+        }
+        Ok(dropped)
+    }
+
+    /// Lists the dropped candidates to purge. Those of a deleted secret must stay hidden for as long as it can be undeleted.
+    pub fn list_expired_candidates(&self, now: UnixMillis) -> Result<Vec<(StoreId, SecretId, Version)>, RecordError> {
+        let mut expired = Vec::new();
+        for (secret, version, DroppedRecord { store, until, .. }) in self.list_dropped()? {
+            let is_over = until <= now || self.secret_even_deleting(store, secret)?.is_none_or(|record| record.version(version).is_none());
+            if is_over && self.stored(&key::Deleted { store, secret }.encode()).is_none() {
+                expired.push((store, secret, version));
+            }
+        }
+        Ok(expired)
     }
 
     /// Finds a rollout that runs, or that has ended lately.
@@ -128,7 +162,7 @@ impl State {
             (None, _) | (Some((_, HealthOutcome::Unread)), HealthOutcome::Healthy) => true,
             (Some((known_stage, _)), _) => known_stage < *stage,
         };
-        Ok(is_new && self.is_reached(&record.reach, node)?)
+        Ok(is_new && self.is_reached(*rollout, &record.reach, node)?)
     }
 
     /// Decides the next step of a running rollout. After a failure or the soak time, this reads the whole registry.
@@ -143,7 +177,7 @@ impl State {
         if record.is_paused {
             return Ok(RolloutStep::Paused);
         }
-        if now < record.stage_began.plus(Duration::from_millis(record.plan.soak_ms)) {
+        if now < record.soak_end() {
             return Ok(RolloutStep::Soaking);
         }
         let survey = self.survey_rollout(rollout, record)?;
@@ -159,12 +193,12 @@ impl State {
 
     /// Counts the edges of a running rollout. This reads the whole registry.
     pub fn survey_rollout(&self, rollout: Position, record: &RolloutRecord) -> Result<RolloutSurvey, RecordError> {
-        let reach = &record.reach;
+        let (reach, selection) = (&record.reach, self.selection(rollout)?.unwrap_or_default());
         let mut survey = RolloutSurvey { stages: vec![StageCount::default(); reach.stages.len()], ..RolloutSurvey::default() };
         for found in self.each_edge_of(&reach.domain) {
             let (node, edge) = found?;
             survey.edges += 1;
-            let matches: Vec<bool> = reach.match_stages(node, &edge.labels).collect();
+            let matches: Vec<bool> = reach.match_stages(node, &edge.labels, &selection).collect();
             let Some((count, _)) = survey.stages.iter_mut().zip(&matches).find(|(_, has_edge)| **has_edge) else { continue };
             let trial = self.read_control(key::Trial { rollout, node })?;
             let has_failed = trial.as_ref().is_some_and(|trial| matches!(trial.outcome, HealthOutcome::Failed { .. }));

@@ -1,4 +1,9 @@
 //! The rules of rollouts, on a fleet of ten edges. The edge 2 has the label `canary=true`, and the secrets `CERT` and `KEY` change together.
+//!
+//! The tests here run at feature level 8, and those in the modules below at the newest level.
+
+mod dropped;
+mod evidence;
 
 use std::collections::BTreeSet;
 
@@ -17,8 +22,12 @@ const SOAK_MS: u64 = 5000;
 const PAIR: [&str; 2] = ["CERT", "KEY"];
 
 fn found() -> World {
+    found_at(types::FeatureLevel::new(8))
+}
+
+fn found_at(level: types::FeatureLevel) -> World {
     let (mut world, mut init) = (World::empty(), init());
-    init.settings.feature_level = FEATURE_LEVEL_MAX;
+    init.settings.feature_level = level;
     world.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
     for edge in 3..=11 {
         world.root(CommandBody::RegisterNode { node: new_node(edge, &format!("edge-{edge}"), NodeRole::Edge) }).result.unwrap();
@@ -67,7 +76,7 @@ fn steer(rollout: Position, action: RolloutAction) -> CommandBody {
 /// Lists the edges that serve a secret's candidate, according to the records that edges hold.
 fn list_reached(world: &World, name: &str) -> Vec<u64> {
     let Some(staged) = world.follower.staged(secret(name)).unwrap() else { return Vec::new() };
-    (1..=11).filter(|node| world.follower.is_reached(&staged.reach, NodeId::new(*node)).unwrap()).collect()
+    (1..=11).filter(|node| world.follower.is_reached(staged.rollout, &staged.reach, NodeId::new(*node)).unwrap()).collect()
 }
 
 fn report(world: &mut World, rollout: Position, stage: u32, edges: &[u64], outcome: &HealthOutcome) {
@@ -100,8 +109,8 @@ fn read_versions(world: &World, name: &str) -> (u64, usize) {
 
 /// Returns why a rollout has ended, and checks that nothing of it still runs.
 fn read_end(world: &World, rollout: Position) -> RolloutEnd {
-    use Keyspace::{Rollout, Staged, Trial};
-    assert!(!world.state.records().any(|(key, _)| matches!(key.keyspace(), Some(Rollout | Staged | Trial))));
+    use Keyspace::{Rollout, Selection, Staged, Trial};
+    assert!(!world.state.records().any(|(key, _)| matches!(key.keyspace(), Some(Rollout | Selection | Staged | Trial))));
     world.state.rollout(account("acme"), rollout).unwrap().unwrap().end.unwrap().1
 }
 
@@ -257,7 +266,7 @@ fn conditional_write_replaces_a_rollout_only_if_it_expects_its_version() {
 
 #[test]
 fn largest_deletion_has_room_to_end_all_rollouts_of_a_store() {
-    let (mut world, account, store) = (found(), account("acme"), store("main"));
+    let (mut world, account, store) = (found_at(FEATURE_LEVEL_MAX), account("acme"), store("main"));
     world.root(CommandBody::EditQuota { account, stores: None, secrets: Some(2000), value_bytes: None }).result.unwrap();
     let names: Vec<String> = (1..ITEMS_MAX + STAGED_PER_STORE_MAX).map(|number| format!("S{number}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();

@@ -44,8 +44,16 @@ const fn using_up(fresh: Fresh, name: &'static str, message: fn(&Tenant, &str) -
 }
 
 /// These calls need no role. The tests of the crates `control` and `lookup_server` cover them.
-pub(super) const ELSEWHERE: [&str; 7] =
-    ["Logins.Create", "Logins.Describe", "Lookup.Get", "Lookup.GetMany", "Lookup.List", "Lookup.Watch", "Lookup.Stream"];
+pub(super) const ELSEWHERE: [&str; 8] = [
+    "Logins.Create",
+    "Logins.Describe",
+    "Lookup.Get",
+    "Lookup.GetMany",
+    "Lookup.List",
+    "Lookup.ReportUse",
+    "Lookup.Watch",
+    "Lookup.Stream",
+];
 
 /// A name that nobody and nothing has.
 const NONE: &str = "nobody-of-that-name";
@@ -148,6 +156,7 @@ fn secrets() -> Vec<Call> {
         call("Secrets.PreviewChange", |tenant, _| {
             v1::PreviewSecretChangeRequest { secret: tenant.secret(), edits: Vec::new() }.encode_to_vec()
         }),
+        call("Secrets.Holders", |tenant, _| v1::ListHoldersRequest { secret: tenant.secret(), ..Default::default() }.encode_to_vec()),
         call("Secrets.Usage", |tenant, _| v1::ListUsageRequest { secret: tenant.secret(), page: None }.encode_to_vec()),
         call("Secrets.List", |tenant, _| v1::ListSecretsRequest { store: tenant.store(), page: None, filter: None }.encode_to_vec()),
         call("Secrets.Browse", |tenant, _| v1::BrowseSecretsRequest { store: tenant.store(), ..Default::default() }.encode_to_vec()),
@@ -177,7 +186,8 @@ fn secrets() -> Vec<Call> {
             v1::MovePointerRequest { secret: tenant.secret(), r#move: promote, ..Default::default() }.encode_to_vec()
         }),
         call("Rollouts.List", |tenant, _| v1::ListRolloutsRequest { account: tenant.account.clone(), only_running: false }.encode_to_vec()),
-        // These two are refused, because the secret has no rollout.
+        // These three are refused, because the secret has no rollout.
+        call("Rollouts.Retry", |tenant, _| v1::RetryRolloutRequest { secret: tenant.secret(), ..Default::default() }.encode_to_vec()),
         call("Rollouts.Show", |tenant, _| v1::ShowRolloutRequest { secret: tenant.secret(), id: None }.encode_to_vec()),
         call("Rollouts.Steer", |tenant, _| {
             let action = v1::RolloutAction::Pause.into();

@@ -15,6 +15,7 @@ use zeroize::Zeroizing;
 use super::{
     filters::decode_base64,
     plan::{Encoding, Plan, Target},
+    suspects::Suspects,
     template::{self, TemplateSecret, Unfilled, Values},
 };
 use crate::{
@@ -34,14 +35,22 @@ pub(super) struct Basis {
     listed: v1::ListBoundReply,
     /// The list does not vouch for all values: it has no tags of previous values, and may come from an earlier state than they do.
     follows_position: bool,
-    /// The candidates of rollouts that went into each file, in the order of the plan.
-    pub(super) candidates: Vec<Vec<Candidate>>,
+    /// In the order of the plan.
+    pub(super) files: Vec<FileValues>,
+}
+
+/// The values that went into one file.
+#[derive(Clone, Default)]
+pub(super) struct FileValues {
+    /// Values that were read as `previous` are left out.
+    pub(super) tags: Vec<u64>,
+    pub(super) candidates: Vec<Candidate>,
 }
 
 impl Basis {
     /// This reads the candidates again. An edge that restarts forgets who has them, and their rollout would wait for ever.
     pub(super) async fn has_rollout_ended(&self, edge: &EdgeReader) -> Result<bool, Failure> {
-        for candidate in self.candidates.iter().flatten() {
+        for candidate in self.files.iter().flat_map(|file| &file.candidates) {
             if candidate.ask_standing(edge).await? != Standing::RollingOut {
                 return Ok(true);
             }
@@ -55,25 +64,34 @@ impl Basis {
 }
 
 /// Returns the content of each file, in the order of the plan. `listed` was read just before. It fails only if the edge does not answer.
-pub(super) async fn make_all(edge: &EdgeReader, plan: &Plan, listed: v1::ListBoundReply) -> Result<(Vec<Content>, Basis), Failure> {
+pub(super) async fn make_all(
+    edge: &EdgeReader,
+    plan: &Plan,
+    listed: v1::ListBoundReply,
+    suspects: &Suspects,
+) -> Result<(Vec<Content>, Basis), Failure> {
     let (mut wanted, mut values) = (BTreeSet::<TemplateSecret>::new(), Arc::new(Values::new()));
-    let mut basis = Basis { listed, follows_position: false, candidates: Vec::new() };
-    let mut candidates = BTreeMap::<TemplateSecret, Candidate>::new();
+    let mut basis = Basis { listed, follows_position: false, files: Vec::new() };
+    let mut versions = BTreeMap::<TemplateSecret, (u64, Option<Candidate>)>::new();
     loop {
         let mut asked = vec![BTreeSet::new(); plan.file.len()];
         let contents: Vec<_> = plan.file.iter().zip(&mut asked).map(|(target, asked)| make_content(target, &values, asked)).collect();
         wanted.extend(asked.iter().flatten().cloned());
         if wanted.len() == values.len() {
-            basis.candidates = asked.iter().map(|asked| asked.iter().filter_map(|one| candidates.get(one)).cloned().collect()).collect();
+            for asked in &asked {
+                let (tags, candidates): (_, Vec<_>) = asked.iter().filter_map(|one| versions.get(one)).cloned().unzip();
+                basis.files.push(FileValues { tags, candidates: candidates.into_iter().flatten().collect() });
+            }
             return Ok((contents, basis));
         }
-        let outcomes = edge.get_many(wanted.iter().map(build_wanted).collect()).await?;
+        let outcomes = edge.get_many(wanted.iter().map(|one| suspects.avoid(build_wanted(one))).collect()).await?;
         basis.follows_position =
             wanted.iter().any(|one| one.previous) || outcomes.iter().flatten().any(|found| found.position != basis.listed.position);
         let recognise = |(one, outcome): (&TemplateSecret, &Result<v1::Found, PublicError>)| {
-            Some((one.clone(), Candidate::recognise(&build_wanted(one), outcome.as_ref().ok()?)?))
+            let found = outcome.as_ref().ok().filter(|_| !one.previous)?;
+            Some((one.clone(), (found.tag, Candidate::recognise(&build_wanted(one), found))))
         };
-        candidates = wanted.iter().zip(&outcomes).filter_map(recognise).collect();
+        versions = wanted.iter().zip(&outcomes).filter_map(recognise).collect();
         let read = wanted.iter().zip(outcomes).map(|(one, outcome)| {
             let value = match outcome {
                 Ok(found) => Ok(Zeroizing::new(found.value)),

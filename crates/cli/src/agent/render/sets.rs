@@ -13,18 +13,24 @@ use futures::{StreamExt, future::LocalBoxFuture, stream::FuturesUnordered};
 use runtime::follow::Cause;
 use tokio::time::{Instant, timeout_at};
 use types::{Backoff, join_first};
+use wire::v1;
 
 use super::{
     RETRY,
-    contents::Content,
+    contents::{Content, FileValues},
     files::{self, Access, Prepared},
     plan::{Plan, Target},
     reload::run_command,
+    suspects::Suspects,
     template::Unfilled,
 };
 use crate::{
     Failure, Output,
-    agent::{candidate::Candidate, edge_reader::EdgeReader},
+    agent::{
+        candidate::Candidate,
+        edge_reader::EdgeReader,
+        in_use::{self, InUse},
+    },
 };
 
 /// A message names at most this many files.
@@ -33,13 +39,15 @@ const FILES_SHOWN: usize = 10;
 pub(super) struct Sets<'a> {
     plan: &'a Plan,
     edge: &'a EdgeReader,
+    pub(super) suspects: &'a Suspects,
+    in_use: &'a InUse,
     sets: Vec<FileSet<'a>>,
     reloads: Vec<Reload<'a>>,
     /// Each command ends with its place in `reloads`.
     running: FuturesUnordered<LocalBoxFuture<'a, (usize, Result<(), String>)>>,
     reports: FuturesUnordered<LocalBoxFuture<'a, ()>>,
     /// The contents and candidates of the last pass, while a set that it skipped still needs them.
-    deferred: Option<(Vec<Content>, Vec<Vec<Candidate>>)>,
+    deferred: Option<(Vec<Content>, Vec<FileValues>)>,
     passes: u64,
     out: Output,
     is_watching: bool,
@@ -54,8 +62,9 @@ struct FileSet<'a> {
     was_skipped: bool,
     /// The set is held back while it has a problem.
     problem: Problem,
-    /// The tags of the candidates that the files hold.
-    written_tags: Vec<u64>,
+    written: FileValues,
+    /// The tags that the files had when all their commands last succeeded.
+    working: Option<Vec<u64>>,
 }
 
 /// An `on_change` command, and the files that have it.
@@ -66,8 +75,7 @@ struct Reload<'a> {
     /// The pass that made the command due.
     due_since: Option<u64>,
     is_running: bool,
-    /// The files hold these candidates of rollouts.
-    candidates: Vec<Candidate>,
+
     problem: Problem,
 }
 
@@ -80,8 +88,21 @@ struct Problem {
 }
 
 impl<'a> Sets<'a> {
-    pub(super) fn new(plan: &'a Plan, edge: &'a EdgeReader, out: Output, is_watching: bool) -> Self {
-        let make_set = |files| FileSet { files, left: Vec::new(), was_skipped: false, problem: Problem::NONE, written_tags: Vec::new() };
+    pub(super) fn new(
+        plan: &'a Plan,
+        edge: &'a EdgeReader,
+        (suspects, in_use): (&'a Suspects, &'a InUse),
+        out: Output,
+        is_watching: bool,
+    ) -> Self {
+        let make_set = |files| FileSet {
+            files,
+            left: Vec::new(),
+            was_skipped: false,
+            problem: Problem::NONE,
+            written: FileValues::default(),
+            working: None,
+        };
         let sets: Vec<_> = plan.group_files().into_iter().map(make_set).collect();
         let mut files: Vec<_> = sets.iter().enumerate().flat_map(|(set, one)| one.files.iter().map(move |file| (*file, set))).collect();
         files.sort_by_key(|((place, _), _)| *place);
@@ -91,53 +112,67 @@ impl<'a> Sets<'a> {
             match reloads.iter_mut().find(|reload| reload.words == words) {
                 Some(reload) => reload.files.push(target),
                 None => {
-                    let (files, candidates) = (vec![target], Vec::new());
-                    reloads.push(Reload { words, files, set, due_since: None, is_running: false, candidates, problem: Problem::NONE });
+                    let files = vec![target];
+                    reloads.push(Reload { words, files, set, due_since: None, is_running: false, problem: Problem::NONE });
                 }
             }
         }
         let (running, reports) = (FuturesUnordered::new(), FuturesUnordered::new());
-        Self { plan, edge, sets, reloads, running, reports, deferred: None, passes: 0, out, is_watching }
+        Self { plan, edge, suspects, in_use, sets, reloads, running, reports, deferred: None, passes: 0, out, is_watching }
     }
 
     /// Makes a pass. It prepares the changed files of all sets, and then renames those of each set that is complete.
-    pub(super) fn write(&mut self, contents: Vec<Content>, candidates: &[Vec<Candidate>]) {
+    pub(super) fn write(&mut self, contents: Vec<Content>, values: &[FileValues]) {
         self.passes += 1;
         let prepared: Vec<_> = (0..self.sets.len()).map(|set| (!self.is_busy(set)).then(|| self.prepare_set(set, &contents))).collect();
         for (set, prepared) in prepared.into_iter().enumerate() {
             self.sets[set].was_skipped = prepared.is_none();
             if let Some(prepared) = prepared {
                 self.replace_set(set, prepared);
-                self.note_candidates(set, candidates);
+                self.note_values(set, values);
             }
         }
-        self.deferred = self.sets.iter().any(|set| set.was_skipped).then(|| (contents, candidates.to_vec()));
+        self.deferred = self.sets.iter().any(|set| set.was_skipped).then(|| (contents, values.to_vec()));
     }
 
     /// Writes a skipped set as soon as each of its commands has run once. At the next pass, a retry might keep it busy again.
     fn write_deferred(&mut self, set: usize) {
         let is_waiting = |reload: &Reload<'_>| reload.set == set && reload.due_since.is_some() && reload.problem.retry_at.is_none();
         let is_ready = self.sets[set].was_skipped && !self.reloads.iter().any(is_waiting);
-        let Some((contents, candidates)) = self.deferred.take_if(|_| is_ready) else { return };
+        let Some((contents, values)) = self.deferred.take_if(|_| is_ready) else { return };
         self.passes += 1;
         self.sets[set].was_skipped = false;
         self.replace_set(set, self.prepare_set(set, &contents));
-        self.note_candidates(set, &candidates);
-        self.deferred = self.sets.iter().any(|set| set.was_skipped).then_some((contents, candidates));
+        self.note_values(set, &values);
+        self.deferred = self.sets.iter().any(|set| set.was_skipped).then_some((contents, values));
     }
 
-    fn note_candidates(&mut self, set: usize, candidates: &[Vec<Candidate>]) {
-        let read = self.sets[set].files.iter().flat_map(|(place, _)| &candidates[*place]);
-        if self.sets[set].problem.failure.is_some() {
-            // The edge has served them, and would take silence for health, although no program gets them.
-            let untried = read.filter(|candidate| !self.sets[set].written_tags.contains(&candidate.tag)).cloned().collect();
-            return self.report_failure(untried, "render cannot write the files that use the value".to_owned());
+    fn note_values(&mut self, set: usize, values: &[FileValues]) {
+        let set = &mut self.sets[set];
+        let files = || set.files.iter().map(|(place, _)| &values[*place]);
+        let mut candidates: Vec<_> = files().flat_map(|file| file.candidates.clone()).collect();
+        if set.problem.failure.is_some() {
+            // The edge has served them, although no program gets them.
+            candidates.retain(|candidate| !set.written.tags.contains(&candidate.tag));
+            return self.report_failure(candidates, "render cannot write the files that use the value".to_owned());
         }
-        self.sets[set].written_tags = read.map(|candidate| candidate.tag).collect();
-        for reload in self.reloads.iter_mut().filter(|reload| reload.set == set) {
-            let files = self.sets[set].files.iter().filter(|(_, target)| target.on_change == reload.words);
-            reload.candidates = files.flat_map(|(place, _)| &candidates[*place]).cloned().collect();
+        set.written = FileValues { tags: files().flat_map(|file| file.tags.clone()).collect(), candidates };
+    }
+
+    /// A service keeps its old values until the commands of their files have succeeded.
+    fn describe_use(&mut self) -> v1::ReportUseRequest {
+        let mut report = v1::ReportUseRequest::default();
+        for (number, set) in self.sets.iter_mut().enumerate() {
+            let is_pending = |reload: &Reload<'_>| reload.set == number && (reload.due_since.is_some() || reload.problem.failure.is_some());
+            if set.problem.failure.is_none() && !self.reloads.iter().any(is_pending) {
+                set.working = Some(set.written.tags.clone());
+            }
+            let working = set.working.as_deref().unwrap_or_default();
+            report.tags.extend(working);
+            report.pending_tags.extend(set.written.tags.iter().filter(|tag| !working.contains(tag)));
+            report.partial |= set.working.is_none();
         }
+        report
     }
 
     /// If a report is lost, the next failure repeats it.
@@ -173,6 +208,12 @@ impl<'a> Sets<'a> {
             self.start_due_commands();
         }
         while self.reports.next().await.is_some() {}
+        in_use::report_once(self.edge, self.describe_use()).await;
+        for candidate in self.sets.iter().filter(|set| set.working.is_some()).flat_map(|set| &set.written.candidates) {
+            if let Err(failure) = candidate.report(self.edge, v1::UseResult::Success, None).await {
+                self.out.warn(&format!("cannot report to a rollout: {failure}"));
+            }
+        }
         let failures: Vec<_> = self.problems().filter_map(|problem| problem.failure.take()).collect();
         let message = failures.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
         failures.first().map_or(Ok(()), |first| Err(Failure::with_code(first.code(), message)))
@@ -183,6 +224,7 @@ impl<'a> Sets<'a> {
         let (mut work, out) = (pin!(work), self.out);
         loop {
             self.problems().for_each(|problem| problem.tell(out));
+            self.in_use.set(self.describe_use());
             let now = Instant::now();
             self.start_due_commands();
             let next_retry = self.reloads.iter().filter_map(|reload| reload.problem.retry_at).filter(|at| *at > now).min();
@@ -271,9 +313,15 @@ impl<'a> Sets<'a> {
         let set = &mut self.sets[reload.set];
         set.left = set.read_access();
         let names = name_files(reload.files.iter().copied());
+        if self.is_watching {
+            let (suspects, edge) = (self.suspects, self.edge);
+            suspects.note_result(number, &set.written.candidates, &ended);
+            // The next look repeats the report, and shows an error.
+            self.reports.push(Box::pin(async move { drop(suspects.report(edge).await) }));
+        }
         if let Err(reason) = ended {
             reload.problem.note(Failure::failed(format!("the on_change command for {names} is still pending: {reason}")));
-            let candidates = reload.candidates.clone();
+            let candidates = if self.is_watching { Vec::new() } else { set.written.candidates.clone() };
             return self.report_failure(candidates, reason);
         }
         reload.due_since = None;

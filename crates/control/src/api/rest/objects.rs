@@ -57,6 +57,10 @@ pub(super) struct Secret {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     staged_version: Option<u64>,
+    /// `running`, `paused` or `stuck` during a rollout, and `dropped` if the newest value was rolled back.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    rollout: Option<String>,
     /// Identifies the value even after a restore, when version numbers can be reused.
     tag: String,
     /// When the value expires, if set. This is only a reminder.
@@ -103,6 +107,7 @@ impl From<v1::Secret> for Secret {
             modified: time(secret.modified_ms),
             version: secret.current_version,
             staged_version: (secret.staged_version > 0).then_some(secret.staged_version),
+            rollout: Some(secret.rollout).filter(|state| !state.is_empty()),
             tag: format!("{:016x}", secret.tag),
             expires: noted(secret.expires_ms),
             rotate_every_ms: (secret.rotate_every_ms > 0).then_some(secret.rotate_every_ms),

@@ -62,6 +62,8 @@ pub(super) struct Edits {
     /// Sets the value only if this matches the secret's `staged_version`, or its `version` if none is staged. Otherwise the request returns
     /// 409 and changes nothing. Not in Cloudflare's API.
     pub(super) expect_version: Option<u64>,
+    /// If true, the value skips the store's default rollout plan and takes effect everywhere immediately. Not in Cloudflare's API.
+    now: Option<bool>,
     /// An expiry reminder, as a date or an RFC 3339 timestamp. An empty string removes it. Cannot be combined with `value`. Not in
     /// Cloudflare's API.
     pub(super) expires: Option<String>,
@@ -223,7 +225,7 @@ pub(super) async fn show(ask: Ask) -> Result<Answer<Secret>, Failure> {
     responses((status = 200, body = Envelope<Secret>)),
 )]
 pub(super) async fn edit(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
-    let Edits { value, expect_version, expires, rotate_every_ms, scopes, comment, name, store_id } = body::json(&ask.body)?;
+    let Edits { value, expect_version, now, expires, rotate_every_ms, scopes, comment, name, store_id } = body::json(&ask.body)?;
     refuse_moves(&ask, name, store_id).await?;
     let expires_ms = expires.as_deref().map(parse_expiry).transpose()?;
     let (secret, scopes) = (Some(ask.secret()), scopes.map(|scopes| v1::ScopeList { scopes }));
@@ -239,7 +241,8 @@ pub(super) async fn edit(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
                     .await?;
             }
             let value = value.into_bytes();
-            let message = v1::SetValueRequest { secret, value, expect_version, scopes, comment, ..Default::default() };
+            let plan = (now == Some(true)).then(v1::RolloutPlan::default);
+            let message = v1::SetValueRequest { secret, value, expect_version, scopes, comment, plan, ..Default::default() };
             let reply = ask.run(&operations::secrets::SET_VALUE, message).await?;
             (reply.secret, reply.receipt)
         }

@@ -30,6 +30,10 @@ pub(super) struct Version {
     previous: bool,
     /// True if this version is a candidate to become current.
     candidate: bool,
+    /// For a dropped candidate, which services cannot read: when it will be destroyed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    dropped_until: Option<String>,
 }
 
 /// Selects the version to roll back to.
@@ -61,8 +65,9 @@ pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Version>>, Failure> {
     let wanted = v1::ListVersionsRequest { secret: Some(ask.secret()) };
     let reply = ask.run(&operations::secrets::VERSIONS, wanted).await?;
     let shown = |one: v1::SecretVersion| {
-        let v1::SecretVersion { version, created_ms, current, previous, candidate, tag } = one;
-        Version { version, tag: format!("{tag:016x}"), created: time(created_ms), current, previous, candidate }
+        let v1::SecretVersion { version, created_ms, current, previous, candidate, tag, dropped_until_ms } = one;
+        let dropped_until = (dropped_until_ms > 0).then(|| time(dropped_until_ms));
+        Version { version, tag: format!("{tag:016x}"), created: time(created_ms), current, previous, candidate, dropped_until }
     };
     Ok(Answer::new(reply.versions.into_iter().map(shown).collect()))
 }

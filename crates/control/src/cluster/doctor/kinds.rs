@@ -54,6 +54,8 @@ pub(super) const KINDS: &[Kind] = &[
     fault(FindingKind::WorkerNotStarting, "The deployed code fails at startup. The older version still uses its own secrets, including any that have since been replaced or deleted."),
     warning(FindingKind::NoRecentArchive, "No backups are scheduled. If all control nodes are lost, so is every change since the last backup."),
     warning(FindingKind::ArchiveOutdated, "Restoring this backup would reinstate revoked access, or undo a key or CA change."),
+    warning(FindingKind::RolloutStuck, "No service has tried the new value, an edge is silent, or the rollout was left paused. The old value is still in use, so do not revoke it."),
+    warning(FindingKind::RolloutDropped, "A service failed with the new value, or another change cancelled its rollout. The old value is still in use, so do not revoke it."),
     warning(FindingKind::JobFailing, "The background job cannot write a file, lacks a key, or cannot reach a quorum. The node keeps retrying it."),
     warning(FindingKind::ReloadFailed, "The configuration file has an error. The previous rules remain in effect, and the next restart will fail."),
     warning(FindingKind::IssuerFails, "The issuer is down, uses a new CA, publishes no usable key, or is blocked by a firewall. Tokens signed with new keys are rejected. While it is unreachable, revoked keys remain valid."),

@@ -44,7 +44,8 @@ pub(super) struct Stock {
     pub(super) expiring: ExpiringTokens,
     /// The number of secrets that each revoked node could open, unless a node that was revoked later could, too.
     pub(super) exposed: BTreeMap<NodeId, usize>,
-    pub(super) workers: Vec<(wire::v1::FindingKind, String)>,
+    /// The findings about Workers and rollouts.
+    pub(super) cases: Vec<(wire::v1::FindingKind, String)>,
     pub(super) overdue: usize,
     pub(super) took: Duration,
 }

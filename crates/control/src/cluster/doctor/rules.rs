@@ -360,7 +360,7 @@ fn judge_secrets(survey: &Survey, cases: &mut Cases) {
         let seen = format!("({name}) is revoked, and could decrypt the current value of {} of the secrets", count(*secrets));
         cases.add(FindingKind::SecretsExposed, &node.to_string(), seen);
     }
-    for (kind, seen) in &survey.stock.workers {
+    for (kind, seen) in &survey.stock.cases {
         cases.add(*kind, "", seen);
     }
     if survey.stock.overdue > 0 {

@@ -2,8 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use lookup::{Lookup, ReaderTable, SecretReader};
-use lookup_server::{ListenAddresses, LookupLimits, Offer, Rules};
+use futures::TryFutureExt;
+use lookup::{Lookup, SecretReader};
+use lookup_server::{AccessLog, HolderReports, ListenAddresses, LookupLimits, Offer, Rules};
 use runtime::{
     config::ControlConfig,
     health::{Check, Readiness},
@@ -16,7 +17,7 @@ use types::ConsumerRef;
 use wire::PublicError;
 
 use super::Lookups;
-use crate::{audit::reads, core::Core};
+use crate::{audit::reads, cluster::usage, core::Core};
 
 /// Readiness and metrics are updated this often, because ticks come this often.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
@@ -42,7 +43,9 @@ pub(crate) fn open(
     if let Some(address) = listeners.address() {
         let _ = lookups.address.set(address);
     }
-    let lookup = Lookup::new(lookups.serving().clone(), Arc::new(ReaderTable::new(lookup::READERS_MAX)), &core.name);
+    let (serving, now) = (lookups.serving(), Some(core.clock.wall()));
+    let _ = lookups.access_log.set(AccessLog::start(&config.access_log, (&config.node, "control"), serving.clone(), now, &core.jobs));
+    let lookup = Arc::new(Lookup::new(serving.clone(), &core.name));
     let limits = LookupLimits {
         watches_max: config.lookups.watches_max,
         pipelined_max: config.lookups.pipelined_max,
@@ -50,11 +53,15 @@ pub(crate) fn open(
     };
     let (authenticator, stop) = (listeners.rules().authenticator(), core.tasks.token().child_token());
     if let Some(every) = config.lookups.reads_every.duration() {
-        let state = (core.clone(), Arc::clone(lookup.served()), Vec::new());
-        core.jobs.start(Job::new("report_reads", every), state, |(core, served, waiting)| step(report_reads(core, served, waiting)));
+        let state = (core.clone(), lookup.clone(), Vec::new());
+        core.jobs.start(Job::new("report_reads", every), state, |(core, lookup, waiting)| step(report_reads(core, lookup, waiting)));
+        let state = (core.clone(), HolderReports::new(serving.clone(), every));
+        core.jobs.start(Job::new("report_holders", WATCH_EVERY), state, |(core, reports)| {
+            step(reports.send_if_due(|report| usage::publish(core, core.node, report).map_err(|error| error.message)))
+        });
     }
     core.spawn("wipe keys", lookups.serving().clone().wipe_useless_keys(stop.clone()));
-    let offer = Offer::lookups(Arc::new(lookup), authenticator, core.name.clone(), limits, readiness.clone(), stop);
+    let offer = Offer::lookups(lookup, authenticator, core.name.clone(), limits, readiness.clone(), stop);
     let entrance = listeners.entrance();
     listeners.open(offer, &config.connections, tls, &core.tasks, &core.clock);
     let ready = readiness.check("lookups");
@@ -63,8 +70,8 @@ pub(crate) fn open(
 }
 
 /// Notes who has read which secrets here, as edges report it for theirs.
-async fn report_reads(core: &Core, served: &ReaderTable, waiting: &mut Vec<SecretReader>) -> Result<(), PublicError> {
-    lookup::queue_readers(waiting, served.take());
+async fn report_reads(core: &Core, lookup: &Arc<Lookup>, waiting: &mut Vec<SecretReader>) -> Result<(), PublicError> {
+    lookup.queue_readers(waiting).await;
     let read = |row: &SecretReader| {
         let ConsumerRef { kind, name, .. } = row.reader.clone();
         ReportedRead { store: row.store, secret: row.secret, kind, name, node: core.node }

@@ -6,28 +6,88 @@
 use std::time::Duration;
 
 use state::{
-    RolloutStep,
+    Judgement, Obstacle, ReaderState, RolloutDecision, RolloutStep,
     record::{Failures, RolloutEnd, RolloutEvent, RolloutRecord},
 };
-use types::{UnixMillis, join_first, roughly};
+use types::{NodeName, SecretId, UnixMillis, join_first, roughly};
+use wire::v1;
 
 const EDGES_NAMED: usize = 3;
+const PAUSED: &str = "held at this stage until resumed";
+const ROLLING_BACK: &str = "the value is about to be rolled back";
 
 pub(crate) fn describe_step(step: &RolloutStep, record: &RolloutRecord, now: UnixMillis) -> String {
     let soak = Duration::from_millis(record.plan.soak_ms);
     let described = match step {
-        RolloutStep::Drop(_) => "the value is about to be rolled back".to_owned(),
+        RolloutStep::Drop(_) => ROLLING_BACK.to_owned(),
         RolloutStep::MoveOn => "the stage is healthy".to_owned(),
         RolloutStep::ChooseAgain => "this stage's edges have left the cluster; selecting others".to_owned(),
-        RolloutStep::Paused => "held at this stage until resumed".to_owned(),
-        RolloutStep::Soaking => format!("the stage continues for at least another {}", roughly(record.stage_began.plus(soak).since(now))),
+        RolloutStep::Paused => PAUSED.to_owned(),
+        RolloutStep::Soaking => describe_soak(record, now),
         RolloutStep::NoEdges => "this stage has no edges".to_owned(),
-        RolloutStep::Silent(edges) => {
-            let names: Vec<String> = edges.iter().map(ToString::to_string).collect();
-            format!("waiting for a report from {}", join_first(&names, EDGES_NAMED))
-        }
+        RolloutStep::Silent(edges) => format!("waiting for a report from {}", name_edges(edges)),
         RolloutStep::Unread => format!("the value has not been read on this stage's edges, or only within the last {}", roughly(soak)),
     };
+    add_failures(described, record)
+}
+
+/// Returns the reason for a running rollout's state, and its warning.
+pub(crate) fn describe_judgement(
+    judgement: &Judgement,
+    secrets: &[v1::RolloutSecret],
+    record: &RolloutRecord,
+    now: UnixMillis,
+) -> (String, String) {
+    let name = |id: &SecretId| secrets.iter().find(|secret| secret.id == id.to_string()).map_or("", |secret| &secret.name);
+    let describe = |obstacle: &Obstacle| match obstacle {
+        Obstacle::Paused => PAUSED.to_owned(),
+        Obstacle::Gathering => "waiting for the edges to report their readers".to_owned(),
+        Obstacle::Soaking => describe_soak(record, now),
+        Obstacle::Silent(edges) => format!("waiting for a report from {}", name_edges(edges)),
+        Obstacle::Reader(secret, consumer, edge, state) => {
+            let (reader, secret) = (format!("{consumer} on {edge}"), name(secret));
+            match state {
+                ReaderState::Idle => format!("{reader} has to read {secret} again, and may no longer be running"),
+                ReaderState::Holding => format!("{reader} does not reread {secret}: restart it to try the new value"),
+                ReaderState::Following => format!("{reader} is not running with the new value of {secret} yet"),
+                ReaderState::Unconfirmed => format!("{reader} read the new value of {secret}, but has exited or shown no success"),
+                ReaderState::Trying | ReaderState::Proven => format!("{reader} is still trying the new value of {secret}"),
+            }
+        }
+        Obstacle::OutsidePlan(secret) => {
+            format!("{} is read only on edges that no stage includes: end the plan with a percentage", name(secret))
+        }
+        Obstacle::NoReader(secret, silent) if silent.is_empty() => format!("no reader of {} is known on any edge", name(secret)),
+        Obstacle::NoReader(secret, silent) => {
+            format!("no reader of {} is known, and there is no report from {}", name(secret), name_edges(silent))
+        }
+    };
+    let reason = match &judgement.next {
+        Ok(RolloutDecision::RollBack) => ROLLING_BACK.to_owned(),
+        Ok(RolloutDecision::Advance) => "the stage is complete".to_owned(),
+        Ok(RolloutDecision::Select(_)) => "selecting edges".to_owned(),
+        Err(obstacle) => describe(obstacle),
+    };
+    (add_failures(reason, record), judgement.warning.as_ref().map(describe).unwrap_or_default())
+}
+
+/// Describes how a rollout has ended, including the failures that its plan has tolerated.
+pub(crate) fn describe_result(end: &RolloutEnd, record: &RolloutRecord) -> String {
+    match (end, &record.failures) {
+        (RolloutEnd::Completed, Some(failures)) => format!("all stages passed, although {}", describe_failures(failures)),
+        _ => describe_end(end),
+    }
+}
+
+fn describe_soak(record: &RolloutRecord, now: UnixMillis) -> String {
+    format!("the stage continues for at least another {}", roughly(record.soak_end().since(now)))
+}
+
+fn name_edges(edges: &[NodeName]) -> String {
+    join_first(&edges.iter().map(ToString::to_string).collect::<Vec<_>>(), EDGES_NAMED)
+}
+
+fn add_failures(described: String, record: &RolloutRecord) -> String {
     match &record.failures {
         Some(failures) => format!("{described}; {}", describe_failures(failures)),
         None => described,

@@ -75,6 +75,7 @@ pub(crate) fn parse_edits(messages: Vec<v1::SecretEdit>) -> Result<Vec<SecretEdi
             Some(Edit::Scopes(list)) => SecretEdit::SetScopes(parse::scopes("scopes", &list.scopes)?),
             Some(Edit::AddScopes(list)) => SecretEdit::AddScopes(parse_some_scopes("add_scopes.scopes", &list)?),
             Some(Edit::RemoveScopes(list)) => SecretEdit::RemoveScopes(parse_some_scopes("remove_scopes.scopes", &list)?),
+            Some(Edit::PlanExempt(is_exempt)) => SecretEdit::SetPlanExempt(is_exempt),
             Some(Edit::Comment(text)) => SecretEdit::SetComment(parse::name("comment", text)?),
             Some(Edit::ExpiresMs(ms)) => SecretEdit::SetExpiry(unless_zero(ms).map(UnixMillis::new)),
             Some(Edit::RotateEveryMs(ms)) => SecretEdit::SetRotation(unless_zero(ms)),
@@ -108,6 +109,9 @@ fn has_edit_lists(state: &State) -> Result<bool, PublicError> {
 /// Makes the command for the cluster's feature level.
 pub(super) fn make_command(state: &State, found: &ResolvedSecret, edits: &[SecretEdit]) -> Result<CommandBody, PublicError> {
     let (account, store, secret) = (found.store.account, found.store.id, found.id);
+    if edits.iter().any(|edit| matches!(edit, SecretEdit::SetPlanExempt(_))) {
+        crate::operations::rollouts::require_level(state, "exempting a secret from the default plan")?;
+    }
     if has_edit_lists(state)? {
         return Ok(CommandBody::ChangeSecret { account, store, secret, edits: edits.to_vec() });
     }
@@ -115,7 +119,7 @@ pub(super) fn make_command(state: &State, found: &ResolvedSecret, edits: &[Secre
     for edit in edits {
         match edit {
             SecretEdit::SetScopes(new) => scopes = Some(*new),
-            SecretEdit::AddScopes(_) | SecretEdit::RemoveScopes(_) => {}
+            SecretEdit::AddScopes(_) | SecretEdit::RemoveScopes(_) | SecretEdit::SetPlanExempt(_) => {}
             SecretEdit::SetComment(new) => comment = Some(new.clone()),
             SecretEdit::SetExpiry(new) => reminder.expires = Some(*new),
             SecretEdit::SetRotation(new) => reminder.rotate_every_ms = Some(*new),

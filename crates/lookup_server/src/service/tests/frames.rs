@@ -75,7 +75,7 @@ impl Framed {
 
 fn ask(tag: u64, get: v1::GetRequest) -> Vec<u8> {
     let mut bytes = Vec::new();
-    frames::append(&v1::StreamRequest { tag, get: Some(get), identify: None, failure: None }, &mut bytes);
+    frames::append(&v1::StreamRequest { tag, get: Some(get), ..Default::default() }, &mut bytes);
     bytes
 }
 

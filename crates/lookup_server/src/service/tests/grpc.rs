@@ -39,7 +39,7 @@ pub(super) async fn grpc(peers: Vec<LocalUserRule>, options: ServiceOptions) -> 
     let service = Service::new(world.lookup.clone(), Authenticator::new(peers), node, options, stop.clone());
     let with_peer = |mut request: Request<()>| {
         let uid = request.extensions().get::<UdsConnectInfo>().and_then(|info| info.peer_cred).map(|peer| peer.uid());
-        request.extensions_mut().insert(ProvenPeer { identity: None, not_after: None, uid, has_called: false });
+        request.extensions_mut().insert(ProvenPeer { identity: None, not_after: None, uid, ..Default::default() });
         Ok::<_, Status>(request)
     };
     let routes = tonic::service::interceptor::InterceptedService::new(service.into_server(), with_peer);
@@ -332,7 +332,7 @@ async fn grpc_stream_answers_every_tag_and_does_not_wait_for_one_that_waits() {
     let (requests, sent) = tokio::sync::mpsc::channel(16);
     let request = grpc.with_token(ReceiverStream::new(sent));
     let late = v1::Freshness { min_position: Some(at(3).into()), max_age_ms: None };
-    let ask = |tag, get| v1::StreamRequest { tag, get: Some(get), identify: None, failure: None };
+    let ask = |tag, get| v1::StreamRequest { tag, get: Some(get), ..Default::default() };
     requests.send(ask(0, v1::GetRequest { freshness: Some(late), ..get("API_KEY") })).await.unwrap();
     let mut replies = grpc.client.stream(request).await.unwrap().into_inner();
     for tag in 1..=500 {
@@ -342,7 +342,7 @@ async fn grpc_stream_answers_every_tag_and_does_not_wait_for_one_that_waits() {
         let expected = if tag % 2 == 0 { Ok(b"first".to_vec()) } else { Err(ErrorKind::NotBound) };
         assert_eq!((reply.tag, outcome), (tag, expected));
     }
-    requests.send(v1::StreamRequest { tag: 501, get: None, identify: None, failure: None }).await.unwrap();
+    requests.send(v1::StreamRequest { tag: 501, get: None, ..Default::default() }).await.unwrap();
     let reply = replies.message().await.unwrap().unwrap();
     assert_eq!(reply.outcome.unwrap().into_result().unwrap_err().kind, ErrorKind::InvalidArgument);
     drop(requests);
@@ -363,7 +363,7 @@ async fn grpc_stream_says_whose_token_it_is_while_the_node_may_serve() {
     let mut replies = grpc.client.stream(request).await.unwrap().into_inner();
     let mut identify = async |token: &str| {
         let identify = Some(v1::IdentifyRequest { consumer: None, token: token.to_owned() });
-        requests.send(v1::StreamRequest { tag: 1, get: None, identify, failure: None }).await.unwrap();
+        requests.send(v1::StreamRequest { tag: 1, get: None, identify, ..Default::default() }).await.unwrap();
         let v1::StreamReply { identity, outcome, .. } = replies.message().await.unwrap().unwrap();
         identity.map(|identity| identity.consumer).ok_or_else(|| outcome.unwrap().into_result().unwrap_err().kind)
     };
@@ -387,7 +387,7 @@ async fn grpc_stream_ends_after_a_lookup_that_still_waited_when_the_requests_end
         tag: 1,
         get: Some(v1::GetRequest { freshness: Some(late), ..get("API_KEY") }),
         identify: None,
-        failure: None,
+        ..Default::default()
     });
     let framed = [&[0, 0, 0, 0, u8::try_from(message.len()).unwrap()], &message[..]].concat();
     let request = http::Request::post("/cinnabar.v1.Lookup/Stream").header("authorization", format!("Bearer {}", grpc.token));

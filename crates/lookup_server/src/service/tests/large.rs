@@ -59,7 +59,7 @@ async fn large_value_is_served_by_every_call() {
     let request = grpc.with_token(ReceiverStream::new(receive));
     let mut replies = grpc.client.stream(request).await.unwrap().into_inner();
     for (tag, name) in [(1, "LARGE"), (2, "API_KEY"), (3, "LARGE")] {
-        send.send(v1::StreamRequest { tag, get: Some(get(name)), identify: None, failure: None }).await.unwrap();
+        send.send(v1::StreamRequest { tag, get: Some(get(name)), ..Default::default() }).await.unwrap();
     }
     let mut lens = BTreeMap::new();
     for _ in 0..3 {

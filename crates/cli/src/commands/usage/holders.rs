@@ -1,0 +1,83 @@
+//! Prints the holders or the denials of a secret, and always the nodes whose reports are missing.
+
+use client::Client;
+use display::format_time;
+use serde::Serialize;
+use wire::{ErrorKind, v1};
+
+use super::{Failure, Session, UsageArgs, fetch, or_dash};
+use display::non_empty;
+
+#[derive(Serialize)]
+struct HolderList {
+    current_version: u64,
+    holders: Vec<HolderRow>,
+    unreported: Vec<UnreportedRow>,
+    complete: bool,
+}
+
+#[derive(Serialize)]
+struct HolderRow {
+    node: String,
+    consumer: String,
+    version: Option<u64>,
+    tag: Option<String>,
+    certain: bool,
+    last_seen: String,
+    instance: Option<String>,
+    error: Option<String>,
+}
+
+#[derive(Serialize)]
+struct UnreportedRow {
+    node: String,
+    reason: String,
+}
+
+/// With `is_appendix`, the table follows that of the bindings, which an older control node can still show.
+pub(super) async fn print(session: &Session, client: &Client, arguments: &UsageArgs, is_appendix: bool) -> Result<(), Failure> {
+    let (secret, version, denied) = (Some(session.secret(&arguments.secret)?), arguments.exact.unwrap_or(0), arguments.denied);
+    let reply = match client.list_holders(v1::ListHoldersRequest { secret, version, denied }).await {
+        Err(error) if is_appendix && error.kind() == ErrorKind::Unsupported => {
+            session.out.warn("the control node is too old to report who holds the secret");
+            return Ok(());
+        }
+        reply => reply.map_err(|error| fetch::explain_old_node(error, "report who holds a secret"))?,
+    };
+    let (gaps, current_version) = (display::holders::describe_missing_holders(&reply), reply.current_version);
+    let unreported = reply.unreported.into_iter().map(|v1::UnreportedNode { node, reason }| UnreportedRow { node, reason }).collect();
+    let list =
+        HolderList { current_version, holders: reply.holders.into_iter().map(make_row).collect(), unreported, complete: gaps.is_empty() };
+    if session.out.is_json() {
+        return session.out.json(&list);
+    }
+    if list.holders.is_empty() {
+        session.out.say(if denied { "no recent denials are known" } else { "no holders are known" });
+    } else {
+        if is_appendix {
+            session.out.line("")?;
+        }
+        session.out.rows(&[if denied { "error" } else { "holds" }, "consumer", "node", "last seen", "instance"], &list.holders, |row| {
+            let holds = || display::holders::describe_holding(row.version.unwrap_or(0), current_version, row.certain);
+            let instance = or_dash(row.instance.as_deref().unwrap_or_default());
+            vec![row.error.clone().unwrap_or_else(holds), row.consumer.clone(), row.node.clone(), row.last_seen.clone(), instance]
+        })?;
+    }
+    gaps.iter().for_each(|gap| session.out.warn(gap));
+    Ok(())
+}
+
+fn make_row(holder: v1::SecretHolder) -> HolderRow {
+    let v1::SecretHolder { node, consumer, version, tag, certain, last_seen_ms, instance, error } = holder;
+    let (version, tag) = error.is_empty().then(|| (version, format!("{tag:016x}"))).unzip();
+    HolderRow {
+        node,
+        consumer,
+        version,
+        tag,
+        certain,
+        last_seen: format_time(last_seen_ms),
+        instance: non_empty(instance),
+        error: non_empty(error),
+    }
+}

@@ -1,0 +1,21 @@
+//! `Usage`: nodes report who holds which secrets.
+
+use state::record::NodeRole;
+use tonic::{Request, Response, Status, async_trait};
+use wire::internal::{UsageReport, UsageReported, usage_server::Usage};
+
+use super::Services;
+use crate::{api::admission::CallingNode, cluster::usage};
+
+#[async_trait]
+impl Usage for Services {
+    async fn report(&self, request: Request<UsageReport>) -> Result<Response<UsageReported>, Status> {
+        let (sender, report) = (CallingNode::from_request(&request)?, request.into_inner());
+        // Only a control node may speak for an edge, and what it passes on goes no further.
+        match sender.role {
+            NodeRole::Control => usage::keep(&self.0, report)?,
+            _ => usage::publish(&self.0, sender.id, report).await?,
+        }
+        Ok(Response::new(UsageReported {}))
+    }
+}

@@ -1,0 +1,39 @@
+//! Finds written values that have not taken effect, although their writer may believe so.
+
+use std::collections::BTreeSet;
+
+use state::{
+    RecordError, State,
+    record::{RolloutEnd, SecretRecord},
+};
+use types::roughly;
+use wire::v1::FindingKind;
+
+pub(super) fn list_unfinished(state: &State) -> Result<Vec<(FindingKind, String)>, RecordError> {
+    let (now, mut cases, mut named) = (state.last_time(), Vec::new(), BTreeSet::new());
+    for (account, id) in state.list_running_rollouts() {
+        if let Some(rollout) = state.rollout(account, id)?.filter(|rollout| rollout.is_stuck(now))
+            && let Some((first, _)) = rollout.secrets.first()
+            && let Some(secret) = state.secret(rollout.store, *first)?
+        {
+            let (name, stage, time) = (name_secret(state, &secret)?, rollout.reach.stage(), roughly(now.since(rollout.stage_began)));
+            cases.push((FindingKind::RolloutStuck, format!("the rollout of {name} has been at stage {stage} for {time}")));
+        }
+    }
+    for (id, version, dropped) in state.list_dropped()? {
+        let secret = state.secret(dropped.store, id)?.filter(|secret| secret.newest == version && secret.version(version).is_some());
+        let Some((secret, (rollout, _))) = secret.zip(dropped.rollout) else { continue };
+        // Whoever aborts a rollout knows about it.
+        let was_aborted = matches!(state.rollout(secret.account, rollout)?.and_then(|it| it.end), Some((_, RolloutEnd::Aborted { .. })));
+        if !was_aborted && named.insert(rollout) {
+            cases.push((FindingKind::RolloutDropped, format!("version {version} of {} was rolled back", name_secret(state, &secret)?)));
+        }
+    }
+    Ok(cases)
+}
+
+fn name_secret(state: &State, secret: &SecretRecord) -> Result<String, RecordError> {
+    let store = state.store(secret.store)?.map(|store| store.name.to_string()).unwrap_or_default();
+    let account = state.account(secret.account)?.map(|account| account.name.to_string()).unwrap_or_default();
+    Ok(format!("{store}/{} in account {account}", secret.name))
+}

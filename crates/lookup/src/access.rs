@@ -1,0 +1,193 @@
+//! Tracks who reads which secrets and who is denied. The access log, `secret usage` and rollouts all draw on this.
+//!
+//! A lookup only increments the counter of its row in the [`table`]. About once a second, [`Serving::collect_accesses`] drains the
+//! counters, adds the times, and updates the [`holders`].
+//!
+//! **Invariants**
+//! 1. Each lookup in `cinnabar_lookups_total` ends up in exactly one [`AccessEvent`], or in the count of lost ones.
+//! 2. An event has a requested name only if the account has that name, because people paste values there.
+//!
+//! **Concurrency**: lookups never take the lock of [`Accesses`]. Whoever does must be on a thread that may block.
+
+pub(crate) mod holders;
+mod names;
+mod reader;
+pub(crate) mod table;
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use parking_lot::MutexGuard;
+use state::Propagated;
+use types::{ConsumerRef, SecretId, StoreId, UnixMillis};
+use wire::{internal, v1};
+
+use self::{
+    holders::{Holders, Moment},
+    names::{KnownName, NameFinder},
+    table::Row,
+};
+pub use self::{
+    reader::{Origin, Reader},
+    table::{Access, AccessOutcome, ServedValue},
+};
+use crate::Serving;
+
+/// A row that no prepared lookup refers to is closed after this long without a lookup.
+const ROW_IDLE_MAX: Duration = Duration::from_secs(60);
+/// A busy row refreshes its holder only this often.
+const REFRESH_EVERY: Duration = Duration::from_secs(10);
+const REPORTED_HOLDERS_MAX: usize = 2000;
+const DENIALS_KEPT: usize = 100;
+/// At most this many rows wait for the daily record of reads.
+const READERS_MAX: usize = 10_000;
+
+/// One consumer that read one secret.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct SecretReader {
+    pub store: StoreId,
+    pub secret: SecretId,
+    pub reader: ConsumerRef,
+}
+
+/// Identical lookups within a period.
+pub struct AccessEvent {
+    pub access: Arc<Access>,
+    pub account_name: Option<String>,
+    /// `STORE/NAME`.
+    pub secret: Option<String>,
+    pub binding: Option<String>,
+    pub count: u64,
+    pub first: UnixMillis,
+    pub last: UnixMillis,
+}
+
+/// The lookups that were collected so far.
+#[derive(Default)]
+pub struct Accesses {
+    rows: Vec<TrackedRow>,
+    pub holders: Holders,
+    /// The newest comes last.
+    denials: Vec<(SecretId, v1::SecretHolder)>,
+    unreported: BTreeSet<SecretReader>,
+    readers_left_out: u64,
+    lost: u64,
+}
+
+struct TrackedRow {
+    row: Arc<Row>,
+    name: KnownName,
+    /// The lookups since the last event, and the time of the first of them.
+    unlogged: Option<(u64, UnixMillis)>,
+    last: Moment,
+    logged: Option<Duration>,
+    /// The row's sequence number when its holder was last updated, and when the next update is due.
+    refresh: Option<(u64, Duration)>,
+    is_reported: bool,
+}
+
+impl Serving {
+    /// Brings the accesses up to date, and locks them.
+    pub fn collect_accesses(&self) -> MutexGuard<'_, Accesses> {
+        let mut accesses = self.accesses.lock();
+        let (new_rows, view) = (self.table.take_new_rows(), self.view());
+        let (now, state) = (Moment::read(&**self.clock()), view.as_ref().map(|view| &view.state));
+        let mut names = NameFinder::default();
+        for row in new_rows {
+            let name = state.and_then(|state| names.find(state, &row.access).ok()).unwrap_or_default();
+            accesses.rows.push(TrackedRow { row, name, unlogged: None, last: now, logged: None, refresh: None, is_reported: false });
+        }
+        accesses.holders.retire_exited(now.monotonic);
+        accesses.drain_counters(now);
+        for (reader, report) in self.table.take_reports() {
+            accesses.holders.apply_report(&reader, report, now);
+        }
+        let (lost_reads, lost_denials) = self.table.take_losses();
+        accesses.lost += lost_reads + lost_denials;
+        if let Some(state) = state {
+            accesses.holders.prune(state, lost_reads > 0, now);
+        }
+        accesses
+    }
+
+    /// Returns the events that are due, and the number of lookups that found no room. A new row is due at once, and repeats `every` so often.
+    pub fn take_access_events(&self, every: Duration) -> (Vec<AccessEvent>, u64) {
+        let (mut accesses, now, mut events) = (self.collect_accesses(), self.clock().monotonic(), Vec::new());
+        accesses.rows.retain_mut(|tracked| {
+            let is_closed = now >= tracked.last.monotonic + ROW_IDLE_MAX && self.table.close(&tracked.row);
+            if let Some((count, first)) = tracked.unlogged.take_if(|_| is_closed || tracked.logged.is_none_or(|at| now >= at + every)) {
+                let (KnownName { account_name, secret, binding, .. }, access) = (tracked.name.clone(), tracked.row.access.clone());
+                events.push(AccessEvent { access, account_name, secret, binding, count, first, last: tracked.last.wall });
+                tracked.logged = Some(now);
+            }
+            !is_closed
+        });
+        (events, std::mem::take(&mut accesses.lost))
+    }
+
+    /// Returns this node's holders and recent denials. There is no report before the first state.
+    pub fn report_holders(&self) -> Option<internal::HoldersReport> {
+        // The position comes first, so that the report covers the lookups in all earlier states.
+        let view = self.view().clone()?;
+        Some(self.collect_accesses().build_report(&view.state, self.clock().monotonic()))
+    }
+}
+
+impl Accesses {
+    fn drain_counters(&mut self, now: Moment) {
+        for tracked in &mut self.rows {
+            let Some((count, sequence)) = tracked.row.drain() else { continue };
+            let Access { reader, outcome } = &*tracked.row.access;
+            if count > 0 {
+                tracked.unlogged.get_or_insert((0, now.wall)).0 += count;
+                tracked.last = now;
+            }
+            if let (AccessOutcome::Read(value), Some(consumer), false) = (outcome, &reader.consumer, tracked.is_reported) {
+                tracked.is_reported = true;
+                if self.unreported.len() < READERS_MAX {
+                    self.unreported.insert(SecretReader { store: value.store, secret: value.secret, reader: consumer.clone() });
+                } else {
+                    self.readers_left_out += 1;
+                }
+            }
+            if tracked.refresh.is_some_and(|(seen, due)| seen == sequence && now.monotonic < due) {
+                continue;
+            }
+            // The second sighting shows that the reader rereads, so it is not delayed.
+            tracked.refresh = Some((sequence, now.monotonic + tracked.refresh.map_or(Duration::ZERO, |_| REFRESH_EVERY)));
+            match (outcome, tracked.name.id) {
+                (AccessOutcome::Read(value), _) => self.holders.apply_read(reader, value, sequence, now),
+                (AccessOutcome::Denied { kind, .. }, Some(secret)) => {
+                    let denial = v1::SecretHolder { error: kind.name().to_owned(), ..reader.describe(now.wall) };
+                    self.denials.retain(|(id, it)| (id, &it.consumer, &it.instance) != (&secret, &denial.consumer, &denial.instance));
+                    self.denials.push((secret, denial));
+                    self.denials.drain(..self.denials.len().saturating_sub(DENIALS_KEPT));
+                    self.holders.changes += 1;
+                }
+                (AccessOutcome::Denied { .. }, None) => {}
+            }
+        }
+    }
+
+    fn build_report(&self, state: &Propagated, now: Duration) -> internal::HoldersReport {
+        let entries = self.holders.list(state, now, false).chain(self.denials.iter().cloned()).chain(self.holders.list(state, now, true));
+        let mut entries = entries.map(|(secret, holder)| internal::ReportedHolder {
+            secret_id: Bytes::copy_from_slice(secret.as_bytes()),
+            holder: Some(holder),
+        });
+        internal::HoldersReport {
+            position: Some(state.position().into()),
+            holders: entries.by_ref().take(REPORTED_HOLDERS_MAX).collect(),
+            truncated: entries.next().is_some(),
+            incomplete_until_ms: self.holders.incomplete_until.get(),
+        }
+    }
+
+    /// Adds those who have read since the last call to `waiting`, and returns how many found no room.
+    pub fn queue_readers(&mut self, waiting: &mut Vec<SecretReader>) -> u64 {
+        self.rows.iter_mut().for_each(|tracked| tracked.is_reported = false);
+        waiting.retain(|row| !self.unreported.contains(row));
+        waiting.extend(std::mem::take(&mut self.unreported));
+        waiting.drain(..waiting.len().saturating_sub(READERS_MAX)).count() as u64 + std::mem::take(&mut self.readers_left_out)
+    }
+}

@@ -1,0 +1,269 @@
+//! Remembers which instances still hold which versions. A service may read a value once and use it for months, so nothing expires by age.
+//!
+//! | instance | holder | until |
+//! |---|---|---|
+//! | a running process, or a client that keeps reporting | certain | it reads or reports another version |
+//! | a unit, a pod or rendered files | uncertain | the same instance reads another version, or the version is destroyed |
+//! | an exited process, or a remote address | uncertain | the version is destroyed |
+//!
+//! Exited processes merge into one holder per credential. A supervisor, gateway or Worker leaves nothing behind.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use seams::Clock;
+use serde::{Deserialize, Serialize};
+use state::Propagated;
+use types::{ConsumerRef, SecretId, StoreId, UnixMillis, Version};
+use wire::{ReaderKind, v1};
+
+use super::{Origin, Reader, ServedValue};
+use crate::VersionChoice;
+
+const HOLDINGS_MAX: usize = 100_000;
+/// Beyond this, the uncertain holders that were seen longest ago lose their names and addresses. Most of them are deleted pods.
+const UNCERTAIN_MAX: usize = 1000;
+const REPORT_VALID_FOR: Duration = Duration::from_secs(30);
+const PRUNE_EVERY: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy)]
+pub(crate) struct Moment {
+    pub(crate) wall: UnixMillis,
+    pub(crate) monotonic: Duration,
+}
+
+impl Moment {
+    pub(crate) fn read(clock: &dyn Clock) -> Self {
+        Self { wall: clock.wall(), monotonic: clock.monotonic() }
+    }
+}
+
+/// A client's report, with the values that its tags stand for.
+pub(crate) struct UseReport {
+    /// Tells for each tag whether its value is known to work.
+    pub(crate) tags: BTreeMap<u64, bool>,
+    /// The versions in `tags` that the consumer may still read.
+    pub(crate) values: Vec<(SecretId, Holding)>,
+    pub(crate) has_candidate: bool,
+    pub(crate) is_partial: bool,
+    pub(crate) is_following: bool,
+}
+
+/// A node saves this, so a changed field needs another file name.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub struct Holders {
+    /// The key of a single instance has no token, because that may be replaced.
+    pub(crate) instances: BTreeMap<Reader, Holder>,
+    /// How long each consumer's last plain `exec` without a candidate lived. This tells a short job from a service that crashes.
+    pub(crate) lifetimes: BTreeMap<ConsumerRef, Duration>,
+    /// Holders of versions created up to this cluster time may be missing.
+    pub incomplete_until: UnixMillis,
+    /// Rises with each change that is worth saving and reporting.
+    #[serde(skip)]
+    pub changes: u64,
+    /// Without this, every process counts as running.
+    #[serde(skip)]
+    pub is_running: Option<fn(i32) -> bool>,
+    #[serde(skip)]
+    prune_at: Duration,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Holder {
+    token: Option<Arc<str>>,
+    last_seen: UnixMillis,
+    /// Its reports say what it uses, so its reads no longer count.
+    has_reported: bool,
+    has_candidate: bool,
+    is_following: bool,
+    /// After a restart this is zero, so that a follower has time to report again.
+    #[serde(skip)]
+    pub(crate) reported_at: Duration,
+    pub(crate) secrets: BTreeMap<SecretId, Vec<Holding>>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Holding {
+    store: StoreId,
+    version: Version,
+    pub(crate) tag: u64,
+    pub(crate) last_seen: UnixMillis,
+    /// It was read by its number, so no other read replaces it.
+    pub(crate) is_pinned: bool,
+
+    /// Since when reports have said that the value works.
+    #[serde(skip)]
+    pub(crate) working_since: Option<Duration>,
+    #[serde(skip)]
+    pub(crate) reread_at: Option<Duration>,
+    #[serde(skip)]
+    sequence: u64,
+}
+
+impl Holding {
+    pub(crate) fn new(store: StoreId, version: Version, tag: u64, last_seen: UnixMillis) -> Self {
+        Self { store, version, tag, last_seen, is_pinned: false, working_since: None, reread_at: None, sequence: 0 }
+    }
+
+    /// Tells if the version is current, or returns `None` if it was destroyed. A deleted secret may be undeleted, so its holders stay.
+    fn is_current(&self, state: &Propagated, secret: SecretId) -> Option<bool> {
+        let Ok(Some(record)) = state.secret(self.store, secret) else { return Some(true) };
+        record.version(self.version).map(|entry| entry.value_id.tag() == self.tag && record.current == self.version)
+    }
+}
+
+impl Holder {
+    pub(crate) fn is_following(&self, now: Duration) -> bool {
+        self.is_following && now < self.reported_at + REPORT_VALID_FOR
+    }
+
+    pub(crate) fn is_certain(&self, key: &Reader, now: Duration) -> bool {
+        key.origin.pid.is_some() || self.is_following(now)
+    }
+
+    /// Returns true if the version is new to this holder.
+    fn add(&mut self, secret: SecretId, new: Holding) -> bool {
+        self.last_seen = self.last_seen.max(new.last_seen);
+        let held = self.secrets.entry(secret).or_default();
+        let replaced = held.extract_if(.., |old| (old.tag, old.is_pinned) == (new.tag, new.is_pinned)).count();
+        held.reserve_exact(1);
+        held.push(new);
+        replaced == 0
+    }
+
+    /// Returns true if it removed something.
+    fn remove(&mut self, mut is_gone: impl FnMut(SecretId, &mut Holding) -> bool) -> bool {
+        let mut removed = 0;
+        self.secrets.retain(|secret, held| {
+            removed += held.extract_if(.., |holding| is_gone(*secret, holding)).count();
+            !held.is_empty()
+        });
+        removed > 0
+    }
+}
+
+/// Returns the key for a reader at another origin.
+fn make_key(reader: &Reader, origin: Origin) -> Reader {
+    Reader { consumer: reader.consumer.clone(), token: reader.token.clone().filter(|_| !origin.is_identified()), origin }
+}
+
+/// Returns the key under which the reader's earlier processes are remembered.
+fn make_exited_key(reader: &Reader) -> Reader {
+    make_key(reader, Origin { pid: None, ..reader.origin.clone() })
+}
+
+impl Holders {
+    fn open(&mut self, reader: &Reader) -> &mut Holder {
+        let holder = self.instances.entry(make_key(reader, reader.origin.clone())).or_default();
+        holder.token.clone_from(&reader.token);
+        holder
+    }
+
+    pub(super) fn apply_read(&mut self, reader: &Reader, value: &ServedValue, sequence: u64, now: Moment) {
+        let (Origin { kind, instance, .. }, secret) = (&reader.origin, value.secret);
+        if *kind == ReaderKind::Inspection || value.which == VersionChoice::Previous || self.open(reader).has_reported {
+            return;
+        }
+        let reports = matches!(kind, ReaderKind::Exec | ReaderKind::Supervisor | ReaderKind::Render);
+        let is_pinned = value.which != VersionChoice::Current && !reports;
+        let mut is_reread = *kind == ReaderKind::Requests;
+        let own = (make_key(reader, reader.origin.clone()), reader.origin.is_identified());
+        for (key, is_same_instance) in [own, (make_exited_key(reader), instance.is_some())] {
+            let Some(held) = self.instances.get_mut(&key).and_then(|holder| holder.secrets.get_mut(&secret)) else { continue };
+            is_reread |= held.iter().any(|old| (1..=60).contains(&now.wall.since(old.last_seen).as_secs()) || old.reread_at.is_some());
+            if is_same_instance && !reports && !is_pinned {
+                // Rows are drained in any order.
+                if held.iter().any(|other| other.tag != value.tag && !other.is_pinned && other.sequence > sequence) {
+                    return;
+                }
+                held.retain(|old| old.is_pinned || old.tag == value.tag && key.origin == reader.origin);
+            }
+        }
+        let reread_at = (is_reread && !reports).then_some(now.monotonic);
+        let holding = Holding { is_pinned, reread_at, sequence, ..Holding::new(value.store, value.version, value.tag, now.wall) };
+        self.changes += u64::from(self.open(reader).add(secret, holding));
+    }
+
+    pub(super) fn apply_report(&mut self, reader: &Reader, report: UseReport, now: Moment) {
+        let replaces_exited = reader.origin.pid.is_some() && reader.origin.instance.is_some() && !report.is_partial;
+        let mut has_changed = replaces_exited && self.instances.remove(&make_exited_key(reader)).is_some();
+        let (holder, is_identified) = (self.open(reader), reader.origin.is_identified());
+        has_changed |= holder.remove(|_, old| is_identified && !report.is_partial && !report.tags.contains_key(&old.tag));
+        for (secret, new) in report.values {
+            let old = holder.secrets.get(&secret).and_then(|held| held.iter().find(|old| old.tag == new.tag));
+            let working_since = report.tags[&new.tag].then(|| old.and_then(|old| old.working_since).unwrap_or(now.monotonic));
+            has_changed |= holder.add(secret, Holding { working_since, ..new });
+        }
+        (holder.has_reported, holder.is_following, holder.reported_at) = (is_identified, report.is_following, now.monotonic);
+        holder.has_candidate = report.has_candidate;
+        self.changes += u64::from(has_changed);
+    }
+
+    /// Turns the processes that are gone into uncertain holders.
+    pub fn retire_exited(&mut self, now: Duration) {
+        let Some(is_running) = self.is_running else { return };
+        let exited: Vec<_> = self.instances.extract_if(.., |key, _| key.origin.pid.is_some_and(|pid| !is_running(pid))).collect();
+        for (key, holder) in exited {
+            self.changes += 1;
+            let started = holder.secrets.values().flatten().filter_map(|holding| holding.working_since).min();
+            if let (ReaderKind::Exec, Some(consumer), Some(started), false) =
+                (key.origin.kind, &key.consumer, started, holder.has_candidate)
+            {
+                self.lifetimes.insert(consumer.clone(), now.saturating_sub(started));
+            }
+            if !matches!(key.origin.kind, ReaderKind::Supervisor | ReaderKind::Requests) {
+                self.merge(Reader { origin: Origin { pid: None, ..key.origin }, ..key }, holder);
+            }
+        }
+    }
+
+    fn merge(&mut self, into: Reader, holder: Holder) {
+        let merged = self.open(&Reader { token: holder.token, ..into });
+        for (secret, held) in holder.secrets {
+            held.into_iter().for_each(|holding| _ = merged.add(secret, holding));
+        }
+    }
+
+    /// Forgets the uncertain holders of destroyed versions, and enforces the limits.
+    pub(super) fn prune(&mut self, state: &Propagated, mut has_lost: bool, now: Moment) {
+        if now.monotonic >= self.prune_at {
+            self.prune_at = now.monotonic + PRUNE_EVERY;
+            self.lifetimes.retain(|consumer, _| !matches!(state.consumer(consumer), Ok(None)));
+            let mut uncertain = Vec::new();
+            for (key, holder) in self.instances.iter_mut().filter(|(key, holder)| !holder.is_certain(key, now.monotonic)) {
+                self.changes += u64::from(holder.remove(|secret, holding| holding.is_current(state, secret).is_none()));
+                uncertain.push((holder.last_seen, key.clone()));
+            }
+            uncertain.sort();
+            for (_, key) in uncertain.into_iter().rev().skip(UNCERTAIN_MAX) {
+                let holder = self.instances.remove(&key).unwrap_or_default();
+                self.merge(Reader { origin: Origin::default(), ..key }, holder);
+            }
+            self.instances.retain(|key, holder| !holder.secrets.is_empty() || holder.is_certain(key, now.monotonic));
+            let count = |holder: &Holder| holder.secrets.values().map(Vec::len).sum::<usize>();
+            let mut excess = self.instances.values().map(count).sum::<usize>().saturating_sub(HOLDINGS_MAX);
+            while excess > 0
+                && let Some(largest) = self.instances.values_mut().max_by_key(|holder| holder.secrets.len())
+            {
+                (excess, has_lost) = (excess.saturating_sub(count(&std::mem::take(largest))), true);
+            }
+        }
+        if has_lost {
+            self.incomplete_until = self.incomplete_until.max(state.head().time);
+            self.changes += 1;
+        }
+    }
+
+    /// Lists either the holders of current versions, or all others.
+    pub(super) fn list(&self, state: &Propagated, now: Duration, current: bool) -> impl Iterator<Item = (SecretId, v1::SecretHolder)> {
+        self.instances.iter().flat_map(move |(key, holder)| {
+            let all = holder.secrets.iter().flat_map(|(secret, held)| held.iter().map(|holding| (*secret, holding)));
+            all.filter_map(move |(secret, holding)| {
+                let certain = holder.is_certain(key, now) && !holding.is_pinned;
+                (holding.is_current(state, secret).or(certain.then_some(false)) == Some(current)).then(|| {
+                    let shown = Reader { token: holder.token.clone(), ..key.clone() }.describe(holding.last_seen);
+                    (secret, v1::SecretHolder { version: holding.version.get(), tag: holding.tag, certain, ..shown })
+                })
+            })
+        })
+    }
+}

@@ -1,0 +1,182 @@
+//! The bounded table of counters that lookups write to, with one row for each distinct [`Access`].
+//!
+//! Reads and denials have separate limits, so unauthenticated clients cannot push out a read. A consumer with over a quarter of the rows
+//! gets coarser ones. What still finds no room is counted as lost.
+//!
+//! **Concurrency**: a repeated lookup has its row already. Others hold the lock of one shard for a hash lookup.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::{
+        Arc,
+        atomic::{
+            AtomicBool, AtomicU64,
+            Ordering::{self, Relaxed},
+        },
+    },
+};
+
+use parking_lot::Mutex;
+use types::{ConsumerRef, SecretId, SecretName, StoreId, Version};
+use wire::ErrorKind;
+
+use super::{Origin, Reader, holders::UseReport};
+use crate::{LookupTarget, VersionChoice};
+
+const READ_SHARDS: usize = 16;
+const ROWS_PER_SHARD: usize = 4096;
+const DENIAL_ROWS: usize = 1000;
+const WAITING_REPORTS_MAX: usize = 4096;
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Access {
+    pub reader: Reader,
+    pub outcome: AccessOutcome,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum AccessOutcome {
+    Read(ServedValue),
+    /// `wanted` is the client's own text. Never write it anywhere.
+    Denied {
+        kind: ErrorKind,
+        wanted: Option<LookupTarget>,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct ServedValue {
+    pub store: StoreId,
+    pub secret: SecretId,
+    pub name: SecretName,
+    pub version: Version,
+    pub tag: u64,
+    pub which: VersionChoice,
+}
+
+pub(crate) struct Row {
+    pub(super) access: Arc<Access>,
+    count: AtomicU64,
+    /// Rises whenever a lookup is prepared. It tells which of two versions a reader got last.
+    sequence: AtomicU64,
+    is_watched: AtomicBool,
+}
+
+impl Row {
+    /// Notes that the reader is still waiting for a newer value.
+    pub(crate) fn note_watched(&self) {
+        self.is_watched.store(true, Relaxed);
+    }
+
+    /// Returns the count and the sequence number, if anything has happened since the last call.
+    pub(super) fn drain(&self) -> Option<(u64, u64)> {
+        (self.count.load(Relaxed) > 0 || self.is_watched.load(Relaxed)).then(|| {
+            self.is_watched.store(false, Relaxed);
+            (self.count.swap(0, Relaxed), self.sequence.load(Relaxed))
+        })
+    }
+}
+
+#[derive(Default)]
+struct Shard {
+    rows: HashMap<Arc<Access>, Arc<Row>>,
+    rows_by_consumer: HashMap<Option<ConsumerRef>, usize>,
+    new_rows: Vec<Arc<Row>>,
+    sequence: u64,
+}
+
+impl Shard {
+    fn find_or_add(&mut self, mut access: Access, rows_max: usize) -> Option<Arc<Row>> {
+        if let Some(row) = self.rows.get(&access) {
+            return Some(row.clone());
+        }
+        if self.rows_by_consumer.get(&access.reader.consumer).is_some_and(|rows| *rows >= rows_max / 4) {
+            access.reader.origin = Origin { uid: access.reader.origin.uid, kind: access.reader.origin.kind, ..Origin::default() };
+            if let AccessOutcome::Denied { wanted, .. } = &mut access.outcome {
+                *wanted = None;
+            }
+        }
+        if self.rows.len() >= rows_max || self.rows.contains_key(&access) {
+            return self.rows.get(&access).cloned();
+        }
+        *self.rows_by_consumer.entry(access.reader.consumer.clone()).or_default() += 1;
+        let row = Arc::new(Row { access: Arc::new(access), count: 0.into(), sequence: 0.into(), is_watched: false.into() });
+        self.rows.insert(row.access.clone(), row.clone());
+        self.new_rows.push(row.clone());
+        Some(row)
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct AccessTable {
+    reads: [Mutex<Shard>; READ_SHARDS],
+    denials: Mutex<Shard>,
+    lost_reads: AtomicU64,
+    lost_denials: AtomicU64,
+    reports: Mutex<BTreeMap<Reader, UseReport>>,
+}
+
+impl AccessTable {
+    /// All reads of a secret share a shard, so their sequence numbers can be compared. Ids are random.
+    fn choose_shard(&self, access: &Access) -> &Mutex<Shard> {
+        match &access.outcome {
+            AccessOutcome::Read(value) => &self.reads[usize::from(value.secret.as_bytes()[0]) % READ_SHARDS],
+            AccessOutcome::Denied { .. } => &self.denials,
+        }
+    }
+
+    /// Returns `None` if there is no room.
+    pub(crate) fn open_row(&self, reader: Reader, value: ServedValue) -> Option<Arc<Row>> {
+        let access = Access { reader, outcome: AccessOutcome::Read(value) };
+        let mut shard = self.choose_shard(&access).lock();
+        shard.sequence += 1;
+        shard.find_or_add(access, ROWS_PER_SHARD).inspect(|row| row.sequence.store(shard.sequence, Relaxed))
+    }
+
+    #[inline]
+    pub(crate) fn count_read(&self, row: Option<&Row>) {
+        row.map_or(&self.lost_reads, |row| &row.count).fetch_add(1, Relaxed);
+    }
+
+    pub(crate) fn count_denial(&self, reader: Reader, kind: ErrorKind, wanted: Option<&LookupTarget>) {
+        let outcome = AccessOutcome::Denied { kind, wanted: wanted.filter(|_| reader.consumer.is_some()).cloned() };
+        let row = self.denials.lock().find_or_add(Access { reader, outcome }, DENIAL_ROWS);
+        row.as_ref().map_or(&self.lost_denials, |row| &row.count).fetch_add(1, Relaxed);
+    }
+
+    /// A report without room is dropped, which leaves its instance with the values of the last one.
+    pub(crate) fn queue_report(&self, reader: Reader, report: UseReport) {
+        let mut reports = self.reports.lock();
+        if reports.len() < WAITING_REPORTS_MAX {
+            reports.insert(reader, report);
+        }
+    }
+
+    pub(super) fn take_reports(&self) -> BTreeMap<Reader, UseReport> {
+        std::mem::take(&mut self.reports.lock())
+    }
+
+    pub(super) fn take_new_rows(&self) -> Vec<Arc<Row>> {
+        self.reads.iter().chain([&self.denials]).flat_map(|shard| std::mem::take(&mut shard.lock().new_rows)).collect()
+    }
+
+    pub(super) fn take_losses(&self) -> (u64, u64) {
+        (self.lost_reads.swap(0, Relaxed), self.lost_denials.swap(0, Relaxed))
+    }
+
+    /// Removes a drained row that only the table and the caller refer to. Returns false for any other.
+    pub(super) fn close(&self, row: &Arc<Row>) -> bool {
+        let mut shard = self.choose_shard(&row.access).lock();
+        let is_shared = Arc::strong_count(row) > 2;
+        // This makes the increment of a lookup visible that has just dropped the row.
+        std::sync::atomic::fence(Ordering::Acquire);
+        if is_shared || row.count.load(Relaxed) > 0 {
+            return false;
+        }
+        shard.rows.remove(&row.access);
+        if let Some((consumer, rows)) = shard.rows_by_consumer.remove_entry(&row.access.reader.consumer).filter(|(_, rows)| *rows > 1) {
+            shard.rows_by_consumer.insert(consumer, rows - 1);
+        }
+        true
+    }
+}

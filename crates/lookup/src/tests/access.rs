@@ -1,0 +1,91 @@
+use std::time::Duration;
+
+use wire::{ReaderKind, v1};
+
+use crate::{AccessOutcome, Authenticator, Caller, LookupTarget, ProvenPeer, VersionChoice, world::*};
+
+const EVERY: Duration = Duration::from_secs(600);
+
+pub(super) fn process(pid: i32, kind: ReaderKind, instance: Option<&str>) -> Caller {
+    let peer = ProvenPeer { identity: Some(consumer("worker/web")), pid: Some(pid), ..ProvenPeer::default() };
+    Authenticator::default().verify_caller(&peer, None, None).unwrap().with_mark(kind, instance.map(Into::into))
+}
+
+/// Returns the tag.
+pub(super) fn read(world: &World, caller: &Caller) -> u64 {
+    world.lookup.get(caller, &wanted("API_KEY"), unbounded()).unwrap().tag.0
+}
+
+pub(super) fn report_use(world: &World, caller: &Caller, tag: u64, following: bool) {
+    world.lookup.report_use(caller, &v1::ReportUseRequest { tags: vec![tag], following, ..Default::default() }).unwrap();
+}
+
+fn rotate(world: &mut World) {
+    world.set(world.first(), "next");
+    world.publish();
+}
+
+fn list_holders(world: &World) -> Vec<String> {
+    let holders = world.serving.report_holders().unwrap().holders.into_iter().filter_map(|entry| entry.holder);
+    holders.map(|it| format!("v{}{} {}", it.version, if it.certain { "" } else { "?" }, it.instance).trim().to_owned()).collect()
+}
+
+#[test]
+fn read_of_one_replica_clears_no_other_even_after_that_has_exited() {
+    let (mut world, [one, two]) = (World::new(), [1, 2].map(|pid| process(pid, ReaderKind::Unmarked, None)));
+    for caller in [&one, &two, &process(3, ReaderKind::Inspection, None)] {
+        read(&world, caller);
+    }
+    rotate(&mut world);
+    read(&world, &two);
+    world.lookup.get(&two, &LookupTarget { which: VersionChoice::Previous, ..wanted("API_KEY") }, unbounded()).unwrap();
+    assert_eq!(list_holders(&world), ["v1 pid=1", "v2 pid=2"]);
+    world.serving.collect_accesses().holders.is_running = Some(|pid| pid != 1);
+    read(&world, &certified("worker/web"));
+    assert_eq!(list_holders(&world), ["v1?", "v2?", "v2 pid=2"]);
+    world.edit(world.first(), |record| _ = record.versions.remove(0));
+    world.publish();
+    assert_eq!(list_holders(&world), ["v2?", "v2 pid=2"]);
+}
+
+#[test]
+fn rendered_files_hold_what_was_reported_until_the_same_instance_reports_again() {
+    let (mut world, [first, second]) = (World::new(), [1, 2].map(|pid| process(pid, ReaderKind::Render, Some("files"))));
+    report_use(&world, &first, read(&world, &first), true);
+    rotate(&mut world);
+    let fetched = read(&world, &first);
+    assert_eq!(list_holders(&world), ["v1 render files pid=1"]);
+    world.serving.collect_accesses().holders.is_running = Some(|pid| pid != 1);
+    assert_eq!(list_holders(&world), ["v1? render files"]);
+    report_use(&world, &second, fetched, true);
+    assert_eq!(list_holders(&world), ["v2 render files pid=2"]);
+}
+
+#[test]
+fn first_read_is_due_at_once_and_repeats_are_summed_up() {
+    let world = World::new();
+    let read_and_take = |reads: usize| {
+        (0..reads).for_each(|_| drop(world.get()));
+        world.serving.take_access_events(EVERY).0.iter().map(|event| event.count).collect::<Vec<_>>()
+    };
+    assert_eq!([read_and_take(1), read_and_take(5)], [vec![1], vec![]]);
+    world.advance(EVERY);
+    assert_eq!(read_and_take(2), [7]);
+}
+
+#[test]
+fn flood_of_denials_is_counted_within_bounds_and_pushes_out_no_read() {
+    let world = World::new();
+    for number in 0..3000 {
+        assert!(world.lookup.get(&certified(&format!("worker/w{number}")), &wanted("hunter2"), unbounded()).is_err());
+        read(&world, &process(number, ReaderKind::Unmarked, None));
+    }
+    let (events, lost) = world.serving.take_access_events(EVERY);
+    let (reads, denials): (Vec<_>, Vec<_>) = events.iter().partition(|event| matches!(event.access.outcome, AccessOutcome::Read(_)));
+    assert_eq!((reads.iter().map(|event| event.count).sum::<u64>(), reads.len(), denials.len(), lost), (3000, 1025, 1000, 2000));
+    assert!(denials.iter().all(|event| event.binding.is_none() && event.secret.is_none()));
+    world.advance(EVERY);
+    world.serving.take_access_events(EVERY);
+    assert!(world.lookup.get(&certified("worker/web"), &wanted("SECRET"), unbounded()).is_err());
+    assert_eq!(world.serving.take_access_events(EVERY).0.len(), 1, "idle rows have made room");
+}

@@ -1,0 +1,111 @@
+//! Writes a node's access log, and keeps its list of holders across restarts.
+//!
+//! ```text
+//! lookup -> counter -> the job `access_log`, each second -> bounded queue -> writer thread -> files or stdout
+//! ```
+//!
+//! **Invariants**
+//! 1. Only the writer thread touches the log, so a full disk or a blocked pipe delays nothing else.
+//! 2. Every loss shows: as a `lost` line, as a gap in `seq`, or as a `start` without a `stop`. The job fails meanwhile, which `doctor` reports.
+
+mod files;
+mod holders;
+mod writer;
+
+use std::{
+    path::{Path, PathBuf},
+    sync::{
+        Arc,
+        mpsc::{self, SyncSender, TrySendError},
+    },
+    time::Duration,
+};
+
+use lookup::Serving;
+use runtime::{
+    config::{AccessLogConfig, Node},
+    jobs::{Job, JobResult, Jobs, Outcome, step},
+};
+
+use types::{Backoff, UnixMillis};
+
+pub use self::holders::HolderReports;
+use self::{
+    files::Sink,
+    holders::HolderFile,
+    writer::{Batch, Losses, Writer},
+};
+
+const COLLECT_EVERY: Duration = Duration::from_secs(1);
+const QUEUED_BATCHES_MAX: usize = 8;
+const LAST_LINES_WITHIN: Duration = Duration::from_secs(2);
+
+pub struct AccessLog {
+    serving: Arc<Serving>,
+    /// None if the log is disabled.
+    queue: Option<SyncSender<Batch>>,
+    losses: Arc<Losses>,
+    holders: HolderFile,
+}
+
+impl AccessLog {
+    /// Call this before the first lookup. `role` goes into the file names. An earlier run may have served the values created up to
+    /// `served_until`. Nothing here can keep the node from starting.
+    pub fn start(
+        config: &AccessLogConfig,
+        (node, role): (&Node, &str),
+        serving: Arc<Serving>,
+        served_until: Option<UnixMillis>,
+        jobs: &Jobs,
+    ) -> Arc<Self> {
+        let (losses, (queue, batches)) = (Arc::new(Losses::new(node, serving.clock().clone())), mpsc::sync_channel(QUEUED_BATCHES_MAX));
+        if config.enabled {
+            let sink = Sink::new(choose_path(config, &node.data_dir), role, config.bytes_max.bytes());
+            let writer = Writer::new(sink, config, node, losses.clone());
+            // Without the thread, the queue is closed and every event counts as lost.
+            drop(std::thread::Builder::new().name("access-log".into()).spawn(move || writer.run(&batches)));
+        }
+        let holders = HolderFile::restore(&node.data_dir, &serving, served_until);
+        let (log, every) = (Arc::new(Self { serving, queue: config.enabled.then_some(queue), losses, holders }), config.every);
+        let job = Job { backoff: Backoff::new(COLLECT_EVERY, COLLECT_EVERY), writes_files: true, ..Job::new("access_log", COLLECT_EVERY) };
+        jobs.start(job, log.clone(), move |log| step(log.run_blocking(move |log| log.queue_events(every, None))));
+        let job = Job { writes_files: true, ..Job::new("save_holders", Duration::from_mins(1)) };
+        jobs.start(job, log.clone(), |log| step(log.run_blocking(|log| log.holders.save(&log.serving, false))));
+        log
+    }
+
+    /// Writes the remaining events and the holders. Call this after the last lookup.
+    pub async fn close(self: &Arc<Self>) {
+        let closing = self.run_blocking(|log| {
+            let (written, done) = mpsc::sync_channel(1);
+            drop(log.queue_events(Duration::ZERO, Some(written)));
+            let _ = done.recv_timeout(LAST_LINES_WITHIN);
+            log.holders.save(&log.serving, true)
+        });
+        if let Err(error) = closing.await {
+            tracing::warn!(%error, "cannot save the list of holders; `secret usage` will show this node as incomplete");
+        }
+    }
+
+    async fn run_blocking(self: &Arc<Self>, work: impl FnOnce(&Self) -> JobResult + Send + 'static) -> JobResult {
+        let log = self.clone();
+        tokio::task::spawn_blocking(move || work(&log)).await?
+    }
+
+    fn queue_events(&self, every: Duration, last: Option<SyncSender<()>>) -> JobResult {
+        let (events, without_room) = self.serving.take_access_events(every);
+        let Some(queue) = &self.queue else { return Ok(Outcome::Done) };
+        self.losses.add("table_full", without_room);
+        if let Err(TrySendError::Full(batch) | TrySendError::Disconnected(batch)) = queue.try_send(Batch { events, last }) {
+            self.losses.add("blocked", batch.events.iter().map(|event| event.count).sum());
+            return Err("writes to the access log are blocked".into());
+        }
+        self.losses.describe_problem().map_or(Ok(Outcome::Done), |problem| Err(problem.into()))
+    }
+}
+
+/// Returns the directory and its mode. Everything in the data directory belongs to its owner alone.
+fn choose_path(config: &AccessLogConfig, data: &Path) -> (PathBuf, u32) {
+    let of_unit = || std::env::split_paths(&runtime::variable("LOGS_DIRECTORY")?).next();
+    config.path.clone().or_else(of_unit).map_or_else(|| (data.join("access-log"), 0o700), |path| (path, 0o750))
+}

@@ -1,0 +1,193 @@
+//! Formats the lines of the access log, and accounts for the lookups that are missing from it. `docs/reference/access-log.md` has the format.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        mpsc::{Receiver, SyncSender},
+    },
+    time::Duration,
+};
+
+use lookup::{AccessEvent, AccessOutcome, Reader, VersionChoice};
+use parking_lot::Mutex;
+use runtime::{
+    OsEntropy,
+    config::{AccessLogConfig, Node},
+    date,
+};
+use seams::{Clock, Entropy};
+use serde_json::{Value, json};
+use types::UnixMillis;
+
+use super::files::Sink;
+
+/// `doctor` shows a loss for this long.
+const LOSS_SHOWN_FOR: Duration = Duration::from_mins(5);
+/// Losses are summed up for this long, so that their own lines do not flood the log.
+const LOSSES_EVERY: Duration = Duration::from_secs(10);
+
+type Fields = Vec<(&'static str, Value)>;
+
+pub(super) struct Batch {
+    pub(super) events: Vec<AccessEvent>,
+    /// The node stops. The writer drops this when it has finished.
+    pub(super) last: Option<SyncSender<()>>,
+}
+
+pub(super) struct Losses {
+    clock: Arc<dyn Clock>,
+    counter: metrics::Counter,
+    /// By cause: the lookups that no `lost` line has yet, and the times of the first and the last.
+    unlogged: Mutex<BTreeMap<&'static str, (u64, UnixMillis, UnixMillis)>>,
+    latest: Mutex<Option<(Duration, &'static str)>>,
+    write_error: Mutex<Option<String>>,
+}
+
+impl Losses {
+    pub(super) fn new(node: &Node, clock: Arc<dyn Clock>) -> Self {
+        let counter = metrics::counter!("cinnabar_access_log_lost_total", "node" => node.name.to_string());
+        Self { clock, counter, unlogged: Mutex::default(), latest: Mutex::default(), write_error: Mutex::default() }
+    }
+
+    pub(super) fn add(&self, cause: &'static str, count: u64) {
+        if count > 0 {
+            self.counter.increment(count);
+            *self.latest.lock() = Some((self.clock.monotonic(), cause));
+            self.remember(cause, (count, self.clock.wall(), self.clock.wall()));
+        }
+    }
+
+    fn remember(&self, cause: &'static str, new: (u64, UnixMillis, UnixMillis)) {
+        self.unlogged.lock().entry(cause).and_modify(|old| *old = (old.0 + new.0, old.1.min(new.1), old.2.max(new.2))).or_insert(new);
+    }
+
+    pub(super) fn describe_problem(&self) -> Option<String> {
+        let recent = self.latest.lock().filter(|(at, _)| self.clock.monotonic() < *at + LOSS_SHOWN_FOR);
+        self.write_error
+            .lock()
+            .clone()
+            .or_else(|| recent.map(|(_, cause)| format!("recent lookups are missing from the access log ({cause})")))
+    }
+}
+
+pub(super) struct Writer {
+    sink: Sink,
+    losses: Arc<Losses>,
+    node: String,
+    run: String,
+    /// The number of lines written. A gap therefore means that a line was lost afterwards.
+    sequence: u64,
+    every: Duration,
+    /// Denials may take a tenth of the log per day, so that they cannot push out reads. This is the number of lines per hour.
+    denials_max: u64,
+    /// The current hour, and its lines of denials.
+    denials: (u64, u64),
+}
+
+impl Writer {
+    pub(super) fn new(sink: Sink, config: &AccessLogConfig, node: &Node, losses: Arc<Losses>) -> Self {
+        let (run, denials_max) = (format!("{:016x}", OsEntropy.number()), (config.bytes_max.bytes() / (10 * 24 * 256)).max(250));
+        Self { sink, losses, node: node.name.to_string(), run, sequence: 0, every: config.every, denials_max, denials: (0, 0) }
+    }
+
+    pub(super) fn run(mut self, batches: &Receiver<Batch>) {
+        let (mut alive_at, mut losses_at) = (Duration::ZERO, Duration::ZERO);
+        for Batch { mut events, last } in batches {
+            let now = self.losses.clock.monotonic();
+            if now >= alive_at && self.write_marker(if self.sequence == 0 { "start" } else { "alive" }) {
+                alive_at = now + self.every;
+            }
+            let over_limit = events.extract_if(.., |event| !self.admit(event, now)).map(|event| event.count).sum();
+            self.losses.add("denial_limit", over_limit);
+            let written = self.write_lines(events.iter().map(describe_event));
+            self.losses.add("write_failed", events[written..].iter().map(|event| event.count).sum());
+            if (now >= losses_at || last.is_some()) && self.write_losses() {
+                losses_at = now + LOSSES_EVERY;
+            }
+            if last.is_some() {
+                self.write_marker("stop");
+                return;
+            }
+        }
+    }
+
+    fn admit(&mut self, event: &AccessEvent, now: Duration) -> bool {
+        let AccessOutcome::Denied { .. } = event.access.outcome else { return true };
+        let hour = now.as_secs() / 3600;
+        let logged = if self.denials.0 == hour { self.denials.1 } else { 0 };
+        // Unauthenticated clients must leave room for the denials of known consumers.
+        let has_room = logged < if event.access.reader.consumer.is_some() { self.denials_max } else { self.denials_max / 2 };
+        self.denials = (hour, logged + u64::from(has_room));
+        has_room
+    }
+
+    fn write_marker(&mut self, event: &str) -> bool {
+        self.write_lines([vec![("event", json!(event))]].into_iter()) > 0
+    }
+
+    fn write_losses(&mut self) -> bool {
+        let losses = std::mem::take(&mut *self.losses.unlogged.lock());
+        let written = self.write_lines(losses.iter().map(|(cause, (count, first, last))| {
+            [vec![("event", json!("lost")), ("cause", json!(cause))], describe_period(*count, *first, *last)].concat()
+        }));
+        losses.into_iter().skip(written).for_each(|(cause, loss)| self.losses.remember(cause, loss));
+        written > 0
+    }
+
+    /// Returns how many lines were written.
+    fn write_lines(&mut self, lines: impl Iterator<Item = Fields>) -> usize {
+        let time = date(self.losses.clock.wall().get());
+        let format_line = |(fields, sequence): (Fields, u64)| {
+            let head = [("time", json!(time)), ("node", json!(self.node)), ("run", json!(self.run)), ("seq", json!(sequence))];
+            let present = head.into_iter().chain(fields).filter(|(_, value)| !value.is_null());
+            format!("{{{}}}\n", present.map(|(name, value)| format!("\"{name}\":{value}")).collect::<Vec<_>>().join(","))
+        };
+        let (lines, mut written): (Vec<String>, _) = (lines.zip(self.sequence + 1..).map(format_line).collect(), 0);
+        while written < lines.len() {
+            let result = self.sink.append(&lines[written..]);
+            *self.losses.write_error.lock() =
+                result.as_ref().err().map(|error| format!("cannot write to {}: {error}", self.sink.path.display()));
+            let Ok(count) = result else { break };
+            written += count;
+        }
+        self.sequence += written as u64;
+        written
+    }
+}
+
+fn describe_event(event: &AccessEvent) -> Fields {
+    let Reader { consumer, token, origin } = &event.access.reader;
+    let (name, outcome) = match &event.access.outcome {
+        AccessOutcome::Denied { kind, .. } => ("denied", vec![("binding", json!(event.binding)), ("error", json!(kind.name()))]),
+        AccessOutcome::Read(value) => {
+            let selector = match value.which {
+                VersionChoice::Current => None,
+                VersionChoice::Previous => Some("previous"),
+                VersionChoice::Exact(_) => Some("exact"),
+            };
+            (
+                "read",
+                vec![("version", json!(value.version.get())), ("tag", json!(format!("{:016x}", value.tag))), ("selector", json!(selector))],
+            )
+        }
+    };
+    let who = vec![
+        ("event", json!(name)),
+        ("account", json!(event.account_name)),
+        ("account_id", json!(consumer.as_ref().map(|consumer| consumer.account.to_string()))),
+        ("consumer", json!(consumer.as_ref().map(ToString::to_string))),
+        ("token", json!(token)),
+        ("uid", json!(origin.uid)),
+        ("pid", json!(origin.pid)),
+        ("address", json!(origin.address)),
+        ("reader", json!(Some(origin.kind.name()).filter(|name| !name.is_empty()))),
+        ("instance", json!(origin.instance)),
+        ("secret", json!(event.secret)),
+    ];
+    who.into_iter().chain(outcome).chain(describe_period(event.count, event.first, event.last)).collect()
+}
+
+fn describe_period(count: u64, first: UnixMillis, last: UnixMillis) -> Fields {
+    vec![("count", json!(count)), ("first", json!(date(first.get()))), ("last", json!(date(last.get())))]
+}

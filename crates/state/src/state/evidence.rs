@@ -1,0 +1,348 @@
+//! Decides a rollout's next step from what the edges report about its readers (P9).
+//!
+//! Every edge that sees a rollout reports who uses its secrets there, again at each stage. The reports stay in the memory of control nodes.
+//! The leader judges them here, and proposes the result as a command.
+//!
+//! ```text
+//! edge-1  stage 1   DB  worker/shop  Proven      evidence
+//! edge-4  stage 2   DB  worker/shop  Trying      the rollout waits for this reader
+//! edge-6  no stage  DB  worker/shop  Following   a later percentage can select this edge
+//! edge-9  no report                              unknown: it is never selected, and no secret counts as unused
+//! ```
+//!
+//! **Invariants**
+//! 1. A promotion needs evidence for each secret that is not known to be unused, and for at least one.
+//! 2. An edge whose reader got the candidate and vanished is not replaced. Otherwise a value that kills its readers would walk the fleet.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use types::{AccountId, NodeId, NodeName, Position, SecretId, UnixMillis};
+
+use crate::{
+    CommandBody, RecordError, RolloutDecision, StageCount, State, key,
+    limits::SELECTED_EDGES_MAX,
+    record::{BoundTo, HealthOutcome, PlanStage, RolloutRecord},
+};
+
+/// A stage waits this long for the reports of edges on which no reader is known. Later ones still count until the stage is over.
+const FIRST_REPORTS_WITHIN: Duration = Duration::from_secs(3);
+
+/// How one consumer on one edge uses a secret. Reports carry the position in [`ReaderState::ALL`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ReaderState {
+    /// It has read the secret, but no running process is known.
+    Idle,
+    /// A running process has the old value, and does not reread it.
+    Holding,
+    /// It picks up new values by itself.
+    Following,
+    /// It fetched the candidate, and then exited or showed no success.
+    Unconfirmed,
+    Trying,
+    /// It has used the candidate for the soak time.
+    Proven,
+}
+
+impl ReaderState {
+    pub const ALL: [Self; 6] = [Self::Idle, Self::Holding, Self::Following, Self::Unconfirmed, Self::Trying, Self::Proven];
+}
+
+/// One edge's report about one rollout.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct EdgeEvidence {
+    pub stage: u32,
+    /// The edge has served the candidates at this stage for the soak time, by its own clock.
+    pub has_soaked: bool,
+    /// Some readers may be missing, for example after a crash.
+    pub is_partial: bool,
+    /// Consumers are written as `KIND/NAME`.
+    pub readers: BTreeMap<SecretId, BTreeMap<String, ReaderState>>,
+}
+
+/// The current reports about one rollout.
+#[derive(Default)]
+pub struct Evidence<'a> {
+    pub edges: BTreeMap<NodeId, &'a EdgeEvidence>,
+    /// The control node has restarted during this stage, and live edges may not have repeated their reports yet.
+    pub is_recovering: bool,
+}
+
+/// Why a rollout does not advance.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Obstacle {
+    Paused,
+    /// Edges are still reporting their readers.
+    Gathering,
+    Soaking,
+    /// These edges serve the candidates, and their reports are missing.
+    Silent(Vec<NodeName>),
+    /// This consumer on this edge has yet to show that the secret works.
+    Reader(SecretId, String, NodeName, ReaderState),
+    /// The secret is in use, but only on edges that no stage includes.
+    OutsidePlan(SecretId),
+    /// No reader is known. These edges have not reported.
+    NoReader(SecretId, Vec<NodeName>),
+}
+
+pub struct Judgement {
+    pub next: Result<RolloutDecision, Obstacle>,
+    /// Something that will block the rollout until a person acts.
+    pub warning: Option<Obstacle>,
+    /// The secrets that lack evidence, altogether or from the listed consumers.
+    pub untried: BTreeMap<SecretId, BTreeSet<String>>,
+    pub stages: Vec<StageCount>,
+    pub edges: u32,
+}
+
+impl Judgement {
+    pub fn into_command(self, account: AccountId, rollout: Position, record: &RolloutRecord) -> Option<CommandBody> {
+        let (stage, stage_began, failures) = (record.reach.stage(), record.stage_began, record.count_failed_edges());
+        Some(CommandBody::DecideRollout { account, rollout, stage, stage_began, failures, decision: self.next.ok()? })
+    }
+}
+
+struct SurveyedEdge<'a> {
+    id: NodeId,
+    name: NodeName,
+    /// The index of the first stage that includes it.
+    stage: Option<usize>,
+    /// A stage includes it or may still do so.
+    is_in_plan: bool,
+    failed_consumer: Option<String>,
+    /// Its report about the current stage.
+    report: Option<&'a EdgeEvidence>,
+}
+
+struct SurveyedReader<'a> {
+    edge: &'a SurveyedEdge<'a>,
+    consumer: String,
+    state: ReaderState,
+}
+
+impl SurveyedReader<'_> {
+    /// Ranks how likely the reader is to try a candidate.
+    fn rank(&self) -> ReaderState {
+        self.state.min(ReaderState::Following)
+    }
+
+    fn is_reached(&self) -> bool {
+        self.edge.stage.is_some() && self.edge.failed_consumer.is_none()
+    }
+
+    fn is_proven(&self) -> bool {
+        self.is_reached() && self.state == ReaderState::Proven
+    }
+}
+
+struct SurveyedSecret<'a> {
+    id: SecretId,
+    readers: Vec<SurveyedReader<'a>>,
+    is_known_unused: bool,
+}
+
+impl SurveyedSecret<'_> {
+    fn is_proven(&self) -> bool {
+        self.readers.iter().any(SurveyedReader::is_proven)
+    }
+
+    fn is_proven_by(&self, consumer: &str, from_stage: Option<usize>) -> bool {
+        self.readers.iter().any(|other| other.is_proven() && other.consumer == consumer && other.edge.stage >= from_stage)
+    }
+
+    fn find_best_reader(&self) -> Option<&SurveyedReader<'_>> {
+        self.readers.iter().filter(|reader| reader.edge.is_in_plan).max_by_key(|reader| (reader.rank(), reader.is_reached()))
+    }
+
+    /// Finds a reader that the current stage must wait for. One that does not reread matters only if no stage offers a better one.
+    fn find_pending_reader(&self) -> Option<Obstacle> {
+        let pending = self.readers.iter().filter(|reader| reader.is_reached()).find(|reader| match reader.state {
+            ReaderState::Following | ReaderState::Trying => true,
+            ReaderState::Unconfirmed => !self.is_proven_by(&reader.consumer, reader.edge.stage),
+            ReaderState::Idle | ReaderState::Holding | ReaderState::Proven => false,
+        });
+        pending.or_else(|| self.find_best_reader().filter(|best| best.is_reached() && !self.is_proven())).map(|reader| self.blame(reader))
+    }
+
+    fn blame(&self, reader: &SurveyedReader<'_>) -> Obstacle {
+        Obstacle::Reader(self.id, reader.consumer.clone(), reader.edge.name.clone(), reader.state)
+    }
+}
+
+struct Survey<'a> {
+    record: &'a RolloutRecord,
+    edges: &'a [SurveyedEdge<'a>],
+    secrets: Vec<SurveyedSecret<'a>>,
+    is_gathering: bool,
+}
+
+impl Survey<'_> {
+    fn decide(&self, now: UnixMillis) -> Result<RolloutDecision, Obstacle> {
+        let record = self.record;
+        if record.has_failed() || self.has_failed_everywhere() {
+            return Ok(RolloutDecision::RollBack);
+        }
+        if record.is_paused || self.is_gathering {
+            return Err(if record.is_paused { Obstacle::Paused } else { Obstacle::Gathering });
+        }
+        let (silence, selected) = (self.find_silence(), self.select_edges());
+        if silence.is_none() && !selected.is_empty() {
+            return Ok(RolloutDecision::Select(selected));
+        }
+        if now < record.soak_end() {
+            return Err(Obstacle::Soaking);
+        }
+        let soaking = self.name_serving_edges(|report| report.is_some_and(|report| !report.has_soaked));
+        let is_last = record.reach.stages.len() == record.plan.stages.len();
+        let obstacle = silence
+            .or_else(|| (!soaking.is_empty()).then_some(Obstacle::Silent(soaking)))
+            .or_else(|| self.secrets.iter().find_map(SurveyedSecret::find_pending_reader))
+            .or_else(|| self.list_missing_evidence().find(|_| is_last));
+        obstacle.map_or(Ok(RolloutDecision::Advance), Err)
+    }
+
+    /// Tells if a consumer has failed, and no other edge of that stage or a later one is left on which it could succeed.
+    fn has_failed_everywhere(&self) -> bool {
+        let readers = || self.secrets.iter().flat_map(|secret| &secret.readers);
+        let mut failures = self.edges.iter().filter_map(|edge| Some((edge.stage, edge.failed_consumer.as_ref()?)));
+        !self.is_gathering
+            && failures.any(|(stage, consumer)| {
+                !readers()
+                    .any(|it| it.consumer == *consumer && it.is_reached() && it.edge.stage >= stage && it.state >= ReaderState::Following)
+            })
+    }
+
+    fn name_serving_edges(&self, matches: impl Fn(Option<&EdgeEvidence>) -> bool) -> Vec<NodeName> {
+        let serving = self.edges.iter().filter(|edge| edge.stage.is_some() && edge.failed_consumer.is_none());
+        serving.filter(|edge| matches(edge.report)).map(|edge| edge.name.clone()).collect()
+    }
+
+    fn find_silence(&self) -> Option<Obstacle> {
+        // Otherwise an outage would skip the small stages, which have selected nobody yet.
+        if !self.edges.is_empty() && self.edges.iter().all(|edge| edge.report.is_none()) {
+            return Some(Obstacle::Silent(self.edges.iter().map(|edge| edge.name.clone()).collect()));
+        }
+        let silent = self.name_serving_edges(|report| report.is_none());
+        (silent.len() > self.record.plan.silent_edges as usize).then_some(Obstacle::Silent(silent))
+    }
+
+    /// Returns the edges that the current percentage still lacks. Those of earlier stages count towards it.
+    fn select_edges(&self) -> Vec<NodeId> {
+        let RolloutRecord { plan, reach, .. } = self.record;
+        let Some(PlanStage::Share { percent }) = plan.stages.get(reach.stages.len() - 1) else { return Vec::new() };
+        let mut included: BTreeSet<NodeId> = self.edges.iter().filter(|edge| edge.stage.is_some()).map(|edge| edge.id).collect();
+        let (room, mut selected) = (SELECTED_EDGES_MAX.saturating_sub(included.len()), Vec::new());
+        for secret in &self.secrets {
+            // Each rank gets its share, so that idle readers neither crowd out the active ones nor expose too many of them.
+            let mut pool = BTreeSet::new();
+            for rank in [ReaderState::Following, ReaderState::Holding, ReaderState::Idle] {
+                let ranked = secret.readers.iter().filter(|reader| reader.rank() == rank).map(|reader| reader.edge.id);
+                let mut added: Vec<NodeId> = ranked.filter(|edge| pool.insert(*edge) && !included.contains(edge)).collect();
+                added.sort_by_cached_key(|edge| reach.place_of(*edge));
+                added.truncate((pool.len() * usize::from(*percent)).div_ceil(100).saturating_sub(pool.intersection(&included).count()));
+                included.extend(&added);
+                selected.extend(added);
+            }
+        }
+        selected.truncate(room);
+        selected
+    }
+
+    /// Explains each secret that would block a promotion now.
+    fn list_missing_evidence(&self) -> impl Iterator<Item = Obstacle> {
+        let are_all_unused = self.secrets.iter().all(|secret| secret.is_known_unused);
+        let missing = self.secrets.iter().filter(move |secret| !secret.is_proven() && (are_all_unused || !secret.is_known_unused));
+        missing.map(|secret| match secret.find_best_reader() {
+            Some(reader) => secret.blame(reader),
+            None if !secret.readers.is_empty() => Obstacle::OutsidePlan(secret.id),
+            None => Obstacle::NoReader(secret.id, self.edges.iter().filter(|it| it.report.is_none()).map(|it| it.name.clone()).collect()),
+        })
+    }
+
+    fn predict_obstacle(&self) -> Option<Obstacle> {
+        let is_lasting = |obstacle: &Obstacle| !matches!(obstacle, Obstacle::Reader(.., state) if *state >= ReaderState::Following);
+        self.find_silence().or_else(|| self.list_missing_evidence().find(is_lasting)).filter(|_| !self.is_gathering)
+    }
+
+    fn list_untried(&self) -> BTreeMap<SecretId, BTreeSet<String>> {
+        let untried = self.secrets.iter().filter_map(|secret| {
+            let mut consumers: BTreeSet<String> = secret.readers.iter().map(|reader| reader.consumer.clone()).collect();
+            consumers.retain(|consumer| !secret.is_proven_by(consumer, None));
+            (!consumers.is_empty() || !secret.is_proven()).then_some((secret.id, consumers))
+        });
+        untried.collect()
+    }
+
+    fn count_stages(&self) -> Vec<StageCount> {
+        let proven = self.secrets.iter().flat_map(|secret| &secret.readers).filter(|reader| reader.is_proven());
+        let healthy: BTreeSet<NodeId> = proven.map(|reader| reader.edge.id).collect();
+        let mut counts = vec![StageCount::default(); self.record.reach.stages.len()];
+        for (edge, stage) in self.edges.iter().filter_map(|edge| Some((edge, edge.stage?))) {
+            counts[stage].edges += 1;
+            counts[stage].healthy += u32::from(healthy.contains(&edge.id));
+            counts[stage].failed += u32::from(edge.failed_consumer.is_some());
+        }
+        counts
+    }
+}
+
+impl State {
+    /// Judges a running rollout. Returns `None` if it follows the rules of feature level 8. This reads the whole registry.
+    pub fn judge_rollout(
+        &self,
+        rollout: Position,
+        record: &RolloutRecord,
+        evidence: &Evidence<'_>,
+        now: UnixMillis,
+    ) -> Result<Option<Judgement>, RecordError> {
+        let Some(selection) = self.selection(rollout)? else { return Ok(None) };
+        let (reach, mut edges) = (&record.reach, Vec::new());
+        for found in self.each_edge_of(&reach.domain) {
+            let (id, node) = found?;
+            let stage = reach.match_stages(id, &node.labels, &selection).position(|has_edge| has_edge);
+            let may_include = |later: &PlanStage| !matches!(later, PlanStage::Label { key, value } if node.labels.get(key) != Some(value));
+            let is_in_plan = stage.is_some() || record.plan.stages.iter().skip(reach.stages.len() - 1).any(may_include);
+            let failed_consumer = match self.read_control(key::Trial { rollout, node: id })?.map(|trial| trial.outcome) {
+                Some(HealthOutcome::Failed { consumer, .. }) => Some(consumer.to_string()),
+                _ => None,
+            };
+            let report = evidence.edges.get(&id).copied().filter(|report| report.stage == reach.stage());
+            edges.push(SurveyedEdge { id, name: node.name, stage, is_in_plan, failed_consumer, report });
+        }
+        let has_selected = selection.edges.values().any(|stage| *stage == reach.stage());
+        let is_early = evidence.is_recovering || !has_selected && now.since(record.stage_began) < FIRST_REPORTS_WITHIN;
+        let had_readers = |edge: NodeId| evidence.edges.get(&edge).is_some_and(|report| !report.readers.is_empty());
+        let is_gathering = edges.iter().any(|edge| edge.report.is_none() && (is_early || had_readers(edge.id)));
+        let secrets = record.secrets.iter().map(|(secret, _)| self.survey_secret(*secret, record, &edges)).collect::<Result<_, _>>()?;
+        let survey = Survey { record, edges: &edges, secrets, is_gathering };
+        let (next, warning, untried) = (survey.decide(now), survey.predict_obstacle(), survey.list_untried());
+        Ok(Some(Judgement { next, warning, untried, stages: survey.count_stages(), edges: edges.len() as u32 }))
+    }
+
+    fn survey_secret<'a>(
+        &self,
+        id: SecretId,
+        record: &RolloutRecord,
+        edges: &'a [SurveyedEdge<'a>],
+    ) -> Result<SurveyedSecret<'a>, RecordError> {
+        // The daily record of reads fills in for edges that have forgotten readers, and for control nodes that serve lookups.
+        let (recorded, mut readers, mut may_be_used) = (self.readers(record.store, id)?, Vec::new(), false);
+        for (edge, report) in edges.iter().filter_map(|edge| Some((edge, edge.report?))) {
+            let mut states = report.readers.get(&id).cloned().unwrap_or_default();
+            for reader in recorded.iter().filter(|reader| report.is_partial && reader.nodes.contains(&edge.id)) {
+                states.entry(format!("{}/{}", reader.kind, reader.name)).or_insert(ReaderState::Idle);
+            }
+            may_be_used |= report.is_partial && !recorded.is_empty();
+            readers.extend(states.into_iter().map(|(consumer, state)| SurveyedReader { edge, consumer, state }));
+        }
+        for node in recorded.iter().flat_map(|reader| &reader.nodes) {
+            may_be_used |= self.node(*node)?.is_some_and(|node| node.is_active_control());
+        }
+        may_be_used |= edges.iter().filter(|edge| edge.report.is_none()).count() > record.plan.silent_edges as usize;
+        let is_bound =
+            [BoundTo::Secret(id), BoundTo::Store(record.store)].into_iter().any(|to| !self.bound_by_after(to, None, 1).is_empty());
+        Ok(SurveyedSecret { id, is_known_unused: !is_bound || readers.is_empty() && !may_be_used, readers })
+    }
+}

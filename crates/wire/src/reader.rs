@@ -1,0 +1,42 @@
+//! A client can say how it uses the values that it reads. That decides what counts as holding a value and as evidence for a rollout.
+//! It grants no access, and hides nothing from the access log.
+
+/// The header with the name of a [`ReaderKind`].
+pub const READER_METADATA: &str = "cinnabar-reader";
+/// The header that tells replicas apart, and recognises one after its restart.
+pub const INSTANCE_METADATA: &str = "cinnabar-instance";
+
+/// Nodes store the position of a variant, so add new ones at the end.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize)]
+pub enum ReaderKind {
+    #[default]
+    Unmarked,
+    /// A person looks at the value.
+    Inspection,
+    /// `exec`, which becomes its command.
+    Exec,
+    /// `exec --on-change restart`, which no process of its command outlives.
+    Supervisor,
+    Render,
+    /// It reads the value for each request, and reports the results of candidates.
+    Requests,
+}
+
+impl ReaderKind {
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Unmarked => "",
+            Self::Inspection => "inspection",
+            Self::Exec => "exec",
+            Self::Supervisor => "supervisor",
+            Self::Render => "render",
+            Self::Requests => "requests",
+        }
+    }
+
+    /// An unknown name comes from a newer client, and counts as no mark.
+    pub fn from_name(name: &[u8]) -> Self {
+        let all = [Self::Inspection, Self::Exec, Self::Supervisor, Self::Render, Self::Requests];
+        all.into_iter().find(|kind| kind.name().as_bytes() == name).unwrap_or_default()
+    }
+}
