@@ -16,7 +16,7 @@ pub(crate) const STORE: &str = "default";
 const SECRET: &str = "GREETING";
 /// One consumer may read the secret, and the other may not.
 const READER: &str = "web";
-const STRANGER: &str = "other-app";
+const UNBOUND_CONSUMER: &str = "other-app";
 /// All edges must have a write within this time.
 const LIVE_WITHIN: Duration = Duration::from_secs(30);
 
@@ -68,12 +68,13 @@ pub(crate) async fn prove(cluster: &Cluster, clock: &dyn Clock, mut say: impl Fn
         slowest = slowest.max(clock.monotonic() - asked);
         ensure!(found.version == version, "{name} returned version {} instead of {version}", found.version);
         oldest = oldest.max(found.age_ms.unwrap_or_default());
-        match edge.get(request(STRANGER)).await {
+        match edge.get(request(UNBOUND_CONSUMER)).await {
             Err(error) if error.kind() == ErrorKind::NotBound => {}
             Err(error) => {
-                return Err(error).with_context(|| format!("{STRANGER} was denied at {name} for a reason other than the missing binding"));
+                return Err(error)
+                    .with_context(|| format!("{UNBOUND_CONSUMER} was denied at {name} for a reason other than the missing binding"));
             }
-            Ok(_) => bail!("{STRANGER} read a secret at {name} without a binding"),
+            Ok(_) => bail!("{UNBOUND_CONSUMER} read a secret at {name} without a binding"),
         }
         read_at.push(name);
     }
@@ -82,7 +83,7 @@ pub(crate) async fn prove(cluster: &Cluster, clock: &dyn Clock, mut say: impl Fn
         &format!("age {oldest} ms"),
         &human_us(slowest.as_secs_f64() * 1e6),
     ));
-    say(format_step(&format!("{STRANGER} denied"), "not bound", ""));
+    say(format_step(&format!("{UNBOUND_CONSUMER} denied"), "not bound", ""));
     Ok(())
 }
 
@@ -113,7 +114,7 @@ async fn create_first_records(operator: &Client, account: &str) -> Result<()> {
     existing_is_fine(created.map(|_| ())).context("cannot create the account")?;
     let created = operator.create_store(v1::CreateStoreRequest { account: account.into(), name: STORE.into(), ..Default::default() }).await;
     existing_is_fine(created.map(|_| ())).context("cannot create the store")?;
-    for consumer in [READER, STRANGER] {
+    for consumer in [READER, UNBOUND_CONSUMER] {
         let created = operator
             .create_consumer(v1::CreateConsumerRequest { consumer: Some(reference(account, consumer)), ..Default::default() })
             .await;

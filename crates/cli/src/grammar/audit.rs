@@ -21,7 +21,6 @@ pub enum AuditCommand {
     Verify(AuditVerify),
 }
 
-/// Audit log filters.
 #[derive(Debug, Clone, Default, Args)]
 pub struct AuditFilters {
     /// Only entries at or after this time: 2026-11-22, 2026-11-22T09:30:00Z, or an age such as 2h

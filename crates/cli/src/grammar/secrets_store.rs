@@ -19,7 +19,6 @@ pub enum SecretsStoreCommand {
     },
 }
 
-/// Selects the cluster.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct RemoteArgs {
     /// Use the current context's cluster instead of the local `cinnabar dev` cluster
@@ -27,7 +26,6 @@ pub struct RemoteArgs {
     pub remote: bool,
 }
 
-/// Pagination options.
 #[derive(Debug, Clone, Copy, Args)]
 pub struct PageArgs {
     /// The page number, starting at 1
