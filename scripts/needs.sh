@@ -123,14 +123,15 @@ check_scripts() {
     fi
 }
 
-# Runs ESLint on all JavaScript, and checks the types of the dashboard's script and of the programs that drive the browser. It needs the
-# programs of `scripts/clients`.
+# Runs ESLint on all JavaScript, and checks the types of the dashboard's script, the Worker helpers and the programs that drive the
+# browser. It needs the programs of `scripts/clients`.
 check_javascript() {
     local clients modules libraries
     clients=$(target_folder)/clients
     modules=$clients/node-linters/node_modules
     NODE_PATH=$modules node "$modules/eslint/bin/eslint.js" --config tests/eslint.config.cjs --max-warnings 0 crates tests || return 1
     check_types '"types": []' 'crates/dashboard/assets/*.js' || return 1
+    check_types '"types": []' crates/workers/src/helpers.js && check_types '"types": []' crates/workers/src/secret_binding.js || return 1
     libraries="\"$clients/node-browser/node_modules/*\", \"$clients/node-oidc/node_modules/@types/*\""
     check_types "\"types\": [\"node\"], \"typeRoots\": [\"$modules/@types\"], \"paths\": {\"*\": [$libraries]}" 'tests/browser/*.mjs'
 }
@@ -141,7 +142,7 @@ check_types() {
     folder=$(target_folder)/clients/node-linters
     cat >"$folder/tsconfig.json" <<END
 {"include": ["$PWD/$2"], "compilerOptions": {"checkJs": true, "noEmit": true, "strict": true, "skipLibCheck": true, "module": "preserve",
-    "target": "es2023", "lib": ["es2023", "dom"], $1}}
+    "target": "es2023", "lib": ["es2024", "dom"], $1}}
 END
     node "$folder/node_modules/typescript/bin/tsc" --project "$folder/tsconfig.json"
 }

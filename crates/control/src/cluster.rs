@@ -18,4 +18,5 @@ pub(crate) mod scripts;
 pub(crate) mod subscribers;
 pub(crate) mod unregistered;
 pub(crate) mod usage;
+pub(crate) mod usage_reports;
 pub(crate) mod watermarks;

@@ -22,7 +22,7 @@ use crate::{
     audit::log::Audit,
     cluster::{
         doctor::memory::Memory, enrol::enrolment::Enrolment, peers::Transport, runners::Runners, scripts::Scripts,
-        unregistered::Unregistered, usage::UsageReports, watermarks::Standings,
+        unregistered::Unregistered, usage_reports::UsageReports, watermarks::Standings,
     },
     node::{archives::Archives, lookups::Lookups, recent::RecentChanges},
     operations::sorted::SortCache,

@@ -8,8 +8,9 @@ use wire::v1;
 const NODES_NAMED: usize = 20;
 
 /// Describes a held version, as in `v6 (old, uncertain)`.
-pub fn describe_holding(version: u64, current: u64, is_certain: bool) -> String {
-    let notes = [(version < current, "old"), (version > current, "not current"), (!is_certain, "uncertain")];
+pub fn describe_holding(version: u64, current: u64, is_certain: bool, is_lost: bool) -> String {
+    let notes =
+        [(version < current, "old"), (version > current, "not current"), (is_lost, "lost in a restore"), (!is_certain, "uncertain")];
     let notes: Vec<_> = notes.into_iter().filter_map(|(applies, note)| applies.then_some(note)).collect();
     if notes.is_empty() { format!("v{version}") } else { format!("v{version} ({})", notes.join(", ")) }
 }

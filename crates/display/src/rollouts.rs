@@ -56,7 +56,7 @@ pub fn name_secrets(rollout: &v1::Rollout) -> String {
 pub fn describe_untried(rollout: &v1::Rollout) -> Option<String> {
     let describe = |secret: &v1::RolloutSecret| {
         let readers = if secret.untried_by.is_empty() { "no known reader".to_owned() } else { secret.untried_by.join(", ") };
-        secret.untried.then(|| format!("{} ({readers})", secret.name))
+        (secret.untried && !rollout.gathering).then(|| format!("{} ({readers})", secret.name))
     };
     rollout.secrets.iter().filter_map(describe).reduce(|all, next| format!("{all}, {next}"))
 }

@@ -97,7 +97,7 @@ impl Serving {
             let name = state.and_then(|state| names.find(state, &row.access).ok()).unwrap_or_default();
             accesses.rows.push(TrackedRow { row, name, unlogged: None, last: now, logged: None, refresh: None, is_reported: false });
         }
-        accesses.holders.retire_exited(now.monotonic);
+        accesses.holders.retire_exited();
         accesses.drain_counters(now);
         for (reader, report) in self.table.take_reports() {
             accesses.holders.apply_report(&reader, report, now);

@@ -11,6 +11,7 @@ pub struct OpenedValue {
     pub version: Version,
     /// If the value is the candidate of a rollout, this is the version that it is to replace.
     pub fallback: Option<Version>,
+    pub rollout: Option<Position>,
     /// The position of the state that had the value.
     pub position: Position,
     pub age: Age,

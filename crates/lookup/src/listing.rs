@@ -86,7 +86,7 @@ impl Lookup {
                 values.push((id, Holding::new(record.store, entry.version, entry.value_id.tag(), now)));
             }
         })?;
-        let report = UseReport { tags, values, has_candidate, is_partial: report.partial, is_following: report.following };
+        let report = UseReport { tags, values, is_partial: report.partial, is_following: report.following };
         serving.table.queue_report(caller.describe(serving, Some(&view.state)), report);
         Ok(v1::ReportUseReply { has_candidate })
     }

@@ -49,7 +49,6 @@ pub enum Stage {
 /// Answers callers from the state in [`Serving`].
 pub struct Lookup {
     serving: Arc<Serving>,
-
     counters: Counters,
     disk_reads: Arc<Semaphore>,
 }
@@ -205,7 +204,16 @@ impl Lookup {
         let Allowed { prepared, position, age } = allowed;
         let value = self.count_opened(prepared, prepared.value.open())?;
         let (version, tag, secret) = (prepared.version, prepared.tag, prepared.read.secret);
-        Ok(OpenedValue { value, version, fallback: prepared.fallback, position: *position, age: *age, tag, secret })
+        Ok(OpenedValue {
+            value,
+            version,
+            fallback: prepared.fallback,
+            rollout: prepared.rollout,
+            position: *position,
+            age: *age,
+            tag,
+            secret,
+        })
     }
 
     /// Opens the value straight into a reply. `target` must be as long as [`Allowed::value_bytes`].
@@ -376,6 +384,7 @@ impl Allowed {
     pub fn describe(&self, reply: &mut v1::Found) {
         reply.version = self.prepared.version.get();
         reply.fallback_version = self.prepared.fallback.map_or(0, Version::get);
+        reply.rollout = self.prepared.rollout.map(Into::into);
         reply.position = Some(self.position.into());
         reply.age_ms = self.age.millis();
         reply.tag = self.prepared.tag.0;

@@ -77,6 +77,7 @@ pub(crate) fn prepare(serving: &Serving, view: &View, query: &Query<'_>, disk: D
         read,
         version,
         fallback: rollout.map(|_| secret.current),
+        rollout,
         tag: value_id.into(),
         value,
         used: AtomicBool::new(true),

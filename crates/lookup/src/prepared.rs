@@ -24,7 +24,7 @@ use std::{
 use arc_swap::ArcSwapOption;
 use seal::ReadyValue;
 use state::Basis;
-use types::{ConsumerRef, SecretId, UnixMillis, Version};
+use types::{ConsumerRef, Position, SecretId, UnixMillis, Version};
 use wire::parse::{LookupTarget, VersionChoice};
 
 use crate::{Caller, Serving, Tag, access::table::Row, serving::View};
@@ -54,6 +54,7 @@ pub(crate) struct Prepared {
     pub(crate) version: Version,
     /// The version that the value is to replace, if it is the candidate of a rollout.
     pub(crate) fallback: Option<Version>,
+    pub(crate) rollout: Option<Position>,
     pub(crate) tag: Tag,
     pub(crate) value: ReadyValue,
     /// A lookup has used this entry since another entry last competed for its slot.

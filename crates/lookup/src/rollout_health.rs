@@ -10,7 +10,7 @@
 //!
 //! **Concurrency**: only preparing the lookup of a candidate takes the lock. Other lookups, and repeated ones, never come here.
 //!
-//! **Failure**: the notes are only in memory. After a restart, the soak begins again, and a candidate counts as unread until it is read.
+//! **Failure**: the notes are only in memory. After a restart, the soak begins again, and evidence must be given again.
 
 mod evidence;
 
@@ -31,9 +31,11 @@ use crate::{
 
 /// A reason is cut after this many characters.
 const REASON_CHARACTERS_MAX: usize = 200;
-/// A single error may be the fault of its request. So a candidate fails only after this many in a row, over this time or the soak time.
+/// A single error may be the fault of its request. So a candidate fails only after this many, spread over this time or the soak time.
 const ERRORS_MIN: u32 = 3;
 const ERRORS_LAST_MIN: Duration = Duration::from_secs(10);
+/// This many successes end any series of errors.
+const ERRORS_MAX: u32 = 10;
 
 /// What a consumer reports about a candidate. `UseResult` in `lookup.proto` explains the cases.
 #[derive(Clone, Copy, Debug)]
@@ -76,8 +78,10 @@ struct Trial {
     /// A plain `exec` has read it whose process this edge can see.
     was_executed: bool,
     succeeded_at: Option<Duration>,
-    /// The errors since the last success, and the time of the first.
-    errors: Option<(u32, Duration)>,
+    /// Each error adds one and each success takes one away, so this stays above zero while most requests fail.
+    errors: u32,
+    failing_since: Duration,
+    last_error: Duration,
 }
 
 impl RolloutHealth {
@@ -109,8 +113,13 @@ impl RolloutHealth {
         let notes = health.get_mut(&rollout)?;
         let trial = notes.trials.get_mut(consumer)?.entry(secret).or_default();
         match result {
-            CandidateResult::Success => (trial.succeeded_at, trial.errors) = (trial.succeeded_at.or(Some(now)), None),
-            CandidateResult::Error => trial.errors = Some(trial.errors.map_or((1, now), |(count, since)| (count.saturating_add(1), since))),
+            CandidateResult::Success => {
+                (trial.succeeded_at, trial.errors) = (trial.succeeded_at.or(Some(now)), trial.errors.saturating_sub(1))
+            }
+            CandidateResult::Error => {
+                trial.failing_since = if trial.errors == 0 { now } else { trial.failing_since };
+                (trial.errors, trial.last_error) = (ERRORS_MAX.min(trial.errors + 1), now);
+            }
             CandidateResult::Suspect(_) => *trial = Trial { needs_proof: true, ..Trial::default() },
             CandidateResult::Failure(reason) => notes.fail(consumer.clone(), reason),
         }
@@ -131,10 +140,10 @@ impl Notes {
     }
 
     /// A candidate that has worked before gets the whole soak time to recover, for example from a rate limit.
-    fn check_errors(&mut self, soak: Duration, now: Duration) {
+    fn check_errors(&mut self, soak: Duration) {
         let has_failed = |trial: &Trial| {
             let patience = if trial.succeeded_at.is_some() { soak } else { soak.min(ERRORS_LAST_MIN) };
-            trial.errors.is_some_and(|(count, since)| count >= ERRORS_MIN && now >= since + patience)
+            trial.errors >= ERRORS_MIN && trial.last_error >= trial.failing_since + patience
         };
         if let Some((consumer, _)) = self.trials.iter().find(|(_, trials)| trials.values().any(has_failed)) {
             self.fail(consumer.clone(), "requests with the new value keep failing");
@@ -169,7 +178,8 @@ impl Serving {
         if running.is_empty() {
             return Ok(reports);
         }
-        let (accesses, now) = (self.collect_accesses(), Moment::read(&**self.clock()));
+        let (mut accesses, now) = (self.collect_accesses(), Moment::read(&**self.clock()));
+        accesses.holders.rollouts.retain(|rollout, _| running.contains_key(rollout));
         for (rollout, secrets) in running {
             let StagedRecord { account, reach, soak_ms, .. } = &secrets[0].1;
             let (stage, soak, needs_evidence) = (reach.stage(), Duration::from_millis(*soak_ms), view.state.selection(rollout)?.is_some());
@@ -180,7 +190,7 @@ impl Serving {
                 // The edge has lost its label. If it gets that back, the time in between is no soak.
                 *notes = Notes { failure: notes.failure.take(), ..Notes::default() };
             }
-            notes.check_errors(soak, now.monotonic);
+            notes.check_errors(soak);
             let has_soaked = is_reached && notes.time_stage(stage, soak, now.monotonic) && notes.failure.is_none();
             let outcome = if has_soaked && !needs_evidence { notes.judge_by_reads(soak, now.monotonic) } else { notes.failure.clone() };
             reports.health.extend(outcome.filter(|_| is_reached).map(|outcome| HealthReport {
@@ -192,7 +202,7 @@ impl Serving {
             let trials = notes.trials.clone();
             drop(health);
             if needs_evidence {
-                let found = evidence::gather(&view.state, &accesses.holders, &secrets, &trials, now)?;
+                let found = evidence::gather(&view.state, &mut accesses.holders, &secrets, &trials, now)?;
                 reports.evidence.insert(rollout, EdgeEvidence { stage, has_soaked, ..found });
             }
         }

@@ -69,7 +69,7 @@ impl AccessLog {
         let (log, every) = (Arc::new(Self { serving, queue: config.enabled.then_some(queue), losses, holders }), config.every);
         let job = Job { backoff: Backoff::new(COLLECT_EVERY, COLLECT_EVERY), writes_files: true, ..Job::new("access_log", COLLECT_EVERY) };
         jobs.start(job, log.clone(), move |log| step(log.run_blocking(move |log| log.queue_events(every, None))));
-        let job = Job { writes_files: true, ..Job::new("save_holders", Duration::from_mins(1)) };
+        let job = Job { writes_files: true, ..Job::new("save_holders", COLLECT_EVERY) };
         jobs.start(job, log.clone(), |log| step(log.run_blocking(|log| log.holders.save(&log.serving, false))));
         log
     }

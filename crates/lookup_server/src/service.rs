@@ -185,6 +185,7 @@ impl Service {
             age_ms: found.age.millis(),
             edge: self.node.to_string(),
             tag: found.tag.0,
+            rollout: found.rollout.map(Into::into),
             fallback_version: found.fallback.map_or(0, Version::get),
         }
     }

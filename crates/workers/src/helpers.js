@@ -28,26 +28,55 @@ export const cache = {
  * @property {{ response?: { status: number } } | null} event
  */
 
-/** @type {Map<string, number>} The failed requests in a row with the ordinary value of each path. */
-const oldValueErrors = new Map();
+/** Tells whether most recent requests have failed, and in which way. */
+class Series {
+  error = "";
+  count = 0;
+
+  /** @param {string} error Empty for a success. */
+  add(error) {
+    this.count = error ? Math.min(this.count + 1, 6) : Math.max(this.count - 1, 0);
+    this.error = error || this.error;
+  }
+
+  /** @param {string} error */
+  explains(error) {
+    return this.count >= 3 && error === this.error;
+  }
+}
 
 /**
- * Tells the edge how a request has ended that read a rollout candidate.
+ * For each secret: the candidate that it read last, and the requests that did or did not read it.
+ * @type {Map<string, { candidate: unknown, oldReads: Series, oldOthers: Series, others: Series }>}
+ */
+const secrets = new Map();
+
+/**
+ * Tells the edge what a request says about a rollout candidate. Errors that began with the old value say nothing.
  * @param {Env} env
  * @param {Trace} trace
  * @param {string} path
- * @param {unknown} candidate
+ * @param {unknown} read The candidate's version, null for an ordinary value, and undefined if the request noted no read.
  */
-async function reportResult(env, { exceptions, outcome, event }, path, candidate) {
-  const failed = exceptions.length > 0 || outcome === "exception" || (event?.response?.status ?? 0) >= 500;
-  const errors = oldValueErrors.get(path) ?? 0;
-  if (candidate === null) {
-    oldValueErrors.set(path, failed ? errors + 1 : 0);
-  } else if (failed ? errors < 3 : outcome === "ok") {
-    const url = `http://edge${path}?result=${failed ? "error" : "success"}&version=${Number(candidate)}`;
-    // The next request repeats a lost report.
-    await env.EDGE.fetch(url, { method: "POST" }).then((response) => response.text()).catch(() => {});
-  }
+async function reportResult(env, { exceptions, outcome, event }, path, read) {
+  const secret = secrets.get(path) ?? { candidate: null, oldReads: new Series(), oldOthers: new Series(), others: new Series() };
+  secrets.set(path, secret);
+  const status = event?.response?.status ?? 0;
+  const isRejected = read !== undefined && (status === 401 || status === 403);
+  // Numbers in a message often differ from request to request.
+  const error = exceptions[0]?.message.replace(/\w*\d\w*/g, "0") || (exceptions.length || status >= 500 || isRejected ? `${status}` : "");
+  if (read === undefined) secret.others.add(error);
+  else secret.candidate = read;
+  const old = read === undefined ? secret.oldOthers : secret.oldReads;
+  if (secret.candidate === null) return old.add(error);
+  // A Worker that caches the value fails in requests that do not read it.
+  const counts = read === undefined ? secret.others.explains(error) : error || (outcome === "ok" && status < 400);
+  if (!counts || old.explains(error)) return;
+  const url = `http://edge${path}?result=${error ? "error" : "success"}&version=${Number(secret.candidate)}`;
+  // The next request repeats a lost report.
+  const response = await env.EDGE.fetch(url, { method: "POST" }).catch(() => undefined);
+  if (response?.status === 409) secret.candidate = null;
+  await response?.body?.cancel();
 }
 
 /** Hears what each worker logs, and writes it down with the worker's name. MARK tells these lines from those that a worker writes. */
@@ -70,7 +99,7 @@ export const log = {
         else write(level, parts.map(show).join(" "));
       }
       for (const { name, message, stack } of trace.exceptions) write("error", `uncaught ${name}: ${message}${stack ? `\n${stack}` : ""}`);
-      for (const [path, candidate] of reads) await reportResult(env, trace, path, candidate);
+      await Promise.all(paths.map((path) => reportResult(env, trace, path, reads.get(path))));
     }
   },
 };

@@ -8,8 +8,9 @@ const note = console.debug.bind(console);
 /** @param {{ secret: { read(): Promise<{ value: string, path: string, candidate: string | null }> } }} env */
 export default function makeBinding(env) {
   let sampled = 0;
-  return {
-    async get() {
+  // The binding stays a service stub, so that a Worker can still pass it on in `props`.
+  return Object.defineProperty(env.secret, "get", {
+    async value() {
       const { value, path, candidate } = await env.secret.read();
       // A few requests a second show whether the Worker fails with the old value too.
       if (candidate !== null || Math.abs(Date.now() - sampled) >= 250) {
@@ -18,5 +19,5 @@ export default function makeBinding(env) {
       }
       return value;
     },
-  };
+  });
 }

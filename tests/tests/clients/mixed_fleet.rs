@@ -28,8 +28,10 @@ const GATEWAY_KEY: &str = "main_google-ai-studio_default";
 /// Its health check succeeds with any value.
 const WORKER: &str = "export default { async fetch(request, env) {
   if (request.url.endsWith('/health')) return new Response('up');
+  if (env.V.constructor.name !== 'Fetcher') throw new Error('the binding is no service stub');
   const value = await env.V.get();
   console.log(`using ${value}`);
+  if (value === 'bad-api-2') return new Response('from the provider', { status: 401 });
   if (!value.startsWith('good')) throw new Error('login failed');
   return new Response('ok');
 } };";

@@ -296,3 +296,16 @@ async fn cancelled_candidate_is_visible_unreadable_resealed_and_can_be_retried()
     fleet.cli.ok(&["key", "reseal"]).await;
     tokio::join!(fleet.cli.ok(&["rollout", "retry", "default/DB", "--wait"]), until_read(&fleet, "edge-1", "new"));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn immediate_retry_makes_the_supervisor_try_the_value_again() {
+    let fleet = start(1).await;
+    let (socket, fixed) = (text(&fleet.socket("edge-1")), text(&fleet.folder().join("fixed")));
+    let script = r#"[ $DB = old ] || [ -e "$0" ] || exit 1; exec /bin/sleep 600"#;
+    let exec = ["exec", "worker/web", "--edge", &socket, "--on-change", "restart", "--spread", "0s", "--", "/bin/sh", "-c", script, &fixed];
+    let _service = Server::start("service", &exec, &[], &fleet.logs().join("service.log"), None);
+    roll_out(&fleet, "new", "canary=true", "2s").await;
+    until_rollout(&fleet, RolloutState::Failed, 1, "").await;
+    fs::write(&fixed, "").unwrap();
+    fleet.cli.ok(&["rollout", "retry", "default/DB", "--wait"]).await;
+}

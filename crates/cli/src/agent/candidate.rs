@@ -11,6 +11,7 @@ pub(super) struct Candidate {
     wanted: v1::Wanted,
     version: u64,
     fallback_version: u64,
+    rollout: Option<v1::Position>,
     pub(super) tag: u64,
 }
 
@@ -25,8 +26,8 @@ pub(super) enum Standing {
 impl Candidate {
     /// Returns none for an ordinary value.
     pub(super) fn recognise(wanted: &v1::Wanted, found: &v1::Found) -> Option<Self> {
-        let v1::Found { version, fallback_version, tag, .. } = *found;
-        (fallback_version != 0).then(|| Self { wanted: wanted.clone(), version, fallback_version, tag })
+        let v1::Found { version, fallback_version, rollout, tag, .. } = *found;
+        (fallback_version != 0).then(|| Self { wanted: wanted.clone(), version, fallback_version, rollout, tag })
     }
 
     /// If `wanted` would give this candidate, returns a request for the version that the candidate is to replace.
@@ -45,6 +46,8 @@ impl Candidate {
         Ok(match found.fallback_version {
             _ if found.tag != self.tag => Standing::Withdrawn,
             0 => Standing::Promoted,
+            // A retry must try the value afresh.
+            _ if self.rollout.is_some() && found.rollout != self.rollout => Standing::Withdrawn,
             _ => Standing::RollingOut,
         })
     }

@@ -76,10 +76,11 @@ async fn render_holders(visit: &Visit) -> Result<Markup, Problem> {
     };
     let rows = html! {
         @for holder in &reply.holders {
-            @let tone = if holder.version == reply.current_version { Tone::Plain } else { Tone::Warn };
+            @let holds = display::holders::describe_holding(holder.version, reply.current_version, holder.certain, holder.lost);
+            @let tone = if holder.version == reply.current_version && !holder.lost { Tone::Plain } else { Tone::Warn };
             tr {
                 td.top { (ui::user_text(&holder.consumer)) }
-                td { (ui::badge(tone, display::holders::describe_holding(holder.version, reply.current_version, holder.certain))) }
+                td { (ui::badge(tone, holds)) }
                 td { (holder.node) }
                 td.wide { (ui::when(holder.last_seen_ms)) }
                 td.wide { (ui::user_text(&holder.instance)) }

@@ -6,14 +6,14 @@
 //! | a unit, a pod or rendered files | uncertain | the same instance reads another version, or the version is destroyed |
 //! | an exited process, or a remote address | uncertain | the version is destroyed |
 //!
-//! Exited processes merge into one holder per credential. A supervisor, gateway or Worker leaves nothing behind.
+//! Exited processes merge into one holder per credential. A gateway or Worker leaves nothing behind, and a supervisor reports its exit.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use seams::Clock;
 use serde::{Deserialize, Serialize};
-use state::Propagated;
-use types::{ConsumerRef, SecretId, StoreId, UnixMillis, Version};
+use state::{Propagated, limits::VERSIONS_MAX};
+use types::{ConsumerRef, Position, SecretId, StoreId, UnixMillis, Version};
 use wire::{ReaderKind, v1};
 
 use super::{Origin, Reader, ServedValue};
@@ -43,7 +43,7 @@ pub(crate) struct UseReport {
     pub(crate) tags: BTreeMap<u64, bool>,
     /// The versions in `tags` that the consumer may still read.
     pub(crate) values: Vec<(SecretId, Holding)>,
-    pub(crate) has_candidate: bool,
+
     pub(crate) is_partial: bool,
     pub(crate) is_following: bool,
 }
@@ -53,8 +53,8 @@ pub(crate) struct UseReport {
 pub struct Holders {
     /// The key of a single instance has no token, because that may be replaced.
     pub(crate) instances: BTreeMap<Reader, Holder>,
-    /// How long each consumer's last plain `exec` without a candidate lived. This tells a short job from a service that crashes.
-    pub(crate) lifetimes: BTreeMap<ConsumerRef, Duration>,
+    /// What running rollouts must not forget when the node restarts.
+    pub(crate) rollouts: BTreeMap<Position, BTreeMap<(SecretId, ConsumerRef), TrialHistory>>,
     /// Holders of versions created up to this cluster time may be missing.
     pub incomplete_until: UnixMillis,
     /// Rises with each change that is worth saving and reporting.
@@ -72,8 +72,8 @@ pub(crate) struct Holder {
     token: Option<Arc<str>>,
     last_seen: UnixMillis,
     /// Its reports say what it uses, so its reads no longer count.
-    has_reported: bool,
-    has_candidate: bool,
+    pub(crate) has_reported: bool,
+
     is_following: bool,
     /// After a restart this is zero, so that a follower has time to report again.
     #[serde(skip)]
@@ -89,7 +89,6 @@ pub(crate) struct Holding {
     pub(crate) last_seen: UnixMillis,
     /// It was read by its number, so no other read replaces it.
     pub(crate) is_pinned: bool,
-
     /// Since when reports have said that the value works.
     #[serde(skip)]
     pub(crate) working_since: Option<Duration>,
@@ -99,15 +98,26 @@ pub(crate) struct Holding {
     sequence: u64,
 }
 
+#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct TrialHistory {
+    /// The consumer got the candidate, and must show that it works.
+    pub(crate) needs_proof: bool,
+    /// Its plain `exec` was seen running with the old value for the soak time. So an early exit is a crash, and not the end of a job.
+    pub(crate) is_service: bool,
+}
+
 impl Holding {
     pub(crate) fn new(store: StoreId, version: Version, tag: u64, last_seen: UnixMillis) -> Self {
         Self { store, version, tag, last_seen, is_pinned: false, working_since: None, reread_at: None, sequence: 0 }
     }
 
     /// Tells if the version is current, or returns `None` if it was destroyed. A deleted secret may be undeleted, so its holders stay.
-    fn is_current(&self, state: &Propagated, secret: SecretId) -> Option<bool> {
+    fn is_current(&self, state: &Propagated, key: &Reader, secret: SecretId) -> Option<bool> {
         let Ok(Some(record)) = state.secret(self.store, secret) else { return Some(true) };
-        record.version(self.version).map(|entry| entry.value_id.tag() == self.tag && record.current == self.version)
+        // Nobody has destroyed a version that a restore has lost, or that newer ones have pushed out.
+        let was_pruned = key.origin.is_identified() && record.versions.len() >= VERSIONS_MAX && self.version < record.versions[0].version;
+        let retained = record.version(self.version).map(|entry| entry.value_id.tag() == self.tag && record.current == self.version);
+        retained.or((self.version > record.newest || was_pruned).then_some(false))
     }
 }
 
@@ -194,23 +204,18 @@ impl Holders {
             has_changed |= holder.add(secret, Holding { working_since, ..new });
         }
         (holder.has_reported, holder.is_following, holder.reported_at) = (is_identified, report.is_following, now.monotonic);
-        holder.has_candidate = report.has_candidate;
+
         self.changes += u64::from(has_changed);
     }
 
     /// Turns the processes that are gone into uncertain holders.
-    pub fn retire_exited(&mut self, now: Duration) {
+    pub fn retire_exited(&mut self) {
         let Some(is_running) = self.is_running else { return };
         let exited: Vec<_> = self.instances.extract_if(.., |key, _| key.origin.pid.is_some_and(|pid| !is_running(pid))).collect();
         for (key, holder) in exited {
             self.changes += 1;
-            let started = holder.secrets.values().flatten().filter_map(|holding| holding.working_since).min();
-            if let (ReaderKind::Exec, Some(consumer), Some(started), false) =
-                (key.origin.kind, &key.consumer, started, holder.has_candidate)
-            {
-                self.lifetimes.insert(consumer.clone(), now.saturating_sub(started));
-            }
-            if !matches!(key.origin.kind, ReaderKind::Supervisor | ReaderKind::Requests) {
+
+            if key.origin.kind != ReaderKind::Requests {
                 self.merge(Reader { origin: Origin { pid: None, ..key.origin }, ..key }, holder);
             }
         }
@@ -227,10 +232,10 @@ impl Holders {
     pub(super) fn prune(&mut self, state: &Propagated, mut has_lost: bool, now: Moment) {
         if now.monotonic >= self.prune_at {
             self.prune_at = now.monotonic + PRUNE_EVERY;
-            self.lifetimes.retain(|consumer, _| !matches!(state.consumer(consumer), Ok(None)));
+
             let mut uncertain = Vec::new();
             for (key, holder) in self.instances.iter_mut().filter(|(key, holder)| !holder.is_certain(key, now.monotonic)) {
-                self.changes += u64::from(holder.remove(|secret, holding| holding.is_current(state, secret).is_none()));
+                self.changes += u64::from(holder.remove(|secret, holding| holding.is_current(state, key, secret).is_none()));
                 uncertain.push((holder.last_seen, key.clone()));
             }
             uncertain.sort();
@@ -259,7 +264,7 @@ impl Holders {
             let all = holder.secrets.iter().flat_map(|(secret, held)| held.iter().map(|holding| (*secret, holding)));
             all.filter_map(move |(secret, holding)| {
                 let certain = holder.is_certain(key, now) && !holding.is_pinned;
-                (holding.is_current(state, secret).or(certain.then_some(false)) == Some(current)).then(|| {
+                (holding.is_current(state, key, secret).or(certain.then_some(false)) == Some(current)).then(|| {
                     let shown = Reader { token: holder.token.clone(), ..key.clone() }.describe(holding.last_seen);
                     (secret, v1::SecretHolder { version: holding.version.get(), tag: holding.tag, certain, ..shown })
                 })

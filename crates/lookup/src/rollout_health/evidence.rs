@@ -21,7 +21,7 @@ use wire::ReaderKind;
 use super::{ERRORS_MIN, Trial};
 use crate::access::{
     Reader,
-    holders::{Holder, Holders, Holding, Moment},
+    holders::{Holder, Holders, Holding, Moment, TrialHistory},
 };
 
 /// A client that rereads counts as following for this long after its last read, or for the soak time.
@@ -35,6 +35,9 @@ struct Instances {
     best: Option<ReaderState>,
     /// The least advanced of the instances that report. They all get the candidate, so the stage waits for each.
     slowest_follower: Option<ReaderState>,
+    rereads: bool,
+    /// A plain `exec` has run with the old value for the soak time.
+    has_service: bool,
 }
 
 /// The candidate's tag, and the times by which it is judged.
@@ -58,30 +61,40 @@ impl Soak {
         }
 
         for holding in held.iter().filter(|holding| !holding.is_pinned) {
-            all.best = all.best.max(match working_since {
-                Some(since) if is_running && key.origin.kind == ReaderKind::Exec => Some(self.judge(since, now)),
-                _ if holding.reread_at.is_some_and(|at| now < at + self.length.max(REREADS_WITHIN)) => Some(ReaderState::Following),
-                _ if is_running => Some(ReaderState::Holding),
-                _ => (key.origin.instance.is_some() || self.now.wall.since(holding.last_seen) < IDLE_MAX).then_some(ReaderState::Idle),
-            });
+            let is_exec = is_running && key.origin.kind == ReaderKind::Exec && holder.has_reported;
+            // A process that is older than this node counts from the node's start.
+            let (survival, is_candidate) = (self.judge(holding.working_since.unwrap_or_default(), now), Some(holding.tag) == self.tag);
+            all.has_service |= is_exec && !is_candidate && survival == ReaderState::Proven;
+            all.rereads |= holding.reread_at.is_some_and(|at| now < at + self.length.max(REREADS_WITHIN));
+            let is_recent = key.origin.instance.is_some() || self.now.wall.since(holding.last_seen) < IDLE_MAX;
+            let states = [
+                (is_exec && is_candidate, survival),
+                (all.rereads, ReaderState::Following),
+                (is_running, ReaderState::Holding),
+                (is_recent, ReaderState::Idle),
+            ];
+            all.best = all.best.max(states.into_iter().find_map(|(applies, state)| applies.then_some(state)));
         }
     }
 
-    fn judge_consumer(&self, instances: &Instances, trial: Trial, lifetime: Option<Duration>) -> Option<ReaderState> {
-        if trial.errors.is_some_and(|(count, _)| count >= ERRORS_MIN) {
+    fn judge_consumer(&self, instances: &Instances, trial: Trial, history: &mut TrialHistory) -> Option<ReaderState> {
+        history.needs_proof |= trial.needs_proof;
+        // A long job that has outlived the soak time with the candidate may finish.
+        history.is_service = (history.is_service || instances.has_service) && instances.best != Some(ReaderState::Proven);
+        if trial.errors >= ERRORS_MIN {
             return Some(ReaderState::Trying);
         }
-        // A job that exits early with the old value too says nothing about the new one.
-        let needs_proof = trial.needs_proof || trial.was_executed && lifetime.is_none_or(|time| time >= self.length);
+        let needs_proof = history.needs_proof || trial.was_executed && history.is_service;
         let since = trial.succeeded_at.or(trial.read_at.filter(|_| !needs_proof));
         let tried = since.map(|since| self.judge(since, self.now.monotonic)).or(needs_proof.then_some(ReaderState::Unconfirmed));
-        instances.slowest_follower.or(instances.best.max(tried))
+        let at_most = if instances.rereads { ReaderState::Proven } else { ReaderState::ProvenOnce };
+        instances.slowest_follower.or(instances.best.max(tried).min(Some(at_most)))
     }
 }
 
 pub(super) fn gather(
     state: &Propagated,
-    holders: &Holders,
+    holders: &mut Holders,
     secrets: &[(SecretId, StagedRecord)],
     trials: &BTreeMap<ConsumerRef, BTreeMap<SecretId, Trial>>,
     now: Moment,
@@ -92,16 +105,22 @@ pub(super) fn gather(
         evidence.is_partial |= record.created <= holders.incomplete_until;
         let tag = record.version(staged.version).map(|entry| entry.value_id.tag());
         let soak = Soak { tag, length: Duration::from_millis(staged.soak_ms), now };
-        let mut consumers: BTreeMap<_, _> = trials.keys().map(|consumer| (consumer, Instances::default())).collect();
+        let histories = holders.rollouts.entry(staged.rollout).or_default();
+        let remembered = histories.keys().filter(|(of, _)| of == secret).map(|(_, consumer)| consumer);
+        let mut consumers: BTreeMap<_, _> =
+            trials.keys().chain(remembered).map(|consumer| (consumer.clone(), Instances::default())).collect();
         for (key, holder) in &holders.instances {
             if let Some((consumer, held)) = key.consumer.as_ref().zip(holder.secrets.get(secret)) {
-                soak.add_instance(consumers.entry(consumer).or_default(), key, holder, held);
+                soak.add_instance(consumers.entry(consumer.clone()).or_default(), key, holder, held);
             }
         }
         for (consumer, instances) in consumers {
-            let trial = trials.get(consumer).and_then(|trials| trials.get(secret)).copied().unwrap_or_default();
-            if let Some(found) = soak.judge_consumer(&instances, trial, holders.lifetimes.get(consumer).copied())
-                && may_read(state, consumer, *secret, &record)?
+            let trial = trials.get(&consumer).and_then(|trials| trials.get(secret)).copied().unwrap_or_default();
+            let history = histories.entry((*secret, consumer.clone())).or_default();
+            let (before, found) = (*history, soak.judge_consumer(&instances, trial, history));
+            holders.changes += u64::from(before != *history);
+            if let Some(found) = found
+                && may_read(state, &consumer, *secret, &record)?
             {
                 evidence.readers.entry(*secret).or_default().insert(consumer.to_string(), found);
             }

@@ -89,3 +89,14 @@ fn flood_of_denials_is_counted_within_bounds_and_pushes_out_no_read() {
     assert!(world.lookup.get(&certified("worker/web"), &wanted("SECRET"), unbounded()).is_err());
     assert_eq!(world.serving.take_access_events(EVERY).0.len(), 1, "idle rows have made room");
 }
+
+#[test]
+fn holder_of_a_value_that_a_restore_has_lost_stays_listed() {
+    let mut world = World::new();
+    let backup = world.records.clone();
+    rotate(&mut world);
+    read(&world, &certified("worker/web"));
+    world.records = backup;
+    world.publish();
+    assert_eq!(list_holders(&world), ["v2?"]);
+}

@@ -116,7 +116,7 @@ fn soak(world: &World) -> Option<ReaderState> {
 
 #[test]
 fn unmarked_read_is_evidence_and_an_inspection_is_not() {
-    for (kind, state) in [(ReaderKind::Unmarked, Some(ReaderState::Proven)), (ReaderKind::Inspection, None)] {
+    for (kind, state) in [(ReaderKind::Unmarked, Some(ReaderState::ProvenOnce)), (ReaderKind::Inspection, None)] {
         let world = make_canary();
         read(&world, &process(1, kind, None));
         assert_eq!(soak(&world), state);
@@ -125,14 +125,33 @@ fn unmarked_read_is_evidence_and_an_inspection_is_not() {
 
 #[test]
 fn process_is_evidence_only_while_it_runs() {
-    for (kind, following) in [(ReaderKind::Supervisor, true), (ReaderKind::Exec, false)] {
-        let (world, caller) = (make_canary(), process(1, kind, None));
-        for state in [if following { ReaderState::Trying } else { ReaderState::Proven }, ReaderState::Proven] {
-            report_use(&world, &caller, read(&world, &caller), following);
-            assert_eq!(soak(&world), Some(state), "{kind:?}");
+    let (world, caller) = (make_canary(), process(1, ReaderKind::Supervisor, None));
+    for state in [ReaderState::Trying, ReaderState::Proven] {
+        report_use(&world, &caller, read(&world, &caller), true);
+        assert_eq!(soak(&world), Some(state));
+    }
+    world.serving.collect_accesses().holders.is_running = Some(|_| false);
+    assert_eq!(soak(&world), Some(ReaderState::Unconfirmed));
+    let restarted = make_canary();
+    restarted.serving.collect_accesses().holders = world.serving.collect_accesses().holders.clone();
+    assert_eq!(soak(&restarted), Some(ReaderState::Unconfirmed));
+}
+
+#[test]
+fn exit_of_a_plain_exec_blocks_only_if_it_came_sooner_than_with_the_old_value() {
+    for (was_running, survives, state) in
+        [(true, false, ReaderState::Unconfirmed), (true, true, ReaderState::Idle), (false, false, ReaderState::Idle)]
+    {
+        let (world, [old, new]) = (make_canary(), [1, 2].map(|pid| process(pid, ReaderKind::Exec, None)));
+        if was_running {
+            let previous = world.lookup.get(&old, &LookupTarget { which: VersionChoice::Previous, ..wanted("API_KEY") }, unbounded());
+            report_use(&world, &old, previous.unwrap().tag.0, false);
+            assert_eq!(soak(&world), Some(ReaderState::Holding));
         }
+        report_use(&world, &new, read(&world, &new), false);
+        assert!(!survives || soak(&world) == Some(ReaderState::ProvenOnce));
         world.serving.collect_accesses().holders.is_running = Some(|_| false);
-        assert_eq!(soak(&world), Some(ReaderState::Unconfirmed), "{kind:?}");
+        assert_eq!(soak(&world), Some(state));
     }
 }
 
@@ -143,9 +162,13 @@ fn requests_need_a_success_and_only_a_series_of_errors_fails_them() {
     assert!(report(CandidateResult::Failure("never served")).is_err());
     read(&world, &caller);
     assert_eq!(soak(&world), Some(ReaderState::Unconfirmed));
-    for result in [CandidateResult::Success, CandidateResult::Error, CandidateResult::Error] {
-        report(result).unwrap();
-        assert_eq!((soak(&world), world.serving.judge_rollouts().unwrap().health), (Some(ReaderState::Proven), vec![]));
+    for (result, times, state) in [
+        (CandidateResult::Success, 1, ReaderState::Proven),
+        (CandidateResult::Error, 5, ReaderState::Trying),
+        (CandidateResult::Success, 1, ReaderState::Trying),
+    ] {
+        (0..times).for_each(|_| report(result).unwrap());
+        assert_eq!((soak(&world), world.serving.judge_rollouts().unwrap().health), (Some(state), vec![]));
     }
     report(CandidateResult::Error).unwrap();
     assert!(matches!(world.serving.judge_rollouts().unwrap().health[0].outcome, HealthOutcome::Failed { .. }));

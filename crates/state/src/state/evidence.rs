@@ -11,10 +11,12 @@
 //! ```
 //!
 //! **Invariants**
-//! 1. A promotion needs evidence for each secret that is not known to be unused, and for at least one.
+//! 1. A promotion needs evidence for each secret that is not known to be unused, and for at least one. Each consumer that picks
+//!    up new values by itself must have given some, because a promotion would reach it at once.
 //! 2. An edge whose reader got the candidate and vanished is not replaced. Otherwise a value that kills its readers would walk the fleet.
 
 use std::{
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
@@ -42,12 +44,15 @@ pub enum ReaderState {
     /// It fetched the candidate, and then exited or showed no success.
     Unconfirmed,
     Trying,
-    /// It has used the candidate for the soak time.
+    /// It has used the candidate for the soak time, but does not pick up new values by itself. So it stands in for no follower.
+    ProvenOnce,
+    /// A follower has used the candidate for the soak time.
     Proven,
 }
 
 impl ReaderState {
-    pub const ALL: [Self; 6] = [Self::Idle, Self::Holding, Self::Following, Self::Unconfirmed, Self::Trying, Self::Proven];
+    pub const ALL: [Self; 7] =
+        [Self::Idle, Self::Holding, Self::Following, Self::Unconfirmed, Self::Trying, Self::ProvenOnce, Self::Proven];
 }
 
 /// One edge's report about one rollout.
@@ -81,8 +86,8 @@ pub enum Obstacle {
     Silent(Vec<NodeName>),
     /// This consumer on this edge has yet to show that the secret works.
     Reader(SecretId, String, NodeName, ReaderState),
-    /// The secret is in use, but only on edges that no stage includes.
-    OutsidePlan(SecretId),
+    /// This consumer uses the secret only on edges that no stage includes.
+    OutsidePlan(SecretId, String),
     /// No reader is known. These edges have not reported.
     NoReader(SecretId, Vec<NodeName>),
 }
@@ -107,6 +112,7 @@ impl Judgement {
 struct SurveyedEdge<'a> {
     id: NodeId,
     name: NodeName,
+    place: u64,
     /// The index of the first stage that includes it.
     stage: Option<usize>,
     /// A stage includes it or may still do so.
@@ -125,7 +131,7 @@ struct SurveyedReader<'a> {
 impl SurveyedReader<'_> {
     /// Ranks how likely the reader is to try a candidate.
     fn rank(&self) -> ReaderState {
-        self.state.min(ReaderState::Following)
+        if self.state == ReaderState::ProvenOnce { ReaderState::Holding } else { self.state.min(ReaderState::Following) }
     }
 
     fn is_reached(&self) -> bool {
@@ -133,7 +139,7 @@ impl SurveyedReader<'_> {
     }
 
     fn is_proven(&self) -> bool {
-        self.is_reached() && self.state == ReaderState::Proven
+        self.is_reached() && self.state >= ReaderState::ProvenOnce
     }
 }
 
@@ -152,8 +158,18 @@ impl SurveyedSecret<'_> {
         self.readers.iter().any(|other| other.is_proven() && other.consumer == consumer && other.edge.stage >= from_stage)
     }
 
+    /// Finds a consumer that picks up new values, but on none of these edges.
+    fn find_follower_outside(&self, has_edge: impl Fn(&SurveyedEdge<'_>) -> bool) -> Option<&SurveyedReader<'_>> {
+        let followers = self.readers.iter().filter(|reader| reader.rank() == ReaderState::Following);
+        let covered: BTreeSet<_> = followers.clone().filter(|reader| has_edge(reader.edge)).map(|reader| &reader.consumer).collect();
+        followers.filter(|reader| !covered.contains(&reader.consumer)).min_by_key(|reader| reader.edge.place)
+    }
+
     fn find_best_reader(&self) -> Option<&SurveyedReader<'_>> {
-        self.readers.iter().filter(|reader| reader.edge.is_in_plan).max_by_key(|reader| (reader.rank(), reader.is_reached()))
+        self.readers
+            .iter()
+            .filter(|reader| reader.edge.is_in_plan)
+            .max_by_key(|reader| (reader.rank(), reader.is_reached(), Reverse(reader.edge.place)))
     }
 
     /// Finds a reader that the current stage must wait for. One that does not reread matters only if no stage offers a better one.
@@ -161,7 +177,7 @@ impl SurveyedSecret<'_> {
         let pending = self.readers.iter().filter(|reader| reader.is_reached()).find(|reader| match reader.state {
             ReaderState::Following | ReaderState::Trying => true,
             ReaderState::Unconfirmed => !self.is_proven_by(&reader.consumer, reader.edge.stage),
-            ReaderState::Idle | ReaderState::Holding | ReaderState::Proven => false,
+            ReaderState::Idle | ReaderState::Holding | ReaderState::ProvenOnce | ReaderState::Proven => false,
         });
         pending.or_else(|| self.find_best_reader().filter(|best| best.is_reached() && !self.is_proven())).map(|reader| self.blame(reader))
     }
@@ -234,7 +250,13 @@ impl Survey<'_> {
         let Some(PlanStage::Share { percent }) = plan.stages.get(reach.stages.len() - 1) else { return Vec::new() };
         let mut included: BTreeSet<NodeId> = self.edges.iter().filter(|edge| edge.stage.is_some()).map(|edge| edge.id).collect();
         let (room, mut selected) = (SELECTED_EDGES_MAX.saturating_sub(included.len()), Vec::new());
+        // With many consumers, one edge for each would make a small percentage meaningless. So that waits for the last one.
+        let is_last = !plan.stages[reach.stages.len()..].iter().any(|later| matches!(later, PlanStage::Share { .. }));
         for secret in &self.secrets {
+            while is_last && let Some(reader) = secret.find_follower_outside(|edge| included.contains(&edge.id)) {
+                included.insert(reader.edge.id);
+                selected.push(reader.edge.id);
+            }
             // Each rank gets its share, so that idle readers neither crowd out the active ones nor expose too many of them.
             let mut pool = BTreeSet::new();
             for rank in [ReaderState::Following, ReaderState::Holding, ReaderState::Idle] {
@@ -253,11 +275,15 @@ impl Survey<'_> {
     /// Explains each secret that would block a promotion now.
     fn list_missing_evidence(&self) -> impl Iterator<Item = Obstacle> {
         let are_all_unused = self.secrets.iter().all(|secret| secret.is_known_unused);
-        let missing = self.secrets.iter().filter(move |secret| !secret.is_proven() && (are_all_unused || !secret.is_known_unused));
-        missing.map(|secret| match secret.find_best_reader() {
-            Some(reader) => secret.blame(reader),
-            None if !secret.readers.is_empty() => Obstacle::OutsidePlan(secret.id),
-            None => Obstacle::NoReader(secret.id, self.edges.iter().filter(|it| it.report.is_none()).map(|it| it.name.clone()).collect()),
+        let silent = || self.edges.iter().filter(|edge| edge.report.is_none()).map(|edge| edge.name.clone()).collect();
+        self.secrets.iter().filter_map(move |secret| {
+            let is_missing = !secret.is_proven() && (are_all_unused || !secret.is_known_unused);
+            match (secret.find_follower_outside(|edge| edge.is_in_plan), secret.find_best_reader(), secret.readers.first()) {
+                (None, ..) if !is_missing => None,
+                (Some(outside), ..) | (None, None, Some(outside)) => Some(Obstacle::OutsidePlan(secret.id, outside.consumer.clone())),
+                (None, Some(best), _) => Some(secret.blame(best)),
+                (None, None, None) => Some(Obstacle::NoReader(secret.id, silent())),
+            }
         })
     }
 
@@ -309,7 +335,7 @@ impl State {
                 _ => None,
             };
             let report = evidence.edges.get(&id).copied().filter(|report| report.stage == reach.stage());
-            edges.push(SurveyedEdge { id, name: node.name, stage, is_in_plan, failed_consumer, report });
+            edges.push(SurveyedEdge { id, name: node.name, place: reach.place_of(id), stage, is_in_plan, failed_consumer, report });
         }
         let has_selected = selection.edges.values().any(|stage| *stage == reach.stage());
         let is_early = evidence.is_recovering || !has_selected && now.since(record.stage_began) < FIRST_REPORTS_WITHIN;

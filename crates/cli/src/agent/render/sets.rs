@@ -75,7 +75,6 @@ struct Reload<'a> {
     /// The pass that made the command due.
     due_since: Option<u64>,
     is_running: bool,
-
     problem: Problem,
 }
 

@@ -23,6 +23,7 @@ struct HolderRow {
     version: Option<u64>,
     tag: Option<String>,
     certain: bool,
+    lost: bool,
     last_seen: String,
     instance: Option<String>,
     error: Option<String>,
@@ -58,7 +59,7 @@ pub(super) async fn print(session: &Session, client: &Client, arguments: &UsageA
             session.out.line("")?;
         }
         session.out.rows(&[if denied { "error" } else { "holds" }, "consumer", "node", "last seen", "instance"], &list.holders, |row| {
-            let holds = || display::holders::describe_holding(row.version.unwrap_or(0), current_version, row.certain);
+            let holds = || display::holders::describe_holding(row.version.unwrap_or(0), current_version, row.certain, row.lost);
             let instance = or_dash(row.instance.as_deref().unwrap_or_default());
             vec![row.error.clone().unwrap_or_else(holds), row.consumer.clone(), row.node.clone(), row.last_seen.clone(), instance]
         })?;
@@ -68,7 +69,7 @@ pub(super) async fn print(session: &Session, client: &Client, arguments: &UsageA
 }
 
 fn make_row(holder: v1::SecretHolder) -> HolderRow {
-    let v1::SecretHolder { node, consumer, version, tag, certain, last_seen_ms, instance, error } = holder;
+    let v1::SecretHolder { node, consumer, version, tag, certain, lost, last_seen_ms, instance, error } = holder;
     let (version, tag) = error.is_empty().then(|| (version, format!("{tag:016x}"))).unzip();
     HolderRow {
         node,
@@ -76,6 +77,7 @@ fn make_row(holder: v1::SecretHolder) -> HolderRow {
         version,
         tag,
         certain,
+        lost,
         last_seen: format_time(last_seen_ms),
         instance: non_empty(instance),
         error: non_empty(error),

@@ -47,15 +47,19 @@ pub(crate) fn describe_judgement(
         Obstacle::Reader(secret, consumer, edge, state) => {
             let (reader, secret) = (format!("{consumer} on {edge}"), name(secret));
             match state {
-                ReaderState::Idle => format!("{reader} has to read {secret} again, and may no longer be running"),
-                ReaderState::Holding => format!("{reader} does not reread {secret}: restart it to try the new value"),
+                ReaderState::Idle => {
+                    format!("{reader} has read {secret}, but is idle, stopped, or a job that exits too soon to give evidence")
+                }
+                ReaderState::Holding => format!("{reader} has not reread {secret}: restart it to try the new value"),
                 ReaderState::Following => format!("{reader} is not running with the new value of {secret} yet"),
                 ReaderState::Unconfirmed => format!("{reader} read the new value of {secret}, but has exited or shown no success"),
-                ReaderState::Trying | ReaderState::Proven => format!("{reader} is still trying the new value of {secret}"),
+                ReaderState::Trying | ReaderState::ProvenOnce | ReaderState::Proven => {
+                    format!("{reader} is still trying the new value of {secret}")
+                }
             }
         }
-        Obstacle::OutsidePlan(secret) => {
-            format!("{} is read only on edges that no stage includes: end the plan with a percentage", name(secret))
+        Obstacle::OutsidePlan(secret, consumer) => {
+            format!("{consumer} reads {} only on edges that no stage includes: end the plan with a percentage", name(secret))
         }
         Obstacle::NoReader(secret, silent) if silent.is_empty() => format!("no reader of {} is known on any edge", name(secret)),
         Obstacle::NoReader(secret, silent) => {

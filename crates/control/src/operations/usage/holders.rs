@@ -11,7 +11,7 @@ use super::{
     resolve::{self, ResolvedSecret},
     run_aside,
 };
-use crate::cluster::{live::find_counted_domain, usage::Received};
+use crate::cluster::{live::find_counted_domain, usage_reports::Received};
 
 pub(crate) static HOLDERS: Operation<v1::ListHoldersRequest, v1::ListHoldersReply> =
     Operation::read("secrets.holders", Need::Of(Right::ReadMetadata), &list);
@@ -61,7 +61,11 @@ fn collect_holders(
         }
     }
     let current_version = secret.record.current.get();
-    holders.sort_by_key(|holder| (holder.version == current_version, holder.version));
+    for holder in &mut holders {
+        let version = types::Version::new(holder.version);
+        holder.lost = secret.record.version(version).map_or(version > secret.record.newest, |entry| entry.value_id.tag() != holder.tag);
+    }
+    holders.sort_by_key(|holder| (holder.version == current_version && !holder.lost, holder.version));
     let left_out = holders.drain(holders.len().min(PAGE_MAX)..).count() as u32;
     let unreported_left_out = unreported.drain(unreported.len().min(PAGE_MAX)..).count() as u32;
     Ok(v1::ListHoldersReply { holders, left_out, unreported, unreported_left_out, current_version })

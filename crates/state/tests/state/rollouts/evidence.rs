@@ -88,7 +88,7 @@ fn each_secret_needs_its_own_evidence_unless_it_is_known_to_be_unused() {
     scene.set(&[2], "CERT", Proven);
     scene.set(&[8], "KEY", Following);
     let Judgement { next, warning, untried, .. } = scene.judge();
-    assert_eq!([next.err(), warning], [(); 2].map(|()| Some(Obstacle::OutsidePlan(secret("KEY")))));
+    assert_eq!([next.err(), warning], [(); 2].map(|()| Some(Obstacle::OutsidePlan(secret("KEY"), "worker/web".into()))));
     assert_eq!(untried, [(secret("KEY"), ["worker/web".to_owned()].into())].into());
     scene.dead = vec![8];
     assert_eq!(scene.step(), Err(Obstacle::NoReader(secret("KEY"), vec!["edge-8".parse().unwrap()])));
@@ -147,4 +147,24 @@ fn rollout_keeps_the_rules_of_the_level_at_which_it_began() {
     assert!(step_after_one_read(&mut world, id) && list_reached(&world, "KEY").len() == 10);
     let id = start(&mut world, &PAIR, plan(&[canary()]));
     assert!(!step_after_one_read(&mut world, id));
+}
+
+#[test]
+fn each_following_consumer_must_try_the_value_before_the_promotion() {
+    let start = |stages: &[PlanStage]| {
+        let mut scene = Scene::start(&["KEY"], plan(stages));
+        scene.readers = [((2, "KEY", "worker/web"), Proven), ((4, "KEY", "worker/pay"), Following)].into();
+        scene
+    };
+    assert_eq!(start(&[canary()]).step(), Err(Obstacle::OutsidePlan(secret("KEY"), "worker/pay".into())));
+    let mut scene = start(&[canary(), share(10), share(50)]);
+    assert_eq!((scene.step(), scene.step(), scene.select()), (Ok(Advance), Ok(Advance), vec![4]));
+}
+
+#[test]
+fn single_read_on_the_canary_does_not_stand_in_for_the_service() {
+    let mut scene = Scene::start(&["KEY"], plan(&[canary(), share(10)]));
+    scene.set(&[2], "KEY", ProvenOnce);
+    scene.set(&[4], "KEY", Following);
+    assert_eq!((scene.step(), scene.select()), (Ok(Advance), vec![4]));
 }
