@@ -24,6 +24,7 @@ use state::{
 use types::{ConsumerRef, Position, SecretId, escape_invisible};
 use wire::ReaderKind;
 
+use self::evidence::{ERRORS_MIN, Trial};
 use crate::{
     LookupError, Serving,
     access::{Reader, holders::Moment},
@@ -31,8 +32,7 @@ use crate::{
 
 /// A reason is cut after this many characters.
 const REASON_CHARACTERS_MAX: usize = 200;
-/// A single error may be the fault of its request. So a candidate fails only after this many, spread over this time or the soak time.
-const ERRORS_MIN: u32 = 3;
+/// A series of errors must last this long, or for the soak time.
 const ERRORS_LAST_MIN: Duration = Duration::from_secs(10);
 /// This many successes end any series of errors.
 const ERRORS_MAX: u32 = 10;
@@ -66,22 +66,6 @@ struct Notes {
     /// The time when the newest of the readers first got a candidate.
     last_new_reader: Option<Duration>,
     failure: Option<HealthOutcome>,
-}
-
-/// What one consumer has done with one candidate.
-#[derive(Clone, Copy, Default)]
-struct Trial {
-    /// The first read by a client of which nothing more can be known.
-    read_at: Option<Duration>,
-    /// A client has read it that reports whether it works.
-    needs_proof: bool,
-    /// A plain `exec` has read it whose process this edge can see.
-    was_executed: bool,
-    succeeded_at: Option<Duration>,
-    /// Each error adds one and each success takes one away, so this stays above zero while most requests fail.
-    errors: u32,
-    failing_since: Duration,
-    last_error: Duration,
 }
 
 impl RolloutHealth {

@@ -18,16 +18,33 @@ use state::{
 use types::{ConsumerRef, SecretId};
 use wire::ReaderKind;
 
-use super::{ERRORS_MIN, Trial};
 use crate::access::{
     Reader,
     holders::{Holder, Holders, Holding, Moment, TrialHistory},
 };
 
+/// A single error may be the fault of its request, so a series needs this many.
+pub(super) const ERRORS_MIN: u32 = 3;
 /// A client that rereads counts as following for this long after its last read, or for the soak time.
 const REREADS_WITHIN: Duration = Duration::from_secs(30);
 /// A process that exited longer ago than a monthly job would have is no reader any more.
 const IDLE_MAX: Duration = Duration::from_hours(35 * 24);
+
+/// What one consumer has done with one candidate.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Trial {
+    /// The first read by a client of which nothing more can be known.
+    pub(super) read_at: Option<Duration>,
+    /// A client has read it that reports whether it works.
+    pub(super) needs_proof: bool,
+    /// A plain `exec` has read it whose process this edge can see.
+    pub(super) was_executed: bool,
+    pub(super) succeeded_at: Option<Duration>,
+    /// Each error adds one and each success takes one away, so this stays above zero while most requests fail.
+    pub(super) errors: u32,
+    pub(super) failing_since: Duration,
+    pub(super) last_error: Duration,
+}
 
 /// One consumer's instances, summed up.
 #[derive(Default)]
