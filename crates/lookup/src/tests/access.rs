@@ -11,7 +11,6 @@ pub(super) fn process(pid: i32, kind: ReaderKind, instance: Option<&str>) -> Cal
     Authenticator::default().verify_caller(&peer, None, None).unwrap().with_mark(kind, instance.map(Into::into))
 }
 
-/// Returns the tag.
 pub(super) fn read(world: &World, caller: &Caller) -> u64 {
     world.lookup.get(caller, &wanted("API_KEY"), unbounded()).unwrap().tag.0
 }

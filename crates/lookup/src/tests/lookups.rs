@@ -200,12 +200,12 @@ fn lookup_of_the_wrong_sort_of_binding_says_what_to_send() {
 fn lookup_in_another_account_finds_nothing_through_a_forged_binding() {
     let mut world = World::new();
     let id = world.first();
-    let stranger = types::ConsumerRef { account: OTHER_ACCOUNT, ..consumer("worker/web") };
-    world.put(TypedKey::Consumer { consumer: stranger.clone() }, state::record::ConsumerRecord { created: START }.encode());
-    let key = TypedKey::Binding { consumer: stranger.clone(), name: binding("API_KEY") };
+    let outsider = types::ConsumerRef { account: OTHER_ACCOUNT, ..consumer("worker/web") };
+    world.put(TypedKey::Consumer { consumer: outsider.clone() }, state::record::ConsumerRecord { created: START }.encode());
+    let key = TypedKey::Binding { consumer: outsider.clone(), name: binding("API_KEY") };
     world.put(key, state::record::BindingRecord { target: world.to_secret(id), created: START }.encode());
     world.publish();
-    let connection = crate::ProvenPeer { identity: Some(stranger), not_after: None, uid: None, ..Default::default() };
+    let connection = crate::ProvenPeer { identity: Some(outsider), not_after: None, uid: None, ..Default::default() };
     let caller = crate::Authenticator::default().verify_caller(&connection, None, None).unwrap();
     assert!(matches!(opened(world.lookup.get(&caller, &wanted("API_KEY"), unbounded())), Err(LookupError::Deleted { .. })));
 }
