@@ -1,0 +1,246 @@
+//! The grammar of `account`, and of what an account owns: `store`, `quota`, `binding` and `consumer`.
+
+use std::time::Duration;
+
+use clap::Subcommand;
+
+use crate::arguments::parse_duration;
+
+#[derive(Debug, Subcommand)]
+pub enum AccountCommand {
+    /// Create an account
+    Create {
+        /// The name of the account
+        name: String,
+    },
+    /// List the accounts visible to your token
+    List,
+    /// Show an account
+    Show {
+        /// The account, by id or name. Defaults to the current account
+        account: Option<String>,
+    },
+    /// Change an account's settings. Requires a cluster administrator
+    Edit {
+        /// The account, by id or name. Defaults to the current account
+        account: Option<String>,
+        /// The default key domain for new stores. Existing stores are not moved
+        #[arg(long, value_name = "DOMAIN")]
+        domain: String,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum StoreCommand {
+    /// Create a store
+    Create {
+        /// The name of the store, unique in the account
+        name: String,
+        /// Create the store in this key domain instead of the account's default. Requires a cluster administrator
+        #[arg(long, value_name = "DOMAIN")]
+        domain: Option<String>,
+    },
+    /// List the account's stores.
+    ///
+    /// If the account has no stores and your token can create one, this creates `default_secrets_store`.
+    List {
+        /// List deleted stores that are still recoverable
+        #[arg(long)]
+        deleted: bool,
+    },
+    /// Show a store
+    Show {
+        /// The store, by id or name
+        store: String,
+    },
+    /// Compare the secret names and current versions in two stores. Values are not compared
+    Compare {
+        /// The first store, by id or name, such as staging
+        left: String,
+        /// The second store, such as production
+        right: String,
+        /// List only secrets that are missing from one of the stores
+        #[arg(long)]
+        missing: bool,
+    },
+    /// Change a store's scopes, which control the kinds of consumer that can read its secrets.
+    ///
+    /// Secrets inherit these scopes unless they set their own.
+    Edit {
+        /// The store, by id or name
+        store: String,
+        /// Replace all scopes. Repeat the option or separate scopes with commas. `none` denies all consumers
+        #[arg(long = "scope", value_name = "SCOPE", value_delimiter = ',', required = true)]
+        scopes: Vec<String>,
+        /// Wait until the change is live at every edge
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Move a store to another key domain and re-encrypt its values.
+    ///
+    /// Edges outside the new domain stop serving the store. They could decrypt its values before the move, so rotate the secrets if you do
+    /// not trust them. Requires a cluster administrator. If the command is interrupted, the move continues; run it again to see the
+    /// progress.
+    Move {
+        /// The store, by id or name
+        store: String,
+        /// The new key domain
+        #[arg(long, value_name = "DOMAIN")]
+        domain: String,
+        /// Do not ask for confirmation, even if some edges will stop serving the store
+        #[arg(long)]
+        yes: bool,
+        /// Also wait until every edge has the re-encrypted values
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Delete a store.
+    ///
+    /// The store is recoverable for as long as any of its deleted secrets is. The command prints the deadline.
+    Delete {
+        /// The store, by id or name
+        store: String,
+        /// Delete the store even if it contains secrets, including bound ones
+        #[arg(long)]
+        force: bool,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        /// Wait until the change is live at every edge
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Recover a deleted store with its original id.
+    ///
+    /// Its bindings and roles work again. Its secrets stay deleted until you recover each one with `secret undelete`.
+    Undelete {
+        /// The store, by name, or by id if several deleted stores had that name
+        store: String,
+        /// Recover the store under this name, if its old name is taken
+        #[arg(long, value_name = "NAME")]
+        name: Option<String>,
+        /// Wait until the change is live at every edge
+        #[arg(long)]
+        wait: bool,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum QuotaCommand {
+    /// Show the account's usage and limits
+    Show,
+    /// Change the account's limits. Omitted limits are unchanged
+    Set {
+        /// The maximum number of secrets
+        #[arg(long)]
+        secrets: Option<u32>,
+        /// The maximum number of stores
+        #[arg(long)]
+        stores: Option<u32>,
+        /// The maximum size of a value, in bytes
+        #[arg(long)]
+        value_bytes: Option<u32>,
+        /// The maximum number of tokens restricted to this account
+        #[arg(long)]
+        tokens: Option<u32>,
+        /// How long deleted secrets stay recoverable. `0s` makes deletion permanent
+        #[arg(long, value_name = "D", value_parser = parse_duration)]
+        undelete_window: Option<Duration>,
+        /// The maximum number of deleted secrets to retain
+        #[arg(long)]
+        undelete_secrets: Option<u32>,
+        /// The maximum total size of retained deleted values, in bytes
+        #[arg(long)]
+        undelete_bytes: Option<u64>,
+        /// Set the default token and undelete limits, for all accounts that do not override them
+        #[arg(long, conflicts_with_all = ["account", "secrets", "stores", "value_bytes"])]
+        all_accounts: bool,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum BindingCommand {
+    /// List all bindings in the account, or one consumer's bindings
+    List {
+        /// The consumer, such as worker/web
+        #[arg(value_name = "KIND/NAME")]
+        consumer: Option<String>,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub enum ConsumerCommand {
+    /// Create a consumer
+    Create {
+        /// The consumer, such as worker/web. Kinds: worker, gateway, dex, access, container, websearch
+        #[arg(value_name = "KIND/NAME")]
+        consumer: String,
+    },
+    /// List the account's consumers
+    List,
+    /// Delete a consumer with its bindings and tokens
+    Delete {
+        /// The consumer, such as worker/web
+        #[arg(value_name = "KIND/NAME")]
+        consumer: String,
+        /// Do not ask for confirmation
+        #[arg(long)]
+        yes: bool,
+        /// Wait until the change is live at every edge
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Manage consumer tokens
+    #[command(subcommand)]
+    Token(ConsumerTokenCommand),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum ConsumerTokenCommand {
+    /// Create a consumer token. It is shown only once
+    Create {
+        /// The consumer, such as worker/web
+        #[arg(value_name = "KIND/NAME")]
+        consumer: String,
+        /// The token's lifetime. By default it never expires
+        #[arg(long, value_name = "D", value_parser = parse_duration)]
+        expires_in: Option<Duration>,
+        /// Wait until the token works at every edge
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Rotate a consumer token. The new token is shown only once
+    Roll {
+        /// The consumer, such as worker/web
+        #[arg(value_name = "KIND/NAME")]
+        consumer: String,
+        /// The id of the old token
+        token: String,
+        /// Keep the old token valid for this long. By default it expires immediately
+        #[arg(long, value_name = "D", value_parser = parse_duration)]
+        grace: Option<Duration>,
+        /// Expire the new token after this long. By default it never expires, even if the old one did
+        #[arg(long, value_name = "D", value_parser = parse_duration)]
+        expires_in: Option<Duration>,
+        /// Wait until the change is live at every edge
+        #[arg(long)]
+        wait: bool,
+    },
+    /// Revoke a token
+    Revoke {
+        /// The consumer, such as worker/web
+        #[arg(value_name = "KIND/NAME")]
+        consumer: String,
+        /// The id of the token
+        token: String,
+        /// Wait until the change is live at every edge
+        #[arg(long)]
+        wait: bool,
+    },
+    /// List consumer tokens by id. The tokens themselves are never shown
+    List {
+        /// The consumer, such as worker/web. Defaults to all consumers in the account
+        #[arg(value_name = "KIND/NAME")]
+        consumer: Option<String>,
+    },
+}
