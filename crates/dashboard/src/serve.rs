@@ -58,7 +58,7 @@ impl Listener {
     pub async fn bind(config: &DashboardConfig) -> Result<Self, ListenError> {
         let tls = config.cert.as_deref().zip(config.key.as_deref()).map(|(cert, key)| BrowserTls::new(cert, key)).transpose()?;
         let unbound = |source| ListenError::Bind { address: config.listen, source };
-        let socket = TcpListener::bind(config.listen).await.map_err(unbound)?;
+        let (socket, _) = runtime::listen::bind_tcp("dashboard.listen", config.listen).await.map_err(|error| unbound(error.source))?;
         let address = socket.local_addr().map_err(unbound)?;
         let origin = config.origin(address).map_err(|(key, problem)| ListenError::Config { key, problem })?;
         Ok(Self { socket, address, origin, tls })

@@ -121,6 +121,11 @@ fn log_ignored_signal(kind: SignalKind) {
     tracing::warn!(signal = kind.as_raw_value(), "ignored an unsupported signal; to apply a new configuration, restart the server");
 }
 
+/// Returns true if systemd waits for this process to become ready. Nobody is there to retry, so it must wait for whatever is late at boot.
+pub fn is_systemd_service() -> bool {
+    crate::variable("NOTIFY_SOCKET").is_some()
+}
+
 /// Tells systemd that the server is ready. Outside systemd this does nothing.
 pub fn notify_ready(status: &str) {
     notify(&[NotifyState::Ready, NotifyState::Status(status)]);

@@ -11,7 +11,6 @@ use runtime::{
     telemetry::Metrics,
 };
 use seams::Clock;
-use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use types::Backoff;
 
@@ -27,7 +26,7 @@ pub(crate) async fn open_keys(store: &KeyStore, health: SocketAddr, metrics: &Me
         return Box::pin(store.open()).await.map_err(failed);
     }
     let unbound = |error| Failure::failed(format!("cannot listen on {health} (listen.health): {error}"));
-    let listener = TcpListener::bind(health).await.map_err(unbound)?;
+    let (listener, _) = runtime::listen::bind_tcp("listen.health", health).await.map_err(failed)?;
     let (readiness, stop) = (Readiness::new(), CancellationToken::new());
     let check = readiness.check("keepers");
     check.not_ready("waiting for a response");

@@ -21,7 +21,8 @@ mod template;
 
 use std::{fs, time::Duration};
 
-use runtime::process::{Hangup, cancelled_by_signals, notify_ready};
+use runtime::process::{Hangup, cancelled_by_signals, is_systemd_service, notify_ready, notify_waiting};
+use tokio::time::Instant;
 use types::Backoff;
 
 use self::{contents::Basis, plan::Plan, sets::Sets, suspects::Suspects};
@@ -36,6 +37,8 @@ use crate::{Failure, RenderArgs};
 const LOOK_EVERY: Duration = Duration::from_secs(2);
 /// The pauses before a failed write or command is tried again. They grow, because a command may restart a service even if it fails.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
+
+const FIRST_COMMANDS_WITHIN: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(session: &Session, arguments: RenderArgs) -> Result<(), Failure> {
     // A signal takes effect only at an await, so it never comes between two renames.
@@ -58,7 +61,15 @@ async fn render_files(session: &Session, arguments: &RenderArgs) -> Result<(), F
     let mark = (wire::ReaderKind::Render, in_use::name_rendered_files(&arguments.file));
     let (suspects, in_use) = (Suspects::default(), InUse::default());
     let edge = EdgeReader::new(session, consumer, plan.edge.as_deref(), plan.token_file.as_deref(), mark)?;
-    let listed = edge.list_bound().await?;
+    let listed = loop {
+        match edge.list_bound().await {
+            Err(failure) if arguments.watch && is_systemd_service() && failure.may_pass() => {
+                notify_waiting(&format!("waiting for the edge: {failure}"), session.global.timeout.saturating_mul(3));
+                tokio::time::sleep_until(Instant::now() + LOOK_EVERY).await;
+            }
+            listed => break listed?,
+        }
+    };
     let templates = read_templates(&plan);
     let (contents, basis) = contents::make_all(&edge, &plan, listed, &suspects).await?;
 
@@ -71,7 +82,11 @@ async fn render_files(session: &Session, arguments: &RenderArgs) -> Result<(), F
     if !arguments.watch || sets.are_all_held_back() {
         return sets.finish().await;
     }
-    // This comes before the commands. One may restart a service that systemd starts only after this unit is ready.
+    // Services that are ordered after this unit have not started yet, so `try-restart` leaves them alone. But a command that starts
+    // one waits for this unit, so the wait is limited.
+    if is_systemd_service() {
+        sets.run_commands_until(Instant::now() + FIRST_COMMANDS_WITHIN).await;
+    }
     notify_ready("files written");
     tokio::select! {
         biased;

@@ -388,10 +388,10 @@ impl Control {
     }
 }
 
-async fn listen(at: SocketAddr, what: &str) -> Result<(SocketAddr, TcpListener), ControlError> {
+async fn listen(at: SocketAddr, what: &'static str) -> Result<(SocketAddr, TcpListener), ControlError> {
     let failed = |source| ControlError::Io { operation: "listen on", what: format!("{at} ({what})"), source };
-    let listener = TcpListener::bind(at).await.map_err(failed)?;
-    Ok((listener.local_addr().map_err(failed)?, listener))
+    let (listener, bound) = runtime::listen::bind_tcp(what, at).await.map_err(|error| failed(error.source))?;
+    Ok((bound, listener))
 }
 
 /// The certificate says which cluster and node this is. If the configuration names them, it has to agree.

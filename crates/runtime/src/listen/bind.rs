@@ -2,7 +2,8 @@
 
 use std::{io, net::SocketAddr};
 
-use tokio::net::TcpListener;
+use rustix::net::sockopt;
+use tokio::net::{TcpListener, TcpSocket};
 
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on {address} ({key})")]
@@ -17,7 +18,24 @@ pub struct BindError {
 /// Binds the TCP address of a key in the configuration. Returns the listener and its actual address.
 pub async fn bind_tcp(key: &'static str, address: SocketAddr) -> Result<(TcpListener, SocketAddr), BindError> {
     let failed = |source| BindError { key, address: address.to_string(), source };
-    let listener = TcpListener::bind(address).await.map_err(failed)?;
+    let listener = match TcpListener::bind(address).await {
+        Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable && crate::process::is_systemd_service() => {
+            tracing::warn!(key, %address, "this machine does not have this address yet; the listener is unreachable until it does");
+            bind_unassigned(address)
+        }
+        bound => bound,
+    };
+    let listener = listener.map_err(failed)?;
     let bound = listener.local_addr().map_err(failed)?;
     Ok((listener, bound))
+}
+
+/// An address that the network assigns late must not delay the other listeners.
+fn bind_unassigned(address: SocketAddr) -> io::Result<TcpListener> {
+    let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+    socket.set_reuseaddr(true)?;
+    // Linux applies this option to IPv6 sockets too.
+    sockopt::set_ip_freebind(&socket, true)?;
+    socket.bind(address)?;
+    socket.listen(1024)
 }

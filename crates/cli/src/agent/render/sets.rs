@@ -218,6 +218,15 @@ impl<'a> Sets<'a> {
         failures.first().map_or(Ok(()), |first| Err(Failure::with_code(first.code(), message)))
     }
 
+    /// Returns when no command is running, or at `deadline`. Unfinished commands continue.
+    pub(super) async fn run_commands_until(&mut self, deadline: Instant) {
+        self.start_due_commands();
+        while let Ok(Some((number, ended))) = timeout_at(deadline, self.running.next()).await {
+            self.note_end(number, ended);
+            self.start_due_commands();
+        }
+    }
+
     /// Does `work`. Meanwhile it runs the due commands, repeats those that fail, and says each new problem once.
     pub(super) async fn run_commands_during<T>(&mut self, work: impl Future<Output = T>) -> T {
         let (mut work, out) = (pin!(work), self.out);
