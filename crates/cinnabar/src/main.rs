@@ -32,7 +32,7 @@ fn main() -> ExitCode {
         return report(&Failure::failed(format!("cannot harden the process: {error}")));
     }
     // This must come before the first thread. Other commands leave the sockets alone, because `exec` hands them on to its program.
-    let passed = match matches!(command, Command::Edge(_)).then(PassedSockets::from_environment).transpose() {
+    let passed = match matches!(command, Command::Edge(_) | Command::RejectClients).then(PassedSockets::from_environment).transpose() {
         Ok(passed) => passed.unwrap_or_default(),
         Err(error) => return report(&Failure::usage(error.to_string())),
     };
@@ -47,6 +47,10 @@ fn main() -> ExitCode {
             Command::Dev(arguments) => dev::run(&global, arguments).await,
             Command::Control(arguments) => servers::control(&global, &arguments).await,
             Command::Edge(arguments) => servers::edge(&arguments, passed).await,
+            Command::RejectClients => {
+                lookup_server::turn_away_waiting(&passed).await;
+                Ok(())
+            }
             Command::Cluster(ClusterCommand::Init(arguments)) => Box::pin(init::run(&global, &arguments)).await,
             Command::Keeper(command) => Box::pin(keepers::run(&global, command)).await,
             Command::Node(NodeCommand::Leave { config }) => Box::pin(leave::run(&global, &config)).await,

@@ -109,6 +109,7 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
         | Command::Dev(_)
         | Command::Control(_)
         | Command::Edge(_)
+        | Command::RejectClients
         | Command::Gateway(_)
         | Command::Keeper(_)
         | Command::Config(_)

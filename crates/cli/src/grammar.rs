@@ -240,6 +240,9 @@ pub enum Command {
     Control(ControlArgs),
     /// Run an edge
     Edge(ServerArgs),
+    /// Reject the clients queued on the sockets that systemd passes. The unit `cinnabar-edge-reject` runs this
+    #[command(hide = true)]
+    RejectClients,
     /// Test a node's auto-unseal providers (keepers), or decrypt its key file
     #[command(subcommand)]
     Keeper(KeeperCommand),

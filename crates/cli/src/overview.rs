@@ -47,7 +47,7 @@ mod tests {
     fn help_shows_each_command_once_and_fits_the_terminal() {
         let mut command = group_commands(Cli::command());
         let help = command.render_help().to_string();
-        for name in command.get_subcommands().map(|one| one.get_name().to_owned()) {
+        for name in command.get_subcommands().filter(|one| !one.is_hide_set()).map(|one| one.get_name().to_owned()) {
             let lines =
                 help.lines().filter(|line| line.strip_prefix("  ").is_some_and(|rest| rest.starts_with(&format!("{name}  ")))).count();
             assert_eq!(lines, 1, "{name}:\n{help}");
