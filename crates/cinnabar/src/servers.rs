@@ -149,6 +149,7 @@ pub(crate) fn config(global: &Global, command: ConfigCommand) -> Result<(), Fail
         "control" => inspect_config(output, &command, "a control node", Preflight::check_control),
         "workers" => inspect_config(output, &command, "`cinnabar worker run`", check_workers_files),
         "gateway" => inspect_config(output, &command, "`cinnabar gateway run`", check_gateway_files),
+        "render" => inspect_config(output, &command, "`cinnabar render`", |_, _: &cli::RenderConfig| ()),
         _ => inspect_config(output, &command, "an edge node", Preflight::check_edge),
     }
 }

@@ -307,7 +307,7 @@ pub enum ConfigCommand {
         /// The configuration file; `-` is stdin
         file: PathBuf,
         /// The type of server that the file configures
-        #[arg(long, value_parser = ["control", "edge", "workers", "gateway"])]
+        #[arg(long, value_parser = ["control", "edge", "workers", "gateway", "render"])]
         role: String,
     },
     /// Print the effective configuration, including defaults
@@ -315,7 +315,7 @@ pub enum ConfigCommand {
         /// The configuration file; `-` is stdin
         file: PathBuf,
         /// The type of server that the file configures
-        #[arg(long, value_parser = ["control", "edge", "workers", "gateway"])]
+        #[arg(long, value_parser = ["control", "edge", "workers", "gateway", "render"])]
         role: String,
     },
 }

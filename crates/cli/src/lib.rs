@@ -25,7 +25,7 @@ mod overview;
 mod session;
 pub mod value;
 
-pub use agent::supervise::read_command_line;
+pub use agent::{render::plan::Plan as RenderConfig, supervise::read_command_line};
 pub use arguments::explain_unreadable;
 pub use commands::{LogEnd, SavedArchive, choose_archive_destination, recover_access, run};
 pub use context::{Context, ContextError, Contexts, EdgeContext};

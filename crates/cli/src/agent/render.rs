@@ -13,7 +13,7 @@
 mod contents;
 mod files;
 mod filters;
-mod plan;
+pub(crate) mod plan;
 mod reload;
 mod sets;
 mod suspects;

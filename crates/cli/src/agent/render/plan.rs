@@ -16,7 +16,7 @@ const USUAL_TIME_LIMIT: Duration = Duration::from_secs(60);
 /// The configuration of `cinnabar render`, which writes secrets into files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
-pub(super) struct Plan {
+pub struct Plan {
     /// The consumer that reads the secrets. This key is required.
     ///
     /// Example: `"worker/shop"`
