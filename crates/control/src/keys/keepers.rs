@@ -123,7 +123,8 @@ fn summarize(nodes: Vec<v1::NodeKeepers>, all: bool) -> v1::KeeperOverview {
     for node in nodes {
         let mut is_shown = all || node.role() == v1::NodeRole::Control;
         for (count, applies) in [
-            (&mut overview.clear, is_clear(&node)),
+            // A relay's keys decrypt no secret.
+            (&mut overview.clear, is_clear(&node) && node.role() != v1::NodeRole::Relay),
             (&mut overview.failing, !node.problem.is_empty()),
             (&mut overview.lagging, node.lags),
             (&mut overview.replacing, node.replacement() != v1::KeyReplacement::Unspecified),

@@ -75,7 +75,7 @@ impl From<v1::KeeperOverview> for KeepersReport {
 
 impl NodeRow {
     fn is_clear(&self) -> bool {
-        self.keepers.as_ref().is_some_and(Vec::is_empty)
+        self.keepers.as_ref().is_some_and(Vec::is_empty) && self.role != role_name(v1::NodeRole::Relay)
     }
 
     fn describe_state(&self) -> String {
