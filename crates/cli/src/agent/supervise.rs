@@ -24,6 +24,7 @@ mod handover;
 mod restart;
 mod rollout_health;
 mod signals;
+mod systemd;
 mod tree;
 
 use std::{convert::Infallible, ffi::OsStr, io, time::Duration};
@@ -57,6 +58,11 @@ pub(super) async fn run(session: &Session, arguments: &ExecArgs) -> Result<(), F
         None => front::run(session.out).await.map_err(explain)?,
         Some(handover) => supervise(session, arguments, handover).await?,
     };
+    // systemd tells death by SIGTERM from exit code 143. A container's first process cannot signal itself, and real-time signals cannot
+    // be raised this way: both fall back to the shell's convention.
+    if let Some(signal) = status.terminating_signal().filter(|_| std::process::id() != 1) {
+        let _ = signal_hook::low_level::emulate_default_handler(signal);
+    }
     let code = status.exit_status().or_else(|| status.terminating_signal().map(|number| 128 + number)).unwrap_or(1);
     if code == 0 { Ok(()) } else { Err(Failure::from_child_exit(u8::try_from(code).unwrap_or(1))) }
 }
@@ -189,7 +195,7 @@ impl Supervisor {
         launch.report_left_out(self.out);
         let command: Vec<&OsStr> = arguments.command.iter().map(AsRef::as_ref).collect();
         let environment: Vec<&OsStr> = launch.environment().flat_map(<[_; 2]>::from).collect();
-        let (child, _) = handover::start(Role::Command, &[&command, &environment])?;
+        let (child, _) = handover::start(Role::Command, &[&command, &environment], systemd::claim_pid_variables())?;
         self.tree.watch_child(child);
         self.signals.note_new_command();
         Ok(())

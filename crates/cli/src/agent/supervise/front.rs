@@ -7,7 +7,8 @@ use rustix::process::{Signal, WaitStatus};
 use super::{
     handover::{self, Role},
     signals::{self, SignalInbox},
-    tree::ProcessTree,
+    systemd::NotifyProxy,
+    tree::{ProcessTree, list_children},
 };
 use crate::Output;
 
@@ -16,11 +17,12 @@ pub(super) async fn run(out: Output) -> io::Result<WaitStatus> {
     let (mut tree, inbox) = (ProcessTree::new(out)?, SignalInbox::new()?);
     let arguments: Vec<_> = std::env::args_os().collect();
     let arguments: Vec<&OsStr> = arguments.iter().map(AsRef::as_ref).collect();
-    let (supervisor, mut relay) = handover::start(Role::Supervisor, &[&arguments])?;
+    let (inherited, proxy) = (list_children(), NotifyProxy::bind()?);
+    let (supervisor, mut relay) = handover::start(Role::Supervisor, &[&arguments], proxy.iter().map(NotifyProxy::variable).collect())?;
     tree.watch_child(supervisor);
     loop {
-        // A supervisor that was not killed has left nothing behind. Other children were inherited, such as a logger of the calling script.
-        if let Some(status) = tree.child_status().filter(|status| status.exited()) {
+        // Only a supervisor that was killed leaves processes behind. Inherited children, such as a logger of the calling script, stay.
+        if let Some(status) = tree.child_status().filter(|status| status.exited() || list_children().is_subset(&inherited)) {
             return Ok(status);
         }
         tokio::select! {
@@ -35,6 +37,7 @@ pub(super) async fn run(out: Output) -> io::Result<WaitStatus> {
             ended = tree.advance(true) => if let Some(status) = ended {
                 return Ok(status);
             },
+            Some(never) = async { Some(proxy.as_ref()?.forward(out).await) } => match never {},
         }
     }
 }

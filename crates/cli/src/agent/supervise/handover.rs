@@ -27,7 +27,7 @@ use rustix::{
     process::{Pid, Signal},
 };
 
-use super::{explain, signals};
+use super::{explain, signals, systemd};
 use crate::{
     Cli, Failure, OnChange,
     agent::launch::{self, HANDOVER},
@@ -76,12 +76,14 @@ pub fn read_command_line() -> Result<Cli, Failure> {
 }
 
 /// Starts a child in `role`, and sends it `lists`. Returns the child and the pipe to it.
-pub(super) fn start(role: Role, lists: &[&[&OsStr]]) -> io::Result<(Pid, PipeWriter)> {
+pub(super) fn start(role: Role, lists: &[&[&OsStr]], variables: Vec<(&str, OsString)>) -> io::Result<(Pid, PipeWriter)> {
     let (reader, mut writer) = io::pipe()?;
     rustix::io::fcntl_setfd(&reader, FdFlags::empty())?;
     // This path leads to the running program even after an upgrade has replaced its file.
-    let child =
-        Command::new("/proc/self/exe").arg0(role.name()).env(HANDOVER, format!("{} {}", role.name(), reader.as_raw_fd())).spawn()?;
+    let mut command = Command::new("/proc/self/exe");
+    // Newer versions of systemd also identify the recipient of sockets by its pidfd. That check is optional.
+    command.arg0(role.name()).envs(variables).env_remove("LISTEN_PIDFDID");
+    let child = command.env(HANDOVER, format!("{} {}", role.name(), reader.as_raw_fd())).spawn()?;
     drop(reader);
     // This fails only if the child has ended, and the caller learns that by waiting for it.
     let _ = lists.iter().try_for_each(|list| write_list(&mut writer, list));
@@ -117,7 +119,8 @@ impl Handover {
         // If both processes above are killed at once, nobody is left to end the command.
         rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
         let mut pipe = self.into_relay()?;
-        let (command, environment) = (read_list(&mut pipe)?, read_list(&mut pipe)?);
+        let (command, mut environment) = (read_list(&mut pipe)?, read_list(&mut pipe)?);
+        environment.extend(systemd::claim_pid_variables().into_iter().flat_map(|(name, pid)| [name.into(), pid]));
         signals::unblock_all()?;
         Ok(launch::become_command(&command, environment.as_chunks().0.iter().map(|[name, value]| (name.as_os_str(), value.as_os_str()))))
     }

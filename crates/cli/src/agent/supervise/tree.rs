@@ -242,3 +242,7 @@ impl Status {
         Some(self.field("NSpid")).filter(|ids| !ids.is_empty()).unwrap_or_else(|| self.field("Tgid")).split_whitespace()
     }
 }
+
+pub(super) fn list_children() -> HashSet<Pid> {
+    list_descendants().into_iter().filter(|one| one.is_child).map(|one| one.id).collect()
+}
