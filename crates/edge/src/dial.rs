@@ -6,14 +6,16 @@
 mod grpc;
 
 use std::{
+    collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use runtime::{
     RealClock,
     config::HostPort,
@@ -34,8 +36,9 @@ const CONNECT_WITHIN_MAX: Duration = Duration::from_secs(5);
 pub struct Upstreams(Arc<UpstreamList>);
 
 struct UpstreamList {
-    /// The relays, and then the control nodes.
-    addresses: Vec<HostPort>,
+    /// The relays, the configured control nodes, and then the discovered ones.
+    addresses: Mutex<Vec<HostPort>>,
+    configured: usize,
     relays: usize,
     /// The number of the upstream that sent the last checkpoint.
     working: AtomicUsize,
@@ -58,7 +61,8 @@ impl Upstreams {
     pub fn new(relays: Vec<HostPort>, endpoints: Vec<HostPort>) -> Self {
         let (count, addresses) = (relays.len(), [relays, endpoints].concat());
         Self(Arc::new(UpstreamList {
-            addresses,
+            configured: addresses.len(),
+            addresses: Mutex::new(addresses),
             relays: count,
             working: AtomicUsize::new(0),
             doubted: Arc::default(),
@@ -66,9 +70,19 @@ impl Upstreams {
         }))
     }
 
+    pub(crate) fn set_discovered(&self, discovered: impl Iterator<Item = HostPort>) {
+        let mut addresses = self.0.addresses.lock();
+        addresses.truncate(self.0.configured);
+        for address in discovered {
+            if !addresses.contains(&address) {
+                addresses.push(address);
+            }
+        }
+    }
+
     /// Lists the addresses for a call to a control node. The upstream whose feed works comes first. A relay passes the call on.
     pub(crate) fn list_for_calls(&self) -> Vec<HostPort> {
-        let mut addresses = self.0.addresses.clone();
+        let mut addresses = self.0.addresses.lock().clone();
         if let Some(until_working) = addresses.get_mut(..=self.0.working.load(Ordering::Relaxed)) {
             until_working.rotate_right(1);
         }
@@ -90,18 +104,18 @@ pub struct FeedDial {
     control_tls: ClientTls,
     relay_tls: ClientTls,
     /// For each upstream, the number of attempts in a row that took too long.
-    timeouts: Vec<AtomicU32>,
+    timeouts: Mutex<BTreeMap<usize, u32>>,
 }
 
 impl FeedDial {
     /// `control_tls` decides which servers count as control nodes, and `relay_tls` which count as relays.
     pub fn new(upstreams: Upstreams, control_tls: ClientTls, relay_tls: ClientTls) -> Self {
-        let timeouts = upstreams.0.addresses.iter().map(|_| AtomicU32::new(0)).collect();
-        Self { upstreams, control_tls, relay_tls, timeouts }
+        Self { upstreams, control_tls, relay_tls, timeouts: Mutex::default() }
     }
 
     async fn open(&self, peer: usize) -> Result<Link<SubscribeUp, SubscribeDown>, DialError> {
-        let Some(to) = self.upstreams.0.addresses.get(peer) else {
+        let address = self.upstreams.0.addresses.lock().get(peer).cloned();
+        let Some(to) = &address else {
             return Err(DialError { peer: "nobody".to_owned(), source: "no such upstream is configured".into() });
         };
         let stream = self.connect(peer, to).await.map_err(|error| DialError { peer: to.to_string(), source: error.into() })?;
@@ -117,10 +131,10 @@ impl FeedDial {
 
     async fn connect(&self, peer: usize, to: &HostPort) -> Result<ClientTlsStream, ConnectError> {
         let tls = if peer < self.relays() { &self.relay_tls } else { &self.control_tls };
-        let timeouts = self.timeouts[peer].load(Ordering::Relaxed).min(2);
+        let timeouts = self.timeouts.lock().get(&peer).map_or(0, |count| *count.min(&2));
         let limit = if self.peers() == 1 { CONNECT_WITHIN_MAX } else { (CONNECT_WITHIN * (1 << timeouts)).min(CONNECT_WITHIN_MAX) };
         let connected = tls.connect_for_feed(to, limit).await;
-        self.timeouts[peer].store(if matches!(connected, Err(ConnectError::Timeout { .. })) { timeouts + 1 } else { 0 }, Ordering::Relaxed);
+        self.timeouts.lock().insert(peer, if matches!(connected, Err(ConnectError::Timeout { .. })) { timeouts + 1 } else { 0 });
         // An edge of an older release names a relay's port as a control node's. It must keep its feed when it is upgraded.
         if peer >= self.relays()
             && matches!(connected, Err(ConnectError::Handshake { .. }))
@@ -139,7 +153,7 @@ impl Dial<SubscribeUp, SubscribeDown> for FeedDial {
     }
 
     fn peers(&self) -> usize {
-        self.upstreams.0.addresses.len()
+        self.upstreams.0.addresses.lock().len()
     }
 
     fn relays(&self) -> usize {

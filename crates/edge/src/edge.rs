@@ -216,6 +216,9 @@ impl Edge {
             tasks.spawn("probe the tunnel", Box::pin(tasks.token().child_token().run_until_cancelled_owned(probing).map(drop)));
         }
         let follower = following.open().await?;
+        if config.control.may_discover() {
+            crate::discovery::start(&jobs, Arc::clone(lookup.serving()), upstreams.clone(), Layout::edge(&config).discovered_peers());
+        }
         let access_log = start_reports(&config, &lookup, &jobs, &reporter, entropy);
         if let (Some(wanted), Some(listener), Some(tls), Some(relay)) = (&config.relay, relay_listener, port_tls, relay) {
             let limits = AcceptLimits { entrance: listeners.entrance(), ..AcceptLimits::from(&config.connections) };

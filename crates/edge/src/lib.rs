@@ -24,6 +24,7 @@
 mod anchor;
 mod condition;
 mod dial;
+mod discovery;
 mod edge;
 mod error;
 mod follow;

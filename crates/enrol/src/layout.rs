@@ -10,6 +10,7 @@
 //!   signing.key           signs the feed; control nodes only
 //!   signers               the first signer set, by record or hash
 //!   peers                 the control nodes that this node was last told of
+//!   peers.discovered      the control nodes in an edge's replica, in the same format
 //!   keys.locked           with a keeper, this has the three private keys instead
 //! ```
 
@@ -55,6 +56,11 @@ impl Layout {
             signers: config.keys.signers.clone(),
             peers: config.node.data_dir.join(IDENTITY_FOLDER).join("peers"),
         }
+    }
+
+    /// `node leave`, and an edge that has lost its replica, find the control nodes in this file.
+    pub fn discovered_peers(&self) -> PathBuf {
+        self.peers.with_extension("discovered")
     }
 
     /// Returns true if the node has a certificate. It then has all other files, too.

@@ -38,6 +38,10 @@ impl Peers {
         self.0.iter().find(|peer| peer.node == node)
     }
 
+    pub fn addresses(&self) -> impl Iterator<Item = runtime::config::HostPort> {
+        self.0.iter().filter_map(|peer| peer.address.parse().ok())
+    }
+
     /// Writes the file. It is on the disk when this returns.
     pub fn write(&self, path: &Path) -> Result<(), EnrolError> {
         let damaged = |error: postcard::Error| EnrolError::Damaged { path: path.to_owned(), detail: error.to_string() };

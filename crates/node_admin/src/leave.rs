@@ -28,7 +28,12 @@ pub async fn run(global: &Global, config: &Path) -> Result<(), Failure> {
         Failure::failed(format!("this node's identity key is missing. An operator can run `cinnabar node remove {}`", config.node.name))
     })?;
     let identity = TlsIdentity::with_key(config.tls.clone(), key.expose());
-    let name = enrol::leave(&layout, &identity, &config.control.upstreams(), &RealClock::new(), global.timeout).await.map_err(failed)?;
+    let mut endpoints = config.control.upstreams();
+    if config.control.may_discover() {
+        let discovered = enrol::Peers::read(&layout.discovered_peers()).map_err(failed)?;
+        endpoints.extend(discovered.addresses().filter(|address| !config.control.endpoints.contains(address)));
+    }
+    let name = enrol::leave(&layout, &identity, &endpoints, &RealClock::new(), global.timeout).await.map_err(failed)?;
     let data = config.node.data_dir.display();
     out.say(&format!("{name} has left the cluster. Stop it and delete {data}, which still holds a copy of the secrets"));
     Ok(())

@@ -118,6 +118,7 @@ impl Failover {
         if now >= give_up_at {
             return Err(self.claim.map_or(Leave::Silent(now.saturating_sub(self.pace.heard)), |(peer, _)| Leave::Overtaken(peer)));
         }
+        context.upstreams.grow(context.parts.dial.peers());
         if !context.upstreams.has_others() {
             return Ok(give_up_at);
         }

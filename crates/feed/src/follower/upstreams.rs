@@ -73,6 +73,11 @@ impl UpstreamSelector {
         self.peers.resize(peers.max(self.relays).max(1), Peer::default());
     }
 
+    /// Adds the peers that were discovered during a stream. Open probes refer to peers by number, so none is removed.
+    pub(super) fn grow(&mut self, peers: usize) {
+        self.resize(peers.max(self.peers.len()));
+    }
+
     pub(super) const fn is_relay(&self, peer: usize) -> bool {
         peer < self.relays
     }

@@ -51,6 +51,9 @@ pub struct ControlPlane {
     /// Control node addresses, tried in order. The edge checks each server against its replica of the node registry. If `relays` is set,
     /// these addresses are only a fallback and this key has no default.
     pub endpoints: Vec<HostPort>,
+    /// Also connect to the other control nodes in the edge's replica, at the addresses they advertise. Disable this if the edge must use
+    /// only `endpoints`, such as a load balancer. It has no effect if `endpoints` is empty.
+    pub discover: bool,
     /// Relay addresses, in order of preference. The edge replicates from the first working relay and reaches the control nodes through it.
     pub relays: Vec<HostPort>,
     /// Initial reconnect delay. It doubles after each failed attempt, with jitter.
@@ -181,6 +184,11 @@ impl EdgeConfig {
 }
 
 impl ControlPlane {
+    /// An edge that lists only relays may have no route to the control nodes.
+    pub const fn may_discover(&self) -> bool {
+        self.discover && !self.endpoints.is_empty()
+    }
+
     /// Lists the relays, and then the control nodes.
     pub fn upstreams(&self) -> Vec<HostPort> {
         self.relays.iter().chain(&self.endpoints).cloned().collect()
@@ -192,6 +200,7 @@ impl Default for ControlPlane {
         let endpoint = SocketAddr::from((Ipv4Addr::LOCALHOST, super::control::GRPC_PORT));
         Self {
             endpoints: vec![endpoint.into()],
+            discover: true,
             relays: Vec::new(),
             // A control node that restarts can answer about that soon.
             reconnect_min: Duration::from_millis(100),

@@ -1,0 +1,51 @@
+//! Adds the cluster's current control nodes to the configured ones, so that growing or replacing the control plane needs no edit here.
+//!
+//! The addresses come from the signed state. They only say where to dial: each server is still checked against the registry.
+
+use std::{path::PathBuf, sync::Arc, time::Duration};
+
+use enrol::{Peer, Peers};
+use lookup::Serving;
+use runtime::jobs::{Job, JobResult, Jobs, Outcome, step};
+use state::{Propagated, RecordError};
+
+use crate::dial::Upstreams;
+
+struct Discovery {
+    serving: Arc<Serving>,
+    upstreams: Upstreams,
+    file: PathBuf,
+    saved: Peers,
+}
+
+pub(crate) fn start(jobs: &Jobs, serving: Arc<Serving>, upstreams: Upstreams, file: PathBuf) {
+    let saved = Peers::read(&file).unwrap_or_else(|error| {
+        tracing::warn!(error = types::with_causes(&error), "cannot read the discovered control nodes; rebuilding the list");
+        Peers::default()
+    });
+    upstreams.set_discovered(saved.addresses());
+    let job = Job { writes_files: true, ..Job::new("discover_control_nodes", Duration::from_secs(1)) };
+    jobs.start(job, Discovery { serving, upstreams, file, saved }, |discovery| step(discovery.refresh()));
+}
+
+impl Discovery {
+    async fn refresh(&mut self) -> JobResult {
+        let Some(served) = self.serving.served_state() else { return Ok(Outcome::Skipped) };
+        let (current, file) = (list_control_nodes(&served.state)?, self.file.clone());
+        self.upstreams.set_discovered(current.addresses());
+        if current != self.saved {
+            self.saved = tokio::task::spawn_blocking(move || current.write(&file).map(|()| current)).await??;
+        }
+        Ok(Outcome::Done)
+    }
+}
+
+/// The signer set omits removed nodes, and saves a scan of the whole registry.
+fn list_control_nodes(state: &Propagated) -> Result<Peers, RecordError> {
+    let mut peers = Vec::new();
+    for node in state.signer_set()?.into_iter().flat_map(|set| set.keys).map(|signer| signer.node) {
+        let record = state.node(node)?.filter(|record| record.is_active_control());
+        peers.extend(record.and_then(|record| Some(Peer { node, address: record.address?, public_key: record.public_key })));
+    }
+    Ok(Peers(peers))
+}
