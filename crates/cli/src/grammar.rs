@@ -375,7 +375,7 @@ pub enum ContextCommand {
 
 #[derive(Debug, Clone, Args)]
 pub struct LookupArgs {
-    /// The consumer, such as worker/web
+    /// The app or consumer. `shop` is short for `worker/shop`
     #[arg(value_name = "KIND/NAME")]
     pub consumer: String,
     /// The binding name, or STORE/NAME for a secret in a bound store

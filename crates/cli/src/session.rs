@@ -194,8 +194,9 @@ impl Session {
 
     fn parse_consumer(account: String, text: &str) -> Result<v1::ConsumerRef, Failure> {
         let none = types::AccountId::from_bytes([0; 16]);
-        let parsed = types::ConsumerRef::parse(none, text).map_err(|error| {
-            Failure::usage(format!("{error}. The first argument must be a consumer in the form KIND/NAME, such as worker/web"))
+        let text = if text.contains('/') { text.to_owned() } else { format!("worker/{text}") };
+        let parsed = types::ConsumerRef::parse(none, &text).map_err(|error| {
+            Failure::usage(format!("{error}. The first argument must be an app's name, or a consumer in the form KIND/NAME"))
         })?;
         Ok(v1::ConsumerRef { account, kind: v1::ConsumerKind::from(parsed.kind).into(), name: parsed.name.to_string() })
     }

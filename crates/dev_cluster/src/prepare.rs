@@ -195,8 +195,12 @@ impl Folder<'_> {
         edge.control.relays = own.map(|relay| (*relay).into()).collect();
         edge.control.endpoints = Vec::from_iter(relays.is_empty().then(|| control.listen.grpc.into()));
         // DEVELOPMENT: this machine's user may read as every consumer of the account.
-        edge.peer =
-            vec![PeerRule { uid: rustix::process::getuid().as_raw(), account: self.account, consumers: vec![ConsumerPattern::Any] }];
+        edge.peer = vec![PeerRule {
+            user: None,
+            uid: Some(rustix::process::getuid().as_raw()),
+            account: self.account,
+            consumers: vec![ConsumerPattern::Any],
+        }];
         self.admit(control, edge, NodeId::new(FIRST_EDGE + u64::from(number)), admission)
     }
 

@@ -88,6 +88,8 @@ impl Listeners {
     pub fn open(self, offer: Offer, limits: &ConnectionLimits, tls: ServerTls, tasks: &TokioSpawn, clock: &Arc<dyn Clock>) {
         let accept = AcceptLimits { entrance: self.entrance, ..AcceptLimits::from(limits) };
         let (service, routes) = (offer.service, offer.routes.prepare());
+        let retrying = self.rules.clone().retry_unknown_users(Arc::clone(clock));
+        tasks.spawn("find users", Box::pin(tasks.token().child_token().run_until_cancelled_owned(retrying).map(drop)));
         if let Some(socket) = self.credentials {
             let (accept, service, rules, spawn) = (accept.clone(), service.clone(), self.rules, tasks.clone());
             let opening = async move {

@@ -1,7 +1,11 @@
 //! The `[[peer]]` and `[[unit]]` rules of the configuration. A node replaces them while it serves.
 
+use std::{sync::Arc, time::Duration};
+
 use lookup::{Authenticator, LocalUserRule, PeerPattern};
+use parking_lot::Mutex;
 use runtime::config::{ConsumerPattern, PeerRule, UnitRule};
+use seams::Clock;
 use tokio::sync::watch;
 
 /// The rules in force. Clones share them.
@@ -9,17 +13,47 @@ use tokio::sync::watch;
 pub struct Rules {
     authenticator: Authenticator,
     units: watch::Sender<Vec<UnitRule>>,
+    /// A rule without a uid names a user who was not found yet.
+    peers: Arc<Mutex<Vec<PeerRule>>>,
 }
 
 impl Rules {
     pub fn new(peers: &[PeerRule], units: &[UnitRule]) -> Self {
-        Self { authenticator: Authenticator::new(convert_peers(peers)), units: watch::Sender::new(units.to_vec()) }
+        let rules = Self::default();
+        rules.replace(peers, units);
+        rules
     }
 
     /// Puts other rules in force, also for connections and watches that are open.
     pub fn replace(&self, peers: &[PeerRule], units: &[UnitRule]) {
-        self.authenticator.replace_rules(convert_peers(peers));
+        let resolved = resolve_users(peers);
+        for rule in resolved.iter().filter(|rule| rule.uid.is_none()) {
+            tracing::warn!(user = rule.user, "a [[peer]] rule names an unknown user; it applies once the user exists");
+        }
         self.units.send_replace(units.to_vec());
+        let mut peers = self.peers.lock();
+        self.authenticator.replace_rules(convert_peers(&resolved));
+        *peers = resolved;
+    }
+
+    /// Users from a directory service such as LDAP may appear only after the node has started.
+    pub(crate) async fn retry_unknown_users(self, clock: Arc<dyn Clock>) {
+        let mut reloads = self.authenticator.watch_rules();
+        loop {
+            let before = self.peers.lock().clone();
+            if before.iter().all(|rule| rule.uid.is_some()) {
+                let Ok(()) = reloads.changed().await else { return };
+                continue;
+            }
+            clock.sleep(Duration::from_secs(2)).await;
+            let Ok((after, before)) = tokio::task::spawn_blocking(move || (resolve_users(&before), before)).await else { return };
+            let mut peers = self.peers.lock();
+            if *peers == before && after != before {
+                tracing::info!("found a user that a [[peer]] rule names");
+                self.authenticator.replace_rules(convert_peers(&after));
+                *peers = after;
+            }
+        }
     }
 
     /// Returns an authenticator that accepts certificates, tokens, and uids by the rules in force.
@@ -36,15 +70,19 @@ impl Rules {
     }
 }
 
+fn resolve_users(peers: &[PeerRule]) -> Vec<PeerRule> {
+    peers.iter().map(|rule| PeerRule { uid: rule.find_uid(), ..rule.clone() }).collect()
+}
+
 fn convert_peers(peers: &[PeerRule]) -> Vec<LocalUserRule> {
     let rules = peers.iter().flat_map(|rule| {
-        rule.consumers.iter().map(|pattern| {
+        rule.consumers.iter().filter_map(|pattern| {
             let pattern = match pattern {
                 ConsumerPattern::Any => PeerPattern::Any,
                 ConsumerPattern::Kind(kind) => PeerPattern::Kind(*kind),
                 ConsumerPattern::One(kind, name) => PeerPattern::One(*kind, name.clone()),
             };
-            LocalUserRule { uid: rule.uid, account: rule.account, pattern }
+            Some(LocalUserRule { uid: rule.uid?, account: rule.account, pattern })
         })
     });
     rules.collect()
@@ -72,7 +110,12 @@ mod tests {
             (&[], 1000, own, "worker/web", false),
         ];
         for (patterns, uid, account, consumer, allowed) in cases {
-            let rule = PeerRule { uid: 1000, account: own, consumers: patterns.iter().map(|text| text.parse().unwrap()).collect() };
+            let rule = PeerRule {
+                user: None,
+                uid: Some(1000),
+                account: own,
+                consumers: patterns.iter().map(|text| text.parse().unwrap()).collect(),
+            };
             let ConsumerRef { kind, name, .. } = ConsumerRef::parse(account, consumer).unwrap();
             let wanted = ConsumerTarget { account: Some(IdOrName { id: Some(account), name: None }), kind, name };
             let caller = Rules::new(&[rule], &[]).authenticator().verify_caller(

@@ -8,7 +8,7 @@ use crate::arguments::parse_duration;
 
 #[derive(Debug, Clone, Args)]
 pub struct ExecArgs {
-    /// The consumer, such as worker/web
+    /// The app or consumer. `shop` is short for `worker/shop`
     #[arg(value_name = "KIND/NAME")]
     pub consumer: String,
     /// Pass only these variables to the command. Repeat the option or separate names with commas

@@ -144,7 +144,7 @@ async fn control_node_serves_what_is_bound_refuses_the_rest_and_never_goes_back(
 
     // Now a rule for the uid replaces the token. The new state is still shown after the restart.
     let uid = std::fs::metadata(ground.data()).unwrap().uid();
-    let rule = PeerRule { uid, account: account.parse().unwrap(), consumers: vec!["worker/web".parse().unwrap()] };
+    let rule = PeerRule { user: None, uid: Some(uid), account: account.parse().unwrap(), consumers: vec!["worker/web".parse().unwrap()] };
     let node = ground.start_with(ControlConfig { peer: vec![rule], ..config(&ground) }).await;
     let again = fresh(get("DB", None), Some(shown), None);
     let found = read(unix(&ground), again).await.unwrap();

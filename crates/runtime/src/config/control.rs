@@ -88,12 +88,7 @@ impl ControlLookups {
         if self.unix.is_none() && !peer.is_empty() {
             return Err(("peer", "has rules, but no socket is configured: set lookups.unix".into()));
         }
-        if let Some(rule) = peer.iter().find(|rule| rule.consumers.is_empty()) {
-            return Err((
-                "peer.consumers",
-                format!("is empty for uid {}; list the consumers that this user may act as, or remove the rule", rule.uid),
-            ));
-        }
+        peer.iter().try_for_each(PeerRule::check)?;
         self.unix.as_ref().map_or(Ok(()), |unix| unix.check("lookups.unix.path"))?;
         check_range("lookups.pipelined_max", self.pipelined_max, 1, 4096)?;
         check_range("lookups.watches_max", self.watches_max, 1, 1 << 20)?;
@@ -366,7 +361,7 @@ impl Checks for ControlConfig {
     fn doubts(&self) -> Vec<String> {
         let cannot_join = self.join.token_file.is_some() && self.join.endpoints.is_empty();
         let doubt = "join.endpoints is empty, so this node cannot join a cluster: list existing control nodes as HOST:PORT";
-        cannot_join.then(|| doubt.to_owned()).into_iter().collect()
+        cannot_join.then(|| doubt.to_owned()).into_iter().chain(super::peers::find_unknown_users(&self.peer)).collect()
     }
 
     fn resolved(mut self) -> Self {

@@ -262,7 +262,8 @@ impl Checks for EdgeConfig {
     fn doubts(&self) -> Vec<String> {
         let default = ControlPlane::default().endpoints;
         let doubt = || format!("control.endpoints is the default, so this edge looks for a control node at {}", default[0]);
-        (self.control.endpoints == default).then(doubt).into_iter().chain(super::peers::find_shared_gateways(&self.peer)).collect()
+        let rules = super::peers::find_unknown_users(&self.peer).chain(super::peers::find_shared_gateways(&self.peer));
+        (self.control.endpoints == default).then(doubt).into_iter().chain(rules).collect()
     }
 
     fn resolved(mut self) -> Self {
@@ -286,11 +287,7 @@ impl Checks for EdgeConfig {
         }
         self.relay.as_ref().map_or(Ok(()), |relay| relay.check(self))?;
         self.check_limits()?;
-        for rule in &self.peer {
-            if rule.consumers.is_empty() {
-                return Err(("peer.consumers", format!("is empty for uid {}; list consumers, or remove the rule", rule.uid)));
-            }
-        }
+        self.peer.iter().try_for_each(PeerRule::check)?;
         for rule in &self.unit {
             if !matches!(rule.consumer, ConsumerPattern::One(..)) {
                 return Err((

@@ -9,20 +9,52 @@ use types::{AccountId, ConsumerKind, ConsumerName, ParseConsumerError};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PeerRule {
-    /// User id of the connecting process, as reported by the kernel.
+    /// Name of the local user, looked up at startup and on reload. If the user does not exist yet, the rule applies once it does.
+    ///
+    /// Example: `"shop"`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// Numeric user id, instead of `user`.
     ///
     /// Example: `1000`
-    pub uid: u32,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub uid: Option<u32>,
     /// Id of the account that owns the consumers. See `cinnabar account list`.
     ///
     /// Example: `"00112233445566778899aabbccddeeff"`
     #[serde(serialize_with = "show_account", deserialize_with = "parse_account")]
     pub account: AccountId,
-    /// Each entry is `KIND/NAME`, `KIND/*` for every consumer of a kind, or `*` for every consumer in the account. A consumer's bindings
-    /// determine which secrets it can read.
+    /// Each entry is an app's name, `KIND/NAME`, `KIND/*` for every consumer of a kind, or `*` for every consumer in the account. A
+    /// consumer's bindings determine which secrets it can read.
     ///
     /// Example: `["worker/web", "container/*"]`
     pub consumers: Vec<ConsumerPattern>,
+}
+
+impl PeerRule {
+    /// Returns none for an unknown user. This may block on a directory service.
+    pub fn find_uid(&self) -> Option<u32> {
+        self.uid.or_else(|| Some(nix::unistd::User::from_name(self.user.as_ref()?).ok()??.uid.as_raw()))
+    }
+
+    fn describe_user(&self) -> String {
+        self.user.as_ref().map_or_else(|| format!("uid {}", self.uid.unwrap_or_default()), |name| format!("user {name:?}"))
+    }
+
+    pub(super) fn check(&self) -> Result<(), super::Fault> {
+        if self.user.is_some() == self.uid.is_some() {
+            return Err(("peer.user", "each rule needs either `user` or `uid`, but not both".into()));
+        }
+        if self.consumers.is_empty() {
+            return Err(("peer.consumers", format!("is empty for {}; list consumers, or remove the rule", self.describe_user())));
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn find_unknown_users(rules: &[PeerRule]) -> impl Iterator<Item = String> {
+    let unknown = rules.iter().filter(|rule| rule.find_uid().is_none());
+    unknown.map(|rule| format!("this machine has no {}, so its [[peer]] rule has no effect yet", rule.describe_user()))
 }
 
 /// Lets systemd load a consumer's secrets as credentials for a unit. The unit needs a line such as
@@ -82,11 +114,12 @@ pub(super) fn find_shared_gateways(rules: &[PeerRule]) -> Vec<String> {
     let mut doubts = Vec::new();
     for (rule, pattern) in rules.iter().flat_map(|rule| rule.consumers.iter().map(move |pattern| (rule, pattern))) {
         let ConsumerPattern::One(kind @ ConsumerKind::Gateway, name) = pattern else { continue };
-        let others = rules.iter().filter(|other| other.uid != rule.uid && other.account == rule.account);
+        let others = rules.iter().filter(|other| other.find_uid() != rule.find_uid() && other.account == rule.account);
         for other in others.filter(|other| other.consumers.iter().any(|theirs| theirs.matches(*kind, name))) {
             doubts.push(format!(
-                "besides uid {}, uid {} may read as {pattern}, which gives it access to that gateway's keys",
-                rule.uid, other.uid
+                "besides {}, {} may read as {pattern}, which gives it access to that gateway's keys",
+                rule.describe_user(),
+                other.describe_user()
             ));
         }
     }
@@ -99,7 +132,7 @@ impl FromStr for ConsumerPattern {
         if text == "*" {
             return Ok(Self::Any);
         }
-        let (kind, name) = text.split_once('/').ok_or(ParseConsumerError::Form)?;
+        let (kind, name) = text.split_once('/').unwrap_or((ConsumerKind::Worker.name(), text));
         let kind = kind.parse()?;
         if name == "*" { Ok(Self::Kind(kind)) } else { Ok(Self::One(kind, name.parse()?)) }
     }
@@ -162,7 +195,8 @@ mod tests {
 
     #[test]
     fn second_user_who_may_read_as_a_gateway_is_doubted() {
-        let rule = |uid, pattern: &str| PeerRule { uid, account: ACCOUNT, consumers: vec![pattern.parse().unwrap()] };
+        let rule =
+            |uid, pattern: &str| PeerRule { user: None, uid: Some(uid), account: ACCOUNT, consumers: vec![pattern.parse().unwrap()] };
         assert!(find_shared_gateways(&[rule(1, "gateway/main"), rule(2, "worker/*"), rule(3, "gateway/other")]).is_empty());
         let doubts = find_shared_gateways(&[rule(1, "gateway/main"), rule(2, "*")]);
         assert_eq!(doubts, ["besides uid 1, uid 2 may read as gateway/main, which gives it access to that gateway's keys"]);
