@@ -17,7 +17,9 @@ use seal::{JoinToken, NodeKeyPair, NodePublicKey};
 use seams::{Clock, Disk, Entropy};
 use state::record::{NodeRole, SignerSetRecord};
 use types::{Backoff, ClusterId, NodeId, NodeName, UnixMillis};
-use wire::internal::{ControlNode, EnrolledRole, JoinReply, JoinRequest, enrol_client::EnrolClient};
+use wire::internal::{
+    ControlNode, DescribeJoinReply, DescribeJoinRequest, EnrolledRole, JoinReply, JoinRequest, enrol_client::EnrolClient,
+};
 use zeroize::Zeroizing;
 
 use crate::{
@@ -115,6 +117,24 @@ pub async fn join(options: &JoinOptions<'_>) -> Result<Joined, EnrolError> {
     came.write_files(layout)?;
     tracing::info!(cluster = %came.joined.cluster, node = %came.joined.node, name = reply.name, at = %endpoint, "joined the cluster");
     Ok(came.joined)
+}
+
+/// Checks a token without consuming it. Asks each endpoint once, and returns the first response with its endpoint.
+pub async fn describe_token(
+    token: &JoinToken,
+    endpoints: &[HostPort],
+    clock: &dyn Clock,
+) -> Result<(HostPort, DescribeJoinReply), EnrolError> {
+    let (tls, mut attempts) = (ClientTls::joining(token.cluster(), token.ca())?.for_node_calls(), Vec::new());
+    for endpoint in endpoints {
+        let request = DescribeJoinRequest { token: token.expose_secret().to_vec() };
+        match await_answer(clock, EnrolClient::new(tls.channel(endpoint)).describe(request)).await {
+            Ok(reply) => return Ok((endpoint.clone(), reply)),
+            Err(AttemptError::Refused(_, message)) => return Err(EnrolError::Refused { endpoint: endpoint.to_string(), message }),
+            Err(failed) => attempts.push(failed.describe(endpoint)),
+        }
+    }
+    Err(EnrolError::Nowhere { what: "checking the join token", attempts: attempts.join("; ") })
 }
 
 /// Asks each endpoint in turn until one admits the node.

@@ -32,7 +32,7 @@ mod upkeep;
 pub use condition::{OPERATOR_TOKEN_FILE, measure_condition};
 pub use error::EnrolError;
 pub use founding::{Founding, RecoveryKeys};
-pub use join::{JoinOptions, Joined, envelope_key, join, read_token};
+pub use join::{JoinOptions, Joined, describe_token, envelope_key, join, read_token};
 pub use keys::{CertificateRequest, NodeKey};
 pub use layout::Layout;
 pub use leave::leave;

@@ -6,6 +6,7 @@
 //! join      "cbj_" and 184 characters: base32 of 32 random bytes, the 16-byte id of the cluster, the 32-byte fingerprint of its
 //!           CA (SHA-256 of the certificate's SubjectPublicKeyInfo), the 32-byte hash of the first signer set, and 3 bytes of
 //!           checksum
+//!           From feature level 9, "@ROLE" and one "@HOST:PORT" for each control node follow, as hints for `cinnabar join`
 //! recovery  "cbr_" and 56 characters: as an operator's
 //! code      "cbl_" and 56 characters: the same
 //! session   "cbs_" and 56 characters: the same
@@ -137,7 +138,7 @@ impl JoinToken {
 
     /// Parses a token's text. The caller must remove spaces around it.
     pub fn parse(text: &str) -> Result<Self, SealError> {
-        let payload = JOIN.decode(text)?;
+        let payload = JOIN.decode(text.split('@').next().unwrap_or_default())?;
         let hash = |at: usize| {
             let mut bytes = [0; 32];
             bytes.copy_from_slice(&payload[at..at + 32]);

@@ -40,6 +40,7 @@ redacted_debug! { v1::TestTokenRequest { token as Length } }
 redacted_debug! { v1::LoginRequest { token as Length, issuer, code as Length, code_verifier as Length, redirect_uri, nonce, rule } }
 redacted_debug! { v1::LoginReply { token as Length, token_id, expires_ms, name, member, issuer, rule, other_rules } }
 redacted_debug! { v1::WorkerValue { value as Length } }
+redacted_debug! { internal::DescribeJoinRequest { token as Length } }
 redacted_debug! { internal::JoinRequest {
     token as Length, certificate_request as Length, name, envelope_key as Length, feature_level, signing_key as Length, address,
     software, role, replace, pod_token as Length

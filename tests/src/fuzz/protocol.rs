@@ -101,6 +101,7 @@ messages! {
     },
     Hello => |message| said(parse::HelloTarget::try_from(&message)),
     SubscribeDown, ReadsReport, ReadsReported, TrialsReport, JoinRequest, JoinReply, RenewRequest, RenewReply, LeaveRequest, LeaveReply,
+    DescribeJoinRequest, DescribeJoinReply, BecomeMemberRequest, BecomeMemberReply,
     RegisterKeysRequest, RegisterKeysReply, ReadAuditRequest, ReadAuditReply,
     RecoverRequest, RecoverReply, WatermarksRequest, WatermarksReply, RaftRequest, RaftReply,
     HandOverRequest, HandOverReply, SeenRequest, SeenReply, FetchScriptRequest, ScriptFile, ScriptKept, RunnerReport, RunnerReported,

@@ -169,6 +169,15 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
             let destination = out.map(|path| Destination::choose(&path, None)).transpose()?;
             let file = destination.as_ref().map(Destination::open).transpose()?;
             let reply = client.create_join_token(request).await?;
+            // A context that knows only the first control node would be lost with it.
+            if reply.token.contains('@') {
+                session.remember_members(reply.token.split('@').skip(2).map(str::to_owned));
+            }
+            let advice = if reply.token.contains('@') {
+                "pass it to `cinnabar join` on the new machine"
+            } else {
+                "use it as the new node's `[join] token_file`"
+            };
             let mut made = NewJoinToken { token_id: reply.token_id, token: Some(reply.token), expires: format_time(reply.expires_ms) };
             let mut fields = vec![("token id", made.token_id.clone()), ("expires", made.expires.clone())];
             if let Some((destination, mut file)) = destination.as_ref().zip(file) {
@@ -176,11 +185,11 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
                 file.write(token.as_bytes())?;
                 file.finish()?;
                 destination.choose_output(session.out).record(&made, &fields)?;
-                session.out.say(&format!("wrote the token to {destination}: use it as the new node's `[join] token_file`"));
+                session.out.say(&format!("wrote the token to {destination}: {advice}"));
             } else {
                 fields.insert(1, ("token", made.token.clone().unwrap_or_default()));
                 session.out.record(&made, &fields)?;
-                session.out.say("save it now: it is not shown again. Store it in a file with mode 0600, and set the new node's `[join] token_file` to that path");
+                session.out.say(&format!("save it now: it is not shown again. Store it in a file with mode 0600, and {advice}"));
             }
             Ok(())
         }

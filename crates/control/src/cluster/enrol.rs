@@ -1,8 +1,8 @@
 //! Enrolment: how nodes become members, and how they renew their certificates.
 //!
-//! The gRPC service `Enrol` answers five calls. A stranger with a join token or a pod's token calls `Join`. The holder of the recovery key calls `Recover`.
-//! A member calls `Renew`, `RegisterKeys` and `Leave`, even if its certificate has expired. `apply` decides in one command who becomes a member. The
-//! certificate is made afterwards, from the resulting state.
+//! A new node calls `Describe` and `Join` with a token, and the holder of the recovery key calls `Recover`. A registered node calls
+//! `Renew`, `RegisterKeys`, `BecomeMember` and `Leave`, even if its certificate has expired. `apply` decides in one command who is
+//! registered. The certificate is made afterwards, from the resulting state.
 //!
 //! **Invariants**
 //! 1. Another node gets a certificate only for a key that the newest state has registered and not revoked, or that such a key endorses.
@@ -10,6 +10,7 @@
 //! 3. The work that strangers can cause is bounded, however many they are: [`Visitors`].
 
 pub(crate) mod authority;
+pub(crate) mod describe;
 pub(crate) mod enrolment;
 pub(crate) mod join;
 pub(crate) mod leave;
@@ -23,6 +24,7 @@ pub(crate) mod renew;
 pub(crate) mod replace;
 pub(crate) mod signers;
 pub(crate) mod terms;
+pub(crate) mod voting;
 
 pub(crate) use limits::{Renewals, Visitors};
 pub(crate) use own::set_up_renewal;

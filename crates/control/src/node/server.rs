@@ -128,6 +128,7 @@ impl Control {
             disk: disk.clone(),
             lifetime: config.certificates.lifetime,
             names: config.certificate_names(),
+            shared_settings: config.render_shared_settings(),
             certified_by: std::sync::atomic::AtomicU32::new(0),
             visitors: Visitors::default(),
             renewals: Renewals::default(),
@@ -254,6 +255,9 @@ impl Control {
             };
             stop.run_until_cancelled(asked).await;
         });
+        if config.join.voter {
+            crate::cluster::enrol::voting::start_job(&core, told.clone(), readiness.check("voter"));
+        }
         let renewal = crate::cluster::enrol::set_up_renewal(&core, &config, identity, tls.clone(), told, readiness.clone());
         core.spawn("renew", renewal.run(core.tasks.token().child_token()));
         core.spawn("note calls", audit::write_notes(core.clone(), spool));

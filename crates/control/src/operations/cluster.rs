@@ -200,6 +200,19 @@ async fn promote(core: Arc<Core>, call: Call, message: v1::ClusterPromoteRequest
     Ok(show_changed_member(&core, node))
 }
 
+pub(crate) async fn add_on_own_request(core: &Arc<Core>, call: &Call, node: NodeId, address: String) -> Result<(), PublicError> {
+    let (consensus, change) = (core.consensus.clone(), MemberChange::Add { address: address.clone() });
+    notes::note_own_change(core, call, node, change, async move { consensus.add_learner(node, address).await.map_err(not_changed) }).await
+}
+
+pub(crate) async fn promote_on_own_request(core: &Arc<Core>, call: &Call, node: NodeId) -> Result<(), PublicError> {
+    let consensus = core.consensus.clone();
+    notes::note_own_change(core, call, node, MemberChange::Promote, async move { consensus.promote(node).await.map_err(not_changed) })
+        .await?;
+    await_first_report(core, call, node).await;
+    Ok(())
+}
+
 /// Status reports to and from a new member start a moment after replication does. Until then, `doctor` would call the voter unreachable.
 async fn await_first_report(core: &Core, call: &Call, node: NodeId) {
     let deadline = core.clock.monotonic() + Duration::from_secs(3).min(call.time_left(core) / 2);

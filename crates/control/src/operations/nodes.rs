@@ -177,6 +177,7 @@ async fn create_join_token(core: Arc<Core>, call: Call, message: v1::CreateJoinT
     let (id, state) = (TokenId::from_bytes(core.entropy.id()), wait_for_current_certificate(&core).await?);
     let (authority, signers) = read_pins(&core, &state)?;
     let token = JoinToken::generate(&*core.entropy, core.cluster, authority, signers);
+    let hints = crate::cluster::enrol::describe::format_hints(&core, &state, role)?;
     let expires = UnixMillis::new(keys::now(&core, &state).get().saturating_add(lifetime));
     let new = NewJoinToken { id, role, name, labels, uses, expires };
     let plan = |_: &State, caller: &Caller| {
@@ -189,7 +190,8 @@ async fn create_join_token(core: Arc<Core>, call: Call, message: v1::CreateJoinT
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::JoinTokenCreated { token: made } = reply.body else { return Err(unexpected()) };
     if made == id {
-        return Ok(v1::JoinTokenReply { token_id: made.to_string(), token: token.text().expose().to_owned(), expires_ms: expires.get() });
+        let token = [token.text().expose(), &hints].concat();
+        return Ok(v1::JoinTokenReply { token_id: made.to_string(), token, expires_ms: expires.get() });
     }
     // The log already had this request. Its token was shown with the first reply and is stored nowhere, so it cannot be shown again.
     let state = core.consensus.local_state();

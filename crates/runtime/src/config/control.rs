@@ -237,6 +237,10 @@ const HEARTBEAT: Duration = Duration::from_millis(400);
 const LEASE: Duration = Duration::from_secs(60);
 /// 24 hours. That covers a night without any control node, and a stolen key is soon useless.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(86_400);
+const SHARED_SECTIONS: [&str; 5] = ["snapshots", "dashboard", "voters", "certificates", "audit"];
+/// These keys of the shared sections describe one machine.
+const LOCAL_KEYS: [&str; 3] = ["folder", "moved", "names"];
+
 pub(super) const GRPC_PORT: u16 = 7400;
 const HEALTH_PORT: u16 = 7401;
 
@@ -273,6 +277,19 @@ impl ControlConfig {
     /// The address at which others reach this node's gRPC.
     pub fn advertise(&self) -> HostPort {
         self.listen.advertise.clone().unwrap_or_else(|| self.listen.grpc.into())
+    }
+
+    /// Returns the settings that a new control node inherits, as TOML. Defaults are left out.
+    pub fn render_shared_settings(&self) -> String {
+        let flatten = |config: &Self| toml::Table::try_from(config).unwrap_or_default();
+        let (mut shared, defaults) = (flatten(self), flatten(&Self::default()));
+        shared.retain(|section, keys| {
+            let Some(keys) = keys.as_table_mut().filter(|_| SHARED_SECTIONS.contains(&section)) else { return false };
+            let defaults = defaults.get(section);
+            keys.retain(|key, value| !LOCAL_KEYS.contains(&key) && defaults.and_then(|defaults| defaults.get(key)) != Some(value));
+            !keys.is_empty()
+        });
+        shared.to_string()
     }
 
     /// The names that this node requests for its certificate.

@@ -112,7 +112,7 @@ pub(super) fn resolve_paths<'a>(data_dir: &Path, paths: impl IntoIterator<Item =
     }
 }
 
-/// How the node joins a cluster and obtains its first certificate. Ignored once the node has a certificate.
+/// How the node joins a cluster and obtains its first certificate. Only `voter` applies once the node has a certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Join {
@@ -124,6 +124,9 @@ pub struct Join {
     pub token_file: Option<PathBuf>,
     /// Addresses of existing control nodes, tried in order.
     pub endpoints: Vec<HostPort>,
+    /// Control nodes only: become a learner after joining, and a voter once caught up, without `cluster add` and `cluster promote`. A
+    /// node that was removed does not add itself again. Requires feature level 9.
+    pub voter: bool,
     /// Edges only: replace a registered edge with the same name, for example when a machine is rebuilt. The new edge waits until the old
     /// one has been unreachable for a minute, then removes it. Both must have the same labels and key domains.
     pub replace: bool,

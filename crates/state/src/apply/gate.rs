@@ -102,6 +102,12 @@ pub(super) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBo
     match (body, permitted) {
         (CommandBody::InitCluster(_), _) if matches!(identity, Identity::System) => Ok(()),
         (CommandBody::InitCluster(_), _) => refuse(Reason::OnlyBootstrapFounds),
+        // A control node with `join.voter` records its own admission.
+        (CommandBody::NoteMembership(note), _)
+            if matches!(identity, Identity::Node(node) if note.node == Some(*node)) && view.state.feature_level()?.get() >= 9 =>
+        {
+            Ok(())
+        }
         // A token beyond the caller's reach is answered like one that does not exist.
         (
             CommandBody::RevokeOperatorToken { token } | CommandBody::RollOperatorToken { replaces: token, .. },

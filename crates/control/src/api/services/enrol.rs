@@ -8,8 +8,8 @@ use tonic::{Request, Response, Status, async_trait};
 use wire::{
     PublicError,
     internal::{
-        EnrolledRole, JoinReply, JoinRequest, LeaveReply, LeaveRequest, RecoverReply, RecoverRequest, RegisterKeysReply,
-        RegisterKeysRequest, RenewReply, RenewRequest, enrol_server::Enrol,
+        BecomeMemberReply, BecomeMemberRequest, DescribeJoinReply, DescribeJoinRequest, EnrolledRole, JoinReply, JoinRequest, LeaveReply,
+        LeaveRequest, RecoverReply, RecoverRequest, RegisterKeysReply, RegisterKeysRequest, RenewReply, RenewRequest, enrol_server::Enrol,
     },
     parse::FieldError,
 };
@@ -53,6 +53,28 @@ fn is_usable(core: &Core, token: [u8; 32]) -> bool {
     matches!(core.consensus.local_state().join_token(token), Ok(Some(record)) if record.is_usable(core.now()))
 }
 
+static DESCRIBE: Operation<DescribeJoinRequest, DescribeJoinReply> = Operation::read("enrol.describe", Need::OwnProof, &describe);
+
+async fn describe(core: Arc<Core>, call: Call, message: DescribeJoinRequest) -> Result<DescribeJoinReply, PublicError> {
+    let (token, visitors, now) = (JoinToken::hash_of_secret(&message.token), &core.enrolment.visitors, core.clock.monotonic());
+    let _permit = match token.filter(|token| is_usable(&core, *token)) {
+        Some(token) => visitors.enter_with_token(token, now)?,
+        None => visitors.enter(call.address, now)?,
+    };
+    enrol::describe::describe(&core, token.ok_or_else(no_token)?).await
+}
+
+static BECOME_MEMBER: Operation<(Option<Peer>, BecomeMemberRequest), BecomeMemberReply> =
+    Operation::repeatable_change("enrol.become_member", Need::OwnProof, &become_member);
+
+async fn become_member(
+    core: Arc<Core>,
+    call: Call,
+    (peer, message): (Option<Peer>, BecomeMemberRequest),
+) -> Result<BecomeMemberReply, PublicError> {
+    enrol::voting::admit(&core, &call, peer.as_ref(), message.voter).await.map(|()| BecomeMemberReply {})
+}
+
 static RECOVER: Operation<RecoverRequest, RecoverReply> = Operation::repeatable_change("enrol.recover", Need::OwnProof, &recover);
 
 async fn recover(core: Arc<Core>, call: Call, message: RecoverRequest) -> Result<RecoverReply, PublicError> {
@@ -87,6 +109,15 @@ async fn leave(core: Arc<Core>, call: Call, peer: Option<Peer>) -> Result<LeaveR
 impl Enrol for Services {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinReply>, Status> {
         answer_grpc(&self.0, &JOIN, request).await
+    }
+
+    async fn describe(&self, request: Request<DescribeJoinRequest>) -> Result<Response<DescribeJoinReply>, Status> {
+        answer_grpc(&self.0, &DESCRIBE, request).await
+    }
+
+    async fn become_member(&self, request: Request<BecomeMemberRequest>) -> Result<Response<BecomeMemberReply>, Status> {
+        let peer = request.extensions().get::<Peer>().cloned();
+        answer_grpc(&self.0, &BECOME_MEMBER, request.map(|message| (peer, message))).await
     }
 
     async fn recover(&self, request: Request<RecoverRequest>) -> Result<Response<RecoverReply>, Status> {

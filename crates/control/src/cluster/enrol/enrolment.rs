@@ -25,6 +25,8 @@ pub(crate) struct Enrolment {
     pub(crate) lifetime: Duration,
     /// This node's own names. Nodes of other roles do not get them in their certificates.
     pub(crate) names: Vec<String>,
+    /// The TOML that `Describe` gives to new control nodes.
+    pub(crate) shared_settings: String,
     /// The number of the certificate authority that issued this node's certificate, if the registry does not know it yet. Otherwise it is
     /// 0.
     pub(crate) certified_by: AtomicU32,

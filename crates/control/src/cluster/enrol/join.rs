@@ -199,7 +199,7 @@ fn plan_enrolment(core: &Core, state: &State, (token, terms): ([u8; 32], &Terms)
     Ok(EnrolNode { token, node, envelopes, authority, signer_set })
 }
 
-fn role_name(role: NodeRole) -> &'static str {
+pub(super) fn role_name(role: NodeRole) -> &'static str {
     match role {
         NodeRole::Control => "control",
         NodeRole::Edge => "edge",

@@ -10,7 +10,7 @@
 use std::{future::Future, sync::Arc, time::Duration};
 
 use seams::timeout;
-use state::{ChangePhase, CommandBody, MemberChange, MemberNote};
+use state::{ChangePhase, CommandBody, MemberChange, MemberNote, Principal};
 use types::NodeId;
 use wire::PublicError;
 
@@ -34,16 +34,36 @@ pub(super) async fn note_change<T: Send + 'static>(
 ) -> Result<T, PublicError> {
     let note = MemberNote { node, change, phase: ChangePhase::Asked };
     let (running, call) = (core.clone(), call.clone());
-    run_detached(core, "change of the membership", Box::pin(async move { run_between_notes(&running, &call, note, work).await })).await
+    run_detached(core, "change of the membership", Box::pin(async move { run_between_notes(&running, &call, None, note, work).await }))
+        .await
+}
+
+/// Does the same for a change that a new node requests for itself.
+pub(super) async fn note_own_change(
+    core: &Arc<Core>,
+    call: &Call,
+    node: NodeId,
+    change: MemberChange,
+    work: impl Future<Output = Result<(), PublicError>> + Send + 'static,
+) -> Result<(), PublicError> {
+    let note = MemberNote { node: Some(node), change, phase: ChangePhase::Asked };
+    let (running, call) = (core.clone(), call.clone());
+    run_detached(
+        core,
+        "change of the membership",
+        Box::pin(async move { run_between_notes(&running, &call, Some(node), note, work).await }),
+    )
+    .await
 }
 
 async fn run_between_notes<T>(
     core: &Core,
     call: &Call,
+    by_node: Option<NodeId>,
     asked: MemberNote,
     work: impl Future<Output = Result<T, PublicError>>,
 ) -> Result<T, PublicError> {
-    propose_note(core, call, asked.clone()).await?;
+    propose_note(core, call, by_node, asked.clone()).await?;
     let done = work.await;
     let phase = match &done {
         Ok(_) => ChangePhase::Done,
@@ -55,7 +75,7 @@ async fn run_between_notes<T>(
     // The change may have taken all the time that the caller has, and the note must be written all the same. But do not wait for long: a node
     // that has just removed itself hears from no majority any more.
     let unhurried = Call { deadline: None, ..call.clone() };
-    match timeout(&*core.clock, NOTED_WITHIN, propose_note(core, &unhurried, MemberNote { phase, ..asked })).await {
+    match timeout(&*core.clock, NOTED_WITHIN, propose_note(core, &unhurried, by_node, MemberNote { phase, ..asked })).await {
         Some(Ok(())) => {}
         Some(Err(error)) => tracing::warn!(
             kind = error.kind.name(),
@@ -67,8 +87,11 @@ async fn run_between_notes<T>(
     done
 }
 
-async fn propose_note(core: &Core, call: &Call, note: MemberNote) -> Result<(), PublicError> {
-    // Identify the caller again, because its token may have been revoked by now. `apply` checks its grants.
-    let caller = core.read(call, |_, caller| Ok(caller.principal())).await?;
+async fn propose_note(core: &Core, call: &Call, by_node: Option<NodeId>, note: MemberNote) -> Result<(), PublicError> {
+    let caller = match by_node {
+        Some(node) => Principal::Node { node },
+        // Identify the caller again, because its token may have been revoked by now. `apply` checks its grants.
+        None => core.read(call, |_, caller| Ok(caller.principal())).await?,
+    };
     core.propose(call, caller, CommandBody::NoteMembership(Box::new(note))).await.map(drop)
 }

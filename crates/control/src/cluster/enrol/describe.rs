@@ -1,0 +1,28 @@
+//! What `cinnabar join` learns before it writes a configuration: role and addresses from the token, and settings from `Describe`.
+
+use state::{State, record::NodeRole};
+use types::FeatureLevel;
+use wire::{PublicError, internal::DescribeJoinReply};
+
+use super::{join::role_name, terms::no_token};
+use crate::{core::Core, error::damaged, keys};
+
+/// Returns the end of a join token. Below feature level 9 it is empty, because the new node may run a release that cannot parse it.
+pub(crate) fn format_hints(core: &Core, state: &State, role: NodeRole) -> Result<String, PublicError> {
+    if state.feature_level().map_err(damaged)? < FeatureLevel::new(9) {
+        return Ok(String::new());
+    }
+    let mut voters = core.consensus.membership().voters;
+    voters.sort_by_key(|(node, _)| *node != core.node);
+    Ok(voters.iter().fold(format!("@{}", role_name(role)), |hints, (_, address)| format!("{hints}@{address}")))
+}
+
+pub(crate) async fn describe(core: &Core, token: [u8; 32]) -> Result<DescribeJoinReply, PublicError> {
+    let state = core.newest_state().await?;
+    let token = state.join_token(token).map_err(damaged)?.filter(|token| token.is_usable(keys::now(core, &state))).ok_or_else(no_token)?;
+    Ok(DescribeJoinReply {
+        name: token.name.map(|name| name.to_string()).unwrap_or_default(),
+        settings: if token.role == NodeRole::Control { core.enrolment.shared_settings.clone() } else { String::new() },
+        now_ms: core.now().get(),
+    })
+}

@@ -1,0 +1,87 @@
+//! A control node with `join.voter` asks to become a learner, and then a voter. Its join token has already given it all keys.
+//!
+//! **Invariants**
+//! 1. Only a running node asks, and only one that has caught up is promoted. So a failed join cannot cost the cluster its quorum.
+//! 2. `cluster remove` is final. A node with a log does not ask to be added, and one that is not a signer is rejected.
+
+use std::{sync::Arc, time::Duration};
+
+use enrol::Peers;
+use runtime::{
+    health::Check,
+    jobs::{Job, JobResult, Outcome, step},
+    listen::Peer,
+};
+use types::{Backoff, FeatureLevel};
+use wire::{
+    ErrorKind, PublicError,
+    internal::{BecomeMemberRequest, enrol_client::EnrolClient},
+};
+
+use super::renew::identify_member;
+use crate::{api::call::Call, core::Core, error::damaged, operations::cluster};
+
+const RESPONDS_WITHIN: Duration = Duration::from_secs(15);
+
+pub(crate) fn start_job(core: &Arc<Core>, told: Peers, check: Check) {
+    // Each failed promotion leaves audit entries.
+    let backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
+    let job = Job { backoff, ..Job::new("become_voter", Duration::from_secs(1)) };
+    core.jobs.start(job, (core.clone(), told, check), |(core, told, check)| step(request_next_role(core, told, check)));
+}
+
+async fn request_next_role(core: &Core, told: &Peers, check: &Check) -> JobResult {
+    let members = core.consensus.membership();
+    if members.votes(core.node) {
+        check.ready();
+        return Ok(Outcome::Done);
+    }
+    let voter = core.consensus.status().last_log.is_some();
+    if voter && (!members.is_member(core.node) || !core.is_open() || core.is_removed()) {
+        check.not_ready("this node is not following the leader");
+        return Ok(Outcome::Skipped);
+    }
+    let others = if voter { members.voters } else { told.0.iter().map(|peer| (peer.node, peer.address.clone())).collect() };
+    let mut errors = Vec::new();
+    for (node, address) in others.into_iter().filter(|(node, _)| *node != core.node) {
+        let mut client = EnrolClient::new(core.transport.channel(node, &address)?);
+        match seams::timeout(&*core.clock, RESPONDS_WITHIN, client.become_member(BecomeMemberRequest { voter })).await {
+            Some(Ok(_)) => {
+                check.not_ready(format!("waiting for the leader to reach this node at {}", core.advertised));
+                // Requests are rate limited, and another one would not help if a firewall blocks the leader.
+                let deadline = core.clock.monotonic() + RESPONDS_WITHIN;
+                while !core.is_open() && core.clock.monotonic() < deadline {
+                    core.clock.sleep(Duration::from_millis(100)).await;
+                }
+                return Ok(Outcome::RunAgainIn(Duration::from_millis(100)));
+            }
+            Some(Err(status)) => errors.push(format!("{address}: {}", PublicError::from_status(&status).message)),
+            None => errors.push(format!("{address}: timed out")),
+        }
+    }
+    check.not_ready(errors.join("; "));
+    Err(errors.join("; ").into())
+}
+
+pub(crate) async fn admit(core: &Arc<Core>, call: &Call, peer: Option<&Peer>, as_voter: bool) -> Result<(), PublicError> {
+    let (node, record, _, state) = identify_member(core, call, peer).await?;
+    let reject = |message: &str| Err(PublicError::new(ErrorKind::Precondition, message));
+    let is_signer = state.signer_set().map_err(damaged)?.is_some_and(|set| set.key_of(node).is_some());
+    let Some(address) = record.address.filter(|_| is_signer) else {
+        return reject("this node was removed from the cluster, or is not a control node");
+    };
+    if state.feature_level().map_err(damaged)? < FeatureLevel::new(9) {
+        return reject("`join.voter` requires feature level 9: use `cinnabar cluster add` and `cinnabar cluster promote`");
+    }
+    let members = core.consensus.membership();
+    if !as_voter && !members.is_member(node) {
+        cluster::add_on_own_request(core, call, node, address).await?;
+    } else if as_voter && !members.votes(node) {
+        // Two voters whose clocks disagree cannot tell which one is right.
+        if core.consensus.clocks().ahead_ms(node).is_some_and(|ahead| ahead.abs() > 1000) {
+            return reject("this node's clock is more than a second off: synchronise the clocks with NTP");
+        }
+        cluster::promote_on_own_request(core, call, node).await?;
+    }
+    Ok(())
+}
