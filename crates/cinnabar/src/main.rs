@@ -45,6 +45,8 @@ fn main() -> ExitCode {
     let result = tokio.block_on(async {
         match command {
             Command::Dev(arguments) => dev::run(&global, arguments).await,
+            Command::Init(arguments) => setup::init(&global, &arguments).await,
+            Command::Join(arguments) => setup::join(&global, &arguments).await,
             Command::Control(arguments) => servers::control(&global, &arguments).await,
             Command::Edge(arguments) => servers::edge(&arguments, passed).await,
             Command::RejectClients => {

@@ -20,9 +20,8 @@ const TYPED: &str =
 const FOR_VALUES: [&str; 6] = ["--value", "--secret", "--password", "--token", "--data", "--text"];
 /// Commands that people know from other tools: the parent command, the guesses, and the hint that replaces clap's suggestion.
 const GUESSES: &[(&str, &[&str], &str)] = &[
-    ("", &["run", "env"], "to run a program with its secrets: `cinnabar exec KIND/NAME -- COMMAND`"),
-    ("", &["init", "setup", "bootstrap"], "`cinnabar cluster init` creates a cluster; `cinnabar dev` starts a local one to try"),
-    ("", &["join"], "create a join token with `cinnabar node token create`, then start the new node with it"),
+    ("", &["run", "env"], "to run a program with its secrets: `cinnabar exec APP -- COMMAND`"),
+    ("", &["setup", "bootstrap"], "`cinnabar init` creates a cluster; `cinnabar dev` starts a local one to try"),
     ("", &["restore"], "`cinnabar snapshot restore` restores a backup; `cinnabar secret undelete` restores a secret"),
     ("", &["server", "serve", "start"], "`cinnabar control` and `cinnabar edge` run a node; `cinnabar dev` runs a local cluster"),
     ("", &["agent", "template"], "`cinnabar render` writes secrets to files; `cinnabar exec` passes them to a program"),

@@ -1,6 +1,7 @@
 //! Runs the operator commands. Each one turns its arguments into calls to the cluster and prints the replies.
 
 mod accounts;
+mod apps;
 mod audit;
 mod authority;
 mod bindings;
@@ -78,6 +79,7 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
         Command::Fleet { tree: false, .. } => fleet::run(session).await,
         Command::Fleet { tree: true, all } => fleet::run_tree(session, all).await,
         Command::Account(command) => accounts::run(session, command).await,
+        Command::App(command) => Box::pin(apps::run(session, command)).await,
         Command::Quota(command) => accounts::run_quota(session, command).await,
         Command::Audit(AuditCommand::List(arguments)) => audit::list(session, arguments).await,
         Command::Audit(AuditCommand::Export(arguments)) => audit::export(session, arguments).await,
@@ -107,6 +109,8 @@ async fn dispatch_command(session: &Session, command: Command) -> Result<(), Fai
         Command::Audit(AuditCommand::Verify(_))
         | Command::Snapshot(SnapshotCommand::Verify(_) | SnapshotCommand::Restore(_))
         | Command::Dev(_)
+        | Command::Init(_)
+        | Command::Join(_)
         | Command::Control(_)
         | Command::Edge(_)
         | Command::RejectClients

@@ -17,6 +17,7 @@ mod roles;
 mod rollout;
 mod secret;
 mod secrets_store;
+mod setup;
 mod snapshot;
 mod worker;
 
@@ -41,13 +42,14 @@ pub use roles::{Permission, RoleCommand, TokenCommand};
 pub use rollout::{PlanArgs, RolloutCommand, StagingArgs, SteerArgs};
 pub use secret::{FileForm, ImportArgs, SecretCommand, SourceArgs, UsageArgs};
 pub use secrets_store::{AliasSecretCommand, AliasStoreCommand, PageArgs, RemoteArgs, SecretArgs, SecretsStoreCommand, ValueArgs};
+pub use setup::{AppAccess, AppCommand, AppCreate, InitArgs, JoinArgs, MachineArgs};
 pub use snapshot::{FromData, SnapshotCommand, SnapshotRestore, SnapshotSave, SnapshotVerify};
 pub use worker::{WorkerCommand, WorkerRelease, WorkerRun};
 
 /// A self-hosted secret store with a replicated control plane and an encrypted replica on every edge
 #[derive(Debug, Parser)]
 #[command(name = "cinnabar", version, propagate_version = true, subcommand_required = true, arg_required_else_help = true)]
-#[command(after_help = "To get started, run `cinnabar dev` for a local cluster.\n\
+#[command(after_help = "To get started, run `cinnabar init` on a server, or `cinnabar dev` for a local trial.\n\
     Exit codes: 0 success, 1 failure, 2 usage error, 3 not found, 4 denied, 5 conflict, 6 unavailable (retry), 7 timeout.")]
 pub struct Cli {
     #[command(flatten)]
@@ -97,6 +99,18 @@ pub enum Command {
     /// Starts one control node and its edges in a single process on loopback, then runs a self-test. In a terminal, it keeps running until
     /// you quit.
     Dev(DevArgs),
+    /// Create a cluster on this machine, and start a control node and an edge.
+    ///
+    /// Also creates an account and a context, and enables hourly backups and the dashboard. If it fails, run it again: it never replaces a
+    /// cluster or an edited file.
+    Init(InitArgs),
+    /// Add this machine to a cluster, with the role in its join token.
+    ///
+    /// A control node becomes a voter once it has caught up. If the command fails, run it again.
+    Join(JoinArgs),
+    /// Store an application's secrets, and let it read them
+    #[command(subcommand)]
+    App(AppCommand),
     /// Create, update, import, roll back and delete secrets
     #[command(subcommand)]
     Secret(SecretCommand),

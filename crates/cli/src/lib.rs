@@ -23,6 +23,7 @@ mod keyboard;
 mod output;
 mod overview;
 mod session;
+pub mod system;
 pub mod value;
 
 pub use agent::{render::plan::Plan as RenderConfig, supervise::read_command_line};
@@ -32,15 +33,15 @@ pub use context::{Context, ContextError, Contexts, EdgeContext};
 pub use destination::{Destination, OpenDestination};
 pub use failure::{Failure, failed, misused};
 pub use grammar::{
-    AccountCommand, AliasSecretCommand, AliasStoreCommand, AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify, BenchCommand,
-    BenchCommon, BenchLookup, BenchPropagate, BenchRow, BenchScale, BenchWrite, BindingCommand, CaCommand, Cli, ClusterCommand,
-    ClusterInit, Command, ConfigCommand, ConsumerCommand, ConsumerTokenCommand, ContextCommand, ControlArgs, DevArgs, DomainCommand,
-    ExecArgs, FileForm, Format, FromData, GatewayCommand, Global, ImportArgs, IssuerCommand, IssuerCreate, JoinTokenCommand, KeeperCommand,
-    KeeperPkcs11, KeyCommand, KeySettings, LevelArgs, LevelCommand, LoginArgs, LookupArgs, NodeCommand, NodeKind, OnChange, PageArgs,
-    Permission, PlanArgs, QuotaCommand, RemoteArgs, RenderArgs, RoleCommand, RolloutCommand, RotateCommand, RotateKek, RotateRoot,
-    RuleCommand, RuleCreate, SecretArgs, SecretCommand, SecretsStoreCommand, ServerArgs, SnapshotCommand, SnapshotRestore, SnapshotSave,
-    SnapshotVerify, SourceArgs, StagingArgs, SteerArgs, StoreCommand, TokenCommand, UsageArgs, ValueArgs, WorkerCommand, WorkerRelease,
-    WorkerRun,
+    AccountCommand, AliasSecretCommand, AliasStoreCommand, AppAccess, AppCommand, AppCreate, AuditCommand, AuditExport, AuditFilters,
+    AuditList, AuditVerify, BenchCommand, BenchCommon, BenchLookup, BenchPropagate, BenchRow, BenchScale, BenchWrite, BindingCommand,
+    CaCommand, Cli, ClusterCommand, ClusterInit, Command, ConfigCommand, ConsumerCommand, ConsumerTokenCommand, ContextCommand,
+    ControlArgs, DevArgs, DomainCommand, ExecArgs, FileForm, Format, FromData, GatewayCommand, Global, ImportArgs, InitArgs, IssuerCommand,
+    IssuerCreate, JoinArgs, JoinTokenCommand, KeeperCommand, KeeperPkcs11, KeyCommand, KeySettings, LevelArgs, LevelCommand, LoginArgs,
+    LookupArgs, MachineArgs, NodeCommand, NodeKind, OnChange, PageArgs, Permission, PlanArgs, QuotaCommand, RemoteArgs, RenderArgs,
+    RoleCommand, RolloutCommand, RotateCommand, RotateKek, RotateRoot, RuleCommand, RuleCreate, SecretArgs, SecretCommand,
+    SecretsStoreCommand, ServerArgs, SnapshotCommand, SnapshotRestore, SnapshotSave, SnapshotVerify, SourceArgs, StagingArgs, SteerArgs,
+    StoreCommand, TokenCommand, UsageArgs, ValueArgs, WorkerCommand, WorkerRelease, WorkerRun,
 };
 pub use keyboard::Keyboard;
 pub use output::Output;

@@ -5,7 +5,8 @@ use std::fmt::Write;
 use clap::Command;
 
 /// Every command belongs to one of these groups.
-const GROUPS: [(&str, &[&str]); 5] = [
+const GROUPS: [(&str, &[&str]); 6] = [
+    ("Get started", &["init", "join", "app", "dev"]),
     ("Manage secrets", &["secret", "rollout", "store", "bind", "unbind", "binding", "consumer", "secrets-store"]),
     ("Use secrets", &["exec", "render", "get", "watch", "worker", "gateway"]),
     (
@@ -13,7 +14,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
         &["context", "login", "whoami", "dashboard", "account", "quota", "role", "token", "issuer", "audit"],
     ),
     ("Cluster operations", &["doctor", "status", "fleet", "cluster", "node", "key", "snapshot"]),
-    ("Servers and local tools", &["dev", "control", "edge", "config", "keeper", "bench", "completion", "help"]),
+    ("Servers and local tools", &["control", "edge", "config", "keeper", "bench", "completion", "help"]),
 ];
 
 /// Gives the command a help text that shows its subcommands in groups.

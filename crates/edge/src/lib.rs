@@ -29,6 +29,7 @@ mod edge;
 mod error;
 mod follow;
 mod keys;
+mod local_view;
 mod options;
 mod probe;
 mod publish;

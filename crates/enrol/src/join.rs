@@ -119,22 +119,33 @@ pub async fn join(options: &JoinOptions<'_>) -> Result<Joined, EnrolError> {
     Ok(came.joined)
 }
 
-/// Checks a token without consuming it. Asks each endpoint once, and returns the first response with its endpoint.
+/// Checks a token without consuming it, and returns the first response with its endpoint. Retries until `within` is over.
 pub async fn describe_token(
     token: &JoinToken,
     endpoints: &[HostPort],
     clock: &dyn Clock,
+    within: Duration,
 ) -> Result<(HostPort, DescribeJoinReply), EnrolError> {
-    let (tls, mut attempts) = (ClientTls::joining(token.cluster(), token.ca())?.for_node_calls(), Vec::new());
-    for endpoint in endpoints {
-        let request = DescribeJoinRequest { token: token.expose_secret().to_vec() };
-        match await_answer(clock, EnrolClient::new(tls.channel(endpoint)).describe(request)).await {
-            Ok(reply) => return Ok((endpoint.clone(), reply)),
-            Err(AttemptError::Refused(_, message)) => return Err(EnrolError::Refused { endpoint: endpoint.to_string(), message }),
-            Err(failed) => attempts.push(failed.describe(endpoint)),
+    let tls = ClientTls::joining(token.cluster(), token.ca())?.for_node_calls();
+    let deadline = clock.monotonic().saturating_add(within);
+    loop {
+        let (mut attempts, mut may_pass) = (Vec::new(), false);
+        for endpoint in endpoints {
+            let request = DescribeJoinRequest { token: token.expose_secret().to_vec() };
+            match await_answer(clock, EnrolClient::new(tls.channel(endpoint)).describe(request)).await {
+                Ok(reply) => return Ok((endpoint.clone(), reply)),
+                Err(AttemptError::Refused(_, message)) => return Err(EnrolError::Refused { endpoint: endpoint.to_string(), message }),
+                Err(failed) => {
+                    may_pass |= matches!(failed, AttemptError::Later(_));
+                    attempts.push(failed.describe(endpoint));
+                }
+            }
         }
+        if !may_pass || clock.monotonic() >= deadline {
+            return Err(EnrolError::Nowhere { what: "checking the join token", attempts: attempts.join("; ") });
+        }
+        clock.sleep(RETRY_MIN).await;
     }
-    Err(EnrolError::Nowhere { what: "checking the join token", attempts: attempts.join("; ") })
 }
 
 /// Asks each endpoint in turn until one admits the node.

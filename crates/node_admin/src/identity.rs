@@ -89,7 +89,7 @@ impl OwnKeys {
 }
 
 /// Fails unless every keeper works. Call it before anything is written, so that a mistake leaves nothing to clean up.
-pub(crate) async fn require_working_keepers(store: &KeyStore) -> Result<()> {
+pub async fn require_working_keepers(store: &KeyStore) -> Result<()> {
     let trials = store.try_keepers().await?;
     match trials.into_iter().find_map(|trial| Some((trial.name, trial.problem?))) {
         Some((keeper, problem)) => anyhow::bail!("keeper {keeper} failed, so nothing was written: {problem}"),

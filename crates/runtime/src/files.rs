@@ -177,7 +177,7 @@ pub fn read_checked_file(path: &Path) -> io::Result<Vec<u8>> {
 )]
 struct Damaged;
 
-pub(crate) fn sha256(bytes: &[u8]) -> Hash {
+pub fn sha256(bytes: &[u8]) -> Hash {
     Hash::from_bytes(Sha256::digest(bytes).into())
 }
 

@@ -41,7 +41,7 @@ pub use disk::RealDisk;
 pub use entropy::OsEntropy;
 pub use environment::{text_variable, variable};
 pub use files::{
-    SecretFileError, check_writable, first_entry, is_stored_on_disk, read_checked_file, read_secret_file, write_checked_file,
+    SecretFileError, check_writable, first_entry, is_stored_on_disk, read_checked_file, read_secret_file, sha256, write_checked_file,
     write_secret_file,
 };
 pub use level::{LEVEL_MAX_VARIABLE, LevelMaxError, feature_level_max};

@@ -47,31 +47,41 @@ pub async fn control(config: &ControlConfig, store: KeyStore, metrics: &Metrics)
         open_keys(&store, config.listen.health, metrics).await?
     } else {
         let token = wait_for_token(&token_file(&config.join, &config.join.endpoints, &layout, "control")?).await?;
-        let _lock = lock(data)?;
-        let store = store.with_new_keys(OwnKeys::generate().map_err(failed)?.encode_for_control());
-        let keys = open_keys(&store, config.listen.health, metrics).await?;
-        let options = JoinOptions {
-            layout: &layout,
-            proof: Proof::JoinToken(&token),
-            endpoints: &config.join.endpoints,
-            role: NodeRole::Control,
-            name: &config.node.name,
-            names: &config.certificate_names(),
-            replace: false,
-            address: Some(&config.advertise()),
-            key: &identity_key(&keys)?,
-            envelope_key: &envelope_key(&keys)?,
-            signing_key: Some(parse_key(&keys, KeyName::Signing, SigningKey::from_file_bytes)?.public()),
-            clock: &RealClock::new(),
-            entropy: &OsEntropy,
-            disk: &RealDisk,
-        };
-        Box::pin(enrol::join(&options)).await.map_err(failed)?;
-        keys
+        control_with_token(config, store, metrics, &token).await?
     };
     warn_if_left(&keys, config.join.locate_token().as_deref(), JOIN_TOKEN_LEFT);
     warn_if_left(&keys, Some(&config.keys.root), ROOT_KEY_LEFT);
     warn_if_left(&keys, Some(&data.join(OPERATOR_TOKEN_FILE)), OPERATOR_TOKEN_LEFT);
+    Ok(keys)
+}
+
+/// Makes the keys that a control node lacks, and joins it.
+pub async fn control_with_token(
+    config: &ControlConfig,
+    store: KeyStore,
+    metrics: &Metrics,
+    token: &JoinToken,
+) -> Result<NodeKeys, Failure> {
+    let _lock = lock(&config.node.data_dir)?;
+    let store = store.with_new_keys(OwnKeys::generate().map_err(failed)?.encode_for_control());
+    let keys = open_keys(&store, config.listen.health, metrics).await?;
+    let options = JoinOptions {
+        layout: &Layout::control(config),
+        proof: Proof::JoinToken(token),
+        endpoints: &config.join.endpoints,
+        role: NodeRole::Control,
+        name: &config.node.name,
+        names: &config.certificate_names(),
+        replace: false,
+        address: Some(&config.advertise()),
+        key: &identity_key(&keys)?,
+        envelope_key: &envelope_key(&keys)?,
+        signing_key: Some(parse_key(&keys, KeyName::Signing, SigningKey::from_file_bytes)?.public()),
+        clock: &RealClock::new(),
+        entropy: &OsEntropy,
+        disk: &RealDisk,
+    };
+    Box::pin(enrol::join(&options)).await.map_err(failed)?;
     Ok(keys)
 }
 

@@ -20,6 +20,7 @@ pub mod frames;
 mod generated;
 mod kind;
 mod limits;
+pub mod local;
 pub mod parse;
 mod reader;
 pub mod reason;

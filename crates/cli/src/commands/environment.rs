@@ -22,7 +22,7 @@ use serde_json::{Map, Value};
 use wire::v1;
 
 use super::Session;
-use crate::{Contexts, Failure};
+use crate::{Contexts, Failure, system::quote_for_shell};
 
 /// Programs for Cloudflare's API read the token from this variable.
 const TOKEN: &str = "CLOUDFLARE_API_TOKEN";
@@ -61,11 +61,6 @@ pub(super) async fn print(session: &Session) -> Result<(), Failure> {
         ));
     }
     Ok(())
-}
-
-/// Puts a value into single quotes, so that a shell changes nothing in it.
-fn quote_for_shell(value: &str) -> String {
-    format!("'{}'", value.replace('\'', r"'\''"))
 }
 
 async fn build_variables(session: &Session) -> Result<Vec<(&'static str, String)>, Failure> {

@@ -61,7 +61,7 @@ pub(super) async fn run(session: &Session, client: &Client, arguments: ImportArg
     if !arguments.from_file.is_empty() {
         let entries = import::read_value_files(&arguments.from_file, session.global.timeout, |said| session.out.say(said))?;
         check_import(&arguments, &entries)?;
-        return import_entries(session, client, &arguments, entries).await;
+        return import_entries(session, client, &arguments, entries).await.map(drop);
     }
     let source = match &arguments.from_api {
         Some(url) => Some(list_remote_secrets(session, &arguments, url).await?),
@@ -75,13 +75,19 @@ pub(super) async fn run(session: &Session, client: &Client, arguments: ImportArg
         (None, Some(entries)) => entries,
         (None, None) => return Err(Failure::usage("specify a file, or - for stdin")),
     };
-    check_import(&arguments, &entries)?;
-    for Entry { name, value, .. } in &entries {
+    review_file(session, &arguments, &entries)?;
+    import_entries(session, client, &arguments, entries).await.map(drop)
+}
+
+/// Rejects, questions or warns of entries that the user probably did not mean to store.
+pub(super) fn review_file(session: &Session, arguments: &ImportArgs, entries: &[Entry]) -> Result<(), Failure> {
+    check_import(arguments, entries)?;
+    for Entry { name, value, .. } in entries {
         if let Some(warning) = value::find_hidden_part(value) {
             session.out.say(&format!("{name}: {warning}. The value is stored unchanged"));
         }
     }
-    if import_file::is_one_credential(&entries) {
+    if import_file::is_one_credential(entries) {
         let what = format!(
             "this file looks like a single credential; to store it whole, use `cinnabar secret create STORE/NAME --file FILE`. Importing \
              it splits it into {} secrets",
@@ -89,7 +95,7 @@ pub(super) async fn run(session: &Session, client: &Client, arguments: ImportArg
         );
         if arguments.dry_run { session.out.say(&what) } else { session.ask(&what, arguments.yes)? }
     }
-    import_entries(session, client, &arguments, entries).await
+    Ok(())
 }
 
 /// Checks the scopes and the comment of the command line, and the values and scopes of the secrets. So a dry run finds their faults too.
@@ -203,7 +209,12 @@ fn show_names(session: &Session, source: Vec<RemoteSecret>) -> Result<(), Failur
     Ok(())
 }
 
-async fn import_entries(session: &Session, client: &Client, arguments: &ImportArgs, entries: Vec<Entry>) -> Result<(), Failure> {
+pub(super) async fn import_entries(
+    session: &Session,
+    client: &Client,
+    arguments: &ImportArgs,
+    entries: Vec<Entry>,
+) -> Result<Option<v1::Receipt>, Failure> {
     let store = session.store(&arguments.store)?;
     let present: BTreeMap<_, _> = fetch::secrets(client, &store).await?.into_iter().map(|secret| (secret.name.clone(), secret)).collect();
     let longest = entries.iter().map(|entry| entry.value.len()).max().unwrap_or_default();
@@ -230,7 +241,7 @@ async fn import_entries(session: &Session, client: &Client, arguments: &ImportAr
         }
         write::warn_if_split(session, &calls);
         let of_store = fetch::store(client, store).await?.scopes;
-        return show_plan(session, arguments, (&present, &of_store), &known, fresh);
+        return show_plan(session, arguments, (&present, &of_store), &known, fresh).map(|()| None);
     }
     if !arguments.update && !known.is_empty() {
         let message = format!(
@@ -244,7 +255,8 @@ async fn import_entries(session: &Session, client: &Client, arguments: &ImportAr
     }
     write::warn_if_split(session, &calls);
     let receipt = write::send_calls(session, client, calls, arguments.wait).await?;
-    session.wait_for_store_if(arguments.wait && receipt.is_some(), client, Some(store), receipt).await
+    session.wait_for_store_if(arguments.wait && receipt.is_some(), client, Some(store), receipt).await?;
+    Ok(receipt)
 }
 
 /// Warns of the consumers that the file's scopes would cut off from secrets that exist.
@@ -267,7 +279,7 @@ async fn warn_of_lost_scopes(
 
 /// Refuses more secrets or longer values than the account may have, before anything is written. Whoever may not see the limits learns of them
 /// from the import itself.
-async fn check_quota(client: &Client, account: &str, fresh: usize, longest: usize) -> Result<(), Failure> {
+pub(super) async fn check_quota(client: &Client, account: &str, fresh: usize, longest: usize) -> Result<(), Failure> {
     let Ok(quota) = client.show_quota(v1::ShowQuotaRequest { account: account.to_owned() }).await else { return Ok(()) };
     let refuse = |message: String| Err(Failure::with_kind(ErrorKind::QuotaExceeded, message));
     if fresh > 0 && quota.secrets.saturating_add(fresh as u64) > quota.secrets_max {

@@ -80,7 +80,7 @@ pub struct SteerArgs {
     pub wait: bool,
 }
 
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub struct PlanArgs {
     /// Roll out the new value in these stages. Each is an edge label or a percentage of the edges that use the secret, as in `canary=true,10%,50%`
     #[arg(long, value_name = "STAGE", value_delimiter = ',')]
@@ -96,7 +96,7 @@ pub struct PlanArgs {
     pub silent_edges: Option<u32>,
 }
 
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub struct StagingArgs {
     #[command(flatten)]
     pub plan: PlanArgs,

@@ -211,7 +211,7 @@ pub struct SourceArgs {
     pub generate: Option<u16>,
 }
 
-#[derive(Debug, Clone, Args)]
+#[derive(Debug, Clone, Default, Args)]
 pub struct ImportArgs {
     /// The store, by id or name
     pub store: String,

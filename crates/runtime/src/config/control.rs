@@ -237,7 +237,7 @@ const HEARTBEAT: Duration = Duration::from_millis(400);
 const LEASE: Duration = Duration::from_secs(60);
 /// 24 hours. That covers a night without any control node, and a stolen key is soon useless.
 const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(86_400);
-const SHARED_SECTIONS: [&str; 5] = ["snapshots", "dashboard", "voters", "certificates", "audit"];
+
 /// These keys of the shared sections describe one machine.
 const LOCAL_KEYS: [&str; 3] = ["folder", "moved", "names"];
 
@@ -274,6 +274,8 @@ impl Default for ControlConfig {
 }
 
 impl ControlConfig {
+    pub const SHARED_SECTIONS: [&str; 5] = ["snapshots", "dashboard", "voters", "certificates", "audit"];
+
     /// The address at which others reach this node's gRPC.
     pub fn advertise(&self) -> HostPort {
         self.listen.advertise.clone().unwrap_or_else(|| self.listen.grpc.into())
@@ -284,7 +286,7 @@ impl ControlConfig {
         let flatten = |config: &Self| toml::Table::try_from(config).unwrap_or_default();
         let (mut shared, defaults) = (flatten(self), flatten(&Self::default()));
         shared.retain(|section, keys| {
-            let Some(keys) = keys.as_table_mut().filter(|_| SHARED_SECTIONS.contains(&section)) else { return false };
+            let Some(keys) = keys.as_table_mut().filter(|_| Self::SHARED_SECTIONS.contains(&section)) else { return false };
             let defaults = defaults.get(section);
             keys.retain(|key, value| !LOCAL_KEYS.contains(&key) && defaults.and_then(|defaults| defaults.get(key)) != Some(value));
             !keys.is_empty()

@@ -99,7 +99,7 @@ fn explain_taken(state: &State, name: &NodeName, role: NodeRole) -> Result<Publi
         )
     };
     let message = format!(
-        "a node named {name} is already registered. If this node replaces it, run {step}. Otherwise give this node another name (`node.name`)"
+        "a node named {name} is already registered. If this node replaces it, run {step}. Otherwise give this node another name (`--name` or `node.name`)"
     );
     Ok(PublicError::new(ErrorKind::AlreadyExists, message))
 }

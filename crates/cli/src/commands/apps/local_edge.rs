@@ -1,0 +1,211 @@
+//! Adds `[[peer]]` and `[[unit]]` rules to this machine's edge. Rules are appended, so the rest of its configuration stays as written.
+
+use std::{
+    fs,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use disk::FileAccess;
+use nix::unistd::{Group, User};
+use runtime::config::{self, ConsumerPattern, EdgeConfig};
+use rustix::process::{Pid, Signal};
+use tokio::time::{Instant, sleep_until, timeout_at};
+use toml_edit::{Array, ArrayOfTables, DocumentMut, Item, Table, value};
+use types::{AccountId, Position};
+use wire::{ErrorKind, local::LocalView};
+
+use crate::{
+    AppAccess, Failure, failed, misused,
+    session::Session,
+    system::{CONFIG_DIRECTORY, SERVICE_USER, query_node, run_tool},
+};
+
+/// Something that was created a moment ago gets this long to reach the edge.
+const REPLICATES_WITHIN: Duration = Duration::from_secs(3);
+
+pub(super) struct LocalEdge<'a> {
+    session: &'a Session,
+    access: &'a AppAccess,
+    consumer: ConsumerPattern,
+    users: Vec<User>,
+    file: PathBuf,
+    socket: PathBuf,
+    is_service: bool,
+}
+
+impl<'a> LocalEdge<'a> {
+    /// Returns none if no user or unit is to get access.
+    pub(super) fn find(session: &'a Session, access: &'a AppAccess) -> Result<Option<Self>, Failure> {
+        if access.user.is_empty() && access.unit.is_empty() {
+            return Ok(None);
+        }
+        let find_user = |name: &String| {
+            let unknown = || Failure::usage(format!("this machine has no user {name:?}: create it with `useradd --system NAME`"));
+            User::from_name(name).map_err(failed)?.ok_or_else(unknown)
+        };
+        let (users, consumer) = (access.user.iter().map(find_user).collect::<Result<_, _>>()?, access.app.parse().map_err(misused)?);
+        // `init --dir` records its edge in the context.
+        let from_context = || Some(session.context().ok()?.edges.first()?.socket.with_file_name("edge.toml")).filter(|file| file.exists());
+        let packaged = Path::new(CONFIG_DIRECTORY).join("edge.toml");
+        let file = access.dir.as_ref().map(|dir| dir.join("edge.toml")).or_else(from_context).unwrap_or_else(|| packaged.clone());
+        let is_service = file == packaged;
+        let no_edge =
+            |error| Failure::usage(format!("cannot open {}: {error}. Set up an edge with `cinnabar join`, or pass --dir", file.display()));
+        let file = file.canonicalize().map_err(no_edge)?;
+        runtime::check_writable(&file.with_file_name(""))
+            .map_err(|error| Failure::usage(format!("cannot change {}: {error}. Run this as root", file.display())))?;
+        let socket = config::load::<EdgeConfig>(&file).map_err(misused)?.listen.unix.path;
+        Ok(Some(Self { session, access, consumer, users, file, socket, is_service }))
+    }
+
+    pub(super) async fn find_account_of_app(&self) -> Result<AccountId, Failure> {
+        let (app, wanted) = (&self.consumer, self.session.global.account.as_ref());
+        let select = |view: &LocalView| -> Vec<AccountId> {
+            let accounts =
+                view.accounts.iter().filter(|(id, name)| wanted.is_none_or(|wanted| wanted == name || *wanted == id.to_string()));
+            accounts.map(|(id, _)| *id).collect()
+        };
+        match select(&self.poll(app, REPLICATES_WITHIN, |view| !select(view).is_empty()).await?)[..] {
+            [account] => Ok(account),
+            [] => {
+                Err(Failure::with_kind(ErrorKind::NotFound, format!("this edge does not know {app}: create it with `cinnabar app create`")))
+            }
+            _ => Err(Failure::usage(format!("several accounts have {app}: choose one with --account"))),
+        }
+    }
+
+    pub(super) async fn check_can_allow(&self, account: AccountId) -> Result<(), Failure> {
+        let knows = |view: &LocalView| view.accounts.iter().any(|(id, _)| *id == account);
+        if !knows(&self.poll(&ConsumerPattern::Any, REPLICATES_WITHIN, knows).await?) {
+            return Err(Failure::usage("this machine's edge does not know the context's account: it is behind, or in another cluster"));
+        }
+        self.add_rules(account).map(drop)
+    }
+
+    /// Returns once the edge applies the rules.
+    pub(super) async fn allow(&self, account: AccountId) -> Result<(), Failure> {
+        let (out, file) = (self.session.out, self.file.display());
+        let lock = fs::File::open(self.file.with_file_name("")).map_err(failed)?;
+        lock.lock().map_err(failed)?;
+        let (changed, readers) = (self.add_rules(account)?, [&self.access.user[..], &self.access.unit].concat().join(", "));
+        if self.access.dry_run {
+            out.say(&format!("would allow {readers} in {file}, and reload the edge"));
+            return Ok(());
+        }
+        if let Some(text) = changed {
+            let old = self.file.metadata().map_err(failed)?;
+            let access = FileAccess { mode: old.mode() & 0o777, owner: Some(old.uid()), group: Some(old.gid()) };
+            disk::replace_file(&self.file, text.as_bytes(), Some(access)).map_err(failed)?;
+        }
+        self.grant_socket_access()?;
+        self.reload().await?;
+        out.say(&format!("{readers} can read the secrets of {} on this machine ({file})", self.access.app));
+        Ok(())
+    }
+
+    pub(super) async fn wait_for_position(&self, position: Position) -> Result<(), Failure> {
+        if self.poll(&self.consumer, self.session.global.timeout, |view| view.position >= position).await?.position < position {
+            return Err(Failure::deadline("the app was created, but has not reached this machine's edge yet: see `cinnabar status`"));
+        }
+        Ok(())
+    }
+
+    /// Returns the new text of the configuration, or none if it has the rules already.
+    fn add_rules(&self, account: AccountId) -> Result<Option<String>, Failure> {
+        let text = types::decode_text(&fs::read(&self.file).map_err(failed)?).map_err(misused)?.to_string();
+        let mut known = config::parse::<EdgeConfig>(&self.file, &text).map_err(misused)?;
+        let (consumer, mut rules) = (&self.consumer, Vec::new());
+        known.peer.retain(|rule| rule.account == account && rule.consumers.contains(consumer));
+        for user in self.users.iter().filter(|user| !known.peer.iter().any(|rule| rule.find_uid() == Some(user.uid.as_raw()))) {
+            rules.push(("peer", [("user", value(&user.name)), ("consumers", value(Array::from_iter([consumer.to_string()])))]));
+        }
+        for unit in self.access.unit.iter().map(|unit| if unit.contains('.') { unit.clone() } else { format!("{unit}.service") }) {
+            match known.unit.iter().find(|rule| rule.is_for(&unit)) {
+                Some(rule) if rule.account == account && rule.consumer == *consumer => {}
+                Some(rule) => {
+                    return Err(Failure::usage(format!("{unit} already reads as {}: edit {}", rule.consumer, self.file.display())));
+                }
+                None => rules.push(("unit", [("name", value(unit)), ("consumer", value(consumer.to_string()))])),
+            }
+        }
+        if rules.is_empty() {
+            return Ok(None);
+        }
+        let mut new = text.clone();
+        for (section, keys) in rules {
+            new = append_rule(&new, section, keys.into_iter().chain([("account", value(account.to_string()))]).collect())?;
+        }
+        config::parse::<EdgeConfig>(&self.file, &new).map_err(misused)?;
+        Ok(Some(if text.contains("\r\n") { new.replace("\r\n", "\n").replace('\n', "\r\n") } else { new }))
+    }
+
+    fn grant_socket_access(&self) -> Result<(), Failure> {
+        let Some(group) = Group::from_name(SERVICE_USER).map_err(failed)?.filter(|_| self.is_service) else { return Ok(()) };
+        for User { name, .. } in self.users.iter().filter(|user| !user.uid.is_root() && !group.mem.contains(&user.name)) {
+            // Unlike usermod, this also accepts users from a directory service.
+            run_tool("gpasswd", &["--add", name, SERVICE_USER])?;
+            self.session.out.say(&format!("added {name} to the group {SERVICE_USER}: restart its services and log in again to apply this"));
+        }
+        Ok(())
+    }
+
+    async fn reload(&self) -> Result<(), Failure> {
+        let before = self.poll(&self.consumer, Duration::ZERO, |_| true).await?.rules_edition;
+        let listener = tokio::net::UnixStream::connect(&self.socket).await.and_then(|stream| stream.peer_cred()).map_err(failed)?.pid();
+        // A socket unit's listener is systemd itself.
+        match listener.filter(|pid| *pid > 1).and_then(Pid::from_raw) {
+            Some(edge) => rustix::process::kill_process(edge, Signal::HUP).map_err(failed)?,
+            None => run_tool("systemctl", &["reload", "cinnabar-edge"])?,
+        }
+        if self.poll(&self.consumer, self.session.global.timeout, |view| view.rules_edition != before).await?.rules_edition == before {
+            return Err(Failure::failed(format!("the edge did not reload {}: see its log", self.file.display())));
+        }
+        Ok(())
+    }
+
+    /// Asks the edge until its view is as wanted, or `within` is over. An edge that is starting gets `--timeout`.
+    async fn poll(
+        &self,
+        consumer: &ConsumerPattern,
+        within: Duration,
+        is_wanted: impl Fn(&LocalView) -> bool,
+    ) -> Result<LocalView, Failure> {
+        let (start, url, socket) = (Instant::now(), format!("http://edge{}?{consumer}", LocalView::PATH), self.socket.display());
+        let (timeout, mut has_said) = (self.session.global.timeout, false);
+        loop {
+            let response = timeout_at(Instant::now() + timeout, query_node(runtime::http::socket_client(&self.socket, None), &url)).await;
+            let problem = match response.map_err(failed).flatten() {
+                Ok((true, body)) => match serde_json::from_str::<Option<LocalView>>(&body).map_err(failed)? {
+                    Some(view) if is_wanted(&view) || start.elapsed() >= within => return Ok(view),
+                    Some(_) => None,
+                    None => Some("it has no replica yet".to_owned()),
+                },
+                Ok(_) => {
+                    return Err(Failure::failed("the edge rejected the request: run this as root, and restart the edge if it was upgraded"));
+                }
+                Err(failure) => Some(failure.to_string()),
+            };
+            match problem {
+                Some(problem) if start.elapsed() >= timeout => {
+                    return Err(Failure::with_kind(ErrorKind::Unavailable, format!("the edge at {socket} is not ready: {problem}")));
+                }
+                Some(_) if !std::mem::replace(&mut has_said, true) => self.session.out.say(&format!("waiting for the edge at {socket}")),
+                _ => {}
+            }
+            sleep_until(Instant::now() + Duration::from_millis(50)).await;
+        }
+    }
+}
+
+fn append_rule(text: &str, section: &str, rule: Table) -> Result<String, Failure> {
+    let mut document: DocumentMut = text.parse().map_err(misused)?;
+    // TOML allows no `[[peer]]` after `peer = []`, which `config show` prints.
+    if let Some(inline) = document.get_mut(section).and_then(Item::as_array_mut) {
+        inline.push(rule.into_inline_table());
+        return Ok(document.to_string());
+    }
+    let addition = Table::from_iter([(section, Item::ArrayOfTables(ArrayOfTables::from_iter([rule])))]);
+    Ok(format!("{text}\n{}", DocumentMut::from(addition)))
+}

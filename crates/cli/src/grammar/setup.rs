@@ -1,0 +1,106 @@
+//! The grammar of `init`, `join` and `app`.
+
+use std::{net::IpAddr, path::PathBuf};
+
+use clap::{Args, Subcommand};
+
+#[derive(Debug, Args)]
+#[command(mut_arg("advertise", |argument| argument.required(true)))]
+pub struct InitArgs {
+    #[command(flatten)]
+    pub machine: MachineArgs,
+    /// Write the recovery key to this new file instead of `recovery.key` next to the configuration; `-` is stdout
+    #[arg(long, value_name = "FILE")]
+    pub recovery_key_file: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub struct JoinArgs {
+    /// The file from `cinnabar node token create`; `-` is stdin
+    #[arg(value_name = "TOKEN_FILE", default_value = "-")]
+    pub token_file: PathBuf,
+    #[command(flatten)]
+    pub machine: MachineArgs,
+    /// Connect an edge or relay only through this relay. Repeat the option in order of preference
+    #[arg(long, value_name = "HOST:PORT")]
+    pub relay: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub struct MachineArgs {
+    /// The DNS name or IP address at which other machines reach this control node. For `join`, defaults to the local IP address
+    #[arg(long, value_name = "HOST[:PORT]")]
+    pub advertise: Option<String>,
+    /// The IP address that a control node or relay listens on. Needed behind NAT
+    #[arg(long, value_name = "IP")]
+    pub listen: Option<IpAddr>,
+    /// Use this port and the next four instead of the default ports
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..=65530))]
+    pub port: Option<u16>,
+    /// The node's name. Defaults to the host name, followed by `-control` or `-relay` for those roles
+    #[arg(long, value_name = "NAME")]
+    pub name: Option<String>,
+    /// Encrypt the node's keys with this auto-unseal provider: tpm, systemd, pkcs11, vault, aws-kms, file or command. May be repeated
+    #[arg(long, value_name = "KIND[,KEY=VALUE]")]
+    pub keeper: Vec<String>,
+    /// Serve the dashboard on all interfaces with a copy of this PEM certificate
+    #[arg(long, value_name = "FILE", requires = "dashboard_key")]
+    pub dashboard_cert: Option<PathBuf>,
+    /// The private key for --dashboard-cert
+    #[arg(long, value_name = "FILE", requires = "dashboard_cert")]
+    pub dashboard_key: Option<PathBuf>,
+    /// The URL at which browsers reach the dashboard, if not at the advertised host
+    #[arg(long, value_name = "URL")]
+    pub dashboard_url: Option<String>,
+    /// Keep everything in this directory, and print the start commands. Needs neither root nor systemd
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+    /// Show what would be done without changing anything
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
+#[derive(Debug, Subcommand)]
+pub enum AppCommand {
+    /// Create an app: a store, and a consumer of the same name that can read it.
+    ///
+    /// Running it again creates whatever is missing. Existing secrets keep their values.
+    Create(AppCreate),
+    /// Let a user or systemd unit on this machine read an app's secrets.
+    ///
+    /// Run it as root on a machine with an edge. It needs no context.
+    Allow(AppAccess),
+}
+
+#[derive(Debug, Args)]
+pub struct AppCreate {
+    #[command(flatten)]
+    pub access: AppAccess,
+    /// Import the secrets in this `.env` or JSON file; `-` is stdin
+    #[arg(long, value_name = "FILE")]
+    pub from: Option<PathBuf>,
+    /// Skip entries with an empty value. By default they make the command fail
+    #[arg(long, requires = "from")]
+    pub skip_empty: bool,
+    /// Reuse an unrelated store or consumer of the same name, and import values that look like ciphertext or references
+    #[arg(long)]
+    pub yes: bool,
+}
+
+#[derive(Debug, Args)]
+pub struct AppAccess {
+    /// The app's name, or a consumer as KIND/NAME
+    pub app: String,
+    /// Let this UNIX user read the secrets on this machine. May be repeated
+    #[arg(long, value_name = "USER")]
+    pub user: Vec<String>,
+    /// Let this systemd unit load the secrets with `LoadCredential=`. May be repeated
+    #[arg(long, value_name = "UNIT")]
+    pub unit: Vec<String>,
+    /// The directory that was given to `init` or `join`, if any
+    #[arg(long, value_name = "DIR")]
+    pub dir: Option<PathBuf>,
+    /// Show what would be done without changing anything
+    #[arg(long)]
+    pub dry_run: bool,
+}

@@ -1,0 +1,36 @@
+//! The local machine as the package sets it up, for `init`, `join` and `app`.
+
+use std::process::{Command, Stdio};
+
+use http_body_util::BodyExt;
+use hyper_util::client::legacy::{Client, connect::Connect};
+
+use crate::{Failure, failed};
+
+pub const CONFIG_DIRECTORY: &str = "/etc/cinnabar";
+/// The user that runs the nodes, and the group that may open the edge's socket.
+pub const SERVICE_USER: &str = "cinnabar";
+
+/// Runs a system tool. A failure includes what it printed.
+pub fn run_tool(program: &str, arguments: &[&str]) -> Result<(), Failure> {
+    let output = Command::new(program).args(arguments).stdin(Stdio::null()).output();
+    let output = output.map_err(|error| Failure::failed(format!("cannot run {program}: {error}")))?;
+    if output.status.success() {
+        return Ok(());
+    }
+    Err(Failure::failed(format!("`{program} {}` failed: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr).trim())))
+}
+
+/// Sends a GET request to a local node. Returns whether it succeeded, and the body.
+pub async fn query_node(
+    client: Client<impl Connect + Clone + Send + Sync + 'static, String>,
+    url: &str,
+) -> Result<(bool, String), Failure> {
+    let response = client.get(url.parse().map_err(failed)?).await.map_err(failed)?;
+    Ok((response.status().is_success(), String::from_utf8_lossy(&response.collect().await.map_err(failed)?.to_bytes()).into_owned()))
+}
+
+/// Puts a value into single quotes, so that a shell changes nothing in it.
+pub fn quote_for_shell(value: &str) -> String {
+    format!("'{}'", value.replace('\'', r"'\''"))
+}

@@ -1,0 +1,294 @@
+//! Runs `init`. A marker file next to the configurations says where a repeat must continue.
+//!
+//! | marker | state |
+//! |---|---|
+//! | `init.bootstrap` | no node has started, so a repeat replaces the keys. The file holds the hash of the recovery key |
+//! | `init.provision` | the cluster exists, but may lack its account or edge. The file holds the edge's join token |
+//! | none | only the services may still need to be started |
+
+use std::{
+    fs,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr},
+    path::{Path, PathBuf},
+};
+
+use cli::{Context, Contexts, Destination, EdgeContext, Failure, Global, InitArgs, failed, misused};
+use client::{Client, Config, Tls, Token};
+use control::{Control, ControlOptions};
+use enrol::{Layout, Proof, certificates_pem};
+use keeper::KeyStore;
+use node_admin::identity::{found_cluster, require_working_keepers};
+use runtime::{
+    DataLock, RealDisk,
+    config::{ControlConfig, DurationOrNever, EdgeConfig, IDENTITY_FOLDER},
+    telemetry::{self, Metrics},
+};
+use seams::Disk;
+use types::AccountName;
+use wire::{ErrorKind, v1};
+
+use crate::{
+    config_file::{ConfigFile, print_dry_run},
+    keepers,
+    machine::Machine,
+    settings,
+};
+
+/// The default quota is Cloudflare's, which three applications can exhaust.
+const SECRETS_MAX: u64 = 10_000;
+const STORES_MAX: u64 = 1000;
+
+struct Init<'a> {
+    machine: &'a Machine<'a>,
+    control: ControlConfig,
+    edge: EdgeConfig,
+    context: &'a str,
+    account: AccountName,
+    recovery_file: PathBuf,
+}
+
+pub(crate) async fn run(global: &Global, arguments: &InitArgs) -> Result<(), Failure> {
+    let machine = &Machine::inspect(global, &arguments.machine)?;
+    let _lock = (!machine.arguments.dry_run).then(|| machine.lock()).transpose()?;
+    let [bootstrap, provision] = ["init.bootstrap", "init.provision"].map(|name| machine.directory.join(name));
+    let mut files = (ConfigFile::read(machine, "control")?, ConfigFile::read(machine, "edge")?);
+    let is_new = bootstrap.exists() || files.0.existing.is_none() && files.1.existing.is_none();
+    let mut init = Init::plan(machine, (global, arguments), &mut files, is_new)?;
+    if is_new { init.check_new(bootstrap.exists()) } else { init.check_existing(provision.exists()) }?;
+    if machine.arguments.dry_run {
+        let step =
+            format!("create a cluster, the account {}, the context {} and {}", init.account, init.context, init.recovery_file.display());
+        return print_dry_run(machine, &[&files.0, &files.1], Vec::from_iter(is_new.then_some(step)));
+    }
+
+    let mut out = machine.out;
+    if is_new || provision.exists() {
+        let _key = keepers::prepare(machine, init.control.keeper.iter_mut().chain(&mut init.edge.keeper))?;
+        if bootstrap.exists() {
+            init.discard_unused_keys()?;
+        }
+        require_working_keepers(&KeyStore::control(&init.control)).await.map_err(failed)?;
+        if is_new {
+            let recovery = Destination::choose(&init.recovery_file, None)?;
+            out = recovery.choose_output(out);
+            settings::install_certificate(machine)?;
+            runtime::write_secret_file(&bootstrap, &[]).map_err(failed)?;
+            files.0.write().and_then(|()| files.1.write())?;
+            init.bootstrap(&recovery).await?;
+            RealDisk.rename(&bootstrap, &provision).and_then(|()| RealDisk.sync_dir(&machine.directory)).map_err(failed)?;
+        }
+        Box::pin(init.provision(&provision)).await?;
+        RealDisk.remove_file(&provision).map_err(failed)?;
+    } else {
+        out.say("this machine's cluster already exists");
+    }
+    let Init { control, edge, .. } = &init;
+    keepers::grant_access(machine, "control", &control.keeper)?;
+    keepers::grant_access(machine, "edge", &edge.keeper)?;
+    machine.start_node("control", &control.node.data_dir, control.listen.health).await?;
+    machine.start_node("edge", &edge.node.data_dir, edge.listen.health).await?;
+    machine.report(out, &["control", "edge"], &init.list_facts()?, &init.list_advice()?)
+}
+
+impl<'a> Init<'a> {
+    fn plan(
+        machine: &'a Machine<'a>,
+        (global, arguments): (&'a Global, &InitArgs),
+        files: &mut (ConfigFile, ConfigFile),
+        is_new: bool,
+    ) -> Result<Self, Failure> {
+        let (name, advertise) = (machine.arguments.name.as_deref(), machine.arguments.advertise.as_deref().unwrap_or_default());
+        let shared = "snapshots = { every = '1h', keep = 168 }\ndashboard = {}".parse().map_err(failed)?;
+        let control: ControlConfig = files.0.decide(settings::draft_control(machine, name, advertise, shared)?, !is_new)?;
+        let mut draft = settings::draft_edge(machine, "edge", name.map(|name| format!("{name}-edge")).as_deref())?;
+        draft.set("control", "endpoints", vec![find_local_address(&control)]);
+        Ok(Self {
+            machine,
+            control,
+            edge: files.1.decide(draft, !is_new)?,
+            context: global.context.as_deref().unwrap_or("default"),
+            account: global.account.as_deref().unwrap_or("default").parse().map_err(misused)?,
+            recovery_file: arguments.recovery_key_file.clone().unwrap_or_else(|| machine.directory.join("recovery.key")),
+        })
+    }
+
+    fn check_new(&self, is_repeat: bool) -> Result<(), Failure> {
+        let data = &self.control.node.data_dir;
+        let is_harmless = |name: &String| [IDENTITY_FOLDER, "lost+found", "lock"].contains(&name.as_str());
+        let has_started = data.exists() && !RealDisk.list(data).map_err(failed)?.iter().all(is_harmless);
+        if has_started || Layout::control(&self.control).peers.exists() || Layout::edge(&self.edge).is_enrolled() {
+            return Err(Failure::usage("a node on this machine already belongs to a cluster, so nothing was changed"));
+        }
+        if Contexts::load(&Contexts::path()?)?.contexts.get(self.context).is_some_and(|context| !self.owns(context)) {
+            return Err(Failure::usage(format!(
+                "the context {:?} belongs to another cluster: name a new one with --context",
+                self.context
+            )));
+        }
+        if !is_repeat {
+            Destination::choose(&self.recovery_file, None)?;
+        }
+        settings::check_new_control(self.machine, &self.control)?;
+        settings::check_new_edge(&self.edge)
+    }
+
+    /// A machine that has lost its data must not start a second cluster when its provisioning runs again.
+    fn check_existing(&self, is_unfinished: bool) -> Result<(), Failure> {
+        if Layout::control(&self.control).is_enrolled() && (is_unfinished || Layout::edge(&self.edge).is_enrolled()) {
+            return Ok(());
+        }
+        Err(Failure::usage(format!(
+            "this machine is configured for an existing cluster: add or replace its nodes with `cinnabar join`. To create a new cluster \
+             instead, remove control.toml and edge.toml from {}",
+            self.machine.directory.display()
+        )))
+    }
+
+    fn owns(&self, context: &Context) -> bool {
+        runtime::read_checked_file(&self.control.tls.ca).is_ok_and(|ca| ca == context.ca.as_bytes())
+    }
+
+    /// The identity goes last, because it shows which context is from the interrupted run.
+    fn discard_unused_keys(&self) -> Result<(), Failure> {
+        let identity = self.control.node.data_dir.join(IDENTITY_FOLDER);
+        Contexts::change(&Contexts::path()?, |contexts| {
+            contexts.contexts.retain(|_, context| !self.owns(context));
+            Ok::<_, Failure>(())
+        })?;
+        let hash = self
+            .recovery_file
+            .is_file()
+            .then(|| fs::read(&self.recovery_file))
+            .transpose()
+            .map_err(failed)?
+            .map(|key| runtime::sha256(&key));
+        if hash.is_some_and(|hash| fs::read(self.machine.locate("init.bootstrap")).is_ok_and(|noted| noted == hash.as_bytes())) {
+            RealDisk.remove_file(&self.recovery_file).map_err(failed)?;
+        }
+        if identity.exists() { fs::remove_dir_all(identity).map_err(failed) } else { Ok(()) }
+    }
+
+    async fn bootstrap(&self, recovery: &Destination) -> Result<(), Failure> {
+        let new = found_cluster(&self.control).map_err(failed)?;
+        let (key, mut file) = (format!("{}\n", new.recovery.text().expose()), recovery.open()?);
+        runtime::write_secret_file(self.machine.locate("init.bootstrap").as_ref(), runtime::sha256(key.as_bytes()).as_bytes())
+            .map_err(failed)?;
+        file.write(key.as_bytes())?;
+        file.finish()?;
+        let edge = EdgeContext { name: self.edge.node.name.to_string(), socket: self.edge.listen.unix.path.clone() };
+        let context = Context {
+            control: self.control.advertise().to_string(),
+            ca: certificates_pem([new.founding.authority_certificate.as_slice()]),
+            token: new.operator.text().expose().to_owned(),
+            account: Some(self.account.to_string()),
+            edges: vec![edge],
+            // Behind NAT, this machine may not reach its advertised address.
+            members: Vec::from_iter(self.machine.arguments.listen.map(|_| find_local_address(&self.control))),
+        };
+        Contexts::change(&Contexts::path()?, |contexts| {
+            contexts.contexts.insert(self.context.to_owned(), context);
+            contexts.current = Some(self.context.to_owned());
+            Ok::<_, Failure>(())
+        })?;
+        let store = KeyStore::control(&self.control).with_new_keys(new.keys).with_recovery_slot(new.recovery.public().opening);
+        store.open().await.map(drop).map_err(failed)
+    }
+
+    /// Creates the account and joins the edge. Unless the control node is running, it runs in this process for that long.
+    async fn provision(&self, token_file: &Path) -> Result<(), Failure> {
+        let (metrics, mut config) = (telemetry::init_metrics().map_err(failed)?, self.control.clone());
+        config.snapshots.every = DurationOrNever::NEVER;
+        let is_stopped = DataLock::acquire(&config.node.data_dir).is_ok();
+        let control =
+            if is_stopped { Some(Control::start(ControlOptions::new(config, metrics.clone())).await.map_err(failed)?) } else { None };
+        let result = async {
+            let client = self.connect()?;
+            self.create_account(&client).await?;
+            self.join_edge(&client, token_file, &metrics).await
+        };
+        let result = Box::pin(result).await;
+        if let Some(control) = control {
+            control.shutdown(self.control.shutdown.deadline).await;
+        }
+        result
+    }
+
+    fn connect(&self) -> Result<Client, Failure> {
+        let Context { ca, token, .. } = Contexts::load(&Contexts::path()?)?.choose(Some(self.context))?.1.clone();
+        let config = Config::tls([find_local_address(&self.control)], Tls { ca_pem: ca, ..Tls::default() });
+        Client::new(config.token(Token::new(token).map_err(failed)?).timeout(self.machine.timeout).patience(|_| true)).map_err(failed)
+    }
+
+    async fn create_account(&self, client: &Client) -> Result<(), Failure> {
+        let account = self.account.to_string();
+        match client.show_account(v1::ShowAccountRequest { account: account.clone() }).await {
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                client.create_account(v1::CreateAccountRequest { name: account.clone(), ..Default::default() }).await?;
+            }
+            shown => drop(shown?),
+        }
+        client
+            .set_quota(v1::SetQuotaRequest { account, secrets_max: Some(SECRETS_MAX), stores_max: Some(STORES_MAX), ..Default::default() })
+            .await?;
+        Ok(())
+    }
+
+    /// The control node recognises an interrupted join only by its token.
+    async fn join_edge(&self, client: &Client, token_file: &Path, metrics: &Metrics) -> Result<(), Failure> {
+        let join = async || {
+            let token = enrol::read_token(token_file).map_err(failed)?;
+            Box::pin(startup::joining::edge_with_proof(&self.edge, KeyStore::edge(&self.edge), metrics, Proof::JoinToken(&token)))
+                .await
+                .map(drop)
+        };
+        if Layout::edge(&self.edge).is_enrolled() || join().await.is_ok() {
+            return Ok(());
+        }
+        let request = v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), ..Default::default() };
+        runtime::write_secret_file(token_file, client.create_join_token(request).await?.token.as_bytes()).map_err(failed)?;
+        join().await
+    }
+
+    fn list_facts(&self) -> Result<Vec<(&'static str, String)>, Failure> {
+        let signers = runtime::read_checked_file(&Layout::control(&self.control).signers).map_err(failed)?;
+        let mut facts = settings::describe_control(&self.control);
+        facts.extend([("edge", self.edge.node.name.to_string()), ("context", self.context.to_owned())]);
+        facts.extend(String::from_utf8(signers).map(|hash| ("signers", hash.trim().to_owned())));
+        Ok(facts)
+    }
+
+    fn list_advice(&self) -> Result<Vec<String>, Failure> {
+        let mut save = "Copy these to a safe place. When the setup is complete, delete them from this machine:".to_owned();
+        let files = [
+            (self.recovery_file.clone(), "the recovery key; no backup can be restored without it"),
+            (Contexts::path()?, "the context, with an administrator's token"),
+        ];
+        save.extend(files.iter().filter(|(file, _)| file.is_file()).map(|(file, what)| format!("\n  {}: {what}", file.display())));
+        let tunnel = self.control.dashboard.as_ref().filter(|dashboard| dashboard.url.is_none()).map(|dashboard| {
+            format!(
+                "\n  from elsewhere, first run   ssh -L {}:{} {}",
+                dashboard.listen.port(),
+                dashboard.listen,
+                self.control.advertise().host()
+            )
+        });
+        let next = format!(
+            "Add an application:           cinnabar app create NAME --from .env --user USER\n\
+             Open the dashboard:           cinnabar dashboard{}\n\
+             Add an edge or control node:  cinnabar node token create edge|control --out join.token\n  \
+               then, on its machine        cinnabar join join.token",
+            tunnel.unwrap_or_default()
+        );
+        let warning = self.control.keeper.is_empty().then(|| keepers::WITHOUT_KEEPER.to_owned());
+        Ok(save.contains('\n').then_some(save).into_iter().chain(warning).chain([next]).collect())
+    }
+}
+
+/// Returns an address of the control node that works without DNS or NAT. Its certificate covers loopback.
+fn find_local_address(control: &ControlConfig) -> String {
+    match control.listen.grpc {
+        SocketAddr::V4(any) if any.ip().is_unspecified() => SocketAddr::from((Ipv4Addr::LOCALHOST, any.port())).to_string(),
+        SocketAddr::V6(any) if any.ip().is_unspecified() => SocketAddr::from((Ipv6Addr::LOCALHOST, any.port())).to_string(),
+        one => one.to_string(),
+    }
+}

@@ -1,0 +1,195 @@
+//! Runs `join`. The node enrols in this process, so errors reach the terminal and the token is never copied to disk.
+
+use std::{path::Path, time::Duration};
+
+use cli::{Failure, Global, JoinArgs, failed, misused, system::quote_for_shell};
+use enrol::{EnrolError, Layout, Proof};
+use keeper::KeyStore;
+use node_admin::identity::require_working_keepers;
+use runtime::{
+    RealClock,
+    config::{ControlConfig, EdgeConfig, HostPort},
+    telemetry,
+};
+use seal::JoinToken;
+use startup::joining;
+use wire::internal::DescribeJoinReply;
+
+use crate::{
+    config_file::{ConfigFile, print_dry_run},
+    keepers,
+    machine::Machine,
+    settings,
+};
+
+/// A control node's clock must agree with the cluster's within a second.
+const CLOCK_SKEW_MAX_MS: u64 = 1000;
+
+struct Join<'a> {
+    machine: Machine<'a>,
+    arguments: &'a JoinArgs,
+    token: JoinToken,
+    role: &'static str,
+    /// The relays in the options, or else the control nodes in the token.
+    upstreams: Vec<HostPort>,
+}
+
+pub(crate) async fn run(global: &Global, arguments: &JoinArgs) -> Result<(), Failure> {
+    let join = Join::read(global, arguments)?;
+    let _lock = (!arguments.machine.dry_run).then(|| join.machine.lock()).transpose()?;
+    let file = ConfigFile::read(&join.machine, join.role)?;
+    if join.role == "control" { Box::pin(join.set_up_control(file)).await } else { Box::pin(join.set_up_edge(file)).await }
+}
+
+impl<'a> Join<'a> {
+    fn read(global: &Global, arguments: &'a JoinArgs) -> Result<Self, Failure> {
+        if arguments.token_file.to_string_lossy().starts_with(JoinToken::PREFIX) {
+            return Err(Failure::usage("pass the token in a file or on stdin, because other users can see arguments"));
+        }
+        let (machine, options) = (Machine::inspect(global, &arguments.machine)?, &arguments.machine);
+        let bytes = cli::value::read(Some(&*arguments.token_file).filter(|file| *file != Path::new("-")), "join token", global.timeout)?;
+        let text = types::decode_text(&bytes).map_err(misused)?;
+        let (token, mut hints) = (JoinToken::parse(text.trim()).map_err(misused)?, text.trim().split('@').skip(1));
+        let role = hints.next().and_then(|hint| ["control", "edge", "relay"].into_iter().find(|role| *role == hint));
+        let addresses: Vec<_> =
+            if arguments.relay.is_empty() { hints.collect() } else { arguments.relay.iter().map(String::as_str).collect() };
+        let Some(role) = role.filter(|_| !addresses.is_empty()) else {
+            return Err(Failure::usage("this token lacks its role or addresses: it is truncated, or `cinnabar cluster level` is below 9"));
+        };
+        let is_for_control = options.advertise.is_some() || options.dashboard_cert.is_some() || options.dashboard_url.is_some();
+        let misplaced = match role {
+            "control" => (!arguments.relay.is_empty()).then_some("--relay"),
+            "edge" if options.listen.is_some() => Some("--listen"),
+            _ => is_for_control.then_some("--advertise or the dashboard options"),
+        };
+        if let Some(option) = misplaced {
+            return Err(Failure::usage(format!("this token is for the role `{role}`, which does not take {option}")));
+        }
+        let upstreams = addresses.into_iter().map(str::parse).collect::<Result<_, _>>().map_err(misused)?;
+        Ok(Self { machine, arguments, token, role, upstreams })
+    }
+
+    async fn set_up_control(mut self, mut file: ConfigFile) -> Result<(), Failure> {
+        let existing = file.parse_existing::<ControlConfig>()?;
+        let terms = self.fetch_terms(existing.as_ref().map(Layout::control)).await?;
+        let machine = &self.machine;
+        let advertise = machine.arguments.advertise.clone().or_else(|| Some(settings::find_own_address(&self.upstreams[0])?.to_string()));
+        let advertise = advertise.ok_or_else(|| Failure::usage("cannot find this machine's address: pass it with --advertise"))?;
+        let shared = terms.as_ref().map_or("", |terms| &terms.settings).parse().map_err(failed)?;
+        let mut draft = settings::draft_control(machine, self.choose_name(terms.as_ref())?, &advertise, shared)?;
+        draft.set("join", "voter", true);
+        draft.chosen.push(("join", "voter"));
+        let mut config: ControlConfig = file.decide(draft, terms.is_none())?;
+        let is_new = !Layout::control(&config).is_enrolled();
+        if is_new {
+            settings::check_new_control(machine, &config)?;
+        }
+        if machine.arguments.dry_run {
+            return print_dry_run(
+                machine,
+                &[&file],
+                Vec::from_iter(is_new.then(|| "join as a control node, and become a voter".to_owned())),
+            );
+        }
+        if is_new {
+            let (_key, metrics) = (keepers::prepare(machine, &mut config.keeper)?, telemetry::init_metrics().map_err(failed)?);
+            require_working_keepers(&KeyStore::control(&config)).await.map_err(failed)?;
+            settings::install_certificate(machine)?;
+            file.write()?;
+            config.join.endpoints.clone_from(&self.upstreams);
+            self.enrol(Box::pin(joining::control_with_token(&config, KeyStore::control(&config), &metrics, &self.token))).await?;
+        }
+        keepers::grant_access(machine, self.role, &config.keeper)?;
+        machine.start_node(self.role, &config.node.data_dir, config.listen.health).await?;
+        let next = "Check the voters with `cinnabar cluster status`. Run three or five: with two, losing either stops all writes.";
+        self.report(&settings::describe_control(&config), config.keeper.is_empty(), next.to_owned())
+    }
+
+    async fn set_up_edge(mut self, mut file: ConfigFile) -> Result<(), Failure> {
+        let configured: Vec<_> = self.upstreams.iter().map(HostPort::to_string).collect();
+        let terms = self.fetch_terms(file.parse_existing::<EdgeConfig>()?.as_ref().map(Layout::edge)).await?;
+        let (machine, has_relays) = (&self.machine, !self.arguments.relay.is_empty());
+        let mut draft = settings::draft_edge(machine, self.role, self.choose_name(terms.as_ref())?)?;
+        draft.set("control", if has_relays { "relays" } else { "endpoints" }, configured);
+        draft.chosen.extend(has_relays.then_some(("control", "relays")));
+        let mut config: EdgeConfig = file.decide(draft, terms.is_none())?;
+        let is_new = !Layout::edge(&config).is_enrolled();
+        if is_new {
+            settings::check_new_edge(&config)?;
+        }
+        if machine.arguments.dry_run {
+            return print_dry_run(
+                machine,
+                &[&file],
+                Vec::from_iter(is_new.then(|| format!("join as the {} {}", self.role, config.node.name))),
+            );
+        }
+        if is_new {
+            let (_key, metrics) = (keepers::prepare(machine, &mut config.keeper)?, telemetry::init_metrics().map_err(failed)?);
+            require_working_keepers(&KeyStore::edge(&config)).await.map_err(failed)?;
+            file.write()?;
+            config.join.endpoints.clone_from(&self.upstreams);
+            self.enrol(Box::pin(joining::edge_with_proof(&config, KeyStore::edge(&config), &metrics, Proof::JoinToken(&self.token))))
+                .await?;
+        }
+        keepers::grant_access(machine, self.role, &config.keeper)?;
+        machine.start_node(self.role, &config.node.data_dir, config.listen.health).await?;
+        let [dir, socket] = ["", "edge.sock"].map(|name| quote_for_shell(&machine.locate(name)));
+        let next = match &config.relay {
+            Some(relay) => format!("Add edges behind it with `cinnabar join TOKEN_FILE --relay HOST:{}`.", relay.listen.port()),
+            None if machine.has_systemd() => "Let an application read here: cinnabar app allow NAME --user USER".to_owned(),
+            None => format!("Then:\n  cinnabar app allow NAME --user USER --dir {dir}\n  cinnabar exec NAME --edge {socket} -- COMMAND"),
+        };
+        let facts = [(self.role, config.node.name.to_string()), ("keeper", keepers::describe(&config.keeper))];
+        self.report(&facts, config.keeper.is_empty() && !config.only_relays(), next)
+    }
+
+    /// Checks the token with the cluster, and moves the upstream that responded to the front. Returns none if an earlier run has used
+    /// the token, or may have.
+    async fn fetch_terms(&mut self, earlier: Option<Layout>) -> Result<Option<DescribeJoinReply>, Failure> {
+        if let Some(layout) = earlier.as_ref().filter(|layout| layout.is_enrolled()) {
+            if layout.certificate().map_err(failed)?.identity.cluster() != self.token.cluster() {
+                return Err(Failure::usage("this machine's node belongs to another cluster, so nothing was changed"));
+            }
+            let data = self.machine.locate_data(self.role);
+            self.machine.out.say(&format!("this node has already joined. If it was removed since, stop it and delete {data} first"));
+            return Ok(None);
+        }
+        self.machine.out.say(&format!("contacting {}", self.upstreams[0]));
+        let asked_ms = RealClock::wall_millis();
+        let (upstream, terms) = match enrol::describe_token(&self.token, &self.upstreams, &RealClock::new(), self.machine.timeout).await {
+            Err(EnrolError::Refused { .. }) if earlier.is_some() && !self.machine.arguments.dry_run => return Ok(None),
+            described => described.map_err(failed)?,
+        };
+        let skew_ms = asked_ms.saturating_sub(terms.now_ms).max(terms.now_ms.saturating_sub(RealClock::wall_millis()));
+        if self.role == "control" && skew_ms > CLOCK_SKEW_MAX_MS {
+            let skew = types::roughly(Duration::from_millis(skew_ms));
+            return Err(Failure::failed(format!("this machine's clock differs from the cluster's by {skew}: synchronise them with NTP")));
+        }
+        self.upstreams.sort_by_key(|other| *other != upstream);
+        Ok(Some(terms))
+    }
+
+    fn choose_name<'b>(&'b self, terms: Option<&'b DescribeJoinReply>) -> Result<Option<&'b str>, Failure> {
+        match (terms.map(|terms| terms.name.as_str()).filter(|name| !name.is_empty()), self.machine.arguments.name.as_deref()) {
+            (Some(assigned), Some(chosen)) if assigned != chosen => {
+                Err(Failure::usage(format!("the token names this node {assigned}: omit --name")))
+            }
+            (assigned, chosen) => Ok(assigned.or(chosen)),
+        }
+    }
+
+    /// A server retries indefinitely, but a command must return.
+    async fn enrol<T>(&self, joining: impl Future<Output = Result<T, Failure>>) -> Result<(), Failure> {
+        let late =
+            |_| Failure::deadline("no control node admitted this node in time: check `cinnabar doctor`, then run this command again");
+        tokio::time::timeout(self.machine.timeout.saturating_mul(3), joining).await.map_err(late)?.map(drop)
+    }
+
+    fn report(&self, facts: &[(&str, String)], lacks_keeper: bool, next: String) -> Result<(), Failure> {
+        let file = &self.arguments.token_file;
+        let delete = file.is_file().then(|| format!("Delete {}: a token with uses left lets anyone join.", file.display()));
+        let advice: Vec<_> = [next].into_iter().chain(lacks_keeper.then(|| keepers::WITHOUT_KEEPER.to_owned())).chain(delete).collect();
+        self.machine.report(self.machine.out, &[self.role], facts, &advice)
+    }
+}

@@ -1,0 +1,158 @@
+//! `--keeper KIND,KEY=VALUE,…`: the `[[keeper]]` section, the files that it names, and the unit's access to them.
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    path::{Path, PathBuf},
+};
+
+use cli::{
+    Failure, failed, misused,
+    system::{SERVICE_USER, run_tool},
+};
+use runtime::{OsEntropy, config::KeeperConfig};
+use seams::Entropy;
+use toml::{Table, Value};
+
+use crate::machine::{Machine, SHARED_DIRECTORY, write_public};
+
+/// Each kind with its required keys. Keys in upper case are passed on as environment variables.
+const KINDS: [(&str, &[&str]); 7] = [
+    ("tpm", &[]),
+    ("systemd", &[]),
+    ("pkcs11", &["module", "token", "key", "pin-file"]),
+    ("vault", &["url", "key", "token-file"]),
+    ("aws-kms", &["key"]),
+    ("file", &["path"]),
+    ("command", &["path"]),
+];
+/// `--dir` works without the package.
+const SCRIPTS: [(&str, &str); 3] = [
+    ("tpm", include_str!("../../../deploy/keepers/tpm")),
+    ("transit", include_str!("../../../deploy/keepers/transit")),
+    ("aws-kms", include_str!("../../../deploy/keepers/aws-kms")),
+];
+const ENCRYPTED_CREDENTIAL: &str = "/etc/cinnabar/keeper.cred";
+const DECRYPTED_CREDENTIAL: &str = "/run/cinnabar-setup.key";
+
+pub(crate) fn parse_option(machine: &Machine<'_>, role: &str, text: &str) -> Result<Table, Failure> {
+    let mut parts = text.split(',');
+    let (kind, names) = (parts.next(), KINDS.map(|(name, _)| name).join(", "));
+    let (name, required) =
+        KINDS.into_iter().find(|(name, _)| Some(*name) == kind).ok_or_else(|| Failure::usage(format!("--keeper takes one of {names}")))?;
+    let usage = || Failure::usage(format!("write `--keeper {name}{}`", required.iter().map(|key| format!(",{key}=…")).collect::<String>()));
+    let pairs = parts.map(|part| part.split_once('=').ok_or_else(usage)).collect::<Result<Vec<_>, _>>()?;
+    let (env, keys): (BTreeMap<_, _>, BTreeMap<_, _>) = pairs.into_iter().partition(|(key, _)| key.starts_with(char::is_uppercase));
+    if keys.len() != required.len() || required.iter().any(|key| !keys.contains_key(key)) {
+        return Err(usage());
+    }
+    let path = |key: &str| resolve_path(machine, keys[key]);
+    let command = |words: &[&str]| ("command", vec![("command", Value::from(words.to_vec()))]);
+    let (kind, mut settings) = match name {
+        "tpm" => command(&[&locate_script(machine, "tpm")]),
+        "aws-kms" => command(&[&locate_script(machine, "aws-kms"), keys["key"]]),
+        "vault" => command(&[&locate_script(machine, "transit"), keys["url"], keys["key"], &path("token-file")?]),
+        "command" => command(&[&path("path")?]),
+        "file" => ("file", vec![("path", path("path")?.into())]),
+        "systemd" if machine.has_systemd() => ("file", vec![("path", format!("/run/credentials/cinnabar-{role}.service/keeper").into())]),
+        "systemd" => return Err(Failure::usage("`--keeper systemd` cannot be used with --dir")),
+        _ => (
+            "pkcs11",
+            vec![
+                ("module", path("module")?.into()),
+                ("token", keys["token"].into()),
+                ("key", keys["key"].into()),
+                ("pin_file", path("pin-file")?.into()),
+            ],
+        ),
+    };
+    settings.extend([("name", name.into()), ("kind", kind.into())]);
+    settings.extend((!env.is_empty()).then(|| ("env", env.into())));
+    Ok(settings.into_iter().map(|(key, value)| (key.to_owned(), value)).collect())
+}
+
+fn resolve_path(machine: &Machine<'_>, text: &str) -> Result<String, Failure> {
+    let path = std::path::absolute(text).map_err(misused)?;
+    match ["/home", "/root", "/tmp", "/var/tmp", "/run/user"].into_iter().find(|hidden| machine.has_systemd() && path.starts_with(hidden)) {
+        Some(hidden) => Err(Failure::usage(format!("--keeper: the node's sandbox hides {hidden}, so move the file elsewhere"))),
+        None => Ok(path.display().to_string()),
+    }
+}
+
+fn locate_script(machine: &Machine<'_>, name: &str) -> String {
+    if machine.has_systemd() { format!("{SHARED_DIRECTORY}/keepers/{name}") } else { machine.locate(&format!("keepers/{name}")) }
+}
+
+fn runs_script(machine: &Machine<'_>, keeper: &KeeperConfig, name: &str) -> bool {
+    keeper.command.first() == Some(&locate_script(machine, name))
+}
+
+/// Removes the decrypted systemd credential when dropped.
+pub(crate) struct TemporaryKey(Option<PathBuf>);
+
+impl Drop for TemporaryKey {
+    fn drop(&mut self) {
+        // The file is in memory, and only root can read it.
+        let _ = self.0.take().map(fs::remove_file);
+    }
+}
+
+/// Creates missing scripts and keys, and makes the keepers usable by this process. Call it only for a node that has no identity yet.
+pub(crate) fn prepare<'a>(machine: &Machine<'_>, keepers: impl IntoIterator<Item = &'a mut KeeperConfig>) -> Result<TemporaryKey, Failure> {
+    let (mut temporary, generate_key) = (TemporaryKey(None), || types::to_hex(&[OsEntropy.id(), OsEntropy.id()].concat()));
+    for keeper in keepers {
+        for (name, script) in SCRIPTS {
+            if runs_script(machine, keeper, name) && !Path::new(&keeper.command[0]).exists() {
+                write_public(&keeper.command[0], script, 0o755)?;
+            }
+        }
+        if keeper.name == "systemd" && machine.has_systemd() {
+            // The credential itself exists only while the unit runs.
+            keeper.path = Some(temporary.0.insert(DECRYPTED_CREDENTIAL.into()).clone());
+            if !Path::new(ENCRYPTED_CREDENTIAL).exists() {
+                runtime::write_secret_file(DECRYPTED_CREDENTIAL.as_ref(), generate_key().as_bytes()).map_err(failed)?;
+                run_tool(
+                    "systemd-creds",
+                    &["encrypt", "--with-key=tpm2", "--tpm2-pcrs=", "--name=keeper", DECRYPTED_CREDENTIAL, ENCRYPTED_CREDENTIAL],
+                )?;
+                run_tool("sync", &["--file-system", ENCRYPTED_CREDENTIAL])?;
+            }
+            run_tool("systemd-creds", &["decrypt", "--name=keeper", ENCRYPTED_CREDENTIAL, DECRYPTED_CREDENTIAL])?;
+        } else if let Some(path) = keeper.path.as_ref().filter(|path| !path.exists()) {
+            machine.install_private(&path.to_string_lossy(), generate_key().as_bytes())?;
+            machine.out.warn(&format!("generated {}: it must survive a reboot, and must not be on the data disk", path.display()));
+        }
+    }
+    Ok(temporary)
+}
+
+/// Gives a unit the devices and files that its keepers need.
+pub(crate) fn grant_access(machine: &Machine<'_>, role: &str, keepers: &[KeeperConfig]) -> Result<(), Failure> {
+    let install_drop_in = |name: &str, text: &str| {
+        let path = format!("/etc/systemd/system/cinnabar-{role}.service.d/{name}");
+        if Path::new(&path).exists() { Ok(()) } else { write_public(&path, text, 0o644) }
+    };
+    for keeper in keepers.iter().filter(|_| machine.has_systemd()) {
+        let token = keeper.command.last().filter(|_| runs_script(machine, keeper, "transit")).map(PathBuf::from);
+        if runs_script(machine, keeper, "tpm") {
+            install_drop_in("tpm.conf", include_str!("../../../deploy/keepers/tpm.conf"))?;
+            // A TPM that was present before its udev rules were installed still belongs to root.
+            run_tool("udevadm", &["trigger", "--settle", "--subsystem-match=tpmrm"])?;
+            run_tool("gpasswd", &["--add", SERVICE_USER, "tss"])?;
+        } else if keeper.name == "systemd" {
+            install_drop_in("credential.conf", include_str!("../../../deploy/keepers/credential.conf"))?;
+        } else if let Some(file) = keeper.pin_file.as_ref().or(keeper.path.as_ref()).or(token.as_ref())
+            && rustix::fs::access(file, rustix::fs::Access::WRITE_OK).is_ok()
+        {
+            run_tool("chown", &[SERVICE_USER, &file.to_string_lossy()])?;
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn describe(keepers: &[KeeperConfig]) -> String {
+    if keepers.is_empty() { "none".to_owned() } else { keepers.iter().map(|keeper| keeper.name.as_str()).collect::<Vec<_>>().join(", ") }
+}
+
+pub(crate) const WITHOUT_KEEPER: &str = "Without a keeper (auto-unseal), anyone who gets this machine's disk or an image of it can decrypt \
+    the secrets.\nTo add one, see docs/operations/auto-unseal.md.";

@@ -1,0 +1,28 @@
+//! `cinnabar init` and `cinnabar join`, which take a machine from an installed package to running nodes.
+//!
+//! Both check their input, write short configurations, create the nodes' identities in this process, and then hand the data to systemd.
+//! With `--dir`, they print the start commands instead.
+//!
+//! **Invariants**
+//! 1. A run that fails or is killed can be repeated, and a finished one changes no configuration when repeated.
+//! 2. A node that has started is never replaced, and neither is a file that somebody edited.
+//! 3. A dry run makes the same checks, except that it calls no keeper, and writes nothing.
+
+mod config_file;
+mod init;
+mod join;
+mod keepers;
+mod machine;
+mod settings;
+
+use cli::{Failure, Global, InitArgs, JoinArgs};
+use futures::future::LocalBoxFuture;
+
+// The futures are boxed so that they are compiled in this crate only.
+pub fn init<'a>(global: &'a Global, arguments: &'a InitArgs) -> LocalBoxFuture<'a, Result<(), Failure>> {
+    Box::pin(init::run(global, arguments))
+}
+
+pub fn join<'a>(global: &'a Global, arguments: &'a JoinArgs) -> LocalBoxFuture<'a, Result<(), Failure>> {
+    Box::pin(join::run(global, arguments))
+}

@@ -1,0 +1,185 @@
+//! Turns options into the settings of each role, and checks them against this machine.
+
+use std::{
+    fs,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs, UdpSocket},
+    path::Path,
+};
+
+use cli::{Failure, failed, misused};
+use runtime::{
+    RealClock,
+    config::{ControlConfig, EdgeConfig, HostPort},
+    tls::BrowserTls,
+};
+use seams::Clock;
+use toml::{Table, Value};
+use types::NodeName;
+
+use crate::{config_file::Draft, keepers, machine::Machine};
+
+const CONTROL_PORT: u16 = 7400;
+
+/// Returns the port at `offset` from the one in `--port` or `--advertise`, or else `default`.
+fn choose_port(machine: &Machine<'_>, offset: u16, default: u16) -> u16 {
+    let advertised = machine.arguments.advertise.as_ref().and_then(|text| text.parse::<HostPort>().ok()).map(|address| address.port());
+    machine.arguments.port.or(advertised).filter(|port| *port != CONTROL_PORT).map_or(default, |port| port.saturating_add(offset))
+}
+
+fn format_loopback(machine: &Machine<'_>, offset: u16, default: u16) -> String {
+    format!("127.0.0.1:{}", choose_port(machine, offset, default))
+}
+
+fn draft_node(machine: &Machine<'_>, role: &str, name: Option<&str>) -> Result<Draft, Failure> {
+    let (arguments, mut draft) = (machine.arguments, Draft::default());
+    let host = rustix::system::uname().nodename().to_string_lossy().to_ascii_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
+    let host = host[..host.len().min(55)].trim_matches('-');
+    let default = if role == "edge" { host.to_owned() } else { format!("{host}-{role}") };
+    let name = name.unwrap_or(&default).parse::<NodeName>().map_err(|error| Failure::usage(format!("--name: {error}")))?;
+    draft.set("node", "name", name.as_str());
+    draft.set("node", "data_dir", machine.locate_data(role));
+    draft.chosen.extend(arguments.name.as_ref().map(|_| ("node", "name")));
+    draft.chosen.extend(arguments.port.map(|_| ("listen", "health")));
+    if !arguments.keeper.is_empty() {
+        let keepers = arguments.keeper.iter().map(|text| keepers::parse_option(machine, role, text)).collect::<Result<Vec<_>, _>>()?;
+        draft.settings.insert("keeper".to_owned(), keepers.into());
+        draft.chosen.push(("keeper", ""));
+    }
+    Ok(draft)
+}
+
+/// `shared` holds the settings that all control nodes have in common.
+pub(crate) fn draft_control(machine: &Machine<'_>, name: Option<&str>, advertise: &str, shared: Table) -> Result<Draft, Failure> {
+    let (arguments, port) = (machine.arguments, choose_port(machine, 0, CONTROL_PORT));
+    let with_port = advertise.parse::<IpAddr>().map_or_else(|_| format!("{advertise}:{port}"), |ip| SocketAddr::new(ip, port).to_string());
+    let advertise: Option<HostPort> = advertise.parse().or_else(|_| with_port.parse()).ok();
+    let advertise = advertise.filter(|address| !address.host().parse().is_ok_and(|ip: IpAddr| ip.is_unspecified() || ip.is_multicast()));
+    let advertise =
+        advertise.ok_or_else(|| Failure::usage("--advertise takes this machine's DNS name or IP address, with an optional port"))?;
+    let listen = arguments.listen.map_or_else(|| choose_listen_address(&advertise), Ok)?;
+
+    let mut draft = draft_node(machine, "control", name)?;
+    draft.settings.extend(shared.into_iter().filter(|(section, _)| ControlConfig::SHARED_SECTIONS.contains(&section.as_str())));
+    draft.set("listen", "advertise", advertise.to_string());
+    draft.set("listen", "grpc", SocketAddr::new(listen, port).to_string());
+    draft.set("listen", "health", format_loopback(machine, 1, 7401));
+    draft.chosen.extend(arguments.advertise.as_ref().map(|_| ("listen", "advertise")));
+    draft.chosen.extend(arguments.listen.map(|_| ("listen", "grpc")));
+    if arguments.listen.is_some() && !listen.is_unspecified() {
+        draft.set("certificates", "names", vec![listen.to_string()]);
+    }
+    if !machine.has_systemd() {
+        draft.set("snapshots", "folder", machine.locate("backups"));
+    }
+    draft_dashboard(machine, &mut draft, &advertise, listen);
+    Ok(draft)
+}
+
+/// An IP address is bound alone, so that a private one is not exposed on a public interface. A name may come to mean any address.
+fn choose_listen_address(advertise: &HostPort) -> Result<IpAddr, Failure> {
+    let host = advertise.host();
+    let resolved = (host, 0).to_socket_addrs().map_err(|error| Failure::usage(format!("--advertise: cannot resolve {host}: {error}")))?;
+    let own = resolved.filter(|address| UdpSocket::bind(address).is_ok()).map(|address| address.ip()).min();
+    let own =
+        own.ok_or_else(|| Failure::usage(format!("--advertise: {host} is not this machine. If it is behind NAT, add `--listen 0.0.0.0`")))?;
+    Ok(if host == "localhost" || host.parse::<IpAddr>().is_ok() { own } else { to_wildcard(own) })
+}
+
+fn to_wildcard(address: IpAddr) -> IpAddr {
+    if address.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() }
+}
+
+/// Returns the address from which this machine reaches `peer`. It sends nothing.
+pub(crate) fn find_own_address(peer: &HostPort) -> Option<IpAddr> {
+    let route = |peer: SocketAddr| {
+        let socket = UdpSocket::bind((to_wildcard(peer.ip()), 0)).ok()?;
+        Some(socket.connect(peer).and_then(|()| socket.local_addr()).ok()?.ip())
+    };
+    (peer.host(), peer.port()).to_socket_addrs().ok()?.filter_map(route).min()
+}
+
+/// A certificate's private key never travels between nodes, so a node without its own copy serves only on loopback.
+fn draft_dashboard(machine: &Machine<'_>, draft: &mut Draft, advertise: &HostPort, listen: IpAddr) {
+    let (arguments, shared) = (machine.arguments, draft.settings.remove("dashboard"));
+    if shared.is_none() && arguments.dashboard_cert.is_none() && arguments.dashboard_url.is_none() {
+        return;
+    }
+    let inherit = |key: &str| shared.as_ref().and_then(|shared| shared.get(key)?.as_str());
+    let port = choose_port(machine, 2, inherit("listen").and_then(|text| text.parse::<SocketAddr>().ok()).map_or(7443, |at| at.port()));
+    let mut url = arguments.dashboard_url.clone().or_else(|| inherit("url").map(str::to_owned));
+    draft.set("dashboard", "listen", format!("127.0.0.1:{port}"));
+    if arguments.dashboard_cert.is_some() {
+        draft.set("dashboard", "listen", SocketAddr::new(to_wildcard(listen), port).to_string());
+        draft.set("dashboard", "cert", machine.locate("dashboard.pem"));
+        draft.set("dashboard", "key", machine.locate("dashboard.key"));
+        draft.chosen.push(("dashboard", "cert"));
+        url.get_or_insert_with(|| format!("https://{}{port}", advertise.to_string().trim_end_matches(char::is_numeric)));
+    } else if inherit("cert").is_some() && arguments.dashboard_url.is_none() {
+        machine.out.warn("without --dashboard-cert and --dashboard-key, this node serves the dashboard only on loopback");
+        url = None;
+    }
+    url.into_iter().for_each(|url| draft.set("dashboard", "url", url));
+    draft.chosen.extend(arguments.dashboard_url.as_ref().map(|_| ("dashboard", "url")));
+}
+
+/// Drafts an edge or a relay, without its upstreams.
+pub(crate) fn draft_edge(machine: &Machine<'_>, role: &str, name: Option<&str>) -> Result<Draft, Failure> {
+    let (mut draft, first_port) = (draft_node(machine, role, name)?, if role == "relay" { 7610 } else { 7500 });
+    let socket = |path: String, mode: &str| Table::from_iter([("path".to_owned(), Value::from(path)), ("mode".to_owned(), mode.into())]);
+    draft.set("listen", "grpc", format_loopback(machine, 3, first_port));
+    draft.set("listen", "health", format_loopback(machine, 4, first_port + 1));
+    if role == "relay" {
+        let listen = machine.arguments.listen.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+        draft.set("relay", "listen", SocketAddr::new(listen, choose_port(machine, 0, 7600)).to_string());
+        draft.set("relay", "only", true);
+        draft.set("listen", "unix", socket("/run/cinnabar-relay/relay.sock".to_owned(), "0660"));
+    }
+    if !machine.has_systemd() {
+        // Only root can add a user to a group. So every user may connect, and the rules decide who may read.
+        draft.set("listen", "unix", socket(machine.locate(&format!("{role}.sock")), "0666"));
+        draft.set("listen", "credentials", socket(machine.locate(&format!("{role}.cred")), "0600"));
+    }
+    Ok(draft)
+}
+
+pub(crate) fn check_new_control(machine: &Machine<'_>, config: &ControlConfig) -> Result<(), Failure> {
+    if let Some((cert, key)) = machine.arguments.dashboard_cert.as_ref().zip(machine.arguments.dashboard_key.as_ref()) {
+        BrowserTls::check_files(cert, key, RealClock::new().wall()).map_err(misused)?;
+    }
+    require_free([config.listen.grpc, config.listen.health].into_iter().chain(config.dashboard.as_ref().map(|dashboard| dashboard.listen)))
+}
+
+pub(crate) fn check_new_edge(config: &EdgeConfig) -> Result<(), Failure> {
+    require_free([config.listen.grpc, config.listen.health].into_iter().chain(config.relay.as_ref().map(|relay| relay.listen)))
+}
+
+fn require_free(mut addresses: impl Iterator<Item = SocketAddr>) -> Result<(), Failure> {
+    addresses.try_for_each(|address| {
+        let explain = |error| Failure::failed(format!("cannot listen on {address}: {error}. See the options --port and --listen"));
+        TcpListener::bind(address).map(drop).map_err(explain)
+    })
+}
+
+/// Copies the dashboard's certificate and key, because the originals are usually readable only by root.
+pub(crate) fn install_certificate(machine: &Machine<'_>) -> Result<(), Failure> {
+    let install = |(source, name): (&Path, &str)| {
+        let (content, copy) = (fs::read(source).map_err(failed)?, machine.locate(name));
+        if fs::read(&copy).is_ok_and(|existing| existing != content) {
+            return Err(Failure::usage(format!("{copy} exists and differs from {}: remove it first", source.display())));
+        }
+        machine.install_private(&copy, &content)
+    };
+    let sources = [&machine.arguments.dashboard_cert, &machine.arguments.dashboard_key];
+    sources.into_iter().filter_map(Option::as_deref).zip(["dashboard.pem", "dashboard.key"]).try_for_each(install)
+}
+
+pub(crate) fn describe_control(config: &ControlConfig) -> Vec<(&'static str, String)> {
+    let (backups, off) = (&config.snapshots, || "off".to_owned());
+    vec![
+        ("control node", config.node.name.to_string()),
+        ("address", config.advertise().to_string()),
+        ("keeper", keepers::describe(&config.keeper)),
+        ("backups", backups.every.duration().map_or_else(off, |_| format!("every {} to {}", backups.every, backups.folder.display()))),
+        ("dashboard", config.dashboard.as_ref().and_then(|dashboard| dashboard.origin(dashboard.listen).ok()).unwrap_or_else(off)),
+    ]
+}

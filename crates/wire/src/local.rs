@@ -1,0 +1,18 @@
+//! What an edge tells `cinnabar app` over its UNIX socket, as JSON. This is not a public API.
+
+use serde::{Deserialize, Serialize};
+use types::{AccountId, Position};
+
+/// The response is `null` until the edge has a replica.
+#[derive(Serialize, Deserialize)]
+pub struct LocalView {
+    /// The id and name of each account that has the consumer in the query. A wildcard matches all accounts.
+    pub accounts: Vec<(AccountId, String)>,
+    pub position: Position,
+    /// Changes whenever the rules are reloaded.
+    pub rules_edition: u64,
+}
+
+impl LocalView {
+    pub const PATH: &str = "/internal/local-view";
+}
