@@ -114,7 +114,7 @@ build_cinnabar() {
 
 # Checks that bash can parse every script. If shellcheck is installed, it must find nothing, either.
 check_scripts() {
-    local script scripts=(scripts/* .ci/run deploy/keepers/{tpm,transit,aws-kms})
+    local script scripts=(scripts/* .ci/run tests/guest/*.sh deploy/keepers/{tpm,transit,aws-kms})
     for script in "${scripts[@]}"; do
         bash -n "$script" || return 1
     done
