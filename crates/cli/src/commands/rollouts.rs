@@ -262,7 +262,11 @@ pub(super) async fn warn_of_cancellations(session: &Session, client: &Client, st
         }
         Ok::<(), Failure>(())
     };
-    let _ = tokio::time::timeout(PREVIEW_WITHIN, Box::pin(preview)).await;
+    // A caller who may not list rollouts, or an older cluster, would get this warning at every write.
+    if tokio::time::timeout(PREVIEW_WITHIN, Box::pin(preview)).await.map_or(true, |result| result.is_err_and(|failure| failure.may_pass()))
+    {
+        session.out.say("cannot check whether this change ends a rollout: see `cinnabar rollout list`");
+    }
 }
 
 /// Returns the rollout once it has ended. `--timeout` limits each call and not the whole, because a rollout may take days.
