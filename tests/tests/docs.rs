@@ -223,7 +223,7 @@ fn typed(page: &str) -> impl Iterator<Item = &str> {
     let ours = prompts.filter_map(|line| {
         line.split_once("cinnabar ").filter(|(before, _)| !before.contains("--") && !before.ends_with("/var/lib/")).map(|(_, rest)| rest)
     });
-    ours.map(|rest| rest.split(['|', '<', '>', '#']).next().unwrap_or_default())
+    ours.map(|rest| rest.split(['|', '<', '>', '#', '&']).next().unwrap_or_default())
 }
 
 #[test]
@@ -231,6 +231,7 @@ fn pages_show_only_commands_that_are_understood() {
     let mut seen = 0;
     for name in references::list_manual_pages() {
         for line in typed(&page(&name)) {
+            let line = line.replace("$(id -un)", "ana");
             let words = std::iter::once("cinnabar").chain(line.split_whitespace());
             let parsed = cli::Cli::try_parse_from(words);
             assert!(parsed.is_ok(), "docs/{name} shows `cinnabar {line}`: {}", parsed.unwrap_err());

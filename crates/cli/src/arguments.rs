@@ -319,8 +319,7 @@ mod tests {
         }
         for (guess, hint) in [
             ("run -- npm start", "cinnabar exec"),
-            ("init", "cluster init"),
-            ("join", "node token"),
+            ("setup", "cinnabar init"),
             ("backup", "save"),
             ("backup create", "snapshot save"),
             ("xyzzy", "lists the commands"),

@@ -275,7 +275,7 @@ impl<'a> Init<'a> {
         let next = format!(
             "Add an application:           cinnabar app create NAME --from .env --user USER\n\
              Open the dashboard:           cinnabar dashboard{}\n\
-             Add an edge or control node:  cinnabar node token create edge|control --out join.token\n  \
+             Add a machine:                cinnabar node token create edge --out join.token    # or: control\n  \
                then, on its machine        cinnabar join join.token",
             tunnel.unwrap_or_default()
         );

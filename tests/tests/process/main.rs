@@ -23,6 +23,7 @@ mod reloading;
 mod rendering;
 mod restarts;
 mod root_rotation;
+mod setup;
 mod sign_in;
 mod supervisor;
 mod times;

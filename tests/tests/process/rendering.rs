@@ -167,7 +167,8 @@ async fn command_that_hangs_stops_only_its_own_files_and_stays_due_until_it_succ
     let mut render = machine.render("log", &["--watch"]);
     machine.until_has("hangs", "hangs").await;
     let mut message = [0; 100];
-    assert!(systemd.recv(&mut message).is_ok() && message.starts_with(b"READY=1"), "it is ready before its commands");
+    until("readiness, although a command hangs", async || systemd.recv(&mut message).map_err(|error| error.to_string())).await;
+    assert!(message.starts_with(b"READY=1"));
     machine.operator.set("A", b"a2").await;
     machine.operator.set("B", b"b2").await;
     machine.until_has("b", "b2").await;

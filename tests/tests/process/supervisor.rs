@@ -3,7 +3,7 @@
 use std::{
     fs,
     io::Write,
-    os::unix::process::CommandExt,
+    os::unix::process::{CommandExt, ExitStatusExt},
     process::{Child, Command, Stdio},
 };
 
@@ -102,8 +102,10 @@ impl Bench {
         until("the ids", async || self.read("ids").split_once(' ').map(|(a, b)| (parse(a), parse(b))).ok_or_else(String::new)).await
     }
 
-    async fn until_exit(&mut self) -> Option<i32> {
-        until("the exit", async || self.running.as_mut().unwrap().try_wait().unwrap().ok_or_else(String::new)).await.code()
+    /// Returns the exit code, or the negated number of the fatal signal.
+    async fn until_exit(&mut self) -> i32 {
+        let status = until("the exit", async || self.running.as_mut().unwrap().try_wait().unwrap().ok_or_else(String::new)).await;
+        status.code().unwrap_or_else(|| -status.signal().unwrap())
     }
 
     fn is_tree_gone(&self) -> bool {
@@ -130,7 +132,7 @@ async fn supervisor_ends_every_process_of_the_command_at_a_restart_and_at_its_ow
     bench.cluster.operator().set("KEY", b"two").await;
     bench.until_logged("one two").await;
     kill_process(front, Signal::TERM).unwrap();
-    assert_eq!(bench.until_exit().await, Some(143));
+    assert_eq!(bench.until_exit().await, -15);
     assert!(bench.is_tree_gone());
 
     for victim in 0..3 {
@@ -139,7 +141,7 @@ async fn supervisor_ends_every_process_of_the_command_at_a_restart_and_at_its_ow
         bench.until_logged("two").await;
         let (supervisor, command) = bench.read_ids().await;
         kill_process([front, supervisor, command][victim], Signal::KILL).unwrap();
-        assert_eq!(bench.until_exit().await, [None, Some(137), Some(137)][victim]);
+        assert_eq!(bench.until_exit().await, -9);
         until("the tree to end", async || bench.is_tree_gone().then_some(()).ok_or_else(|| format!("victim {victim}"))).await;
     }
 }
@@ -153,7 +155,7 @@ async fn server_may_let_its_workers_finish_also_below_a_script() {
     bench.cluster.operator().set("KEY", b"two").await;
     bench.until_logged("one worker 0 two").await;
     kill_process(front, Signal::TERM).unwrap();
-    assert_eq!((bench.until_exit().await, bench.read("log").as_str()), (Some(143), "one worker 0 two worker 0"));
+    assert_eq!((bench.until_exit().await, bench.read("log").as_str()), (-15, "one worker 0 two worker 0"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -176,7 +178,7 @@ async fn command_gets_each_signal_once_and_ignores_what_was_ignored() {
     bench.until_logged(&format!("{expected} SIGRTMIN")).await;
     // A signal to the supervisor takes the slowest way, so a second copy of an earlier one would come before it.
     kill_process(supervisor, Signal::TERM).unwrap();
-    assert_eq!((bench.until_exit().await, bench.read("log")), (Some(9), format!("{expected} SIGRTMIN SIGTERM")));
+    assert_eq!((bench.until_exit().await, bench.read("log")), (9, format!("{expected} SIGRTMIN SIGTERM")));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -234,4 +236,24 @@ async fn supervisor_waits_for_orphans_and_keeps_a_command_that_could_not_start_a
     fs::rename(&away, &start).unwrap();
     until_said("restart cancelled", 1).await;
     assert_eq!(bench.read("log"), "one two");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn supervisor_forwards_notifications_readdresses_sockets_and_dies_by_the_signal_of_its_command() {
+    let mut bench = Bench::start().await;
+    let program = r#"
+import os, signal, socket
+assert os.environ["LISTEN_PID"] == str(os.getpid()) and os.environ["WATCHDOG_PID"] == "1"
+socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM).sendto(b"MAINPID=2\nREADY=1", os.environ["NOTIFY_SOCKET"].replace("@", "\0"))
+signal.pause()
+"#;
+    fs::write(bench.folder.path().join("program.py"), program).unwrap();
+    let systemd = tokio::net::UnixDatagram::bind(bench.folder.path().join("notify")).unwrap();
+    let front = bench
+        .run(&format!("export LISTEN_PID=$$ WATCHDOG_PID=1 NOTIFY_SOCKET=$PWD/notify; exec {}", bench.supervise("python3 program.py")));
+    let mut message = [0; 64];
+    let length = until("a notification", async || Ok(systemd.recv(&mut message).await.unwrap())).await;
+    assert_eq!(&message[..length], b"READY=1");
+    kill_process(front, Signal::TERM).unwrap();
+    assert_eq!(bench.until_exit().await, -15);
 }

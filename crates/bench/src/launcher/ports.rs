@@ -18,14 +18,17 @@ pub struct Ports(Vec<TcpListener>);
 
 impl Ports {
     pub fn claim(&mut self) -> Result<SocketAddr> {
+        self.claim_consecutive(1)
+    }
+
+    /// Claims `count` ports in a row, and returns the first.
+    pub fn claim_consecutive(&mut self, count: u16) -> Result<SocketAddr> {
         for _ in 0..TRIES {
-            let port = PORTS.start + u16::from_be_bytes(OsEntropy::bytes()) % (PORTS.end - PORTS.start);
-            let address = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
-            if let Ok(claim) = TcpListener::bind((CLAIMS, port))
-                && TcpListener::bind(address).is_ok()
-            {
-                self.0.push(claim);
-                return Ok(address);
+            let first = PORTS.start + u16::from_be_bytes(OsEntropy::bytes()) % (PORTS.end - PORTS.start - count);
+            let claim = |port| TcpListener::bind((CLAIMS, port)).ok().filter(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok());
+            if let Some(claims) = (first..first + count).map(claim).collect::<Option<Vec<_>>>() {
+                self.0.extend(claims);
+                return Ok((Ipv4Addr::LOCALHOST, first).into());
             }
         }
         bail!("no free loopback port from {} to {}", PORTS.start, PORTS.end)

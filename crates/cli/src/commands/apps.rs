@@ -50,8 +50,8 @@ async fn create(session: &Session, arguments: &AppCreate) -> Result<(), Failure>
     if !access.dry_run {
         receipt = app.create_missing(&client).await?;
     }
-    let verb = if access.dry_run { "would let" } else { "let" };
-    session.out.say(&format!("{verb} the consumer {kind}/{name} read the store {name}; new secrets: {}", new.len()));
+    let verb = if access.dry_run { "would be" } else { "is" };
+    session.out.say(&format!("store {name} {verb} bound to {kind}/{name}; secrets to import: {}", new.len()));
     if !access.dry_run && !new.is_empty() {
         receipt = imports::import_entries(session, &client, &import, new).await?;
     } else if session.out.is_json() {

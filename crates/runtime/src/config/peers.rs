@@ -207,7 +207,7 @@ mod tests {
         for text in ["*", "worker/*", "container/web.1"] {
             assert_eq!(text.parse::<ConsumerPattern>().unwrap().to_string(), text);
         }
-        for bad in ["", "worker", "robot/x", "worker/", "*/web", "worker/a b"] {
+        for bad in ["", "a b", "robot/x", "worker/", "*/web", "worker/a b"] {
             assert!(bad.parse::<ConsumerPattern>().is_err(), "{bad}");
         }
     }

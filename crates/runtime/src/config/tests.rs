@@ -57,7 +57,9 @@ fn sample_control_equals_the_defaults_and_holds_every_key() {
 #[test]
 fn sample_edge_equals_the_defaults_and_holds_every_key() {
     assert_eq!(parsed::<EdgeConfig>(EDGE).unwrap(), EdgeConfig::default());
-    let full: EdgeConfig = parsed(&uncommented(EDGE)).unwrap();
+    assert!(parsed::<EdgeConfig>(&uncommented(EDGE)).unwrap_err().contains("either `user` or `uid`"));
+    parsed::<EdgeConfig>(&uncommented(EDGE).replace("uid = 1000", "")).unwrap();
+    let full: EdgeConfig = toml::from_str(&uncommented(EDGE)).unwrap();
     assert!(full.node.cluster.is_some());
     assert_eq!(full.peer[0].consumers.len(), 2);
     assert_eq!(keys_of(&uncommented(EDGE)), keys_of(&render(&full).unwrap()));

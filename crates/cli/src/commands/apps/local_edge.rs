@@ -183,7 +183,9 @@ impl<'a> LocalEdge<'a> {
                     None => Some("it has no replica yet".to_owned()),
                 },
                 Ok(_) => {
-                    return Err(Failure::failed("the edge rejected the request: run this as root, and restart the edge if it was upgraded"));
+                    return Err(Failure::failed(
+                        "the edge rejected the request: run this as root, and restart the edge if it was upgraded",
+                    ));
                 }
                 Err(failure) => Some(failure.to_string()),
             };
