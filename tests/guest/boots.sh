@@ -2,7 +2,7 @@
 # Runs as root inside the guest of scripts/try-systemd. Commands and units come from the installed manual.
 set -Eeuo pipefail
 [[ $(hostname) == guest && -n ${BOOT:-} ]] || exit 2
-trap 'echo "FAILED at line $LINENO: $BASH_COMMAND"; journalctl --boot --no-pager --output short-monotonic --lines 70 | cut -c 1-260' ERR
+trap 'echo "FAILED at line $LINENO: $BASH_COMMAND"; journalctl --boot --no-pager --output short-monotonic | grep -v INFO | tail -n 50' ERR
 manual=/usr/share/doc/cinnabar/docs
 value=postgres://shop@db/shop
 export SYSTEMD_PAGER='' SYSTEMD_COLORS=0

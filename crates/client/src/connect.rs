@@ -125,7 +125,9 @@ fn explain_socket_error(socket: &Path, error: io::Error) -> io::Error {
         io::ErrorKind::ConnectionRefused => {
             "no edge is listening on this socket: it has stopped, or has restarted with a new socket. In a container, mount the socket's directory instead of the socket"
         }
-        io::ErrorKind::PermissionDenied => "this user may not open the socket: add the user to the group that owns the file",
+        io::ErrorKind::PermissionDenied => {
+            "this user may not open the socket: add the user to the group that owns the file (`cinnabar app allow` does), and log in again"
+        }
         _ => return error,
     };
     io::Error::new(error.kind(), format!("{}: {meaning} ({error})", socket.display()))

@@ -86,7 +86,7 @@ async fn fetch_credential(
     let request = request.ok_or_else(|| deny("only systemd may use this socket"))?;
     let rule = rules
         .find_unit(request.unit)
-        .ok_or_else(|| deny("this unit has no [[unit]] rule: add one to the configuration, and reload the edge"))?;
+        .ok_or_else(|| deny("this unit has no [[unit]] rule: add one with `cinnabar app allow APP --unit UNIT`"))?;
     let ConsumerPattern::One(kind, name) = &rule.consumer else {
         return Err("the [[unit]] rule must specify a single consumer, such as worker/shop".to_owned());
     };

@@ -105,7 +105,9 @@ fn draft_dashboard(machine: &Machine<'_>, draft: &mut Draft, advertise: &HostPor
         return;
     }
     let inherit = |key: &str| shared.as_ref().and_then(|shared| shared.get(key)?.as_str());
-    let port = choose_port(machine, 2, inherit("listen").and_then(|text| text.parse::<SocketAddr>().ok()).map_or(7443, |at| at.port()));
+    // A shared URL means that a proxy or load balancer expects the same port on every node.
+    let shared_listen = inherit("url").and(inherit("listen")).and_then(|text| text.parse::<SocketAddr>().ok());
+    let port = choose_port(machine, 2, shared_listen.map_or(7443, |address| address.port()));
     let mut url = arguments.dashboard_url.clone().or_else(|| inherit("url").map(str::to_owned));
     draft.set("dashboard", "listen", format!("127.0.0.1:{port}"));
     if arguments.dashboard_cert.is_some() {
