@@ -220,7 +220,7 @@ fn apply_changes(table: &mut Table, before: &Table, after: &Table) {
         let old = before.get(key);
         if let (Some(there), Some(new)) = (table.get_mut(key).and_then(Item::as_table_mut), new.as_table()) {
             apply_changes(there, old.and_then(Item::as_table).unwrap_or(&Table::new()), new);
-        } else if old.map(ToString::to_string) == Some(new.to_string()) {
+        } else if old.map(render_item) == Some(render_item(new)) {
             // This command did not change it.
         } else if let (Some(there), Some(new)) = (table.get_mut(key).and_then(Item::as_value_mut), new.as_value()) {
             // A comment on the same line belongs to the old value, and stays.
@@ -231,6 +231,11 @@ fn apply_changes(table: &mut Table, before: &Table, after: &Table) {
             table.insert(key, new.clone());
         }
     }
+}
+
+/// A table's own `Display` leaves out its subtables.
+fn render_item(item: &Item) -> String {
+    item.clone().into_value().map(|value| value.to_string()).unwrap_or_default()
 }
 
 /// Returns the file that a link leads to. People who keep their settings elsewhere put a link in the usual place.
@@ -361,5 +366,14 @@ mod tests {
         fs::write(&path, "[contexts.dev]\ntoken = cbo_topsecret\n").unwrap();
         let error = Contexts::load(&path).err().unwrap().to_string();
         assert!(!error.contains("topsecret"), "{error}");
+    }
+
+    #[test]
+    fn context_is_added_to_a_file_whose_last_context_was_removed() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("contexts.toml");
+        runtime::write_secret_file(&path, b"# no contexts\n").unwrap();
+        Contexts::change(&path, |contexts| Ok::<_, ContextError>(contexts.contexts.insert("new".into(), Context::default()))).unwrap();
+        assert!(Contexts::load(&path).unwrap().contexts.contains_key("new"));
     }
 }
