@@ -30,7 +30,7 @@ install_package() {
     apt-get install --yes --quiet=2 /mnt/cinnabar_*.deb >/dev/null
     ln -s /mnt/node/bin/{node,npm} /mnt/workerd /usr/local/bin
     useradd --create-home shop
-    cd /home/shop
+    cd ~shop
     echo "DATABASE_URL=$value" >.env
     echo '{"scripts": {"start": "printenv DATABASE_URL"}}' >package.json
     # The service records each start, with the value that it got.

@@ -33,6 +33,8 @@ const SCRIPTS: [(&str, &str); 3] = [
     ("aws-kms", include_str!("../../../deploy/keepers/aws-kms")),
 ];
 const ENCRYPTED_CREDENTIAL: &str = "/etc/cinnabar/keeper.cred";
+/// See `deploy/keepers/credential.conf`.
+const UNCHANGING_PCR: &str = "--tpm2-pcrs=22";
 const DECRYPTED_CREDENTIAL: &str = "/run/cinnabar-setup.key";
 
 pub(crate) fn parse_option(machine: &Machine<'_>, role: &str, text: &str) -> Result<Table, Failure> {
@@ -113,7 +115,7 @@ pub(crate) fn prepare<'a>(machine: &Machine<'_>, keepers: impl IntoIterator<Item
                 runtime::write_secret_file(DECRYPTED_CREDENTIAL.as_ref(), generate_key().as_bytes()).map_err(failed)?;
                 run_tool(
                     "systemd-creds",
-                    &["encrypt", "--with-key=tpm2", "--tpm2-pcrs=", "--name=keeper", DECRYPTED_CREDENTIAL, ENCRYPTED_CREDENTIAL],
+                    &["encrypt", "--with-key=tpm2", UNCHANGING_PCR, "--name=keeper", DECRYPTED_CREDENTIAL, ENCRYPTED_CREDENTIAL],
                 )?;
                 run_tool("sync", &["--file-system", ENCRYPTED_CREDENTIAL])?;
             }

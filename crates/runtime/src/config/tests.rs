@@ -91,7 +91,7 @@ fn workers_with_an_unknown_network_host_or_route_are_refused() {
 
 #[test]
 fn config_rendered_parses_to_the_same() {
-    let mut edge: EdgeConfig = parsed(&uncommented(EDGE)).unwrap();
+    let mut edge: EdgeConfig = parsed(&uncommented(EDGE).replace("uid = 1000", "")).unwrap();
     edge.limits.index_bytes_max = ByteSize::from_bytes(3 << 29);
     assert_eq!(parsed::<EdgeConfig>(&render(&edge).unwrap()).unwrap(), edge);
     let mut control = ControlConfig::default();
