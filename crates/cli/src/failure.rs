@@ -97,6 +97,10 @@ impl Failure {
         Some(serde_json::json!({ "error": error }).to_string())
     }
 
+    pub(crate) fn kind(&self) -> Option<ErrorKind> {
+        self.kind
+    }
+
     pub fn code(&self) -> u8 {
         self.code
     }

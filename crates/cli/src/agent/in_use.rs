@@ -34,12 +34,21 @@ impl InUse {
     }
 
     /// Sends each change at once, and repeats the report as a sign of life.
-    pub(super) async fn keep_reporting(&self, edge: &EdgeReader) -> Infallible {
+    pub(super) async fn keep_reporting(&self, edge: &EdgeReader, out: crate::Output) -> Infallible {
         let (mut changes, mut pause) = (self.0.subscribe(), REPEAT_EVERY);
+        let mut was_rejected = false;
         loop {
             let report = changes.borrow_and_update().clone();
             if let Some(report) = report {
                 let reply = edge.report_use(v1::ReportUseRequest { following: true, ..report }).await;
+                // The reads already tell of an edge that is down, and an edge of an earlier release takes no reports.
+                let rejection =
+                    reply.as_ref().err().filter(|failure| !failure.may_pass() && failure.kind() != Some(wire::ErrorKind::Unsupported));
+                if !std::mem::replace(&mut was_rejected, rejection.is_some())
+                    && let Some(failure) = rejection
+                {
+                    out.warn(&format!("cannot report which values are in use; retrying: {failure}"));
+                }
                 let is_urgent = reply.map_or_else(|failure| failure.may_pass(), |reply| reply.has_candidate);
                 pause = if is_urgent { REPEAT_CANDIDATES_EVERY } else { REPEAT_EVERY };
             }

@@ -91,7 +91,7 @@ async fn render_files(session: &Session, arguments: &RenderArgs) -> Result<(), F
     tokio::select! {
         biased;
         ended = follow_changes(session, &plan, &edge, sets, basis, templates) => ended,
-        never = in_use.keep_reporting(&edge) => match never {},
+        never = in_use.keep_reporting(&edge, session.out) => match never {},
     }
 }
 

@@ -83,7 +83,7 @@ async fn supervise(session: &Session, arguments: &ExecArgs, handover: Handover) 
     let ended = tokio::select! {
         biased;
         ended = Box::pin(run_and_restart(session, arguments, supervisor, (&edge, &in_use), launch)) => ended,
-        never = Box::pin(in_use.keep_reporting(&edge)) => match never {},
+        never = Box::pin(in_use.keep_reporting(&edge, session.out)) => match never {},
     };
     in_use::report_once(&edge, v1::ReportUseRequest::default()).await;
     ended
