@@ -56,6 +56,10 @@ fn choose_advice(error: &ClientError) -> &'static str {
         ErrorKind::DeadlineExceeded if public.reason == reason::NO_MAJORITY && !error.is_change => {
             "Run `cinnabar doctor` to check for quorum loss, or increase `--timeout`."
         }
+        // Membership changes carry no request id, because they are safe to repeat.
+        ErrorKind::DeadlineExceeded if ["cluster.add", "cluster.promote", "cluster.remove", "cluster.transfer"].contains(&error.call) => {
+            "The change may still take effect: check `cinnabar cluster status`. It is safe to repeat."
+        }
         ErrorKind::DeadlineExceeded if !error.is_change => "Try again, or increase `--timeout`. This command changes nothing.",
         // The client has already repeated the call under its request id. A new run of the command would be a new request.
         ErrorKind::DeadlineExceeded => {
