@@ -217,7 +217,13 @@ impl Edge {
         }
         let follower = following.open().await?;
         if config.control.may_discover() {
-            crate::discovery::start(&jobs, Arc::clone(lookup.serving()), upstreams.clone(), Layout::edge(&config).discovered_peers());
+            crate::discovery::start(
+                &jobs,
+                Arc::clone(lookup.serving()),
+                upstreams.clone(),
+                &peers,
+                Layout::edge(&config).discovered_peers(),
+            );
         }
         let access_log = start_reports(&config, &lookup, &jobs, &reporter, entropy);
         if let (Some(wanted), Some(listener), Some(tls), Some(relay)) = (&config.relay, relay_listener, port_tls, relay) {

@@ -49,7 +49,9 @@ impl<'a> Join<'a> {
         let (machine, options) = (Machine::inspect(global, &arguments.machine)?, &arguments.machine);
         let bytes = cli::value::read(Some(&*arguments.token_file).filter(|file| *file != Path::new("-")), "join token", global.timeout)?;
         let text = types::decode_text(&bytes).map_err(misused)?;
-        let (token, mut hints) = (JoinToken::parse(text.trim()).map_err(misused)?, text.trim().split('@').skip(1));
+        // The file may hold the whole output of `node token create`.
+        let text = text.split(|c: char| c.is_whitespace() || c == '"').find(|word| word.starts_with(JoinToken::PREFIX)).unwrap_or(&text);
+        let (token, mut hints) = (JoinToken::parse(text).map_err(misused)?, text.split('@').skip(1));
         let role = hints.next().and_then(|hint| ["control", "edge", "relay"].into_iter().find(|role| *role == hint));
         let addresses: Vec<_> =
             if arguments.relay.is_empty() { hints.collect() } else { arguments.relay.iter().map(String::as_str).collect() };
@@ -116,6 +118,8 @@ impl<'a> Join<'a> {
         let is_new = !Layout::edge(&config).is_enrolled();
         if is_new {
             settings::check_new_edge(&config)?;
+        } else if config.control.relays.is_empty() {
+            self.warn_of_unknown_addresses(&config, &file.path)?;
         }
         if machine.arguments.dry_run {
             return print_dry_run(
@@ -152,7 +156,7 @@ impl<'a> Join<'a> {
                 return Err(Failure::usage("this machine's node belongs to another cluster, so nothing was changed"));
             }
             let data = self.machine.locate_data(self.role);
-            self.machine.out.say(&format!("this node has already joined. If it was removed since, stop it and delete {data} first"));
+            self.machine.out.warn(&format!("this node has already joined. If it was removed since, stop it and delete {data} first"));
             return Ok(None);
         }
         self.machine.out.say(&format!("contacting {}", self.upstreams[0]));
@@ -168,6 +172,16 @@ impl<'a> Join<'a> {
         }
         self.upstreams.sort_by_key(|other| *other != upstream);
         Ok(Some(terms))
+    }
+
+    /// An edge that was offline while the cluster grew cannot discover the new control nodes once the old ones are down.
+    fn warn_of_unknown_addresses(&self, config: &EdgeConfig, file: &str) -> Result<(), Failure> {
+        let discovered = enrol::Peers::read(&Layout::edge(config).discovered_peers()).map_err(failed)?;
+        let known: Vec<_> = discovered.addresses().chain(config.control.upstreams()).collect();
+        for address in self.upstreams.iter().filter(|address| !known.contains(address)) {
+            self.machine.out.warn(&format!("if this node cannot connect, add {address} to `control.endpoints` in {file}, and restart it"));
+        }
+        Ok(())
     }
 
     fn choose_name<'b>(&'b self, terms: Option<&'b DescribeJoinReply>) -> Result<Option<&'b str>, Failure> {

@@ -152,12 +152,24 @@ async fn edges_and_relays_follow_a_control_node_that_replaces_the_only_one_they_
     site.until_reads("far", "two").await;
     assert!(!site.at("far/edge/identity/peers.discovered").exists(), "an edge behind a relay stays there");
     site.run(0, "node leave --config ~/web/edge.toml").await;
+
+    // The edited configuration is kept, and still names only the first node.
+    site.stop("web");
+    fs::remove_dir_all(site.at("web/edge")).unwrap();
+    fs::remove_file(site.at("web.token")).unwrap();
+    site.join("web", "edge", "").await;
+    site.until_reads("web", "two").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn control_node_that_was_removed_does_not_add_itself_again() {
+async fn control_node_votes_once_its_address_is_corrected_and_not_again_after_its_removal() {
     let mut site = Site::with_cluster().await;
-    site.join("two", "control", "").await;
+    let wrong = site.ports.claim().unwrap().to_string();
+    site.join("two", "control", &format!("--advertise {wrong}")).await;
+    site.until_health_says("two", "check listen.advertise").await;
+    assert!(site.run(0, "cluster members").await.contains("learner"));
+    fs::write(site.at("two/control.toml"), site.read("two/control.toml").replace(&wrong, &site.addresses["two"].to_string())).unwrap();
+    site.start("two");
     site.until_health_says("two", "[+] voter").await;
     site.run(0, "cluster remove two --yes").await;
     site.stop("two");

@@ -26,13 +26,15 @@ pub(super) async fn run(session: &Session, command: AppCommand) -> Result<(), Fa
 }
 
 async fn create(session: &Session, arguments: &AppCreate) -> Result<(), Failure> {
-    let AppCreate { access, from, skip_empty, yes } = arguments;
+    let AppCreate { access, from, form, skip_empty, yes } = arguments;
     let ConsumerPattern::One(kind, name) = access.app.parse().map_err(misused)? else {
         return Err(Failure::usage("specify one app, such as shop"));
     };
     let name = name.as_str().parse::<StoreName>().map_err(misused)?.to_string();
-    let (reading, import) =
-        (ReadOptions { form: None, skip_empty: *skip_empty }, ImportArgs { store: name.clone(), yes: *yes, ..Default::default() });
+    let (reading, import) = (
+        ReadOptions { form: form.map(Into::into), skip_empty: *skip_empty },
+        ImportArgs { store: name.clone(), yes: *yes, ..Default::default() },
+    );
     let entries = from.as_deref().map(|file| import::read(file, reading, session.global.timeout)).transpose()?.unwrap_or_default();
     imports::review_file(session, &import, &entries)?;
 
@@ -53,7 +55,14 @@ async fn create(session: &Session, arguments: &AppCreate) -> Result<(), Failure>
     let verb = if access.dry_run { "would be" } else { "is" };
     session.out.say(&format!("store {name} {verb} bound to {kind}/{name}; secrets to import: {}", new.len()));
     if !access.dry_run && !new.is_empty() {
-        receipt = imports::import_entries(session, &client, &import, new).await?;
+        receipt = imports::import_entries(session, &client, &import, new).await.map_err(|failure| {
+            let is_race = failure.kind() == Some(ErrorKind::AlreadyExists);
+            if is_race {
+                Failure::with_kind(ErrorKind::AlreadyExists, "another command created some of these secrets: run this again")
+            } else {
+                failure
+            }
+        })?;
     } else if session.out.is_json() {
         session.out.line("[]")?;
     }

@@ -79,6 +79,9 @@ pub struct AppCreate {
     /// Import the secrets in this `.env` or JSON file; `-` is stdin
     #[arg(long, value_name = "FILE")]
     pub from: Option<PathBuf>,
+    /// The file's format, if it cannot be detected automatically
+    #[arg(long = "as", value_name = "FORM", value_enum, requires = "from")]
+    pub form: Option<super::secret::FileForm>,
     /// Skip entries with an empty value. By default they make the command fail
     #[arg(long, requires = "from")]
     pub skip_empty: bool,

@@ -191,7 +191,10 @@ impl<'a> LocalEdge<'a> {
             };
             match problem {
                 Some(problem) if start.elapsed() >= timeout => {
-                    return Err(Failure::with_kind(ErrorKind::Unavailable, format!("the edge at {socket} is not ready: {problem}")));
+                    return Err(Failure::with_kind(
+                        ErrorKind::Unavailable,
+                        format!("the edge at {socket} is not ready: {problem}. Is it running?"),
+                    ));
                 }
                 Some(_) if !std::mem::replace(&mut has_said, true) => self.session.out.say(&format!("waiting for the edge at {socket}")),
                 _ => {}

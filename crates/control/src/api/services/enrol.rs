@@ -72,7 +72,7 @@ async fn become_member(
     call: Call,
     (peer, message): (Option<Peer>, BecomeMemberRequest),
 ) -> Result<BecomeMemberReply, PublicError> {
-    enrol::voting::admit(&core, &call, peer.as_ref(), message.voter).await.map(|()| BecomeMemberReply {})
+    enrol::voting::admit(&core, &call, peer.as_ref(), message).await.map(|()| BecomeMemberReply {})
 }
 
 static RECOVER: Operation<RecoverRequest, RecoverReply> = Operation::repeatable_change("enrol.recover", Need::OwnProof, &recover);

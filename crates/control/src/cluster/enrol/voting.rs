@@ -45,9 +45,18 @@ async fn request_next_role(core: &Core, told: &Peers, check: &Check) -> JobResul
     let mut errors = Vec::new();
     for (node, address) in others.into_iter().filter(|(node, _)| *node != core.node) {
         let mut client = EnrolClient::new(core.transport.channel(node, &address)?);
-        match seams::timeout(&*core.clock, RESPONDS_WITHIN, client.become_member(BecomeMemberRequest { voter })).await {
+        match seams::timeout(
+            &*core.clock,
+            RESPONDS_WITHIN,
+            client.become_member(BecomeMemberRequest { voter, address: core.advertised.clone() }),
+        )
+        .await
+        {
             Some(Ok(_)) => {
-                check.not_ready(format!("waiting for the leader to reach this node at {}", core.advertised));
+                check.not_ready(format!(
+                    "waiting for the leader to reach this node at {}: check listen.advertise and the firewall",
+                    core.advertised
+                ));
                 // Requests are rate limited, and another one would not help if a firewall blocks the leader.
                 let deadline = core.clock.monotonic() + RESPONDS_WITHIN;
                 while !core.is_open() && core.clock.monotonic() < deadline {
@@ -63,20 +72,24 @@ async fn request_next_role(core: &Core, told: &Peers, check: &Check) -> JobResul
     Err(errors.join("; ").into())
 }
 
-pub(crate) async fn admit(core: &Arc<Core>, call: &Call, peer: Option<&Peer>, as_voter: bool) -> Result<(), PublicError> {
-    let (node, record, _, state) = identify_member(core, call, peer).await?;
+pub(crate) async fn admit(core: &Arc<Core>, call: &Call, peer: Option<&Peer>, request: BecomeMemberRequest) -> Result<(), PublicError> {
+    let (node, _, _, state) = identify_member(core, call, peer).await?;
     let reject = |message: &str| Err(PublicError::new(ErrorKind::Precondition, message));
-    let is_signer = state.signer_set().map_err(damaged)?.is_some_and(|set| set.key_of(node).is_some());
-    let Some(address) = record.address.filter(|_| is_signer) else {
+    let address = request
+        .address
+        .parse::<runtime::config::HostPort>()
+        .map_err(|error| wire::parse::FieldError::malformed("address", error))?
+        .to_string();
+    if state.signer_set().map_err(damaged)?.is_none_or(|set| set.key_of(node).is_none()) {
         return reject("this node was removed from the cluster, or is not a control node");
-    };
+    }
     if state.feature_level().map_err(damaged)? < FeatureLevel::new(9) {
         return reject("`join.voter` requires feature level 9: use `cinnabar cluster add` and `cinnabar cluster promote`");
     }
     let members = core.consensus.membership();
-    if !as_voter && !members.is_member(node) {
+    if !request.voter && !members.votes(node) && members.address(node) != Some(&address) {
         cluster::add_on_own_request(core, call, node, address).await?;
-    } else if as_voter && !members.votes(node) {
+    } else if request.voter && !members.votes(node) {
         // Two voters whose clocks disagree cannot tell which one is right.
         if core.consensus.clocks().ahead_ms(node).is_some_and(|ahead| ahead.abs() > 1000) {
             return reject("this node's clock is more than a second off: synchronise the clocks with NTP");
