@@ -244,7 +244,7 @@ async fn supervisor_forwards_notifications_readdresses_sockets_and_dies_by_the_s
     let program = r#"
 import os, signal, socket
 assert os.environ["LISTEN_PID"] == str(os.getpid()) and os.environ["WATCHDOG_PID"] == "1"
-socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM).sendto(b"MAINPID=2\nREADY=1", os.environ["NOTIFY_SOCKET"].replace("@", "\0"))
+socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM).sendto(b"MAINPID=2\nREADY=1", os.environ["NOTIFY_SOCKET"])
 signal.pause()
 "#;
     fs::write(bench.folder.path().join("program.py"), program).unwrap();

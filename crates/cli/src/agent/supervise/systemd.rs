@@ -6,13 +6,15 @@
 use std::{
     convert::Infallible,
     ffi::{OsStr, OsString},
+    fs,
     hash::{BuildHasher, RandomState},
     io::{self, IoSlice, IoSliceMut},
     mem::MaybeUninit,
     os::{
         fd::{AsFd, OwnedFd},
-        unix::ffi::OsStrExt,
+        unix::{ffi::OsStrExt, fs::PermissionsExt},
     },
+    path::PathBuf,
 };
 
 use rustix::net::{
@@ -36,8 +38,7 @@ pub(super) fn claim_pid_variables() -> Vec<(&'static str, OsString)> {
 }
 
 pub(super) struct NotifyProxy {
-    /// An abstract address, because a sandboxed unit may have no writable directory.
-    address: OsString,
+    address: PathBuf,
     inbox: UnixDatagram,
     systemd: SocketAddrUnix,
 }
@@ -46,15 +47,23 @@ impl NotifyProxy {
     /// Returns none unless systemd expects notifications.
     pub(super) fn bind() -> io::Result<Option<Self>> {
         let Some(systemd) = runtime::variable(NOTIFY_SOCKET) else { return Ok(None) };
-        let address = OsString::from(format!("@cinnabar-exec/{:016x}", RandomState::new().hash_one(0_u8)));
+        let name = format!("cinnabar-exec-{:016x}", RandomState::new().hash_one(0_u8));
         let inbox = UnixDatagram::unbound()?;
         net::sockopt::set_socket_passcred(&inbox, true)?;
-        net::bind(&inbox, &parse_address(&address)?)?;
+        // Some clients, such as Puma, cannot use an abstract address. It is the last resort in a sandbox without a writable directory.
+        let directories =
+            runtime::variable("RUNTIME_DIRECTORY").map(PathBuf::from).into_iter().chain([std::env::temp_dir(), "/dev/shm".into()]);
+        let mut addresses = directories.filter(|path| path.is_absolute()).map(|path| path.join(&name)).chain([format!("@{name}").into()]);
+        let address = addresses.find(|path| parse_address(path.as_ref()).is_ok_and(|address| net::bind(&inbox, &address).is_ok()));
+        let address = address.ok_or_else(|| io::Error::other("cannot create a socket for its notifications"))?;
+        if address.is_absolute() {
+            fs::set_permissions(&address, fs::Permissions::from_mode(0o666))?;
+        }
         Ok(Some(Self { address, inbox, systemd: parse_address(&systemd)? }))
     }
 
     pub(super) fn variable(&self) -> (&'static str, OsString) {
-        (NOTIFY_SOCKET, self.address.clone())
+        (NOTIFY_SOCKET, self.address.clone().into())
     }
 
     /// This is safe to cancel.
@@ -97,9 +106,16 @@ impl NotifyProxy {
     }
 }
 
-/// Any user can write to an abstract socket. A command that has switched to another user is recognised by its cgroup.
+impl Drop for NotifyProxy {
+    fn drop(&mut self) {
+        // An abstract address has no file, and a file that stays behind is harmless.
+        let _ = fs::remove_file(&self.address);
+    }
+}
+
+/// Any user can write to the socket. A command that has switched to another user is recognised by its cgroup.
 fn is_from_unit(sender: UCred) -> bool {
-    let read_cgroup = |process: &str| std::fs::read(format!("/proc/{process}/cgroup")).ok();
+    let read_cgroup = |process: &str| fs::read(format!("/proc/{process}/cgroup")).ok();
     sender.uid == rustix::process::getuid() || read_cgroup(&sender.pid.to_string()).is_some_and(|group| Some(group) == read_cgroup("self"))
 }
 
