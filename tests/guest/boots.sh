@@ -195,7 +195,7 @@ joining() {
     step "the credential survives a Secure Boot update, and the TPM keeper survives the credential"
     tpm2 pcrextend --tcti device:/dev/tpmrm0 "7:sha256=$(printf %064d 1)"
     systemctl restart cinnabar-edge
-    [[ $(wc -c </run/credentials/cinnabar-edge.service/keeper) == 64 ]]
+    [[ $(wc -c </run/credentials/cinnabar-edge.service/keeper) == 32 ]]
     echo lost >/etc/cinnabar/keeper.cred
     systemctl restart cinnabar-edge
     prints "$value" sudo -u nobody cinnabar exec shop -- printenv DATABASE_URL

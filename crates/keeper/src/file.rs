@@ -12,6 +12,9 @@ use crate::{
     kind::{Credentials, Keeper, read_secret},
 };
 
+/// The credential that `deploy/keepers/credential.conf` loads.
+pub const ENCRYPTED_CREDENTIAL: &str = "/etc/cinnabar/keeper.cred";
+
 pub(crate) struct FileKeeper {
     pub(crate) path: PathBuf,
     pub(crate) entropy: Arc<dyn Entropy>,
@@ -19,7 +22,12 @@ pub(crate) struct FileKeeper {
 
 impl FileKeeper {
     async fn read_key(&self) -> Result<Zeroizing<Vec<u8>>, CallError> {
-        let bytes = read_secret(&self.path).await?;
+        let is_outside_unit = self.path.starts_with("/run/credentials") && self.path.ends_with("keeper") && !self.path.exists();
+        let bytes = if is_outside_unit && std::fs::File::open(ENCRYPTED_CREDENTIAL).is_ok() {
+            decrypt_credential().await?
+        } else {
+            read_secret(&self.path).await?
+        };
         // A key in text form gains and loses its line break when people copy it.
         let key = if bytes.is_ascii() { bytes.trim_ascii() } else { &bytes };
         if key.len() < KEY_BYTES {
@@ -28,6 +36,15 @@ impl FileKeeper {
         }
         Ok(Zeroizing::new(key.to_vec()))
     }
+}
+
+/// systemd provides the credential only while the unit runs, but root also needs it to set up or restore the node.
+async fn decrypt_credential() -> Result<Zeroizing<Vec<u8>>, CallError> {
+    let mut command = tokio::process::Command::new("systemd-creds");
+    let output = command.args(["decrypt", "--name=keeper", ENCRYPTED_CREDENTIAL, "-"]).kill_on_drop(true).output().await;
+    let failed = |cause: &str| CallError::Failed(format!("systemd-creds cannot decrypt {ENCRYPTED_CREDENTIAL}: {}", cause.trim()));
+    let output = output.map_err(|error| failed(&error.to_string()))?;
+    if output.status.success() { Ok(Zeroizing::new(output.stdout)) } else { Err(failed(&String::from_utf8_lossy(&output.stderr))) }
 }
 
 impl Keeper for FileKeeper {

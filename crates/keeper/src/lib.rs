@@ -35,6 +35,7 @@ mod store;
 
 pub use command::EXIT_REFUSED;
 pub use error::{CallError, KeeperError};
+pub use file::ENCRYPTED_CREDENTIAL;
 pub use files::KeyFiles;
 pub use format::{Context, Locked, LockedFile};
 pub use keys::{KeyName, PrivateKeys};

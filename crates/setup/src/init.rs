@@ -53,7 +53,7 @@ pub(crate) async fn run(global: &Global, arguments: &InitArgs) -> Result<(), Fai
     let [bootstrap, provision] = ["init.bootstrap", "init.provision"].map(|name| machine.directory.join(name));
     let mut files = (ConfigFile::read(machine, "control")?, ConfigFile::read(machine, "edge")?);
     let is_new = bootstrap.exists() || files.0.existing.is_none() && files.1.existing.is_none();
-    let mut init = Init::plan(machine, (global, arguments), &mut files, is_new)?;
+    let init = Init::plan(machine, (global, arguments), &mut files, is_new)?;
     if is_new { init.check_new(bootstrap.exists()) } else { init.check_existing(provision.exists()) }?;
     if machine.arguments.dry_run {
         let step =
@@ -63,7 +63,7 @@ pub(crate) async fn run(global: &Global, arguments: &InitArgs) -> Result<(), Fai
 
     let mut out = machine.out;
     if is_new || provision.exists() {
-        let _key = keepers::prepare(machine, init.control.keeper.iter_mut().chain(&mut init.edge.keeper))?;
+        keepers::prepare(machine, &init.control.keeper)?;
         if bootstrap.exists() {
             init.discard_unused_keys()?;
         }

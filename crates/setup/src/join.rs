@@ -94,7 +94,8 @@ impl<'a> Join<'a> {
             );
         }
         if is_new {
-            let (_key, metrics) = (keepers::prepare(machine, &mut config.keeper)?, telemetry::init_metrics().map_err(failed)?);
+            let metrics = telemetry::init_metrics().map_err(failed)?;
+            keepers::prepare(machine, &config.keeper)?;
             require_working_keepers(&KeyStore::control(&config)).await.map_err(failed)?;
             settings::install_certificate(machine)?;
             file.write()?;
@@ -129,7 +130,8 @@ impl<'a> Join<'a> {
             );
         }
         if is_new {
-            let (_key, metrics) = (keepers::prepare(machine, &mut config.keeper)?, telemetry::init_metrics().map_err(failed)?);
+            let metrics = telemetry::init_metrics().map_err(failed)?;
+            keepers::prepare(machine, &config.keeper)?;
             require_working_keepers(&KeyStore::edge(&config)).await.map_err(failed)?;
             file.write()?;
             config.join.endpoints.clone_from(&self.upstreams);

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
@@ -10,6 +10,7 @@ use cli::{
     Failure, failed, misused,
     system::{SERVICE_USER, run_tool},
 };
+use keeper::ENCRYPTED_CREDENTIAL;
 use runtime::{OsEntropy, config::KeeperConfig};
 use seams::Entropy;
 use toml::{Table, Value};
@@ -32,10 +33,9 @@ const SCRIPTS: [(&str, &str); 3] = [
     ("transit", include_str!("../../../deploy/keepers/transit")),
     ("aws-kms", include_str!("../../../deploy/keepers/aws-kms")),
 ];
-const ENCRYPTED_CREDENTIAL: &str = "/etc/cinnabar/keeper.cred";
-/// See `deploy/keepers/credential.conf`.
-const UNCHANGING_PCR: &str = "--tpm2-pcrs=22";
-const DECRYPTED_CREDENTIAL: &str = "/run/cinnabar-setup.key";
+/// `deploy/keepers/credential.conf` explains the choice of PCR.
+const GENERATE_CREDENTIAL: &str =
+    "head -c 32 /dev/urandom | systemd-creds encrypt --with-key=tpm2 --tpm2-pcrs=22 --name=keeper - $0 && sync -f $0";
 
 pub(crate) fn parse_option(machine: &Machine<'_>, role: &str, text: &str) -> Result<Table, Failure> {
     let mut parts = text.split(',');
@@ -89,19 +89,8 @@ fn runs_script(machine: &Machine<'_>, keeper: &KeeperConfig, name: &str) -> bool
     keeper.command.first() == Some(&locate_script(machine, name))
 }
 
-/// Removes the decrypted systemd credential when dropped.
-pub(crate) struct TemporaryKey(Option<PathBuf>);
-
-impl Drop for TemporaryKey {
-    fn drop(&mut self) {
-        // The file is in memory, and only root can read it.
-        let _ = self.0.take().map(fs::remove_file);
-    }
-}
-
-/// Creates missing scripts and keys, and makes the keepers usable by this process. Call it only for a node that has no identity yet.
-pub(crate) fn prepare<'a>(machine: &Machine<'_>, keepers: impl IntoIterator<Item = &'a mut KeeperConfig>) -> Result<TemporaryKey, Failure> {
-    let (mut temporary, generate_key) = (TemporaryKey(None), || types::to_hex(&[OsEntropy.id(), OsEntropy.id()].concat()));
+/// Creates missing scripts and keys. Call it only for a node that has no identity yet.
+pub(crate) fn prepare(machine: &Machine<'_>, keepers: &[KeeperConfig]) -> Result<(), Failure> {
     for keeper in keepers {
         for (name, script) in SCRIPTS {
             if runs_script(machine, keeper, name) && !Path::new(&keeper.command[0]).exists() {
@@ -109,23 +98,15 @@ pub(crate) fn prepare<'a>(machine: &Machine<'_>, keepers: impl IntoIterator<Item
             }
         }
         if keeper.name == "systemd" && machine.has_systemd() {
-            // The credential itself exists only while the unit runs.
-            keeper.path = Some(temporary.0.insert(DECRYPTED_CREDENTIAL.into()).clone());
             if !Path::new(ENCRYPTED_CREDENTIAL).exists() {
-                runtime::write_secret_file(DECRYPTED_CREDENTIAL.as_ref(), generate_key().as_bytes()).map_err(failed)?;
-                run_tool(
-                    "systemd-creds",
-                    &["encrypt", "--with-key=tpm2", UNCHANGING_PCR, "--name=keeper", DECRYPTED_CREDENTIAL, ENCRYPTED_CREDENTIAL],
-                )?;
-                run_tool("sync", &["--file-system", ENCRYPTED_CREDENTIAL])?;
+                run_tool("sh", &["-c", GENERATE_CREDENTIAL, ENCRYPTED_CREDENTIAL])?;
             }
-            run_tool("systemd-creds", &["decrypt", "--name=keeper", ENCRYPTED_CREDENTIAL, DECRYPTED_CREDENTIAL])?;
         } else if let Some(path) = keeper.path.as_ref().filter(|path| !path.exists()) {
-            machine.install_private(&path.to_string_lossy(), generate_key().as_bytes())?;
+            machine.install_private(&path.to_string_lossy(), types::to_hex(&[OsEntropy.id(), OsEntropy.id()].concat()).as_bytes())?;
             machine.out.warn(&format!("generated {}: it must survive a reboot, and must not be on the data disk", path.display()));
         }
     }
-    Ok(temporary)
+    Ok(())
 }
 
 /// Gives a unit the devices and files that its keepers need.
