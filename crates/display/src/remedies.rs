@@ -51,7 +51,7 @@ pub const fn find_remedy(kind: FindingKind) -> &'static str {
         FindingKind::AdminTokenExpires => "Create a new token with `cinnabar token create NAME --grant super-administrator`, and save it with `cinnabar login`",
         FindingKind::AuthorityExpires => "Rotate the CA: `cinnabar cluster ca rotate`",
         FindingKind::EdgeStale => "Fix any clock findings first. On the edge, check `curl -s 127.0.0.1:7501/readyz` and `journalctl -u cinnabar-edge -n 20`.",
-        FindingKind::SecretFileLeft => "Delete token files after use. Move the root key off the machine, and destroy it once `cinnabar key status` reports that it is not used.",
+        FindingKind::SecretFileLeft => "Delete token files after use, and store the recovery key offline. Move the root key off the machine, and destroy it once `cinnabar key status` reports that it is not used.",
         FindingKind::DashboardFails => "On the node, run `cinnabar config check --role control FILE`. Corrected files are reloaded within seconds. If the port was in use, free it and restart the node.",
         FindingKind::DashboardCertificateExpires => "Renew dashboard.cert and dashboard.key on the node. No restart is needed.",
         FindingKind::BackupFails => "Make snapshots.folder writable by the node's user, then test it on the node with `cinnabar config check --role control FILE`",

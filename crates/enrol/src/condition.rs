@@ -23,6 +23,12 @@ pub fn measure_condition(data_dir: &Path, join: &Join, tls: &ServerTls, entrance
         reload_failed: runtime::config::has_reload_failed(),
         has_join_token: join.locate_token().is_some_and(|file| runtime::is_stored_on_disk(&file)),
         has_operator_token: runtime::is_stored_on_disk(&data_dir.join(OPERATOR_TOKEN_FILE)),
+        has_recovery_key: data_dir.ends_with("control") && runtime::is_stored_on_disk(&locate_recovery_key(data_dir)),
         ..NodeCondition::default()
     }
+}
+
+/// `cinnabar init` writes the key next to the configuration.
+fn locate_recovery_key(data_dir: &Path) -> std::path::PathBuf {
+    if data_dir.starts_with("/var/lib/cinnabar") { "/etc/cinnabar/recovery.key".into() } else { data_dir.with_file_name("recovery.key") }
 }

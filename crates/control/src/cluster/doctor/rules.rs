@@ -210,7 +210,7 @@ fn judge_machine(survey: &Survey, node: &Node, cases: &mut Cases) {
     }
     match &node.keepers {
         Some(report) if !report.problem.is_empty() => cases.add(FindingKind::KeeperFails, name, format!("reports: {}", report.problem)),
-        Some(report) if report.keepers.is_empty() => cases.add(FindingKind::KeysInTheClear, name, "has no keeper"),
+        Some(report) if report.keepers.is_empty() && !node.has_relay_role => cases.add(FindingKind::KeysInTheClear, name, "has no keeper"),
         _ => {}
     }
     if node.contact != Contact::Heard {
@@ -256,6 +256,7 @@ fn judge_files(node: &Node, cases: &mut Cases) {
         (keepers.is_some_and(|report| report.has_root_key), "its root key file (keys.root, by default identity/root.key)"),
         (keepers.is_some() && node.machine.has_join_token, "its join token (join.token_file)"),
         (node.machine.has_operator_token, "operator.token in its data directory"),
+        (node.machine.has_recovery_key, "recovery.key next to its configuration"),
     ];
     for (_, file) in files.iter().filter(|(is_left, _)| *is_left) {
         cases.add(FindingKind::SecretFileLeft, &node.name, format!("still has {file}"));
