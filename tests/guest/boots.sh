@@ -66,6 +66,11 @@ without_tpm() {
     sha256sum --check --quiet /run/sums
     check_supervised_units
     check_edge_that_cannot_run
+    step "a repeat leaves a disabled node alone"
+    prints recovery.key cinnabar doctor --all
+    systemctl disable --quiet --now cinnabar-control
+    fails cinnabar init --advertise secrets.example.com
+    has cinnabar-control ActiveState inactive
 }
 
 check_supervised_units() {

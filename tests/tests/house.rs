@@ -61,7 +61,7 @@ const PLAN: &[(&str, &str)] = &[
     // Commands that need keys or the formats of the state, which `cli` must not have.
     ("node_admin", "types seams seal state wire runtime keeper enrol feed consensus archive control audit_file display cli"),
     ("startup", "types seams seal state runtime keeper enrol feed edge cli node_admin"),
-    ("setup", "types seams disk seal wire runtime keeper enrol control client cli node_admin startup"),
+    ("setup", "types seams disk seal state wire runtime keeper enrol control client cli node_admin startup"),
     // Starts nodes in this process. It is a crate of its own, because both the binary and the benches do that.
     ("dev_cluster", "types seams seal state wire runtime keeper enrol feed dashboard control edge client cli node_admin startup"),
     ("bench", "types seams seal state wire runtime enrol feed oidc lookup consensus control edge client cli startup dev_cluster"),

@@ -76,7 +76,11 @@ impl ConfigFile {
     }
 
     /// Returns the configuration that the node will have.
-    pub(crate) fn decide<C: Checks>(&mut self, draft: Draft, is_in_use: bool) -> Result<C, Failure> {
+    pub(crate) fn decide<C: Checks>(&mut self, mut draft: Draft, is_in_use: bool) -> Result<C, Failure> {
+        // A node that rejoins must not lose its keeper because the option was forgotten.
+        if let Some(keepers) = self.existing.as_ref().and_then(|text| text.parse::<Table>().ok()?.remove("keeper")) {
+            draft.settings.entry("keeper").or_insert(keepers);
+        }
         let is_edited = |text: &str| text.split_once('\n').is_none_or(|(header, body)| header != format_header(body));
         let (path, kept) = (Path::new(&self.path), self.existing.as_ref().filter(|text| is_in_use || is_edited(text)));
         let Some(kept) = kept else { return config::parse(path, self.new.insert(draft.render())).map_err(misused) };

@@ -61,8 +61,8 @@ pub(crate) async fn run(global: &Global, arguments: &InitArgs) -> Result<(), Fai
         return print_dry_run(machine, &[&files.0, &files.1], Vec::from_iter(is_new.then_some(step)));
     }
 
-    let mut out = machine.out;
-    if is_new || provision.exists() {
+    let (mut out, is_unfinished) = (machine.out, is_new || provision.exists());
+    if is_unfinished {
         keepers::prepare(machine, &init.control.keeper)?;
         if bootstrap.exists() {
             init.discard_unused_keys()?;
@@ -80,13 +80,13 @@ pub(crate) async fn run(global: &Global, arguments: &InitArgs) -> Result<(), Fai
         Box::pin(init.provision(&provision)).await?;
         RealDisk.remove_file(&provision).map_err(failed)?;
     } else {
-        out.say("this machine's cluster already exists");
+        out.warn("this machine's cluster already exists. If it was restored elsewhere since, do not start this control node");
     }
     let Init { control, edge, .. } = &init;
     keepers::grant_access(machine, "control", &control.keeper)?;
     keepers::grant_access(machine, "edge", &edge.keeper)?;
-    machine.start_node("control", &control.node.data_dir, control.listen.health).await?;
-    machine.start_node("edge", &edge.node.data_dir, edge.listen.health).await?;
+    machine.start_node("control", &control.node.data_dir, control.listen.health, is_unfinished).await?;
+    machine.start_node("edge", &edge.node.data_dir, edge.listen.health, is_unfinished).await?;
     machine.report(out, &["control", "edge"], &init.list_facts()?, &init.list_advice()?)
 }
 

@@ -13,6 +13,7 @@ use runtime::{
 };
 use seal::JoinToken;
 use startup::joining;
+use state::{Stored, record::SignerSetRecord};
 use wire::internal::DescribeJoinReply;
 
 use crate::{
@@ -103,7 +104,7 @@ impl<'a> Join<'a> {
             self.enrol(Box::pin(joining::control_with_token(&config, KeyStore::control(&config), &metrics, &self.token))).await?;
         }
         keepers::grant_access(machine, self.role, &config.keeper)?;
-        machine.start_node(self.role, &config.node.data_dir, config.listen.health).await?;
+        machine.start_node(self.role, &config.node.data_dir, config.listen.health, is_new).await?;
         let next = "Check the voters with `cinnabar cluster status`. Run three or five: with two, losing either stops all writes.";
         self.report(&settings::describe_control(&config), config.keeper.is_empty(), next.to_owned())
     }
@@ -139,7 +140,7 @@ impl<'a> Join<'a> {
                 .await?;
         }
         keepers::grant_access(machine, self.role, &config.keeper)?;
-        machine.start_node(self.role, &config.node.data_dir, config.listen.health).await?;
+        machine.start_node(self.role, &config.node.data_dir, config.listen.health, is_new).await?;
         let [dir, socket] = ["", "edge.sock"].map(|name| quote_for_shell(&machine.locate(name)));
         let next = match &config.relay {
             Some(relay) => format!("Add edges behind it with `cinnabar join TOKEN_FILE --relay HOST:{}`.", relay.listen.port()),
@@ -158,6 +159,15 @@ impl<'a> Join<'a> {
                 return Err(Failure::usage("this machine's node belongs to another cluster, so nothing was changed"));
             }
             let data = self.machine.locate_data(self.role);
+            // A restore keeps the cluster's id, but not its first signers. The old control nodes would form a second cluster.
+            let (pinned, signers) = (runtime::read_checked_file(&layout.signers).map_err(failed)?, self.token.signers());
+            let is_same = pinned.trim_ascii() == signers.to_string().as_bytes()
+                || SignerSetRecord::decode(&pinned).is_ok_and(|set| set.hash(self.token.cluster()) == signers);
+            if self.role == "control" && !is_same {
+                return Err(Failure::usage(format!(
+                    "this node is from before a restore, and must not start: move {data} aside, then join again"
+                )));
+            }
             self.machine.out.warn(&format!("this node has already joined. If it was removed since, stop it and delete {data} first"));
             return Ok(None);
         }

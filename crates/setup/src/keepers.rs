@@ -75,6 +75,10 @@ pub(crate) fn parse_option(machine: &Machine<'_>, role: &str, text: &str) -> Res
 
 fn resolve_path(machine: &Machine<'_>, text: &str) -> Result<String, Failure> {
     let path = std::path::absolute(text).map_err(misused)?;
+    if let Some(parent) = path.ancestors().skip(1).find(|parent| machine.has_systemd() && parent.exists()).map(Path::to_string_lossy) {
+        let closed = |_| Failure::usage(format!("--keeper: the user {SERVICE_USER} cannot enter {parent}"));
+        run_tool("runuser", &["--user", SERVICE_USER, "--", "test", "-x", &parent]).map_err(closed)?;
+    }
     match ["/home", "/root", "/tmp", "/var/tmp", "/run/user"].into_iter().find(|hidden| machine.has_systemd() && path.starts_with(hidden)) {
         Some(hidden) => Err(Failure::usage(format!("--keeper: the node's sandbox hides {hidden}, so move the file elsewhere"))),
         None => Ok(path.display().to_string()),
@@ -125,9 +129,11 @@ pub(crate) fn grant_access(machine: &Machine<'_>, role: &str, keepers: &[KeeperC
         } else if keeper.name == "systemd" {
             install_drop_in("credential.conf", include_str!("../../../deploy/keepers/credential.conf"))?;
         } else if let Some(file) = keeper.pin_file.as_ref().or(keeper.path.as_ref()).or(token.as_ref())
+            && file.metadata().is_ok_and(|found| found.uid() == 0)
             && rustix::fs::access(file, rustix::fs::Access::WRITE_OK).is_ok()
         {
             run_tool("chown", &[SERVICE_USER, &file.to_string_lossy()])?;
+            machine.out.say(&format!("{} now belongs to the user {SERVICE_USER}", file.display()));
         }
     }
     Ok(())

@@ -3,7 +3,7 @@
 use std::{
     fs,
     net::SocketAddr,
-    os::unix::fs::PermissionsExt,
+    os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -71,15 +71,21 @@ impl<'a> Machine<'a> {
     }
 
     /// Starts a node under systemd, and waits until it is ready.
-    pub(crate) async fn start_node(&self, role: &str, data: &Path, health: SocketAddr) -> Result<(), Failure> {
+    pub(crate) async fn start_node(&self, role: &str, data: &Path, health: SocketAddr, is_new: bool) -> Result<(), Failure> {
         let Some(User { uid, gid, .. }) = &self.service_user else { return Ok(()) };
         let (unit, clock) = (format!("cinnabar-{role}"), RealClock::new());
         self.out.say(&format!("starting {unit}"));
+        if is_new || data.metadata().map_err(failed)?.uid() != uid.as_raw() {
+            run_tool("systemctl", &["enable", &unit])?;
+        }
         // A running node has its files already, and may delete some during the walk.
         if let Ok(_stopped) = runtime::DataLock::acquire(data) {
             run_tool("chown", &["-R", &format!("{uid}:{gid}"), &data.join(".").to_string_lossy()])?;
         }
-        run_tool("systemctl", &["enable", &unit])?;
+        // An operator disables a node that must not return, such as one from before a restore.
+        let disabled =
+            |_| Failure::failed(format!("{unit} is disabled, so it was not started. If it should run: `systemctl enable {unit}`"));
+        run_tool("systemctl", &["is-enabled", &unit]).map_err(disabled)?;
         run_tool("systemctl", &["start", "--no-block", &unit])?;
         // The keeper and the first sync can each take a whole timeout.
         let deadline = clock.monotonic().saturating_add(self.timeout.saturating_mul(3));

@@ -271,3 +271,24 @@ async fn app_create_checks_first_and_changes_nothing_that_exists() {
     assert_eq!(site.run(0, "exec container/2fa-api -- printenv NEW").await, "new\n");
     site.run(3, "app allow shpo --user $USER").await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn join_rejects_a_control_node_from_before_a_restore_and_keeps_its_keeper_when_it_rejoins() {
+    let mut site = Site::with_cluster().await;
+    site.join("two", "control", "--keeper file,path=~/key").await;
+    site.until_health_says("two", "[+] voter").await;
+    site.run(0, "snapshot save ~/backup").await;
+    site.servers.clear();
+    fs::remove_dir_all(site.at("one/control")).unwrap();
+    site.run(0, "snapshot restore ~/backup --config ~/one/control.toml --recovery-key-file ~/one/recovery.key").await;
+    site.start("one");
+    site.run(0, "node token create control --out ~/token").await;
+    assert!(site.set_up(2, "two", "join ~/token").await.contains("before a restore"));
+    fs::remove_dir_all(site.at("two/control")).unwrap();
+    site.set_up(0, "two", "join ~/token").await;
+    assert!(site.at("two/control/identity/keys.locked").exists());
+    until("the finding", async || {
+        Some(site.try_run("doctor --all").await.stdout).filter(|text| !text.contains("recovery.key")).map_or(Ok(()), Err)
+    })
+    .await;
+}

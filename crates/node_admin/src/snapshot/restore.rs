@@ -204,7 +204,7 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
     } else {
         format!(
             "edges resume replication if their `control.endpoints` includes {}. Existing contexts can use their tokens at this address. \
-             Add control nodes with `cinnabar node token create control` and `cinnabar cluster add`",
+             Add control nodes with `cinnabar node token create control` and `cinnabar join`",
             restored.address
         )
     });

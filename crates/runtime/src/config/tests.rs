@@ -248,3 +248,13 @@ fn config_absent_file_is_named_with_the_remedy() {
     let error = load::<EdgeConfig>(Path::new("nowhere/edge.toml")).unwrap_err().to_string();
     assert_eq!(error, "cannot read the configuration nowhere/edge.toml; specify another file with --config");
 }
+
+#[test]
+fn dashboard_url_is_shared_unless_it_names_this_node() {
+    for (advertise, url, is_shared) in
+        [("c1.example", "c1.example:7443", false), ("[fd00::1]", "[fd00::1]", false), ("c1.example", "ui.example", true)]
+    {
+        let text = format!("[listen]\nadvertise = '{advertise}:7400'\n[dashboard]\nlisten = '127.0.0.1:7443'\nurl = 'https://{url}'");
+        assert_eq!(parsed::<ControlConfig>(&text).unwrap().render_shared_settings().contains(url), is_shared, "{url}");
+    }
+}
