@@ -393,7 +393,7 @@ fn make_offer(
     };
     let (lookup, name) = (Arc::clone(lookup), config.node.name.clone());
     let offer = Offer::lookups(lookup, authenticator.clone(), name, limits, readiness, tasks.token().child_token());
-    let offer = offer.with_http(crate::local_view::router(Arc::clone(source.lookup.serving()), authenticator.clone(), source.owner));
+    let offer = offer.with_http(crate::local_view::router(Arc::clone(source), authenticator.clone()));
     let status = StatusServer::new(StatusService { source: Arc::clone(source), authenticator });
     offer.with_grpc(|routes| routes.add_service(status.max_decoding_message_size(STATUS_REQUEST_BYTES_MAX)))
 }

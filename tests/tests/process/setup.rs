@@ -270,6 +270,9 @@ async fn app_create_checks_first_and_changes_nothing_that_exists() {
     site.run(0, "app create container/2fa-api --from ~/.env --user $USER").await;
     assert_eq!(site.run(0, "exec container/2fa-api -- printenv NEW").await, "new\n");
     site.run(3, "app allow shpo --user $USER").await;
+    site.run(0, "key domain create pay").await;
+    site.run(0, "account edit --domain pay").await;
+    assert!(site.run(1, "app create cards --from ~/.env --user $USER").await.contains("key domain pay"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -20,7 +20,7 @@ pub(super) async fn run(session: &Session, command: AppCommand) -> Result<(), Fa
         AppCommand::Create(arguments) => create(session, &arguments).await,
         AppCommand::Allow(access) => {
             let edge = LocalEdge::find(session, &access)?.ok_or_else(|| Failure::usage("specify --user USER or --unit UNIT"))?;
-            edge.allow(edge.find_account_of_app().await?).await
+            edge.allow(edge.find_account_of_app().await?, types::Position::default()).await
         }
     }
 }
@@ -76,8 +76,7 @@ async fn create(session: &Session, arguments: &AppCreate) -> Result<(), Failure>
         session.out.say(&format!("on each machine that runs it: `cinnabar app allow {} --user USER`", access.app));
         return Ok(());
     };
-    edge.allow(account).await?;
-    edge.wait_for_position(receipt.and_then(|receipt| receipt.position).map(Into::into).unwrap_or_default()).await
+    edge.allow(account, receipt.and_then(|receipt| receipt.position).map(Into::into).unwrap_or_default()).await
 }
 
 /// The parts of an app that exist already.

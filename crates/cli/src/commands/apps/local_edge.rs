@@ -84,8 +84,8 @@ impl<'a> LocalEdge<'a> {
         self.add_rules(account).map(drop)
     }
 
-    /// Returns once the edge applies the rules.
-    pub(super) async fn allow(&self, account: AccountId) -> Result<(), Failure> {
+    /// Returns once the edge applies the rules, and has reached `position`.
+    pub(super) async fn allow(&self, account: AccountId, position: Position) -> Result<(), Failure> {
         let (out, file) = (self.session.out, self.file.display());
         let lock = fs::File::open(self.file.with_file_name("")).map_err(failed)?;
         lock.lock().map_err(failed)?;
@@ -101,13 +101,14 @@ impl<'a> LocalEdge<'a> {
         }
         self.grant_socket_access()?;
         self.reload().await?;
-        out.say(&format!("{readers} can read the secrets of {} on this machine ({file})", self.access.app));
-        Ok(())
-    }
-
-    pub(super) async fn wait_for_position(&self, position: Position) -> Result<(), Failure> {
-        if self.poll(&self.consumer, self.session.global.timeout, |view| view.position >= position).await?.position < position {
-            return Err(Failure::deadline("the app was created, but has not reached this machine's edge yet: see `cinnabar status`"));
+        let (app, view) =
+            (&self.access.app, self.poll(&self.consumer, self.session.global.timeout, |view| view.position >= position).await?);
+        match view.obstacles.iter().find(|(id, _)| *id == account) {
+            Some((_, why)) => return Err(Failure::failed(format!("{file} has the rules, but this edge cannot serve {app}: {why}"))),
+            None if view.position < position => {
+                return Err(Failure::deadline(format!("{app} has not reached this edge yet: see `cinnabar status`")));
+            }
+            None => out.say(&format!("{readers} can read the secrets of {app} on this machine ({file})")),
         }
         Ok(())
     }
