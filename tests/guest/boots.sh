@@ -64,6 +64,12 @@ without_tpm() {
     sha256sum /etc/cinnabar/* >/run/sums
     follow getting-started/quick-start.md 'cinnabar init|app create' >/dev/null
     sha256sum --check --quiet /run/sums
+    step "a rule applies once its user exists"
+    sed -n '/^\[\[peer/,$ { s/"shop"/"late"/; p }' /etc/cinnabar/edge.toml >/run/rule
+    cat /run/rule >>/etc/cinnabar/edge.toml
+    systemctl restart cinnabar-edge
+    useradd --groups cinnabar late
+    eventually prints "$value" sudo -u late cinnabar get shop shop/DATABASE_URL
     check_supervised_units
     check_edge_that_cannot_run
     step "a repeat leaves a disabled node alone"

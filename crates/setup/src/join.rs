@@ -13,7 +13,7 @@ use runtime::{
 };
 use seal::JoinToken;
 use startup::joining;
-use state::{Stored, record::SignerSetRecord};
+use state::record::SignerSetRecord;
 use wire::internal::DescribeJoinReply;
 
 use crate::{

@@ -7,7 +7,7 @@ use std::{
 };
 
 use cli::{
-    Failure, failed, misused,
+    Failure, misused,
     system::{SERVICE_USER, run_tool},
 };
 use keeper::ENCRYPTED_CREDENTIAL;
