@@ -34,6 +34,7 @@ pub(crate) struct Core {
     pub(crate) name: NodeName,
     /// Other nodes reach this node at this address, given as HOST:PORT.
     pub(crate) advertised: String,
+    pub(crate) key_sources: Vec<runtime::config::KeySource>,
     pub(crate) consensus: Consensus,
     pub(crate) audit: Audit,
     /// Calls to other control nodes go through this.

@@ -34,7 +34,7 @@ use crate::{
     probe::probe_tunnel,
     publish::StatePublisher,
     relay::{self, RelayPort},
-    reporter::{Reporter, reads, rollout_health, runners::RunnerReports},
+    reporter::{Reporter, reads, rollout_health, runners::RunnerReports, unknown_keys},
     revoked::RevocationFlag,
     status::{self, Checks, StatusService, StatusSource},
     upstream::Upstream,
@@ -319,6 +319,7 @@ fn start_reports(
     if let Some(every) = config.control.reads_every.duration() {
         reads::start(jobs, reporter.clone(), lookup.clone(), every);
     }
+    unknown_keys::start(jobs, reporter.clone(), serving.clone());
     rollout_health::start(jobs, reporter.clone(), serving.clone(), entropy);
     Some(log)
 }

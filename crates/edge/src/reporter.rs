@@ -5,6 +5,7 @@
 pub(crate) mod reads;
 pub(crate) mod rollout_health;
 pub(crate) mod runners;
+pub(crate) mod unknown_keys;
 
 use std::{sync::Arc, time::Duration};
 
@@ -33,12 +34,8 @@ pub(crate) struct Reporter {
 }
 
 impl Reporter {
-    /// A control node of an earlier release has no use for the report, which is no failure.
     pub(crate) async fn send_usage(&self, report: UsageReport) -> Result<(), String> {
-        let call = |channel, report| async {
-            let sent = UsageClient::new(channel).report(report).await;
-            sent.map(drop).or_else(|status| if status.code() == Code::Unimplemented { Ok(()) } else { Err(status) })
-        };
+        let call = |channel, report| async { ignore_unimplemented(UsageClient::new(channel).report(report).await) };
         self.send(&mut None, report, call).await
     }
 
@@ -65,4 +62,9 @@ impl Reporter {
         }
         Err(error)
     }
+}
+
+/// A control node of an earlier release has no use for the report, which is no failure.
+fn ignore_unimplemented<R>(sent: Result<R, Status>) -> Result<(), Status> {
+    sent.map(drop).or_else(|status| if status.code() == Code::Unimplemented { Ok(()) } else { Err(status) })
 }

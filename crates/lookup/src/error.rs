@@ -62,6 +62,9 @@ pub enum LookupError {
     },
     #[error("{what} has expired: replace it")]
     Expired { what: &'static str },
+    /// The issuer may have a new key. A proxy must not take this error about its client's token for one about its own.
+    #[error("the token's signing key is not among the issuer's known keys yet: retry shortly")]
+    UnknownSigningKey { is_callers: bool },
     /// The credential names a consumer that this copy does not have.
     #[error("{consumer} does not exist in account {} (at position {position}). {MAY_BE_NEW}", consumer.account)]
     NoConsumer { consumer: ConsumerRef, position: Position },
@@ -169,7 +172,8 @@ impl LookupError {
             Self::NotBound { .. } => ErrorKind::NotBound,
             Self::ScopeNotAllowed { .. } => ErrorKind::ScopeNotAllowed,
             Self::Deleted { .. } | Self::NoSuchSecret { .. } | Self::NoSuchVersion { .. } => ErrorKind::Absent,
-            Self::NotSynced | Self::BehindPosition { .. } => ErrorKind::NotSynced,
+            Self::NotSynced | Self::BehindPosition { .. } | Self::UnknownSigningKey { is_callers: true } => ErrorKind::NotSynced,
+            Self::UnknownSigningKey { is_callers: false } => ErrorKind::Unavailable,
             Self::NoCandidateServed => ErrorKind::Precondition,
             Self::TooStale { .. } => ErrorKind::TooStale,
             Self::TooManyNames { .. } => ErrorKind::TooLarge,
@@ -196,6 +200,7 @@ impl LookupError {
                 error.with_reason(reason::BINDING_TARGET_DELETED).with_argument("consumer", consumer).with_argument("binding", binding)
             }
             Self::NoSuchSecret { .. } => error.with_reason(reason::NOT_IN_BOUND_STORE),
+            Self::UnknownSigningKey { is_callers: true } => error.with_reason(reason::SIGNING_KEY_UNKNOWN).with_retry_after(RETRY_AFTER),
             Self::KeyMissing { .. } => error.with_reason(reason::KEY_MISSING),
             _ => error,
         }

@@ -11,18 +11,18 @@
 //! **Concurrency**: a repeated lookup does not come here. The lock is never held during the check of a signature.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     hash::{BuildHasher, Hash, Hasher, RandomState},
     sync::{Arc, LazyLock},
 };
 
 use oidc::{Purpose, SignedToken, TokenError, ValidToken};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use state::{
     Propagated,
     record::{IssuersEdition, RuleResult},
 };
-use types::{ConsumerRef, UnixMillis};
+use types::{ConsumerRef, IssuerName, UnixMillis};
 
 use crate::LookupError;
 
@@ -73,7 +73,11 @@ pub(crate) struct AcceptedToken {
 }
 
 #[derive(Default)]
-pub(crate) struct PodTokens(RwLock<BTreeMap<u64, Arc<AcceptedToken>>>);
+pub(crate) struct PodTokens {
+    accepted: RwLock<BTreeMap<u64, Arc<AcceptedToken>>>,
+    /// Issuers for which a token with an unknown key was seen.
+    pub(crate) outdated_issuers: Mutex<BTreeSet<IssuerName>>,
+}
 
 impl PodTokens {
     pub(crate) fn accept(&self, token: &PodToken, state: &Propagated, now: UnixMillis) -> Result<Arc<AcceptedToken>, LookupError> {
@@ -81,13 +85,13 @@ impl PodTokens {
         if let Some(known) = self.find(token).filter(|known| known.edition == edition && now < known.expires) {
             return Ok(known);
         }
-        let (valid, consumers) = check_token(&token.text, state, now)?;
+        let (valid, consumers) = check_token(token, self, state, now)?;
         let (subject, pod) = (format!("{}:{}", valid.issuer, valid.describe_holder()).into(), valid.describe_pod().map(Into::into));
         let accepted = Arc::new(AcceptedToken { token: token.clone(), edition, expires: valid.expires, consumers, subject, pod });
         if accepted.consumers.is_empty() {
             return Ok(accepted);
         }
-        let mut all = self.0.write();
+        let mut all = self.accepted.write();
         if all.len() >= TOKENS_MAX {
             // The hashes are random, so this drops a token by chance.
             all.pop_first();
@@ -97,7 +101,7 @@ impl PodTokens {
     }
 
     pub(crate) fn find(&self, token: &PodToken) -> Option<Arc<AcceptedToken>> {
-        self.0.read().get(&token.hash).filter(|known| known.token == *token).cloned()
+        self.accepted.read().get(&token.hash).filter(|known| known.token == *token).cloned()
     }
 
     /// Returns the remembered copy of a token, if there is one.
@@ -106,23 +110,33 @@ impl PodTokens {
     }
 
     pub(crate) fn forget_expired(&self, now: UnixMillis) {
-        let expired: Vec<u64> = self.0.read().iter().filter(|(_, known)| known.expires <= now).map(|(hash, _)| *hash).collect();
+        let expired: Vec<u64> = self.accepted.read().iter().filter(|(_, known)| known.expires <= now).map(|(hash, _)| *hash).collect();
         for hash in expired {
-            self.0.write().remove(&hash);
+            self.accepted.write().remove(&hash);
         }
     }
 }
 
-fn check_token(text: &str, state: &Propagated, now: UnixMillis) -> Result<(ValidToken, Vec<ConsumerRef>), LookupError> {
+fn check_token(
+    token: &PodToken,
+    seen: &PodTokens,
+    state: &Propagated,
+    now: UnixMillis,
+) -> Result<(ValidToken, Vec<ConsumerRef>), LookupError> {
     let revoked = |what: String| LookupError::Revoked { what, position: state.position() };
     let refuse = |error: TokenError| match error {
+        // If the token has expired, or its key was known before, only a new token helps. `revoked` makes its holder reread the file.
+        TokenError::UnknownKey { issuers, claimed_expiry } if claimed_expiry > Some(now) && seen.find(token).is_none() => {
+            seen.outdated_issuers.lock().extend(issuers);
+            LookupError::UnknownSigningKey { is_callers: true }
+        }
         // A later state may change these, or the pod's next token.
         TokenError::UnknownIssuer { .. } | TokenError::UnknownKey { .. } | TokenError::Expired | TokenError::NotYetValid => {
             revoked(error.to_string())
         }
         _ => LookupError::NotAToken { reason: format!("invalid: {error}") },
     };
-    let signed = SignedToken::verify(text, &state.issuers()?).map_err(refuse)?;
+    let signed = SignedToken::verify(&token.text, &state.issuers()?).map_err(refuse)?;
     let cluster = state.settings()?.ok_or(LookupError::NotSynced)?.cluster;
     let token = signed.accept_for(Purpose::Lookup, cluster, now).map_err(refuse)?;
     let rules = token.select_rules(state.lookup_rules(&token.issuer)?);

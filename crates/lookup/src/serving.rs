@@ -177,6 +177,11 @@ impl Serving {
         self.prepared.clear();
     }
 
+    /// Returns the issuers for which a client has sent a token with an unknown key since the last call.
+    pub fn take_outdated_issuers(&self) -> Vec<types::IssuerName> {
+        std::mem::take(&mut *self.pod_tokens.outdated_issuers.lock()).into_iter().collect()
+    }
+
     pub fn is_revoked(&self) -> bool {
         self.revoked.load(Ordering::Acquire)
     }

@@ -68,7 +68,7 @@ pub enum TokenError {
     UnknownIssuer { url: String },
     /// These issuers have the token's URL. One of them may have a new key.
     #[error("the token's signing key is not among the issuer's known keys")]
-    UnknownKey { issuers: Vec<IssuerName> },
+    UnknownKey { issuers: Vec<IssuerName>, claimed_expiry: Option<UnixMillis> },
     #[error("the token's signature is invalid")]
     Signature,
     #[error("the token has the audience {got}, but its only audience must be {wanted}")]
@@ -81,7 +81,7 @@ pub enum TokenError {
     Expired,
     #[error("the token is not valid yet: check the clocks")]
     NotYetValid,
-    #[error("the token's lifetime is {}, but the maximum for a pod token is one hour", roughly(*lifetime))]
+    #[error("the token's lifetime is {}, but the maximum is one hour. Lower the job's `timeout` in GitLab, or `expirationSeconds` in Kubernetes", roughly(*lifetime))]
     LastsTooLong { lifetime: Duration },
 }
 
@@ -126,7 +126,8 @@ impl SignedToken {
             None => 1,
             Some(_) => 2,
         });
-        let mut error = TokenError::UnknownKey { issuers: candidates.iter().map(|(name, _)| name.clone()).collect() };
+        let claimed_expiry = read_time(&claims, "exp").unwrap_or_default();
+        let mut error = TokenError::UnknownKey { issuers: candidates.iter().map(|(name, _)| name.clone()).collect(), claimed_expiry };
         for (issuer, record) in candidates {
             let keys = &record.published.keys;
             for key in keys.iter().filter(|key| header.kid.as_ref().map_or(keys.len() == 1, |id| *id == key.id)) {
@@ -172,12 +173,12 @@ impl SignedToken {
             let wanted = self.client_id.clone().unwrap_or_else(|| purpose.audience(cluster));
             return Err(TokenError::Audience { got: show(&audience.to_string()), wanted });
         }
-        let expires = self.read_time("exp")?.ok_or(TokenError::Claim { name: "exp" })?;
-        let issued = self.read_time("iat")?;
+        let expires = read_time(&self.claims, "exp")?.ok_or(TokenError::Claim { name: "exp" })?;
+        let issued = read_time(&self.claims, "iat")?;
         if expires <= now {
             return Err(TokenError::Expired);
         }
-        if issued.max(self.read_time("nbf")?).is_some_and(|begins| begins > now.plus(CLOCK_AHEAD_MAX)) {
+        if issued.max(read_time(&self.claims, "nbf")?).is_some_and(|begins| begins > now.plus(CLOCK_AHEAD_MAX)) {
             return Err(TokenError::NotYetValid);
         }
         if purpose != Purpose::Login {
@@ -190,13 +191,6 @@ impl SignedToken {
             self.machine()?;
         }
         Ok(expires)
-    }
-
-    fn read_time(&self, name: &'static str) -> Result<Option<UnixMillis>, TokenError> {
-        let Some(value) = self.claims.get(name) else { return Ok(None) };
-        let seconds = value.as_f64().ok_or(TokenError::Claim { name })?;
-        // The cast saturates.
-        Ok(Some(UnixMillis::new((seconds * 1000.0) as u64)))
     }
 
     pub fn machine(&self) -> Result<Machine<'_>, TokenError> {
@@ -246,6 +240,13 @@ fn has_signed(key: &IssuerKey, claimed: Algorithm, text: &str) -> bool {
     };
     let (Some((message, signature)), Ok(key)) = (text.rsplit_once('.'), key) else { return false };
     algorithm == claimed && matches!(crypto::verify(signature, message.as_bytes(), &key, algorithm), Ok(true))
+}
+
+fn read_time(claims: &Value, name: &'static str) -> Result<Option<UnixMillis>, TokenError> {
+    let Some(value) = claims.get(name) else { return Ok(None) };
+    let seconds = value.as_f64().ok_or(TokenError::Claim { name })?;
+    // The cast saturates.
+    Ok(Some(UnixMillis::new((seconds * 1000.0) as u64)))
 }
 
 fn read_text<'a>(claims: &'a Value, pointer: &'static str) -> Result<&'a str, TokenError> {

@@ -44,6 +44,7 @@ reasons! {
     BINDING_TARGET_DELETED = "binding_target_deleted" [consumer, binding] "The secret or store behind the binding was deleted.";
     NOT_IN_BOUND_STORE = "not_in_bound_store" [] "The bound store has no secret of this name that the consumer may read.";
     KEY_MISSING = "key_missing" [] "This node does not have the key for the value yet.";
+    SIGNING_KEY_UNKNOWN = "signing_key_unknown" [] "This node does not have the key that signed the caller's JWT, and has requested it.";
 
     // The client's own errors, which no server sends.
     CONNECTION_FAILED = "connection_failed" [cause] "The connection could not be established, or was lost.";

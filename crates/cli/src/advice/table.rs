@@ -78,7 +78,8 @@ const ADVICE: &[(&[&str], &str)] = &[
     (&[reason::CONSUMER_ABSENT], "Check the account's id under [[peer]] in the edge's configuration, or create the consumer: `cinnabar consumer create {consumer}`."),
     (&[reason::BINDING_TARGET_DELETED], "To bind it again: `cinnabar bind {consumer} {binding}=STORE/NAME --replace`"),
     (&[reason::NOT_IN_BOUND_STORE], "`cinnabar secret list STORE` shows the names and scopes."),
-    (&[reason::KEY_MISSING], "Check this edge's connection with `cinnabar status`, or choose another edge with `--edge`."),
+    (&[reason::SIGNING_KEY_UNKNOWN], "Check the control plane with `cinnabar doctor`. If the issuer was created with `--keys`, replace them."),
+(&[reason::KEY_MISSING], "Check this edge's connection with `cinnabar status`, or choose another edge with `--edge`."),
 ];
 
 /// Returns the advice for the error's reason. The name of a missing argument stays in capitals, for the person to fill in.

@@ -47,6 +47,8 @@ pub(crate) struct RateLimits {
 
 /// The node asks the leader for at most this many callers with unknown tokens at once.
 const STRANGERS_MAX: usize = 64;
+/// Anybody can use up a fetch, so the next one must come well within a reader's default timeout.
+const KEY_FETCHES_PER_MINUTE: NonZeroU32 = NonZeroU32::new(6).unwrap();
 /// At most this many sign-ins wait for a provider at once.
 const SIGN_INS_MAX: usize = 32;
 
@@ -72,7 +74,11 @@ impl RateLimits {
             all_strangers: all_strangers.map(|quota| Limit::new(quota, 1, clock)),
             places: Semaphore::new(STRANGERS_MAX),
             sign_ins: Arc::new(Semaphore::new(SIGN_INS_MAX)),
-            key_fetches: Limit::new(Quota::per_minute(NonZeroU32::MIN), state::limits::ISSUERS_MAX, clock),
+            key_fetches: Limit::new(
+                Quota::per_minute(KEY_FETCHES_PER_MINUTE).allow_burst(NonZeroU32::MIN),
+                state::limits::ISSUERS_MAX,
+                clock,
+            ),
             key_fetch_turn: Semaphore::new(1),
         }
     }
@@ -91,7 +97,7 @@ impl RateLimits {
         self.key_fetch_turn.acquire().await.ok()
     }
 
-    /// Counts a fetch of an issuer's keys because of an unknown one. Returns false if there was one within a minute.
+    /// Counts a fetch of an issuer's keys because of an unknown one. Returns false if there was one within ten seconds.
     pub(crate) fn may_fetch_keys(&self, issuer: &IssuerName) -> bool {
         self.key_fetches.count(issuer).is_ok()
     }

@@ -1,13 +1,13 @@
 //! Checks the signed identities of strangers, and keeps the keys of their issuers current.
 //!
-//! Each control node fetches each issuer's keys once a minute, and at once when it meets an unknown key. So the keys stay current while any
-//! node reaches the issuer, and each knows whether it does.
+//! Each control node fetches each issuer's keys once a minute, and at once when it or an edge meets an unknown key. So the keys stay
+//! current while any node reaches the issuer, and each knows whether it does.
 //!
 //! **Invariants**
 //! 1. The last good keys stay in force while a provider is down. A well-formed key set revokes every key that it lacks, even if it
 //!    cannot be used itself.
 //! 2. A token with a known key never waits for a provider.
-//! 3. Strangers make a node fetch an issuer's keys once a minute at most. Each refused token counts as an unknown one of its address.
+//! 3. Strangers make a node fetch an issuer's keys once in ten seconds at most. Each rejected token counts against its address.
 
 pub(crate) mod provider;
 
@@ -95,11 +95,11 @@ fn verify_on(state: &State, text: &str) -> Result<Result<SignedToken, TokenError
 pub(crate) async fn verify_with_newest_keys(core: &Arc<Core>, text: &str) -> Result<(Result<SignedToken, TokenError>, State), PublicError> {
     let state = core.newest_state().await?;
     let issuers = match verify_on(&state, text)? {
-        Err(TokenError::UnknownKey { issuers }) => issuers,
+        Err(TokenError::UnknownKey { issuers, .. }) => issuers,
         verified => return Ok((verified, state)),
     };
     drop(state);
-    // A caller who hangs up must not waste the one fetch of this minute.
+    // A caller who hangs up must not waste the one fetch that the rate limit allows.
     run_detached(core, "fetch keys", fetch_for_unknown_key(core.clone(), issuers).boxed()).await?;
     let state = core.newest_state().await?;
     Ok((verify_on(&state, text)?, state))
@@ -111,12 +111,30 @@ async fn fetch_for_unknown_key(core: Arc<Core>, issuers: Vec<IssuerName>) -> Res
     for issuer in &issuers {
         let record = core.consensus.local_state().issuer(issuer).map_err(damaged)?;
         let Some(record) = record.filter(|_| core.limits.may_fetch_keys(issuer)) else { continue };
-        if let Err(error) = refresh_keys(&core, issuer, &record).await {
-            tracing::warn!(%issuer, reason = error.message, "a token is signed with an unknown key, and the issuer's keys \
-                cannot be fetched");
-        }
+        refresh_or_warn(core.clone(), issuer.clone(), record).await;
     }
     Ok(())
+}
+
+/// Fetches in the background, because a whole fleet may ask at once.
+pub(crate) fn request_keys(core: &Arc<Core>, issuers: impl IntoIterator<Item = IssuerName>) {
+    for issuer in issuers {
+        if let Ok(Some(record)) = core.consensus.local_state().issuer(&issuer)
+            && core.limits.may_fetch_keys(&issuer)
+        {
+            let owned = core.clone();
+            core.spawn("fetch keys", async move {
+                let _turn = owned.limits.turn_to_fetch_keys().await;
+                refresh_or_warn(owned.clone(), issuer, record).await;
+            });
+        }
+    }
+}
+
+async fn refresh_or_warn(core: Arc<Core>, issuer: IssuerName, record: IssuerRecord) {
+    if let Err(error) = refresh_keys(&core, &issuer, &record).await {
+        tracing::warn!(%issuer, reason = error.message, "a token is signed with an unknown key, and the issuer's keys cannot be fetched");
+    }
 }
 
 /// Fails only if the issuer does.
@@ -124,7 +142,7 @@ async fn refresh_keys(core: &Core, issuer: &IssuerName, record: &IssuerRecord) -
     if !record.settings.fetches_keys {
         return Ok(());
     }
-    let fetched = provider::fetch_keys(core, &record.settings).await;
+    let fetched = provider::fetch_keys(core, issuer, &record.settings).await;
     let outcome = if fetched.is_ok() { "ok" } else { "failed" };
     metrics::counter!("cinnabar_control_key_fetches_total", "issuer" => issuer.to_string(), "outcome" => outcome).increment(1);
     let (published, result) = match fetched {

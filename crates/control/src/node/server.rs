@@ -200,6 +200,7 @@ impl Control {
             node,
             name: config.node.name.clone(),
             advertised,
+            key_sources: config.key_source.clone(),
             consensus,
             audit: Audit::new(audit, cuts),
             transport,

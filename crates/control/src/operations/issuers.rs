@@ -105,7 +105,7 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateIssuerRequest) -
         return show_created(&core, &issuer, &reply);
     }
     let published = if settings.fetches_keys {
-        provider::fetch_keys(&core, &settings).await.map_err(|failed| failed.error)?
+        provider::fetch_keys(&core, &issuer, &settings).await.map_err(|failed| failed.error)?
     } else {
         let keys = oidc::read_keys(message.keys_json.as_bytes()).map_err(|error| FieldError::malformed("keys_json", error))?;
         IssuerKeys { keys, endpoints: None }

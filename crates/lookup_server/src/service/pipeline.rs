@@ -156,6 +156,7 @@ impl StreamLookups {
             Ok(owner) => Ok(v1::Identity { consumer: Some(owner.into()), refusal: String::new() }),
             // The usual advice is about lookups, which the token's owner does not make.
             Err(error @ LookupError::Expired { .. }) => Ok(v1::Identity { consumer: None, refusal: error.to_string() }),
+            Err(LookupError::UnknownSigningKey { .. }) => Err(LookupError::UnknownSigningKey { is_callers: false }),
             Err(LookupError::Revoked { what, .. }) => Ok(v1::Identity { consumer: None, refusal: what }),
             Err(error) if matches!(error.kind(), ErrorKind::Unauthenticated | ErrorKind::Revoked) => {
                 Ok(v1::Identity { consumer: None, refusal: error.to_string() })

@@ -51,6 +51,31 @@ pub struct ControlConfig {
     /// These rules apply to the socket `lookups.unix`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub peer: Vec<PeerRule>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub key_source: Vec<KeySource>,
+}
+
+/// Fetches an issuer's keys from a URL that requires a bearer token, such as the Kubernetes API server, instead of through OIDC discovery.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct KeySource {
+    /// Name of an issuer that was created without `--keys` and `--client-id`.
+    ///
+    /// Example: `"kubernetes"`
+    pub issuer: String,
+    /// URL of the JSON Web Key Set (JWKS).
+    ///
+    /// Example: `"https://kubernetes.default.svc/openid/v1/jwks"`
+    pub url: String,
+    /// File containing the bearer token. It is read for each request.
+    ///
+    /// Example: `"/var/run/secrets/kubernetes.io/serviceaccount/token"`
+    pub token_file: PathBuf,
+    /// CA certificates for the server. Defaults to the system trust store.
+    ///
+    /// Example: `"/var/run/secrets/kubernetes.io/serviceaccount/ca.crt"`
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_file: Option<PathBuf>,
 }
 
 /// Set `lookups.unix` or `lookups.grpc` to serve lookups from this control node. If the node loses contact with the quorum, the same
@@ -261,6 +286,7 @@ impl Default for ControlConfig {
             rates: Rates::default(),
             lookups: ControlLookups::default(),
             dashboard: None,
+            key_source: Vec::new(),
             audit: AuditConfig::default(),
             snapshots: SnapshotsConfig::default(),
             log: LogConfig::default(),

@@ -1,11 +1,14 @@
-//! `Usage`: nodes report who holds which secrets.
+//! `Usage`: nodes report who holds which secrets, and which issuers may have a new key.
 
 use state::record::NodeRole;
 use tonic::{Request, Response, Status, async_trait};
-use wire::internal::{UsageReport, UsageReported, usage_server::Usage};
+use wire::internal::{UnknownKeysReport, UsageReport, UsageReported, usage_server::Usage};
 
 use super::Services;
-use crate::{api::admission::CallingNode, cluster::usage};
+use crate::{
+    api::admission::CallingNode,
+    cluster::{issuers, usage},
+};
 
 #[async_trait]
 impl Usage for Services {
@@ -16,6 +19,12 @@ impl Usage for Services {
             NodeRole::Control => usage::keep(&self.0, report)?,
             _ => usage::publish(&self.0, sender.id, report).await?,
         }
+        Ok(Response::new(UsageReported {}))
+    }
+
+    async fn report_unknown_keys(&self, request: Request<UnknownKeysReport>) -> Result<Response<UsageReported>, Status> {
+        CallingNode::from_request(&request)?;
+        issuers::request_keys(&self.0, request.get_ref().issuers.iter().filter_map(|name| name.parse().ok()));
         Ok(Response::new(UsageReported {}))
     }
 }

@@ -6,10 +6,13 @@ use bytes::Bytes;
 use http::{Request, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
 use oidc::{Discovery, DocumentError};
-use runtime::http::{PooledClient, pooled_client_from_pem};
+use runtime::{
+    config::KeySource,
+    http::{PooledClient, pooled_client, pooled_client_from_pem},
+};
 use seams::timeout;
 use state::record::{IssuerKey, IssuerKeys, IssuerRecord, IssuerSettings};
-use types::with_causes;
+use types::{IssuerName, with_causes};
 use wire::{ErrorKind, PublicError, parse::FieldError, v1};
 
 use crate::core::Core;
@@ -30,16 +33,30 @@ impl From<PublicError> for FetchError {
 }
 
 /// Fetches an issuer's description, and then the keys that this names.
-pub(crate) async fn fetch_keys(core: &Core, settings: &IssuerSettings) -> Result<IssuerKeys, FetchError> {
+pub(crate) async fn fetch_keys(core: &Core, issuer: &IssuerName, settings: &IssuerSettings) -> Result<IssuerKeys, FetchError> {
+    if let Some(source) = core.key_sources.iter().find(|source| source.issuer == issuer.as_str()) {
+        return fetch_from_source(core, source).await;
+    }
     let provider = Provider::new(core, settings)?;
     let url = Discovery::locate(&settings.url);
-    let discovery = Discovery::read(&settings.url, &provider.get(&url).await?).map_err(|error| report_failure(&url, error))?;
+    let discovery = Discovery::read(&settings.url, &provider.get(&url, None).await?).map_err(|error| report_failure(&url, error))?;
     let endpoints = settings.client_id.as_ref().map(|_| discovery.sign_in_endpoints()).transpose();
-    let document = provider.get(&discovery.jwks_uri).await?;
+    let document = provider.get(&discovery.jwks_uri, None).await?;
     let reject = |url, error| FetchError { error: report_failure(url, error), still_published: oidc::list_published_keys(&document) };
     let endpoints = endpoints.map_err(|error| reject(&url, error))?;
     let keys = oidc::read_keys(&document).map_err(|error| reject(&discovery.jwks_uri, error))?;
     Ok(IssuerKeys { keys, endpoints })
+}
+
+/// Only this node's configuration can say where its token goes. An issuer's record cannot.
+async fn fetch_from_source(core: &Core, KeySource { url, token_file, ca_file, .. }: &KeySource) -> Result<IssuerKeys, FetchError> {
+    oidc::check_url("key_source.url", url).map_err(|error| report_failure(url, error))?;
+    let client = pooled_client(ca_file.as_deref()).map_err(|error| report_failure(url, with_causes(&error)))?;
+    let token =
+        std::fs::read_to_string(token_file).map_err(|error| report_failure(url, format_args!("{}: {error}", token_file.display())))?;
+    let document = Provider { core, client }.get(url, Some(token.trim())).await?;
+    let reject = |error| FetchError { error: report_failure(url, error), still_published: oidc::list_published_keys(&document) };
+    Ok(IssuerKeys { keys: oidc::read_keys(&document).map_err(reject)?, endpoints: None })
 }
 
 /// Exchanges the code of a sign-in for the person's ID token. The provider checks that the verifier belongs to the code.
@@ -79,8 +96,10 @@ impl<'a> Provider<'a> {
         Ok(Self { core, client })
     }
 
-    async fn get(&self, url: &str) -> Result<Bytes, PublicError> {
-        match self.send(url, Request::get(url), Bytes::new()).await? {
+    async fn get(&self, url: &str, token: Option<&str>) -> Result<Bytes, PublicError> {
+        let request =
+            token.iter().fold(Request::get(url), |request, token| request.header(header::AUTHORIZATION, format!("Bearer {token}")));
+        match self.send(url, request, Bytes::new()).await? {
             (StatusCode::OK, answer) => Ok(answer),
             (status, _) => Err(report_failure(url, format_args!("it returned {status}"))),
         }

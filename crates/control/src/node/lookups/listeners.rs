@@ -101,11 +101,12 @@ async fn open_when_recovered(core: Arc<Core>, lookups: Arc<Lookups>) {
     }
 }
 
-/// Keeps readiness and metrics up to date until the node stops.
+/// Keeps readiness, metrics and issuer keys up to date until the node stops.
 async fn watch(core: Arc<Core>, lookups: Arc<Lookups>, entrance: Entrance, ready: Check) {
     let serving = lookups.serving();
     let mut positions = serving.watch_position();
     loop {
+        crate::cluster::issuers::request_keys(&core, serving.take_outdated_issuers());
         let (synced, fresh, revoked) = (serving.position().is_some(), serving.fresh_enough(), serving.is_revoked());
         match (synced, fresh, revoked) {
             (_, _, true) => ready.not_ready("this node is revoked"),

@@ -1,0 +1,28 @@
+//! Asks the control plane to fetch an issuer's keys when a client sends a token with an unknown one. The keys arrive by replication.
+
+use std::{sync::Arc, time::Duration};
+
+use lookup::Serving;
+use runtime::jobs::{Job, JobResult, Jobs, Outcome, step};
+use wire::internal::{UnknownKeysReport, usage_client::UsageClient};
+
+use super::{Reporter, ignore_unimplemented};
+
+/// Unauthenticated clients can cause reports, so their rate is limited.
+const PAUSE_AFTER_REPORT: Duration = Duration::from_secs(5);
+
+pub(crate) fn start(jobs: &Jobs, reporter: Reporter, serving: Arc<Serving>) {
+    let job = Job::new("report_unknown_keys", Duration::from_secs(1));
+    jobs.start(job, (reporter, serving), |(reporter, serving)| step(send_if_due(reporter, serving)));
+}
+
+/// A failed report is not kept, because the client's next attempt causes another.
+async fn send_if_due(reporter: &Reporter, serving: &Serving) -> JobResult {
+    let issuers: Vec<String> = serving.take_outdated_issuers().into_iter().map(Into::into).collect();
+    if issuers.is_empty() {
+        return Ok(Outcome::Done);
+    }
+    let call = |channel, report| async { ignore_unimplemented(UsageClient::new(channel).report_unknown_keys(report).await) };
+    reporter.send(&mut None, UnknownKeysReport { issuers }, call).await?;
+    Ok(Outcome::RunAgainIn(PAUSE_AFTER_REPORT))
+}
