@@ -81,14 +81,14 @@ pub enum SecretFileError {
 /// Reads a file or a pipe that only its owner may read. The mode is checked on the open file, so that it cannot change in between.
 ///
 /// systemd and Kubernetes put files where this user cannot change them, and often
-/// let a group read them. Such a file is accepted, and the log has a warning.
+/// let a group read them. Such a file is accepted, with a warning unless the group is this process's own.
 pub fn read_secret_file(path: &Path) -> Result<Vec<u8>, SecretFileError> {
     let failed = |operation| move |source| SecretFileError::Io { operation, path: path.to_owned(), source };
     let file = fs::File::open(path).map_err(failed("open"))?;
     let metadata = file.metadata().map_err(failed("read"))?;
     // A device keeps nothing that others could read, and nobody should be told to change its mode.
     if metadata.is_file() || metadata.file_type().is_fifo() {
-        check_mode(path, metadata.mode() & 0o7777, || can_change_mode(&file, &metadata))?;
+        check_mode(path, metadata.mode() & 0o7777, metadata.gid(), || can_change_mode(&file, &metadata))?;
     }
     if metadata.len() > SECRET_FILE_BYTES_MAX {
         return Err(SecretFileError::TooLong { path: path.to_owned(), got: metadata.len() });
@@ -103,7 +103,7 @@ pub fn read_secret_file(path: &Path) -> Result<Vec<u8>, SecretFileError> {
     Ok(bytes)
 }
 
-fn check_mode(path: &Path, mode: u32, can_change: impl FnOnce() -> bool) -> Result<(), SecretFileError> {
+fn check_mode(path: &Path, mode: u32, group: u32, can_change: impl FnOnce() -> bool) -> Result<(), SecretFileError> {
     if mode & 0o077 == 0 {
         return Ok(());
     }
@@ -113,6 +113,10 @@ fn check_mode(path: &Path, mode: u32, can_change: impl FnOnce() -> bool) -> Resu
     }
     if mode & 0o037 != 0 {
         return Err(SecretFileError::Mounted { path: path.to_owned(), mode });
+    }
+    // Kubernetes gives mounted files to the pod's own group.
+    if group == rustix::process::getegid().as_raw() {
+        return Ok(());
     }
     // Some files are checked every few seconds.
     static WARNED: Mutex<BTreeSet<PathBuf>> = Mutex::new(BTreeSet::new());
@@ -228,13 +232,13 @@ mod tests {
     fn secret_file_that_cannot_be_changed_may_be_read_by_a_group_but_not_by_everybody() {
         let path = Path::new("/run/secrets/token");
         for mode in [0o400, 0o600] {
-            check_mode(path, mode, || true).unwrap();
+            check_mode(path, mode, 0, || true).unwrap();
         }
-        check_mode(path, 0o440, || false).unwrap();
-        check_mode(path, 0o640, || false).unwrap();
-        assert!(matches!(check_mode(path, 0o440, || true), Err(SecretFileError::Mode { .. })));
+        check_mode(path, 0o440, 0, || false).unwrap();
+        check_mode(path, 0o640, 0, || false).unwrap();
+        assert!(matches!(check_mode(path, 0o440, 0, || true), Err(SecretFileError::Mode { .. })));
         for mode in [0o444, 0o644, 0o660, 0o604] {
-            let error = check_mode(path, mode, || false).unwrap_err().to_string();
+            let error = check_mode(path, mode, 0, || false).unwrap_err().to_string();
             assert!(error.contains("with mode 0440") && !error.contains("chmod"), "{error}");
         }
     }
