@@ -27,7 +27,9 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::arguments::parse_duration;
 
-pub use accounts::{AccountCommand, BindingCommand, ConsumerCommand, ConsumerTokenCommand, QuotaCommand, StoreCommand};
+pub use accounts::{
+    AccountCommand, BindingCommand, ConsumerCommand, ConsumerGrantCommand, ConsumerTokenCommand, QuotaCommand, StoreCommand,
+};
 pub use audit::{AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify};
 pub use bench::{BenchCommand, BenchCommon, BenchLookup, BenchPropagate, BenchRow, BenchScale, BenchWrite};
 pub use cluster::{CaCommand, ClusterCommand, ClusterInit};

@@ -35,13 +35,13 @@ pub use failure::{Failure, failed, misused};
 pub use grammar::{
     AccountCommand, AliasSecretCommand, AliasStoreCommand, AppAccess, AppCommand, AppCreate, AuditCommand, AuditExport, AuditFilters,
     AuditList, AuditVerify, BenchCommand, BenchCommon, BenchLookup, BenchPropagate, BenchRow, BenchScale, BenchWrite, BindingCommand,
-    CaCommand, Cli, ClusterCommand, ClusterInit, Command, ConfigCommand, ConsumerCommand, ConsumerTokenCommand, ContextCommand,
-    ControlArgs, DevArgs, DomainCommand, ExecArgs, FileForm, Format, FromData, GatewayCommand, Global, ImportArgs, InitArgs, IssuerCommand,
-    IssuerCreate, JoinArgs, JoinTokenCommand, KeeperCommand, KeeperPkcs11, KeyCommand, KeySettings, LevelArgs, LevelCommand, LoginArgs,
-    LookupArgs, MachineArgs, NodeCommand, NodeKind, OnChange, PageArgs, Permission, PlanArgs, QuotaCommand, RemoteArgs, RenderArgs,
-    RoleCommand, RolloutCommand, RotateCommand, RotateKek, RotateRoot, RuleCommand, RuleCreate, SecretArgs, SecretCommand,
-    SecretsStoreCommand, ServerArgs, SnapshotCommand, SnapshotRestore, SnapshotSave, SnapshotVerify, SourceArgs, StagingArgs, SteerArgs,
-    StoreCommand, TokenCommand, UsageArgs, ValueArgs, WorkerCommand, WorkerRelease, WorkerRun,
+    CaCommand, Cli, ClusterCommand, ClusterInit, Command, ConfigCommand, ConsumerCommand, ConsumerGrantCommand, ConsumerTokenCommand,
+    ContextCommand, ControlArgs, DevArgs, DomainCommand, ExecArgs, FileForm, Format, FromData, GatewayCommand, Global, ImportArgs,
+    InitArgs, IssuerCommand, IssuerCreate, JoinArgs, JoinTokenCommand, KeeperCommand, KeeperPkcs11, KeyCommand, KeySettings, LevelArgs,
+    LevelCommand, LoginArgs, LookupArgs, MachineArgs, NodeCommand, NodeKind, OnChange, PageArgs, Permission, PlanArgs, QuotaCommand,
+    RemoteArgs, RenderArgs, RoleCommand, RolloutCommand, RotateCommand, RotateKek, RotateRoot, RuleCommand, RuleCreate, SecretArgs,
+    SecretCommand, SecretsStoreCommand, ServerArgs, SnapshotCommand, SnapshotRestore, SnapshotSave, SnapshotVerify, SourceArgs,
+    StagingArgs, SteerArgs, StoreCommand, TokenCommand, UsageArgs, ValueArgs, WorkerCommand, WorkerRelease, WorkerRun,
 };
 pub use keyboard::Keyboard;
 pub use output::Output;

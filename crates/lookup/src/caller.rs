@@ -23,7 +23,7 @@ use std::{
 use arc_swap::ArcSwap;
 use seal::ConsumerToken;
 use seams::mutation::{self, Mutation};
-use state::Propagated;
+use state::{Propagated, record::ConsumerTokenRecord};
 use tokio::sync::watch;
 use types::{AccountId, ConsumerKind, ConsumerName, ConsumerRef, UnixMillis, prefixes};
 use wire::{ReaderKind, parse::ConsumerTarget};
@@ -246,6 +246,9 @@ impl Caller {
                 (state.and_then(|state| state.consumer(consumer).ok()?).map(|_| consumer.clone()), None)
             }
             Proof::Consumer { consumer, .. } => (Some(consumer.clone()), None),
+            Proof::Token(hash) if let Some(Ok(Some(login))) = state.map(|state| state.read_token(*hash)) => {
+                (Some(login.token.consumer), Some(format!("login:{}", login.subject).into()))
+            }
             Proof::Token(hash) => {
                 let token = state.and_then(|state| state.consumer_by_token(*hash).ok()?);
                 token.map(|token| (token.consumer, token.token_id.to_string().into())).unzip()
@@ -288,7 +291,7 @@ impl Caller {
             }
             Proof::Token(hash) => {
                 let ignored = mutation::is_on(Mutation::RevocationIgnored);
-                let Some(token) = state.consumer_by_token(*hash)? else {
+                let Some(token) = find_token(state, *hash)? else {
                     return self.named().filter(|_| ignored).ok_or_else(|| revoked("this token is unknown".to_owned()));
                 };
                 if token.expires.is_some_and(|expires| expires <= now) && !ignored {
@@ -338,14 +341,14 @@ impl Caller {
     pub(crate) fn expires(&self, serving: &Serving, state: &Propagated) -> Result<Option<UnixMillis>, LookupError> {
         match &self.proof {
             Proof::Consumer { not_after, .. } => Ok(*not_after),
-            Proof::Token(hash) => Ok(state.consumer_by_token(*hash)?.and_then(|token| token.expires)),
+            Proof::Token(hash) => Ok(find_token(state, *hash)?.and_then(|token| token.expires)),
             Proof::Pod(token) => Ok(Some(serving.pod_tokens.accept(token, state, serving.now())?.expires)),
         }
     }
 }
 
 /// Tells if the request means this consumer.
-pub(crate) fn is_same_consumer(wanted: &ConsumerTarget, consumer: &ConsumerRef, state: &Propagated) -> Result<bool, LookupError> {
+pub fn is_same_consumer(wanted: &ConsumerTarget, consumer: &ConsumerRef, state: &Propagated) -> Result<bool, LookupError> {
     if wanted.kind != consumer.kind || wanted.name != consumer.name {
         return Ok(false);
     }
@@ -354,6 +357,13 @@ pub(crate) fn is_same_consumer(wanted: &ConsumerTarget, consumer: &ConsumerRef, 
         return Ok(account.id == Some(consumer.account));
     }
     Ok(state.account(consumer.account)?.is_some_and(|record| Some(&record.name) == account.name.as_ref()))
+}
+
+fn find_token(state: &Propagated, hash: [u8; 32]) -> Result<Option<ConsumerTokenRecord>, LookupError> {
+    Ok(match state.consumer_by_token(hash)? {
+        None => state.read_token(hash)?.map(|login| login.token),
+        found => found,
+    })
 }
 
 fn hash_token(text: &str) -> Result<[u8; 32], LookupError> {

@@ -38,7 +38,7 @@ pub mod world;
 
 pub use access::{Access, AccessEvent, AccessOutcome, Accesses, Origin, Reader, SecretReader, ServedValue, holders::Holders};
 pub use age::{Age, Checkpoint};
-pub use caller::{Authenticator, Caller, LocalUserRule, PeerPattern, ProvenPeer};
+pub use caller::{Authenticator, Caller, LocalUserRule, PeerPattern, ProvenPeer, is_same_consumer};
 pub use error::LookupError;
 pub use found::{OpenedValue, Tag};
 pub use listing::{BoundName, Listing, Unreadable, count_excluded};

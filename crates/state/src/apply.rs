@@ -42,6 +42,7 @@ mod node_keys;
 mod nodes;
 mod operators;
 mod own_secrets;
+mod read_grants;
 mod readers;
 mod registry;
 mod reminders;
@@ -187,10 +188,16 @@ fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> R
         // Do not remember this refusal: the same request may succeed once the principal has the grant.
         return Ok((Err(refusal), None));
     }
-    let handled = call_handler(view, identity, &command.body).and_then(|body| Ok((body, view.change_set()?)));
+    let revokes = archives::always_outdates(command.body.kind());
+    let handled = call_handler(view, identity, &command.body).and_then(|body| {
+        if revokes {
+            read_grants::remove_revoked_tokens(view)?;
+        }
+        Ok((body, view.change_set()?))
+    });
     let (result, change_set) = match split_outcome(view, handled)? {
         Ok((body, change_set)) => {
-            if archives::always_outdates(command.body.kind()) {
+            if revokes {
                 archives::outdate(view)?;
             }
             let position = change_set.as_ref().map_or(view.state.position(), |set| set.position());
@@ -275,6 +282,9 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::Bind { consumer, name, store, target, replace } => {
             consumers::bind(view, identity, consumer, name, (*store, *target), *replace)
         }
+        CommandBody::CreateReadGrant { consumer, member, expires } => read_grants::create(view, consumer, member, *expires),
+        CommandBody::RevokeReadGrant { consumer, member } => read_grants::revoke(view, consumer, member),
+        CommandBody::CreateReadToken { consumer, hash } => read_grants::create_token(view, identity, consumer, *hash),
         CommandBody::Unbind { consumer, name } => consumers::unbind(view, consumer, name),
         CommandBody::MintDek { account, dek, grace } => deks::mint(view, *account, dek, *grace),
         CommandBody::RewrapDeks { items } => deks::rewrap(view, items),

@@ -320,6 +320,7 @@ fn collect_records(
     for keyspace in [Keyspace::Session, Keyspace::SessionOf, Keyspace::SessionUntil, Keyspace::RuleLogins] {
         records.extend(restored.scan_control(&Prefix::keyspace(keyspace)).map(|(key, _)| (key.clone(), None)));
     }
+    records.extend(restored.keys(&Prefix::keyspace(Keyspace::ReadToken)).map(|key| (key.encode(), None)));
     let mut totals = restored.totals()?;
     totals.nodes = totals.nodes.saturating_add(u32::try_from(beginning.nodes.len()).unwrap_or(u32::MAX));
     records.insert(TypedKey::Totals.encode(), Some(totals.encode()));

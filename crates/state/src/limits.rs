@@ -23,6 +23,12 @@ pub const VERSIONS_MAX: usize = 64;
 pub const BINDINGS_PER_CONSUMER_MAX: u32 = 1000;
 /// The most tokens of one consumer. This is enough to replace them one by one across a fleet.
 pub const TOKENS_PER_CONSUMER_MAX: u32 = 16;
+pub const READ_GRANTS_PER_CONSUMER_MAX: usize = 64;
+/// All read tokens fit into one change set, together with the rules and bindings of a consumer.
+pub const READ_TOKENS_MAX: usize = 1000;
+pub const READ_TOKENS_PER_LOGIN_MAX: usize = 64;
+/// A disconnected edge accepts a read token for at most this long after its revocation.
+pub const READ_TOKEN_AGE: Duration = Duration::from_secs(15 * 60);
 pub const CONSUMERS_PER_ACCOUNT_MAX: u32 = 10_000;
 pub const ACCOUNTS_MAX: u32 = 100_000;
 /// The most nodes in the registry below feature level 8. Revoked nodes stay there and count.

@@ -18,7 +18,7 @@ mod time;
 mod workers;
 
 pub use crate::key::{BoundTo, RequestOwner};
-pub use access::{BindingRecord, BindingTarget, ConsumerRecord, ConsumerTokenRecord};
+pub use access::{BindingRecord, BindingTarget, ConsumerRecord, ConsumerTokenRecord, ReadGrantRecord, ReadTokenRecord};
 pub use control::{
     AuditHeadRecord, ConsumerUsageRecord, HeadRecord, JobKind, JobRecord, LastArchiveRecord, OperatorTokenRecord, OutcomeRecord,
     OutdatingRecord, RequestAgeRecord, RequestRecord, SecretOutcome, TotalsRecord, UsageRecord,

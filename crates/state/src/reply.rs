@@ -170,4 +170,8 @@ pub enum ReplyBody {
     TimeReset { from: UnixMillis },
     /// The node will replace its keys when it sees this change.
     NodeKeysRequested { node: NodeId },
+    /// The grant of this member was created or revoked.
+    ReadGrantChanged { member: crate::MemberRef },
+    /// The token expires at this time.
+    ReadTokenCreated { expires: UnixMillis },
 }

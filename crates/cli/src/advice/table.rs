@@ -79,6 +79,7 @@ const ADVICE: &[(&[&str], &str)] = &[
     (&[reason::BINDING_TARGET_DELETED], "To bind it again: `cinnabar bind {consumer} {binding}=STORE/NAME --replace`"),
     (&[reason::NOT_IN_BOUND_STORE], "`cinnabar secret list STORE` shows the names and scopes."),
     (&[reason::SIGNING_KEY_UNKNOWN], "Check the control plane with `cinnabar doctor`. If the issuer was created with `--keys`, replace them."),
+(&["read_not_granted"], "Ask somebody who manages this consumer to run `cinnabar consumer grant create {consumer} {member}`."),
 (&[reason::KEY_MISSING], "Check this edge's connection with `cinnabar status`, or choose another edge with `--edge`."),
 ];
 

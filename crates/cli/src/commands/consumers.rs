@@ -6,7 +6,7 @@ use types::to_millis;
 use wire::v1;
 
 use super::{Session, fetch, tokens};
-use crate::{ConsumerCommand, ConsumerTokenCommand, Failure};
+use crate::{ConsumerCommand, ConsumerGrantCommand, ConsumerTokenCommand, Failure};
 
 #[derive(Serialize)]
 struct ConsumerRow {
@@ -53,7 +53,52 @@ pub(super) async fn run(session: &Session, command: ConsumerCommand) -> Result<(
             session.out.say(&format!("deleted {consumer}"));
             session.wait_if(wait, &client, reply.receipt).await
         }
+        ConsumerCommand::Grant(command) => run_grant(session, &client, command).await,
         ConsumerCommand::Token(command) => run_token(session, &client, command).await,
+    }
+}
+
+#[derive(Serialize)]
+struct GrantRow {
+    member: String,
+    account: Option<String>,
+    created: String,
+    expires: Option<String>,
+}
+
+async fn run_grant(session: &Session, client: &client::Client, command: ConsumerGrantCommand) -> Result<(), Failure> {
+    match command {
+        ConsumerGrantCommand::Create { consumer, member, expires_in } => {
+            let lifetime_ms = expires_in.map_or(0, |lifetime| to_millis(lifetime).max(1));
+            let request =
+                v1::CreateReadGrantRequest { consumer: Some(session.consumer(&consumer)?), member, lifetime_ms, ..Default::default() };
+            let v1::MemberRef { account, name } = client.create_read_grant(request).await?.member.unwrap_or_default();
+            let home = if account.is_empty() { "cluster" } else { "account" };
+            session.out.say(&format!("everyone who signs in as the {home} member {name} can now read the secrets of {consumer}"));
+            Ok(())
+        }
+        ConsumerGrantCommand::Revoke { consumer, member, wait } => {
+            let request = v1::RevokeReadGrantRequest { consumer: Some(session.consumer(&consumer)?), member, ..Default::default() };
+            let reply = client.revoke_read_grant(request).await?;
+            session.out.say("revoked the grant. Rotate any secret that its holders must no longer know");
+            session.wait_if(wait, client, reply.receipt).await
+        }
+        ConsumerGrantCommand::List { consumer } => {
+            let reply = client.list_read_grants(v1::ListReadGrantsRequest { consumer: Some(session.consumer(&consumer)?) }).await?;
+            let make_row = |v1::ReadGrant { member, created_ms, expires_ms }| {
+                let v1::MemberRef { account, name } = member.unwrap_or_default();
+                GrantRow {
+                    member: name,
+                    account: display::non_empty(account),
+                    created: format_time(created_ms),
+                    expires: time_or_none(expires_ms),
+                }
+            };
+            let rows: Vec<_> = reply.grants.into_iter().map(make_row).collect();
+            session.out.rows(&["member", "account", "created", "expires"], &rows, |row| {
+                vec![row.member.clone(), some_or_dash(row.account.as_ref()), row.created.clone(), some_or_dash(row.expires.as_ref())]
+            })
+        }
     }
 }
 

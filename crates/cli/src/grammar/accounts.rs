@@ -193,6 +193,41 @@ pub enum ConsumerCommand {
     /// Manage consumer tokens
     #[command(subcommand)]
     Token(ConsumerTokenCommand),
+    /// Manage grants, which let people read as a consumer after `cinnabar login --oidc`
+    #[command(subcommand)]
+    Grant(ConsumerGrantCommand),
+}
+
+#[derive(Debug, Subcommand)]
+pub enum ConsumerGrantCommand {
+    /// Let everyone who signs in as a member read a consumer's secrets
+    Create {
+        /// The app or consumer
+        #[arg(value_name = "KIND/NAME")]
+        consumer: String,
+        /// A member of the consumer's account, or of the cluster
+        member: String,
+        /// The grant's lifetime. By default it never expires
+        #[arg(long, value_name = "D", value_parser = parse_duration)]
+        expires_in: Option<Duration>,
+    },
+    /// List a consumer's grants
+    List {
+        /// The app or consumer
+        #[arg(value_name = "KIND/NAME")]
+        consumer: String,
+    },
+    /// Revoke a grant, and the tokens that were issued under it
+    Revoke {
+        /// The app or consumer
+        #[arg(value_name = "KIND/NAME")]
+        consumer: String,
+        /// The member that has the grant
+        member: String,
+        /// Wait until the change is live at every edge
+        #[arg(long)]
+        wait: bool,
+    },
 }
 
 #[derive(Debug, Subcommand)]

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+mod grants;
+
 use seal::ConsumerToken;
 use state::{CommandBody, CommandKind, GrantScope, Right, State, record::ConsumerRecord};
 use types::{ConsumerRef, TokenId, UnixMillis};
@@ -11,6 +13,7 @@ use wire::{
     v1,
 };
 
+pub(crate) use self::grants::{CREATE_GRANT, CREATE_READ_TOKEN, LIST_GRANTS, REVOKE_GRANT};
 use super::{compute_end, page_token, parse_page};
 use crate::{
     api::{

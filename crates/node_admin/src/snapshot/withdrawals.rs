@@ -162,6 +162,9 @@ impl Withdrawals {
                 let rule = detail.identity.and_then(|identity| Some(RuleRef { issuer: identity.issuer, name: identity.rule? }));
                 rule.map(|rule| CommandBody::DeleteRule { rule })
             }
+            CommandKind::RevokeReadGrant => {
+                consumer.zip(detail.member).map(|(consumer, member)| CommandBody::RevokeReadGrant { consumer, member })
+            }
             CommandKind::DeleteConsumer => consumer.map(|consumer| CommandBody::DeleteConsumer { consumer }),
             CommandKind::RevokeConsumerToken => {
                 consumer.zip(target.token).map(|(consumer, token)| CommandBody::RevokeConsumerToken { consumer, token })

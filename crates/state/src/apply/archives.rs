@@ -40,6 +40,7 @@ pub(super) const fn always_outdates(kind: CommandKind) -> bool {
             | Kind::RollOperatorToken
             | Kind::RevokeConsumerToken
             | Kind::RollConsumerToken
+            | Kind::RevokeReadGrant
             | Kind::DeleteConsumer
             | Kind::Unbind
             | Kind::DeleteMember

@@ -46,6 +46,7 @@ pub(super) fn delete(view: &mut View<'_>, consumer: &ConsumerRef) -> Verdict<Rep
         }
         view.delete(key);
     }
+    view.state.keys(&Prefix::read_grants(consumer)).for_each(|grant| view.delete(grant));
     issuers::remove_rules(view, |_, result| matches!(result, RuleResult::Consumer(given) if given == consumer))?;
     let account = consumer.account;
     view.update(key::Usage { account }, |usage| usage.consumers = usage.consumers.saturating_sub(1))?;
@@ -54,7 +55,7 @@ pub(super) fn delete(view: &mut View<'_>, consumer: &ConsumerRef) -> Verdict<Rep
     Ok(ReplyBody::ConsumerDeleted)
 }
 
-fn check_consumer_exists(view: &View<'_>, consumer: &ConsumerRef) -> Verdict<()> {
+pub(super) fn check_consumer_exists(view: &View<'_>, consumer: &ConsumerRef) -> Verdict<()> {
     if view.has(key::Consumer { consumer: consumer.clone() }) {
         return Ok(());
     }

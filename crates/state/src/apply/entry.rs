@@ -153,7 +153,10 @@ fn describe_detail(body: &CommandBody) -> Option<AuditDetail> {
             // A single role is named here. If there are more, they are only listed among the rights.
             Some(AuditDetail { member: Some(member.clone()), grant: grants.first().copied().filter(|_| grants.len() == 1), ..none })
         }
-        CommandBody::DeleteMember { member } | CommandBody::CreateToken { holder: TokenHolder::Member(member), .. } => {
+        CommandBody::CreateReadGrant { member, .. }
+        | CommandBody::RevokeReadGrant { member, .. }
+        | CommandBody::DeleteMember { member }
+        | CommandBody::CreateToken { holder: TokenHolder::Member(member), .. } => {
             Some(AuditDetail { member: Some(member.clone()), ..none })
         }
         CommandBody::GrantRole { member, grant } | CommandBody::RevokeRole { member, grant } => {
@@ -289,7 +292,11 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         CommandBody::DuplicateSecret { account, store, source, item, .. } => {
             AuditTarget { account: Some(*account), store: Some(*store), secrets: vec![item.id], duplicated_from: Some(*source), ..none }
         }
-        CommandBody::CreateConsumer { consumer } | CommandBody::DeleteConsumer { consumer } => {
+        CommandBody::CreateConsumer { consumer }
+        | CommandBody::DeleteConsumer { consumer }
+        | CommandBody::CreateReadGrant { consumer, .. }
+        | CommandBody::RevokeReadGrant { consumer, .. }
+        | CommandBody::CreateReadToken { consumer, .. } => {
             AuditTarget { account: Some(consumer.account), consumer: Some(consumer.clone()), ..none }
         }
         CommandBody::CreateConsumerToken { consumer, token: id, .. }

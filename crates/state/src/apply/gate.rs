@@ -160,6 +160,7 @@ fn list_reaches(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<GrantScope>>
         CommandBody::InitCluster(_)
         | CommandBody::CreateSignInCode { .. }
         | CommandBody::StartSession { .. }
+        | CommandBody::CreateReadToken { .. }
         | CommandBody::EndSession { .. } => return Ok(Vec::new()),
         CommandBody::DeleteStore { account, store, .. }
         | CommandBody::UndeleteStore { account, store, .. }
@@ -197,6 +198,8 @@ fn list_reaches(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<GrantScope>>
         | CommandBody::DeleteConsumer { consumer }
         | CommandBody::CreateConsumerToken { consumer, .. }
         | CommandBody::RollConsumerToken { consumer, .. }
+        | CommandBody::CreateReadGrant { consumer, .. }
+        | CommandBody::RevokeReadGrant { consumer, .. }
         | CommandBody::RevokeConsumerToken { consumer, .. } => GrantScope::Account(consumer.account),
         // Nobody may give away more than they have, so every grant must lie within the caller's own reach.
         CommandBody::CreateOperatorToken { grants, .. } | CommandBody::CreateToken { holder: TokenHolder::Own { grants, .. }, .. } => {

@@ -105,13 +105,16 @@ pub(super) fn check_new_token(view: &View<'_>, caller: TokenId, body: &CommandBo
         {
             return refuse_login(Reason::LoginAdmitsNoControlNode);
         }
-        CommandBody::CreateConsumerToken { expires, .. } | CommandBody::RollConsumerToken { expires, .. } => *expires,
+        CommandBody::CreateConsumerToken { expires, .. }
+        | CommandBody::RollConsumerToken { expires, .. }
+        | CommandBody::CreateReadGrant { expires, .. } => *expires,
         CommandBody::CreateJoinToken { token, .. } | CommandBody::CreateJoinTokenForDomains { token, .. } => Some(token.expires),
         _ => return Ok(()),
     };
     match view.read(key::Login { token: caller })? {
         Some(login) if expires.is_none_or(|expires| expires > login.expires) => {
-            refuse(Reason::TokenOutlivesLogin { seconds: login.expires.since(view.time).as_secs() })
+            let (seconds, is_grant) = (login.expires.since(view.time).as_secs(), matches!(body, CommandBody::CreateReadGrant { .. }));
+            refuse(if is_grant { Reason::GrantOutlivesLogin { seconds } } else { Reason::TokenOutlivesLogin { seconds } })
         }
         _ => Ok(()),
     }

@@ -41,6 +41,9 @@ pub(super) fn delete(view: &mut View<'_>, member: &MemberRef) -> Verdict<ReplyBo
             voided += 1;
         }
     }
+    for (consumer, member) in view.state.list_read_grants(None).into_iter().filter(|(_, granted)| granted == member) {
+        view.delete(key::ReadGrant { consumer, member });
+    }
     issuers::remove_rules(view, |_, result| matches!(result, RuleResult::Login(terms) if terms.member == *member))?;
     view.delete(key::Member { member: member.clone() });
     view.update(key::Holdings { account: member.account }, |held| held.members = held.members.saturating_sub(1))?;

@@ -64,6 +64,7 @@ pub(super) fn reset(view: &mut View<'_>, caller: &Identity) -> Verdict<ReplyBody
             logins::remove(view, token)?;
         }
     }
+    state.keys(&Prefix::keyspace(Keyspace::ReadToken)).for_each(|token| view.delete(token));
     // A data key dated in the future would never be replaced for its age.
     deks::begin_era(view)?;
     let (count, peak) = last.map_or((1, from), |last| (last.count.saturating_add(1), last.peak.max(from)));
@@ -85,6 +86,10 @@ fn correct_records(view: &mut View<'_>, reset: TimeResetRecord) -> Verdict<Reply
     batch.correct_tokens::<key::OperatorToken>(Keyspace::OperatorToken, fix, |it| (it.token_id, &mut it.created, it.expires.as_mut()))?;
     batch.correct_tokens::<key::JoinToken>(Keyspace::JoinToken, fix, |it| (it.token_id, &mut it.created, Some(&mut it.expires)))?;
     batch.correct_tokens::<key::ConsumerToken>(Keyspace::ConsumerToken, fix, |it| (it.token_id, &mut it.created, it.expires.as_mut()))?;
+    batch.edit::<key::ReadGrant>(Keyspace::ReadGrant, |grant| {
+        grant.expires.iter_mut().filter(|_| grant.created > fix.now).for_each(|end| fix.shift(end));
+        fix.clamp([&mut grant.created]);
+    })?;
     batch.edit::<key::Trust>(Keyspace::Trust, |trust| {
         if let Some(former) = trust.former.last_mut().filter(|_| trust.since > fix.now) {
             former.drop_by.iter_mut().chain([&mut former.keep_until]).for_each(|end| fix.shift(end));

@@ -659,6 +659,12 @@ pub enum CommandBody {
     RetryRollout { account: AccountId, store: StoreId, secret: SecretId, version: Option<Version>, plan: Option<RolloutPlan> },
     /// Destroys some of the dropped candidates whose retention period is over.
     PurgeCandidates,
+    /// Lets the logins of a member read as a consumer.
+    CreateReadGrant { consumer: ConsumerRef, member: MemberRef, expires: Option<UnixMillis> },
+    /// Deletes a read grant and its tokens.
+    RevokeReadGrant { consumer: ConsumerRef, member: MemberRef },
+    /// Stores a short-lived consumer token for the calling login.
+    CreateReadToken { consumer: ConsumerRef, hash: [u8; 32] },
 }
 
 impl fmt::Debug for CommandBody {

@@ -165,6 +165,10 @@ kinds! {
     DecideRollout = 135, "decide-rollout", level 9, needs Housekeep;
     RetryRollout = 136, "retry-rollout", level 9, needs ManageSecrets;
     PurgeCandidates = 137, "purge-candidates", level 9, needs Housekeep;
+    CreateReadGrant = 138, "create-read-grant", level 9, needs ManageConsumers;
+    RevokeReadGrant = 139, "revoke-read-grant", level 9, needs ManageConsumers;
+    // This has no reach, because it needs a read grant instead of a role.
+    CreateReadToken = 140, "create-read-token", level 9, needs ReadMetadata;
 }
 
 impl CommandKind {

@@ -145,6 +145,11 @@ impl Prefix {
         Self(Writer::new(Keyspace::LookupRule).part(issuer).end_prefix())
     }
 
+    /// All read grants of a consumer.
+    pub fn read_grants(consumer: &ConsumerRef) -> Self {
+        Self(Writer::new(Keyspace::ReadGrant).part(consumer).end_prefix())
+    }
+
     /// All tokens of a consumer.
     pub fn consumer_tokens(consumer: &ConsumerRef) -> Self {
         Self(Writer::new(Keyspace::ConsumerTokenId).part(consumer).end_prefix())

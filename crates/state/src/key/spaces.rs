@@ -172,6 +172,8 @@ keyspaces! {
     0x2d => TimeReset: record::TimeResetRecord,
     /// The nodes that an operator has asked to replace their keys.
     0x2e => KeysRequested { node: NodeId }: (),
+    /// The consumer tokens of logins.
+    0x2f => ReadToken { hash: [u8; 32] }: record::ReadTokenRecord,
     /// Applied index, log time and head of the chain, one record.
     0x80 => Head: record::HeadRecord,
     /// Operators' tokens by hash.
@@ -320,6 +322,8 @@ keyspaces! {
     0xf0 => TokenRolled { token: TokenId }: UnixMillis,
     /// The last key replacement of each node.
     0xf1 => ReplacedKeys { node: NodeId }: record::ReplacedKeysRecord,
+    /// The members whose logins may read as a consumer.
+    0xf2 => ReadGrant { consumer: ConsumerRef, member: MemberRef }: record::ReadGrantRecord,
 }
 
 impl Keyspace {

@@ -124,6 +124,8 @@ impl Propagated {
         value(secret: SecretId, value: ValueId) -> ValueRecord = key::Value { secret, value };
         /// Finds a consumer's token by its SHA-256, even if it has expired.
         consumer_by_token(hash: [u8; 32]) -> ConsumerTokenRecord = key::ConsumerToken { hash };
+        /// Finds the consumer token of a login by its SHA-256, even if it has expired.
+        read_token(hash: [u8; 32]) -> crate::record::ReadTokenRecord = key::ReadToken { hash };
         /// A store, even if it is being deleted.
         store_even_deleting(store: StoreId) -> StoreRecord = key::Store { store };
         /// A secret, even if it or its store is being deleted.

@@ -1,10 +1,10 @@
 //! Consumers, their tokens and their bindings.
 
 use serde::{Deserialize, Serialize};
-use types::{ConsumerRef, SecretId, SecretName, StoreId, StoreName, TokenId, UnixMillis};
+use types::{ConsumerRef, PrincipalName, SecretId, SecretName, StoreId, StoreName, TokenId, UnixMillis};
 
 use super::BoundTo;
-use crate::format::stored;
+use crate::{MemberRef, format::stored};
 
 /// A consumer, stored under its account, kind and name. Propagated.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +26,25 @@ pub struct ConsumerTokenRecord {
     pub expires: Option<UnixMillis>,
 }
 stored!(ConsumerTokenRecord, "a consumer token record");
+
+/// Lets the logins of a member read as a consumer. Control only.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadGrantRecord {
+    pub created: UnixMillis,
+    pub expires: Option<UnixMillis>,
+}
+stored!(ReadGrantRecord, "a read grant record");
+
+/// A consumer token that a login has obtained under a read grant, stored under its SHA-256. Propagated.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReadTokenRecord {
+    /// It has the id of the login.
+    pub token: ConsumerTokenRecord,
+    pub member: MemberRef,
+    /// The name of the login, for the access log.
+    pub subject: PrincipalName,
+}
+stored!(ReadTokenRecord, "a read token record");
 
 /// The target of a binding. It names the target by the id that it had when the binding was made. The name is kept for messages.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -290,6 +290,14 @@ reasons! {
     581 RetryNeedsPlan { secret: SecretName }: InvalidArgument, "the dropped candidate of {secret} has no rollout plan: specify the stages";
 
     // Key replacement.
+    582 NoReadGrant { consumer: ConsumerRef, member: PrincipalName }: NotFound, "{member} has no grant for {consumer}";
+    583 ReadGrantExists { consumer: ConsumerRef, member: PrincipalName }: AlreadyExists,
+        "{member} already has a grant for {consumer}; revoke it to change its expiry";
+    584 TooManyReadGrants { consumer: ConsumerRef, max: usize }: QuotaExceeded, "grant limit reached for {consumer} ({max})";
+    585 ReadNotGranted { consumer: String, member: PrincipalName }: Denied, "{member} has no active grant to read as {consumer}";
+    586 ReadNeedsLogin: Denied, "only an OIDC login can read under a grant; otherwise use a consumer token";
+    587 GrantOutlivesLogin { seconds: u64 }: Denied,
+        "a login cannot create a grant that outlives it; set an expiry within {seconds} seconds, or use an ordinary token";
     590 NodeKeysChanged { node: NodeId }: Precondition, "node {node} has since registered different keys";
 
     // Joining, and the certificate authority.

@@ -1,0 +1,124 @@
+//! Grants that let a member's logins read as a consumer, and the tokens that they obtain.
+
+use std::sync::Arc;
+
+use seal::ConsumerToken;
+use state::{CommandBody, CommandKind, MemberRef, Principal, Reason, ReplyBody, Right, State};
+use types::{ConsumerRef, PrincipalName, UnixMillis};
+use wire::{
+    PublicError,
+    parse::{self, ConsumerTarget, FieldError},
+    v1,
+};
+
+use super::find_managed;
+use crate::{
+    api::{
+        call::Call,
+        caller::Caller,
+        operation::{Need, Operation},
+    },
+    core::Core,
+    error::{damaged, from_refusal, unexpected},
+    keys,
+    operations::{compute_end, members::show_named_ref, resolve::parse_required, write},
+};
+
+/// A member of the consumer's account comes before one of the cluster, and one that has a grant before one that has none.
+fn choose_member(state: &State, consumer: &ConsumerRef, name: &PrincipalName) -> Result<MemberRef, PublicError> {
+    let [local, global] = [Some(consumer.account), None].map(|account| MemberRef { account, name: name.clone() });
+    let is_local = state.member(&local).map_err(damaged)?.is_some() && state.read_grant(consumer, &global).map_err(damaged)?.is_none();
+    Ok(if is_local { local } else { global })
+}
+
+pub(crate) static CREATE_GRANT: Operation<v1::CreateReadGrantRequest, v1::ReadGrantReply> =
+    Operation::change("consumers.create_grant", Need::Of(CommandKind::CreateReadGrant.right()), &create_grant);
+
+async fn create_grant(core: Arc<Core>, call: Call, message: v1::CreateReadGrantRequest) -> Result<v1::ReadGrantReply, PublicError> {
+    let (target, name) = (parse_required("consumer", message.consumer)?, parse::name("member", message.member)?);
+    let plan = |state: &State, caller: &Caller| {
+        let consumer = find_managed(state, caller, &target)?;
+        let expires = compute_end("lifetime_ms", keys::now(&core, state), message.lifetime_ms)?;
+        Ok(CommandBody::CreateReadGrant { member: choose_member(state, &consumer, &name)?, consumer, expires })
+    };
+    show_change(&core, &write::commit_command(&core, &call, plan).await?.1)
+}
+
+pub(crate) static REVOKE_GRANT: Operation<v1::RevokeReadGrantRequest, v1::ReadGrantReply> =
+    Operation::change("consumers.revoke_grant", Need::Of(CommandKind::RevokeReadGrant.right()), &revoke_grant);
+
+async fn revoke_grant(core: Arc<Core>, call: Call, message: v1::RevokeReadGrantRequest) -> Result<v1::ReadGrantReply, PublicError> {
+    let (target, name) = (parse_required("consumer", message.consumer)?, parse::name("member", message.member)?);
+    let plan = |state: &State, caller: &Caller| {
+        let consumer = find_managed(state, caller, &target)?;
+        Ok(CommandBody::RevokeReadGrant { member: choose_member(state, &consumer, &name)?, consumer })
+    };
+    show_change(&core, &write::commit_command(&core, &call, plan).await?.1)
+}
+
+fn show_change(core: &Core, reply: &state::Reply) -> Result<v1::ReadGrantReply, PublicError> {
+    let ReplyBody::ReadGrantChanged { member } = &reply.body else { return Err(unexpected()) };
+    Ok(v1::ReadGrantReply { member: Some(show_named_ref(&core.consensus.local_state(), member)?), receipt: Some(reply.position.into()) })
+}
+
+pub(crate) static LIST_GRANTS: Operation<v1::ListReadGrantsRequest, v1::ListReadGrantsReply> =
+    Operation::read("consumers.list_grants", Need::Of(Right::ReadMetadata), &list_grants);
+
+async fn list_grants(core: Arc<Core>, call: Call, message: v1::ListReadGrantsRequest) -> Result<v1::ListReadGrantsReply, PublicError> {
+    let target = parse_required("consumer", message.consumer)?;
+    let (caller, state) = &core.identify_on_newest(&call).await?;
+    let consumer = find_managed(state, caller, &target)?;
+    state.consumer(&consumer).map_err(damaged)?.ok_or_else(|| from_refusal(Reason::NoConsumer { consumer: consumer.clone() }.into()))?;
+    let show = |(consumer, member)| {
+        let grant = state.read_grant(&consumer, &member).map_err(damaged)?.ok_or_else(unexpected)?;
+        let (created_ms, expires_ms) = (grant.created.get(), grant.expires.map_or(0, UnixMillis::get));
+        Ok(v1::ReadGrant { member: Some(show_named_ref(state, &member)?), created_ms, expires_ms })
+    };
+    Ok(v1::ListReadGrantsReply {
+        grants: state.list_read_grants(Some(&consumer)).into_iter().map(show).collect::<Result<_, PublicError>>()?,
+    })
+}
+
+pub(crate) static CREATE_READ_TOKEN: Operation<v1::CreateReadTokenRequest, v1::ReadTokenReply> =
+    Operation::repeatable_change("consumers.create_read_token", Need::Known, &create_read_token);
+
+async fn create_read_token(core: Arc<Core>, call: Call, message: v1::CreateReadTokenRequest) -> Result<v1::ReadTokenReply, PublicError> {
+    let (target, token) = (parse_required("consumer", message.consumer)?, ConsumerToken::generate(&*core.entropy));
+    let plan = |state: &State, caller: &Caller| {
+        let body = CommandBody::CreateReadToken { consumer: find_granted(state, caller, &target)?, hash: token.hash() };
+        write::convert_judgement(state.rehearse_body(caller.principal(), &body, keys::now(&core, state)))?;
+        Ok(body)
+    };
+    let (_, reply) = write::commit_command(&core, &call, plan).await?;
+    let ReplyBody::ReadTokenCreated { expires } = reply.body else { return Err(unexpected()) };
+    Ok(v1::ReadTokenReply {
+        token: token.text().expose().to_owned(),
+        expires_ms: expires.get(),
+        receipt: Some(reply.position.into()),
+        lookup_addresses: list_lookup_addresses(&core).unwrap_or_default(),
+    })
+}
+
+/// Searches the member's grants, because it may have no role that shows the account. The error does not reveal what exists.
+fn find_granted(state: &State, caller: &Caller, target: &ConsumerTarget) -> Result<ConsumerRef, PublicError> {
+    let needs_login = || from_refusal(Reason::ReadNeedsLogin.into());
+    let Principal::Operator { token } = caller.principal() else { return Err(needs_login()) };
+    let member = state.operator(token).map_err(damaged)?.and_then(|operator| operator.member().cloned()).ok_or_else(needs_login)?;
+    let mut found = None;
+    for (consumer, _) in state.list_read_grants(None).into_iter().filter(|(_, granted)| *granted == member) {
+        if lookup::is_same_consumer(target, &consumer, state).map_err(|error| error.public())? && found.replace(consumer).is_some() {
+            return Err(FieldError::new("account", "is required, because grants in several accounts match").into());
+        }
+    }
+    let consumer = format!("{}/{}", target.kind, target.name);
+    found.ok_or_else(|| from_refusal(Reason::ReadNotGranted { consumer, member: member.name }.into()))
+}
+
+/// Nodes do not share their lookup ports, but `init` and `join` put each at the same distance from the node's API port.
+fn list_lookup_addresses(core: &Core) -> Option<Vec<String>> {
+    let split = |address: &str| address.rsplit_once(':').and_then(|(host, port)| Some((host.to_owned(), port.parse::<u16>().ok()?)));
+    let offset = core.lookups.as_ref()?.address.get()?.port().wrapping_sub(split(&core.advertised)?.1);
+    let mut voters = core.consensus.membership().voters;
+    voters.sort_by_key(|(node, _)| *node != core.node);
+    voters.iter().map(|(_, address)| split(address).map(|(host, port)| format!("{host}:{}", port.wrapping_add(offset)))).collect()
+}
