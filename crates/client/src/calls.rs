@@ -90,11 +90,10 @@ impl Client {
     }
 
     /// Reads one value.
-    pub async fn get(&self, request: v1::GetRequest) -> Result<v1::Found, ClientError> {
-        self.call("lookup.get", Ticket::lookup(), request, |channel, request| async move {
-            v1::lookup_client::LookupClient::new(channel).get(request).await
-        })
-        .await
+    pub async fn get(&self, mut request: v1::GetRequest) -> Result<v1::Found, ClientError> {
+        self.raise_freshness(&mut request.freshness);
+        let send = |channel, request| async move { v1::lookup_client::LookupClient::new(channel).get(request).await };
+        self.call("lookup.get", Ticket::lookup(), request, send).await.inspect(|found| self.require_position(found.position))
     }
 
     /// Reports which values this instance has in use.
@@ -104,23 +103,33 @@ impl Client {
     }
 
     /// Lists the names under which the caller reads secrets, without their values.
-    pub async fn list_bound(&self, request: v1::ListBoundRequest) -> Result<v1::ListBoundReply, ClientError> {
+    pub async fn list_bound(&self, mut request: v1::ListBoundRequest) -> Result<v1::ListBoundReply, ClientError> {
+        self.raise_freshness(&mut request.freshness);
         self.call("lookup.list", Ticket::lookup(), request, |channel, request| async move {
             let client = v1::lookup_client::LookupClient::new(channel);
             client.max_decoding_message_size(LOOKUP_REPLY_BYTES_MAX).list(request).await
         })
         .await
+        .inspect(|listed| self.require_position(listed.position))
     }
 
     /// Reads several values from the same state. The outcomes are in the order of the request. A failed one does not affect the others.
     ///
     /// # Errors
     /// Returns [`ClientError`] if there is no reply at all.
-    pub async fn get_many(&self, request: v1::GetManyRequest) -> Result<Vec<Result<v1::Found, PublicError>>, ClientError> {
+    pub async fn get_many(&self, mut request: v1::GetManyRequest) -> Result<Vec<Result<v1::Found, PublicError>>, ClientError> {
+        self.raise_freshness(&mut request.freshness);
         let reply = self.call("lookup.get_many", Ticket::lookup(), request, |channel, request| async move {
             let client = v1::lookup_client::LookupClient::new(channel);
-            client.max_decoding_message_size(LOOKUP_REPLY_BYTES_MAX).get_many(request).await
+            let reply = client.max_decoding_message_size(LOOKUP_REPLY_BYTES_MAX).get_many(request).await?;
+            let reply = reply.map(|reply| reply.outcomes.into_iter().map(v1::Outcome::into_result).collect::<Vec<_>>());
+            // Another edge may have the key that this one lacks.
+            let transient = reply.get_ref().iter().filter_map(|outcome| outcome.as_ref().err()).find(|error| error.kind.retryable());
+            match transient.filter(|_| self.remote().is_some()) {
+                Some(error) => Err(error.clone().into()),
+                None => Ok(reply),
+            }
         });
-        Ok(reply.await?.outcomes.into_iter().map(v1::Outcome::into_result).collect())
+        reply.await.inspect(|outcomes| self.require_position(outcomes.iter().flatten().find_map(|found| found.position)))
     }
 }

@@ -22,7 +22,7 @@ use wire::{ErrorKind, PublicError, REQUEST_ID_METADATA};
 
 use crate::{
     ClientError, Config, ConfigError, Retries, Token,
-    config::Patience,
+    config::{Patience, Remote},
     connect::{self, Route},
     error::{deadline_exceeded, to_public_error},
     retry,
@@ -34,17 +34,19 @@ use crate::{
 pub struct Client {
     shared: Arc<Shared>,
     timeout: Duration,
+    token: Option<Arc<Token>>,
+    is_patient: bool,
 }
 
 struct Shared {
     trust: Trust,
     /// The number of servers that the routes lead to.
     servers: usize,
-    /// The server that answered last. All calls use it until it fails.
+    /// The server that answered last. All calls use it until it fails. For remote edges, this counts on instead of wrapping around.
     current: AtomicUsize,
     /// Counts the calls, so that they take the connections in turn.
     turn: AtomicUsize,
-    token: Option<Token>,
+    remote: Option<Arc<Remote>>,
     reader: Option<(wire::ReaderKind, String)>,
     retries: Retries,
     patience: Option<Patience>,
@@ -124,15 +126,17 @@ impl Client {
     /// # Errors
     /// Returns [`ConfigError`] if an address, certificate or key cannot be used.
     pub fn new(config: Config) -> Result<Self, ConfigError> {
-        let (token, timeout, retries, servers) = (config.token.clone(), config.timeout, config.retries, config.servers());
+        let (token, timeout, retries, servers) = (config.token.clone().map(Arc::new), config.timeout, config.retries, config.servers());
         let (reader, patience, changes_seen) = (config.reader.clone(), config.patience.clone(), config.changes_seen.clone());
-        let (every, trust) = (config.trust_asked_every, Trust::new(config)?);
+        let (remote, every, trust) = (config.remote.clone(), config.trust_asked_every, Trust::new(config)?);
         let (current, turn) = (AtomicUsize::new(0), AtomicUsize::new(0));
-        let client =
-            Self { shared: Arc::new(Shared { trust, servers, current, turn, token, reader, retries, patience, changes_seen }), timeout };
+        let shared = Arc::new(Shared { trust, servers, current, turn, remote, reader, retries, patience, changes_seen });
+        let client = Self { shared, timeout, token: token.clone(), is_patient: true };
         if let Some(every) = every {
             let shared = Arc::downgrade(&client.shared);
-            tokio::spawn(trust::ask_every(every, move || Some(Self { shared: shared.upgrade()?, timeout })));
+            tokio::spawn(trust::ask_every(every, move || {
+                Some(Self { shared: shared.upgrade()?, timeout, token: token.clone(), is_patient: true })
+            }));
         }
         Ok(client)
     }
@@ -140,7 +144,23 @@ impl Client {
     /// Returns a client with a different timeout that shares this client's connections.
     #[must_use]
     pub fn timeout(&self, timeout: Duration) -> Self {
-        Self { shared: self.shared.clone(), timeout }
+        Self { timeout, ..self.clone() }
+    }
+
+    /// Returns a client with a different token that shares this client's connections.
+    #[must_use]
+    pub fn token(&self, token: Token) -> Self {
+        Self { token: Some(Arc::new(token)), ..self.clone() }
+    }
+
+    /// Returns a client that ignores [`Config::patience`] and shares this client's connections.
+    #[must_use]
+    pub fn impatient(&self) -> Self {
+        Self { is_patient: false, ..self.clone() }
+    }
+
+    pub(crate) fn remote(&self) -> Option<&Remote> {
+        self.shared.remote.as_deref()
     }
 
     /// Sends `request` until the server answers, the error is final, or the deadline passes.
@@ -156,7 +176,8 @@ impl Client {
         F: Future<Output = Result<Response<A>, Status>>,
     {
         let deadline = Instant::now() + self.timeout;
-        let failover = if self.shared.servers > 1 && ticket.repeatable { ticket.failover } else { Failover::Never };
+        let has_others = self.shared.servers > 1 || self.remote().is_some();
+        let failover = if has_others && ticket.repeatable { ticket.failover } else { Failover::Never };
         let is_upload = ticket.changes && request.encoded_len() > UPLOAD_BYTES_MIN;
         // A frozen server gets at most half of the time, so that another one can respond.
         let (mut attempts, mut silence) = (0, SILENCE_MAX.min(self.timeout / 2));
@@ -202,7 +223,9 @@ impl Client {
             // The transport has a timer for the same deadline. If it fires first, the transport reports a cancelled call.
             let error = if left.is_zero() && error.kind == ErrorKind::Unavailable { deadline_exceeded(self.timeout) } else { error };
             trace(error.kind.name());
-            if error.kind.retryable() {
+            // A healthy edge closes old connections, so it gets a second attempt.
+            let was_cut = self.remote().is_some() && attempts == 1 && !unsent && error.reason == wire::reason::CONNECTION_FAILED;
+            if error.kind.retryable() && !was_cut {
                 self.leave_server(server);
             }
             let error = ClientError {
@@ -247,7 +270,9 @@ impl Client {
             Ok(Err(status)) => to_public_error(&status),
             Err(_) => deadline_exceeded(self.timeout),
         };
-        self.leave_server(server);
+        if error.kind.retryable() {
+            self.leave_server(server);
+        }
         Err(ClientError::new(call, &route.server, error).or_request_id(&ticket.id))
     }
 
@@ -279,7 +304,7 @@ impl Client {
         if attempts < retries.attempts_max {
             return retries.pause_after(&error.error, attempts, left, random);
         }
-        let Patience(goes_on) = patience.as_ref()?;
+        let Patience(goes_on) = patience.as_ref().filter(|_| self.is_patient)?;
         let pause = retries.pause_after(&error.error, retries.attempts_max.saturating_sub(1), left, random)?;
         goes_on(error).then_some(pause)
     }
@@ -292,7 +317,7 @@ impl Client {
             let connection = turn.fetch_add(1, Ordering::Relaxed) % (routes.len() / servers);
             // `connect::make_routes` makes at least one connection for each server. It lists the first connections of all servers, then the
             // second ones.
-            (server, routes[connection * servers + server].clone())
+            (server, routes[connection * servers + server % servers].clone())
         })
     }
 
@@ -314,13 +339,18 @@ impl Client {
 
     /// Moves on to the next server, unless another call has done so already.
     fn leave_server(&self, server: usize) {
-        let next = (server + 1) % self.shared.servers;
-        let _ = self.shared.current.compare_exchange(server, next, Ordering::Relaxed, Ordering::Relaxed);
+        let advance = |next| self.shared.current.compare_exchange(server, next, Ordering::Relaxed, Ordering::Relaxed).is_ok();
+        if self.remote().is_some() {
+            // Behind a load balancer, only a new connection leads to another edge.
+            self.trust().reconnect_if(|| advance(server + 1));
+        } else {
+            advance((server + 1) % self.shared.servers);
+        }
     }
 
     fn build_request<Q>(&self, id: &str, message: Q) -> Request<Q> {
         let mut request = Request::new(message);
-        if let Some(token) = &self.shared.token
+        if let Some(token) = &self.token
             && let Ok(mut bearer) = MetadataValue::<Ascii>::try_from(token.bearer().as_str())
         {
             // This keeps the token out of the transport's `Debug` output and out of its header compression table.

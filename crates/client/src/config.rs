@@ -1,7 +1,7 @@
 //! A program describes with a [`Config`] which servers a client uses, and how.
 
 use std::{
-    fmt,
+    fmt, io,
     path::PathBuf,
     sync::{
         Arc,
@@ -10,6 +10,8 @@ use std::{
     time::Duration,
 };
 
+use parking_lot::Mutex;
+use types::Position;
 use wire::ReaderKind;
 use zeroize::Zeroizing;
 
@@ -90,6 +92,18 @@ impl fmt::Debug for Patience {
     }
 }
 
+/// The shared state of a client of [`Config::edges`].
+pub(crate) struct Remote {
+    pub(crate) read_ca: Box<dyn Fn() -> io::Result<String> + Send + Sync>,
+    pub(crate) newest: Mutex<Option<Position>>,
+}
+
+impl fmt::Debug for Remote {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Remote(..)")
+    }
+}
+
 /// The settings of a client.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -106,6 +120,7 @@ pub struct Config {
     pub(crate) trust_asked_every: Option<Duration>,
     pub(crate) control_only: bool,
     pub(crate) reader: Option<(ReaderKind, String)>,
+    pub(crate) remote: Option<Arc<Remote>>,
 }
 
 impl Config {
@@ -134,6 +149,7 @@ impl Config {
             trust_asked_every: None,
             control_only: false,
             reader: None,
+            remote: None,
         }
     }
 

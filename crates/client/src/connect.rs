@@ -9,6 +9,7 @@ use std::{
 
 use http::uri::{Authority, Uri};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use rustls::{
     ClientConfig, RootCertStore,
     client::Resumption,
@@ -16,15 +17,16 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
 };
 use tokio::net::{TcpStream, UnixStream};
-use tokio_rustls::TlsConnector;
+use tokio_rustls::{TlsConnector, client::TlsStream};
 use tonic::{
     Status,
     transport::{Channel, Endpoint},
 };
+use x509_parser::parse_x509_certificate;
 
 use crate::{
     ConfigError, Tls,
-    config::{Config, Target},
+    config::{Config, Remote, Target},
     server,
 };
 
@@ -40,6 +42,9 @@ const UPLOAD_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(30);
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// The flow-control window of one connection. It allows four streams at full speed.
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
+
+/// Edges close connections after an hour. Behind a load balancer, the client redials this often to find the same edge again.
+const REDIALS_MAX: usize = 8;
 
 /// The connection could not be made, so the request was not sent.
 #[derive(Debug, thiserror::Error)]
@@ -90,7 +95,9 @@ pub(crate) fn make_routes(config: &Config) -> Result<Vec<Route>, ConfigError> {
             let connector = TlsConnector::from(Arc::new(tls_config(tls, config.control_only)?));
             for _ in 0..config.connections {
                 for address in addresses {
-                    let make = |keep_alive| make_tcp_channel(address, tls.server_name.as_deref(), connector.clone(), keep_alive);
+                    let make = |keep_alive| {
+                        make_tcp_channel(address, tls.server_name.as_deref(), connector.clone(), config.remote.clone(), keep_alive)
+                    };
                     let (channel, uploads) = (make(KEEP_ALIVE_TIMEOUT)?, make(UPLOAD_KEEP_ALIVE_TIMEOUT)?);
                     routes.push(Route { channel, uploads, server: address.as_str().into() });
                 }
@@ -133,7 +140,13 @@ fn explain_socket_error(socket: &Path, error: io::Error) -> io::Error {
     io::Error::new(error.kind(), format!("{}: {meaning} ({error})", socket.display()))
 }
 
-fn make_tcp_channel(address: &str, server_name: Option<&str>, tls: TlsConnector, keep_alive: Duration) -> Result<Channel, ConfigError> {
+fn make_tcp_channel(
+    address: &str,
+    server_name: Option<&str>,
+    tls: TlsConnector,
+    remote: Option<Arc<Remote>>,
+    keep_alive: Duration,
+) -> Result<Channel, ConfigError> {
     let refuse = || ConfigError::Address { address: address.to_owned() };
     let authority: Authority = address.parse().map_err(|_| refuse())?;
     let port = authority.port_u16().ok_or_else(refuse)?;
@@ -142,16 +155,48 @@ fn make_tcp_channel(address: &str, server_name: Option<&str>, tls: TlsConnector,
         return Err(refuse());
     }
     let name = ServerName::try_from(server_name.unwrap_or(&host).to_owned()).map_err(|_| refuse())?;
+    let last_edge = Arc::default();
     let connector = tower::service_fn(move |_: Uri| {
-        let (host, name, tls) = (host.clone(), name.clone(), tls.clone());
-        let connect = async move {
-            let stream = TcpStream::connect((host.as_str(), port)).await?;
-            stream.set_nodelay(true)?;
-            tls.connect(name, stream).await
-        };
-        connect_within(CONNECT_TIMEOUT, connect)
+        let (host, name, tls, remote, last_edge) = (host.clone(), name.clone(), tls.clone(), remote.clone(), Arc::clone(&last_edge));
+        connect_within(CONNECT_TIMEOUT, async move {
+            let dial = |tls| dial_tls((&host, port), name.clone(), tls);
+            match remote {
+                Some(remote) => remote.connect(&last_edge, dial).await,
+                None => dial(tls).await,
+            }
+        })
     });
     Ok(make_endpoint(address)?.keep_alive_timeout(keep_alive).connect_with_connector_lazy(connector))
+}
+
+impl Remote {
+    /// `last` is the subject of the edge that the channel was connected to.
+    async fn connect<F>(&self, last: &Mutex<Option<String>>, dial: impl Fn(TlsConnector) -> F) -> io::Result<TlsStream<TcpStream>>
+    where
+        F: Future<Output = io::Result<TlsStream<TcpStream>>>,
+    {
+        let tls = tls_config(&Tls { ca_pem: (self.read_ca)()?, ..Tls::default() }, false).map_err(io::Error::other)?;
+        let (tls, wanted) = (TlsConnector::from(Arc::new(tls)), last.lock().clone());
+        let identify = |stream: &TlsStream<TcpStream>| read_subject(stream.get_ref().1.peer_certificates()?.first()?);
+        let mut stream = dial(tls.clone()).await?;
+        for _ in 0..REDIALS_MAX {
+            if wanted.is_some() && identify(&stream) != wanted {
+                stream = dial(tls.clone()).await.unwrap_or(stream);
+            }
+        }
+        *last.lock() = identify(&stream);
+        Ok(stream)
+    }
+}
+
+pub(crate) fn read_subject(certificate: &[u8]) -> Option<String> {
+    Some(parse_x509_certificate(certificate).ok()?.1.subject().to_string())
+}
+
+async fn dial_tls(address: (&str, u16), name: ServerName<'static>, tls: TlsConnector) -> io::Result<TlsStream<TcpStream>> {
+    let stream = TcpStream::connect(address).await?;
+    stream.set_nodelay(true)?;
+    tls.connect(name, stream).await
 }
 
 /// The connector decides where to connect. The URI only sets the `:authority` header. It says `http` because tonic must not start TLS a

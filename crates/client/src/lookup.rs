@@ -7,11 +7,12 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use wire::{ErrorKind, PublicError, v1, v1::lookup_client::LookupClient};
 
-use crate::{Client, ClientError, connect::Route, error::to_public_error, retry};
+use crate::{Client, ClientError, client::Ticket, connect::Route, error::to_public_error, retry};
 
 impl Client {
     /// Watches one value. [`Watch::next`] connects on first use, and returns the current value followed by each new one.
-    pub fn watch(&self, request: v1::GetRequest) -> Watch {
+    pub fn watch(&self, mut request: v1::GetRequest) -> Watch {
+        self.raise_freshness(&mut request.freshness);
         Watch { client: self.clone(), request, open: None, failures: 0 }
     }
 
@@ -26,6 +27,26 @@ impl Client {
             self.open("lookup.stream", requests, |channel, request| async move { LookupClient::new(channel).stream(request).await });
         let (stream, route) = opened.await?;
         Ok((Requests { sender, server: route.server.to_string() }, Replies { stream, route }))
+    }
+
+    /// Looks up a token's owner, for a proxy that authenticates its clients. An inner error means that this token cannot be checked now.
+    ///
+    /// # Errors
+    /// Returns [`ClientError`] if no edge serves the proxy itself.
+    pub async fn identify(&self, request: v1::IdentifyRequest) -> Result<Result<v1::Identity, PublicError>, ClientError> {
+        let mut get = v1::GetRequest::default();
+        self.raise_freshness(&mut get.freshness);
+        let request = v1::StreamRequest { tag: 1, identify: Some(request), get: Some(get), ..Default::default() };
+        let send = |channel, request: tonic::Request<v1::StreamRequest>| async move {
+            let reply = LookupClient::new(channel).stream(request.map(tokio_stream::once)).await?.into_inner().message().await?;
+            let v1::StreamReply { identity, outcome, .. } =
+                reply.ok_or_else(|| tonic::Status::unavailable("the edge closed the stream"))?;
+            match outcome.and_then(|outcome| outcome.into_result().err()) {
+                Some(error) if error.kind != ErrorKind::Unavailable => Err(error.into()),
+                error => Ok(tonic::Response::new(error.map_or_else(|| Ok(identity.unwrap_or_default()), Err))),
+            }
+        };
+        self.call("lookup.identify", Ticket::lookup(), request, send).await
     }
 
     /// Reports a failed rollout candidate to the edge. `reason` is written to the audit log, so it must not contain a secret value.
@@ -120,6 +141,7 @@ impl Watch {
                     self.failures = 0;
                     if let Ok(v1::Found { position: Some(position), .. }) = &outcome {
                         self.raise_min_position(*position);
+                        self.client.require_position(Some(*position));
                     }
                     return Ok(outcome);
                 }

@@ -92,6 +92,17 @@ impl Trust {
         look(&self.routes.read())
     }
 
+    /// Drops the connections if `is_due` says so. No call takes a route in between.
+    pub(crate) fn reconnect_if(&self, is_due: impl FnOnce() -> bool) {
+        let (config, mut routes) = (self.config(), self.routes.write());
+        // This cannot fail, because the same settings have made the present routes.
+        if is_due()
+            && let Ok(new) = connect::make_routes(&config)
+        {
+            *routes = new;
+        }
+    }
+
     fn config(&self) -> Config {
         self.config.read().clone()
     }

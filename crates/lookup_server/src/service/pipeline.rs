@@ -3,6 +3,7 @@
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use lookup::{Allowed, Caller, CandidateResult, LookupError, ProvenPeer, Query, RawTarget};
 use tonic::{Status, Streaming};
+use types::Position;
 use wire::{
     ErrorKind, ReaderKind,
     frames::BorrowedRequest,
@@ -115,7 +116,7 @@ impl StreamLookups {
             (self.callers.credential.kind, self.callers.last) = (ReaderKind::from_name(reader.as_bytes()), None);
         }
         if let Some(request) = identify {
-            return self.answer_identify(tag, request);
+            return self.answer_identify(tag, request, get.and_then(|get| get.freshness?.min_position).map(Into::into));
         }
         let result = match (result, failure.as_deref()) {
             (v1::UseResult::Suspect, reason) => CandidateResult::Suspect(reason.unwrap_or_default()),
@@ -130,8 +131,8 @@ impl StreamLookups {
     }
 
     /// Says whose token a proxy was shown.
-    fn answer_identify(&mut self, tag: u64, request: v1::IdentifyRequest) -> v1::StreamReply {
-        match self.identify(request) {
+    fn answer_identify(&mut self, tag: u64, request: v1::IdentifyRequest, wanted: Option<Position>) -> v1::StreamReply {
+        match self.identify(request, wanted) {
             Ok(identity) => v1::StreamReply { tag, outcome: None, identity: Some(identity) },
             Err(error) => {
                 let outcome = self.service.encode_outcome(Err(self.service.reject(&self.callers.credential, error)));
@@ -141,8 +142,11 @@ impl StreamLookups {
     }
 
     /// A bad token is an answer and no refusal, because it is not the fault of the proxy that asks.
-    fn identify(&mut self, request: v1::IdentifyRequest) -> Result<v1::Identity, LookupError> {
+    fn identify(&mut self, request: v1::IdentifyRequest, wanted: Option<Position>) -> Result<v1::Identity, LookupError> {
         let Self { service, callers, .. } = self;
+        if let Some((position, wanted)) = service.lookup.serving().position().zip(wanted).filter(|(position, wanted)| position < wanted) {
+            return Err(LookupError::BehindPosition { position, wanted });
+        }
         let named = request.consumer.map(ConsumerTarget::try_from).transpose()?;
         let asker = service.lookup.vouch_for(callers.caller(service, named, None)?)?;
         let owner = match request.token.as_str() {
