@@ -164,7 +164,7 @@ fn save_context(cluster: &Cluster) -> Result<bool, Failure> {
         token: cluster.operator_token().map_err(failed)?.to_string(),
         account: Some(cluster.prepared().account.to_string()),
         edges,
-        members: Vec::new(),
+        ..Context::default()
     };
     Contexts::change(&Contexts::path()?, |contexts| {
         contexts.contexts.insert(CONTEXT.into(), context);

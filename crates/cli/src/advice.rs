@@ -9,6 +9,13 @@ use crate::Failure;
 
 impl From<ClientError> for Failure {
     fn from(error: ClientError) -> Self {
+        if error.call.starts_with("lookup.") && [reason::ISSUER_UNKNOWN, reason::CERTIFICATE_INVALID].contains(&error.error.reason.as_str())
+        {
+            return Self::with_advice(
+                &error,
+                "Check that the CA certificate is current, and that the edge has this host in `certificates.names`.",
+            );
+        }
         let advice = table::find_advice(&error.error).unwrap_or_else(|| choose_advice(&error).to_owned());
         Self::with_advice(&error, &advice)
     }
@@ -22,9 +29,8 @@ impl Failure {
         if !advice.is_empty() {
             text = format!("{text}\n  {advice}");
         }
-        // A control node without a majority answers like this. An edge needs no majority. Its server name is the path of its socket, which
-        // has a `/`.
-        if public.kind == ErrorKind::DeadlineExceeded && !error.server.contains('/') {
+        // A control node without a majority answers like this. An edge needs no majority.
+        if public.kind == ErrorKind::DeadlineExceeded && !error.call.starts_with("lookup.") {
             text += "\n  Writes require a quorum: `cinnabar fleet` shows when each voter was last seen.";
         }
         if !public.request_id.is_empty() {

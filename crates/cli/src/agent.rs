@@ -1,10 +1,13 @@
-//! The agent that delivers secrets to a service on its machine: `exec` as environment variables, and `render` as files. It talks only to
-//! an edge, never to the control plane.
+//! The agent that delivers secrets to a service on its machine: `exec` as environment variables, and `render` as files. It needs the
+//! control plane only to exchange a login for a token.
 
 mod candidate;
+mod credential;
+mod edge_choice;
 pub(crate) mod edge_reader;
 pub(crate) mod exec;
-mod in_use;
+mod github_log;
+pub(crate) mod in_use;
 mod launch;
 pub(crate) mod render;
 pub(crate) mod supervise;

@@ -61,7 +61,7 @@ pub fn run(global: &Global, command: Command) -> LocalBoxFuture<'_, Result<(), F
         }
         let session = Session::new(global);
         dispatch_command(&session, command).await.map_err(|failure| failure.with_options_of(global))?;
-        authority::refresh(&session).await;
+        crate::trust::refresh(&session).await;
         session.say_changed_cluster();
         session.warn_of_token_expiry();
         Ok(())

@@ -71,6 +71,15 @@ pub struct Context {
     /// The addresses of all control nodes, as the cluster last reported them. Commands try them when `control` is unreachable.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub members: Vec<String>,
+    /// Remote edges as `https://HOST:PORT`. Readers use them instead of the first of `edges`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub edge_urls: Vec<String>,
+    /// The consumer token or JWT for remote edges.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub consumer_token_file: Option<PathBuf>,
+    /// The token came from `login --oidc`, so readers can use its member's grants.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub oidc: bool,
 }
 
 impl Context {

@@ -33,7 +33,7 @@ pub use accounts::{
 pub use audit::{AuditCommand, AuditExport, AuditFilters, AuditList, AuditVerify};
 pub use bench::{BenchCommand, BenchCommon, BenchLookup, BenchPropagate, BenchRow, BenchScale, BenchWrite};
 pub use cluster::{CaCommand, ClusterCommand, ClusterInit};
-pub use exec::{ExecArgs, OnChange, RenderArgs};
+pub use exec::{EdgeArgs, ExecArgs, OnChange, RenderArgs};
 pub use gateway::GatewayCommand;
 pub use issuers::{IssuerCommand, IssuerCreate, LoginArgs, RuleCommand, RuleCreate};
 pub use keeper::{KeeperCommand, KeeperPkcs11};
@@ -347,8 +347,7 @@ pub enum ContextCommand {
     },
     /// Add or replace a context.
     ///
-    /// The token is read from stdin or a hidden prompt. Use `-a` to set the context's account. To add edges for `get` and `watch`, edit the
-    /// contexts file.
+    /// The token is read from stdin or a hidden prompt. Use `-a` to set the context's account.
     Add {
         /// The name of the context
         name: String,
@@ -361,6 +360,12 @@ pub enum ContextCommand {
         /// Do not ask for a token; get one later with `cinnabar login --oidc`. An existing context keeps its token
         #[arg(long)]
         no_token: bool,
+        /// Comma-separated remote edges for `exec`, `get`, `watch` and `render`, each as `https://HOST:PORT`
+        #[arg(long, value_name = "URL", value_delimiter = ',')]
+        edge: Vec<String>,
+        /// The file with the consumer token or JWT for those edges
+        #[arg(long, value_name = "FILE", requires = "edge")]
+        consumer_token_file: Option<PathBuf>,
     },
     /// Update a context's CA certificates, for example after it missed a CA rotation
     Ca {
@@ -406,18 +411,15 @@ pub struct LookupArgs {
     /// Read a specific version
     #[arg(long, value_name = "VERSION")]
     pub exact: Option<u64>,
-    /// The edge to read from: a name in the context, or a socket path. Defaults to the context's first edge
-    #[arg(long, value_name = "EDGE")]
-    pub edge: Option<String>,
+    #[command(flatten)]
+    pub source: EdgeArgs,
     /// Require the edge's replica to have reached this position, such as 1.42
     #[arg(long, value_name = "POSITION")]
     pub min_position: Option<String>,
     /// Require the edge's replica to be no older than this
     #[arg(long, value_name = "D", value_parser = parse_duration)]
     pub max_age: Option<Duration>,
-    /// Read the consumer token or pod token from this file. Without a token, the edge identifies the caller by its UNIX user
-    #[arg(long, value_name = "FILE", env = "CINNABAR_CONSUMER_TOKEN_FILE")]
-    pub token_file: Option<PathBuf>,
+
     /// Print only the value, with no trailing newline
     #[arg(long)]
     pub raw: bool,

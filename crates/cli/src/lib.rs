@@ -19,11 +19,13 @@ mod destination;
 mod failure;
 mod grammar;
 mod import;
+mod job_identity;
 mod keyboard;
 mod output;
 mod overview;
 mod session;
 pub mod system;
+mod trust;
 pub mod value;
 
 pub use agent::{render::plan::Plan as RenderConfig, supervise::read_command_line};
@@ -36,11 +38,11 @@ pub use grammar::{
     AccountCommand, AliasSecretCommand, AliasStoreCommand, AppAccess, AppCommand, AppCreate, AuditCommand, AuditExport, AuditFilters,
     AuditList, AuditVerify, BenchCommand, BenchCommon, BenchLookup, BenchPropagate, BenchRow, BenchScale, BenchWrite, BindingCommand,
     CaCommand, Cli, ClusterCommand, ClusterInit, Command, ConfigCommand, ConsumerCommand, ConsumerGrantCommand, ConsumerTokenCommand,
-    ContextCommand, ControlArgs, DevArgs, DomainCommand, ExecArgs, FileForm, Format, FromData, GatewayCommand, Global, ImportArgs,
-    InitArgs, IssuerCommand, IssuerCreate, JoinArgs, JoinTokenCommand, KeeperCommand, KeeperPkcs11, KeyCommand, KeySettings, LevelArgs,
-    LevelCommand, LoginArgs, LookupArgs, MachineArgs, NodeCommand, NodeKind, OnChange, PageArgs, Permission, PlanArgs, QuotaCommand,
-    RemoteArgs, RenderArgs, RoleCommand, RolloutCommand, RotateCommand, RotateKek, RotateRoot, RuleCommand, RuleCreate, SecretArgs,
-    SecretCommand, SecretsStoreCommand, ServerArgs, SnapshotCommand, SnapshotRestore, SnapshotSave, SnapshotVerify, SourceArgs,
+    ContextCommand, ControlArgs, DevArgs, DomainCommand, EdgeArgs, ExecArgs, FileForm, Format, FromData, GatewayCommand, Global,
+    ImportArgs, InitArgs, IssuerCommand, IssuerCreate, JoinArgs, JoinTokenCommand, KeeperCommand, KeeperPkcs11, KeyCommand, KeySettings,
+    LevelArgs, LevelCommand, LoginArgs, LookupArgs, MachineArgs, NodeCommand, NodeKind, OnChange, PageArgs, Permission, PlanArgs,
+    QuotaCommand, RemoteArgs, RenderArgs, RoleCommand, RolloutCommand, RotateCommand, RotateKek, RotateRoot, RuleCommand, RuleCreate,
+    SecretArgs, SecretCommand, SecretsStoreCommand, ServerArgs, SnapshotCommand, SnapshotRestore, SnapshotSave, SnapshotVerify, SourceArgs,
     StagingArgs, SteerArgs, StoreCommand, TokenCommand, UsageArgs, ValueArgs, WorkerCommand, WorkerRelease, WorkerRun,
 };
 pub use keyboard::Keyboard;

@@ -109,8 +109,7 @@ impl Plan<'_> {
             ca,
             token: token.text().expose().to_owned(),
             account: self.account.clone(),
-            edges: Vec::new(),
-            members: Vec::new(),
+            ..Context::default()
         };
         Contexts::change(&Contexts::path()?, |contexts| {
             contexts.contexts.insert(self.name.to_owned(), context);

@@ -184,6 +184,7 @@ impl<'a> Init<'a> {
             edges: vec![edge],
             // Behind NAT, this machine may not reach its advertised address.
             members: Vec::from_iter(self.machine.arguments.listen.map(|_| find_local_address(&self.control))),
+            ..Context::default()
         };
         Contexts::change(&Contexts::path()?, |contexts| {
             contexts.contexts.insert(self.context.to_owned(), context);

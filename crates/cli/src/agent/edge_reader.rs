@@ -1,13 +1,9 @@
 //! Reads the secrets of one consumer from an edge, for `get`, `watch`, `exec` and `render`.
 //!
-//! A token may be replaced while a command runs. So when the edge refuses the token, its file is read again, and the call is repeated with
+//! A token may be replaced while a command runs. So when the edge rejects the token, it is fetched again, and the call is repeated with
 //! the new one. A command that runs for long makes its later reads through [`Following`], which says when they fail and when they work again.
 
-use std::{
-    path::{Path, PathBuf},
-    sync::Arc,
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use client::{Client, ClientError, Config, Token};
 use parking_lot::Mutex;
@@ -15,70 +11,96 @@ use runtime::{
     RealClock,
     follow::{Follower, Notice},
 };
+use tokio::time::Instant;
 use wire::{ErrorKind, PublicError, ReaderKind, v1};
 use zeroize::Zeroizing;
 
-use super::Session;
-use crate::{Contexts, EdgeContext, Failure, Output, value};
+use super::{
+    credential::Credential,
+    edge_choice::{EdgeChoice, choose_ca, choose_credential, choose_edge},
+    github_log::GitHubLog,
+};
+use crate::{EdgeArgs, Failure, Output, misused, session::Session};
 
-/// An edge listens here unless its configuration says otherwise.
-const USUAL_SOCKET: &str = "/run/cinnabar/edge.sock";
-/// This variable names the file of a consumer's token, like `--token-file`.
-const TOKEN_FILE_VARIABLE: &str = "CINNABAR_CONSUMER_TOKEN_FILE";
+/// The timeout of a call to a local edge once the reader follows it.
+const FOLLOWING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Secrets that need several calls are read at most this often, if they change in between.
 const READS_MAX: usize = 5;
 
 type Outcome = Result<v1::Found, PublicError>;
 
 pub(crate) struct EdgeReader {
-    edge: EdgeContext,
     consumer: v1::ConsumerRef,
-    /// Without a token, the edge identifies the caller by its user.
-    token_file: Option<TokenFile>,
+    /// Set if the token can change, with the least time between two renewals.
+    renewable: Option<(Credential, Duration)>,
+    pub(crate) is_remote: bool,
     timeout: Duration,
-    /// The settings for calls that do not wait for the edge.
-    impatient: Config,
+    github_log: Option<GitHubLog>,
     connection: Mutex<Connection>,
 }
 
 struct Connection {
-    /// The settings of the client, without the token.
-    config: Config,
-    token: Option<Zeroizing<String>>,
     client: Client,
-}
-
-struct TokenFile {
-    path: PathBuf,
-    /// Stdin and pipes can be read only once.
-    can_be_read_again: bool,
+    /// Without a token, the edge identifies the caller by its user.
+    token: Zeroizing<String>,
+    last_renewal: Option<(Instant, Result<bool, Failure>)>,
 }
 
 impl EdgeReader {
     /// Makes a reader whose calls wait for the edge, for up to `--timeout`. At boot a service may start before its edge.
-    pub(crate) fn new(
+    pub(crate) async fn new(
         session: &Session,
         consumer: v1::ConsumerRef,
-        edge: Option<&str>,
-        token_file: Option<&Path>,
+        source: &EdgeArgs,
         (kind, instance): (ReaderKind, String),
     ) -> Result<Self, Failure> {
-        let (edge, timeout) = (choose_edge(session, edge)?, session.global.timeout);
-        let token_file =
-            token_file.map(|path| TokenFile { path: path.into(), can_be_read_again: path != Path::new("-") && path.is_file() });
-        let token = token_file.as_ref().map(|file| file.read(timeout)).transpose()?;
-        let impatient = Config::unix(&edge.socket).reader(kind, instance);
-        let config = session.add_patience(impatient.clone(), "the edge".to_owned());
-        let connection = Mutex::new(Connection::new(&edge, config, token)?);
-        Ok(Self { edge, consumer, token_file, timeout, impatient, connection })
+        let (edge, timeout, mut issued) = (choose_edge(session, source)?, session.global.timeout, None);
+        let is_remote = matches!(edge, EdgeChoice::Remote(_));
+        let mut fetch = async |credential: &Credential| {
+            Ok::<_, Failure>(issued.insert(Box::pin(credential.fetch(&consumer, timeout)).await?).lookup_addresses.clone())
+        };
+        let (config, credential) = match edge {
+            EdgeChoice::Socket(path) => {
+                let credential = source.token_file.clone().map(Credential::File);
+                if let Some(credential) = &credential {
+                    fetch(credential).await?;
+                }
+                (Config::unix(path), credential)
+            }
+            EdgeChoice::Remote(given) => {
+                let read_ca = choose_ca(session, source)?;
+                let credential = choose_credential(session, source, &read_ca().map_err(misused)?)?;
+                let addresses = [given, fetch(&credential).await?].into_iter().find(|addresses| !addresses.is_empty());
+                let addresses =
+                    addresses.ok_or_else(|| Failure::usage("no edge is known: pass `--edge https://HOST:PORT`, or set CINNABAR_EDGE"))?;
+                (Config::edges(addresses, read_ca).map_err(misused)?, Some(credential))
+            }
+        };
+        let client = Client::new(session.add_patience(config.reader(kind, instance), "the edge".to_owned())).map_err(misused)?;
+        let reader = Self {
+            consumer,
+            renewable: credential.and_then(|credential| credential.find_renewal_pause().map(|pause| (credential, pause))),
+            is_remote,
+            timeout,
+            github_log: is_remote.then(|| GitHubLog::open(session.out)).flatten(),
+            connection: Mutex::new(Connection { client, token: Zeroizing::default(), last_renewal: None }),
+        };
+        issued.map(|issued| reader.use_token(issued)).transpose()?;
+        Ok(reader)
+    }
+
+    /// Call this before a value leaves the process.
+    pub(crate) fn mask<'a>(&self, values: impl IntoIterator<Item = &'a v1::Found>) -> Result<(), Failure> {
+        let masked = self.github_log.as_ref().map_or(Ok(()), |log| log.mask(values));
+        masked.map_err(|error| Failure::failed(format!("cannot mask values in the job's log: {error}")))
     }
 
     /// Begins to follow the edge, with a read `every` so often. From now on calls no longer wait for an edge that is away, because
     /// [`Following`] must learn of that.
-    pub(crate) fn follow(&self, session: &Session, every: Duration) -> Result<Following, Failure> {
-        let mut connection = self.connection.lock();
-        *connection = Connection::new(&self.edge, self.impatient.clone(), connection.token.clone())?;
-        Ok(Following { follower: Follower::new(Arc::new(RealClock::new()), every), out: session.out })
+    pub(crate) fn follow(&self, session: &Session, every: Duration) -> Following {
+        let client = &mut self.connection.lock().client;
+        *client = client.impatient().timeout(if self.is_remote { self.timeout } else { FOLLOWING_TIMEOUT });
+        Following { follower: Follower::new(Arc::new(RealClock::new()), every), out: session.out }
     }
 
     /// Lists the secrets that the consumer may read, all from one state. A new value has a new tag.
@@ -98,6 +120,7 @@ impl EdgeReader {
             }
             let tags: Vec<_> = outcomes.iter().map(|outcome| outcome.as_ref().ok().map(|found| found.tag)).collect();
             if wanted.len() <= wire::GET_MANY_MAX || tags == earlier {
+                self.mask(outcomes.iter().flatten())?;
                 return Ok(outcomes);
             }
             earlier = tags;
@@ -116,52 +139,48 @@ impl EdgeReader {
         self.call(async |client| client.report_result(request.clone(), result, reason).await).await
     }
 
-    /// Makes a call. If the edge refuses the token and the file has another one by now, it repeats the call with that.
+    /// Makes a call. If the edge rejects the token and there is another one by now, it repeats the call with that.
     pub(crate) async fn call<T>(&self, send: impl AsyncFn(Client) -> Result<T, ClientError>) -> Result<T, Failure> {
         let client = || self.connection.lock().client.clone();
+        let sent = self.connection.lock().token.clone();
         match send(client()).await {
-            Err(error) if refuses_caller(error.kind()) && self.renew_token()? => Ok(send(client()).await?),
-            answer => Ok(answer?),
+            Err(error) if refuses_caller(error.kind()) || error.error.reason == wire::reason::SIGNING_KEY_UNKNOWN => {
+                let was_renewed = self.connection.lock().token != sent;
+                if was_renewed || Box::pin(self.renew_token()).await? { Ok(send(client()).await?) } else { Err(error.into()) }
+            }
+            response => Ok(response?),
         }
     }
 
-    /// Reads the token's file again. Returns whether it has another token.
-    fn renew_token(&self) -> Result<bool, Failure> {
-        let Some(file) = self.token_file.as_ref().filter(|file| file.can_be_read_again) else { return Ok(false) };
-        let explain = |failure| Failure::with_code(ErrorKind::Revoked.exit_code(), format!("the edge rejected the token; {failure}"));
-        let token = Some(file.read(self.timeout).map_err(explain)?);
-        let mut connection = self.connection.lock();
-        if connection.token == token {
-            return Ok(false);
+    /// Returns whether there is another token.
+    async fn renew_token(&self) -> Result<bool, Failure> {
+        let Some((credential, pause)) = &self.renewable else { return Ok(false) };
+        if let Some((_, outcome)) = self.connection.lock().last_renewal.clone().filter(|(at, _)| at.elapsed() < *pause) {
+            return outcome.map(|_| false);
         }
-        *connection = Connection::new(&self.edge, connection.config.clone(), token)?;
-        Ok(true)
+        let explain = |failure: Failure| match failure.kind() {
+            Some(_) => failure,
+            None => Failure::with_code(ErrorKind::Revoked.exit_code(), format!("the edge rejected the token; {failure}")),
+        };
+        let outcome = credential.fetch(&self.consumer, self.timeout).await.and_then(|issued| self.use_token(issued)).map_err(explain);
+        self.connection.lock().last_renewal = Some((Instant::now(), outcome.clone()));
+        outcome
+    }
+
+    /// Keeps the connection, and so the edge. Returns whether the token is new.
+    fn use_token(&self, v1::ReadTokenReply { token: text, receipt, .. }: v1::ReadTokenReply) -> Result<bool, Failure> {
+        let token =
+            if self.is_remote { Token::for_edge(&text).map_err(Failure::usage)? } else { Token::new(text.clone()).map_err(misused)? };
+        let mut connection = self.connection.lock();
+        connection.client = connection.client.token(token);
+        connection.client.require_position(receipt.and_then(|receipt| receipt.position));
+        Ok(std::mem::replace(&mut connection.token, text.into()) != connection.token)
     }
 }
 
 /// Tells if another token could mend an error of this kind.
 pub(crate) fn refuses_caller(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::Revoked | ErrorKind::Unauthenticated | ErrorKind::Denied)
-}
-
-impl Connection {
-    fn new(edge: &EdgeContext, config: Config, token: Option<Zeroizing<String>>) -> Result<Self, Failure> {
-        let client = match &token {
-            Some(text) => Token::new(text.clone()).and_then(|token| Client::new(config.clone().token(token))),
-            None => Client::new(config.clone()),
-        };
-        Ok(Self { client: client.map_err(|error| Failure::usage(format!("cannot reach edge {}: {error}", edge.name)))?, config, token })
-    }
-}
-
-impl TokenFile {
-    fn read(&self, timeout: Duration) -> Result<Zeroizing<String>, Failure> {
-        let is_from_variable = runtime::variable(TOKEN_FILE_VARIABLE).is_some_and(|named| Path::new(&named) == self.path);
-        let origin = if is_from_variable { format!(" ({TOKEN_FILE_VARIABLE})") } else { String::new() };
-        let text = value::read_text(&format!("consumer token{origin}"), &self.path, timeout)?;
-        Token::new(text.clone()).map_err(|error| Failure::usage(format!("{}: {error}", self.path.display())))?;
-        Ok(text)
-    }
 }
 
 /// Makes the reads of a command that runs for long.
@@ -179,30 +198,5 @@ impl Following {
             Notice::Regained => out.warn("resumed watching for new values"),
         };
         self.follower.next(read, report).await
-    }
-}
-
-/// Chooses an edge by the path of its socket or by its name in the context. By default this is the first edge of the context. If the context
-/// has none, it is the usual socket of this machine, unless the person has named the context: that may be another cluster.
-fn choose_edge(session: &Session, wanted: Option<&str>) -> Result<EdgeContext, Failure> {
-    if wanted.is_some_and(|wanted| wanted.contains("://")) {
-        return Err(Failure::usage("--edge takes an edge name or a socket path, not an address"));
-    }
-    if let Some(path) = wanted.filter(|wanted| wanted.contains('/')) {
-        return Ok(EdgeContext { name: path.to_owned(), socket: path.into() });
-    }
-    // A systemd service has no HOME, and so no place for a context file.
-    let has_contexts = Contexts::path().is_ok() && !session.contexts()?.contexts.is_empty();
-    let edges = if has_contexts || session.global.context.is_some() { session.context()?.edges } else { Vec::new() };
-    let known = edges.iter().map(|edge| edge.name.as_str()).collect::<Vec<_>>().join(", ");
-    let found = edges.into_iter().find(|edge| wanted.is_none_or(|name| edge.name == name));
-    match (found, wanted) {
-        (Some(edge), _) => Ok(edge),
-        (None, Some(path)) if Path::new(path).exists() => Ok(EdgeContext { name: path.to_owned(), socket: path.into() }),
-        (None, None) if session.global.context.is_none() => Ok(EdgeContext { name: USUAL_SOCKET.to_owned(), socket: USUAL_SOCKET.into() }),
-        (None, _) => {
-            let known = if known.is_empty() { "the context has no edges".to_owned() } else { format!("the context has {known}") };
-            Err(Failure::usage(format!("no such edge: {known}. You can also pass a socket path, as in `--edge {USUAL_SOCKET}`")))
-        }
     }
 }

@@ -63,7 +63,7 @@ pub(super) async fn report_once(edge: &EdgeReader, report: v1::ReportUseRequest)
 }
 
 /// Containers share pids, and the containers of a pod share a host name.
-pub(super) fn name_supervisor() -> String {
+pub(crate) fn name_supervisor() -> String {
     format!("{}#{:06x}", name_host(), RandomState::new().hash_one(0_u8) >> 40)
 }
 

@@ -59,7 +59,7 @@ impl Launch {
         mark: (ReaderKind, String),
     ) -> Result<(EdgeReader, Self), Failure> {
         let consumer = session.consumer_at_edge(&arguments.consumer)?;
-        let edge = EdgeReader::new(session, consumer, arguments.edge.as_deref(), arguments.token_file.as_deref(), mark)?;
+        let edge = EdgeReader::new(session, consumer, &arguments.source, mark).await?;
         let mut launch = Self::default();
         launch.fill_with_usable(&edge, arguments, &[], &[]).await?;
         if launch.values.is_empty() && launch.left_out.is_empty() {
@@ -299,7 +299,10 @@ fn read_interpreter(script: &Path) -> Option<PathBuf> {
 /// Makes this process the command. It returns only if that fails.
 pub(super) fn become_command<'a>(command: &[OsString], environment: impl Iterator<Item = (&'a OsStr, &'a OsStr)>) -> Failure {
     let Some((program, rest)) = command.split_first() else { return Failure::usage("specify a command after `--`") };
-    explain_failed_start(program, &Command::new(program).args(rest).env_remove(HANDOVER).envs(environment).exec())
+    explain_failed_start(
+        program,
+        &Command::new(program).args(rest).env_remove(HANDOVER).env_remove(super::credential::TOKEN_VARIABLE).envs(environment).exec(),
+    )
 }
 
 fn explain_failed_start(program: &OsStr, error: &io::Error) -> Failure {

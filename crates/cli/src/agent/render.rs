@@ -31,7 +31,7 @@ use super::{
     edge_reader::EdgeReader,
     in_use::{self, InUse},
 };
-use crate::{Failure, RenderArgs};
+use crate::{EdgeArgs, Failure, RenderArgs};
 
 /// Look for changes this often.
 const LOOK_EVERY: Duration = Duration::from_secs(2);
@@ -60,7 +60,8 @@ async fn render_files(session: &Session, arguments: &RenderArgs) -> Result<(), F
     }
     let mark = (wire::ReaderKind::Render, in_use::name_rendered_files(&arguments.file));
     let (suspects, in_use) = (Suspects::default(), InUse::default());
-    let edge = EdgeReader::new(session, consumer, plan.edge.as_deref(), plan.token_file.as_deref(), mark)?;
+    let source = EdgeArgs { edge: plan.edge.clone(), ca: plan.ca_file.clone(), token_file: plan.token_file.clone() };
+    let edge = EdgeReader::new(session, consumer, &source, mark).await?;
     let listed = loop {
         match edge.list_bound().await {
             Err(failure) if arguments.watch && is_systemd_service() && failure.may_pass() => {
@@ -103,7 +104,7 @@ async fn follow_changes(
     mut basis: Basis,
     mut templates: Vec<Option<Vec<u8>>>,
 ) -> Result<(), Failure> {
-    let (mut following, suspects) = (edge.follow(session, LOOK_EVERY)?, sets.suspects);
+    let (mut following, suspects) = (edge.follow(session, LOOK_EVERY), sets.suspects);
     loop {
         // Look at the disk before the pause, so that an editor has time to finish a template.
         let before = std::mem::replace(&mut templates, read_templates(plan));

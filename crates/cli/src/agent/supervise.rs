@@ -96,7 +96,7 @@ async fn run_and_restart(
     (edge, in_use): (&EdgeReader, &InUse),
     mut launch: Launch,
 ) -> Result<WaitStatus, Failure> {
-    let mut following = edge.follow(session, LOOK_EVERY)?;
+    let mut following = edge.follow(session, LOOK_EVERY);
     let mut health = RolloutHealth::default();
     loop {
         let held = launch.variables();

@@ -28,7 +28,7 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
                 name,
                 control: context.control,
                 account: context.account.unwrap_or_default(),
-                edges: context.edges.into_iter().map(|edge| edge.name).collect(),
+                edges: context.edge_urls.into_iter().chain(context.edges.into_iter().map(|edge| edge.name)).collect(),
             };
             let rows: Vec<ContextRow> = contexts.contexts.into_iter().map(row).collect();
             session.out.rows(&["", "name", "control", "account", "edges"], &rows, |row| {
@@ -45,14 +45,17 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
             session.out.say(&format!("{name} is now the current context"));
             Ok(())
         }
-        ContextCommand::Add { name, control, ca, no_token } => {
+        ContextCommand::Add { name, control, ca, no_token, edge: edge_urls, consumer_token_file } => {
+            edge_urls.iter().try_for_each(|url| client::parse_edge_urls(url).map(drop)).map_err(Failure::usage)?;
+            let consumer_token_file = consumer_token_file.map(std::path::absolute).transpose().map_err(crate::misused)?;
             let ca = value::read_text("CA certificate", &ca, session.global.timeout)?.to_string();
             let token =
                 if no_token { String::new() } else { value::read_token(false, "operator token", session.global.timeout)?.to_string() };
             let account = session.global.account.clone();
             let mut addresses = control.into_iter();
             let control = addresses.next().unwrap_or_default();
-            let mut context = Context { control, ca, token, account, edges: Vec::new(), members: addresses.collect() };
+            let members = addresses.collect();
+            let mut context = Context { control, ca, token, account, members, edge_urls, consumer_token_file, ..Context::default() };
             let client = make_quick_client(&context, context.addresses())?;
             let (done, in_force) = Contexts::change(&path, |contexts| {
                 let replaced = contexts.contexts.remove(&name);
@@ -67,7 +70,7 @@ pub(super) async fn run(session: &Session, command: ContextCommand) -> Result<()
                                  remove {name}` first"
                             )));
                         }
-                        context.token = replaced.token;
+                        (context.token, context.oidc) = (replaced.token, replaced.oidc);
                     }
                     context.edges = replaced.edges;
                     context.account = context.account.take().or(replaced.account.filter(|_| replaced.ca == context.ca));

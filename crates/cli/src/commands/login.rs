@@ -1,7 +1,6 @@
 //! Runs `login`, which replaces the token of the current context. With `--oidc`, the cluster makes that token for a signed identity.
 
 mod browser;
-mod pipeline;
 
 use std::time::Duration;
 
@@ -30,7 +29,8 @@ pub(super) async fn run(session: &Session, arguments: LoginArgs) -> Result<(), F
     let token = Token::new(text.clone()).map_err(|error| Failure::usage(error.to_string()))?;
     let reply = session.control_as(Some(token))?.who_am_i(v1::WhoAmIRequest {}).await?;
     Contexts::change(&Contexts::path()?, |contexts| {
-        contexts.choose_mut(Some(&name))?.token = text;
+        let context = contexts.choose_mut(Some(&name))?;
+        (context.token, context.oidc) = (text, arguments.oidc);
         Ok::<_, Failure>(())
     })?;
     session.out.say(&format!("saved the new token in context {name}"));
@@ -62,7 +62,7 @@ async fn exchange_identity(session: &Session, arguments: &LoginArgs) -> Result<S
     let token = match &arguments.id_token_file {
         Some(file) => Some(value::read_signed_token(Some(file.as_path()), session.global.timeout)?),
         None if arguments.issuer.is_some() || arguments.port.is_some() => None,
-        None => pipeline::fetch_token(&described.audience, session.global.timeout).await?,
+        None => crate::job_identity::fetch_token(&described.audience, session.global.timeout).await?,
     };
     let request = match token {
         Some(token) => v1::LoginRequest { token, ..Default::default() },

@@ -13,6 +13,7 @@ use crate::{
     Failure, LookupArgs,
     agent::{
         edge_reader::{EdgeReader, refuses_caller},
+        in_use::name_supervisor,
         variables,
     },
 };
@@ -28,8 +29,9 @@ struct ValueRow<'a> {
 }
 
 pub(super) async fn get(session: &Session, arguments: LookupArgs) -> Result<(), Failure> {
-    let (edge, request) = (make_reader(session, &arguments)?, build_request(session, &arguments)?);
+    let (edge, request) = (make_reader(session, &arguments, String::new()).await?, build_request(session, &arguments)?);
     let found = edge.call(async |client| client.get(request.clone()).await).await?;
+    edge.mask([&found])?;
     print_value(session, found, arguments.raw)
 }
 
@@ -42,10 +44,10 @@ pub(super) async fn watch(session: &Session, arguments: LookupArgs) -> Result<()
 }
 
 async fn print_new_values(session: &Session, arguments: &LookupArgs) -> Result<(), Failure> {
-    let (edge, mut request) = (make_reader(session, arguments)?, build_request(session, arguments)?);
+    let (edge, mut request) = (make_reader(session, arguments, name_supervisor()).await?, build_request(session, arguments)?);
     // A caller that is refused from the start has made a mistake, so that ends the command.
     let mut first = open_watch(&edge, &request).await?.1.ok();
-    let mut following = edge.follow(session, Duration::ZERO)?;
+    let mut following = edge.follow(session, Duration::ZERO);
     let (mut open, mut shown) = (None, None);
     loop {
         let found = match first.take() {
@@ -55,6 +57,7 @@ async fn print_new_values(session: &Session, arguments: &LookupArgs) -> Result<(
         // A new watch sends the present value again. It must not send an older one.
         request.freshness.get_or_insert_default().min_position = found.position;
         if shown.replace((found.version, found.tag)) != Some((found.version, found.tag)) {
+            edge.mask([&found])?;
             print_value(session, found, arguments.raw)?;
         }
     }
@@ -66,6 +69,8 @@ async fn receive_value(edge: &EdgeReader, request: &v1::GetRequest, open: &mut O
     if let Some(watch) = open {
         match watch.next().await {
             Ok(Ok(found)) => return Ok(found),
+            // A new watch finds another edge.
+            Ok(Err(error)) if edge.is_remote && error.kind.retryable() => *open = None,
             Ok(Err(error)) if !refuses_caller(error.kind) => return Err(explain(error)),
             _ => *open = None,
         }
@@ -85,11 +90,11 @@ async fn open_watch(edge: &EdgeReader, request: &v1::GetRequest) -> Result<(Watc
     .await
 }
 
-fn make_reader(session: &Session, arguments: &LookupArgs) -> Result<EdgeReader, Failure> {
+async fn make_reader(session: &Session, arguments: &LookupArgs, instance: String) -> Result<EdgeReader, Failure> {
     // Output that goes to a pipe or a file may be a script's.
     let kind = if std::io::stdout().is_terminal() { ReaderKind::Inspection } else { ReaderKind::Unmarked };
     let consumer = session.consumer_at_edge(&arguments.consumer)?;
-    EdgeReader::new(session, consumer, arguments.edge.as_deref(), arguments.token_file.as_deref(), (kind, String::new()))
+    EdgeReader::new(session, consumer, &arguments.source, (kind, instance)).await
 }
 
 fn build_request(session: &Session, arguments: &LookupArgs) -> Result<v1::GetRequest, Failure> {

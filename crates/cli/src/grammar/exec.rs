@@ -23,15 +23,25 @@ pub struct ExecArgs {
     /// Delay each restart by a random time up to this long, so that machines do not all restart together
     #[arg(long, value_name = "D", default_value = "30s", value_parser = parse_duration)]
     pub spread: Duration,
-    /// The edge to read from: a name in the context, or a socket path. Defaults to the context's first edge
-    #[arg(long, value_name = "EDGE")]
-    pub edge: Option<String>,
-    /// Read the consumer token from this file. Without a token, the edge identifies the caller by its UNIX user
-    #[arg(long, value_name = "FILE", env = "CINNABAR_CONSUMER_TOKEN_FILE")]
-    pub token_file: Option<PathBuf>,
+    #[command(flatten)]
+    pub source: EdgeArgs,
     /// The command and its arguments
     #[arg(trailing_var_arg = true, required = true, value_name = "COMMAND")]
     pub command: Vec<OsString>,
+}
+
+#[derive(Debug, Clone, Args)]
+pub struct EdgeArgs {
+    /// The edge to read from: a socket path, a name in the context, or comma-separated `https://HOST:PORT`. Defaults to CINNABAR_EDGE,
+    /// and then to the context
+    #[arg(long, value_name = "EDGE")]
+    pub edge: Option<String>,
+    /// The cluster's CA certificate, for HTTPS. Defaults to CINNABAR_CA_FILE, and then to the context
+    #[arg(long, value_name = "FILE")]
+    pub ca: Option<PathBuf>,
+    /// Read the consumer token or JWT from this file. Without one, a socket identifies the UNIX user, and HTTPS uses the CI job or login
+    #[arg(long, value_name = "FILE", env = "CINNABAR_CONSUMER_TOKEN_FILE")]
+    pub token_file: Option<PathBuf>,
 }
 
 #[derive(Debug, Clone, Args)]

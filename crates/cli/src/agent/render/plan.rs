@@ -23,10 +23,12 @@ pub struct Plan {
     pub(super) consumer: String,
     /// The consumer's account. Required only if the edge cannot infer it from the caller.
     pub(super) account: Option<String>,
-    /// The path of the edge's socket, or its name in the context. By default, it is the first edge of the context, or else
-    /// `/run/cinnabar/edge.sock`.
+    /// The path of the edge's socket, its name in the context, or comma-separated `https://HOST:PORT`. Defaults to `CINNABAR_EDGE`, then to
+    /// the context, and then to `/run/cinnabar/edge.sock`.
     pub(super) edge: Option<String>,
-    /// The file with the consumer's token. Without one, the edge identifies the caller by its user.
+    /// The cluster's CA certificate, for HTTPS. Defaults to `CINNABAR_CA_FILE`, and then to the context.
+    pub(super) ca_file: Option<PathBuf>,
+    /// The file with the consumer token or JWT. Without one, a socket identifies the caller by its user. HTTPS has the defaults of `exec`.
     pub(super) token_file: Option<PathBuf>,
     /// The base directory for a relative `file.path`. Defaults to the `RuntimeDirectory` of the systemd unit, or else `/run/cinnabar-render`.
     /// Both are in memory.

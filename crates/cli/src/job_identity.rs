@@ -23,28 +23,13 @@ struct GitHubAnswer {
 }
 
 /// Returns none outside a job. A job without a token fails at once, because nobody would come with a browser.
-pub(super) async fn fetch_token(audience: &str, timeout: Duration) -> Result<Option<String>, Failure> {
+pub(crate) async fn fetch_token(audience: &str, timeout: Duration) -> Result<Option<String>, Failure> {
     if let Some(token) = text_variable(TOKEN_VARIABLE) {
         return check_signed_token(token.as_bytes()).map(Some).map_err(|failure| failure.prefixed(&format!("{TOKEN_VARIABLE}: ")));
     }
-    if let Some((url, credential)) = text_variable("ACTIONS_ID_TOKEN_REQUEST_URL").zip(text_variable("ACTIONS_ID_TOKEN_REQUEST_TOKEN")) {
+    if let Some(github) = GitHub::find() {
         check_audience(audience)?;
-        let within = timeout / TRIES;
-        let ask = || tokio::time::timeout(within, ask_github(&url, &credential, audience));
-        for _ in 1..TRIES {
-            if let Ok(Ok(token)) = ask().await {
-                return Ok(Some(token));
-            }
-            #[expect(clippy::disallowed_methods, reason = "a command is never simulated")]
-            tokio::time::sleep(RETRY_AFTER).await;
-        }
-        return match ask().await.unwrap_or_else(|_| Err(format!("no response within {within:?}").into())) {
-            Ok(token) => Ok(Some(token)),
-            Err(error) => {
-                let message = format!("cannot get the job's token from GitHub: {}", types::with_causes(&*error));
-                Err(Failure::with_kind(ErrorKind::Unavailable, message))
-            }
-        };
+        return github.fetch_token(audience, timeout).await.map(Some);
     }
     let advice = if text_variable("GITHUB_ACTIONS").is_some() {
         "add `permissions: id-token: write` to the job".to_owned()
@@ -54,6 +39,37 @@ pub(super) async fn fetch_token(audience: &str, timeout: Duration) -> Result<Opt
         return Ok(None);
     };
     Err(Failure::usage(format!("this job has no OIDC token: {advice}")))
+}
+
+/// The token service of a job with `id-token: write`.
+pub(crate) struct GitHub {
+    url: String,
+    credential: String,
+}
+
+impl GitHub {
+    pub(crate) fn find() -> Option<Self> {
+        Some(Self { url: text_variable("ACTIONS_ID_TOKEN_REQUEST_URL")?, credential: text_variable("ACTIONS_ID_TOKEN_REQUEST_TOKEN")? })
+    }
+
+    pub(crate) async fn fetch_token(&self, audience: &str, timeout: Duration) -> Result<String, Failure> {
+        let within = timeout / TRIES;
+        let ask = || tokio::time::timeout(within, ask_github(&self.url, &self.credential, audience));
+        for _ in 1..TRIES {
+            if let Ok(Ok(token)) = ask().await {
+                return Ok(token);
+            }
+            #[expect(clippy::disallowed_methods, reason = "a command is never simulated")]
+            tokio::time::sleep(RETRY_AFTER).await;
+        }
+        match ask().await.unwrap_or_else(|_| Err(format!("no response within {within:?}").into())) {
+            Ok(token) => Ok(token),
+            Err(error) => {
+                let message = format!("cannot get the job's token from GitHub: {}", types::with_causes(&*error));
+                Err(Failure::with_kind(ErrorKind::Unavailable, message))
+            }
+        }
+    }
 }
 
 /// The server chooses the audience. It must not get a token that a cloud would accept from this job.
