@@ -51,12 +51,13 @@ const PLAN: &[(&str, &str)] = &[
     // Runs workers beside an edge. The edge tells it what to run.
     ("workers", "types seams runtime"),
     // Reads keys at an edge as any consumer does, so it needs no crate that holds keys or state.
-    ("gateway", "types seams wire runtime"),
+
     // Reaches a control node only through the public operations, so it cannot have a rule of its own.
     ("dashboard", "types seams wire import_file runtime audit_file pkce display"),
     ("control", "types seams seal state oidc storage wire import_file runtime keeper enrol feed lookup lookup_server consensus archive"),
     ("edge", "types seams seal state storage wire runtime keeper enrol feed lookup lookup_server workers"),
     ("client", "types disk wire"),
+    ("gateway", "types seams wire runtime client"),
     ("cli", "types disk wire import_file runtime audit_file pkce display client"),
     // Commands that need keys or the formats of the state, which `cli` must not have.
     ("node_admin", "types seams seal state wire runtime keeper enrol feed consensus archive control audit_file display cli"),

@@ -31,9 +31,15 @@ pub struct GatewayConfig {
     /// Plain HTTP listener for `/livez`, `/readyz` and `/metrics`.
     pub health: SocketAddr,
     /// UNIX socket of the local edge. The edge needs a `[[peer]]` rule for the gateway's user, with `consumers = ["gateway/NAME"]`.
+    /// For remote edges, use comma-separated `https://HOST:PORT`, with `edge_ca_file` and `token_file`.
     pub edge: PathBuf,
-    /// In a pod, authenticate to the edge with the token in this file instead of a `[[peer]]` rule. The file is reloaded when the token
-    /// expires.
+    /// The cluster's CA certificate, for remote edges. Defaults to `CINNABAR_CA_FILE`.
+    ///
+    /// Example: `"/etc/cinnabar/ca.pem"`
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub edge_ca_file: Option<PathBuf>,
+    /// Authenticate to the edge with the token in this file instead of a `[[peer]]` rule. A renewed token needs no restart. For remote
+    /// edges, it defaults to `CINNABAR_CONSUMER_TOKEN_FILE`.
     ///
     /// Example: `"/run/cinnabar-identity/token"`
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -136,6 +142,7 @@ impl Default for GatewayConfig {
             listen: at(8788),
             health: at(7602),
             edge: "/run/cinnabar/edge.sock".into(),
+            edge_ca_file: None,
             token_file: None,
             ca_file: None,
             upstream: Vec::new(),
@@ -162,6 +169,11 @@ impl Default for GatewayLimits {
 }
 
 impl GatewayConfig {
+    /// Returns none if `edge` is a socket.
+    pub fn edge_urls(&self) -> Option<&str> {
+        self.edge.to_str().filter(|text| text.contains("://"))
+    }
+
     /// The name under which `cinnabar bind --store` binds the store.
     pub(crate) fn binding(&self) -> String {
         self.store.replace('-', "_")
@@ -192,6 +204,7 @@ impl Checks for GatewayConfig {
         if self.listen == self.health && self.listen.port() != 0 {
             return Err(("health", "conflicts with listen; use another port".into()));
         }
+        self.edge_urls().map(client::parse_edge_urls).transpose().map_err(|message| ("edge", message.into()))?;
         Upstreams::new(self)?;
         check_range("limits.open_requests_max", self.limits.open_requests_max, 1, 1_000_000)?;
         check_range("limits.connections_max", self.limits.connections_max, 1, 1_000_000)?;

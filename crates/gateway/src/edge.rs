@@ -2,20 +2,37 @@
 //! whether an upstream accepts a key that a rollout is trying.
 
 mod link;
+pub(crate) mod remote;
+
+use std::sync::Arc;
 
 use futures::future::try_join_all;
 use types::{ConsumerKind, ConsumerRef, SecretName};
 use wire::{ErrorKind, PublicError, frames::TOKEN_BYTES_MAX, parse, v1};
 use zeroize::Zeroizing;
 
-use self::link::Link;
+use self::{link::Link, remote::RemoteLink};
 use crate::{GatewayConfig, answer::Refusal, key::Key};
 
 /// The lookups of a request are pipelined, so a change rarely falls between them twice in a row.
 const READ_ATTEMPTS_MAX: usize = 16;
 
+enum Transport {
+    Socket(Link),
+    Remote(Arc<RemoteLink>),
+}
+
+impl Transport {
+    async fn ask(&self, request: v1::StreamRequest) -> Result<v1::StreamReply, PublicError> {
+        match self {
+            Self::Socket(link) => link.ask(request).await,
+            Self::Remote(link) => Box::pin(link.ask(request)).await,
+        }
+    }
+}
+
 pub(crate) struct Edge {
-    link: Link,
+    link: Transport,
     /// The gateway reads as this consumer.
     own: v1::ConsumerRef,
     store: String,
@@ -24,17 +41,13 @@ pub(crate) struct Edge {
 
 impl Edge {
     /// The connection is made at the first question.
-    pub(crate) fn new(config: &GatewayConfig) -> Self {
+    pub(crate) fn new(config: &GatewayConfig, remote: Option<Arc<RemoteLink>>) -> Self {
         let kind = v1::ConsumerKind::from(ConsumerKind::Gateway).into();
         let own = v1::ConsumerRef { account: config.account.to_string(), kind, name: config.name.clone() };
         let identify = Some(v1::IdentifyRequest { consumer: Some(own.clone()), token: String::new() });
         let greeting = v1::StreamRequest { identify, reader: wire::ReaderKind::Requests.name().to_owned(), ..Default::default() };
-        Self {
-            link: Link::start(&config.edge, config.token_file.clone(), greeting),
-            own,
-            store: config.store.clone(),
-            binding: config.binding(),
-        }
+        let connect_locally = || Transport::Socket(Link::start(&config.edge, config.token_file.clone(), greeting));
+        Self { link: remote.map_or_else(connect_locally, Transport::Remote), own, store: config.store.clone(), binding: config.binding() }
     }
 
     /// Checks that the edge answers, and that it lets this process be the gateway.

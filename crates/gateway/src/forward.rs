@@ -58,18 +58,12 @@ struct Admitted<'a> {
 impl Gateway {
     pub(crate) fn new(
         config: &GatewayConfig,
+        edge: Edge,
         upstreams: Arc<RwLock<Upstreams>>,
         callers: Arc<Callers>,
         client: PooledClient<Upload>,
     ) -> Self {
-        Self {
-            prefix: format!("/v1/{}/{}/", config.account, config.name),
-            upstreams,
-            edge: Edge::new(config),
-            limits: config.limits.clone(),
-            callers,
-            client,
-        }
+        Self { prefix: format!("/v1/{}/{}/", config.account, config.name), upstreams, edge, limits: config.limits.clone(), callers, client }
     }
 
     /// Dropping this future cancels the request at the upstream.

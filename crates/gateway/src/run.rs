@@ -29,7 +29,7 @@ use wire::PublicError;
 use crate::{
     GatewayConfig,
     activity::Activity,
-    edge::Edge,
+    edge::{Edge, remote::RemoteLink},
     forward::{Gateway, Origin},
     request::Callers,
     threads::{ServingThread, ServingThreads},
@@ -77,14 +77,16 @@ pub async fn run(config: GatewayConfig, metrics: Metrics) -> Result<Running, Run
 
     let (tasks, readiness) = (TokioSpawn::new(Handle::current(), CancellationToken::new()), Readiness::new());
     let (upstreams, callers) = (Arc::new(RwLock::new(upstreams)), Arc::new(Callers::new(&config.limits)));
-    let make = || Ok(Gateway::new(&config, upstreams.clone(), callers.clone(), pooled_client(config.ca_file.as_deref())?));
+    let remote = RemoteLink::new(&config, http_address.port()).map_err(|message| RunError::Config { key: "edge", message })?;
+    let make_edge = || Edge::new(&config, remote.clone());
+    let make = || Ok(Gateway::new(&config, make_edge(), upstreams.clone(), callers.clone(), pooled_client(config.ca_file.as_deref())?));
     let threads = Arc::new(ServingThreads::start(&tasks, make)?);
     let limits = AcceptLimits::from(&ConnectionLimits { connections_max: config.limits.connections_max as usize, ..Default::default() });
     serve_listener(&threads, None, accept_browsers(http, None, limits.clone(), &tasks), BrowserConnection::move_here, &tasks);
     for (socket, bound) in sockets {
         serve_listener(&threads, Some(socket), accept_unix(bound, &limits, &tasks), UnixConnection::move_here, &tasks);
     }
-    tokio::spawn(tasks.token().clone().run_until_cancelled_owned(probe_edge(Edge::new(&config), readiness.check("edge"))));
+    tokio::spawn(tasks.token().clone().run_until_cancelled_owned(probe_edge(make_edge(), readiness.check("edge"))));
     tokio::spawn(health::serve(health, readiness, metrics, tasks.token().clone()));
     Ok(Running { http: http_address, health: health_address, upstreams, _threads: threads, started: config, tasks })
 }

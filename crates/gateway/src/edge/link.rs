@@ -24,7 +24,7 @@ use wire::{ErrorKind, PublicError, frames, v1};
 use zeroize::{Zeroize, Zeroizing};
 
 /// An edge that restarts behind a socket that systemd holds answers within this time.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 const TRIES: usize = 3;
 /// At most this many questions wait for the task, and as many for the edge.
 const WAITING_MAX: usize = 1024;
@@ -71,8 +71,8 @@ async fn keep_connected(
     mut questions: mpsc::Receiver<Question>,
 ) {
     while let Some(first) = questions.recv().await {
-        let mut session = match token_file.as_deref().map(read_credential).transpose() {
-            Ok(credential) => Session::new(credential.as_ref().map_or("", |text| text.as_str())),
+        let mut session = match token_file.as_deref().map(read_token).transpose() {
+            Ok(token) => Session::new(&Zeroizing::new(token.map(|token| format!("Bearer {}", token.trim())).unwrap_or_default())),
             Err(error) => {
                 let _ = first.1.send(Err(error));
                 continue;
@@ -87,15 +87,18 @@ async fn keep_connected(
     }
 }
 
-fn read_credential(file: &Path) -> Result<Zeroizing<String>, PublicError> {
+pub(super) fn read_token(file: &Path) -> Result<Zeroizing<String>, PublicError> {
     let unread = |error| PublicError::new(ErrorKind::Unavailable, format!("cannot read token_file {}: {error}", file.display()));
     let text = Zeroizing::new(std::fs::read_to_string(file).map_err(unread)?);
-    Ok(Zeroizing::new(format!("Bearer {}", text.trim())))
+    if text.trim().starts_with(types::prefixes::OPERATOR_TOKEN) {
+        return Err(PublicError::new(ErrorKind::Unauthenticated, "token_file holds an operator token, which is never sent to an edge"));
+    }
+    Ok(text)
 }
 
 /// The edge's refusal of a caller's token is part of an identity, so such an error is about the gateway's own.
 fn refuses_token(error: &PublicError) -> bool {
-    matches!(error.kind, ErrorKind::Revoked | ErrorKind::Unauthenticated)
+    matches!(error.kind, ErrorKind::Revoked | ErrorKind::Unauthenticated) || error.reason == wire::reason::SIGNING_KEY_UNKNOWN
 }
 
 /// The state of one connection.
