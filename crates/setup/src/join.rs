@@ -59,11 +59,12 @@ impl<'a> Join<'a> {
         let Some(role) = role.filter(|_| !addresses.is_empty()) else {
             return Err(Failure::usage("this token lacks its role or addresses: it is truncated, or `cinnabar cluster level` is below 9"));
         };
-        let is_for_control = options.advertise.is_some() || options.dashboard_cert.is_some() || options.dashboard_url.is_some();
+        let is_for_control = options.dashboard_cert.is_some() || options.dashboard_url.is_some();
         let misplaced = match role {
             "control" => (!arguments.relay.is_empty()).then_some("--relay"),
-            "edge" if options.listen.is_some() => Some("--listen"),
-            _ => is_for_control.then_some("--advertise or the dashboard options"),
+            "edge" if options.listen.is_some() && options.advertise.is_none() => Some("--listen without --advertise"),
+            "relay" if options.advertise.is_some() => Some("--advertise"),
+            _ => is_for_control.then_some("the dashboard options"),
         };
         if let Some(option) = misplaced {
             return Err(Failure::usage(format!("this token is for the role `{role}`, which does not take {option}")));
@@ -116,6 +117,7 @@ impl<'a> Join<'a> {
         let mut draft = settings::draft_edge(machine, self.role, self.choose_name(terms.as_ref())?)?;
         draft.set("control", if has_relays { "relays" } else { "endpoints" }, configured);
         draft.chosen.extend(has_relays.then_some(("control", "relays")));
+        let exposed = machine.arguments.advertise.as_ref().map(|text| settings::expose_edge(machine, &mut draft, text)).transpose()?;
         let mut config: EdgeConfig = file.decide(draft, terms.is_none())?;
         let is_new = !Layout::edge(&config).is_enrolled();
         if is_new {
@@ -147,7 +149,8 @@ impl<'a> Join<'a> {
             None if machine.has_systemd() => "Let an application read here: cinnabar app allow NAME --user USER".to_owned(),
             None => format!("Then:\n  cinnabar app allow NAME --user USER --dir {dir}\n  cinnabar exec NAME --edge {socket} -- COMMAND"),
         };
-        let facts = [(self.role, config.node.name.to_string()), ("keeper", keepers::describe(&config.keeper))];
+        let mut facts = vec![(self.role, config.node.name.to_string()), ("keeper", keepers::describe(&config.keeper))];
+        facts.extend(exposed.map(|address| ("lookups", format!("https://{address}"))));
         self.report(&facts, config.keeper.is_empty() && !config.only_relays(), next)
     }
 

@@ -51,18 +51,15 @@ fn draft_node(machine: &Machine<'_>, role: &str, name: Option<&str>) -> Result<D
 /// `shared` holds the settings that all control nodes have in common.
 pub(crate) fn draft_control(machine: &Machine<'_>, name: Option<&str>, advertise: &str, shared: Table) -> Result<Draft, Failure> {
     let (arguments, port) = (machine.arguments, choose_port(machine, 0, CONTROL_PORT));
-    let with_port = advertise.parse::<IpAddr>().map_or_else(|_| format!("{advertise}:{port}"), |ip| SocketAddr::new(ip, port).to_string());
-    let advertise: Option<HostPort> = advertise.parse().or_else(|_| with_port.parse()).ok();
-    let advertise = advertise.filter(|address| !address.host().parse().is_ok_and(|ip: IpAddr| ip.is_unspecified() || ip.is_multicast()));
-    let advertise =
-        advertise.ok_or_else(|| Failure::usage("--advertise takes this machine's DNS name or IP address, with an optional port"))?;
-    let listen = arguments.listen.map_or_else(|| choose_listen_address(&advertise), Ok)?;
+    let (advertise, listen) = parse_advertise(machine, advertise, port)?;
 
     let mut draft = draft_node(machine, "control", name)?;
     draft.settings.extend(shared.into_iter().filter(|(section, _)| ControlConfig::SHARED_SECTIONS.contains(&section.as_str())));
     draft.set("listen", "advertise", advertise.to_string());
     draft.set("listen", "grpc", SocketAddr::new(listen, port).to_string());
     draft.set("listen", "health", format_loopback(machine, 1, 7401));
+    // An edge on this machine cannot serve remote readers, because its certificate must not have a control node's name.
+    draft.set("lookups", "grpc", SocketAddr::new(listen, choose_port(machine, 2, 7402)).to_string());
     draft.chosen.extend(arguments.advertise.as_ref().map(|_| ("listen", "advertise")));
     draft.chosen.extend(arguments.listen.map(|_| ("listen", "grpc")));
     if arguments.listen.is_some() && !listen.is_unspecified() {
@@ -73,6 +70,27 @@ pub(crate) fn draft_control(machine: &Machine<'_>, name: Option<&str>, advertise
     }
     draft_dashboard(machine, &mut draft, &advertise, listen);
     Ok(draft)
+}
+
+/// Returns the advertised address, and the IP address to listen on.
+fn parse_advertise(machine: &Machine<'_>, text: &str, port: u16) -> Result<(HostPort, IpAddr), Failure> {
+    let with_port = text.parse::<IpAddr>().map_or_else(|_| format!("{text}:{port}"), |ip| SocketAddr::new(ip, port).to_string());
+    let advertise: Option<HostPort> = text.parse().or_else(|_| with_port.parse()).ok();
+    let advertise = advertise.filter(|address| !address.host().parse().is_ok_and(|ip: IpAddr| ip.is_unspecified() || ip.is_multicast()));
+    let advertise =
+        advertise.ok_or_else(|| Failure::usage("--advertise takes this machine's DNS name or IP address, with an optional port"))?;
+    let listen = machine.arguments.listen.map_or_else(|| choose_listen_address(&advertise), Ok)?;
+    Ok((advertise, listen))
+}
+
+/// Opens an edge's TLS listener to other machines. Returns its address.
+pub(crate) fn expose_edge(machine: &Machine<'_>, draft: &mut Draft, advertise: &str) -> Result<HostPort, Failure> {
+    let (advertise, listen) = parse_advertise(machine, advertise, choose_port(machine, 3, 7500))?;
+    draft.set("listen", "grpc", SocketAddr::new(listen, advertise.port()).to_string());
+    // Every certificate has the loopback names.
+    draft.set("certificates", "names", Vec::from_iter((!listen.is_loopback()).then(|| advertise.host())));
+    draft.chosen.push(("listen", "grpc"));
+    Ok(advertise)
 }
 
 /// An IP address is bound alone, so that a private one is not exposed on a public interface. A name may come to mean any address.
@@ -107,7 +125,7 @@ fn draft_dashboard(machine: &Machine<'_>, draft: &mut Draft, advertise: &HostPor
     let inherit = |key: &str| shared.as_ref().and_then(|shared| shared.get(key)?.as_str());
     // A shared URL means that a proxy or load balancer expects the same port on every node.
     let shared_listen = inherit("url").and(inherit("listen")).and_then(|text| text.parse::<SocketAddr>().ok());
-    let port = choose_port(machine, 2, shared_listen.map_or(7443, |address| address.port()));
+    let port = choose_port(machine, 5, shared_listen.map_or(7443, |address| address.port()));
     let mut url = arguments.dashboard_url.clone().or_else(|| inherit("url").map(str::to_owned));
     draft.set("dashboard", "listen", format!("127.0.0.1:{port}"));
     if arguments.dashboard_cert.is_some() {
@@ -115,7 +133,7 @@ fn draft_dashboard(machine: &Machine<'_>, draft: &mut Draft, advertise: &HostPor
         draft.set("dashboard", "cert", machine.locate("dashboard.pem"));
         draft.set("dashboard", "key", machine.locate("dashboard.key"));
         draft.chosen.push(("dashboard", "cert"));
-        url.get_or_insert_with(|| format!("https://{}{port}", advertise.to_string().trim_end_matches(char::is_numeric)));
+        url.get_or_insert_with(|| format_url(advertise, port));
     } else if inherit("cert").is_some() && arguments.dashboard_url.is_none() {
         machine.out.warn("without --dashboard-cert and --dashboard-key, this node serves the dashboard only on loopback");
         url = None;
@@ -148,7 +166,12 @@ pub(crate) fn check_new_control(machine: &Machine<'_>, config: &ControlConfig) -
     if let Some((cert, key)) = machine.arguments.dashboard_cert.as_ref().zip(machine.arguments.dashboard_key.as_ref()) {
         BrowserTls::check_files(cert, key, RealClock::new().wall()).map_err(misused)?;
     }
-    require_free([config.listen.grpc, config.listen.health].into_iter().chain(config.dashboard.as_ref().map(|dashboard| dashboard.listen)))
+    require_free(
+        [config.listen.grpc, config.listen.health]
+            .into_iter()
+            .chain(config.lookups.grpc)
+            .chain(config.dashboard.as_ref().map(|dashboard| dashboard.listen)),
+    )
 }
 
 pub(crate) fn check_new_edge(config: &EdgeConfig) -> Result<(), Failure> {
@@ -180,8 +203,13 @@ pub(crate) fn describe_control(config: &ControlConfig) -> Vec<(&'static str, Str
     vec![
         ("control node", config.node.name.to_string()),
         ("address", config.advertise().to_string()),
+        ("lookups", config.lookups.grpc.map_or_else(off, |listen| format_url(&config.advertise(), listen.port()))),
         ("keeper", keepers::describe(&config.keeper)),
         ("backups", backups.every.duration().map_or_else(off, |_| format!("every {} to {}", backups.every, backups.folder.display()))),
         ("dashboard", config.dashboard.as_ref().and_then(|dashboard| dashboard.origin(dashboard.listen).ok()).unwrap_or_else(off)),
     ]
+}
+
+fn format_url(host: &HostPort, port: u16) -> String {
+    format!("https://{}{port}", host.to_string().trim_end_matches(char::is_numeric))
 }

@@ -28,13 +28,14 @@ pub struct JoinArgs {
 
 #[derive(Debug, Args)]
 pub struct MachineArgs {
-    /// The DNS name or IP address at which other machines reach this control node. For `join`, defaults to the local IP address
+    /// The DNS name or IP address at which other machines reach this node. A joining control node defaults to the local IP address.
+    /// A joining edge serves remote readers only with this option
     #[arg(long, value_name = "HOST[:PORT]")]
     pub advertise: Option<String>,
-    /// The IP address that a control node or relay listens on. Needed behind NAT
+    /// The IP address that the node listens on. Needed behind NAT
     #[arg(long, value_name = "IP")]
     pub listen: Option<IpAddr>,
-    /// Use this port and the next four instead of the default ports
+    /// Use this port and the next five instead of the default ports
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..=65530))]
     pub port: Option<u16>,
     /// The node's name. Defaults to the host name, followed by `-control` or `-relay` for those roles
