@@ -1,10 +1,10 @@
-# Three control nodes. The first bootstraps the cluster, and the others join it. See docs/operations/kubernetes.md.
+# Generated from deploy/helm by scripts/generate-manifests. See docs/operations/kubernetes.md.
 apiVersion: v1
 kind: Namespace
 metadata:
   name: cinnabar
   labels:
-    # Edges keep their socket and data in hostPath volumes, which require the privileged level.
+    # Edges keep their socket and data in hostPath volumes.
     pod-security.kubernetes.io/enforce: privileged
 ---
 apiVersion: scheduling.k8s.io/v1
@@ -14,11 +14,29 @@ metadata:
 value: 1000000
 description: Control nodes get room before ordinary pods, and are evicted after them.
 ---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: cinnabar-control
+  namespace: "cinnabar"
+spec:
+  # Quorum requires two of the three nodes.
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app: cinnabar-control
+---
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: cinnabar-control
+  namespace: "cinnabar"
+---
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: cinnabar-control
-  namespace: cinnabar
+  namespace: "cinnabar"
 data:
   control.toml: |
     [node]
@@ -44,12 +62,19 @@ data:
     name = "secret"
     kind = "file"
     path = "/keeper/key"
+  # This is separate because pods of the previous release, which reject it, can restart during an upgrade.
+  key-source.toml: |
+    [[key_source]]
+    issuer = "kubernetes"
+    url = "https://kubernetes.default.svc/openid/v1/jwks"
+    token_file = "/api/token"
+    ca_file = "/api/ca.crt"
 ---
 apiVersion: v1
 kind: Service
 metadata:
   name: cinnabar-control
-  namespace: cinnabar
+  namespace: "cinnabar"
 spec:
   clusterIP: None
   # Nodes must find each other before they are ready.
@@ -60,23 +85,11 @@ spec:
     - name: grpc
       port: 7400
 ---
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: cinnabar-control
-  namespace: cinnabar
-spec:
-  # Quorum requires two of the three nodes.
-  maxUnavailable: 1
-  selector:
-    matchLabels:
-      app: cinnabar-control
----
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: cinnabar-control
-  namespace: cinnabar
+  namespace: "cinnabar"
   labels:
     app: cinnabar-control
 spec:
@@ -90,10 +103,13 @@ spec:
     metadata:
       labels:
         app: cinnabar-control
+      annotations:
+        checksum/config: "facac7f0666a008aca0bf22b50dfa8f9f5e2c45f56c48add767ce268c02d9ca0"
     spec:
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 30
       priorityClassName: cinnabar-control
+      serviceAccountName: cinnabar-control
       securityContext:
         runAsNonRoot: true
         runAsUser: 7400
@@ -110,15 +126,16 @@ spec:
                 matchLabels:
                   app: cinnabar-control
       initContainers:
-        # Writes the configuration, then waits for the operator to bootstrap a cluster on this node or supply a join token.
+        # Writes the configuration, then waits until this node has bootstrapped a cluster or has a join token.
         - name: wait
-          image: cinnabar
+          image: "cinnabar:0.1.0"
           imagePullPolicy: IfNotPresent
           command:
             - sh
             - -c
             - |
-              sed "s/@POD@/$HOSTNAME/" /config/control.toml >/var/lib/cinnabar/control.toml
+              trap exit TERM
+              sed "s/@POD@/$HOSTNAME/" /config/control.toml /config/key-source.toml >/var/lib/cinnabar/control.toml
               # With fsGroup, the kubelet makes a restored or moved volume group-accessible. The node rejects such key files.
               find /var/lib/cinnabar/ -mindepth 1 -name lost+found -prune -o ! -type l -perm /077 -exec chmod go= {} +
               # The key `hold` in the ConfigMap keeps a node stopped, so that its volumes can be read.
@@ -147,9 +164,11 @@ spec:
               mountPath: /keeper
             - name: config
               mountPath: /config
+            - name: api
+              mountPath: /api
       containers:
         - name: control
-          image: cinnabar
+          image: "cinnabar:0.1.0"
           imagePullPolicy: IfNotPresent
           args: [control, --config, /var/lib/cinnabar/control.toml]
           env: *environment
@@ -164,12 +183,14 @@ spec:
             httpGet:
               path: /livez
               port: health
+            timeoutSeconds: 10
             # A node reads its whole log at startup, which can be slow.
             failureThreshold: 30
           readinessProbe:
             httpGet:
               path: /readyz
               port: health
+            timeoutSeconds: 10
           volumeMounts: *mounts
       volumes:
         - name: operator
@@ -183,6 +204,18 @@ spec:
         - name: config
           configMap:
             name: cinnabar-control
+        - name: api
+          projected:
+            sources:
+              - serviceAccountToken:
+                  path: token
+              - configMap:
+                  name: kube-root-ca.crt
+              - downwardAPI:
+                  items:
+                    - path: namespace
+                      fieldRef:
+                        fieldPath: metadata.namespace
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -1,16 +1,18 @@
+# Generated from deploy/helm by scripts/generate-manifests. See docs/operations/kubernetes.md.
+---
 # Runs an edge on every machine. Local pods connect to /run/cinnabar/edge.sock on the host. Anyone who can start pods under this service
 # account can join as an edge and obtain the edges' keys.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: cinnabar-edge
-  namespace: cinnabar
+  namespace: "cinnabar"
 ---
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: cinnabar-edge
-  namespace: cinnabar
+  namespace: "cinnabar"
 data:
   edge.toml: |
     [node]
@@ -29,7 +31,7 @@ data:
     [listen.unix]
     path = "/run/cinnabar/edge.sock"
     [join]
-    # edge-identity.patch adds the pod's token. Until there is a pin, the edge uses a join token.
+    # The pod's token is patched in once its audience is known. Until there is a pin, the edge uses a join token.
     pod_token_file = "/identity/token"
     pin_file = "/pin/pin"
     token_file = "/join/token"
@@ -42,13 +44,15 @@ data:
     kind = "file"
     path = "/keeper/key"
 ---
-# For clients that cannot use the socket, such as the External Secrets Operator.
+# For clients that cannot mount the socket.
 apiVersion: v1
 kind: Service
 metadata:
   name: cinnabar-edge
-  namespace: cinnabar
+  namespace: "cinnabar"
 spec:
+  # A reader that reconnects returns to its edge, which matters during a rollout.
+  sessionAffinity: ClientIP
   selector:
     app: cinnabar-edge
   ports:
@@ -59,7 +63,7 @@ apiVersion: apps/v1
 kind: DaemonSet
 metadata:
   name: cinnabar-edge
-  namespace: cinnabar
+  namespace: "cinnabar"
 spec:
   selector:
     matchLabels:
@@ -71,27 +75,30 @@ spec:
     metadata:
       labels:
         app: cinnabar-edge
+      annotations:
+        checksum/config: "838589dae879b8084f2e03478fb6ed1065eccaaca4558437206e8af8243c42f8"
     spec:
       serviceAccountName: cinnabar-edge
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 30
-      priorityClassName: system-node-critical
+      tolerations:
+      - operator: Exists
+      priorityClassName: "system-node-critical"
       securityContext:
         # This group can read the Secrets. It does not affect host directories.
         fsGroup: 7400
         seccompProfile:
           type: RuntimeDefault
-      tolerations:
-        - operator: Exists
       initContainers:
         # Sets the owner of the host directories. If the edge has not joined yet, this also waits for the pin or a join token.
         - name: prepare
-          image: cinnabar
+          image: "cinnabar:0.1.0"
           imagePullPolicy: IfNotPresent
           command:
             - sh
             - -c
             - |
+              trap exit TERM
               name=$(printf %s "$NODE" | tr -c a-z0-9 -)
               # Node names are limited to 63 bytes. The hash keeps truncated names unique.
               [ ${#name} -le 63 ] || name=$(printf %.54s "$name")-$(printf %s "$NODE" | sha256sum | cut -c 1-8)
@@ -133,7 +140,7 @@ spec:
               mountPath: /keeper
       containers:
         - name: edge
-          image: cinnabar
+          image: "cinnabar:0.1.0"
           imagePullPolicy: IfNotPresent
           args: [edge, --config, /var/lib/cinnabar/edge.toml]
           resources: *requests
@@ -154,11 +161,13 @@ spec:
             httpGet:
               path: /livez
               port: health
+            timeoutSeconds: 10
             failureThreshold: 30
           readinessProbe:
             httpGet:
               path: /readyz
               port: health
+            timeoutSeconds: 10
           volumeMounts: *mounts
       volumes:
         - name: data

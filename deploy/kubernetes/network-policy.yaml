@@ -1,9 +1,11 @@
+# Generated from deploy/helm by scripts/generate-manifests. See docs/operations/kubernetes.md.
+---
 # Restricts ingress to the pods. Kubelet probes are always allowed. Requires a network plugin that enforces policies.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: cinnabar-control
-  namespace: cinnabar
+  namespace: "cinnabar"
 spec:
   podSelector:
     matchLabels:
@@ -29,7 +31,7 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: cinnabar-edge
-  namespace: cinnabar
+  namespace: "cinnabar"
 spec:
   podSelector:
     matchLabels:
