@@ -3,7 +3,7 @@
 
 # `tools` is last, because it replaces the binary that the others test.
 # shellcheck disable=SC2034
-all_parts=(failover drills procedures clients simulation upgrade keepers gateway kubernetes systemd tools)
+all_parts=(failover drills procedures clients simulation upgrade keepers gateway kubernetes helm systemd tools)
 
 # The heavy tests of each part. `drills` takes all others, so that no new test is left out.
 declare -A filters=(
@@ -92,6 +92,10 @@ part_gateway() {
 
 part_kubernetes() {
     count scripts/check-kubernetes
+}
+
+part_helm() {
+    count scripts/try-helm
 }
 
 part_systemd() {

@@ -81,10 +81,24 @@ need_mdbook() {
 
 install_mdbook() {
     if command -v micromamba >/dev/null; then
-        micromamba create --yes --quiet --prefix "$2/files" --override-channels --channel conda-forge "mdbook=$1"
+        install_conda "mdbook=$1" "$2"
     else
         cargo install --locked --debug --root "$2/files" --no-default-features --features search "mdbook@$1"
     fi
+}
+
+# Installs Kubernetes, Helm and CoreDNS from conda-forge below target/clients, and puts them into PATH.
+use_kubernetes() {
+    local programs packages=(kubernetes-{server,node,client}"=1.34" kubernetes-helm=4.2 etcd coredns)
+    need micromamba "Install it from https://mamba.readthedocs.io."
+    programs=$(target_folder)/clients/kubernetes
+    install_once "$programs" "${packages[*]}" install_conda "${packages[@]}"
+    PATH=$programs/files/bin:$PATH
+}
+
+# install_conda PACKAGE... FOLDER
+install_conda() {
+    micromamba create --yes --quiet --prefix "${!#}/files" --override-channels --channel conda-forge "${@:1:$#-1}"
 }
 
 # Builds the manual, and checks its links and search results in a browser. It needs the programs of `scripts/clients`.
@@ -114,7 +128,7 @@ build_cinnabar() {
 
 # Checks that bash can parse every script. If shellcheck is installed, it must find nothing, either.
 check_scripts() {
-    local script scripts=(scripts/* .ci/run tests/guest/*.sh deploy/keepers/{tpm,transit,aws-kms})
+    local script scripts=(scripts/* .ci/run tests/guest/*.sh deploy/keepers/{tpm,transit,aws-kms} deploy/helm/scripts/*.sh deploy/container/bundle)
     for script in "${scripts[@]}"; do
         bash -n "$script" || return 1
     done
