@@ -105,7 +105,7 @@ messages! {
     RegisterKeysRequest, RegisterKeysReply, ReadAuditRequest, ReadAuditReply,
     RecoverRequest, RecoverReply, WatermarksRequest, WatermarksReply, RaftRequest, RaftReply,
     HandOverRequest, HandOverReply, SeenRequest, SeenReply, FetchScriptRequest, ScriptFile, ScriptKept, RunnerReport, RunnerReported,
-    UsageReport, UsageReported,
+    UnknownKeysReport, UsageReport, UsageReported,
 }
 
 /// Lists the messages that are fuzzed, such as `v1.GetRequest`. A test finds the messages of calls that are missing here.

@@ -17,6 +17,7 @@ mod people;
 mod pods;
 mod recipes;
 mod relays_page;
+mod remote;
 mod runner;
 mod runtime;
 mod sdks;

@@ -173,7 +173,7 @@ const HARMLESS: &[(&str, &str)] = &[
     ("control/src/audit/reads.rs", "ids of one length, numbers and names, each checked by its type"),
     ("cli/src/commands/apps/local_edge.rs", "a response from this machine's own edge, into a type that serde derives"),
     ("cli/src/import/api.rs", "what an API answers that the operator named, of bounded length, into types that serde derives"),
-    ("cli/src/commands/login/pipeline.rs", "what the job's own CI system answers, of bounded length, into a type that serde derives"),
+    ("cli/src/job_identity.rs", "what the job's own CI system answers, of bounded length, into a type that serde derives"),
     ("edge/src/workers.rs", "JSON of the signed state, by the library's own function"),
     ("control/src/api/rest/workers/bindings.rs", "JSON of the state, by the library's own function"),
     ("control/src/operations/workers/upload.rs", "JSON that the library's own function only passes over"),

@@ -51,7 +51,7 @@ impl Site {
     }
 
     async fn set_up(&mut self, code: i32, machine: &str, line: &str) -> String {
-        let port = self.addresses.entry(machine.to_owned()).or_insert_with(|| self.ports.claim_consecutive(5).unwrap()).port();
+        let port = self.addresses.entry(machine.to_owned()).or_insert_with(|| self.ports.claim_consecutive(6).unwrap()).port();
         let name = if line.contains("--name") { String::new() } else { format!("--name {machine}") };
         self.run(code, &format!("{line} --dir ~/{machine} --port {port} {name}")).await
     }
@@ -188,7 +188,7 @@ async fn init_continues_after_a_failure_at_every_keeper_call() {
         let mut site = Site::new();
         fs::write(site.at("keeper"), format!("#!/bin/sh\necho >>\"$0.calls\"\n[ $(wc -l <\"$0.calls\") != {call} ] || kill -KILL $PPID\ncase $1 in wrap) base64;; *) base64 -d; esac\n")).unwrap();
         fs::set_permissions(site.at("keeper"), fs::Permissions::from_mode(0o755)).unwrap();
-        let port = site.ports.claim_consecutive(5).unwrap();
+        let port = site.ports.claim_consecutive(6).unwrap();
         let line = format!("init --advertise {port} --dir ~/one --keeper command,path=~/keeper");
         if site.try_run(&line).await.code == 0 {
             assert!(call > 5, "{call}");
@@ -294,4 +294,21 @@ async fn join_rejects_a_control_node_from_before_a_restore_and_keeps_its_keeper_
         Some(site.try_run("doctor --all").await.stdout).filter(|text| !text.contains("recovery.key")).map_or(Ok(()), Err)
     })
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_cluster_serves_remote_readers_at_the_printed_addresses() {
+    let mut site = Site::new();
+    let first = site.set_up(0, "one", "init --advertise 127.0.0.4").await;
+    site.start("one");
+    site.run(0, "app create shop --from ~/.env").await;
+    site.run(0, "node token create edge --out ~/web.token").await;
+    let second = site.set_up(0, "web", "join ~/web.token --advertise 127.0.0.3").await;
+    site.start("web");
+    fs::write(site.at("token"), site.try_run("--format json consumer token create shop --wait").await.json()["token"].as_str().unwrap())
+        .unwrap();
+    for output in [first, second] {
+        let url = output.lines().find_map(|line| line.strip_prefix("lookups")).unwrap();
+        assert_eq!(site.run(0, &format!("-q exec shop --edge {url} --token-file ~/token -- printenv DB")).await, "one\n");
+    }
 }

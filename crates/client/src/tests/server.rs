@@ -376,6 +376,18 @@ impl v1::consumers_server::Consumers for Script {
     async fn list_tokens(&self, _: Request<v1::ListConsumerTokensRequest>) -> Answer<v1::ListConsumerTokensReply> {
         not_here()
     }
+    async fn create_grant(&self, _: Request<v1::CreateReadGrantRequest>) -> Answer<v1::ReadGrantReply> {
+        not_here()
+    }
+    async fn revoke_grant(&self, _: Request<v1::RevokeReadGrantRequest>) -> Answer<v1::ReadGrantReply> {
+        not_here()
+    }
+    async fn list_grants(&self, _: Request<v1::ListReadGrantsRequest>) -> Answer<v1::ListReadGrantsReply> {
+        not_here()
+    }
+    async fn create_read_token(&self, _: Request<v1::CreateReadTokenRequest>) -> Answer<v1::ReadTokenReply> {
+        not_here()
+    }
 }
 
 #[tonic::async_trait]

@@ -109,6 +109,10 @@ async fn change_access(client: &Client, sent: &mut Vec<Sent>) {
     let ann = || v1::MemberRef { account: ACCOUNT.into(), name: "ann".into() };
     let role = |role: &str| v1::TokenGrant { role: role.into(), account: ACCOUNT.into(), ..Default::default() };
     send!(client, sent, create_member, CreateMemberRequest { member: ann(), roles: [role("reporter")] });
+    send!(client, sent, create_consumer, CreateConsumerRequest { consumer: worker("dev") });
+    send!(client, sent, create_read_grant, CreateReadGrantRequest { consumer: worker("dev"), member: "ann" });
+    send!(client, sent, revoke_read_grant, RevokeReadGrantRequest { consumer: worker("dev"), member: "ann" });
+    send!(client, sent, delete_consumer, DeleteConsumerRequest { consumer: worker("dev") });
     send!(client, sent, grant_role, GrantRoleRequest { member: ann(), role: role("deployer") });
     send!(client, sent, revoke_role, RevokeRoleRequest { member: ann(), role: role("deployer") });
     send!(client, sent, create_token, CreateTokenRequest { name: "job", grants: [role("reporter")] });

@@ -1,5 +1,7 @@
 //! Rules, and the life of the logins and admissions that they give.
 
+mod read_grants;
+
 use state::{
     Admission, AuditEntry, Command, CommandBody, EnrolNode, FEATURE_LEVEL_MAX, Grant, GrantScope, Keyspace, MemberRef, NewJoinToken,
     NewLogin, Permission, Principal, Role, RuleMatch, RuleRef, State, TokenHolder, begin_generation,

@@ -43,8 +43,9 @@ const fn using_up(fresh: Fresh, name: &'static str, message: fn(&Tenant, &str) -
     Call { name, fresh, message }
 }
 
-/// These calls need no role. The tests of the crates `control` and `lookup_server` cover them.
-pub(super) const ELSEWHERE: [&str; 8] = [
+/// These calls need no role. The tests of the crates `control` and `lookup_server`, and `remote.rs`, cover them.
+pub(super) const ELSEWHERE: [&str; 9] = [
+    "Consumers.CreateReadToken",
     "Logins.Create",
     "Logins.Describe",
     "Lookup.Get",
@@ -229,6 +230,13 @@ fn consumers() -> Vec<Call> {
         call("Consumers.RevokeToken", |tenant, _| {
             v1::RevokeConsumerTokenRequest { consumer: tenant.consumer(), token_id: "0".repeat(32), ..Default::default() }.encode_to_vec()
         }),
+        call("Consumers.CreateGrant", |tenant, _| {
+            v1::CreateReadGrantRequest { consumer: tenant.consumer(), member: NONE.into(), ..Default::default() }.encode_to_vec()
+        }),
+        call("Consumers.RevokeGrant", |tenant, _| {
+            v1::RevokeReadGrantRequest { consumer: tenant.consumer(), member: NONE.into(), ..Default::default() }.encode_to_vec()
+        }),
+        call("Consumers.ListGrants", |tenant, _| v1::ListReadGrantsRequest { consumer: tenant.consumer() }.encode_to_vec()),
         call("Consumers.ListTokens", |tenant, _| v1::ListConsumerTokensRequest { consumer: tenant.consumer() }.encode_to_vec()),
         call("Receipts.WaitLive", |_, _| {
             let position = Some(v1::Position { generation: 1, revision: 1 });

@@ -1,0 +1,338 @@
+//! Readers on other machines: services, CI jobs and developers. `scripts/try-helm` covers pods.
+
+use std::{convert::Infallible, fs, net::SocketAddr, os::unix::fs::PermissionsExt, sync::Arc};
+
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::{Request, Response, body::Incoming, server::conn::http1, service::service_fn};
+use hyper_util::rt::TokioIo;
+use oidc::LocalIssuer;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tests::{
+    clients::{Programs, Signer, Wrangler},
+    process::{Extra, Fleet, Ports, Run, Server, Tier, binary, until},
+};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::ground::text;
+
+/// A cluster with the app `shop`. In a command, `~` stands for the directory that holds `ca.pem` and `token`.
+struct Scene {
+    fleet: Fleet,
+}
+
+impl Scene {
+    async fn start(edges: usize, extra: Extra) -> Self {
+        let scene = Self { fleet: Fleet::start_with(1, edges, Extra { direct: true, ..extra }).await };
+        scene.pipe("DB=one", "app create shop --from -").await;
+        scene.write("ca.pem", &scene.fleet.credentials().0);
+        scene
+    }
+
+    fn expand(&self, line: &str) -> String {
+        line.replace('~', self.fleet.folder().to_str().unwrap())
+    }
+
+    fn write(&self, name: &str, content: &str) {
+        runtime::write_secret_file(&self.fleet.folder().join(name), self.expand(content).as_bytes()).unwrap();
+    }
+
+    async fn pipe(&self, stdin: &str, line: &str) -> Value {
+        let run =
+            self.fleet.cli.pipe(stdin.as_bytes(), &self.expand(&format!("--format json {line}")).split(' ').collect::<Vec<_>>()).await;
+        assert_eq!(run.code, 0, "{line}: {run:?}");
+        serde_json::from_str(&run.stdout).unwrap_or_default()
+    }
+
+    async fn operate(&self, line: &str) -> Value {
+        self.pipe("", line).await
+    }
+
+    /// Returns the token's id.
+    async fn issue_token(&self, consumer: &str) -> String {
+        let created = self.operate(&format!("consumer token create {consumer} --wait")).await;
+        self.write("token", &text(&created, "token"));
+        text(&created, "token_id")
+    }
+
+    fn url(&self, edge: &str) -> String {
+        format!("https://{}", self.fleet.address(edge))
+    }
+
+    /// Runs a script on a machine that has none of the operator's files.
+    async fn run(&self, code: i32, environment: &[(&str, &str)], script: &str) -> Run {
+        let prelude = format!("export CINNABAR_CONFIG=~/own.toml PATH=~:{}:$PATH\n", binary().parent().unwrap().display());
+        let programs = Programs::new(&self.fleet.folder().join("machine"), "").without("CI").with(environment);
+        let run = programs.shell(&Wrangler::Old.call(), b"", &self.expand(&format!("{prelude}{script}\nexit"))).await;
+        assert_eq!(run.code, code, "{script}: {run:?}");
+        run
+    }
+
+    fn spawn(&self, line: &str, edges: &str) -> Server {
+        let (line, [ca, token, config]) = (self.expand(line), ["~/ca.pem", "~/token", "~/own.toml"].map(|path| self.expand(path)));
+        let environment =
+            [("CINNABAR_CONFIG", &*config), ("CINNABAR_EDGE", edges), ("CINNABAR_CA_FILE", &ca), ("CINNABAR_CONSUMER_TOKEN_FILE", &token)];
+        let (words, count) = (line.split(' ').collect::<Vec<_>>(), if edges.is_empty() { 1 } else { environment.len() });
+        Server::start(words[0], &words, &environment[..count], &self.fleet.folder().join(format!("{}.out", words[0])), None)
+    }
+
+    fn spawn_service(&self, edges: &str) -> Server {
+        self.write("service", "echo \"started with $DB\" >&2; [ $DB != bad ] || exit 3; exec sleep 600");
+        self.spawn("exec shop --on-change restart --spread 0s -- /bin/sh ~/service", edges)
+    }
+
+    async fn until_output(&self, line: &str, wanted: &str) {
+        until(wanted, async || expect_text(self.operate(line).await.to_string(), wanted)).await;
+    }
+}
+
+fn expect_text(seen: String, wanted: &str) -> Result<(), String> {
+    if seen.contains(wanted) { Ok(()) } else { Err(seen) }
+}
+
+async fn until_logged(server: &Server, wanted: &str) {
+    until(wanted, async || expect_text(server.log(), wanted)).await;
+}
+
+/// Sends each connection to the next server. Returns its URL, and the number of connections so far.
+async fn balance(servers: [SocketAddr; 2]) -> (String, Arc<Mutex<usize>>) {
+    let (listener, count) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::new(Mutex::new(0)));
+    let result = (format!("https://{}", listener.local_addr().unwrap()), count.clone());
+    tokio::spawn(async move {
+        for server in servers.into_iter().cycle() {
+            let mut client = listener.accept().await.unwrap().0;
+            *count.lock() += 1;
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut client, &mut TcpStream::connect(server).await?).await });
+        }
+    });
+    result
+}
+
+/// Serves HTTP. `respond` gets the `authorization` header.
+async fn serve(respond: impl Fn(&str) -> String + Clone + Send + 'static) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let service = service_fn(move |request: Request<Incoming>| {
+        let body = respond(request.headers()["authorization"].to_str().unwrap());
+        async { Ok::<_, Infallible>(Response::new(Full::<Bytes>::from(body))) }
+    });
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), service.clone()));
+        }
+    });
+    address
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn remote_readers_survive_a_renewed_token_the_loss_of_their_edge_and_a_ca_rotation() {
+    let mut scene = Scene::start(2, Extra::default()).await;
+    let (first, edges) = (scene.issue_token("shop").await, [scene.url("edge-1"), scene.url("edge-2")].join(","));
+    scene.write("render.toml", "consumer = 'shop'\n[[file]]\npath = '~/db'\nsecret = 'shop/DB'\n");
+    let (service, watch) = (scene.spawn_service(&edges), scene.spawn("watch shop shop/DB", &edges));
+    let _render = scene.spawn("render ~/render.toml --watch", &edges);
+    let change = async |scene: &Scene, version: u32| {
+        let value = format!("value{version}");
+        scene.pipe(&value, "secret set shop/DB").await;
+        until_logged(&service, &value).await;
+        until_logged(&watch, &format!("version {version} ")).await;
+        until(&value, async || expect_text(fs::read_to_string(scene.expand("~/db")).unwrap_or_default(), &value)).await;
+    };
+    until_logged(&service, "started with one").await;
+    change(&scene, 2).await;
+    scene.issue_token("shop").await;
+    scene.operate(&format!("consumer token revoke shop {first} --wait")).await;
+    change(&scene, 3).await;
+    assert!(!watch.log().contains("from edge-2"), "{}", watch.log());
+    scene.fleet.kill("edge-1");
+    change(&scene, 4).await;
+
+    scene.fleet.start_node("edge-1").await;
+    // An edge presents its cross-signed chain until its next renewal, so only a second rotation makes the first CA useless.
+    for _ in 0..2 {
+        scene.operate("cluster ca rotate --yes").await;
+        scene.until_output("cluster ca show", "\"behind\":[]").await;
+        scene.operate("cluster ca finish --yes").await;
+    }
+    let get = format!("cinnabar --timeout 2s get shop shop/DB --edge {} --ca ~/ca.pem --token-file ~/token || :", scene.url("edge-1"));
+    until("the old CA to be useless", async || expect_text(scene.run(0, &[], &get).await.stderr, "CA certificate is current")).await;
+    scene.write("ca.pem", &scene.fleet.credentials().0);
+    scene.fleet.kill("edge-2");
+    change(&scene, 5).await;
+    assert_eq!(service.log().matches("started with").count(), 5, "{}", service.log());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn remote_exec_behind_a_load_balancer_keeps_its_edge_reports_there_and_rejects_an_older_one() {
+    let mut scene = Scene::start(1, Extra { edge: "\n[connections]\nconnection_age_max = '1s'\n".into(), ..Extra::default() }).await;
+    scene.fleet.add_to_tree("relay", Tier::Relay, &[]).await;
+    scene.fleet.add_to_tree("edge-2", Tier::Edge, &["relay"]).await;
+    scene.issue_token("shop").await;
+    scene.operate("node label edge-1 canary=true").await;
+    let (url, connections) = balance(["edge-1", "edge-2"].map(|edge| scene.fleet.address(edge))).await;
+    let service = scene.spawn_service(&url);
+    until_logged(&service, "started with one").await;
+    scene.pipe("good", "secret set shop/DB --stages canary=true --soak 1h").await;
+    until_logged(&service, "started with good").await;
+    let before = *connections.lock();
+    until("reconnections", async || (*connections.lock() > before + 4).then_some(()).ok_or_else(String::new)).await;
+    assert_eq!(service.log().matches("new values").count(), 1, "{}", service.log());
+    scene.pipe("bad", "secret set shop/DB --stages canary=true --soak 1h").await;
+    scene.until_output("rollout show shop/DB", "exited with code 3").await;
+
+    scene.fleet.kill("relay");
+    scene.pipe("newest", "secret set shop/DB").await;
+    until_logged(&service, "started with newest").await;
+    scene.fleet.kill("edge-1");
+    let (before, starts) = (*connections.lock(), service.log().matches("started with").count());
+    until("attempts at the stale edge", async || (*connections.lock() > before + 12).then_some(()).ok_or_else(String::new)).await;
+    scene.pipe("last", "secret set shop/DB").await;
+    scene.fleet.start_node("edge-1").await;
+    until_logged(&service, "started with last").await;
+    assert_eq!(service.log().matches("started with").count(), starts + 1, "{}", service.log());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn remote_gateway_identifies_its_clients_and_fails_over() {
+    let (mut scene, mut ports) = (Scene::start(2, Extra::default()).await, Ports::default());
+    scene.pipe("KEY=api-key", "app create gateway/main --from -").await;
+    let client = text(&scene.operate("consumer token create shop").await, "token");
+    scene.issue_token("gateway/main").await;
+    let (upstream, [listen, health]) =
+        (serve(|key| format!("valid: {}", key == "api-key")).await, [(); 2].map(|()| ports.claim().unwrap()));
+    let own = format!("account = '{}'\nstore = 'main'\nlisten = '{listen}'\nhealth = '{health}'", Fleet::ACCOUNT);
+    let rules = "callers = ['worker/shop']\nallow = ['GET /*']\nheaders.authorization = '{KEY}'";
+    scene.write("gateway.toml", &format!("{own}\n[[upstream]]\nname = 'api'\nurl = 'http://{upstream}'\n{rules}"));
+    let gateway = scene.spawn("gateway run --config ~/gateway.toml", &[scene.url("edge-1"), scene.url("edge-2")].join(","));
+    until_logged(&gateway, "is serving").await;
+    let call =
+        |token: &str| format!("curl -s -w ' %{{http_code}}' -H 'authorization: Bearer {token}' {listen}/v1/{}/main/api/x", Fleet::ACCOUNT);
+    assert_eq!(scene.run(0, &[], &call(&client)).await.stdout, "valid: true 200");
+    assert!(scene.run(0, &[], &call("wrong")).await.stdout.ends_with(" 401"));
+    scene.fleet.kill("edge-1");
+    assert_eq!(scene.run(0, &[], &call(&client)).await.stdout, "valid: true 200");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn developer_reads_only_while_granted_and_is_named_in_the_logs() {
+    let control = "\n[lookups]\ngrpc = '127.0.0.1:0'\n".to_owned();
+    let scene = Scene::start(1, Extra { control, ..Extra::default() }).await;
+    let (company, audience) =
+        (Signer::register(&scene.fleet.cli, "generic").await, text(&scene.operate("issuer audiences").await, "login"));
+    scene.operate("role grant developers super-administrator").await;
+    scene.operate("issuer rule create generic/dev --claim groups=dev --member developers").await;
+    scene.write("id.jwt", &company.sign(&audience, &json!({ "sub": "ann", "groups": ["dev"] })));
+    let add = format!("cinnabar context add work --control {} --ca ~/ca.pem --no-token", scene.fleet.address("control-1"));
+    scene.run(0, &[], &format!("{add}; cinnabar login --oidc --id-token-file ~/id.jwt")).await;
+    let exec = "cinnabar -c work exec shop -- printenv DB";
+    assert!(scene.run(4, &[], exec).await.stderr.contains("consumer grant create worker/shop developers"));
+
+    scene.operate("consumer grant create shop developers").await;
+    scene.operate("role revoke developers super-administrator").await;
+    assert_eq!(scene.run(0, &[], exec).await.stdout, "one\n");
+    scene.run(4, &[], &exec.replace("shop", "web")).await;
+    scene.run(0, &[], &format!("{add} --edge {}", scene.url("edge-1"))).await;
+    let service = scene.spawn_service("");
+    until_logged(&service, "started with one").await;
+    scene.until_output("secret usage shop/DB --holders", "login:developers/ann").await;
+
+    scene.operate("consumer grant revoke shop developers --wait").await;
+    scene.pipe("two", "secret set shop/DB --wait").await;
+    until_logged(&service, "no active grant").await;
+    scene.run(4, &[], exec).await;
+    assert!(!service.log().contains("started with two"));
+    let audit = scene.operate("audit list").await.to_string();
+    assert!(["create-read-grant", "create-read-token", "revoke-read-grant"].iter().all(|action| audit.contains(action)), "{audit}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn credentials_for_the_control_plane_are_not_sent_to_an_edge() {
+    let scene = Scene::start(1, Extra::default()).await;
+    let (url, connections) = balance([scene.fleet.address("edge-1"); 2]).await;
+    let login =
+        Signer::register(&scene.fleet.cli, "gitlab").await.sign(&text(&scene.operate("issuer audiences").await, "login"), &json!({}));
+    for (token, code) in [(scene.fleet.credentials().1, 4), (login, 2)] {
+        scene.run(code, &[("CINNABAR_CONSUMER_TOKEN", &token)], &format!("cinnabar get shop shop/DB --edge {url} --ca ~/ca.pem")).await;
+    }
+    scene.fleet.cli.expect(4, &["get", "shop", "shop/DB", "--edge", &url]).await;
+    assert_eq!(*connections.lock(), 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reading_recipes_work_without_the_control_plane_and_github_masks_reach_only_the_runner() {
+    let mut scene = Scene::start(1, Extra::default()).await;
+    scene.pipe(r#"{"DB": "100%\nsecond"}"#, "app create shop-ci --from -").await;
+    scene.write("npm", "#!/bin/sh\necho ${#DB}$CINNABAR_CONSUMER_TOKEN");
+    fs::set_permissions(scene.expand("~/npm"), fs::Permissions::from_mode(0o700)).unwrap();
+    let prepare = async |preset: &str, recipe: &str, commands: &str| {
+        let signer = Signer::register(&scene.fleet.cli, preset).await;
+        let rule = recipe.lines().find_map(|line| line.strip_prefix("#   cinnabar issuer rule ")).unwrap();
+        scene.operate(&format!("issuer rule {}", rule.replace("=ID", "=7"))).await;
+        (signer, recipe.rsplit_once(commands).unwrap().1.trim().to_owned())
+    };
+    let (github, step) = prepare("github", include_str!("../../../deploy/ci/github-read.yml"), "run: |").await;
+    let (gitlab, script) = prepare("gitlab", include_str!("../../../deploy/ci/gitlab-read.yml"), "  - ").await;
+    let (audience, edge) = (text(&scene.operate("issuer audiences").await, "lookup"), scene.url("edge-1"));
+    scene.fleet.kill("control-1");
+
+    let service = github.serve_as_github(json!({ "sub": "s", "repository_id": "7", "ref": "refs/heads/main", "event_name": "push" })).await;
+    let (url, ca, temporary) = (format!("http://{service}/token?api-version=2.0"), scene.fleet.credentials().0, scene.expand("~"));
+    let job = [
+        ("RUNNER_TEMP", &temporary),
+        ("CINNABAR_EDGE", &edge),
+        ("CINNABAR_CA", &ca),
+        ("ACTIONS_ID_TOKEN_REQUEST_URL", &url),
+        ("ACTIONS_ID_TOKEN_REQUEST_TOKEN", Signer::RUNNER_TOKEN),
+    ];
+    // The outer shell stands for the runner, which reads a pipe and is not in the step's environment.
+    let run_step = async |code, job: &[(&str, &str)], step: &str| {
+        scene.write("step", step);
+        scene.run(code, job, "set -o pipefail; { { GITHUB_ACTIONS=true bash -e ~/step; exit; } 2>&1 >&3 | cat >&2; } 3>&1").await
+    };
+    for step in [step.clone(), format!("{step} 2>&1 | cat"), step.replace(" -- ", " --on-change restart -- ") + " >~/log 2>&1; cat ~/log"] {
+        let run = run_step(0, &job, &step).await;
+        assert_eq!((&*run.stdout, &*run.stderr), ("11\n", "\n::add-mask::100%25%0Asecond\n"), "{step}");
+    }
+    assert!(run_step(4, &job[..3], &step).await.stderr.contains("id-token: write"));
+
+    let (now, ca) = (runtime::RealClock::wall_millis() / 1000, scene.expand("~/ca.pem"));
+    for (seconds, code, said) in [(3600, 0, "11\n"), (7200, 4, "`timeout` in GitLab")] {
+        let claims = json!({ "sub": "s", "project_id": "7", "ref_path": "refs/heads/main", "iat": now, "exp": now + seconds });
+        let job = [("CINNABAR_EDGE", &*edge), ("CINNABAR_CA_FILE", &ca), ("CINNABAR_CONSUMER_TOKEN", &gitlab.sign(&audience, &claims))];
+        let run = scene.run(code, &job, &script).await;
+        expect_text(run.stdout + &run.stderr, said).unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn new_signing_key_is_fetched_on_first_use_at_a_limited_rate() {
+    let [old, new, unpublished] = ["old", "new", "unpublished"].map(|id| LocalIssuer::es256(id).unwrap());
+    let (published, bearer) = (Arc::new(Mutex::new((old.keys_json(), 0))), tempfile::NamedTempFile::new().unwrap());
+    fs::write(&bearer, "own-token\n").unwrap();
+    let served = published.clone();
+    let api = serve(move |bearer| {
+        assert_eq!(bearer, "Bearer own-token");
+        served.lock().1 += 1;
+        served.lock().0.clone()
+    });
+    let control = format!("\n[[key_source]]\nissuer = 'kubernetes'\nurl = 'http://{}'\ntoken_file = {:?}\n", api.await, bearer.path());
+    let scene = Scene::start(1, Extra { control, ..Extra::default() }).await;
+    scene.operate("issuer create kubernetes --url https://localhost:1").await;
+    scene.operate("issuer rule create kubernetes/shop --claim sub=shop --consumer shop --wait").await;
+    let (audience, now) = (text(&scene.operate("issuer audiences").await, "lookup"), runtime::RealClock::wall_millis() / 1000);
+    let read = async |key: &LocalIssuer, expires: u64, timeout: &str| {
+        scene.write(
+            "token",
+            &key.sign(&json!({ "iss": "https://localhost:1", "sub": "shop", "aud": audience, "iat": now, "exp": expires })).unwrap(),
+        );
+        let socket = scene.fleet.socket("edge-1");
+        scene.run(0, &[], &format!("cinnabar --timeout {timeout} get shop shop/DB --edge {socket:?} --token-file ~/token || :")).await
+    };
+    published.lock().0 = new.keys_json();
+    assert_eq!(read(&new, now + 600, "30s").await.stdout, "one\n");
+    expect_text(read(&unpublished, now + 600, "3s").await.stderr, "[not_synced").unwrap();
+    expect_text(read(&old, now - 1, "30s").await.stderr, "[revoked").unwrap();
+    let seconds = runtime::RealClock::wall_millis() / 1000 - now;
+    assert!(published.lock().1 <= 3 + seconds / 8);
+}
