@@ -78,6 +78,8 @@ impl RolloutHealth {
         let trial = notes.trials.entry(consumer.clone()).or_default().entry(secret).or_default();
         match (reader.origin.kind, reader.origin.pid) {
             (ReaderKind::Inspection, _) => {}
+            // A remote `exec` has become its command, so nobody would report a crash.
+            (ReaderKind::Exec, None) if reader.origin.address.is_some() => {}
             (ReaderKind::Unmarked, _) | (ReaderKind::Exec, None) => _ = trial.read_at.get_or_insert(now),
             (ReaderKind::Exec, Some(_)) => trial.was_executed = true,
             _ => trial.needs_proof = true,

@@ -194,6 +194,20 @@ async fn remote_exec_behind_a_load_balancer_keeps_its_edge_reports_there_and_rej
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn plain_remote_exec_is_no_evidence_for_a_rollout() {
+    let scene = Scene::start(1, Extra::default()).await;
+    scene.issue_token("shop").await;
+    scene.operate("node label edge-1 canary=true").await;
+    scene.pipe("bad", "secret set shop/DB --stages canary=true --soak 1s").await;
+    let exec = format!("cinnabar exec shop --edge {} --ca ~/ca.pem --token-file ~/token -- printenv DB", scene.url("edge-1"));
+    until("the candidate", async || expect_text(scene.run(0, &[], &exec).await.stdout, "bad")).await;
+    scene.until_output("rollout show shop/DB", "worker/shop on edge-1").await;
+    scene.until_output("rollout show shop/DB", "waiting").await;
+    let _service = scene.spawn("exec shop --on-change restart -- /bin/sleep 600", &scene.url("edge-1"));
+    scene.until_output("rollout show shop/DB", "promoted").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn remote_gateway_identifies_its_clients_and_fails_over() {
     let (mut scene, mut ports) = (Scene::start(2, Extra::default()).await, Ports::default());
     scene.pipe("KEY=api-key", "app create gateway/main --from -").await;

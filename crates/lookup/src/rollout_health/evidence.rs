@@ -6,7 +6,7 @@
 //! | plain `exec` | its process has lived for the soak time, and still runs |
 //! | gateway, Worker, a single `render` | a success is as old as the soak time, and no series of errors is open |
 //! | unmarked | its first read is as old as the soak time |
-//! | inspection | never |
+//! | inspection, plain `exec` over TLS | never |
 
 use std::{collections::BTreeMap, time::Duration};
 
