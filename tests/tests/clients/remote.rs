@@ -304,7 +304,10 @@ async fn reading_recipes_work_without_the_control_plane_and_github_masks_reach_o
         scene.write("step", step);
         scene.run(code, job, "set -o pipefail; { { GITHUB_ACTIONS=true bash -e ~/step; exit; } 2>&1 >&3 | cat >&2; } 3>&1").await
     };
-    for step in [step.clone(), format!("{step} 2>&1 | cat"), step.replace(" -- ", " --on-change restart -- ") + " >~/log 2>&1; cat ~/log"] {
+    let orphaned = format!("({step} >~/late 2>&1 &); until [ -s ~/late ]; do sleep 0.1; done; cat ~/late");
+    for step in
+        [step.clone(), orphaned, format!("{step} 2>&1 | cat"), step.replace(" -- ", " --on-change restart -- ") + " >~/log 2>&1; cat ~/log"]
+    {
         let run = run_step(0, &job, &step).await;
         assert_eq!((&*run.stdout, &*run.stderr), ("11\n", "\n::add-mask::100%25%0Asecond\n"), "{step}");
     }

@@ -1,13 +1,15 @@
 //! Masks values in the log of a GitHub Actions job.
 //!
 //! The runner takes `::add-mask::VALUE` lines from a step's output. Such a line contains the value, so it must not follow a redirection
-//! such as `2>&1 | tee test.log`. It is therefore written to the pipe that the step's first process shares with the runner.
+//! such as `2>&1 | tee test.log`. It is therefore written to the pipe that a step's first process shares with the runner. Masks apply
+//! to the whole job, so a reader in the background can use whichever step is running.
 
 use std::{
     collections::BTreeSet,
     fs::{self, File},
     io::{self, Write},
-    path::PathBuf,
+    os::fd::AsFd,
+    thread::sleep,
     time::Duration,
 };
 
@@ -16,8 +18,12 @@ use wire::v1;
 
 use crate::Output;
 
+const PAUSE: Duration = Duration::from_millis(20);
+/// The limit of each wait for the runner.
+const PAUSES_MAX: u32 = 200;
+
 pub(super) struct GitHubLog {
-    pipe: File,
+    out: Output,
     masked_tags: Mutex<BTreeSet<u64>>,
 }
 
@@ -25,8 +31,7 @@ impl GitHubLog {
     /// Returns none outside a job.
     pub(super) fn open(out: Output) -> Option<Self> {
         runtime::text_variable("GITHUB_ACTIONS").filter(|value| value == "true")?;
-        let warn = |error| out.warn(&format!("values will not be masked in the job's log: {error}"));
-        Some(Self { pipe: open_runner_pipe().map_err(warn).ok()?, masked_tags: Mutex::default() })
+        Some(Self { out, masked_tags: Mutex::default() })
     }
 
     pub(super) fn mask<'a>(&self, values: impl IntoIterator<Item = &'a v1::Found>) -> io::Result<()> {
@@ -34,38 +39,59 @@ impl GitHubLog {
         // The runner also masks each line of a value.
         let escape = |value| String::from_utf8_lossy(value).replace('%', "%25").replace('\r', "%0D").replace('\n', "%0A");
         let commands: Vec<_> = new.map(|found| format!("::add-mask::{}\n", escape(&found.value))).collect();
-        if !commands.is_empty() {
-            // After an unfinished line, the runner would print the command instead of following it.
-            (&self.pipe).write_all(format!("\n{}", commands.concat()).as_bytes())?;
-            // It reads stdout and stderr independently, so a value could overtake its mask.
-            let is_unread = |_: &u32| rustix::io::ioctl_fionread(&self.pipe).is_ok_and(|bytes| bytes > 0);
-            (0..100).take_while(is_unread).chain([0]).for_each(|_| std::thread::sleep(Duration::from_millis(20)));
+        if commands.is_empty() {
+            return Ok(());
         }
+        let Some(mut pipe) = (0..PAUSES_MAX).map(|_| open_runner_pipe().ok_or_else(|| sleep(PAUSE))).find_map(Result::ok) else {
+            self.out.warn("values are not masked in the job's log: no step's output leads to the runner");
+            return Ok(());
+        };
+        // After an unfinished line, the runner would print the command instead of following it.
+        pipe.write_all(format!("\n{}", commands.concat()).as_bytes())?;
+        // It reads stdout and stderr independently, so a value could overtake its mask.
+        let is_unread = |_: &u32| rustix::io::ioctl_fionread(&pipe).is_ok_and(|bytes| bytes > 0);
+        (0..PAUSES_MAX).take_while(is_unread).chain([0]).for_each(|_| sleep(PAUSE));
         Ok(())
     }
 }
 
-fn open_runner_pipe() -> io::Result<File> {
-    let find_parent = |pid: &u32| {
-        let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-        status.lines().find_map(|line| line.strip_prefix("PPid:")?.trim().parse().ok())
-    };
-    let is_in_step = |pid: &u32| {
-        fs::read(format!("/proc/{pid}/environ")).is_ok_and(|all| all.split(|byte| *byte == 0).any(|entry| entry == b"GITHUB_ACTIONS=true"))
-    };
+fn open_runner_pipe() -> Option<File> {
     let own = std::process::id();
-    let step = std::iter::successors(Some(own), find_parent).filter(is_in_step).last().unwrap_or(own);
-    // In a container job, the runner is not visible.
-    let runner_files = find_parent(&step).and_then(|runner| fs::read_dir(format!("/proc/{runner}/fd")).ok());
-    let runner_files: Option<BTreeSet<PathBuf>> =
-        runner_files.map(|all| all.flatten().flat_map(|entry| entry.path().read_link()).collect());
-    let leads_to_runner =
-        |file: PathBuf| !file.is_file() && !file.ends_with("null") && runner_files.as_ref().is_none_or(|all| all.contains(&file));
-    let output = [2, 1].map(|fd| format!("/proc/{step}/fd/{fd}")).into_iter().find(|link| fs::read_link(link).is_ok_and(leads_to_runner));
-    let output = output.ok_or_else(|| io::Error::other("the step has redirected all of its output"))?;
-    // Another user's pipe cannot be opened, but this process may have inherited it.
-    if fs::read_link(&output)? == fs::read_link("/proc/self/fd/2")? {
-        return Ok(std::os::fd::AsFd::as_fd(&io::stderr()).try_clone_to_owned()?.into());
-    }
-    File::options().append(true).open(output)
+    let ancestors: Vec<u32> = std::iter::successors(Some(own), |pid| find_parent(*pid)).collect();
+    let own_step = ancestors.into_iter().rfind(|pid| has_variable(*pid, "GITHUB_ACTIONS=true"));
+    open_step_output(own_step.unwrap_or(own)).or_else(|| {
+        // A runner has its own temporary directory, and one job at a time.
+        let job = format!("RUNNER_TEMP={}", runtime::text_variable("RUNNER_TEMP")?);
+        let is_in_job = |pid| has_variable(pid, &job) && has_variable(pid, "GITHUB_ACTIONS=true");
+        let all = fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        let is_step = |pid: &u32| is_in_job(*pid) && !std::iter::successors(find_parent(*pid), |pid| find_parent(*pid)).any(is_in_job);
+        all.filter(is_step).find_map(open_step_output)
+    })
+}
+
+fn open_step_output(step: u32) -> Option<File> {
+    let runner = find_parent(step)?;
+    let runner_files = fs::read_dir(format!("/proc/{runner}/fd")).into_iter().flatten().flatten();
+    let runner_files: BTreeSet<_> = runner_files.flat_map(|entry| entry.path().read_link()).collect();
+    [2, 1].into_iter().find_map(|fd| {
+        let link = format!("/proc/{step}/fd/{fd}");
+        // In a container job, the runner is not visible.
+        let file = fs::read_link(&link).ok().filter(|file| runner == 0 || runner_files.contains(file))?;
+        if fs::metadata(&link).ok()?.is_file() || file.ends_with("null") {
+            return None;
+        }
+        // A socket or another user's pipe cannot be opened, but this process may have inherited it.
+        if fs::read_link("/proc/self/fd/2").ok()? == file {
+            return io::stderr().as_fd().try_clone_to_owned().ok().map(File::from);
+        }
+        File::options().append(true).open(link).ok()
+    })
+}
+
+fn find_parent(pid: u32) -> Option<u32> {
+    fs::read_to_string(format!("/proc/{pid}/status")).ok()?.lines().find_map(|line| line.strip_prefix("PPid:")?.trim().parse().ok())
+}
+
+fn has_variable(pid: u32, assignment: &str) -> bool {
+    fs::read(format!("/proc/{pid}/environ")).is_ok_and(|all| all.split(|byte| *byte == 0).any(|entry| entry == assignment.as_bytes()))
 }
