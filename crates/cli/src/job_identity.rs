@@ -6,6 +6,7 @@ use http_body_util::{BodyExt, Empty, Limited};
 use hyper::{Request, body::Bytes, header};
 use runtime::{http::pooled_client, text_variable};
 use serde::Deserialize;
+use tokio::time::Instant;
 use wire::ErrorKind;
 
 use crate::{Failure, value::check_signed_token};
@@ -14,8 +15,7 @@ use crate::{Failure, value::check_signed_token};
 const TOKEN_VARIABLE: &str = "CINNABAR_ID_TOKEN";
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 /// GitHub's service fails or stalls now and then, and that must not end a job.
-const TRIES: u32 = 3;
-const RETRY_AFTER: Duration = Duration::from_millis(500);
+const RETRY: types::Backoff = types::Backoff::new(Duration::from_millis(500), Duration::from_secs(4));
 
 #[derive(Deserialize)]
 struct GitHubAnswer {
@@ -53,21 +53,18 @@ impl GitHub {
     }
 
     pub(crate) async fn fetch_token(&self, audience: &str, timeout: Duration) -> Result<String, Failure> {
-        let within = timeout / TRIES;
-        let ask = || tokio::time::timeout(within, ask_github(&self.url, &self.credential, audience));
-        for _ in 1..TRIES {
-            if let Ok(Ok(token)) = ask().await {
-                return Ok(token);
+        let (start, within, mut backoff) = (Instant::now(), timeout / 3, RETRY);
+        loop {
+            let error = match tokio::time::timeout(within, ask_github(&self.url, &self.credential, audience)).await {
+                Ok(Ok(token)) => return Ok(token),
+                Ok(Err(error)) => types::with_causes(&*error),
+                Err(_) => format!("no response within {within:?}"),
+            };
+            let pause = backoff.next_pause();
+            if start.elapsed() + pause >= timeout {
+                return Err(Failure::with_kind(ErrorKind::Unavailable, format!("cannot get the job's token from GitHub: {error}")));
             }
-            #[expect(clippy::disallowed_methods, reason = "a command is never simulated")]
-            tokio::time::sleep(RETRY_AFTER).await;
-        }
-        match ask().await.unwrap_or_else(|_| Err(format!("no response within {within:?}").into())) {
-            Ok(token) => Ok(token),
-            Err(error) => {
-                let message = format!("cannot get the job's token from GitHub: {}", types::with_causes(&*error));
-                Err(Failure::with_kind(ErrorKind::Unavailable, message))
-            }
+            tokio::time::sleep_until(Instant::now() + pause).await;
         }
     }
 }
