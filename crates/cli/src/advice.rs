@@ -76,7 +76,11 @@ fn choose_advice(error: &ClientError) -> &'static str {
              with `-a ID`."
         }
         // The message says what a consumer can do. It has no roles.
-        ErrorKind::Denied | ErrorKind::Absent if is_lookup => "",
+        ErrorKind::Denied | ErrorKind::Absent | ErrorKind::Revoked | ErrorKind::Unauthenticated if is_lookup => "",
+        ErrorKind::Unsupported if is_lookup => "Lookups use a separate port: usually 7500 on an edge, or 7402 on a control node.",
+        ErrorKind::Unauthenticated if error.call == "consumers.create_read_token" => {
+            "Your login has expired or was revoked: run `cinnabar login --oidc`."
+        }
         ErrorKind::NotFound if public.subject == "account" => {
             "The name comes from `-a`, CINNABAR_ACCOUNT, the context, or ROLE@ACCOUNT/STORE. List accounts with `cinnabar account list`, \
              or create one with `cinnabar account create NAME`."
@@ -87,7 +91,7 @@ fn choose_advice(error: &ClientError) -> &'static str {
         ErrorKind::Precondition if error.call == "issuers.create" && public.reason.is_empty() => {
             "Control nodes connect to the issuer without a proxy. Use --ca to trust a private CA, or --keys to supply the keys directly."
         }
-        ErrorKind::Unauthenticated if !is_lookup => {
+        ErrorKind::Unauthenticated => {
             "Save a new token with `cinnabar login` (add --oidc for SSO). `cinnabar context list` shows the current context."
         }
         ErrorKind::Unavailable if is_lookup => "Try again, or choose another edge with `--edge`.",

@@ -163,7 +163,7 @@ pub enum Command {
     Consumer(ConsumerCommand),
     /// Run a command with a consumer's secrets as environment variables.
     ///
-    /// Secrets are read from the local edge. If the edge is not ready yet, for example at boot, `exec` waits up to --timeout.
+    /// Secrets are read from a local or remote edge. If it is not ready yet, for example at boot, `exec` waits up to --timeout.
     Exec(ExecArgs),
     /// Write secrets to files, directly or through templates.
     ///

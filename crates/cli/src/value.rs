@@ -86,7 +86,7 @@ pub fn read(file: Option<&Path>, prompt: &str, timeout: Duration) -> Result<Zero
 pub(crate) fn read_text(what: &str, file: &Path, timeout: Duration) -> Result<Zeroizing<String>, Failure> {
     let bytes = read_within(timeout, file, FILE_BYTES_MAX, what)?;
     let text = std::str::from_utf8(&bytes).map_err(|_| Failure::usage(format!("the {what} is not text")))?;
-    Ok(Zeroizing::new(text.to_owned()))
+    Ok(Zeroizing::new(text.trim_start_matches('\u{feff}').to_owned()))
 }
 
 /// Reads an operator's token from stdin or a hidden prompt, and removes blanks around it. With `from_stdin`, it reads stdin even if that is a

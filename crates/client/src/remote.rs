@@ -32,7 +32,8 @@ pub fn parse_edge_urls(urls: &str) -> Result<Vec<String>, &'static str> {
         let authority: Authority = url.trim().strip_prefix("https://")?.trim_end_matches('/').parse().ok()?;
         (authority.port_u16()? != 0 && !authority.host().is_empty() && !url.contains('@')).then(|| authority.to_string())
     };
-    urls.split(',').map(parse).collect::<Option<_>>().ok_or("write each edge as https://HOST:PORT, and separate several with commas")
+    let addresses: Option<Vec<_>> = urls.split([',', '\n']).filter(|url| !url.trim().is_empty()).map(parse).collect();
+    addresses.filter(|all| !all.is_empty()).ok_or("write each edge as https://HOST:PORT, and separate several with commas")
 }
 
 impl Config {

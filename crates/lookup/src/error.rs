@@ -68,7 +68,7 @@ pub enum LookupError {
     /// The credential names a consumer that this copy does not have.
     #[error("{consumer} does not exist in account {} (at position {position}). {MAY_BE_NEW}", consumer.account)]
     NoConsumer { consumer: ConsumerRef, position: Position },
-    #[error("{consumer} has no binding {binding} (at position {position})")]
+    #[error("{consumer} has no binding {binding} (at position {position}); a secret in a bound store is named STORE/{binding}")]
     NotBound { consumer: ConsumerRef, binding: BindingName, position: Position },
     /// The secret does not have the scope of the consumer's kind.
     #[error("{consumer} cannot read the secret bound as {binding}: the secret needs the scope {scope}")]

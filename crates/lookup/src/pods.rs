@@ -88,9 +88,7 @@ impl PodTokens {
         let (valid, consumers) = check_token(token, self, state, now)?;
         let (subject, pod) = (format!("{}:{}", valid.issuer, valid.describe_holder()).into(), valid.describe_pod().map(Into::into));
         let accepted = Arc::new(AcceptedToken { token: token.clone(), edition, expires: valid.expires, consumers, subject, pod });
-        if accepted.consumers.is_empty() {
-            return Ok(accepted);
-        }
+
         let mut all = self.accepted.write();
         if all.len() >= TOKENS_MAX {
             // The hashes are random, so this drops a token by chance.
@@ -130,10 +128,9 @@ fn check_token(
             seen.outdated_issuers.lock().extend(issuers);
             LookupError::UnknownSigningKey { is_callers: true }
         }
+        TokenError::Expired => LookupError::Expired { what: "this token" },
         // A later state may change these, or the pod's next token.
-        TokenError::UnknownIssuer { .. } | TokenError::UnknownKey { .. } | TokenError::Expired | TokenError::NotYetValid => {
-            revoked(error.to_string())
-        }
+        TokenError::UnknownIssuer { .. } | TokenError::UnknownKey { .. } | TokenError::NotYetValid => revoked(error.to_string()),
         _ => LookupError::NotAToken { reason: format!("invalid: {error}") },
     };
     let signed = SignedToken::verify(&token.text, &state.issuers()?).map_err(refuse)?;
@@ -144,6 +141,12 @@ fn check_token(
         RuleResult::Consumer(consumer) => Some(consumer),
         RuleResult::Login(_) | RuleResult::Edge(_) => None,
     });
-    let consumers = consumers.collect();
+    let consumers: Vec<_> = consumers.collect();
+    if consumers.is_empty() {
+        // A job never sees its own token, so show what a rule must match.
+        let claims: Vec<_> =
+            token.audited_claims().iter().map(|(name, value)| format!("{}={value}", state::record::name_claim(name))).collect();
+        return Err(revoked(format!("no issuer rule maps this token to a consumer; its claims include {}", claims.join(" "))));
+    }
     Ok((token, consumers))
 }

@@ -87,8 +87,8 @@ fn parse_advertise(machine: &Machine<'_>, text: &str, port: u16) -> Result<(Host
 pub(crate) fn expose_edge(machine: &Machine<'_>, draft: &mut Draft, advertise: &str) -> Result<HostPort, Failure> {
     let (advertise, listen) = parse_advertise(machine, advertise, choose_port(machine, 3, 7500))?;
     draft.set("listen", "grpc", SocketAddr::new(listen, advertise.port()).to_string());
-    // Every certificate has the loopback names.
-    draft.set("certificates", "names", Vec::from_iter((!listen.is_loopback()).then(|| advertise.host())));
+    let is_in_every_certificate = ["localhost", "127.0.0.1", "::1"].contains(&advertise.host());
+    draft.set("certificates", "names", Vec::from_iter((!is_in_every_certificate).then(|| advertise.host())));
     draft.chosen.push(("listen", "grpc"));
     Ok(advertise)
 }

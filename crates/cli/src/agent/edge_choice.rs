@@ -83,7 +83,8 @@ pub(super) fn choose_credential(session: &Session, arguments: &EdgeArgs, ca: &st
     if variable(TOKEN_VARIABLE).is_some() {
         return Ok(Credential::Variable);
     }
-    let cluster = client::find_cluster(ca).ok_or_else(|| Failure::usage("the CA certificate is not that of a Cinnabar cluster"))?;
+    let cluster =
+        client::find_cluster(ca).ok_or_else(|| Failure::usage("the CA certificate is empty, or not that of a Cinnabar cluster"))?;
     let audience = format!("{}{cluster}:lookup", types::prefixes::AUDIENCE);
     let context = find_context(session)?.filter(|context| client::find_cluster(&context.ca) == Some(cluster)).unwrap_or_default();
     let advice = match (context.consumer_token_file, GitHub::find()) {

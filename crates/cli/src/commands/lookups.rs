@@ -69,8 +69,8 @@ async fn receive_value(edge: &EdgeReader, request: &v1::GetRequest, open: &mut O
     if let Some(watch) = open {
         match watch.next().await {
             Ok(Ok(found)) => return Ok(found),
-            // A new watch finds another edge.
-            Ok(Err(error)) if edge.is_remote && error.kind.retryable() => *open = None,
+            // A new watch finds another edge, or rereads the token.
+            Ok(Err(error)) if edge.is_remote && error.kind.retryable() || error.reason == wire::reason::SIGNING_KEY_UNKNOWN => *open = None,
             Ok(Err(error)) if !refuses_caller(error.kind) => return Err(explain(error)),
             _ => *open = None,
         }
