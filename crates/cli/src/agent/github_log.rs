@@ -9,6 +9,7 @@ use std::{
     fs::{self, File},
     io::{self, Write},
     os::fd::AsFd,
+    path::PathBuf,
     thread::sleep,
     time::Duration,
 };
@@ -47,7 +48,7 @@ impl GitHubLog {
             return Ok(());
         };
         // After an unfinished line, the runner would print the command instead of following it.
-        pipe.write_all(format!("\n{}", commands.concat()).as_bytes())?;
+        pipe.write_all(format!("\n{}", commands.concat()).as_bytes()).inspect_err(|_| self.masked_tags.lock().clear())?;
         // It reads stdout and stderr independently, so a value could overtake its mask.
         let is_unread = |_: &u32| rustix::io::ioctl_fionread(&pipe).is_ok_and(|bytes| bytes > 0);
         (0..PAUSES_MAX).take_while(is_unread).chain([0]).for_each(|_| sleep(PAUSE));
@@ -63,9 +64,9 @@ fn open_runner_pipe() -> Option<File> {
         // A runner has its own temporary directory, and one job at a time.
         let job = format!("RUNNER_TEMP={}", runtime::text_variable("RUNNER_TEMP")?);
         let is_in_job = |pid| has_variable(pid, &job) && has_variable(pid, "GITHUB_ACTIONS=true");
-        let all = fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+
         let is_step = |pid: &u32| is_in_job(*pid) && !std::iter::successors(find_parent(*pid), |pid| find_parent(*pid)).any(is_in_job);
-        all.filter(is_step).find_map(open_step_output)
+        list_processes().filter(is_step).find_map(open_step_output)
     })
 }
 
@@ -75,8 +76,10 @@ fn open_step_output(step: u32) -> Option<File> {
     let runner_files: BTreeSet<_> = runner_files.flat_map(|entry| entry.path().read_link()).collect();
     [2, 1].into_iter().find_map(|fd| {
         let link = format!("/proc/{step}/fd/{fd}");
-        // In a container job, the runner is not visible.
-        let file = fs::read_link(&link).ok().filter(|file| runner == 0 || runner_files.contains(file))?;
+        // In a container job the runner is not visible, but a filter such as `tee` is.
+        let is_filtered =
+            |file: &PathBuf| list_processes().any(|pid| fs::read_link(format!("/proc/{pid}/fd/0")).is_ok_and(|stdin| stdin == *file));
+        let file = fs::read_link(&link).ok().filter(|file| runner == 0 && !is_filtered(file) || runner_files.contains(file))?;
         if fs::metadata(&link).ok()?.is_file() || file.ends_with("null") {
             return None;
         }
@@ -86,6 +89,10 @@ fn open_step_output(step: u32) -> Option<File> {
         }
         File::options().append(true).open(link).ok()
     })
+}
+
+fn list_processes() -> impl Iterator<Item = u32> {
+    fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok())
 }
 
 fn find_parent(pid: u32) -> Option<u32> {
