@@ -46,7 +46,10 @@ impl Client {
                 error => Ok(tonic::Response::new(error.map_or_else(|| Ok(identity.unwrap_or_default()), Err))),
             }
         };
-        self.call("lookup.identify", Ticket::lookup(), request, send).await
+        Ok(self
+            .call("lookup.identify", Ticket::lookup(), request, send)
+            .await?
+            .inspect(|identity| self.require_position(identity.position)))
     }
 
     /// Reports a failed rollout candidate to the edge. `reason` is written to the audit log, so it must not contain a secret value.

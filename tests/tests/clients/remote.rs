@@ -208,17 +208,20 @@ async fn plain_remote_exec_is_no_evidence_for_a_rollout() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn remote_gateway_identifies_its_clients_and_fails_over() {
+async fn remote_gateway_identifies_its_clients_and_fails_over_only_to_a_current_edge() {
     let (mut scene, mut ports) = (Scene::start(2, Extra::default()).await, Ports::default());
+    scene.fleet.add_to_tree("relay", Tier::Relay, &[]).await;
+    scene.fleet.add_to_tree("stale", Tier::Edge, &["relay"]).await;
     scene.pipe("KEY=api-key", "app create gateway/main --from -").await;
-    let client = text(&scene.operate("consumer token create shop").await, "token");
+    let created = scene.operate("consumer token create shop").await;
+    let client = text(&created, "token");
     scene.issue_token("gateway/main").await;
     let (upstream, [listen, health]) =
         (serve(|key| format!("valid: {}", key == "api-key")).await, [(); 2].map(|()| ports.claim().unwrap()));
     let own = format!("account = '{}'\nstore = 'main'\nlisten = '{listen}'\nhealth = '{health}'", Fleet::ACCOUNT);
     let rules = "callers = ['worker/shop']\nallow = ['GET /*']\nheaders.authorization = '{KEY}'";
     scene.write("gateway.toml", &format!("{own}\n[[upstream]]\nname = 'api'\nurl = 'http://{upstream}'\n{rules}"));
-    let gateway = scene.spawn("gateway run --config ~/gateway.toml", &[scene.url("edge-1"), scene.url("edge-2")].join(","));
+    let gateway = scene.spawn("gateway run --config ~/gateway.toml", &["edge-1", "edge-2", "stale"].map(|edge| scene.url(edge)).join(","));
     until_logged(&gateway, "is serving").await;
     let call =
         |token: &str| format!("curl -s -w ' %{{http_code}}' -H 'authorization: Bearer {token}' {listen}/v1/{}/main/api/x", Fleet::ACCOUNT);
@@ -226,6 +229,12 @@ async fn remote_gateway_identifies_its_clients_and_fails_over() {
     assert!(scene.run(0, &[], &call("wrong")).await.stdout.ends_with(" 401"));
     scene.fleet.kill("edge-1");
     assert_eq!(scene.run(0, &[], &call(&client)).await.stdout, "valid: true 200");
+
+    scene.fleet.kill("relay");
+    scene.operate(&format!("consumer token revoke shop {}", text(&created, "token_id"))).await;
+    until("the revocation", async || expect_text(scene.run(0, &[], &call(&client)).await.stdout, " 401")).await;
+    scene.fleet.kill("edge-2");
+    expect_text(scene.run(0, &[], &call(&client)).await.stdout, " 503").unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -293,7 +302,7 @@ async fn reading_recipes_work_without_the_control_plane_and_github_masks_reach_o
     let service = github.serve_as_github(json!({ "sub": "s", "repository_id": "7", "ref": "refs/heads/main", "event_name": "push" })).await;
     let (url, ca, temporary) = (format!("http://{service}/token?api-version=2.0"), scene.fleet.credentials().0, scene.expand("~"));
     let job = [
-        ("RUNNER_TEMP", &temporary),
+        ("RUNNER_TEMP", &*temporary),
         ("CINNABAR_EDGE", &edge),
         ("CINNABAR_CA", &ca),
         ("ACTIONS_ID_TOKEN_REQUEST_URL", &url),

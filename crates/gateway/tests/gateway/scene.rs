@@ -178,7 +178,7 @@ async fn answer_gateway(mut stream: UnixStream, secrets: Secrets) {
         if let Some(v1::IdentifyRequest { consumer, token }) = request.identify {
             let name = token.strip_prefix("cbc_").filter(|name| name.ends_with('0')).map(|name| name.trim_end_matches('0').to_owned());
             let owner = |name| v1::ConsumerRef { kind: v1::ConsumerKind::Container.into(), name, ..consumer.unwrap() };
-            reply.identity = Some(v1::Identity { consumer: name.map(owner), refusal: "this token is unknown".to_owned() });
+            reply.identity = Some(v1::Identity { consumer: name.map(owner), refusal: "this token is unknown".to_owned(), position: None });
         } else if request.failure.is_some() {
             secrets.lock().insert(request.get.unwrap().wanted.unwrap().secret, KEY.to_owned());
         } else {

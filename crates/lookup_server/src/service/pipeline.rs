@@ -156,17 +156,15 @@ impl StreamLookups {
                 bearer.and_then(|bearer| service.lookup.vouch_for(&bearer))
             }
         };
-        match owner {
-            Ok(owner) => Ok(v1::Identity { consumer: Some(owner.into()), refusal: String::new() }),
+        let (consumer, refusal) = match owner {
+            Ok(owner) => (Some(owner.into()), String::new()),
+            Err(LookupError::UnknownSigningKey { .. }) => return Err(LookupError::UnknownSigningKey { is_callers: false }),
             // The usual advice is about lookups, which the token's owner does not make.
-            Err(error @ LookupError::Expired { .. }) => Ok(v1::Identity { consumer: None, refusal: error.to_string() }),
-            Err(LookupError::UnknownSigningKey { .. }) => Err(LookupError::UnknownSigningKey { is_callers: false }),
-            Err(LookupError::Revoked { what, .. }) => Ok(v1::Identity { consumer: None, refusal: what }),
-            Err(error) if matches!(error.kind(), ErrorKind::Unauthenticated | ErrorKind::Revoked) => {
-                Ok(v1::Identity { consumer: None, refusal: error.to_string() })
-            }
-            Err(error) => Err(error),
-        }
+            Err(LookupError::Revoked { what, .. }) => (None, what),
+            Err(error) if matches!(error.kind(), ErrorKind::Unauthenticated | ErrorKind::Revoked) => (None, error.to_string()),
+            Err(error) => return Err(error),
+        };
+        Ok(v1::Identity { consumer, refusal, position: service.lookup.serving().position().map(Into::into) })
     }
 
     /// Answers a request that was answered before, without decoding it. Returns none if [`StreamLookups::begin`] has to look at it.
