@@ -95,7 +95,7 @@ part_kubernetes() {
 }
 
 part_helm() {
-    count scripts/try-helm
+    count env -u RUSTC_WORKSPACE_WRAPPER -u CINNABAR_BINARY scripts/try-helm
 }
 
 part_systemd() {

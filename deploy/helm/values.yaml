@@ -6,6 +6,7 @@ image:
   pullSecrets: []
 
 # Existing namespaces whose pods read secrets. Each gets the ConfigMap `cinnabar-ca`, which follows CA rotations.
+# Only one installation can list a namespace.
 readerNamespaces: []
 
 setup:

@@ -217,7 +217,9 @@ spec:
                       fieldRef:
                         fieldPath: metadata.namespace
   volumeClaimTemplates:
-    - metadata:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
         name: data
       spec:
         accessModes: [ReadWriteOnce]
@@ -225,7 +227,9 @@ spec:
           requests:
             storage: 20Gi
     # The leader writes backups here. Set a storageClassName in a different failure domain from `data`.
-    - metadata:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
         name: archives
       spec:
         accessModes: [ReadWriteOnce]

@@ -1,4 +1,4 @@
-# shellcheck shell=bash
+# shellcheck shell=bash disable=SC2094
 # Sets up a new cluster, and then keeps its CA and the edges' pin published. The arguments are the readers' namespaces.
 #
 # Every step can be repeated, so a failure just restarts the container. Helm does not own what this creates, so no key is in a release's
@@ -61,9 +61,13 @@ form_voters() {
 admit_edges() {
     local url
     url=$(api GET /.well-known/openid-configuration | jq -r .issuer)
+    if [[ $(query '.[] | select(.name == "kubernetes") | .url' issuer list) != ?("$url") ]]; then
+        echo "the issuer kubernetes is from another Kubernetes cluster: save its rules, and run \`cinnabar issuer delete kubernetes\`" >&2
+        return 1
+    fi
     cinnabar -q issuer create kubernetes --url "$url" --replace
-    [[ $(query 'any(.rule == "kubernetes/edges")' issuer rule list) == true ]] ||
-        cinnabar -q issuer rule create kubernetes/edges --service-account "$namespace/cinnabar-edge" --edge
+    [[ $(query "any(.claims == [\"sub=system:serviceaccount:$namespace:cinnabar-edge\"])" issuer rule list kubernetes) == true ]] ||
+        cinnabar -q issuer rule create "kubernetes/$namespace-edges" --service-account "$namespace/cinnabar-edge" --edge
     query '{data: {pin}}' issuer audiences | create configmaps cinnabar-edge-pin
 }
 
@@ -77,7 +81,8 @@ set_up() {
     unpack ca.pem <<<"$secret" >ca.pem
     connect operator.token
     [[ $(query length account list) != 0 ]] || cinnabar -q account create default
-    [[ $(query 'map(.name) == ["default"]' account list) != true ]] || cinnabar -q quota set --secrets 10000 --stores 1000 >/dev/null
+    [[ $(query 'map(.name) == ["default"]' account list) != true || $(query length store list) != 0 ]] ||
+        cinnabar -q quota set --secrets 10000 --stores 1000 >/dev/null
     form_voters
     admit_edges
     pack data ca.pem | create configmaps cinnabar-ca
@@ -97,8 +102,9 @@ publish() {
     IFS=. read -r cluster fingerprint signers < <(jq -r .data.pin <<<"$pin")
     connect setup.token
     if newest=$(cinnabar -q --timeout 10s --format json cluster ca show | jq -r '.authorities[0].fingerprint'); then
+        # This needs an account ID, but any will do.
         # shellcheck disable=SC2016
-        cinnabar -q context exec -- sh -c 'cat "$NODE_EXTRA_CA_CERTS"' >ca.pem
+        env -u NODE_EXTRA_CA_CERTS cinnabar -q -a "$cluster" context exec -- sh -c 'cat "$NODE_EXTRA_CA_CERTS"' >ca.pem
         [[ $newest == "$fingerprint" ]] || jq ".data.pin = \"$cluster.$newest.$signers\"" <<<"$pin" | api PATCH configmaps/cinnabar-edge-pin
     fi
     sed "s/@AUDIENCE@/cinnabar:$cluster:admission/" /config/edge-identity.json | api PATCH "$edges"

@@ -1,5 +1,6 @@
 {{- define "cinnabar.image" -}}
 {{- $repository := required "set image.repository to your Cinnabar image" .Values.image.repository -}}
+{{- if kindIs "float64" .Values.image.tag }}{{ fail "put image.tag in quotes" }}{{ end -}}
 "{{ $repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
 {{- end }}
 

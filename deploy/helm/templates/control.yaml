@@ -242,12 +242,16 @@ spec:
             defaultMode: 0440
         {{- end }}
   volumeClaimTemplates:
-    - metadata:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
         name: data
       spec:
         {{- include "cinnabar.claim" .Values.control | nindent 8 }}
     # The leader writes backups here. Set a storageClassName in a different failure domain from `data`.
-    - metadata:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
         name: archives
       spec:
         {{- include "cinnabar.claim" .Values.backups | nindent 8 }}

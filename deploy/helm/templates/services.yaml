@@ -14,6 +14,10 @@ metadata:
   annotations: {{ toJson .values.serviceAnnotations }}
 spec:
   type: {{ .values.serviceType }}
+  {{- if and (eq .app "edge") (ne .values.serviceType "ClusterIP") }}
+  # Each machine has an edge. This keeps the client's address, for the access log and the NetworkPolicy.
+  externalTrafficPolicy: Local
+  {{- end }}
   selector:
     app: cinnabar-{{ .app }}
   ports:
