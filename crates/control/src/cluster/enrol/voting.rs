@@ -27,12 +27,16 @@ pub(crate) fn start_job(core: &Arc<Core>, told: Peers, check: Check) {
     // Each failed promotion leaves audit entries.
     let backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(30));
     let job = Job { backoff, ..Job::new("become_voter", Duration::from_secs(1)) };
-    core.jobs.start(job, (core.clone(), told, check), |(core, told, check)| step(request_next_role(core, told, check)));
+    core.jobs.start(job, (core.clone(), told, check, false), |(core, told, check, was_voter)| {
+        step(request_next_role(core, told, check, was_voter))
+    });
 }
 
-async fn request_next_role(core: &Core, told: &Peers, check: &Check) -> JobResult {
+async fn request_next_role(core: &Core, told: &Peers, check: &Check, was_voter: &mut bool) -> JobResult {
     let members = core.consensus.membership();
-    if members.votes(core.node) {
+    // An election can leave the promotion in its joint step, where losing one of two old voters still costs the quorum.
+    if members.votes(core.node) && (*was_voter || !members.joint) {
+        *was_voter = true;
         check.ready();
         return Ok(Outcome::Done);
     }
@@ -89,7 +93,7 @@ pub(crate) async fn admit(core: &Arc<Core>, call: &Call, peer: Option<&Peer>, re
     let members = core.consensus.membership();
     if !request.voter && !members.votes(node) && members.address(node) != Some(&address) {
         cluster::add_on_own_request(core, call, node, address).await?;
-    } else if request.voter && !members.votes(node) {
+    } else if request.voter && (members.joint || !members.votes(node)) {
         // Two voters whose clocks disagree cannot tell which one is right.
         if core.consensus.clocks().ahead_ms(node).is_some_and(|ahead| ahead.abs() > 1000) {
             return reject("this node's clock is more than a second off: synchronise the clocks with NTP");
