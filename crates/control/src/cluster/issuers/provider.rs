@@ -72,7 +72,8 @@ pub(crate) async fn redeem_code(core: &Core, issuer: &IssuerRecord, sign_in: &v1
         .append_pair("redirect_uri", &sign_in.redirect_uri)
         .finish();
     let url = endpoints.token.as_str();
-    let request = Request::post(url).header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
+    let request =
+        Request::post(url).header(header::ACCEPT, "application/json").header(header::CONTENT_TYPE, "application/x-www-form-urlencoded");
     let (status, answer) = Provider::new(core, &issuer.settings)?.send(url, request, form.into()).await?;
     oidc::read_id_token(&answer).map_err(|error| match error {
         DocumentError::Refused { .. } => PublicError::new(ErrorKind::Unauthenticated, error.to_string()),
@@ -99,6 +100,8 @@ impl<'a> Provider<'a> {
     async fn get(&self, url: &str, token: Option<&str>) -> Result<Bytes, PublicError> {
         let request =
             token.iter().fold(Request::get(url), |request, token| request.header(header::AUTHORIZATION, format!("Bearer {token}")));
+        // Kubernetes returns 406 unless the type of a key set is accepted.
+        let request = request.header(header::ACCEPT, "application/json, application/jwk-set+json");
         match self.send(url, request, Bytes::new()).await? {
             (StatusCode::OK, answer) => Ok(answer),
             (status, _) => Err(report_failure(url, format_args!("it returned {status}"))),
@@ -106,7 +109,7 @@ impl<'a> Provider<'a> {
     }
 
     async fn send(&self, url: &str, request: http::request::Builder, body: Bytes) -> Result<(StatusCode, Bytes), PublicError> {
-        let request = request.header(header::ACCEPT, "application/json").header(header::USER_AGENT, "cinnabar");
+        let request = request.header(header::USER_AGENT, "cinnabar");
         let request = request.body(Full::new(body)).map_err(|error| report_failure(url, error))?;
         let exchange = async {
             let answer = self.client.request(request).await.map_err(|error| report_failure(url, with_causes(&error)))?;
