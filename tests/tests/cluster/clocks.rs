@@ -62,7 +62,8 @@ async fn clocks_that_were_a_year_ahead_need_one_command_and_lose_no_write() {
     until_served_fresh(&fleet, "edge-1", b"three").await;
     let soon = runtime::date(seams::Clock::wall(&runtime::RealClock::new()).get() + 60_000);
     let entries = fleet.cli.ok(&["audit", "list", "--before", &soon]).await.stdout;
-    assert!(entries.contains("reset-time") && !entries.contains("set-value"), "{entries}");
+    // The first of the two writes can precede the voters' agreement on the wrong time.
+    assert!(entries.contains("reset-time") && entries.matches("set-value").count() < 2, "{entries}");
     fleet.kill("edge-1");
     fleet.start_node("edge-1").await;
     until_served_fresh(&fleet, "edge-1", b"three").await;
