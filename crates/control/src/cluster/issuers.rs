@@ -7,7 +7,7 @@
 //! 1. The last good keys stay in force while a provider is down. A well-formed key set revokes every key that it lacks, even if it
 //!    cannot be used itself.
 //! 2. A token with a known key never waits for a provider.
-//! 3. Strangers make a node fetch an issuer's keys once in ten seconds at most. Each rejected token counts against its address.
+//! 3. Unauthenticated clients cause at most one fetch per issuer in ten seconds. Each rejected token counts against its address.
 
 pub(crate) mod provider;
 
