@@ -330,6 +330,7 @@ fn checkout_top_level_holds_what_the_plan_says() {
         "CONTRIBUTING.md",
         "LICENSE",
         "README.md",
+        "SECURITY.md",
         "clippy.toml",
         "crates",
         "deploy",
