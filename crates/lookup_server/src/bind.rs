@@ -13,7 +13,7 @@ use runtime::{
 use seams::{Clock, Spawn};
 use tokio::net::TcpListener;
 
-use crate::{Offer, Rules, credentials, grpc, socket, turn_away, vault};
+use crate::{Offer, Rules, credentials, dispatch::Dispatcher, grpc, turn_away, vault};
 
 /// The configured addresses of the listeners. Each comes with its key in the configuration.
 #[derive(Clone, Copy, Debug)]
@@ -117,12 +117,14 @@ impl Listeners {
             let routes = vault::build_router(service.clone(), offer.readiness, mounts).into();
             grpc::serve("lookups_vault", routes, limits, connections, tasks, Arc::clone(clock));
         }
+        let dispatcher = Dispatcher::new(service, limits, tasks, clock);
         if let Some(unix) = self.unix {
-            let connections = socket::split_protocols(accept_unix(unix, &accept, tasks), service, limits, tasks, clock);
+            let connections = dispatcher.dispatch(accept_unix(unix, &accept, tasks), Dispatcher::route_unix, tasks);
             grpc::serve("lookups_unix", routes.clone(), limits, connections, tasks, Arc::clone(clock));
         }
         if let Some((listener, _)) = self.tls {
-            grpc::serve("lookups_tls", routes, limits, accept_tls(listener, tls.with_http1(), accept, tasks), tasks, Arc::clone(clock));
+            let connections = dispatcher.dispatch(accept_tls(listener, tls.with_http1(), accept, tasks), Dispatcher::route_tls, tasks);
+            grpc::serve("lookups_tls", routes, limits, connections, tasks, Arc::clone(clock));
         }
     }
 }

@@ -31,7 +31,7 @@ const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTIONS_END_WITHIN: Duration = Duration::from_secs(3);
 /// A node that stops serves its open connections as usual for this long. So it reads the requests that are on their way, and its answers
 /// tell busy clients of HTTP/1 to connect again. New callers wait meanwhile, so this must be short.
-const LINGER: Duration = Duration::from_millis(250);
+pub(crate) const LINGER: Duration = Duration::from_millis(250);
 /// A silent connection is probed after this time. Otherwise the watches of clients that are gone would keep their permits.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
 /// The connection is closed if a probe has no answer after this time.
@@ -69,7 +69,9 @@ pub(crate) fn serve<S>(
     let open = TaskTracker::new();
     let lingering = stream::once(linger(open.clone())).filter_map(|()| ready(None));
     let incoming = incoming.map(move |connection| {
-        let (old, stopped) = (timer.sleep(age_max), cutting.clone().cancelled_owned());
+        // A connection may have been served on the fast path before.
+        let age = connection.as_ref().map_or(Duration::ZERO, |connection| connection.connect_info().age());
+        let (old, stopped) = (timer.sleep(age_max.saturating_sub(age)), cutting.clone().cancelled_owned());
         connection.map(|connection| connection.cut_after(Box::pin(open.track_future(select(old, Box::pin(stopped)).map(drop)))))
     });
     let server = Server::builder()

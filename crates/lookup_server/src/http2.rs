@@ -27,6 +27,8 @@ const FRAME_HEADER_BYTES: usize = 9;
 const READ_BYTES: usize = 8 << 10;
 /// The longest frame that a client may send, unless the server allows more.
 const FRAME_BYTES_MAX: usize = 16 << 10;
+/// No byte of the connection needs a check.
+const ALL: usize = usize::MAX;
 const HEADERS: u8 = 1;
 const PADDED: u8 = 0x08;
 const PRIORITY: u8 = 0x20;
@@ -46,10 +48,17 @@ impl<S> AnyAuthority<S> {
     /// Wraps a connection whose first bytes were read before.
     pub(crate) fn new(first: &[u8], stream: S) -> Self {
         // HTTP/1.1 has no frames, and its library accepts any host.
-        let passing = if first.starts_with(b"PRI ") { PREFACE_BYTES } else { usize::MAX };
-        let mut begun = Self { stream, read: BytesMut::from(first), checked: 0, passing };
+        if !first.starts_with(b"PRI ") {
+            return Self::unchanged(first, stream);
+        }
+        let mut begun = Self { stream, read: BytesMut::from(first), checked: 0, passing: PREFACE_BYTES };
         begun.check();
         begun
+    }
+
+    /// Only puts the first bytes back, for a connection whose authority needs no repair.
+    pub(crate) fn unchanged(first: &[u8], stream: S) -> Self {
+        Self { stream, read: BytesMut::from(first), checked: first.len(), passing: ALL }
     }
 
     /// Checks the bytes in `read`, up to the last complete frame.
@@ -209,6 +218,9 @@ impl<S: Cut> Cut for AnyAuthority<S> {
 impl<S: AsyncRead + Unpin> AsyncRead for AnyAuthority<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
+        if this.checked == 0 && this.passing == ALL {
+            return Pin::new(&mut this.stream).poll_read(cx, buffer);
+        }
         while this.checked == 0 {
             this.read.reserve(READ_BYTES);
             if ready!(poll_read_buf(Pin::new(&mut this.stream), cx, &mut this.read))? == 0 {

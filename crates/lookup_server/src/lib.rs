@@ -17,6 +17,7 @@
 mod access_log;
 mod bind;
 mod credentials;
+mod dispatch;
 mod grpc;
 mod health;
 mod http;
@@ -24,7 +25,6 @@ mod http2;
 mod offer;
 mod rules;
 mod service;
-mod socket;
 mod turn_away;
 
 pub use access_log::{AccessLog, HolderReports};

@@ -49,7 +49,7 @@ pub use signature::{NodeSigner, is_signed_by_node};
 pub use crate::config::CERTIFICATE_NAMES_MAX;
 
 /// The protocol name of gRPC in the TLS handshake.
-const ALPN_H2: &[u8] = b"h2";
+pub(crate) const ALPN_H2: &[u8] = b"h2";
 /// The protocol name of the feed in frames.
 pub const ALPN_FEED: &[u8] = b"cinnabar-feed/1";
 /// The protocol name of gRPC that is restricted to the calls of nodes. A relay can see it, and the control node enforces it.

@@ -11,6 +11,7 @@ mod durable;
 pub(crate) mod first_minutes;
 mod gateway;
 mod hostile;
+mod https;
 mod imports;
 mod joining;
 mod life;

@@ -139,7 +139,8 @@ impl Service {
         }
         let written = tokio::select! {
             biased;
-            written = io.write_all(out) => written.map_err(End::from),
+            // TLS keeps what the socket did not take, until it is flushed.
+            written = async { io.write_all(out).await?; io.flush().await } => written.map_err(End::from),
             // Each write gets a new timer, but the timer starts only if the write has to wait.
             () = async { self.lookup.serving().clock().sleep(timeout).await } => Err(End::Silent),
         };

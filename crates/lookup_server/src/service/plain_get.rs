@@ -1,5 +1,5 @@
-//! The short way for the most common request: a plain `GET` of one value, in HTTP/1.1 on the UNIX socket. The HTTP server and its layers
-//! cost several times as much as the lookup.
+//! The short way for the most common request: a plain `GET` of one value, in HTTP/1.1. The HTTP server and its layers cost several times
+//! as much as the lookup.
 //!
 //! This module only ever answers with a value. At the first request of any other kind, and at the first that would be refused, it hands
 //! the connection to the HTTP server for good. So all errors, waits and bodies are handled in one place, `http.rs`.
@@ -30,7 +30,7 @@ pub(crate) const GET: [u8; 4] = *b"GET ";
 const READ_BYTES: usize = 2 << 10;
 const HEADERS_MAX: usize = 24;
 /// These headers change how a request is read or answered.
-const SPECIAL_HEADERS: [&str; 6] = ["content-length", "transfer-encoding", "content-type", "expect", "upgrade", "if-none-match"];
+const SPECIAL_HEADERS: [&str; 5] = ["content-length", "transfer-encoding", "expect", "upgrade", "if-none-match"];
 
 /// A request that needs nothing but a lookup.
 struct PlainGet<'a> {
@@ -43,11 +43,12 @@ struct PlainGet<'a> {
 }
 
 impl Service {
-    /// Serves a connection whose first bytes were [`GET`]. `known` gets the `authorization` header of each request that succeeds.
+    /// Serves a connection of which `first` was read already. `known` gets the `authorization` header of each request that succeeds.
     ///
     /// Returns the bytes that were read and not answered, if the HTTP server must go on. Returns none if the connection has ended.
     pub(crate) async fn serve_plain_gets<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
+        first: &[u8],
         io: &mut S,
         connection: &ProvenPeer,
         limits: FrameLimits,
@@ -57,7 +58,7 @@ impl Service {
         // The HTTP server tells the caller of an older connection that it ends.
         let young_until = clock.monotonic() + limits.age_max / 2;
         let (mut old, mut stop) = (clock.sleep(limits.age_max), std::pin::pin!(self.stop.cancelled()));
-        let (mut received, mut out) = (BytesMut::from(&GET[..]), Vec::new());
+        let (mut received, mut out) = (BytesMut::from(first), Vec::new());
         loop {
             received.reserve(READ_BYTES);
             tokio::select! {
@@ -131,6 +132,7 @@ impl<'a> PlainGet<'a> {
             let is_named = |other: &str| name.eq_ignore_ascii_case(other);
             let is_special = SPECIAL_HEADERS.into_iter().any(is_named)
                 || (is_named("connection") && !value.eq_ignore_ascii_case(b"keep-alive"))
+                || (is_named("content-type") && value.starts_with(b"application/grpc"))
                 || (is_named("accept") && wants_json(value))
                 || (is_named("authorization") && (value.is_empty() || authorization.replace(value).is_some()));
             if is_special {

@@ -21,7 +21,7 @@ use tokio_util::{
 use tonic::transport::server::Connected;
 
 use super::slots::{Slot, SlotHandle};
-use crate::tls::{ALPN_FEED, PeerCertificate, PeerIdentity};
+use crate::tls::{ALPN_FEED, ALPN_H2, PeerCertificate, PeerIdentity};
 
 pub type TlsConnection = Connection<tokio_rustls::server::TlsStream<TcpStream>>;
 
@@ -171,6 +171,11 @@ impl BrowserConnection {
 }
 
 impl TlsConnection {
+    /// Returns true if the handshake has chosen HTTP/2.
+    pub fn is_http2(&self) -> bool {
+        self.stream.get_ref().1.alpn_protocol() == Some(ALPN_H2)
+    }
+
     /// Returns true if the handshake has chosen the feed in frames.
     pub fn is_feed(&self) -> bool {
         self.stream.get_ref().1.alpn_protocol() == Some(ALPN_FEED)

@@ -37,9 +37,9 @@ impl Http {
         let long = Duration::from_secs(600);
         let limits = FrameLimits { hello_timeout: long, write_timeout: long, age_min: long, age_max: long };
         let (mut caller, mut server) = tokio::io::duplex(1 << 16);
-        caller.write_all(requests.strip_prefix("GET ").unwrap().as_bytes()).await.unwrap();
+        caller.write_all(requests.as_bytes()).await.unwrap();
         caller.shutdown().await.unwrap();
-        let left = self.service.serve_plain_gets(&mut server, &ProvenPeer::default(), limits, |_| ()).await;
+        let left = self.service.serve_plain_gets(&[], &mut server, &ProvenPeer::default(), limits, |_| ()).await;
         drop(server);
         let mut answers = String::new();
         caller.read_to_string(&mut answers).await.unwrap();

@@ -1,0 +1,29 @@
+//! Lookups in HTTP/1.1 over TLS, where a connection begins on the fast path and moves to the HTTP server.
+
+use std::{fs, process::Command};
+
+use tests::process::{Cluster, run};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_https_connection_gets_values_before_and_after_an_error() {
+    let mut cluster = Cluster::prepare(1);
+    cluster.start_control().await;
+    cluster.start_edge(1).await;
+    let operator = cluster.operator();
+    operator.found().await;
+    let (_, token) = operator.consumer_token().await;
+    operator.live(operator.create_bound("DB", b"one").await).await;
+    let (ca, address) = (cluster.data().join("trusted.pem"), cluster.edge_config(1).listen.grpc);
+    fs::write(&ca, cluster.ca_pem()).unwrap();
+
+    let fetch = async |header: String, names: &[&str]| {
+        let mut curl = Command::new("curl");
+        curl.args(["-s", "--http1.1", "--fail", "--noproxy", "*", "-H", "@-", "-w", " %{http_code} %{num_connects},", "--cacert"]).arg(&ca);
+        curl.args(names.iter().map(|name| format!("https://{address}/v1/secrets/{name}")));
+        run(&mut curl, "curl", header.as_bytes(), &cluster.logs()).await.stdout
+    };
+    let header = format!("Authorization: Bearer {token}");
+    assert_eq!(fetch(header.clone(), &["DB", "DB", "DB?max_age=1h", "DB"]).await, "one 200 1,one 200 0,one 200 0,one 200 0,");
+    assert!(fetch(header, &["DB", "OTHER", "DB"]).await.starts_with("one 200 1, 403 0,one 200 "));
+    assert_eq!(fetch("Accept: */*".to_owned(), &["DB"]).await, " 401 1,");
+}
