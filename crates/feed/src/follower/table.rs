@@ -38,7 +38,7 @@ const INLINE: u8 = 0;
 const LARGE: u8 = 1;
 
 /// One batch of a rewrite has this many records.
-const REWRITE_RECORDS: usize = 1000;
+const REWRITE_RECORDS: usize = 128;
 
 /// A changed record that waits takes this much room in the queue. So the table is at most about 65,000 records behind.
 const WAITING_RECORD_BYTES: usize = 64;

@@ -144,7 +144,7 @@ pub struct EdgeLimits {
     pub log_segment_bytes: ByteSize,
     /// When the log exceeds this size, the edge writes a snapshot and truncates the log.
     pub log_bytes_max: ByteSize,
-    /// Cache size for the on-disk table.
+    /// Cache size for the on-disk table. Lookups do not use it.
     pub table_cache_bytes: ByteSize,
     /// Maximum number of decrypted data keys cached in memory.
     pub deks_cached_max: usize,
@@ -269,7 +269,7 @@ impl Default for EdgeLimits {
             // Replaying it at the start takes a few seconds at most.
             log_bytes_max: ByteSize::from_mib(256),
             // sled is read only at the start.
-            table_cache_bytes: ByteSize::from_mib(16),
+            table_cache_bytes: ByteSize::from_mib(1),
             // An account has one or two data keys.
             deks_cached_max: 10_000,
             lookups_pipelined_max: LOOKUPS_PIPELINED_MAX,

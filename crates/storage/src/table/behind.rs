@@ -7,6 +7,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    mem,
     sync::{Arc, OnceLock},
     thread::JoinHandle,
     time::Duration,
@@ -22,9 +23,10 @@ use crate::log::Drive;
 const BATCH_WEIGHT: usize = 128;
 /// The weight of a record, in addition to its bytes.
 const RECORD_WEIGHT: usize = 64;
-/// A deferred record counts for this much when batches are merged. While sled takes a batch, it keeps what it replaces in memory, about
-/// 10 KiB a record. So this limits a merged batch to about a thousand records.
+/// A deferred record counts for this much. So about a thousand records share a flush.
 const DEFERRED_WEIGHT: usize = 2 << 10;
+/// Batches are merged into one write up to this weight. Until a write ends, sled keeps what it replaces in memory, about 10 KiB a record.
+const WRITE_WEIGHT_MAX: usize = 128 * DEFERRED_WEIGHT;
 
 /// Records that the sender has in memory anyway. The writer encodes them when their turn comes, so they wait without a second copy.
 pub struct Deferred {
@@ -39,7 +41,7 @@ pub struct Deferred {
 pub struct WriteBehindOptions {
     /// The most bytes that may wait. When the queue is full, senders wait, which slows them down to the speed of the disk.
     pub queue_bytes_max: usize,
-    /// The most bytes of waiting batches that are merged into one. A single larger batch is written alone.
+    /// The most bytes of waiting batches that share a flush. A single larger batch is written alone.
     pub merge_bytes_max: usize,
     /// How long the thread waits for more batches. It stops waiting when enough bytes have come, when a sender needs room, or when the
     /// table is closed. For [`Drive::Thread`].
@@ -79,7 +81,7 @@ pub enum WriteBehindError {
     Closed,
 }
 
-/// Applies batches to a table in their order, on another thread. Waiting batches are merged into one, with one flush. When this is dropped,
+/// Applies batches to a table in their order, on another thread. Waiting batches are merged, and share a flush. When this is dropped,
 /// the waiting batches are still written, and the thread ends.
 pub struct WriteBehind {
     shared: Arc<Shared>,
@@ -122,7 +124,7 @@ struct Queued {
     batch: TableBatch,
     deferred: Option<Deferred>,
     weight: usize,
-    permit: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Shared {
@@ -137,11 +139,10 @@ impl Shared {
             return false;
         }
         let Some(mut table) = inner.table.take() else { return false };
-        let taken = self.take_batches(&mut inner);
+        let mut taken = self.take_batches(&mut inner);
         drop(inner);
-        let (mark, batch, permits) = merge(taken);
-        let written = if batch.writes.is_empty() { Ok(()) } else { write_and_flush(&mut *table, &batch) };
-        match written {
+        let mark = taken.last().map_or(0, |last| last.mark);
+        match write_and_flush(&mut *table, &mut taken) {
             Ok(()) => {
                 if let Some(written) = self.written.get() {
                     written(mark);
@@ -154,7 +155,8 @@ impl Shared {
                 self.fail(error);
             }
         }
-        drop(permits);
+        // This frees their room in the queue.
+        drop(taken);
         true
     }
 
@@ -219,25 +221,27 @@ impl Shared {
     }
 }
 
-/// Merges batches into one. The last write of a key counts.
-fn merge(taken: Vec<Queued>) -> (u64, TableBatch, Vec<OwnedSemaphorePermit>) {
-    let (mut records, mut permits, mut last_mark) = (BTreeMap::new(), Vec::new(), 0);
-    for Queued { mark, mut batch, deferred, permit, .. } in taken {
-        if let Some(deferred) = deferred {
+/// Writes the batches, none of them in part. Within a write, the last value of a key counts.
+fn write_and_flush(table: &mut dyn Table, taken: &mut [Queued]) -> Result<(), TableError> {
+    metrics::counter!("cinnabar_table_merged_batches_total").increment(taken.len() as u64);
+    let (mut records, mut weight, mut has_written) = (BTreeMap::new(), 0, false);
+    let mut taken = taken.iter_mut().peekable();
+    while let Some(queued) = taken.next() {
+        let mut batch = mem::take(&mut queued.batch);
+        if let Some(deferred) = queued.deferred.take() {
             (deferred.encode)(&mut batch);
         }
         records.extend(batch.writes);
-        permits.push(permit);
-        last_mark = mark;
+        weight += queued.weight;
+        if !records.is_empty() && taken.peek().is_none_or(|next| weight + next.weight > WRITE_WEIGHT_MAX) {
+            table.write(&TableBatch { writes: mem::take(&mut records).into_iter().collect() })?;
+            (weight, has_written) = (0, true);
+        }
     }
-    metrics::counter!("cinnabar_table_merged_batches_total").increment(permits.len() as u64);
-    (last_mark, TableBatch { writes: records.into_iter().collect() }, permits)
-}
-
-fn write_and_flush(table: &mut dyn Table, batch: &TableBatch) -> Result<(), TableError> {
-    table.write(batch)?;
-    table.flush()?;
-    metrics::counter!("cinnabar_table_flushes_total").increment(1);
+    if has_written {
+        table.flush()?;
+        metrics::counter!("cinnabar_table_flushes_total").increment(1);
+    }
     Ok(())
 }
 
@@ -307,7 +311,7 @@ impl WriteBehind {
             let (first, enough) = (inner.queue.is_empty(), self.shared.options.enough_bytes());
             let before = inner.bytes;
             inner.bytes += weight;
-            inner.queue.push_back(Queued { mark, batch, deferred, weight, permit });
+            inner.queue.push_back(Queued { mark, batch, deferred, weight, _permit: permit });
             first || (before < enough && inner.bytes >= enough)
         };
         match self.shared.drive {

@@ -125,6 +125,8 @@ pub struct SledTable {
     file: File,
     /// The bytes of live records at the last count. `None` before the first scan.
     live_bytes: Option<u64>,
+    /// A record above this key is certainly new, so it adds to `live_bytes`. A table that is filled in key order thus needs no scan.
+    highest_key: Vec<u8>,
     /// The table is not copied again below this size on disk, because the last copy could not make it smaller.
     compact_above: u64,
     copying: Option<Compaction>,
@@ -197,7 +199,8 @@ impl SledTable {
         let (db, file) = open_db(folder, &options)?;
         let compact_above = options.compact_bytes_min;
         let db = Arc::new(Database(RwLock::new(Some(db))));
-        Ok(Self { folder: folder.to_owned(), options, db, file, live_bytes: None, compact_above, copying: None })
+        let highest_key = db.call("open", |db| db.last())?.map(|(key, _)| key.to_vec()).unwrap_or_default();
+        Ok(Self { folder: folder.to_owned(), options, db, file, live_bytes: None, highest_key, compact_above, copying: None })
     }
 
     /// Sets how many bytes of records the table holds. From then on, the table limits its size on disk.
@@ -339,6 +342,10 @@ impl Table for SledTable {
         // If a batch writes a key more than once, the last write counts.
         let mut sled_batch = sled::Batch::default();
         for (key, value) in &batch.writes {
+            if let Some(value) = value.as_ref().filter(|_| *key > self.highest_key) {
+                self.live_bytes = self.live_bytes.map(|live| live + live_bytes_of(key, value));
+                self.highest_key.clone_from(key);
+            }
             match value {
                 Some(value) => sled_batch.insert(key.as_slice(), encode_record(key, value)),
                 None => sled_batch.remove(key.as_slice()),

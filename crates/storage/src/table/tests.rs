@@ -506,6 +506,19 @@ fn write_behind_thread_writes_all_before_it_closes() {
 }
 
 #[test]
+fn write_behind_keeps_writes_small_and_batches_whole() {
+    let probe = Probe::default();
+    let behind = WriteBehind::start(Box::new(probe.clone()), WriteBehindOptions::default(), Drive::Manual).unwrap();
+    for (mark, records) in (1..).zip([60, 60, 60, 300, 1]) {
+        let encode = Box::new(move |batch: &mut TableBatch| (0..records).for_each(|number| batch.put(format!("{mark}/{number}"), *b"x")));
+        now(behind.push_with(mark, TableBatch::default(), Some(super::Deferred { records, bytes: 0, encode }))).unwrap();
+    }
+    assert!(behind.run_pending());
+    assert_eq!(*probe.calls.lock().unwrap(), (vec![120, 60, 300, 1], 1));
+    assert_eq!(behind.durable().mark, 5);
+}
+
+#[test]
 fn write_behind_thread_lingers_until_there_is_enough_or_it_closes() {
     // This is longer than any test run. So if something is written, the thread did not wait until the end.
     let options = WriteBehindOptions { merge_bytes_max: 20_000, linger: Duration::from_secs(86_400), ..WriteBehindOptions::default() };
