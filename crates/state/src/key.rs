@@ -162,6 +162,7 @@ impl Borrow<[u8]> for Key {
 }
 
 impl PartialEq for Key {
+    #[inline]
     fn eq(&self, other: &Self) -> bool {
         self.cmp(other).is_eq()
     }
@@ -170,15 +171,23 @@ impl PartialEq for Key {
 impl Eq for Key {}
 
 impl PartialOrd for Key {
+    #[inline]
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
 impl Ord for Key {
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
+        // Comparing arrays would call `memcmp`, which costs more than the few comparisons that decide.
+        let word = |bytes: &[u8; SHORT_MAX + 1], at: usize| bytes[at..].first_chunk().copied().map(u64::from_be_bytes);
         match (&self.0, &other.0) {
-            (Repr::Short(own), Repr::Short(other)) => own.cmp(other),
+            (Repr::Short(own), Repr::Short(other)) => [0, 8, 16, 24, SHORT_MAX - 7]
+                .into_iter()
+                .map(|at| word(own, at).cmp(&word(other, at)))
+                .find(|order| order.is_ne())
+                .unwrap_or(Ordering::Equal),
             _ => self.as_bytes().cmp(other.as_bytes()),
         }
     }
