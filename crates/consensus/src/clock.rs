@@ -199,6 +199,7 @@ impl<R: Runtime> Voter<R> {
             if let Verdict::Differs { majority } = verdict {
                 self.give_way(majority).await;
             }
+            self.step_down_if_unreachable().await;
             pause = if verdict == Verdict::Unknown { (pause * 2).min(EVERY) } else { EVERY };
             if let Select2::First(_) = R::select2(self.core.stopped.wait(), self.clock.sleep(pause)).await {
                 return;

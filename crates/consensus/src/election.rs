@@ -1,6 +1,7 @@
-//! Elections that do not wait for Raft's timeout: when a voter starts, and when the leader's process has exited.
+//! Elections that do not wait for Raft's timeout: when a voter starts, when the leader's process has exited, and when nobody can call the
+//! leader.
 //!
-//! Both begin with pre-votes. A leader with a quorum rejects those, and so does every voter that still holds its lease. So one voter that is
+//! The first two begin with pre-votes. A leader with a quorum rejects those, and so does every voter that still holds its lease. So one voter that is
 //! mistaken cannot cause an election.
 
 use std::sync::Arc;
@@ -10,10 +11,16 @@ use types::{Backoff, NodeId};
 
 use crate::{
     Runtime,
+    clock::judge::Verdict,
     error::StopReason,
+    network::{decode_forward, encode_forward},
+    peer::PeerRpc,
     raft::Fatal,
     voter::{Voter, back_off},
 };
+
+/// A leader steps down after this many rounds of clock readings, a second or two each, in which nobody has called it.
+const UNASKED_ROUNDS_MAX: u32 = 5;
 
 impl<R: Runtime> Voter<R> {
     /// Lets a voter that has just started stand for election without the usual timeout. A sole voter does so at once.
@@ -46,6 +53,42 @@ impl<R: Runtime> Voter<R> {
             }
         }
         Ok(())
+    }
+
+    /// Runs after each round of clock readings. Behind a firewall that blocks only inbound connections, a leader keeps its quorum, but no
+    /// write reaches it. It notices that the others, which answer, have stopped asking for its clock.
+    pub(crate) async fn step_down_if_unreachable(&self) {
+        let counts = self.leads() && self.reaches_quorum();
+        let rounds = {
+            let mut known = self.clocks.lock();
+            known.rounds_unasked = if counts { known.rounds_unasked.saturating_add(1) } else { 0 };
+            known.rounds_unasked
+        };
+        if rounds >= UNASKED_ROUNDS_MAX
+            && let Some(to) = self.find_successor().await
+            && let Ok(_alone) = self.changing.try_lock()
+        {
+            tracing::warn!(%to, "stepping down as leader because no control node can connect to this one. Check its address and firewall");
+            drop(self.hand_over(Some(to), R::Instant::now()).await);
+        }
+    }
+
+    /// Tells if a quorum, counting this node, answered its last round of clock readings.
+    pub(crate) fn reaches_quorum(&self) -> bool {
+        self.verdict() != Verdict::Unknown
+    }
+
+    /// Finds a voter that can win an election without calling this node. A transfer to any other would leave the cluster without a leader,
+    /// for example with two voters, or if the fault is in the followers' outbound connections.
+    async fn find_successor(&self) -> Option<NodeId> {
+        for (voter, address) in self.members().voters.into_iter().filter(|(voter, _)| *voter != self.node) {
+            let within = self.timing.election_max;
+            let answer = R::timeout(within, self.transport.call(voter, &address, PeerRpc::Reach, encode_forward(&()), within)).await;
+            if answer.is_ok_and(|answer| answer.is_ok_and(|answer| decode_forward("reach response", answer).unwrap_or(false))) {
+                return Some(voter);
+            }
+        }
+        None
     }
 
     /// See [`Engine::replace_leader`](crate::Engine::replace_leader).

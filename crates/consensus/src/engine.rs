@@ -166,7 +166,11 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
                     Ok(encode_forward(&self.change_tracked(call.ask, within).await))
                 }
                 PeerRpc::Progress => Ok(encode_forward(&self.overview_here())),
-                PeerRpc::Clock => Ok(encode_forward(&self.clock.wall().get())),
+                PeerRpc::Reach => Ok(encode_forward(&self.reaches_quorum())),
+                PeerRpc::Clock => {
+                    self.clocks.lock().rounds_unasked = 0;
+                    Ok(encode_forward(&self.clock.wall().get()))
+                }
                 PeerRpc::Snapshot => {
                     // This needs a task of its own, because the leader may hang up at any moment. A chunk that is half received would leave
                     // its file behind.

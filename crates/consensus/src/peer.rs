@@ -32,6 +32,8 @@ pub enum PeerRpc {
     Progress,
     /// The question which time the wall clock shows.
     Clock,
+    /// The question whether the node's own calls reach a quorum. Releases before 0.2 reject it.
+    Reach,
 }
 
 impl PeerRpc {
@@ -49,6 +51,7 @@ impl PeerRpc {
             Self::Change => "change",
             Self::Progress => "progress",
             Self::Clock => "clock",
+            Self::Reach => "reach",
         }
     }
 }

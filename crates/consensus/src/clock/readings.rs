@@ -24,6 +24,8 @@ pub(crate) struct ClockReadings {
     pub(crate) wrong_since: Option<Duration>,
     pub(crate) told: bool,
     pub(crate) handed_over_at: Option<Duration>,
+    /// How often in a row this node has read a quorum's clocks since any node asked for its own.
+    pub(crate) rounds_unasked: u32,
 }
 
 impl ClockReadings {

@@ -67,7 +67,7 @@ impl<R: Runtime> Server<R> {
                 answer.map(|answer| calls::encode_transfer_answer(&answer)).map_err(|_| PeerError::Stopped)
             }
             PeerRpc::Snapshot => self.receive_chunk(SnapshotChunk::decode(request).map_err(malformed)?).await,
-            PeerRpc::Propose | PeerRpc::ReadIndex | PeerRpc::Change | PeerRpc::Progress | PeerRpc::Clock => {
+            PeerRpc::Propose | PeerRpc::ReadIndex | PeerRpc::Change | PeerRpc::Progress | PeerRpc::Clock | PeerRpc::Reach => {
                 Err(PeerError::Malformed { rpc, detail: "not a Raft protocol request".to_owned() })
             }
         }

@@ -69,6 +69,33 @@ fn standing(voter: &Consensus) -> ClockStanding {
     voter.clocks().standing
 }
 
+#[test]
+fn leader_steps_down_only_when_no_voter_can_call_it_and_another_can_lead() {
+    simulate(7, async {
+        let cluster = Cluster::start(7, 2).await;
+        assert!(cluster.write(0).await);
+        let (first, nodes) = (cluster.leader().await, cluster.nodes());
+        let [leader, one, other] = [0, 1, 2].map(|offset| nodes[(first + offset) % 3]);
+        let inbound = [(one, leader), (other, leader)];
+        // One follower can still call it; no follower can call anybody; and only one follower is left.
+        for (blocked, is_other_down) in
+            [(&inbound[..1], false), (&[inbound[0], inbound[1], (one, other), (other, one)], false), (&inbound, true)]
+        {
+            *cluster.net.firewalled.lock() = blocked.iter().copied().collect();
+            if is_other_down {
+                cluster.net.isolate(other, &nodes);
+            }
+            SimRuntime::sleep(Duration::from_secs(30)).await;
+            cluster.voters[first].propose(create_account_once(2)).await.unwrap();
+            assert!(leads(&cluster, first).await, "{blocked:?}");
+        }
+        cluster.net.cut.lock().clear();
+        let follower = &cluster.voters[(first + 1) % 3];
+        within(8, "a follower's write is accepted", async || follower.propose(create_account_once(1)).await.is_ok()).await;
+        assert_ne!(follower.status().leader, Some(nodes[first]));
+    });
+}
+
 async fn leader_steps(seed: u64, step: i64) {
     let cluster = Cluster::start(seed, 1).await;
     assert!(cluster.write(0).await);

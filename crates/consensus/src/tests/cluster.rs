@@ -31,6 +31,8 @@ pub(super) struct Net {
     pub(super) cut: Mutex<BTreeSet<(NodeId, NodeId)>>,
     /// Nodes that take calls and never answer, like a process that is stopped.
     pub(super) hung: Mutex<BTreeSet<NodeId>>,
+    /// The first node cannot call the second, but can answer it.
+    pub(super) firewalled: Mutex<BTreeSet<(NodeId, NodeId)>>,
     loss_percent: u64,
     /// The chunks of snapshot files that were sent.
     parts: Mutex<Vec<Bytes>>,
@@ -57,7 +59,8 @@ impl PeerTransport for Port {
                 net.parts.lock().push(request.clone());
             }
             net.travel(from, to).await?;
-            let peer = net.voters.lock().get(&to).cloned().ok_or(PeerError::Unreachable { to, reason: "down".to_owned() })?;
+            let peer = net.voters.lock().get(&to).cloned().filter(|_| !net.firewalled.lock().contains(&(from, to)));
+            let peer = peer.ok_or(PeerError::Unreachable { to, reason: "down".to_owned() })?;
             if net.hung.lock().contains(&to) {
                 std::future::pending::<()>().await;
             }
@@ -121,6 +124,7 @@ impl Cluster {
             voters: Mutex::default(),
             cut: Mutex::default(),
             hung: Mutex::default(),
+            firewalled: Mutex::default(),
             loss_percent,
             parts: Mutex::default(),
         });

@@ -211,7 +211,8 @@ pub struct ControlKeys {
 #[serde(deny_unknown_fields, default)]
 pub struct Voters {
     /// Interval between leader heartbeats. This is also the heartbeat timeout, so it must exceed the round-trip time between any two
-    /// control nodes. Use the same value on all of them. A silent leader is replaced after five or six.
+    /// control nodes. Use the same value on all of them. A leader that stalls for more than two intervals is
+    /// replaced after five or six.
     #[serde(with = "duration")]
     pub heartbeat: Duration,
     /// Address overrides for other control nodes, by name. Needed only if so many addresses have changed that the nodes cannot find each

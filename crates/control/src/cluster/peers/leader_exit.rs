@@ -35,7 +35,7 @@ pub(super) async fn watch(core: &Core, stream_closed: &Notify) {
                 Probe::Responded => break,
                 Probe::Unclear => core.clock.sleep(PROBE_PAUSE).await,
                 Probe::Refused => {
-                    tracing::warn!(%leader, term = status.term, "the leader refuses connections; starting an election");
+                    tracing::warn!(%leader, term = status.term, "the leader refuses connections; asking the other voters for an election");
                     core.consensus.replace_leader(*leader, status.term).await;
                     break;
                 }

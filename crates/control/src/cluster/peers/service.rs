@@ -101,7 +101,13 @@ fn is_waiting_for_commits(core: &Core) -> bool {
 const fn helps_catching_up(rpc: PeerRpc) -> bool {
     match rpc {
         PeerRpc::Append | PeerRpc::Heartbeat | PeerRpc::Vote | PeerRpc::PreVote | PeerRpc::Snapshot => true,
-        PeerRpc::Transfer | PeerRpc::Propose | PeerRpc::ReadIndex | PeerRpc::Change | PeerRpc::Progress | PeerRpc::Clock => false,
+        PeerRpc::Transfer
+        | PeerRpc::Propose
+        | PeerRpc::ReadIndex
+        | PeerRpc::Change
+        | PeerRpc::Progress
+        | PeerRpc::Clock
+        | PeerRpc::Reach => false,
     }
 }
 
@@ -119,6 +125,7 @@ fn parse_rpc(call: RaftCall) -> Result<PeerRpc, Status> {
         RaftCall::Change => PeerRpc::Change,
         RaftCall::Progress => PeerRpc::Progress,
         RaftCall::Clock => PeerRpc::Clock,
+        RaftCall::Reach => PeerRpc::Reach,
     })
 }
 

@@ -47,7 +47,7 @@ enum Lane {
 const fn choose_lane(rpc: PeerRpc) -> Lane {
     match rpc {
         PeerRpc::Append => Lane::Entries,
-        PeerRpc::Heartbeat | PeerRpc::Vote | PeerRpc::PreVote | PeerRpc::Transfer | PeerRpc::Clock => Lane::Pulse,
+        PeerRpc::Heartbeat | PeerRpc::Vote | PeerRpc::PreVote | PeerRpc::Transfer | PeerRpc::Clock | PeerRpc::Reach => Lane::Pulse,
         PeerRpc::Propose | PeerRpc::ReadIndex | PeerRpc::Change | PeerRpc::Progress => Lane::Forwarded,
         PeerRpc::Snapshot => Lane::Files,
     }
@@ -66,6 +66,7 @@ const fn to_raft_call(rpc: PeerRpc) -> RaftCall {
         PeerRpc::Change => RaftCall::Change,
         PeerRpc::Progress => RaftCall::Progress,
         PeerRpc::Clock => RaftCall::Clock,
+        PeerRpc::Reach => RaftCall::Reach,
     }
 }
 
