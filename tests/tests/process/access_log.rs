@@ -12,7 +12,7 @@ use client::{Client, Frames};
 use serde_json::Value;
 use tests::{
     clients::installed,
-    process::{Cli, Cluster, Reader, Server, command, http, until},
+    process::{Cli, Cluster, Extra, Fleet, Reader, Server, command, http, until},
 };
 use tokio::{
     io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt},
@@ -168,6 +168,21 @@ async fn until_prints(cli: &Cli, command: &str, texts: &[&str]) -> String {
         if texts.iter().all(|text| printed.contains(text)) { Ok(printed) } else { Err(printed) }
     })
     .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn control_node_that_has_just_joined_has_lost_no_reads() {
+    let control = "\n[lookups]\ngrpc = '127.0.0.1:0'\nreads_every = '200ms'\n".to_owned();
+    let mut fleet = Fleet::start_with(1, 0, Extra { control, ..Extra::default() }).await;
+    let operator = fleet.operator();
+    operator.create_bound("DB", VALUE.as_bytes()).await;
+    fleet.add_voter("control-2").await;
+    until("a complete report of both nodes", async || {
+        let request = v1::ListHoldersRequest { secret: Some(operator.secret("DB")), version: 1, denied: false };
+        let unreported = operator.client.list_holders(request).await.unwrap().unreported;
+        if unreported.is_empty() { Ok(()) } else { Err(format!("{unreported:?}")) }
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -43,8 +43,10 @@ pub(crate) fn open(
     if let Some(address) = listeners.address() {
         let _ = lookups.address.set(address);
     }
-    let (serving, now) = (lookups.serving(), Some(core.clock.wall()));
-    let _ = lookups.access_log.set(AccessLog::start(&config.access_log, (&config.node, "control"), serving.clone(), now, &core.jobs));
+    // A node that has just joined has no state, so it cannot have served anything.
+    let (serving, served_until) = (lookups.serving(), (core.consensus.local_state().applied_index().get() > 0).then(|| core.clock.wall()));
+    let log = AccessLog::start(&config.access_log, (&config.node, "control"), serving.clone(), served_until, &core.jobs);
+    let _ = lookups.access_log.set(log);
     let lookup = Arc::new(Lookup::new(serving.clone(), &core.name));
     let limits = LookupLimits {
         watches_max: config.lookups.watches_max,
