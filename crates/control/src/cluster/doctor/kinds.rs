@@ -35,7 +35,7 @@ pub(super) const KINDS: &[Kind] = &[
     fault(FindingKind::ControlBehind, "Its disk or its link to the leader is slow or failing, its initial sync is still running, or it was started from an old disk image."),
     fault(FindingKind::ControlLocked, "The node cannot decrypt any wrapped KEK, or its root key is missing. It forwards writes to other nodes."),
     fault(FindingKind::RelaySilent, "The process is stopped or hung, the disk is failing, the machine is down, or no upstream is reachable. Downstream nodes have found no other upstream and keep serving from their replicas."),
-    fault(FindingKind::EdgeSilent, "The process is stopped, hung or waiting for its keeper; the disk is failing, corrupt or lost; the clock is far behind; the machine is down or gone; no control node is reachable; or the edge has followed an earlier restore."),
+    fault(FindingKind::EdgeSilent, "The process is stopped, hung or waiting for its keeper; the disk is failing, corrupt or lost; the clock is far behind; the machine is down or gone; no control node is reachable; the edge has followed an earlier restore; or a restore has lowered the feature level."),
     fault(FindingKind::EdgeBehind, "Its disk or network is slow or failing, it lacks a key, it is rejecting data that fails verification, or its initial sync is still running."),
     fault(FindingKind::EdgeNotReady, "Its socket directory was removed, it has been disconnected for too long, or no unlocked control node has sent it a key. Lookups on this edge fail."),
     fault(FindingKind::DiskFailing, "The disk is full, or became read-only after an error. In this state, a control node exits and an edge serves stale values."),
