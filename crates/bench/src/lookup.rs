@@ -4,7 +4,7 @@
 //! and calls for several lookups at once. Over HTTP, they also compare a pod's token with a consumer's. Inside the edge, one thread of this
 //! process calls the lookup path without any transport. This measures the whole path and each of its stages.
 
-use std::{collections::VecDeque, path::Path, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
@@ -266,19 +266,18 @@ impl SocketCaller {
     async fn stream(mut self, depth: usize) -> Result<Tally> {
         let mut tally = Tally::new(self.span, self.clock)?;
         let (requests, mut replies) = self.client.stream(depth).await.context("no stream was opened")?;
-        // Lookups that need not wait are answered in the order of their requests. The tag checks that.
-        let mut sent = VecDeque::with_capacity(depth);
+        // Large values are read from the disk, so their responses come in any order.
+        let mut sent = BTreeMap::new();
         let mut tag = 0;
         loop {
             while sent.len() < depth {
-                sent.push_back((tag, self.clock.monotonic()));
+                sent.insert(tag, self.clock.monotonic());
                 requests.send(tag, self.next_request()).await?;
                 tag += 1;
             }
             let (answered, outcome) = replies.next().await?.context("the stream closed early")?;
             outcome.map_err(|error| anyhow!("a lookup was rejected: {error}"))?;
-            let (expected, began) = sent.pop_front().context("unexpected response")?;
-            ensure!(answered == expected, "responses arrived out of order: {answered} instead of {expected}");
+            let began = sent.remove(&answered).context("unexpected response")?;
             if !tally.ended(began) {
                 return Ok(tally);
             }
