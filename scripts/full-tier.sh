@@ -78,11 +78,6 @@ part_rotator() {
         run_heavy "${filters[rotator]}" --success-output immediate
 }
 
-# install_from_conda PACKAGE... DIRECTORY
-install_from_conda() {
-    micromamba create --yes --quiet --prefix "${!#}/files" --override-channels --channel conda-forge "${@:1:$#-1}"
-}
-
 part_simulation() {
     run_heavy "${filters[simulation]}" && count "$(target_folder)/debug/simulate" --seeds 20 --from "$CINNABAR_DRILL_SEED"
 }

@@ -51,6 +51,11 @@ install_debian() {
     install_once "$1" "${*:2}" scripts/unpack-debian "${@:2}"
 }
 
+# install_from_conda PACKAGE... DIRECTORY
+install_from_conda() {
+    micromamba create --yes --quiet --prefix "${!#}/files" --override-channels --channel conda-forge "${@:1:$#-1}"
+}
+
 # Puts the programs below target/clients into PATH.
 use_clients() {
     local clients

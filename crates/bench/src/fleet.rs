@@ -23,6 +23,7 @@ use seams::{Clock, Entropy};
 use tempfile::TempDir;
 use types::AccountId;
 use wire::v1;
+use zeroize::Zeroizing;
 
 use crate::{
     entrance::Entrance,
@@ -63,7 +64,8 @@ pub struct Fleet {
     ports: Ports,
     clock: RealClock,
     account: String,
-    operator: Option<(String, Token)>,
+    /// The CA's certificate, and the first administrator's token.
+    operator: Option<(String, Zeroizing<String>)>,
 }
 
 impl Fleet {
@@ -101,7 +103,7 @@ impl Fleet {
         node::run(&self.program, &init, &contexts).await?;
         let contexts = cli::Contexts::load(&contexts)?;
         let context = contexts.contexts.get(CONTEXT).context("`cluster init` did not create a context")?;
-        self.operator = Some((context.ca.clone(), Token::new(context.token.clone())?));
+        self.operator = Some((context.ca.clone(), context.token.clone().into()));
         self.start_node(&name).await.map(drop)
     }
 
@@ -130,6 +132,17 @@ impl Fleet {
         let place = Place { controls: self.voter_addresses(), ..Place::default() };
         bar.set_position(there as u64);
         self.add_edges((there + 1..=wanted).map(|number| (format!("edge-{number}"), place.clone())).collect(), bar).await
+    }
+
+    /// Adds the edge `name`, and returns the address of its TLS listener. With `vault`, it also has Vault's listener there.
+    pub async fn add_tls_edge(&mut self, name: &str, vault: Option<SocketAddr>) -> Result<SocketAddr> {
+        let (tls, entrance) = (self.ports.claim()?, self.open_entrance(v1::NodeRole::Edge, 1).await?);
+        let place = Place { controls: self.voter_addresses(), ..Place::default() };
+        let file = self.configure_edge(name, &place, Some(&entrance), 1)?;
+        let vault = vault.map(|address| format!("\nvault = \"{address}\"")).unwrap_or_default();
+        let text = fs::read_to_string(&file)?.replace(&format!("grpc = \"{}\"", self.address(name)?), &format!("grpc = \"{tls}\"{vault}"));
+        fs::write(file, text)?;
+        self.start_node(name).await.map(|_| tls)
     }
 
     /// Starts either new edges or new relays, lets them join, and waits until all are ready.
@@ -164,11 +177,16 @@ impl Fleet {
         self.ports.claim()
     }
 
+    /// Returns the first administrator's token.
+    pub fn token(&self) -> Result<&str> {
+        self.operator.as_ref().map(|(_, token)| token.as_str()).context("the cluster was not bootstrapped")
+    }
+
     /// Makes a client of these control nodes. It prefers the first one.
     pub fn client(&self, names: &[String], connections: usize) -> Result<Client> {
         let (ca_pem, token) = self.operator.clone().context("the cluster was not bootstrapped")?;
         let addresses = names.iter().filter_map(|name| self.nodes.get(name)).map(|node| node.grpc.to_string());
-        let config = Config::tls(addresses, Tls { ca_pem, ..Tls::default() }).token(token).connections(connections);
+        let config = Config::tls(addresses, Tls { ca_pem, ..Tls::default() }).token(Token::new(token)?).connections(connections);
         Ok(Client::new(config)?)
     }
 
@@ -275,7 +293,7 @@ impl Fleet {
         self.nodes.get_mut(name).with_context(|| format!("there is no {name}"))
     }
 
-    fn address(&self, name: &str) -> Result<SocketAddr> {
+    pub fn address(&self, name: &str) -> Result<SocketAddr> {
         self.nodes.get(name).map(|node| node.grpc).with_context(|| format!("there is no {name}"))
     }
 

@@ -38,11 +38,13 @@ pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> Section {
                 let write = async || follower.try_put(0, key(0), plan.value()).await.map_err(|error| error.to_string());
                 rows.push(make_row(system, measure_pause(plan, etcd.pids()[0], signal, write).await));
             }
-            let ours = Ours::start(plan, 1).await;
-            let names = ours.fleet.leader_first().await.expect("a leader");
-            let follower = ours.fleet.client(&names[1..2], 1).expect("a client");
-            let write = async || ours.records.set_through(&follower, 0).await.map(drop).map_err(|error| format!("{error:#}"));
-            rows.push(make_row("cinnabar", measure_pause(plan, ours.voters().await[0], signal, write).await));
+            for (system, program) in plan.builds() {
+                let ours = Ours::start(plan, program, 1).await;
+                let names = ours.fleet.leader_first().await.expect("a leader");
+                let follower = ours.fleet.client(&names[1..2], 1).expect("a client");
+                let write = async || ours.records.set_through(&follower, 0).await.map(drop).map_err(|error| format!("{error:#}"));
+                rows.push(make_row(system, measure_pause(plan, ours.voters().await[0], signal, write).await));
+            }
         }
         rounds.push(rows);
     }

@@ -1,6 +1,6 @@
 //! Measures how much memory and disk stored secrets take, how long a restart with them takes, and how they slow down writes.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
 use bench::{coarse_processor_time, disk_bytes};
 use runtime::RealClock;
@@ -9,7 +9,7 @@ use seams::Clock;
 use crate::{
     etcd::Etcd,
     ours::Ours,
-    plan::{OTHER_ETCD, Plan, key},
+    plan::{OTHER_CINNABAR, OTHER_ETCD, Plan, key},
     redis::{Connection, Redis},
     report::{By, Row, Section},
     writes,
@@ -38,11 +38,15 @@ pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> Vec<Section> {
     let name_size = |stored: u32| format!("{stored} secrets");
     for &stored in &plan.stored {
         let mut all = if plan.alone { Vec::new() } else { measure_others(plan, stored, said).await };
+        if let Some(program) = &plan.beside {
+            said(&format!("footprint of {stored}: {OTHER_CINNABAR}"));
+            all.push(ours(&mut Ours::start(plan, program, stored).await, OTHER_CINNABAR).await);
+        }
         said(&format!("footprint of {stored}: cinnabar"));
-        let mut cluster = Ours::start(plan, stored).await;
-        all.push(ours(&mut cluster).await);
+        let mut cluster = Ours::start(plan, &plan.cinnabar, stored).await;
+        all.push(ours(&mut cluster, "cinnabar").await);
         sections.extend(summarise(plan, stored, &all).map(|section| section.with_ratios_to(OTHER_ETCD)));
-        wait_until_idle(plan, &cluster.voters().await).await;
+        wait_until_idle(2 * plan.duration, &cluster.voters().await).await;
         for _ in 0..plan.rounds {
             rounds.push(writes::measure_ours(plan, &cluster, &name_size(stored), &WRITERS, Some(stored)).await);
         }
@@ -66,8 +70,8 @@ async fn measure_others(plan: &Plan, stored: u32, said: &impl Fn(&str)) -> Vec<F
 }
 
 /// Waits for the work that follows a start, such as a snapshot file. It would be counted as the cost of the first few writes.
-async fn wait_until_idle(plan: &Plan, pids: &[u32]) {
-    let (clock, span) = (RealClock::new(), 2 * plan.duration);
+pub(crate) async fn wait_until_idle(span: Duration, pids: &[u32]) {
+    let clock = RealClock::new();
     for _ in 0..IDLE_TRIES {
         let before = coarse_processor_time(pids);
         clock.sleep(span).await;
@@ -151,7 +155,7 @@ async fn redis(plan: &Plan, stored: u32) -> Footprint {
     Footprint { system: "Redis", promise: "one node, plain text, a log synced once a second", memory, disk, restart_us, memory_after }
 }
 
-async fn ours(ours: &mut Ours) -> Footprint {
+async fn ours(ours: &mut Ours, system: &'static str) -> Footprint {
     let names = ours.fleet.leader_first().await.expect("a leader");
     let nodes = names.len() as f64;
     let disk = names.iter().map(|name| disk_bytes(&ours.fleet.data(name))).sum::<u64>() as f64 / nodes;
@@ -162,7 +166,7 @@ async fn ours(ours: &mut Ours) -> Footprint {
     ours.fleet.start_nodes(&names).await.expect("the voters start");
     let restart_us = (clock.monotonic() - began).as_secs_f64() * 1e6;
     let memory_after = resident_bytes(&ours.voters().await) as f64 / nodes;
-    Footprint { system: "cinnabar", promise: "three nodes, encrypted, with audit log", memory, disk, restart_us, memory_after }
+    Footprint { system, promise: "three nodes, encrypted, with audit log", memory, disk, restart_us, memory_after }
 }
 
 fn resident_bytes(pids: &[u32]) -> u64 {

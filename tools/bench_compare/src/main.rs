@@ -1,5 +1,5 @@
-//! Compares Cinnabar with etcd and Redis. The systems run one after another on this machine, with the same data. The callers are the same
-//! too, and run in this process. `scripts/bench-peers` starts the comparison, and `docs/internals/benchmarks.md` explains it.
+//! Compares Cinnabar with Vault, etcd and Redis. The systems run one after another on this machine, with the same data. The callers are the same
+//! too: `wrk` over HTTPS, and otherwise tasks in this process. `scripts/bench-peers` starts the comparison, and `docs/internals/benchmarks.md` explains it.
 //!
 //! **Invariants**
 //! 1. No server outlives its handle: dropping the handle kills the process by its id.
@@ -9,11 +9,13 @@
 #![allow(clippy::expect_used, clippy::panic, reason = "this is a measurement: what fails ends it where it stands, and says so")]
 
 mod callers;
+mod edge_memory;
 mod edges;
 mod etcd;
 mod etcdserverpb;
 mod failover;
 mod footprint;
+mod https;
 mod ours;
 mod plan;
 mod process;
@@ -22,6 +24,7 @@ mod reads;
 mod redis;
 mod report;
 mod run;
+mod vault;
 mod writes;
 
 use std::{path::PathBuf, process::ExitCode, time::Duration};
@@ -35,11 +38,12 @@ use crate::{plan::Plan, run::run};
 
 /// A shell reports this code for a program that was interrupted.
 const INTERRUPTED: u8 = 130;
+const SECTIONS: [&str; 7] = ["failover", "https", "writes", "reads", "propagation", "edge", "footprint"];
 
-/// Runs Cinnabar, etcd and Redis in turn with the same callers, and writes a report.
+/// Runs Cinnabar, Vault, etcd and Redis in turn with the same callers, and writes a report.
 #[derive(Parser)]
 struct Arguments {
-    /// The folder with the programs `etcd` and `redis-server`.
+    /// The folder with the programs `etcd`, `redis-server` and `wrk`.
     #[arg(long)]
     programs: PathBuf,
     /// The folder with another version of `etcd`. Its writes and its footprint are measured too.
@@ -48,6 +52,12 @@ struct Arguments {
     /// The program `cinnabar`.
     #[arg(long)]
     cinnabar: PathBuf,
+    /// Another build of `cinnabar`, such as the last release. It is measured too, except for propagation.
+    #[arg(long)]
+    beside: Option<PathBuf>,
+    /// The program `vault`. Without it, the section `https` is left out.
+    #[arg(long)]
+    vault: Option<PathBuf>,
     /// Writes peers.md and peers.json into this folder. Data lies in the system's temporary folder: `TMPDIR`.
     #[arg(long, default_value = ".")]
     out: PathBuf,
@@ -82,7 +92,7 @@ struct Arguments {
     #[arg(long)]
     alone: bool,
     /// Measures only these sections.
-    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(["failover", "writes", "reads", "propagation", "footprint"]))]
+    #[arg(long, value_delimiter = ',', value_parser = PossibleValuesParser::new(SECTIONS))]
     only: Vec<String>,
     /// Measures one short round with few callers. This shows that everything works, but says nothing about speed.
     #[arg(long)]
@@ -104,11 +114,14 @@ fn main() -> ExitCode {
         other_etcd: arguments.other_etcd,
         alone: arguments.alone,
         cinnabar: arguments.cinnabar,
+        beside: arguments.beside,
+        vault: arguments.vault,
         data: std::env::temp_dir(),
         duration: Duration::from_secs_f64(arguments.seconds.clamp(0.05, 600.0)),
         rounds: arguments.rounds,
         value_bytes: arguments.value_bytes,
         keys: 1000,
+        versions: 64,
         writers: arguments.writers,
         readers: arguments.readers,
         watchers: arguments.watchers,
@@ -124,6 +137,7 @@ fn main() -> ExitCode {
             duration: Duration::from_millis(100),
             rounds: 1,
             keys: 64,
+            versions: 3,
             puts: 10,
             stored: vec![500, 1000],
             writers,

@@ -1,5 +1,7 @@
 //! Runs a cluster of Cinnabar with three voters and perhaps an edge, each in a process of its own, and has callers for the edge.
 
+use std::path::Path;
+
 use bench::{Fleet, Records};
 use bytes::Bytes;
 use client::{Client, Config, Frames, Replies, Requests};
@@ -25,13 +27,18 @@ pub(crate) struct Ours {
 
 impl Ours {
     /// Starts three voters, and creates this many secrets.
-    pub(crate) async fn start(plan: &Plan, secrets: u32) -> Self {
-        let fleet = Fleet::start(&plan.cinnabar, &plan.data, 3).await.expect("three voters");
+    pub(crate) async fn start(plan: &Plan, program: &Path, secrets: u32) -> Self {
+        let ours = Self::start_empty(plan, program, secrets).await;
+        ours.records.fill(secrets, &ProgressBar::hidden()).await.expect("secrets");
+        ours
+    }
+
+    /// Starts three voters, and creates a store with room for this many secrets.
+    pub(crate) async fn start_empty(plan: &Plan, program: &Path, secrets: u32) -> Self {
+        let fleet = Fleet::start(program, &plan.data, 3).await.expect("three voters");
         let operator = fleet.client(&fleet.leader_first().await.expect("a leader"), 1).expect("a client");
         let records = Records::begin(operator, fleet.account().to_owned(), secrets, plan.value_bytes).await.expect("a store");
-        let records = records.without_comments();
-        records.fill(secrets, &ProgressBar::hidden()).await.expect("secrets");
-        Self { fleet, records }
+        Self { fleet, records: records.without_comments() }
     }
 
     /// Makes an operator's client that talks to the leader.

@@ -1,6 +1,9 @@
 //! The settings of a comparison, and the names that all systems share.
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use runtime::OsEntropy;
 use seams::Entropy;
@@ -9,6 +12,8 @@ use seams::Entropy;
 pub(crate) const CONNECTIONS: u32 = 4;
 /// The report's name for the second version of etcd.
 pub(crate) const OTHER_ETCD: &str = "other etcd";
+/// The report's name for the second build of Cinnabar.
+pub(crate) const OTHER_CINNABAR: &str = "other cinnabar";
 
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
@@ -19,6 +24,10 @@ pub(crate) struct Plan {
     /// The footprints of the other systems are left out.
     pub(crate) alone: bool,
     pub(crate) cinnabar: PathBuf,
+    /// Another build of Cinnabar, such as the last release.
+    pub(crate) beside: Option<PathBuf>,
+    /// The program `vault`.
+    pub(crate) vault: Option<PathBuf>,
     /// All systems keep their data below this folder.
     pub(crate) data: PathBuf,
     /// The length of each measurement.
@@ -40,6 +49,8 @@ pub(crate) struct Plan {
     pub(crate) puts: u32,
     /// The footprint is measured with each of these numbers of secrets.
     pub(crate) stored: Vec<u32>,
+    /// An edge's memory is measured with `keys` secrets that have this many versions each.
+    pub(crate) versions: u32,
     /// The limit for the whole run. A section that is not done by then is left out.
     pub(crate) at_most: Duration,
     /// Measure only these sections, or all if this is empty.
@@ -49,6 +60,11 @@ pub(crate) struct Plan {
 impl Plan {
     pub(crate) fn wants(&self, section: &str) -> bool {
         self.only.is_empty() || self.only.iter().any(|only| only == section)
+    }
+
+    /// Lists the name and the program of each build of Cinnabar.
+    pub(crate) fn builds(&self) -> impl Iterator<Item = (&'static str, &Path)> {
+        self.beside.as_deref().map(|program| (OTHER_CINNABAR, program)).into_iter().chain([("cinnabar", self.cinnabar.as_path())])
     }
 
     pub(crate) fn value(&self) -> Vec<u8> {

@@ -21,8 +21,11 @@ pub(crate) struct Peer(Process);
 impl Peer {
     /// Starts a program from the folder `programs`. Its output goes to `log`.
     pub(crate) fn start(programs: &Path, program: &str, arguments: &[String], log: &Path) -> Self {
-        let started = Process::start(command(&programs.join(program)).args(arguments), log, None);
-        Self(started.unwrap_or_else(|error| panic!("cannot start {program}: {error}")))
+        Self::run(command(&programs.join(program)).args(arguments), log)
+    }
+
+    pub(crate) fn run(command: &mut Command, log: &Path) -> Self {
+        Self(Process::start(command, log, None).unwrap_or_else(|error| panic!("cannot start {:?}: {error}", command.get_program())))
     }
 
     pub(crate) fn pid(&self) -> u32 {
@@ -38,7 +41,7 @@ impl Peer {
 }
 
 /// Prepares a program. It gets nothing from this process's environment.
-fn command(program: &Path) -> Command {
+pub(crate) fn command(program: &Path) -> Command {
     let mut command = Command::new(program);
     command.env_clear().stdin(Stdio::null());
     command

@@ -131,7 +131,7 @@ async fn watched(plan: &Plan, watchers: u32) -> Row {
 }
 
 async fn followed(plan: &Plan, count: u32, data: &Path, where_to: &str) -> [Row; 2] {
-    let ours = Ours::start(plan, 1).await;
+    let ours = Ours::start(plan, &plan.cinnabar, 1).await;
     let edges = Edges::start(&ours, count, data).await;
     let (mut verified, mut readable) = (Times::new(), Times::new());
     let pids = ours.voters().await;

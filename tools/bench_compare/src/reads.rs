@@ -1,6 +1,6 @@
 //! Measures point reads, one at a time and pipelined.
 
-use std::sync::Arc;
+use std::{path::Path, sync::Arc};
 
 use tokio::sync::Mutex;
 
@@ -52,10 +52,14 @@ pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> [Section; 2] {
         let (mut one, mut many) = redis_reads(plan).await;
         said(&format!("reads, round {round}: etcd"));
         let (etcd_one, etcd_many) = etcd_reads(plan).await;
-        said(&format!("reads, round {round}: cinnabar"));
-        let (our_one, our_many) = our_reads(plan).await;
-        one.extend(etcd_one.into_iter().chain(our_one));
-        many.extend(etcd_many.into_iter().chain(our_many));
+        one.extend(etcd_one);
+        many.extend(etcd_many);
+        for (system, program) in plan.builds() {
+            said(&format!("reads, round {round}: {system}"));
+            let (our_one, our_many) = our_reads(plan, system, program).await;
+            one.extend(our_one);
+            many.extend(our_many);
+        }
         unary.push(one);
         pipelined.push(many);
     }
@@ -152,15 +156,15 @@ async fn etcd_reads(plan: &Plan) -> (Vec<Row>, Vec<Row>) {
     (one, many)
 }
 
-async fn our_reads(plan: &Plan) -> (Vec<Row>, Vec<Row>) {
-    let mut ours = Ours::start(plan, plan.keys).await;
+async fn our_reads(plan: &Plan, system: &str, program: &Path) -> (Vec<Row>, Vec<Row>) {
+    let mut ours = Ours::start(plan, program, plan.keys).await;
     let pids = [ours.add_edge(plan.keys).await];
     let bytes = plan.value_bytes as usize;
     let (mut one, mut many) = (Vec::new(), Vec::new());
     for &readers in &plan.readers {
         let reader = ours.reader(readers.min(CONNECTIONS));
         let promise = "UNIX socket, gRPC; caller, binding and scope checked, value decrypted";
-        let case = Case { case: people(readers, "caller"), system: "cinnabar, gRPC", promise, pids: &pids };
+        let case = Case { case: people(readers, "caller"), system: &format!("{system}, gRPC"), promise, pids: &pids };
         let row = case.measure(plan, |span| {
             all_at_once(span, readers, 1, |number| {
                 let (reader, mut turn) = (reader.clone(), Turn::new(number, readers, plan.keys));
@@ -191,7 +195,7 @@ async fn our_reads(plan: &Plan) -> (Vec<Row>, Vec<Row>) {
             connections.push(Arc::new(Mutex::new(PlainHttp::open(&ours).await)));
         }
         let promise = "UNIX socket, HTTP/1.1; caller, binding and scope checked, value decrypted";
-        let case = Case { case: people(readers, "caller"), system: "cinnabar, plain HTTP", promise, pids: &pids };
+        let case = Case { case: people(readers, "caller"), system: &format!("{system}, plain HTTP"), promise, pids: &pids };
         let row = case.measure(plan, |span| {
             all_at_once(span, readers, 1, |number| {
                 let (connection, mut turn) = (connections[number as usize].clone(), Turn::new(number, readers, plan.keys));
@@ -208,7 +212,7 @@ async fn our_reads(plan: &Plan) -> (Vec<Row>, Vec<Row>) {
             frames.push(Arc::new(Mutex::new(Framed::open(&ours).await)));
         }
         let promise = "UNIX socket, frames; caller, binding and scope checked, value decrypted";
-        let case = Case { case: people(readers, "caller"), system: "cinnabar, frames", promise, pids: &pids };
+        let case = Case { case: people(readers, "caller"), system: &format!("{system}, frames"), promise, pids: &pids };
         let row = case.measure(plan, |span| {
             all_at_once(span, readers, 1, |number| {
                 let (frames, mut turn) = (frames[number as usize].clone(), Turn::new(number, readers, plan.keys));

@@ -176,7 +176,7 @@ impl Report {
 
     /// Writes Markdown with a list of the facts and a table for each section. Columns that are empty in all rows are left out.
     pub(crate) fn markdown(&self) -> String {
-        let mut text = String::from("# Cinnabar beside etcd and Redis\n\n");
+        let mut text = String::from("# Cinnabar beside Vault, etcd and Redis\n\n");
         for Fact { name, fact } in &self.setup {
             let _ = writeln!(text, "- {name}: {fact}");
         }
@@ -198,7 +198,8 @@ fn table(section: &Section) -> String {
         ("p50".into(), |row| row.p50_us.map(human_us)),
         ("p99".into(), |row| row.p99_us.map(human_us)),
         ("server, caller cpu".into(), |row| {
-            row.server_cpu_us.zip(row.caller_cpu_us).map(|(server, caller)| format!("{}, {} us", short(server), short(caller)))
+            let caller = row.caller_cpu_us.map(|caller| format!(", {}", short(caller))).unwrap_or_default();
+            row.server_cpu_us.map(|server| format!("{}{caller} us", short(server)))
         }),
         ("bytes".into(), |row| row.bytes.map(human_bytes)),
         (format!("ratio to {}", section.reference), |row| row.ratio.map(|ratio| format!("{ratio:.2}"))),
@@ -314,7 +315,7 @@ mod tests {
         report.fact("cores", "2");
         report.sections.push(Section::of("Writes", "Each durable.", By::Rate, "etcd", &rounds()[2..]));
         let expected = "\
-# Cinnabar beside etcd and Redis
+# Cinnabar beside Vault, etcd and Redis
 
 - cores: 2
 

@@ -7,8 +7,8 @@ use runtime::RealClock;
 use seams::Clock;
 
 use crate::{
-    failover, footprint,
-    plan::{OTHER_ETCD, Plan},
+    edge_memory, failover, footprint, https,
+    plan::{OTHER_CINNABAR, OTHER_ETCD, Plan},
     process::version,
     propagation, reads,
     report::Report,
@@ -24,6 +24,9 @@ pub(crate) async fn run(plan: &Plan, said: impl Fn(&str)) -> Report {
     if plan.wants("failover") {
         report.sections.extend(in_time(end, failover::measure(plan, &said), "failover", &mut late).await);
     }
+    if let Some(vault) = plan.vault.as_ref().filter(|_| plan.wants("https")) {
+        report.sections.extend(in_time(end, https::measure(plan, vault, &said), "https", &mut late).await.into_iter().flatten());
+    }
     if plan.wants("writes") {
         report.sections.extend(in_time(end, writes::measure(plan, &said), "writes", &mut late).await);
     }
@@ -32,6 +35,9 @@ pub(crate) async fn run(plan: &Plan, said: impl Fn(&str)) -> Report {
     }
     if plan.wants("propagation") {
         report.sections.extend(in_time(end, propagation::measure(plan, &said), "propagation", &mut late).await);
+    }
+    if plan.wants("edge") {
+        report.sections.extend(in_time(end, edge_memory::measure(plan, &said), "edge", &mut late).await);
     }
     if plan.wants("footprint") {
         report.sections.extend(in_time(end, footprint::measure(plan, &said), "footprint", &mut late).await.into_iter().flatten());
@@ -51,6 +57,10 @@ fn setup(plan: &Plan, report: &mut Report) {
     report.fact("load at the start", format!("{load} in the last minute and five"));
     let build = if cfg!(debug_assertions) { "; the callers are a DEBUG build, so these figures say nothing" } else { "" };
     report.fact("cinnabar", format!("{}, from {}{build}", version(&plan.cinnabar), plan.cinnabar.display()));
+    if let Some(beside) = &plan.beside {
+        report.fact(OTHER_CINNABAR, format!("{}, from {}", version(beside), beside.display()));
+    }
+    report.fact("Vault", plan.vault.as_deref().map_or_else(|| "not measured".to_owned(), version));
     report.fact("etcd", format!("{}, as Debian builds it", version(&plan.programs.join("etcd"))));
     if let Some(other) = &plan.other_etcd {
         report.fact(OTHER_ETCD, version(&other.join("etcd")));

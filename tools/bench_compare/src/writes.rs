@@ -27,9 +27,11 @@ pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> Section {
             let etcd = Etcd::start(programs, folder.path(), tls).await;
             rows.extend(measure_etcd(plan, &etcd, system, if tls { ETCD_TLS } else { ETCD_PLAIN }).await);
         }
-        said(&format!("writes, round {round}: cinnabar"));
-        let ours = Ours::start(plan, most).await;
-        rows.extend(measure_ours(plan, &ours, "cinnabar", &plan.writers, None).await);
+        for (system, program) in plan.builds() {
+            said(&format!("writes, round {round}: {system}"));
+            let ours = Ours::start(plan, program, most).await;
+            rows.extend(measure_ours(plan, &ours, system, &plan.writers, None).await);
+        }
         rounds.push(rows);
     }
     let note = format!(

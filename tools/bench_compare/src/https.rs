@@ -1,0 +1,178 @@
+//! Measures writes and reads with a token over HTTPS, beside Vault. `wrk` sends all requests, in HTTP/1.1 with keep-alive.
+
+use std::{net::SocketAddr, path::Path, time::Duration};
+
+use bench::{coarse_processor_time, launcher::Ports};
+use indicatif::ProgressBar;
+use serde::Deserialize;
+use wire::v1;
+
+use crate::{
+    footprint::wait_until_idle,
+    ours::Ours,
+    plan::{OTHER_CINNABAR, Plan, key, people},
+    process::command,
+    report::{By, Row, Section},
+    vault::{MOUNT, Vault},
+};
+
+const CALLERS: [u32; 2] = [1, 64];
+const VAULT: &str = "Vault";
+const AUDITED_VAULT: &str = "Vault, audited";
+
+/// Makes `wrk` end its output with a line of JSON.
+const SUMMARY: &str = r#"
+done = function(summary, latency)
+  local errors = summary.errors
+  io.write(string.format('{"requests":%d,"us":%d,"p50":%d,"p99":%d,"errors":%d}', summary.requests, summary.duration,
+    latency:percentile(50), latency:percentile(99), errors.status + errors.connect + errors.read + errors.write))
+end
+"#;
+
+#[derive(Deserialize)]
+struct Summary {
+    requests: u64,
+    us: f64,
+    p50: f64,
+    p99: f64,
+    errors: u64,
+}
+
+/// The requests of one row.
+struct Load {
+    system: String,
+    promise: &'static str,
+    pids: Vec<u32>,
+    url: String,
+    header: String,
+    /// Lua that builds each request. Without it, every request is a `GET` of the URL.
+    script: String,
+}
+
+impl Load {
+    fn read(system: &str, promise: &'static str, pids: &[u32], (address, path): (SocketAddr, &str), header: &str) -> Self {
+        let url = format!("https://{address}{path}");
+        Self { system: system.to_owned(), promise, pids: pids.to_vec(), url, header: header.to_owned(), script: String::new() }
+    }
+
+    /// Makes each request write to the next key, whose number is appended to the URL. `body` has `VALUE` in place of the value.
+    fn write(self, plan: &Plan, method: &str, body: &str) -> Self {
+        let (body, fill) = (body.replace("VALUE", "%s%012d"), plan.value_bytes.saturating_sub(12));
+        let script = format!(
+            "n, fill = os.time() % 1000 * 1000000, string.rep('0', {fill})\nrequest = function() n = n + 1; \
+             return wrk.format('{method}', wrk.path .. n % {}, nil, string.format('{body}', fill, n)) end",
+            plan.keys
+        );
+        Self { script, ..self }
+    }
+
+    async fn measure(&self, plan: &Plan, callers: u32) -> Row {
+        let folder = plan.folder();
+        let script = folder.path().join("load.lua");
+        std::fs::write(&script, self.script.clone() + SUMMARY).expect("a file");
+        let mut wrk = tokio::process::Command::from(command(&plan.programs.join("wrk")));
+        let seconds = plan.duration.max(Duration::from_secs(1)).as_secs();
+        wrk.args(["-t1", &format!("-c{callers}"), &format!("-d{seconds}s"), "-H", "Content-Type: application/json", "-H", &self.header]);
+        wait_until_idle(Duration::from_millis(200), &self.pids).await;
+        let before = coarse_processor_time(&self.pids);
+        let output = wrk.arg("-s").arg(script).arg(&self.url).kill_on_drop(true).output().await.expect("wrk starts");
+        let spent = coarse_processor_time(&self.pids).saturating_sub(before);
+        let text = String::from_utf8_lossy(&output.stdout);
+        let summary = serde_json::from_str::<Summary>(text.lines().last().unwrap_or_default()).ok();
+        let summary = summary.filter(|summary| summary.errors == 0 && summary.requests > 0);
+        let summary = summary.unwrap_or_else(|| panic!("{}: {text}{}", self.system, String::from_utf8_lossy(&output.stderr)));
+        Row {
+            case: people(callers, "caller"),
+            system: self.system.clone(),
+            promise: self.promise.to_owned(),
+            count: summary.requests,
+            per_second: Some(summary.requests as f64 * 1e6 / summary.us),
+            p50_us: Some(summary.p50),
+            p99_us: Some(summary.p99),
+            server_cpu_us: Some(spent.as_secs_f64() * 1e6 / summary.requests as f64),
+            ..Row::default()
+        }
+    }
+}
+
+pub(crate) async fn measure(plan: &Plan, program: &Path, said: &impl Fn(&str)) -> [Section; 2] {
+    said("https: starting Vault");
+    let (folder, value) = (plan.folder(), "0".repeat(plan.value_bytes as usize));
+    let mut vault = Vault::start(program, folder.path(), &value).await;
+    let (kv, header) = (format!("/v1/{MOUNT}/data/bench/"), format!("X-Vault-Token: {}", vault.token));
+    let (first, any) = (kv.clone() + &key(0), key(0).replace('0', ""));
+    let in_vault = |system, promise, path: &str| Load::read(system, promise, &vault.pids(), (vault.address, path), &header);
+    let systems = [(VAULT, "token and policy checked, encrypted; no audit device"), (AUDITED_VAULT, "the same, with a file audit device")];
+    let mut reads: Vec<_> = systems.iter().map(|(system, promise)| in_vault(system, promise, &first)).collect();
+    let write = |(system, promise)| in_vault(system, promise, &(kv.clone() + &any)).write(plan, "POST", r#"{"data":{"value":"VALUE"}}"#);
+    let mut writes = Vec::from(systems.map(write));
+
+    let mut clusters = Vec::new();
+    for (system, program) in plan.builds() {
+        let ours = Ours::start_empty(plan, program, plan.keys + 1).await;
+        ours.records.fill(plan.keys, &ProgressBar::hidden()).await.expect("secrets");
+        let leader = ours.fleet.address(&ours.fleet.leader_first().await.expect("a leader")[0]).expect("an address");
+        let path = format!("/client/v4/accounts/{}/secrets_store/stores/bench/secrets/{any}", ours.fleet.account());
+        let header = format!("Authorization: Bearer {}", ours.fleet.token().expect("a token"));
+        let load = Load::read(system, "token and role checked, encrypted, audited", &ours.voters().await, (leader, &path), &header);
+        writes.push(load.write(plan, "PATCH", r#"{"value":"VALUE"}"#));
+        clusters.push((system, ours));
+    }
+    let writes = measure_rounds(plan, &writes, &mut vault, &|round| said(&format!("https writes, round {round}"))).await;
+
+    // The edges start only now, because in a real fleet they do not share the control nodes' cores.
+    let mut ports = Ports::default();
+    for (system, ours) in &mut clusters {
+        let token = ours.records.bind(1, 1, &ProgressBar::hidden()).await.expect("a binding");
+        add_imported_secret(ours, &value).await;
+        // Released builds have no listener for Vault's API.
+        let vault_api = (*system != OTHER_CINNABAR).then(|| ports.claim().expect("a port"));
+        let address = ours.fleet.add_tls_edge("edge-1", vault_api).await.expect("an edge");
+        let (pids, promise) =
+            (ours.fleet.pids(&["edge-1".to_owned()]).expect("the edge runs"), "token and binding checked, decrypted, counted");
+        let (path, header) = (format!("/v1/secrets/{}", key(0)), format!("Authorization: Bearer {}", *token));
+        reads.push(Load::read(system, promise, &pids, (address, &path), &header));
+        let header = format!("X-Vault-Token: {}", *token);
+        reads.extend(vault_api.map(|address| Load::read("cinnabar, Vault API", promise, &pids, (address, &first), &header)));
+    }
+    let reads = measure_rounds(plan, &reads, &mut vault, &|round| said(&format!("https reads, round {round}"))).await;
+
+    let note = format!("Three nodes, fsync on. `wrk` writes {} keys in turn at the leader, through KV version 2 or REST.", plan.keys);
+    let writes = Section::of("Writes over HTTPS", &note, By::Rate, VAULT, &writes);
+    let reads = Section::of("Reads over HTTPS", "`wrk` reads one key, at Vault's active node or at an edge.", By::Rate, VAULT, &reads);
+    [writes, reads].map(|section| section.with_ratios_to(AUDITED_VAULT))
+}
+
+/// Stores and binds Vault's first key as an import from Vault would.
+async fn add_imported_secret(ours: &Ours, value: &str) {
+    let (client, account, name) = (ours.leader(1).await, ours.fleet.account().to_owned(), format!("{MOUNT}--bench"));
+    let store = v1::StoreRef { account: account.clone(), store: name.clone() };
+    client.create_store(v1::CreateStoreRequest { account, name, ..Default::default() }).await.expect("a store");
+    let value = serde_json::json!({ "value": value }).to_string().into();
+    let secrets = vec![v1::NewSecret { name: key(0), value, scopes: vec!["workers".into()], ..Default::default() }];
+    client.create_secrets(v1::CreateSecretsRequest { store: Some(store.clone()), secrets, ..Default::default() }).await.expect("a secret");
+    let (consumer, name) = (ours.records.request(0).consumer, types::name_store_binding(&store.store));
+    let target = Some(v1::bind_request::Target::Store(store));
+    client.bind(v1::BindRequest { consumer, name, target, ..Default::default() }).await.expect("a binding");
+}
+
+async fn measure_rounds(plan: &Plan, loads: &[Load], vault: &mut Vault, said: &impl Fn(u32)) -> Vec<Vec<Row>> {
+    let mut rounds = Vec::new();
+    for round in 1..=plan.rounds {
+        said(round);
+        let mut rows = Vec::new();
+        for load in loads {
+            if load.system == AUDITED_VAULT {
+                vault.set_audit(true).await;
+            }
+            for callers in CALLERS {
+                rows.push(load.measure(plan, callers).await);
+            }
+            if load.system == AUDITED_VAULT {
+                vault.set_audit(false).await;
+            }
+        }
+        rounds.push(rows);
+    }
+    rounds
+}

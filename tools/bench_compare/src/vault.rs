@@ -1,0 +1,121 @@
+//! Runs three nodes of Vault as its guides for production recommend: integrated storage with the fastest Raft timing, TLS everywhere, and
+//! a token with a narrow policy.
+
+use std::{
+    net::SocketAddr,
+    path::{Path, PathBuf},
+};
+
+use bench::launcher::Ports;
+use serde_json::{Value, json};
+
+use crate::{
+    plan::key,
+    process::{Peer, command, until},
+};
+
+const NODES: usize = 3;
+/// With this variable, the AWS library in Vault never asks for instance metadata.
+const NO_METADATA: &str = "AWS_EC2_METADATA_DISABLED";
+/// The mount of the KV engine, in version 2.
+pub(crate) const MOUNT: &str = "secret";
+
+pub(crate) struct Vault {
+    nodes: Vec<Peer>,
+    program: PathBuf,
+    folder: PathBuf,
+    /// The active node.
+    pub(crate) address: SocketAddr,
+    root_token: String,
+    /// May read and write in the mount.
+    pub(crate) token: String,
+    _ports: Ports,
+}
+
+impl Vault {
+    /// Starts the nodes with their data below `folder`, waits until all vote, and stores `value` under the first key.
+    pub(crate) async fn start(program: &Path, folder: &Path, value: &str) -> Self {
+        let mut ports = Ports::default();
+        let addresses: Vec<_> = (0..NODES).map(|_| [(); 2].map(|()| ports.claim().expect("a port"))).collect();
+        let identity = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
+        let write = |name: &str, text: String| {
+            std::fs::write(folder.join(name), text).expect("a file");
+            folder.join(name).display().to_string()
+        };
+        let (certificate, private) = (write("vault.pem", identity.cert.pem()), write("vault.key", identity.signing_key.serialize_pem()));
+        let nodes = addresses.iter().enumerate().map(|(number, [api, cluster])| {
+            let data = folder.join(number.to_string());
+            std::fs::create_dir(&data).expect("a folder");
+            let configuration = json!({
+                "disable_mlock": true, "api_addr": format!("https://{api}"), "cluster_addr": format!("https://{cluster}"), "log_level": "warn",
+                "storage": {"raft": {"path": data, "node_id": number.to_string(), "performance_multiplier": "1"}},
+                "listener": {"tcp": {"address": api, "cluster_address": cluster, "tls_cert_file": certificate, "tls_key_file": private}},
+            });
+            let arguments = ["server".to_owned(), format!("-config={}", write(&format!("{number}.json"), configuration.to_string()))];
+            Peer::run(command(program).current_dir(folder).env(NO_METADATA, "true").args(arguments), &folder.join(format!("{number}.log")))
+        });
+        let (nodes, address) = (nodes.collect(), addresses[0][0]);
+        let mut vault = Self {
+            nodes,
+            program: program.to_owned(),
+            folder: folder.to_owned(),
+            address,
+            root_token: String::new(),
+            token: String::new(),
+            _ports: ports,
+        };
+
+        let keys = vault.call(address, "operator init -key-shares=1 -key-threshold=1").await;
+        let unseal = format!("operator unseal {}", keys["unseal_keys_hex"][0].as_str().expect("a key"));
+        vault.root_token = keys["root_token"].as_str().expect("a token").to_owned();
+        vault.call(address, &unseal).await;
+        vault.call(address, &format!("secrets enable -path={MOUNT} kv-v2")).await;
+        for &[other, _] in &addresses[1..] {
+            vault.call(other, &format!("operator raft join -leader-ca-cert=@vault.pem https://{address}")).await;
+            vault.call(other, &unseal).await;
+        }
+        until("Vault's nodes to vote", async || {
+            let peers = vault.try_call(address, "operator raft list-peers")?;
+            let voters = peers["data"]["config"]["servers"].as_array().into_iter().flatten().filter(|server| server["voter"] == true);
+            (voters.count() == NODES).then_some(()).ok_or_else(|| peers.to_string())
+        })
+        .await;
+        write("policy.hcl", format!("path \"{MOUNT}/data/*\" {{ capabilities = [\"read\", \"create\", \"update\"] }}"));
+        vault.call(address, "policy write bench policy.hcl").await;
+        vault.call(address, &format!("kv put {MOUNT}/bench/{} value={value}", key(0))).await;
+        vault.token = vault.call(address, "token create -policy=bench").await["auth"]["client_token"].as_str().expect("a token").to_owned();
+        vault
+    }
+
+    pub(crate) fn pids(&self) -> Vec<u32> {
+        self.nodes.iter().map(Peer::pid).collect()
+    }
+
+    /// Turns the audit device on or off. Its file is removed afterwards, because it grows by megabytes each second.
+    pub(crate) async fn set_audit(&mut self, is_on: bool) {
+        let file = self.folder.join("audit.log");
+        self.call(self.address, if is_on { "audit enable file file_path=audit.log" } else { "audit disable file" }).await;
+        if !is_on {
+            std::fs::remove_file(file).expect("the audit device has written");
+        }
+    }
+
+    /// Runs a command of `vault` until it succeeds. Returns its output, if that is JSON.
+    async fn call(&mut self, address: SocketAddr, arguments: &str) -> Value {
+        until("a command of Vault", async || self.try_call(address, arguments)).await
+    }
+
+    fn try_call(&mut self, address: SocketAddr, arguments: &str) -> Result<Value, String> {
+        self.nodes.iter_mut().for_each(Peer::must_run);
+        let url = format!("https://{address}");
+        let variables =
+            [("VAULT_ADDR", url.as_str()), ("VAULT_TOKEN", &self.root_token), ("VAULT_CACERT", "vault.pem"), ("VAULT_FORMAT", "json")];
+        let mut vault = command(&self.program);
+        vault.current_dir(&self.folder).env("HOME", &self.folder).env(NO_METADATA, "true").envs(variables).args(arguments.split(' '));
+        let output = vault.output().expect("vault starts");
+        if !output.status.success() {
+            return Err(String::from_utf8_lossy(&output.stderr).into_owned());
+        }
+        Ok(serde_json::from_slice(&output.stdout).unwrap_or_default())
+    }
+}
