@@ -128,7 +128,7 @@ spec:
       initContainers:
         # Writes the configuration, then waits until this node has bootstrapped a cluster or has a join token.
         - name: wait
-          image: "cinnabar:0.1.0"
+          image: "cinnabar:0.2.0"
           imagePullPolicy: IfNotPresent
           command:
             - sh
@@ -168,7 +168,7 @@ spec:
               mountPath: /api
       containers:
         - name: control
-          image: "cinnabar:0.1.0"
+          image: "cinnabar:0.2.0"
           imagePullPolicy: IfNotPresent
           args: [control, --config, /var/lib/cinnabar/control.toml]
           env: *environment

@@ -92,7 +92,7 @@ spec:
       initContainers:
         # Sets the owner of the host directories. If the edge has not joined yet, this also waits for the pin or a join token.
         - name: prepare
-          image: "cinnabar:0.1.0"
+          image: "cinnabar:0.2.0"
           imagePullPolicy: IfNotPresent
           command:
             - sh
@@ -140,7 +140,7 @@ spec:
               mountPath: /keeper
       containers:
         - name: edge
-          image: "cinnabar:0.1.0"
+          image: "cinnabar:0.2.0"
           imagePullPolicy: IfNotPresent
           args: [edge, --config, /var/lib/cinnabar/edge.toml]
           resources: *requests
