@@ -23,7 +23,6 @@ use runtime::listen::PassedSockets;
 static ZEROING: zeroizing_alloc::ZeroAlloc<mimalloc::MiMalloc> = zeroizing_alloc::ZeroAlloc(mimalloc::MiMalloc);
 
 fn main() -> ExitCode {
-    runtime::process::set_huge_pages(false);
     let Cli { global, command } = match cli::read_command_line() {
         Ok(cli) => cli,
         Err(failure) => return report(&failure),

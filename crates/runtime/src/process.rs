@@ -29,18 +29,8 @@ pub fn harden() -> io::Result<()> {
     Ok(())
 }
 
-/// Turns transparent huge pages off for this process, or back to how it was started. With them, a heap takes about a fifth more
-/// memory, and is at most 5 % faster. The allocator could turn them off too, but `exec` could then not restore the setting for its program.
-pub fn set_huge_pages(are_wanted: bool) {
-    static WERE_DISABLED: OnceLock<bool> = OnceLock::new();
-    let were_disabled = *WERE_DISABLED.get_or_init(|| rustix::thread::transparent_huge_pages_are_disabled().unwrap_or_default());
-    // A sandbox may forbid this, which only affects speed or memory.
-    let _ = rustix::thread::disable_transparent_huge_pages(were_disabled || !are_wanted);
-}
-
 /// Undoes [`harden`] before the process becomes another program, so that this program starts with the user's own settings.
 pub fn restore_inherited() -> io::Result<()> {
-    set_huge_pages(true);
     let Some(Inherited { umask, core, files }) = INHERITED.get() else { return Ok(()) };
     rustix::process::umask(*umask);
     setrlimit(Resource::Core, *core)?;

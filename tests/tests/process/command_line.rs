@@ -242,8 +242,6 @@ async fn lines_for_rest_work_as_they_are_pasted(dev: &Dev) {
     cli.set_environment(&[("PATH", &path), ("HTTPS_PROXY", "http://127.0.0.1:1"), ("NO_PROXY", "elsewhere.example")]);
     let shown = cli.ok(&["context", "exec", "--", "python3", "-c", script]).await.stdout;
     assert_eq!(shown, format!("200 0o{:o}\n", umask()));
-    let huge_pages = cli.ok(&["context", "exec", "--", "grep", "THP_enabled", "/proc/self/status"]).await.stdout;
-    assert!(fs::read_to_string("/proc/self/status").unwrap().contains(&huge_pages), "the allocator's setting is not inherited");
     let shown = dev.cli().ok(&["context", "env"]).await.stdout;
     assert!(shown.contains(&format!("export CLOUDFLARE_API_TOKEN='{token}'\n")) && shown.contains("/client/v4'\n"), "{shown}");
 }

@@ -257,12 +257,3 @@ signal.pause()
     kill_process(front, Signal::TERM).unwrap();
     assert_eq!(bench.until_exit().await, -15);
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn program_gets_the_callers_setting_for_huge_pages() {
-    let bench = Bench::start().await;
-    let (consumer, socket) = (format!("worker/{CONSUMER}"), bench.cluster.edge_config(1).listen.unix.path);
-    let exec = ["exec", &consumer, "--edge", socket.to_str().unwrap(), "--on-change", "restart", "--"];
-    let shown = bench.cluster.cli().await.ok(&[&exec[..], &["/bin/grep", "THP_enabled", "/proc/self/status"]].concat()).await.stdout;
-    assert!(shown.starts_with("THP_enabled") && fs::read_to_string("/proc/self/status").unwrap().contains(&shown), "{shown}");
-}

@@ -299,7 +299,6 @@ fn read_interpreter(script: &Path) -> Option<PathBuf> {
 /// Makes this process the command. It returns only if that fails.
 pub(super) fn become_command<'a>(command: &[OsString], environment: impl Iterator<Item = (&'a OsStr, &'a OsStr)>) -> Failure {
     let Some((program, rest)) = command.split_first() else { return Failure::usage("specify a command after `--`") };
-    runtime::process::set_huge_pages(true);
     explain_failed_start(
         program,
         &Command::new(program).args(rest).env_remove(HANDOVER).env_remove(super::credential::TOKEN_VARIABLE).envs(environment).exec(),
