@@ -1,5 +1,6 @@
-//! Compares Cinnabar with Vault, etcd and Redis. The systems run one after another on this machine, with the same data. The callers are the same
-//! too: `wrk` over HTTPS, and otherwise tasks in this process. `scripts/bench-peers` starts the comparison, and `docs/internals/benchmarks.md` explains it.
+//! Compares Cinnabar with Vault, etcd and Redis. The systems run one after another on this machine, with the same data. The callers are the
+//! same too: `wrk` over HTTPS, and otherwise tasks in this process. `scripts/bench-peers` starts the comparison, and
+//! `docs/internals/benchmarks.md` explains it.
 //!
 //! **Invariants**
 //! 1. No server outlives its handle: dropping the handle kills the process by its id.
