@@ -64,7 +64,9 @@ impl<R: Runtime> Voter<R> {
             known.rounds_unasked = if counts { known.rounds_unasked.saturating_add(1) } else { 0 };
             known.rounds_unasked
         };
+        // The successor cannot call this node, so it still names itself as the leader after a transfer.
         if rounds >= UNASKED_ROUNDS_MAX
+            && self.confirm_leader().await == Some(self.node)
             && let Some(to) = self.find_successor().await
             && let Ok(_alone) = self.changing.try_lock()
         {
