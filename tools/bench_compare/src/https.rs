@@ -71,7 +71,8 @@ impl Load {
         let script = folder.path().join("load.lua");
         std::fs::write(&script, self.script.clone() + SUMMARY).expect("a file");
         let mut wrk = tokio::process::Command::from(command(&plan.programs.join("wrk")));
-        let seconds = plan.duration.max(Duration::from_secs(1)).as_secs();
+        // The time includes the TLS handshakes, which can take Vault a second for 64 callers on a busy machine.
+        let seconds = plan.duration.max(Duration::from_secs(2)).as_secs();
         wrk.args(["-t1", &format!("-c{callers}"), &format!("-d{seconds}s"), "-H", "Content-Type: application/json", "-H", &self.header]);
         wait_until_idle(Duration::from_millis(200), &self.pids).await;
         let before = coarse_processor_time(&self.pids);

@@ -24,7 +24,7 @@ pub(crate) struct Vault {
     nodes: Vec<Peer>,
     program: PathBuf,
     folder: PathBuf,
-    /// The active node.
+    /// The API address of the active node, which serves all requests.
     pub(crate) address: SocketAddr,
     root_token: String,
     /// May read and write in the mount.
