@@ -102,6 +102,23 @@ impl Database {
         let db = db.as_ref().ok_or_else(|| failed(operation, "the table is closed"))?;
         call_sled(operation, || call(db))
     }
+
+    /// Iterates over the stored records with keys above `after`.
+    ///
+    /// Each of the 256 shards of sled's cache evicts pages only once in 64 accesses, and its iterator accesses a page once. A scan would
+    /// thus leave up to 16,384 pages in memory, whatever the cache's size. Looking the keys up as well makes sled evict sooner.
+    fn read_after(
+        &self,
+        operation: &'static str,
+        after: Option<sled::IVec>,
+    ) -> Result<impl Iterator<Item = Result<(sled::IVec, sled::IVec), TableError>>, TableError> {
+        let mut records = self.call(operation, |db| Ok(db.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded))))?;
+        let mut read_next = move |db: &sled::Db| {
+            let Some((key, stored)) = records.next().transpose()? else { return Ok(None) };
+            db.contains_key(&key).map(|_| Some((key, stored)))
+        };
+        Ok(std::iter::from_fn(move || self.call(operation, &mut read_next).transpose()))
+    }
 }
 
 impl TableRead for Database {
@@ -154,35 +171,20 @@ const COPY_SLICES: u64 = 128;
 impl Compaction {
     /// Copies the next slice. Returns true if it was the last.
     fn copy_slice(&mut self, table: &Database) -> Result<bool, TableError> {
-        /// The most bytes of records in one batch of the copy.
-        const BATCH_BYTES: u64 = 1 << 20;
-        let from = self.after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
-        let mut records = table.call("copy", |db| Ok(db.range::<&[u8], _>((from, Bound::Unbounded))))?;
         let mut copied = 0;
-        loop {
-            let (mut batch, mut bytes, mut count) = (sled::Batch::default(), 0, 0);
-            let mut last = None;
-            while bytes < BATCH_BYTES.min(self.slice)
-                && let Some((key, stored)) = call_sled("copy", || records.next().transpose())?
-            {
-                bytes += live_bytes_of(&key, decode_record("copy", &key, &stored)?);
-                count += 1;
-                batch.insert(key.clone(), stored);
-                last = Some(key);
-            }
-            let Some(last) = last else {
-                // The table is durable already. Make the copy durable too, before it replaces the table.
-                self.copy.sync()?;
-                return Ok(true);
-            };
-            self.copy.apply(batch, count)?;
-            self.copy.sync()?;
-            self.after = Some(last);
-            copied += bytes;
+        for record in table.read_after("copy", self.after.clone())? {
+            let (key, stored) = record?;
+            copied += live_bytes_of(&key, decode_record("copy", &key, &stored)?);
+            // A batch would keep every page that it replaces in memory. An unfinished copy is never used, so it needs no atomic writes.
+            self.copy.db.call("copy", |db| db.insert(&key, stored))?;
+            self.after = Some(key);
             if copied >= self.slice {
-                return Ok(false);
+                break;
             }
         }
+        // The table is durable already. Make the copy durable too, before it replaces the table.
+        self.copy.sync()?;
+        Ok(copied < self.slice)
     }
 }
 
@@ -322,8 +324,8 @@ pub(super) const fn live_bytes_of(key: &[u8], value: &[u8]) -> u64 {
 
 impl Table for SledTable {
     fn scan(&self, visit: &mut dyn FnMut(&[u8], &[u8]) -> Result<(), TableError>) -> Result<(), TableError> {
-        let mut records = self.db.call("scan", |db| Ok(db.iter()))?;
-        while let Some((key, stored)) = call_sled("scan", || records.next().transpose())? {
+        for record in self.db.read_after("scan", None)? {
+            let (key, stored) = record?;
             visit(&key, decode_record("scan", &key, &stored)?)?;
         }
         Ok(())

@@ -1,12 +1,16 @@
 //! Measures the memory that sled uses after many writes. Each test runs in a process of its own, so nothing else counts.
 
 use seams::{Table, TableBatch};
-use storage::{SledOptions, SledTable};
+use storage::{SledOptions, SledTable, open_or_set_aside};
 
 /// Anonymous memory of this process in MiB.
 fn resident() -> u64 {
+    read_mebibytes("RssAnon")
+}
+
+fn read_mebibytes(field: &str) -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
-    let line = status.lines().find(|line| line.starts_with("RssAnon")).expect("Linux says so");
+    let line = status.lines().find(|line| line.starts_with(field)).expect("Linux says so");
     line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() >> 10
 }
 
@@ -30,4 +34,27 @@ fn heavy_table_written_in_large_batches_frees_what_it_replaced() {
     // The records are 35 MB. Without freeing, the process grew by 374 MiB.
     let grown = resident() - before;
     assert!(grown < 200, "the process has grown by {grown} MiB");
+}
+
+#[test]
+fn heavy_table_is_scanned_and_compacted_in_little_memory() {
+    let folder = tempfile::tempdir().unwrap();
+    let (path, options) = (folder.path().join("table"), SledOptions { cache_bytes: 1 << 20, compact_bytes_min: 1, copy_bytes: u64::MAX });
+    let open = || open_or_set_aside(&path, options.clone(), None, &mut |_, _| Ok(())).unwrap().table;
+    let mut table = open();
+    for first in (0..120_000_u32).step_by(100) {
+        let writes = (first..first + 100).map(|number| (number.to_be_bytes().repeat(8), Some(vec![7; 200]))).collect();
+        table.write(&TableBatch { writes }).unwrap();
+    }
+    drop(table);
+    let before = read_mebibytes("VmHWM");
+    let mut table = open();
+    let scanned = read_mebibytes("VmHWM");
+    // sled counts the files in this directory towards its size.
+    let ballast = path.join("blobs/ballast");
+    std::fs::File::create(&ballast).unwrap().set_len(1 << 30).unwrap();
+    table.flush().unwrap();
+    assert!(!ballast.exists(), "a copy has replaced the table");
+    let (scan, compaction) = (scanned - before, read_mebibytes("VmHWM") - scanned);
+    assert!(scan < 16 && compaction < 35, "the scan took {scan} MiB, and the compaction {compaction} MiB more");
 }
