@@ -324,7 +324,7 @@ impl FollowerCore {
     /// Makes staged changes durable and publishes them. The order matters for a crash: append and fdatasync, write the mark, swap the
     /// state, and only then update the table.
     fn make_durable(&mut self, staged: StagedChanges, handled: &mut HandleOutcome, began: Duration) -> Result<(), FeedError> {
-        let moved = !staged.sets.is_empty();
+        let (moved, before) = (!staged.sets.is_empty(), self.held.state.clone());
         if moved {
             if mutation::is_on(Mutation::PublishedBeforeDurable) {
                 self.swap_state(&staged.held);
@@ -357,7 +357,7 @@ impl FollowerCore {
         }
         handled.acknowledge = self.publish_held(checkpointed)?.or(handled.acknowledge);
         if moved {
-            self.table.push(&staged.sets, &self.held, &mut *self.parts.tables);
+            self.table.push(before, &staged.sets, &self.held, &mut *self.parts.tables);
         } else {
             self.table.remove_values();
         }

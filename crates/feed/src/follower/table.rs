@@ -13,8 +13,12 @@
 //!
 //! sled is much slower than the rest of the follower, which therefore does not wait for it. A batch only points to the state's own records,
 //! and the table's thread encodes them. So the table can be far behind at little cost, and an empty edge is ready before it is filled.
+//! But the queue also keeps records alive that the state has replaced since, so these count with their full size.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use seams::{Table, TableBatch, TableError, TableRead};
@@ -156,15 +160,14 @@ impl TableBehind {
         behind
     }
 
-    /// Hands changes to the table's writer. If the table has failed, it is replaced and filled again.
-    pub(super) fn push(&mut self, sets: &[Arc<ChangeSet>], held: &VerifiedState, tables: &mut dyn Tables) {
-        let mut writes = Writes::default();
-        for change in sets.iter().flat_map(|set| &set.changes) {
-            // Take the record from the held state, because a later change set may have changed it again.
-            writes.add(&change.key, held.state.get(&change.key));
-        }
+    /// Hands the changes between `before` and `held` to the table's writer. If the table has failed, it is replaced and filled again.
+    pub(super) fn push(&mut self, before: Propagated, sets: &[Arc<ChangeSet>], held: &VerifiedState, tables: &mut dyn Tables) {
+        let keys = sets.iter().flat_map(|set| &set.changes).map(|change| &change.key);
+        let (mut writes, bytes) = collect_writes(keys.collect(), &before, &held.state);
+        // Its handles would keep replaced large values from being removed.
+        drop(before);
         put_head(&mut writes.batch, held);
-        if !(self.put_values() && self.hand_over_writes(writes, WAITING_RECORD_BYTES) && self.remove_values()) {
+        if !(self.put_values() && self.hand_over_writes(writes, bytes) && self.remove_values()) {
             self.rebuild(held, tables);
         }
     }
@@ -269,8 +272,8 @@ impl TableBehind {
         self.hand_over_writes(Writes { batch, shared: Vec::new() }, 0)
     }
 
-    /// Queues a batch. Each of its shared records takes `record_bytes` of room there.
-    fn hand_over_writes(&mut self, Writes { batch, shared }: Writes, record_bytes: usize) -> bool {
+    /// Queues a batch. Its shared records take `bytes` of room there.
+    fn hand_over_writes(&mut self, Writes { batch, shared }: Writes, bytes: usize) -> bool {
         self.number += 1;
         let Some(behind) = &self.behind else { return true };
         let records = shared.len();
@@ -279,7 +282,7 @@ impl TableBehind {
                 batch.put(record_key(content.key()), encode_content(&content));
             }
         };
-        let deferred = Deferred { records, bytes: records * record_bytes, encode: Box::new(encode) };
+        let deferred = Deferred { records, bytes, encode: Box::new(encode) };
         let queued = block_on(behind.push_with(self.number, batch, Some(deferred)));
         queued.inspect_err(|error| tracing::error!(error = error as &dyn std::error::Error, "the table rejected a batch")).is_ok()
     }
@@ -334,6 +337,16 @@ impl Writes {
     }
 }
 
+/// Returns the writes for the changed `keys`, and the room that they take in the queue.
+fn collect_writes(keys: BTreeSet<&Key>, before: &Propagated, after: &Propagated) -> (Writes, usize) {
+    let (mut writes, mut bytes) = (Writes::default(), 0);
+    for key in keys {
+        writes.add(key, after.get(key));
+        bytes += WAITING_RECORD_BYTES + before.get(key).and_then(Content::inline).map_or(0, <[u8]>::len);
+    }
+    (writes, bytes)
+}
+
 impl Drop for TableBehind {
     fn drop(&mut self) {
         // The writer's thread still writes what waits and then drops the table, as after `close`.
@@ -355,5 +368,21 @@ fn encode_content(content: &Content) -> Vec<u8> {
 fn put_head(batch: &mut TableBatch, held: &VerifiedState) {
     if let Some(signed) = &held.signed {
         batch.put(HEAD_KEY, head::encode(&held.state.head(), [&signed.encode()[..]]).to_vec());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn queued_writes_count_the_bytes_of_replaced_and_deleted_records_only() {
+        let [replaced, deleted, added] = [1, 2, 3].map(|number| Key::from_bytes([9, number]));
+        let load = |records: [(&Key, usize); 2]| {
+            Propagated::from_records(ChainHead::default(), records.map(|(key, len)| (key.clone(), vec![0; len].into())))
+        };
+        let (before, after) = (load([(&replaced, 2000), (&deleted, 300)]), load([(&replaced, 10), (&added, 5000)]));
+        let (writes, bytes) = collect_writes([&replaced, &deleted, &added].into(), &before, &after);
+        assert_eq!((writes.len(), bytes), (3, 3 * WAITING_RECORD_BYTES + 2300));
     }
 }
