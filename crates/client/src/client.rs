@@ -17,7 +17,6 @@ use tonic::{
     metadata::{Ascii, MetadataValue},
     transport::Channel,
 };
-use types::RequestId;
 use wire::{ErrorKind, PublicError, REQUEST_ID_METADATA};
 
 use crate::{
@@ -89,7 +88,7 @@ const ATTEMPT_MIN: Duration = Duration::from_millis(200);
 
 impl Ticket {
     pub(crate) fn read() -> Self {
-        Self { id: make_request_id(), repeatable: true, changes: false, failover: Failover::WhenUnhealthy }
+        Self { id: retry::make_request_id(), repeatable: true, changes: false, failover: Failover::WhenUnhealthy }
     }
 
     /// Makes the ticket of a lookup, which should cost as little as possible. If it fails, the edge gives it an id.
@@ -105,7 +104,7 @@ impl Ticket {
     /// For a change. It uses the caller's request id, or puts a fresh one into the request.
     pub(crate) fn change(request_id: &mut String) -> Self {
         if request_id.is_empty() {
-            *request_id = make_request_id();
+            *request_id = retry::make_request_id();
         }
         Self { id: request_id.clone(), repeatable: !request_id.is_empty(), changes: true, failover: Failover::WhenUnhealthy }
     }
@@ -114,10 +113,6 @@ impl Ticket {
     pub(crate) fn once() -> Self {
         Self { repeatable: false, changes: true, ..Self::read() }
     }
-}
-
-fn make_request_id() -> String {
-    retry::random().map_or_else(String::new, |bytes| RequestId::from_bytes(bytes).to_string())
 }
 
 impl Client {

@@ -1,8 +1,8 @@
 //! This module decides if a failed call is repeated, and after which pause.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use types::{Backoff, jitter_between};
+use types::{Backoff, RequestId, jitter_between, to_millis};
 use wire::PublicError;
 
 /// The retry policy. The delay doubles from `pause` up to `pause_max`, and is jittered to between 50% and 100% of that value.
@@ -53,6 +53,14 @@ pub(crate) fn random<const N: usize>() -> Option<[u8; N]> {
     Some(bytes)
 }
 
+/// Returns 48 bits of time and 80 random bits, or an empty id if the system has no randomness. Control nodes index requests by id, so
+/// rising ids let a group of writes share the pages that it changes.
+pub(crate) fn make_request_id() -> String {
+    let Some(mut bytes) = random::<16>() else { return String::new() };
+    bytes[..6].copy_from_slice(&to_millis(UNIX_EPOCH.elapsed().unwrap_or_default()).to_be_bytes()[2..]);
+    RequestId::from_bytes(bytes).to_string()
+}
+
 #[cfg(test)]
 mod tests {
     use wire::ErrorKind;
@@ -60,6 +68,15 @@ mod tests {
     use super::*;
 
     const LEFT: Duration = Duration::from_secs(60);
+
+    #[test]
+    fn request_ids_begin_with_the_time_and_are_unique() {
+        let format_now = || format!("{:012x}", UNIX_EPOCH.elapsed().unwrap().as_millis());
+        let before = format_now();
+        let ids: std::collections::BTreeSet<_> = (0..1000).map(|_| make_request_id()).collect();
+        let span = before..=format_now();
+        assert_eq!(ids.iter().filter(|id| id.len() == 32 && span.contains(&id[..12].to_owned())).count(), 1000);
+    }
 
     #[test]
     fn pause_doubles_to_its_bound_and_stays_in_the_upper_half() {
