@@ -21,6 +21,7 @@ use crate::{
 
 /// A leader steps down after this many rounds of clock readings, a second or two each, in which nobody has called it.
 const UNASKED_ROUNDS_MAX: u32 = 5;
+const ROUNDS_BETWEEN_WARNINGS: u32 = 300;
 
 impl<R: Runtime> Voter<R> {
     /// Lets a voter that has just started stand for election without the usual timeout. A sole voter does so at once.
@@ -58,21 +59,33 @@ impl<R: Runtime> Voter<R> {
     /// Runs after each round of clock readings. Behind a firewall that blocks only inbound connections, a leader keeps its quorum, but no
     /// write reaches it. It notices that the others, which answer, have stopped asking for its clock.
     pub(crate) async fn step_down_if_unreachable(&self) {
-        let counts = self.leads() && self.reaches_quorum();
+        let counts = self.leads() && self.reaches_quorum() && self.members().voters.len() > 1;
         let rounds = {
             let mut known = self.clocks.lock();
             known.rounds_unasked = if counts { known.rounds_unasked.saturating_add(1) } else { 0 };
             known.rounds_unasked
         };
         // The successor cannot call this node, so it still names itself as the leader after a transfer.
-        if rounds >= UNASKED_ROUNDS_MAX
-            && self.confirm_leader().await == Some(self.node)
-            && let Some(to) = self.find_successor().await
-            && let Ok(_alone) = self.changing.try_lock()
-        {
-            tracing::warn!(%to, "stepping down as leader because no control node can connect to this one. Check its address and firewall");
-            drop(self.hand_over(Some(to), R::Instant::now()).await);
+        if rounds < UNASKED_ROUNDS_MAX || self.confirm_leader().await != Some(self.node) {
+            return;
         }
+        match self.transfer_to_successor().await {
+            Err(reason) if self.confirm_leader().await == Some(self.node) => {
+                if rounds % ROUNDS_BETWEEN_WARNINGS == UNASKED_ROUNDS_MAX {
+                    tracing::warn!(
+                        reason,
+                        "no control node can connect to this leader, and it cannot step down. Check its address and firewall"
+                    );
+                }
+            }
+            _ => tracing::warn!("stepped down as leader because no control node can connect to this one. Check its address and firewall"),
+        }
+    }
+
+    async fn transfer_to_successor(&self) -> Result<(), String> {
+        let to = self.find_successor().await.ok_or("no other voter confirms that it reaches a quorum")?;
+        let _alone = self.changing.try_lock().map_err(|_| "a membership change is in progress")?;
+        self.hand_over(Some(to), R::Instant::now()).await.map(drop).map_err(|failure| failure.into_reason())
     }
 
     /// Tells if a quorum, counting this node, answered its last round of clock readings.
