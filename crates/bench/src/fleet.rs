@@ -136,13 +136,9 @@ impl Fleet {
 
     /// Adds the edge `name`, and returns the address of its TLS listener. With `vault`, it also has Vault's listener there.
     pub async fn add_tls_edge(&mut self, name: &str, vault: Option<SocketAddr>) -> Result<SocketAddr> {
-        let (tls, entrance) = (self.ports.claim()?, self.open_entrance(v1::NodeRole::Edge, 1).await?);
-        let place = Place { controls: self.voter_addresses(), ..Place::default() };
-        let file = self.configure_edge(name, &place, Some(&entrance), 1)?;
-        let vault = vault.map(|address| format!("\nvault = \"{address}\"")).unwrap_or_default();
-        let text = fs::read_to_string(&file)?.replace(&format!("grpc = \"{}\"", self.address(name)?), &format!("grpc = \"{tls}\"{vault}"));
-        fs::write(file, text)?;
-        self.start_node(name).await.map(|_| tls)
+        let tls = self.ports.claim()?;
+        let place = Place { controls: self.voter_addresses(), tls: Some(tls), vault, ..Place::default() };
+        self.add_edges(vec![(name.to_owned(), place)], &ProgressBar::hidden()).await.map(|()| tls)
     }
 
     /// Starts either new edges or new relays, lets them join, and waits until all are ready.

@@ -21,6 +21,10 @@ pub struct Place {
     pub controls: Vec<SocketAddr>,
     /// It feeds others at this address.
     pub listen: Option<SocketAddr>,
+    /// Overrides the address of its TLS listener.
+    pub tls: Option<SocketAddr>,
+    /// It serves Vault's API at this address.
+    pub vault: Option<SocketAddr>,
 }
 
 impl NodeConfig<'_> {
@@ -36,7 +40,9 @@ impl NodeConfig<'_> {
     /// `[control]`.
     pub fn render_edge(&self, edge: &Place, reader: Option<(&str, &str)>) -> String {
         let (socket, uid) = (self.directory.join(format!("{}.sock", self.name)), rustix::process::getuid().as_raw());
-        let mut text = self.render() + &format!("unix = {{ path = {socket:?}, mode = \"0600\" }}\n");
+        let mut text = Self { grpc: edge.tls.unwrap_or(self.grpc), ..*self }.render();
+        text += &format!("unix = {{ path = {socket:?}, mode = \"0600\" }}\n");
+        text.extend(edge.vault.map(|address| format!("vault = \"{address}\"\n")));
         text.extend(edge.listen.map(|listen| format!("\n[relay]\nlisten = \"{listen}\"\nonly = {}\n", reader.is_none())));
         text.extend(
             reader.map(|(account, pattern)| format!("\n[[peer]]\nuid = {uid}\naccount = {account:?}\nconsumers = [{pattern:?}]\n")),

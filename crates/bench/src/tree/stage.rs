@@ -105,7 +105,7 @@ impl Run<'_> {
     /// Starts a relay for each list of control nodes. They are named by [`relay_name`]. Returns their addresses.
     pub(super) async fn add_relays(&self, fleet: &mut Fleet, upstreams: Vec<Vec<SocketAddr>>) -> Result<Vec<SocketAddr>> {
         let addresses = upstreams.iter().map(|_| fleet.claim_port()).collect::<Result<Vec<_>>>()?;
-        let places = upstreams.into_iter().zip(&addresses).map(|(controls, at)| Place { controls, listen: Some(*at), relays: Vec::new() });
+        let places = upstreams.into_iter().zip(&addresses).map(|(controls, at)| Place { controls, listen: Some(*at), ..Place::default() });
         let relays = places.enumerate().map(|(number, place)| (relay_name(number), place)).collect();
         fleet.add_edges(relays, &self.ground.bar("starting relays", addresses.len() as u64)).await?;
         Ok(addresses)

@@ -26,6 +26,7 @@ impl Fleet {
             controls: if relays.is_empty() { self.list_controls_except(name) } else { Vec::new() },
             relays: relays.iter().map(|relay| self.read_relay_port(relay)).collect(),
             listen: (tier != Tier::Edge).then(|| self.ports.claim().expect("a free port")),
+            ..Place::default()
         };
         let text = self.describe_node(name, Some((token.as_ref(), &[]))).render_edge(&place, (tier != Tier::Relay).then_some(READER));
         let text = text + QUICK_RECONNECT + "reads_every = \"100ms\"\n";
