@@ -19,6 +19,7 @@ use crate::{
 const CALLERS: [u32; 2] = [1, 64];
 const VAULT: &str = "Vault";
 const AUDITED_VAULT: &str = "Vault, audited";
+const VAULT_ATTEMPTS: u32 = 4;
 
 /// Makes `wrk` end its output with a line of JSON.
 const SUMMARY: &str = r#"
@@ -43,7 +44,8 @@ struct Load {
     system: String,
     promise: &'static str,
     pids: Vec<u32>,
-    url: String,
+    address: SocketAddr,
+    path: String,
     header: String,
     /// Lua that builds each request. Without it, every request is a `GET` of the URL.
     script: String,
@@ -51,8 +53,8 @@ struct Load {
 
 impl Load {
     fn read(system: &str, promise: &'static str, pids: &[u32], (address, path): (SocketAddr, &str), header: &str) -> Self {
-        let url = format!("https://{address}{path}");
-        Self { system: system.to_owned(), promise, pids: pids.to_vec(), url, header: header.to_owned(), script: String::new() }
+        let (system, path, header) = (system.to_owned(), path.to_owned(), header.to_owned());
+        Self { system, promise, pids: pids.to_vec(), address, path, header, script: String::new() }
     }
 
     /// Makes each request write to the next key, whose number is appended to the URL. `body` has `VALUE` in place of the value.
@@ -66,23 +68,37 @@ impl Load {
         Self { script, ..self }
     }
 
-    async fn measure(&self, plan: &Plan, callers: u32) -> Row {
+    /// With its recommended timing, Vault can lose its leader when the load takes all cores. Such a run is repeated at the new leader.
+    async fn measure_vault(&self, plan: &Plan, callers: u32, vault: &mut Vault, said: &impl Fn(&str)) -> Result<Row, String> {
+        for _ in 1..VAULT_ATTEMPTS {
+            match self.measure(plan, callers, vault.find_active().await).await {
+                Err(output) => said(&format!("repeating a run in which Vault failed requests:\n{output}")),
+                row => return row,
+            }
+        }
+        self.measure(plan, callers, vault.find_active().await).await
+    }
+
+    /// Returns the output of `wrk` if a request fails.
+    async fn measure(&self, plan: &Plan, callers: u32, address: SocketAddr) -> Result<Row, String> {
         let folder = plan.folder();
         let script = folder.path().join("load.lua");
-        std::fs::write(&script, self.script.clone() + SUMMARY).expect("a file");
+        let (name, token) = self.header.split_once(": ").expect("a header");
+        std::fs::write(&script, format!("wrk.headers['{name}'] = '{token}'\n{}{SUMMARY}", self.script)).expect("a file");
         let mut wrk = tokio::process::Command::from(command(&plan.programs.join("wrk")));
         // The time includes the TLS handshakes, which can take Vault a second for 64 callers on a busy machine.
         let seconds = plan.duration.max(Duration::from_secs(2)).as_secs();
-        wrk.args(["-t1", &format!("-c{callers}"), &format!("-d{seconds}s"), "-H", "Content-Type: application/json", "-H", &self.header]);
+        wrk.args(["-t1", &format!("-c{callers}"), &format!("-d{seconds}s"), "-H", "Content-Type: application/json"]);
         wait_until_idle(Duration::from_millis(200), &self.pids).await;
         let before = coarse_processor_time(&self.pids);
-        let output = wrk.arg("-s").arg(script).arg(&self.url).kill_on_drop(true).output().await.expect("wrk starts");
+        let output =
+            wrk.arg("-s").arg(script).arg(format!("https://{address}{}", self.path)).kill_on_drop(true).output().await.expect("wrk starts");
         let spent = coarse_processor_time(&self.pids).saturating_sub(before);
         let text = String::from_utf8_lossy(&output.stdout);
         let summary = serde_json::from_str::<Summary>(text.lines().last().unwrap_or_default()).ok();
         let summary = summary.filter(|summary| summary.errors == 0 && summary.requests > 0);
-        let summary = summary.unwrap_or_else(|| panic!("{}: {text}{}", self.system, String::from_utf8_lossy(&output.stderr)));
-        Row {
+        let summary = summary.ok_or_else(|| format!("{text}{}", String::from_utf8_lossy(&output.stderr)))?;
+        Ok(Row {
             case: people(callers, "caller"),
             system: self.system.clone(),
             promise: self.promise.to_owned(),
@@ -92,7 +108,7 @@ impl Load {
             p99_us: Some(summary.p99),
             server_cpu_us: Some(spent.as_secs_f64() * 1e6 / summary.requests as f64),
             ..Row::default()
-        }
+        })
     }
 }
 
@@ -119,7 +135,7 @@ pub(crate) async fn measure(plan: &Plan, program: &Path, said: &impl Fn(&str)) -
         writes.push(load.write(plan, "PATCH", r#"{"value":"VALUE"}"#));
         clusters.push((system, ours));
     }
-    let writes = measure_rounds(plan, &writes, &mut vault, &|round| said(&format!("https writes, round {round}"))).await;
+    let writes = measure_rounds(plan, &writes, &mut vault, &|text| said(&format!("https writes, {text}"))).await;
 
     // The edges start only now, because in a real fleet they do not share the control nodes' cores.
     let mut ports = Ports::default();
@@ -136,7 +152,7 @@ pub(crate) async fn measure(plan: &Plan, program: &Path, said: &impl Fn(&str)) -
         let header = format!("X-Vault-Token: {}", *token);
         reads.extend(vault_api.map(|address| Load::read("cinnabar, Vault API", promise, &pids, (address, &first), &header)));
     }
-    let reads = measure_rounds(plan, &reads, &mut vault, &|round| said(&format!("https reads, round {round}"))).await;
+    let reads = measure_rounds(plan, &reads, &mut vault, &|text| said(&format!("https reads, {text}"))).await;
 
     let note = format!("Three nodes, fsync on. `wrk` writes {} keys in turn at the leader, through KV version 2 or REST.", plan.keys);
     let writes = Section::of("Writes over HTTPS", &note, By::Rate, VAULT, &writes);
@@ -157,17 +173,21 @@ async fn add_imported_secret(ours: &Ours, value: &str) {
     client.bind(v1::BindRequest { consumer, name, target, ..Default::default() }).await.expect("a binding");
 }
 
-async fn measure_rounds(plan: &Plan, loads: &[Load], vault: &mut Vault, said: &impl Fn(u32)) -> Vec<Vec<Row>> {
+async fn measure_rounds(plan: &Plan, loads: &[Load], vault: &mut Vault, said: &impl Fn(&str)) -> Vec<Vec<Row>> {
     let mut rounds = Vec::new();
     for round in 1..=plan.rounds {
-        said(round);
+        said(&format!("round {round}"));
         let mut rows = Vec::new();
         for load in loads {
             if load.system == AUDITED_VAULT {
                 vault.set_audit(true).await;
             }
             for callers in CALLERS {
-                rows.push(load.measure(plan, callers).await);
+                let row = match load.system.as_str() {
+                    VAULT | AUDITED_VAULT => load.measure_vault(plan, callers, vault, said).await,
+                    _ => load.measure(plan, callers, load.address).await,
+                };
+                rows.push(row.unwrap_or_else(|output| panic!("{}: {output}", load.system)));
             }
             if load.system == AUDITED_VAULT {
                 vault.set_audit(false).await;

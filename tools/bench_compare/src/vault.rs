@@ -91,6 +91,16 @@ impl Vault {
         self.nodes.iter().map(Peer::pid).collect()
     }
 
+    /// Waits for an active node. A standby would forward each request to it, and so understate Vault's rate.
+    pub(crate) async fn find_active(&mut self) -> SocketAddr {
+        self.address = until("an active node of Vault", async || {
+            let status = self.try_call(self.address, "status")?;
+            status["leader_address"].as_str().and_then(|url| url.strip_prefix("https://")?.parse().ok()).ok_or_else(|| status.to_string())
+        })
+        .await;
+        self.address
+    }
+
     /// Turns the audit device on or off. Its file is removed afterwards, because it grows by megabytes each second.
     pub(crate) async fn set_audit(&mut self, is_on: bool) {
         let file = self.folder.join("audit.log");
