@@ -13,7 +13,7 @@ use crate::{
     Runtime,
     clock::judge::Verdict,
     error::StopReason,
-    network::{decode_forward, encode_forward},
+    network::{LeaderAnswer, decode_forward, encode_forward},
     peer::PeerRpc,
     raft::Fatal,
     voter::{Voter, back_off},
@@ -21,7 +21,6 @@ use crate::{
 
 /// A leader steps down after this many rounds of clock readings, a second or two each, in which nobody has called it.
 const UNASKED_ROUNDS_MAX: u32 = 5;
-const ROUNDS_BETWEEN_WARNINGS: u32 = 300;
 
 impl<R: Runtime> Voter<R> {
     /// Lets a voter that has just started stand for election without the usual timeout. A sole voter does so at once.
@@ -69,23 +68,37 @@ impl<R: Runtime> Voter<R> {
         if rounds < UNASKED_ROUNDS_MAX || self.confirm_leader().await != Some(self.node) {
             return;
         }
-        match self.transfer_to_successor().await {
-            Err(reason) if self.confirm_leader().await == Some(self.node) => {
-                if rounds % ROUNDS_BETWEEN_WARNINGS == UNASKED_ROUNDS_MAX {
-                    tracing::warn!(
-                        reason,
-                        "no control node can connect to this leader, and it cannot step down. Check its address and firewall"
-                    );
-                }
+        let successor = self.find_successor().await;
+        if self.clocks.lock().rounds_unasked == 0 {
+            // A call has arrived meanwhile.
+            return;
+        }
+        let transferred = self.transfer_to(successor).await;
+        let mut known = self.clocks.lock();
+        match transferred {
+            Ok(to) => {
+                known.rounds_unasked = 0;
+                tracing::warn!(%to, "stepped down as leader because no control node can connect to this one. Check its address and firewall");
             }
-            _ => tracing::warn!("stepped down as leader because no control node can connect to this one. Check its address and firewall"),
+            Err(reason) if !known.has_warned_unreachable => {
+                known.has_warned_unreachable = true;
+                tracing::warn!(
+                    reason,
+                    "no control node can connect to this leader, and it cannot step down. Check its address and firewall"
+                );
+            }
+            Err(_) => {}
         }
     }
 
-    async fn transfer_to_successor(&self) -> Result<(), String> {
-        let to = self.find_successor().await.ok_or("no other voter confirms that it reaches a quorum")?;
+    async fn transfer_to(&self, successor: Option<NodeId>) -> Result<NodeId, String> {
+        let to = successor.ok_or("no other voter confirms that it reaches a quorum")?;
         let _alone = self.changing.try_lock().map_err(|_| "a membership change is in progress")?;
-        self.hand_over(Some(to), R::Instant::now()).await.map(drop).map_err(|failure| failure.into_reason())
+        match self.hand_over(Some(to), R::Instant::now()).await {
+            // The transfer has begun, and openraft never cancels one. This node cannot hear how it ends.
+            Ok(_) | Err(LeaderAnswer::NotDone(_)) => Ok(to),
+            Err(failure) => Err(failure.into_reason()),
+        }
     }
 
     /// Tells if a quorum, counting this node, answered its last round of clock readings.

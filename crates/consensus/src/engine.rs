@@ -168,7 +168,8 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
                 PeerRpc::Progress => Ok(encode_forward(&self.overview_here())),
                 PeerRpc::Reach => Ok(encode_forward(&self.reaches_quorum())),
                 PeerRpc::Clock => {
-                    self.clocks.lock().rounds_unasked = 0;
+                    let mut known = self.clocks.lock();
+                    (known.rounds_unasked, known.has_warned_unreachable) = (0, false);
                     Ok(encode_forward(&self.clock.wall().get()))
                 }
                 PeerRpc::Snapshot => {

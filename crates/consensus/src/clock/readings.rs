@@ -26,6 +26,7 @@ pub(crate) struct ClockReadings {
     pub(crate) handed_over_at: Option<Duration>,
     /// How often in a row this node has read a quorum's clocks since any node asked for its own.
     pub(crate) rounds_unasked: u32,
+    pub(crate) has_warned_unreachable: bool,
 }
 
 impl ClockReadings {

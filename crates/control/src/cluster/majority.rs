@@ -98,8 +98,8 @@ fn explain_no_leader(core: &Core) -> String {
     let unheard = core.name_unheard_voters();
     let unheard = if unheard.is_empty() { String::new() } else { format!("; unreachable from this node: {}", unheard.join(", ")) };
     format!(
-        "no leader with a quorum for {} s, so this node cannot accept writes: restart the other voters or fix the network. If their \
-         addresses have changed, set `voters.moved`{unheard}",
+        "no leader with a quorum for {} s, so this node cannot accept writes: start any stopped voters, and check the network and this \
+         node's firewall. If the voters' addresses have changed, set `voters.moved`{unheard}",
         core.time_without_leader().as_secs()
     )
 }
