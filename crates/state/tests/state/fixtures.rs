@@ -7,15 +7,17 @@
 //! | `level-5` to `level-8` | clusters that begin one level lower and rise to that level, with each command that is new there |
 //! | `level-8-workers` | the commands of the script `worker_changes`: workers of level 7 rise to level 8, and change there |
 //! | `level-8-issuers`, `level-8-rollouts` | each command about these |
-//! | `level-9-node-keys`, `level-9-time` | the same. Level 9 is not released, so `CINNABAR_REGENERATE=1` writes them again |
+//! | `level-9-*` | each command and modifier that is new at level 9; `level-9-upgrade` rises to it during a rollout |
 //!
 //! Never regenerate the files of a released level. For a new level, add another log and its results. [`encode`] and [`outcome`] make them
 //! from the commands of a cluster that rises to this level.
 
 use std::{fmt::Write as _, path::Path};
 
-use state::{Command, State};
-use types::{Hash, LogIndex};
+use state::{Command, CommandKind, State};
+use types::{FeatureLevel, Hash, LogIndex};
+
+const LAST_RELEASED: FeatureLevel = FeatureLevel::new(9);
 
 fn encode(log: &[Command]) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -65,23 +67,17 @@ fn outcome(log: &[Command]) -> String {
 
 #[test]
 fn stored_logs_keep_their_answers_and_hashes() {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures");
-    let unreleased = [("level-9-node-keys", crate::node_keys::make_log()), ("level-9-time", crate::time_reset::make_log())];
-    for (name, log) in unreleased.iter().filter(|_| std::env::var_os("CINNABAR_REGENERATE").is_some()) {
-        std::fs::write(folder.join(format!("{name}.log")), encode(log)).unwrap();
-        std::fs::write(folder.join(format!("{name}.txt")), outcome(log)).unwrap();
-    }
-    let released = ["founded-at-4", "level-1", "level-2", "level-3", "level-4", "level-5", "level-6", "level-7"];
-    for name in released
-        .into_iter()
-        .chain(["level-8", "level-8-workers", "level-8-issuers", "level-8-rollouts"])
-        .chain(unreleased.map(|(name, _)| name))
-    {
-        let stored = std::fs::read(folder.join(format!("{name}.log"))).unwrap();
-        let (commands, answers) = (decode(&stored), folder.join(format!("{name}.txt")));
-        let expected = std::fs::read_to_string(answers).unwrap();
-        assert_eq!(outcome(&commands), expected, "{name}");
+    let files = std::fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures")).unwrap().map(|entry| entry.unwrap().path());
+    // No command has the kind `SetVariables`, which only the audit log uses.
+    let mut missing: Vec<_> =
+        CommandKind::ALL.iter().filter(|kind| kind.level() == LAST_RELEASED && **kind != CommandKind::SetVariables).collect();
+    for file in files.filter(|file| file.extension().is_some_and(|extension| extension == "log")) {
+        let stored = std::fs::read(&file).unwrap();
+        let commands = decode(&stored);
+        assert_eq!(outcome(&commands), std::fs::read_to_string(file.with_extension("txt")).unwrap(), "{file:?}");
         // Commands are still encoded in the same way.
-        assert!(encode(&commands) == stored, "{name}");
+        assert!(encode(&commands) == stored, "{file:?}");
+        missing.retain(|kind| commands.iter().all(|command| command.body.kind() != **kind));
     }
+    assert!(missing.is_empty(), "no stored log has {missing:?}; a new command needs a feature level above {LAST_RELEASED}");
 }

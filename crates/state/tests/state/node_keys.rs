@@ -1,7 +1,7 @@
 //! A node replaces its registered keys.
 
 use state::{
-    Command, CommandBody, NewSignerSet, RefusalKind,
+    CommandBody, NewSignerSet, RefusalKind,
     record::{MemberKey, SetSignature},
 };
 use types::{KekEpoch, KeyDomain, NodeId};
@@ -26,10 +26,6 @@ fn replace_both() -> World {
     let set = NewSignerSet { version: 2, threshold: 1, keys: vec![MemberKey { node: CONTROL, key: [10; 32] }], signatures };
     replace(&mut world, CONTROL, (1, 10), Some(set)).unwrap();
     world
-}
-
-pub(crate) fn make_log() -> Vec<Command> {
-    replace_both().log
 }
 
 #[test]

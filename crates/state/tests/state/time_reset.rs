@@ -1,6 +1,6 @@
 //! Log time moves back by a command, and only by that.
 
-use state::{Command, CommandBody, Grant, GrantScope, Role, State, record::NodeRole};
+use state::{CommandBody, Grant, GrantScope, Role, State, record::NodeRole};
 use types::{NodeId, UnixMillis};
 
 use crate::world::{World, account, dek, hash, new_dek, new_node, new_secret, operator, request, sealed, secret, store, token};
@@ -47,14 +47,6 @@ fn run_ahead() -> World {
         .result
         .unwrap();
     world
-}
-
-pub(crate) fn make_log() -> Vec<Command> {
-    let mut world = run_ahead();
-    world.root(RESET).result.unwrap();
-    world.clock = State::make_stamp(1, NOW).get() + 1000;
-    world.own(CommandBody::ContinueTimeReset).result.unwrap();
-    world.log
 }
 
 #[test]
