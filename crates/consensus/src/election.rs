@@ -1,8 +1,8 @@
 //! Elections that do not wait for Raft's timeout: when a voter starts, when the leader's process has exited, and when nobody can call the
 //! leader.
 //!
-//! The first two begin with pre-votes. A leader with a quorum rejects those, and so does every voter that still holds its lease. So one voter that is
-//! mistaken cannot cause an election.
+//! The first two begin with pre-votes. A leader with a quorum rejects those, and so does every voter that holds a lease. So one voter that
+//! is mistaken cannot cause an election.
 
 use std::sync::Arc;
 
@@ -127,9 +127,20 @@ impl<R: Runtime> Voter<R> {
         let Some(rank) = rank.filter(|_| vote.committed && vote.leader_id.term == term && leader != self.node) else { return Ok(()) };
         // openraft ends a lease only for a transfer of leadership. One to the old leader itself makes nobody a candidate. Reads and writes
         // do not rely on leases, so this is safe even if the leader is alive.
+        *self.lease_dropped.lock() = Some(R::Instant::now());
         drop(self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, leader.get(), None)).await?);
         // All survivors get here at the same moment. They take turns, or they would split the vote.
         R::sleep(self.timing.election_min / 4 * rank as u32).await;
         self.ask_for_pre_votes(last_contact).await
+    }
+
+    /// Tells if a leader is in contact again after this node dropped its lease. openraft would grant pre-votes for the rest of the term, so
+    /// two mistakes that are days apart would add up to an election.
+    pub(crate) async fn has_regained_lease(&self) -> bool {
+        let Some(dropped) = *self.lease_dropped.lock() else { return false };
+        // The last messages of a leader that has exited may still be on their way.
+        let since = dropped + self.timing.heartbeat / 2;
+        let contact = self.raft.with_raft_state(|state| state.vote_last_modified().filter(|_| state.vote_ref().committed)).await;
+        contact.is_ok_and(|contact| contact.is_some_and(|at| at > since && R::Instant::now() - at < self.timing.election_max))
     }
 }

@@ -179,6 +179,7 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
                     let taken = R::spawn(async move { voter.server.handle(rpc, request).await });
                     taken.await.map_err(|_| PeerError::Stopped)?
                 }
+                PeerRpc::PreVote if self.has_regained_lease().await => self.server.reject_pre_vote().await,
                 _ => self.server.handle(rpc, request).await,
             }
         })

@@ -116,6 +116,7 @@ pub(crate) async fn start<R: Runtime>(options: Options) -> Result<Arc<dyn Engine
         changing: tokio::sync::Mutex::new(()),
         clocks: ClockReadings::new(clock.monotonic()).into(),
         clock,
+        lease_dropped: None.into(),
         timing,
         limits,
         gather: Gather::new(),

@@ -60,6 +60,8 @@ pub(crate) struct Voter<R: Runtime> {
     pub(crate) clock: Arc<dyn Clock>,
     /// The clocks of the other voters, as far as they are known.
     pub(crate) clocks: Mutex<ClockReadings>,
+    /// When this node last dropped its lease because the leader seemed to have exited.
+    pub(crate) lease_dropped: Mutex<Option<R::Instant>>,
     pub(crate) timing: Timing,
     pub(crate) limits: Limits,
     /// Proposals that wait to enter the log here.

@@ -7,7 +7,7 @@ use std::sync::{
 
 use bytes::Bytes;
 use futures::{StreamExt, stream::BoxStream};
-use openraft::raft::AppendEntriesResponse;
+use openraft::raft::{AppendEntriesResponse, VoteResponse};
 use parking_lot::Mutex;
 
 use super::calls::{self, SnapshotAnswer, SnapshotChunk};
@@ -71,6 +71,11 @@ impl<R: Runtime> Server<R> {
                 Err(PeerError::Malformed { rpc, detail: "not a Raft protocol request".to_owned() })
             }
         }
+    }
+
+    pub(crate) async fn reject_pre_vote(&self) -> Result<Bytes, PeerError> {
+        let answer = self.raft.with_raft_state(|state| VoteResponse::new(state.vote_ref(), None, false)).await;
+        answer.map(|answer| calls::encode_vote_answer::<R>(&answer)).map_err(|_| PeerError::Stopped)
     }
 
     /// Answers a stream of appends, in order. The stream ends after the first answer that is not a success, as openraft's does, and at a

@@ -307,6 +307,30 @@ fn mistaken_voter_and_outdated_suspicions_cause_no_election_on_a_lossy_network()
 }
 
 #[test]
+fn voters_mistaken_in_turn_cause_no_election_and_still_replace_a_leader_that_exits() {
+    for seed in 0..10 {
+        simulate(seed, async {
+            let cluster = Cluster::start(seed, 0).await;
+            assert!(cluster.write(0).await);
+            cluster.agree().await;
+            let led = cluster.leader().await;
+            let (leader, term) = (cluster.nodes()[led], cluster.voters[led].status().term);
+            let [one, other] = [1, 2].map(|step| &cluster.voters[(led + step) % 3]);
+            for mistaken in [one, other, one] {
+                mistaken.replace_leader(leader, term).await;
+                SimRuntime::sleep(Duration::from_secs(1)).await;
+            }
+            assert!(cluster.voters.iter().all(|voter| voter.status().term == term), "seed {seed}");
+            cluster.net.isolate(leader, &cluster.nodes());
+            let exited = SimClock.monotonic();
+            let write = async { one.propose(create_account_once(1)).await.map(|_| SimClock.monotonic() - exited) };
+            let (pause, (), ()) = futures::join!(write, one.replace_leader(leader, term), other.replace_leader(leader, term));
+            assert!(*pause.as_ref().unwrap() < Timing::default().election_min, "seed {seed}: {pause:?}");
+        });
+    }
+}
+
+#[test]
 fn voter_far_behind_gets_a_snapshot_and_follows_on() {
     simulate(8, async {
         let mut cluster = Cluster::with_short_logs(8).await;
