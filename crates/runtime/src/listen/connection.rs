@@ -126,10 +126,11 @@ pub struct Connection<S> {
     peer: Peer,
     _slot: Slot,
     /// Completes when the slot was given to another connection.
-    displaced: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
+    displaced: Pin<Box<WaitForCancellationFutureOwned>>,
     cut: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
     /// Completes when nobody vouches for the peer's certificate any more.
     dropped: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
+    is_cut: bool,
 }
 
 impl<S> std::fmt::Debug for Connection<S> {
@@ -140,9 +141,9 @@ impl<S> std::fmt::Debug for Connection<S> {
 
 impl<S> Connection<S> {
     pub(super) fn new(stream: S, transport: Transport, slot: Slot, dropped: Option<CancellationToken>) -> Self {
-        let displaced = Some(Box::pin(slot.cut().clone().cancelled_owned()));
+        let displaced = Box::pin(slot.cut().clone().cancelled_owned());
         let dropped = dropped.map(|token| Box::pin(token.cancelled_owned()));
-        Self { stream, peer: Peer(Arc::new((transport, slot.handle()))), _slot: slot, displaced, cut: None, dropped }
+        Self { stream, peer: Peer(Arc::new((transport, slot.handle()))), _slot: slot, displaced, cut: None, dropped, is_cut: false }
     }
 
     /// Makes the connection break when `token` is cancelled. This also ends a stream that its client leaves open.
@@ -203,36 +204,58 @@ impl<S> Connected for Connection<S> {
     }
 }
 
+impl<S: Unpin> Connection<S> {
+    /// Fails once the connection is cut. Only the task that polled last is woken for that, so one task must both read and write.
+    fn check_cut(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
+        // A future must not be polled again after it has completed.
+        self.is_cut = self.is_cut
+            || self.cut.as_mut().is_some_and(|cut| cut.as_mut().poll(cx).is_ready())
+            || self.dropped.as_mut().is_some_and(|dropped| dropped.as_mut().poll(cx).is_ready())
+            || self.displaced.as_mut().poll(cx).is_ready();
+        if self.is_cut {
+            self.cut = None;
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
+        Ok(())
+    }
+
+    /// A server does not read while its write is blocked, so the write must notice a cut. One that does not block still succeeds, which
+    /// lets TLS send its closing alert.
+    fn write_unless_cut<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        write: impl FnOnce(Pin<&mut S>, &mut Context<'_>) -> Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
+        let written = write(Pin::new(&mut self.stream), cx);
+        if written.is_pending() {
+            self.check_cut(cx)?;
+        }
+        written
+    }
+}
+
 impl<S: AsyncRead + Unpin> AsyncRead for Connection<S> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let ended = |waiting: &mut Option<Pin<Box<WaitForCancellationFutureOwned>>>, cx: &mut Context<'_>| {
-            waiting.as_mut().is_some_and(|cut| cut.as_mut().poll(cx).is_ready())
-        };
-        let is_cut = self.cut.as_mut().is_some_and(|cut| cut.as_mut().poll(cx).is_ready());
-        if is_cut || ended(&mut self.dropped, cx) || ended(&mut self.displaced, cx) {
-            // A future must not be polled again after it has completed.
-            (self.cut, self.dropped, self.displaced) = (None, None, None);
-            return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
-        }
+        self.check_cut(cx)?;
         Pin::new(&mut self.stream).poll_read(cx, buffer)
     }
 }
 
 impl<S: AsyncWrite + Unpin> AsyncWrite for Connection<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
+        self.write_unless_cut(cx, |stream, cx| stream.poll_write(cx, bytes))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+        self.write_unless_cut(cx, AsyncWrite::poll_flush)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+        self.write_unless_cut(cx, AsyncWrite::poll_shutdown)
     }
 
     fn poll_write_vectored(mut self: Pin<&mut Self>, cx: &mut Context<'_>, slices: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+        self.write_unless_cut(cx, |stream, cx| stream.poll_write_vectored(cx, slices))
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -65,6 +65,25 @@ async fn unix_connection_over_the_limit_is_closed_and_a_freed_slot_is_used() {
 }
 
 #[tokio::test]
+async fn cut_fails_a_blocked_write_and_every_later_read() {
+    let temporary = tempfile::tempdir().unwrap();
+    let (listen, tasks, cut) = (unix_listen(&temporary), tasks(), tokio_util::sync::CancellationToken::new());
+    let mut stream = accept_unix(bind_unix(&listen).unwrap(), &limits(1), &tasks);
+    let mut client = UnixStream::connect(&listen.path).await.unwrap();
+    client.write_all(b"request").await.unwrap();
+    let mut connection = stream.next().await.unwrap().unwrap().cut_by(cut.clone());
+    connection.write_all(b"fits").await.unwrap();
+    let writing = tokio::spawn(async move {
+        let written = connection.write_all(&vec![0; 16 << 20]).await;
+        [written, connection.read(&mut [0; 1]).await.map(drop), connection.read(&mut [0; 1]).await.map(drop)]
+    });
+    // This test has one thread, so the write is blocked by the time its first byte is read.
+    client.read_exact(&mut [0; 5]).await.unwrap();
+    cut.cancel();
+    assert_eq!(writing.await.unwrap().map(|result| result.unwrap_err().kind()), [std::io::ErrorKind::ConnectionAborted; 3]);
+}
+
+#[tokio::test]
 async fn unix_connection_is_handed_out_or_reset_when_the_server_stops() {
     // With one slot, the second connection waits for a slot. With many, the last ones wait for room in the stream.
     for (slots, handed_out) in [(1, 1), (2 * READY_MAX, READY_MAX)] {
