@@ -73,10 +73,10 @@ impl ServerTls {
         Ok(Self { current, config: Arc::new(config) })
     }
 
-    /// Allows HTTP/1.1 in addition to HTTP/2, for a listener that serves both.
+    /// Allows HTTP/1.1 and 1.0 in addition to HTTP/2, for a listener that serves both.
     #[must_use]
     pub fn with_http1(mut self) -> Self {
-        Arc::make_mut(&mut self.config).alpn_protocols.push(b"http/1.1".to_vec());
+        Arc::make_mut(&mut self.config).alpn_protocols.extend([b"http/1.1".to_vec(), b"http/1.0".to_vec()]);
         self
     }
 
