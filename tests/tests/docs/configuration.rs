@@ -1,6 +1,6 @@
 //! Generates `docs/reference/configuration.md` and the servers' samples in `deploy` from the code, so that a key is described in one place.
 //!
-//! The tests of `runtime::config` load the samples, which shows that the keys and defaults found here are the real ones.
+//! Each sample must load. The tests of `runtime::config` also show that the defaults found here are the real ones.
 
 use std::fmt::Write as _;
 
@@ -132,7 +132,9 @@ fn write_comment(text: &str) -> String {
 fn configuration_page_and_samples_have_every_key_of_the_code() {
     let files = read_files();
     check_generated("docs/reference/configuration.md", &write_page(&files));
-    for file in files.iter().filter(|file| file.is_server) {
-        check_generated(&format!("deploy/{}.toml", file.name), &write_sample(file));
+    for (file, load_sample) in files.iter().filter_map(|file| Some((file, file.load_sample?))) {
+        let sample = write_sample(file);
+        assert_eq!(load_sample(&sample), Ok(()), "{}", file.name);
+        check_generated(&format!("deploy/{}.toml", file.name), &sample);
     }
 }

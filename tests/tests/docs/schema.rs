@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use gateway::GatewayConfig;
-use runtime::config::{Checks, ControlConfig, EdgeConfig, WorkersConfig};
+use runtime::config::{self, Checks, ControlConfig, EdgeConfig, WorkersConfig};
 use syn::{Attribute, Expr, GenericArgument, Item, Lit, Meta, PathArguments, Type};
 use toml::Value;
 
@@ -17,13 +17,16 @@ pub(crate) struct File {
     /// The top level comes first, and has an empty path.
     pub(crate) sections: Vec<Section>,
     /// Only the files of servers have compiled defaults and a generated sample.
-    pub(crate) is_server: bool,
+    pub(crate) load_sample: Option<LoadSample>,
 }
+
+type LoadSample = fn(&str) -> Result<(), String>;
 
 pub(crate) struct Section {
     /// The name with those of its parents, such as `listen.unix`.
     pub(crate) path: String,
     pub(crate) presence: Presence,
+    is_repeated: bool,
     pub(crate) meaning: String,
     pub(crate) keys: Vec<Key>,
 }
@@ -35,7 +38,6 @@ pub(crate) enum Presence {
     /// If the file leaves the section out, its defaults apply.
     Defaulted,
     Optional,
-    Repeated,
 }
 
 #[derive(PartialEq)]
@@ -59,7 +61,7 @@ impl Section {
 
     /// Returns the line that begins this section in a file.
     pub(crate) fn header(&self) -> String {
-        if self.presence == Presence::Repeated { format!("[[{}]]", self.path) } else { format!("[{}]", self.path) }
+        if self.is_repeated { format!("[[{}]]", self.path) } else { format!("[{}]", self.path) }
     }
 
     /// Returns the full name of a key, or of a section below this one.
@@ -116,7 +118,7 @@ impl Types {
     }
 
     fn read_file(&self, name: &'static str, root: &str) -> File {
-        File { name, sections: self.read_sections(root, String::new(), Presence::Defaulted, ""), is_server: false }
+        File { name, sections: self.read_sections(root, String::new(), Presence::Defaulted, ""), load_sample: None }
     }
 
     fn read_server_file<C: Checks>(&self, name: &'static str, root: &str) -> File {
@@ -145,14 +147,15 @@ impl Types {
                 key.default = table.get(&key.name).map(Value::to_string);
             }
         }
-        File { name, sections, is_server: true }
+        let load: LoadSample = |text| config::parse::<C>("sample".as_ref(), text).map(drop).map_err(|error| error.to_string());
+        File { name, sections, load_sample: Some(load) }
     }
 
     /// Reads a struct as a section, followed by the sections below it. `remark` is the doc comment of the field that holds the struct.
     fn read_sections(&self, name: &str, path: String, presence: Presence, remark: &str) -> Vec<Section> {
         let item = &self.structs[name];
         let meaning = format!("{} {remark}", read_doc(&item.attrs)).trim().to_owned();
-        let mut section = Section { path, presence, meaning, keys: Vec::new() };
+        let mut section = Section { path, presence, is_repeated: false, meaning, keys: Vec::new() };
         let mut below = Vec::new();
         for field in item.fields.iter().filter(|field| !has_serde_option(&field.attrs, "skip")) {
             let (name, doc) = (field.ident.as_ref().unwrap().to_string(), read_doc(&field.attrs));
@@ -161,12 +164,13 @@ impl Types {
             let held = inner.map_or(outer.clone(), |inner| split_type(inner).0);
             if self.structs.contains_key(&held) {
                 let (path, presence) = match outer.as_str() {
-                    "Option" => (path, Presence::Optional),
-                    "Vec" => (path, Presence::Repeated),
+                    "Option" | "Vec" => (path, Presence::Optional),
                     "BTreeMap" => (path + ".NAME", Presence::Optional),
                     _ => (path, Presence::Defaulted),
                 };
-                below.extend(self.read_sections(&held, path, presence, &doc));
+                let mut sections = self.read_sections(&held, path, presence, &doc);
+                sections[0].is_repeated = outer == "Vec";
+                below.extend(sections);
                 continue;
             }
             let (meaning, example) = doc.split_once(" Example: ").map_or((doc.as_str(), None), |(before, rest)| (before, Some(rest)));
