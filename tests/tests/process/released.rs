@@ -245,6 +245,8 @@ fn configuration_files_of_every_release_are_accepted() {
                 check_sample::<EdgeConfig>(&release, "relay.toml", set_optional_keys),
                 check_sample::<WorkersConfig>(&release, "workers.toml", set_optional_keys),
                 check_sample::<GatewayConfig>(&release, "gateway.toml", set_optional_keys),
+                check_sample::<cli::RenderConfig>(&release, "render.toml", set_optional_keys),
+                check_sample::<cli::RotatorConfig>(&release, "rotator.toml", set_optional_keys),
             ];
             let refusals: Vec<_> = errors.into_iter().flatten().collect();
             assert!(refusals.is_empty(), "nodes do not start with the old configuration: {}", refusals.join("; "));
