@@ -386,11 +386,20 @@ impl Drop for SledTable {
 fn open_db(folder: &Path, options: &SledOptions) -> Result<(sled::Db, File), TableError> {
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(io_failed("create"))?;
     let config = sled::Config::new().path(folder).cache_capacity(options.cache_bytes).use_compression(false).flush_every_ms(None);
-    let db = call_sled("open", || config.open())?;
+    let db = open_on_new_thread(&config)?;
     let file = File::open(folder.join("db")).map_err(io_failed("open"))?;
     File::open(folder).and_then(|folder| folder.sync_all()).map_err(io_failed("sync"))?;
     sync_parent(folder)?;
     Ok((db, file))
+}
+
+/// sled's first start allocates 20 MiB of zeroed histograms that it never uses. mimalloc leaves such memory untouched only in a segment
+/// from which no page was freed yet, as a new thread gets. On any other thread, it would all become resident.
+fn open_on_new_thread(config: &sled::Config) -> Result<sled::Db, TableError> {
+    std::thread::scope(|scope| {
+        let opening = std::thread::Builder::new().name("table".into()).spawn_scoped(scope, || call_sled("open", || config.open()));
+        opening.map_err(io_failed("open"))?.join().unwrap_or_else(|_| Err(failed("open", "sled panicked")))
+    })
 }
 
 /// Returns the path `name.suffix` in the same folder.
