@@ -396,9 +396,11 @@ fn open_db(folder: &Path, options: &SledOptions) -> Result<(sled::Db, File), Tab
 /// sled's first start allocates 20 MiB of zeroed histograms that it never uses. mimalloc leaves such memory untouched only in a segment
 /// from which no page was freed yet, as a new thread gets. On any other thread, it would all become resident.
 fn open_on_new_thread(config: &sled::Config) -> Result<sled::Db, TableError> {
-    std::thread::scope(|scope| {
-        let opening = std::thread::Builder::new().name("table".into()).spawn_scoped(scope, || call_sled("open", || config.open()));
-        opening.map_err(io_failed("open"))?.join().unwrap_or_else(|_| Err(failed("open", "sled panicked")))
+    let open = || call_sled("open", || config.open());
+    std::thread::scope(|scope| match std::thread::Builder::new().name("table".into()).spawn_scoped(scope, open) {
+        Ok(opening) => opening.join().unwrap_or_else(|_| Err(failed("open", "sled panicked"))),
+        // An error would make the caller rebuild a healthy table.
+        Err(_) => open(),
     })
 }
 
