@@ -148,10 +148,10 @@ async fn heavy_root_and_kek_rotate_and_values_are_resealed_under_load_and_reader
     }
 
     let job = assert_all_is_new(&operator, count).await;
-    // Edges get the resealed value as a change, so its position moves.
-    assert_eq!(v1::Secret { changed: shown.changed, ..show().await }, shown, "the version, the times and the tag stay the same");
     let (writes, silence) = (writers.acknowledged(), writers.longest_silence());
     judge(&fleet, writers, readers).await;
+    // Edges get the resealed value as a change, so its position moves, and it is pending until they have caught up, as they now have.
+    assert_eq!(v1::Secret { changed: shown.changed, ..show().await }, shown, "the version, the times and the tag stay the same");
     ending.store(true, Ordering::Relaxed);
     let lookups: usize = callers.into_iter().map(|caller| caller.join().unwrap()).sum();
     let (values, millis) = (job.values_resealed, (job.ended_ms - job.began_ms).max(1));
