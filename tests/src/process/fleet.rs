@@ -91,7 +91,7 @@ pub struct Fleet {
 /// Settings for a cluster that is to differ from the usual one.
 #[derive(Clone, Debug, Default)]
 pub struct Extra {
-    /// These lines are added to the configuration file of each control node. `{node}` stands for its name, here and in `edge`.
+    /// Appended to each control node's configuration. Here and in `edge`, `{node}` is its name and `{socket}` its socket path.
     pub control: String,
     /// These lines are added to the configuration file of each edge.
     pub edge: String,
@@ -261,7 +261,7 @@ impl Fleet {
             Role::Control => &self.extra.control,
             Role::Edge => &self.extra.edge,
         };
-        text += &extra.replace("{node}", name);
+        text += &extra.replace("{node}", name).replace("{socket}", &self.socket(name).to_string_lossy());
         fs::write(self.config(name), text).expect("the configuration can be written");
     }
 

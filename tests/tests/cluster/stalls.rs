@@ -55,6 +55,24 @@ async fn leader_whose_disk_hangs_is_replaced_and_turns_clients_away() {
     fleet.until_health(&hung, "/readyz", 200).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn heavy_control_node_whose_disk_hangs_suspends_lookups() {
+    let uid = rustix::process::getuid().as_raw();
+    let account = Fleet::ACCOUNT;
+    let control = format!("[lookups.unix]\npath = '{{socket}}'\n[[peer]]\nuid = {uid}\naccount = '{account}'\nconsumers = ['worker/*']\n");
+    let fleet = Fleet::start_with(3, 0, Extra { control, disks: Disks::Delayable, direct: true, ..Extra::default() }).await;
+    fleet.operator().create_bound("DB", b"one").await;
+    let hung = fleet.leader().await;
+    let look_up = async || fleet.reader(&hung).get("DB").await.map_err(|error| error.to_string());
+    until("a lookup", look_up).await;
+
+    fleet.delay_syncs(&hung, HUNG);
+    until_denied(&fleet, &hung, "DB", ErrorKind::Unavailable).await;
+
+    fleet.delay_syncs(&hung, Duration::ZERO);
+    until("lookups to resume", look_up).await;
+}
+
 /// Hangs the disks of the leader and of one more voter, so that no healthy quorum is left.
 async fn stall_quorum(voters: usize) {
     let mut fleet = start_cluster(voters, 0).await;

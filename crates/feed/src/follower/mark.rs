@@ -188,6 +188,7 @@ pub(super) fn decode(block: &[u8]) -> Option<(u64, HighWaterMark)> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt;
 
     use seams::sim::{Loss, SimDisk, SimEntropy};
     use types::{Generation, Revision};
@@ -220,6 +221,16 @@ mod tests {
             open(&disk).0.write(&mark(revision)).unwrap();
             assert_eq!(open(&disk).1, StoredMark::Mark(mark(revision)));
         }
+    }
+
+    #[test]
+    fn new_mark_file_is_not_sparse() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk: Arc<dyn Disk> = Arc::new(runtime::RealDisk);
+        MarkFile::open(&disk, dir.path()).unwrap();
+
+        let allocated = dir.path().join(NAME).metadata().unwrap().blocks() * 512;
+        assert!(allocated >= 2 * BLOCK as u64, "{allocated}");
     }
 
     #[test]

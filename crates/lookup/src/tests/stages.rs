@@ -15,7 +15,7 @@ use crate::{CandidateResult, Lookup, LookupTarget, Serving, VersionChoice, Watch
 
 const EDGE: NodeId = NodeId::new(7);
 
-fn label_edge(world: &mut World, canary: &str) {
+pub(super) fn label_edge(world: &mut World, canary: &str) {
     let record = NodeRecord {
         name: "edge-7".parse().unwrap(),
         role: NodeRole::Edge,
@@ -30,7 +30,7 @@ fn label_edge(world: &mut World, canary: &str) {
     world.put(TypedKey::Node { node: EDGE }, record.encode());
 }
 
-fn stage(world: &mut World, stages: &[ReachedStage]) {
+pub(super) fn stage(world: &mut World, stages: &[ReachedStage]) {
     let (secret, version) = (world.first(), Version::new(2));
     let reach = Reach { domain: domain(), seed: secret, stages: stages.to_vec() };
     world.put(
@@ -40,7 +40,7 @@ fn stage(world: &mut World, stages: &[ReachedStage]) {
 }
 
 /// Makes an edge whose first secret has version 2 as its candidate.
-fn make_edge() -> World {
+pub(super) fn make_edge() -> World {
     let mut world = World::new();
     world.serving = Arc::new(Serving::new(world.clock.clone(), world.serving.keys().clone()).for_edge(EDGE));
     world.lookup = Arc::new(Lookup::new(world.serving.clone(), &"edge-7".parse().unwrap()));

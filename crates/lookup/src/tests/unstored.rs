@@ -1,9 +1,15 @@
 //! A state that an edge has verified but cannot store takes access away, and grants nothing.
 
-use state::{TypedKey, record::BindingRecord};
-use types::{Scope, UnixMillis};
+use state::{
+    TypedKey,
+    record::{BindingRecord, DroppedRecord, KekEpochRecord, KekState, ReachedStage, ValueRecord},
+};
+use types::{KeyDomain, Scope, UnixMillis, Version};
 
-use super::watches::told;
+use super::{
+    stages::{label_edge, make_edge, stage},
+    watches::told,
+};
 use crate::{LookupError, Watch, world::*};
 
 fn restrict(world: &mut World) {
@@ -90,4 +96,55 @@ fn denial_lasts_until_the_edge_has_caught_up() {
     world.bind("worker/web", "API_KEY", world.to_secret(secret));
     world.publish();
     assert!(world.get().is_ok());
+}
+
+#[test]
+fn aborted_candidate_gives_way_to_the_current_version() {
+    let mut world = make_edge();
+    label_edge(&mut world, "true");
+    stage(&mut world, &[ReachedStage::Label { key: "canary".into(), value: "true".into() }]);
+    world.publish();
+    assert_eq!(world.get(), Ok(("second".to_owned(), 2)));
+
+    let dropped = DroppedRecord { store: STORE, until: START, rollout: None };
+    world.put(TypedKey::Dropped { secret: world.first(), version: Version::new(2) }, dropped.encode());
+    restrict(&mut world);
+    assert_eq!(world.get(), Ok(("first".to_owned(), 1)));
+}
+
+#[test]
+fn value_moved_to_a_foreign_key_domain_is_denied() {
+    let mut world = make_edge();
+    let foreign = KeyDomain::new("eu").unwrap();
+    label_edge(&mut world, "false");
+    for domain in [domain(), foreign.clone()] {
+        let record = KekEpochRecord { domain: domain.clone(), n: epoch(), commitment: [0; 32], state: KekState::Active, created: START };
+        world.put(TypedKey::KekEpoch { domain, epoch: epoch() }, record.encode());
+    }
+    world.publish();
+    assert!(world.get().is_ok());
+
+    for (key, bytes) in &mut world.records {
+        if let Ok(TypedKey::Value { .. }) = key.decode() {
+            *bytes = ValueRecord { domain: foreign.clone(), ..ValueRecord::decode(bytes).unwrap() }.encode();
+        }
+    }
+    restrict(&mut world);
+    assert_eq!(world.get(), Err(LookupError::ForeignDomain { domain: foreign }));
+}
+
+#[tokio::test]
+async fn vault_listing_omits_deleted_and_unscoped_secrets() {
+    let mut world = World::new();
+    let deleted = world.secret("DELETED", "workers", "value");
+    let unscoped = world.secret("UNSCOPED", "workers", "value");
+    world.bind("worker/web", "ALL", world.to_store());
+    world.publish();
+    let list = async |world: &World| world.lookup.with_tree(certified("worker/web"), |tree| tree.list("default")).await.unwrap();
+    assert_eq!(list(&world).await.len(), 3);
+
+    world.remove(TypedKey::Secret { store: STORE, secret: deleted });
+    world.edit(unscoped, |secret| secret.scopes = ["ai-gateway".parse::<Scope>().unwrap()].into_iter().collect());
+    restrict(&mut world);
+    assert_eq!(list(&world).await, ["SECRET".to_owned()].into());
 }
