@@ -12,7 +12,7 @@
 //!   the state at the position that it names, must never go back, and must have reached the position that was demanded.
 //!
 //! **Invariants**
-//! 1. A history is refused only if no correct store could have given it. A missing answer, or a refusal that says nothing about the key,
+//! 1. A history is rejected only if no correct store could have given it. A missing answer, or a rejection that says nothing about the key,
 //!    never counts against the store.
 //! 2. This module does not depend on the product. It uses only its [`Position`].
 //!
@@ -112,7 +112,7 @@ pub struct Lookup {
     pub key: u32,
     /// The edge may answer only if it has reached this position.
     pub demanded: Option<Position>,
-    /// Refusals that say nothing about the key are not recorded.
+    /// Rejections that say nothing about the key are not recorded.
     pub shown: Shown,
     pub began: u64,
     pub ended: u64,

@@ -242,8 +242,8 @@ fn licence_is_allowed_only_if_the_list_satisfies_its_expression() {
     for allowed in ["MIT", "GPL-3.0-only OR MIT", "MIT/Apache-2.0", "(GPL-3.0-only OR MIT) AND ISC"] {
         assert!(is_allowed(allowed), "{allowed}");
     }
-    for refused in ["GPL-3.0-only", "MIT AND GPL-3.0-only", "Apache-2.0 WITH LLVM-exception", "none", "", "(MIT"] {
-        assert!(!is_allowed(refused), "{refused}");
+    for rejected in ["GPL-3.0-only", "MIT AND GPL-3.0-only", "Apache-2.0 WITH LLVM-exception", "none", "", "(MIT"] {
+        assert!(!is_allowed(rejected), "{rejected}");
     }
 }
 

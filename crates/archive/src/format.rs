@@ -114,7 +114,7 @@ impl Header {
             saved_by: NodeId::new(fields.u64()?),
             software: {
                 let [length] = fields.array()?;
-                // People will see this text, so refuse control characters.
+                // People will see this text, so reject control characters.
                 std::str::from_utf8(fields.take(length.into())?).ok().filter(|text| !text.chars().any(char::is_control))?.to_owned()
             },
             envelopes: {

@@ -77,16 +77,16 @@ fn archive_hides_names_comments_and_hashes() {
 fn archive_opens_for_no_other_key() {
     let world = World::new(0);
     let stranger = NodeKeyPair::generate(&SimEntropy::new(99)).unwrap();
-    let refused = open(&world.archive()[..], &stranger, Origin::Unproven).err().unwrap();
-    assert!(matches!(refused, ArchiveError::NotForThisKey { .. }));
+    let rejected = open(&world.archive()[..], &stranger, Origin::Unproven).err().unwrap();
+    assert!(matches!(rejected, ArchiveError::NotForThisKey { .. }));
     assert_eq!(
-        refused.to_string(),
+        rejected.to_string(),
         "this key matches none of the backup's 2 recipients (node 1, recovery key): use the recovery key or a control node's envelope key"
     );
 }
 
 #[test]
-fn archive_with_any_byte_changed_cut_or_added_is_refused_without_a_key() {
+fn archive_with_any_byte_changed_cut_or_added_is_rejected_without_a_key() {
     let world = World::new(0);
     let bytes = world.archive();
     let mut parts = BTreeMap::new();
@@ -130,7 +130,7 @@ fn with_checksums_set_right(mut bytes: Vec<u8>) -> Vec<u8> {
 }
 
 #[test]
-fn archive_forged_with_right_checksums_is_refused_with_a_key() {
+fn archive_forged_with_right_checksums_is_rejected_with_a_key() {
     let world = World::new(1);
     let bytes = world.archive();
     let header = 20 + u32::from_be_bytes(bytes[12..16].try_into().unwrap()) as usize;
@@ -147,7 +147,7 @@ fn archive_forged_with_right_checksums_is_refused_with_a_key() {
 }
 
 #[test]
-fn archive_signed_by_another_key_is_refused() {
+fn archive_signed_by_another_key_is_rejected() {
     let world = World::new(1);
     let other = SigningKey::generate(&SimEntropy::new(77));
     let bytes = world.archive_signed(&other, 1);
@@ -165,9 +165,9 @@ fn archive_of_a_newer_format_says_so() {
     let mut bytes = world.archive();
     bytes[11] = 2;
     let bytes = with_checksums_set_right(bytes);
-    let refused = check(&bytes[..]).unwrap_err();
+    let rejected = check(&bytes[..]).unwrap_err();
     assert_eq!(
-        refused.to_string(),
+        rejected.to_string(),
         "the backup has format 2, but this binary supports only up to 1: use the newer Cinnabar version that wrote it"
     );
 }
@@ -194,7 +194,7 @@ fn archive_of_many_records_has_many_chunks_in_order() {
 }
 
 #[test]
-fn draft_before_the_cluster_or_without_a_signer_is_refused() {
+fn draft_before_the_cluster_or_without_a_signer_is_rejected() {
     let entropy = SimEntropy::new(1);
     let identity = Identity { node: NodeId::new(1), now: UnixMillis::new(1) };
     assert!(matches!(Draft::prepare(State::empty(), identity, &entropy, &|_| None), Err(ArchiveError::Empty)));

@@ -86,12 +86,12 @@ pub struct AuditEntryLine {
     pub outcome: String,
     pub position: Option<String>,
     pub refusal: Option<String>,
-    /// The stable name of the refusal's reason. Entries have one since feature level 8.
+    /// The stable name of the rejection's reason. Entries have one since feature level 8.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub arguments: BTreeMap<String, String>,
-    /// The refusal in words. The hash covers them only if the entry has no reason.
+    /// The rejection in words. The hash covers them only if the entry has no reason.
     pub message: Option<String>,
     pub request_id: Option<String>,
     pub peer: String,
@@ -190,7 +190,7 @@ pub struct AuditTargetLine {
     pub secret_names: Vec<String>,
 }
 
-/// Similar calls that led to no command: reads, and calls that were refused early. They are counted, not logged one by one.
+/// Similar calls that led to no command: reads, and calls that were rejected early. They are counted, not logged one by one.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuditCallLine {
     pub principal: AuditPrincipalLine,

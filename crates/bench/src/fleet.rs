@@ -357,7 +357,7 @@ impl Fleet {
         Ok(file)
     }
 
-    /// Makes a change of members, and tries again while it is refused. The cluster may not have heard from a new node yet.
+    /// Makes a change of members, and tries again while it is rejected. The cluster may not have heard from a new node yet.
     async fn retry_change<T, E>(&self, change: impl AsyncFn() -> Result<T, E>) -> Result<T>
     where
         E: std::error::Error + Send + Sync + 'static,

@@ -1,4 +1,4 @@
-//! Does the main job once and measures it: write a secret, wait until it is live everywhere, read it where it is bound, and be refused
+//! Does the main job once and measures it: write a secret, wait until it is live everywhere, read it where it is bound, and be rejected
 //! where it is not.
 
 use std::time::Duration;

@@ -86,7 +86,7 @@ fn choose_advice(error: &ClientError) -> &'static str {
              or create one with `cinnabar account create NAME`."
         }
         ErrorKind::AlreadyExists if error.call == "secrets.create" => "To update an existing secret, use `cinnabar secret set`.",
-        // The message says why the identity was refused. The context's token played no part.
+        // The message says why the identity was rejected. The context's token played no part.
         ErrorKind::Unauthenticated | ErrorKind::Precondition if error.call == "logins.create" => "",
         ErrorKind::Precondition if matches!(error.call, "issuers.create" | "issuers.edit") && public.reason.is_empty() => {
             "Check the URL, and HTTPS_PROXY on the control nodes. Use --ca to trust a private CA. Without SSO, --keys can supply the keys."
@@ -198,9 +198,9 @@ mod tests {
     }
 
     #[test]
-    fn refused_name_keeps_its_exit_code_and_shows_no_field() {
-        let refusal = parse::new_secret(v1::NewSecret { name: "no.dots".into(), ..Default::default() }).unwrap_err();
-        let error = refusal.under("secrets[0]").into();
+    fn rejected_name_keeps_its_exit_code_and_shows_no_field() {
+        let rejection = parse::new_secret(v1::NewSecret { name: "no.dots".into(), ..Default::default() }).unwrap_err();
+        let error = rejection.under("secrets[0]").into();
         let failure = Failure::from(ClientError { call: "secrets.create", server: "node:1".into(), error, attempts: 1, is_change: true });
         let text = failure.to_string();
         assert!(text.starts_with("cannot use the secret's name: ") && !text.contains("field"), "{text}");

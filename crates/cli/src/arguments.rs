@@ -194,9 +194,9 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, &'static str> {
     humantime::parse_duration(text).map_err(|_| "invalid duration: expected a number and a unit, such as 500ms, 30s, 2m or 90d")
 }
 
-/// Refuses `NAME=VALUE` where a name belongs. The error repeats neither part,
+/// Rejects `NAME=VALUE` where a name belongs. The error repeats neither part,
 /// because a value in Base64 may end with `=`, and then looks like a name itself.
-pub(crate) fn refuse_value(name: &str) -> Result<(), Failure> {
+pub(crate) fn reject_value(name: &str) -> Result<(), Failure> {
     match name.split_once('=') {
         Some(_) => Err(Failure::usage(format!("a name cannot contain `=`: {TYPED}"))),
         None => Ok(()),
@@ -225,13 +225,13 @@ mod tests {
 
     use super::*;
 
-    fn refusal(arguments: &[&str]) -> String {
+    fn rejection(arguments: &[&str]) -> String {
         let arguments: Vec<OsString> = [&["cinnabar"], arguments].concat().into_iter().map(Into::into).collect();
         Cli::parse_from_arguments(&arguments).expect_err("it is refused").render().to_string()
     }
 
     #[test]
-    fn refusal_repeats_no_argument_that_may_be_a_value() {
+    fn rejection_repeats_no_argument_that_may_be_a_value() {
         for arguments in [
             &["secret", "create", "default/K", "s3cret"][..],
             &["secret", "create", "default/K", "--value", "s3cret"],
@@ -241,7 +241,7 @@ mod tests {
             &["login", "s3cret"],
             &["login", "--s3cret"],
         ] {
-            let said = refusal(arguments);
+            let said = rejection(arguments);
             assert!(!said.contains("s3cret") && said.contains("read from stdin"), "{arguments:?}: {said}");
         }
         for arguments in [
@@ -253,40 +253,40 @@ mod tests {
             &["dev", "--edges", "s3cret"],
             &["xyzzy-s3cret-xyzzy-12345"],
         ] {
-            let said = refusal(arguments);
+            let said = rejection(arguments);
             assert!(!said.contains("s3cret") && !said.contains("cret"), "{arguments:?}: {said}");
         }
         for name in ["GREETING=s3cret", "default/GREETING=s3cret", "s3cret="] {
-            let said = refuse_value(name).unwrap_err().to_string();
+            let said = reject_value(name).unwrap_err().to_string();
             assert!(said.contains("read from stdin") && !said.contains("s3cret"), "{said}");
         }
     }
 
     #[test]
-    fn refusal_names_options_and_commands_that_are_misspelt() {
-        assert!(refusal(&["secret", "creat"]).contains("'creat'"), "{}", refusal(&["secret", "creat"]));
-        assert!(refusal(&["secret", "create", "default/K", "--comments", "x"]).contains("'--comments'"));
-        assert!(refusal(&["secret", "list", "default", "--format", "jsn"]).contains("'jsn'"));
-        assert!(refusal(&["secret", "get", "default/K"]).contains("as a consumer"), "{}", refusal(&["secret", "get", "default/K"]));
-        let unknown = refusal(&["secret", "list", "default", "--frobnicate"]);
+    fn rejection_names_options_and_commands_that_are_misspelt() {
+        assert!(rejection(&["secret", "creat"]).contains("'creat'"), "{}", rejection(&["secret", "creat"]));
+        assert!(rejection(&["secret", "create", "default/K", "--comments", "x"]).contains("'--comments'"));
+        assert!(rejection(&["secret", "list", "default", "--format", "jsn"]).contains("'jsn'"));
+        assert!(rejection(&["secret", "get", "default/K"]).contains("as a consumer"), "{}", rejection(&["secret", "get", "default/K"]));
+        let unknown = rejection(&["secret", "list", "default", "--frobnicate"]);
         assert!(unknown.contains("'--frobnicate'") && !unknown.contains("read from stdin"), "{unknown}");
-        let synonym = refusal(&["secret", "rm", "default/K"]);
+        let synonym = rejection(&["secret", "rm", "default/K"]);
         assert!(synonym.contains("'delete'") && !synonym.contains("read from stdin"), "{synonym}");
     }
 
     #[test]
-    fn refused_number_says_which_are_taken() {
+    fn rejected_number_says_which_are_taken() {
         for (arguments, wanted) in [
             (&["secret", "set", "default/K", "--generate", "8"][..], "for '--generate <LENGTH>': expected an integer from 16 to 4096"),
             (&["secret", "set", "default/K", "--cas", "latest"], "for '--cas <VERSION>': expected an integer"),
         ] {
-            assert!(refusal(arguments).contains(wanted), "{}", refusal(arguments));
+            assert!(rejection(arguments).contains(wanted), "{}", rejection(arguments));
         }
     }
 
     #[test]
     fn argument_too_many_is_found_by_its_place() {
-        let said = refusal(&["secret", "undelete", "default/A", "default/s3cret"]);
+        let said = rejection(&["secret", "undelete", "default/A", "default/s3cret"]);
         assert!(said.contains("see argument 4 after") && !said.contains("s3cret") && !said.contains("read from stdin"), "{said}");
     }
 
@@ -294,9 +294,9 @@ mod tests {
     fn version_of_a_secret_is_not_taken_for_the_programs_own() {
         for arguments in [&["secret", "destroy", "default/K", "--version", "1", "--yes"][..], &["get", "worker/web", "K", "--version", "2"]]
         {
-            assert!(refusal(arguments).contains("nothing was done"), "{arguments:?}");
+            assert!(rejection(arguments).contains("nothing was done"), "{arguments:?}");
         }
-        assert_eq!(refusal(&["secret", "destroy", "--version"]), format!("cinnabar-secret-destroy {}\n", env!("CARGO_PKG_VERSION")));
+        assert_eq!(rejection(&["secret", "destroy", "--version"]), format!("cinnabar-secret-destroy {}\n", env!("CARGO_PKG_VERSION")));
     }
 
     #[test]
@@ -324,7 +324,7 @@ mod tests {
             ("backup create", "snapshot save"),
             ("xyzzy", "lists the commands"),
         ] {
-            let error = refusal(&guess.split(' ').collect::<Vec<_>>());
+            let error = rejection(&guess.split(' ').collect::<Vec<_>>());
             assert!(error.contains(hint) && !error.contains("shell history") && !error.contains("similar"), "{guess}: {error}");
         }
     }
@@ -333,7 +333,7 @@ mod tests {
     fn hints_are_reachable_and_name_real_commands() {
         for (parent, guesses, hint) in GUESSES {
             for guess in *guesses {
-                assert!(refusal(&parent.split_whitespace().chain([*guess]).collect::<Vec<_>>()).contains(hint), "{guess}");
+                assert!(rejection(&parent.split_whitespace().chain([*guess]).collect::<Vec<_>>()).contains(hint), "{guess}");
             }
             for command in hint.split('`').skip(1).step_by(2) {
                 assert_ne!(

@@ -250,7 +250,7 @@ fn render_item(item: &Item) -> String {
 /// Returns the file that a link leads to. People who keep their settings elsewhere put a link in the usual place.
 fn follow_links(path: &Path) -> PathBuf {
     let mut file = path.to_owned();
-    // A chain of more links than this is a circle, and the file system refuses it.
+    // A chain of more links than this is a circle, and the file system rejects it.
     for _ in 0..40 {
         let Ok(target) = fs::read_link(&file) else { break };
         file = file.parent().unwrap_or(Path::new("")).join(target);
@@ -299,11 +299,11 @@ mod tests {
             }
         });
         assert_eq!(Contexts::load(path).unwrap().contexts.len(), names.len());
-        let refused = Contexts::change(path, |contexts| {
+        let rejected = Contexts::change(path, |contexts| {
             contexts.contexts.clear();
             Err::<(), _>(ContextError::None)
         });
-        assert!(refused.is_err() && Contexts::load(path).unwrap().contexts.len() == names.len());
+        assert!(rejected.is_err() && Contexts::load(path).unwrap().contexts.len() == names.len());
     }
 
     #[test]
@@ -360,16 +360,16 @@ mod tests {
     }
 
     #[test]
-    fn contexts_open_to_others_are_refused() {
+    fn contexts_open_to_others_are_rejected() {
         let (_folder, path) = place();
         Contexts::default().save(&path).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
-        let refused = Contexts::load(&path).err().unwrap().to_string();
-        assert!(refused.ends_with(&format!("others can read it; run: chmod 600 {}", path.display())), "{refused}");
+        let rejected = Contexts::load(&path).err().unwrap().to_string();
+        assert!(rejected.ends_with(&format!("others can read it; run: chmod 600 {}", path.display())), "{rejected}");
     }
 
     #[test]
-    fn contexts_damaged_are_refused_without_showing_the_line() {
+    fn contexts_damaged_are_rejected_without_showing_the_line() {
         let (_folder, path) = place();
         Contexts::default().save(&path).unwrap();
         fs::write(&path, "[contexts.dev]\ntoken = cbo_topsecret\n").unwrap();

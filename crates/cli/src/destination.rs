@@ -45,20 +45,20 @@ impl Destination {
     /// # Errors
     /// [`Failure`] with exit code 2 for a folder, and without `--force` for an existing file or a device.
     pub fn choose(path: &Path, force: Option<bool>) -> Result<Self, Failure> {
-        let refuse = |what: &str| Err(Failure::usage(format!("{} {what}", path.display())));
+        let reject = |what: &str| Err(Failure::usage(format!("{} {what}", path.display())));
         let kind = match (fs::metadata(path), force) {
             _ if path == Path::new("-") => DestinationKind::Stdout,
-            (Ok(found), _) if found.is_dir() => return refuse("is a directory: specify a file"),
+            (Ok(found), _) if found.is_dir() => return reject("is a directory: specify a file"),
             (Ok(found), _) if is_stdout(&found) && (found.file_type().is_fifo() || is_descriptor(path)) => DestinationKind::Stdout,
             (Ok(found), _) if found.file_type().is_fifo() => DestinationKind::Stream,
             _ if is_descriptor(path) => DestinationKind::Stream,
             (Ok(found), Some(true)) if !found.is_file() => DestinationKind::Stream,
             (Ok(_), Some(true)) | (Err(_), _) => DestinationKind::File,
             (Ok(found), Some(false)) if found.is_file() => {
-                return refuse("already exists: choose another file, or overwrite it with --force");
+                return reject("already exists: choose another file, or overwrite it with --force");
             }
-            (Ok(_), Some(false)) => return refuse("is not a regular file: choose another file, or write to it with --force"),
-            (Ok(_), None) => return refuse("already exists: specify a new file, or - for stdout"),
+            (Ok(_), Some(false)) => return reject("is not a regular file: choose another file, or write to it with --force"),
+            (Ok(_), None) => return reject("already exists: specify a new file, or - for stdout"),
         };
         Ok(Self { path: path.to_owned(), kind })
     }

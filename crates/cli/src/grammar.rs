@@ -459,7 +459,7 @@ mod tests {
 
     #[test]
     fn secret_values_have_no_argument() {
-        let refused = Cli::try_parse_from(["cinnabar", "secret", "create", "default/A", "--value", "x"]);
-        assert!(refused.is_err());
+        let rejected = Cli::try_parse_from(["cinnabar", "secret", "create", "default/A", "--value", "x"]);
+        assert!(rejected.is_err());
     }
 }

@@ -9,7 +9,7 @@ use import_file::{Entry, Fault, ReadOptions, locked};
 
 use crate::{Failure, FileForm, value};
 
-/// A refusal shows at most this many faults.
+/// A rejection shows at most this many faults.
 const FAULTS_SHOWN: usize = 40;
 
 impl From<FileForm> for import_file::FileForm {
@@ -31,10 +31,10 @@ pub(crate) fn read(path: &Path, reading: ReadOptions, timeout: Duration) -> Resu
     let bytes = value::read_file(path, timeout)?;
     let shown = if path == Path::new("-") { "stdin".to_owned() } else { path.display().to_string() };
     import_file::parse(&bytes, reading).map_err(|faults| {
-        let refusal = refuse_file(&shown, &faults);
+        let rejection = reject_file(&shown, &faults);
         match locked::explain_locked_file(&bytes) {
-            Some(cause) => Failure::usage(format!("{refusal}\n  {cause}")),
-            None => refusal,
+            Some(cause) => Failure::usage(format!("{rejection}\n  {cause}")),
+            None => rejection,
         }
     })
 }
@@ -61,7 +61,7 @@ pub(crate) fn read_value_files(pairs: &[String], timeout: Duration, say: impl Fn
     Ok(entries)
 }
 
-fn refuse_file(file: &str, faults: &[Fault]) -> Failure {
+fn reject_file(file: &str, faults: &[Fault]) -> Failure {
     let place = |fault: &Fault| match fault.line {
         0 => format!("{file}: {}", fault.what),
         line => format!("{file}:{line}: {}", fault.what),
@@ -85,10 +85,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn refusal_shows_each_fault_on_its_line() {
+    fn rejection_shows_each_fault_on_its_line() {
         let faults: Vec<_> = (1..=50).map(|line| Fault { line, what: "odd".into() }).collect();
-        assert_eq!(refuse_file("f", &faults[..1]).to_string(), "f:1: odd; nothing was done");
-        let text = refuse_file("f", &faults).to_string();
+        assert_eq!(reject_file("f", &faults[..1]).to_string(), "f:1: odd; nothing was done");
+        let text = reject_file("f", &faults).to_string();
         assert!(text.contains("f has 50 errors:\n  f:1: odd\n") && text.ends_with("\n  f:40: odd\n  and 10 more"), "{text}");
     }
 }

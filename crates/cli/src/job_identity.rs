@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn audience_for_anything_but_a_login_is_refused() {
+    fn audience_for_anything_but_a_login_is_rejected() {
         check_audience("cinnabar:00112233445566778899aabbccddeeff:login").unwrap();
         for other in ["sts.amazonaws.com", "cinnabar:00112233445566778899aabbccddeeff:admission", "cinnabar:&audience=x&:login"] {
             assert!(check_audience(other).is_err(), "{other}");

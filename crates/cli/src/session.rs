@@ -12,7 +12,7 @@ use client::{Client, Config, ConfigError, Retries, Tls, Token};
 use types::Position;
 use wire::{ErrorKind, reason, v1};
 
-use crate::{Context, Contexts, Failure, Global, Output, arguments::refuse_value};
+use crate::{Context, Contexts, Failure, Global, Output, arguments::reject_value};
 
 /// When a wait times out, name at most this many edges that are behind.
 const LAGGARDS_SHOWN: usize = 8;
@@ -105,7 +105,7 @@ impl Session {
         let addresses = context.addresses();
         for address in addresses.iter().filter(|_| addresses.len() > 1) {
             let answer = make_quick_client(&context, vec![address.clone()])?.who_am_i(v1::WhoAmIRequest {}).await;
-            // A refusal is an answer, too.
+            // A rejection is an answer, too.
             if !answer.is_err_and(|error| matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::DeadlineExceeded)) {
                 return Ok(address.clone());
             }
@@ -203,7 +203,7 @@ impl Session {
 
     /// Parses a reference to a secret: STORE/NAME or an id.
     pub(crate) fn secret(&self, text: &str) -> Result<v1::SecretRef, Failure> {
-        refuse_value(text)?;
+        reject_value(text)?;
         let account = self.account()?;
         match text.split_once('/') {
             Some((store, secret)) if !store.is_empty() && !secret.is_empty() && !secret.contains('/') => {
@@ -221,7 +221,7 @@ impl Session {
 
     /// Makes a reference to a store, by name or id.
     pub(crate) fn store(&self, text: &str) -> Result<v1::StoreRef, Failure> {
-        refuse_value(text)?;
+        reject_value(text)?;
         Ok(v1::StoreRef { account: self.account()?, store: text.into() })
     }
 

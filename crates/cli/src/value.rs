@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 
 use crate::{Failure, SourceArgs, arguments::explain_unreadable};
 
-/// Read at most this many bytes: the longest value, a line break of two bytes, and one byte more. So a value that is too long is refused,
+/// Read at most this many bytes: the longest value, a line break of two bytes, and one byte more. So a value that is too long is rejected,
 /// never cut.
 const READ_BYTES_MAX: usize = types::VALUE_BYTES_MAX + 3;
 
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn value_empty_or_too_long_is_refused() {
+    fn value_empty_or_too_long_is_rejected() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("v");
         fs::write(&path, "").unwrap();

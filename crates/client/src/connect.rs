@@ -147,14 +147,14 @@ fn make_tcp_channel(
     remote: Option<Arc<Remote>>,
     keep_alive: Duration,
 ) -> Result<Channel, ConfigError> {
-    let refuse = || ConfigError::Address { address: address.to_owned() };
-    let authority: Authority = address.parse().map_err(|_| refuse())?;
-    let port = authority.port_u16().ok_or_else(refuse)?;
+    let reject = || ConfigError::Address { address: address.to_owned() };
+    let authority: Authority = address.parse().map_err(|_| reject())?;
+    let port = authority.port_u16().ok_or_else(reject)?;
     let host = authority.host().trim_start_matches('[').trim_end_matches(']').to_owned();
     if address.contains('@') || host.is_empty() {
-        return Err(refuse());
+        return Err(reject());
     }
-    let name = ServerName::try_from(server_name.unwrap_or(&host).to_owned()).map_err(|_| refuse())?;
+    let name = ServerName::try_from(server_name.unwrap_or(&host).to_owned()).map_err(|_| reject())?;
     let last_edge = Arc::default();
     let connector = tower::service_fn(move |_: Uri| {
         let (host, name, tls, remote, last_edge) = (host.clone(), name.clone(), tls.clone(), remote.clone(), Arc::clone(&last_edge));
@@ -202,9 +202,9 @@ async fn dial_tls(address: (&str, u16), name: ServerName<'static>, tls: TlsConne
 /// The connector decides where to connect. The URI only sets the `:authority` header. It says `http` because tonic must not start TLS a
 /// second time.
 fn make_endpoint(authority: &str) -> Result<Endpoint, ConfigError> {
-    let refuse = || ConfigError::Address { address: authority.to_owned() };
-    let endpoint = Endpoint::from_shared(format!("http://{authority}")).map_err(|_| refuse())?;
-    let endpoint = endpoint.user_agent(concat!("cinnabar-client/", env!("CARGO_PKG_VERSION"))).map_err(|_| refuse())?;
+    let reject = || ConfigError::Address { address: authority.to_owned() };
+    let endpoint = Endpoint::from_shared(format!("http://{authority}")).map_err(|_| reject())?;
+    let endpoint = endpoint.user_agent(concat!("cinnabar-client/", env!("CARGO_PKG_VERSION"))).map_err(|_| reject())?;
     Ok(endpoint
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)

@@ -74,11 +74,11 @@ impl Client {
             replies.message().await.map(tonic::Response::new)
         });
         let (reply, route) = opened.await?;
-        let refusal = match reply {
+        let rejection = match reply {
             Some(reply) => reply.outcome.and_then(|outcome| outcome.into_result().err()),
             None => Some(PublicError::new(ErrorKind::Unavailable, "the edge closed the stream")),
         };
-        refusal.map_or(Ok(()), |error| Err(ClientError::new(CALL, &route.server, error)))
+        rejection.map_or(Ok(()), |error| Err(ClientError::new(CALL, &route.server, error)))
     }
 }
 

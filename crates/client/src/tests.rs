@@ -75,7 +75,7 @@ async fn change_that_keeps_failing_ends_at_the_limit_with_kind_and_request_id() 
 }
 
 #[tokio::test]
-async fn change_refused_for_good_is_sent_once() {
+async fn change_rejected_for_good_is_sent_once() {
     for kind in ErrorKind::all().filter(|kind| !kind.retryable()) {
         let server = Server::unix(Script::failing([PublicError::new(kind, "no").into()])).await;
         let error = client(&server.socket).create_store(create("")).await.unwrap_err();
@@ -218,7 +218,7 @@ async fn watch_reconnects_and_demands_the_position_it_has_seen() {
 }
 
 #[tokio::test]
-async fn watch_refused_for_good_says_so_and_can_be_tried_again() {
+async fn watch_rejected_for_good_says_so_and_can_be_tried_again() {
     let server = Server::unix(Script::failing([PublicError::new(ErrorKind::NotBound, "no").into()])).await;
     let mut watch = client(&server.socket).watch(get("A"));
     assert_eq!(watch.next().await.unwrap_err().kind(), ErrorKind::NotBound);
@@ -450,7 +450,7 @@ async fn server_that_is_silent_is_left_for_the_next_and_the_one_that_answered_is
 }
 
 #[tokio::test]
-async fn config_that_cannot_be_used_is_refused_before_any_call() {
+async fn config_that_cannot_be_used_is_rejected_before_any_call() {
     let ca_pem = Authority::new().ca_pem();
     let tls = || Tls { ca_pem: ca_pem.clone(), ..Default::default() };
     for address in ["", "localhost", "a b:1", "user@host:7400", "host:99999", ":7400", "http://host:1/"] {

@@ -7,7 +7,7 @@
 //! 1. A leader makes one change at a time.
 //! 2. A learner becomes a voter only once its log reaches the point where the leader's log ended when the promotion began.
 //! 3. A change counts as done only once its entry is committed. An entry that only the leader has may be lost with that leader.
-//! 4. A removal that would leave no reachable majority is refused, unless it is forced. The last voter is never removed.
+//! 4. A removal that would leave no reachable majority is rejected, unless it is forced. The last voter is never removed.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -87,8 +87,8 @@ impl<R: Runtime> Voter<R> {
             let reason = match answer {
                 LeaderAnswer::Done(node) => return Ok(NodeId::new(node)),
                 // An earlier attempt whose answer was lost may have made the change.
-                LeaderAnswer::Refused(_) if unknown && self.is_done(&change) => return Ok(self.node),
-                LeaderAnswer::Refused(reason) => return Err(ChangeError::Refused { reason }),
+                LeaderAnswer::Rejected(_) if unknown && self.is_done(&change) => return Ok(self.node),
+                LeaderAnswer::Rejected(reason) => return Err(ChangeError::Rejected { reason }),
                 LeaderAnswer::Behind { matched, last } => {
                     return Err(ChangeError::Behind { matched: matched.map(LogIndex::new), last: last.map(LogIndex::new) });
                 }
@@ -178,10 +178,10 @@ impl<R: Runtime> Voter<R> {
             return Ok(node);
         }
         if address.is_empty() || address.len() > ADDRESS_BYTES_MAX {
-            return Err(LeaderAnswer::Refused(format!("the address must be HOST:PORT and at most {ADDRESS_BYTES_MAX} bytes long")));
+            return Err(LeaderAnswer::Rejected(format!("the address must be HOST:PORT and at most {ADDRESS_BYTES_MAX} bytes long")));
         }
         if known.is_none() && members.voters.len() + members.learners.len() >= MEMBERS_MAX {
-            return Err(LeaderAnswer::Refused(format!("cluster member limit reached ({MEMBERS_MAX})")));
+            return Err(LeaderAnswer::Rejected(format!("cluster member limit reached ({MEMBERS_MAX})")));
         }
         let moved = known.is_some();
         let rows = [(node, BasicNode { addr: address })].into();
@@ -198,7 +198,7 @@ impl<R: Runtime> Voter<R> {
             return Ok(node);
         }
         if !members.is_member(NodeId::new(node)) {
-            return Err(LeaderAnswer::Refused(format!("node {node} is not a member of the cluster: add it first")));
+            return Err(LeaderAnswer::Rejected(format!("node {node} is not a member of the cluster: add it first")));
         }
         self.await_caught_up(node, deadline).await?;
         self.commit_membership(ChangeMembers::AddVoterIds([node].into()), true, deadline).await?;
@@ -228,7 +228,7 @@ impl<R: Runtime> Voter<R> {
         let (members, id) = (self.members(), NodeId::new(node));
         if !members.is_member(id) {
             // The interrupted change may have been this removal.
-            return if interrupted { Ok(node) } else { Err(LeaderAnswer::Refused(format!("node {node} is not a member of the cluster"))) };
+            return if interrupted { Ok(node) } else { Err(LeaderAnswer::Rejected(format!("node {node} is not a member of the cluster"))) };
         }
         if !members.votes(id) {
             self.commit_membership(ChangeMembers::RemoveNodes([node].into()), true, deadline).await?;
@@ -248,7 +248,7 @@ impl<R: Runtime> Voter<R> {
     async fn check_quorum_without(&self, id: NodeId, members: &Membership, force: bool, deadline: R::Instant) -> Result<(), Unfinished> {
         let left: Vec<NodeId> = members.voters.iter().map(|(voter, _)| *voter).filter(|voter| *voter != id).collect();
         if left.is_empty() {
-            return Err(LeaderAnswer::Refused(format!("node {id} is the last voter. Promote another node first")));
+            return Err(LeaderAnswer::Rejected(format!("node {id} is the last voter. Promote another node first")));
         }
         if force {
             return Ok(());
@@ -257,7 +257,7 @@ impl<R: Runtime> Voter<R> {
         let reachable = self.find_reachable(deadline, is_majority).await?;
         if !is_majority(&reachable) {
             let dead: Vec<String> = left.iter().filter(|voter| !reachable.contains(voter)).map(ToString::to_string).collect();
-            return Err(LeaderAnswer::Refused(format!(
+            return Err(LeaderAnswer::Rejected(format!(
                 "removing node {id} would lose quorum: {} of the other {} voters are unreachable (nodes {}). Recover or remove them \
                  first, or use force",
                 dead.len(),
@@ -302,10 +302,10 @@ impl<R: Runtime> Voter<R> {
         let able: Vec<NodeId> = match to {
             Some(to) if to == self.node => return Ok(to.get()),
             Some(to) if !members.votes(to) => {
-                return Err(LeaderAnswer::Refused(format!("node {to} is not a voter, so it cannot become the leader")));
+                return Err(LeaderAnswer::Rejected(format!("node {to} is not a voter, so it cannot become the leader")));
             }
             Some(to) => match self.find_voting_fault(to) {
-                Some(fault) => return Err(LeaderAnswer::Refused(format!("node {to} {fault}"))),
+                Some(fault) => return Err(LeaderAnswer::Rejected(format!("node {to} {fault}"))),
                 None => vec![to],
             },
             None => members.voters.iter().map(|(voter, _)| *voter).filter(|voter| *voter != self.node).collect(),
@@ -314,8 +314,8 @@ impl<R: Runtime> Voter<R> {
         let rows = self.progress().into_iter().filter(|row| able.contains(&row.node) && reachable.contains(&row.node));
         let best = rows.max_by_key(|row| (row.matched, std::cmp::Reverse(row.node)));
         let nobody = || match to {
-            Some(to) => LeaderAnswer::Refused(format!("node {to} is unreachable")),
-            None => LeaderAnswer::Refused("no other voter is reachable to take over leadership".to_owned()),
+            Some(to) => LeaderAnswer::Rejected(format!("node {to} is unreachable")),
+            None => LeaderAnswer::Rejected("no other voter is reachable to take over leadership".to_owned()),
         };
         let to = best.ok_or_else(nobody)?.node;
         let failed = |fatal: crate::raft::Fatal<R>| LeaderAnswer::NotDone(fatal.to_string());
@@ -363,8 +363,8 @@ impl<R: Runtime> Voter<R> {
                 ClientWriteError::ChangeMembershipError(
                     error @ (ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_)),
                 ) => LeaderAnswer::NotDone(error.to_string()),
-                ClientWriteError::ChangeMembershipError(error) => LeaderAnswer::Refused(error.to_string()),
-                // The second step was refused. The joint membership is in force, and the next attempt finishes the change.
+                ClientWriteError::ChangeMembershipError(error) => LeaderAnswer::Rejected(error.to_string()),
+                // The second step was rejected. The joint membership is in force, and the next attempt finishes the change.
                 ClientWriteError::PreconditionFailed(error) => LeaderAnswer::Unknown(error.to_string()),
             }),
         }

@@ -115,7 +115,7 @@ pub trait Engine: Send + Sync + 'static {
     /// write or to decode must not go on.
     fn stopped(&self) -> BoxFuture<'_, StopReason>;
 
-    /// Hands leadership over, refuses new proposals, and waits up to [`crate::Timing::drain`] for those in flight. Then it writes a
+    /// Hands leadership over, rejects new proposals, and waits up to [`crate::Timing::drain`] for those in flight. Then it writes a
     /// snapshot file if the log is long, stops Raft, and flushes and ends the writers.
     fn shutdown(&self) -> BoxFuture<'_, ()>;
 }
@@ -127,7 +127,7 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
             let result = self.propose(command, within).await;
             let outcome = match &result {
                 Ok(_) => "applied",
-                Err(ProposeError::Refused(_)) => "refused",
+                Err(ProposeError::Rejected(_)) => "refused",
                 Err(ProposeError::Unknown { .. }) => "unknown",
                 Err(_) => "not_proposed",
             };

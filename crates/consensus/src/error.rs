@@ -1,6 +1,6 @@
 //! The errors of this crate. Each variant says what the caller should do.
 
-use state::Refusal;
+use state::Rejection;
 
 /// The first cause that stopped the voter. Operators see it, so it must not hold secret bytes.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -10,9 +10,9 @@ pub struct StopReason(pub(crate) String);
 /// The reason why a proposal returned no reply.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ProposeError {
-    /// `apply` refused the command. The refusal is final, because it is part of the replicated outcome.
+    /// `apply` rejected the command. The rejection is final, because it is part of the replicated outcome.
     #[error("rejected: {0}")]
-    Refused(Refusal),
+    Rejected(Rejection),
     /// Nothing was proposed, because no leader was found within the deadline or too many proposals are in flight. Try again here, a little
     /// later.
     #[error("nothing was changed: {reason}. Try again")]

@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn entry_cut_anywhere_or_longer_is_refused() {
+    fn entry_cut_anywhere_or_longer_is_rejected() {
         let whole = encode_entry(&Entry { log_id: log_id(1, 1), payload: EntryPayload::Membership(membership()) });
         for length in 0..whole.len() {
             assert!(decode_entry(1, whole.slice(..length)).is_err(), "{length}");

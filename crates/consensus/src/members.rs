@@ -100,7 +100,7 @@ pub struct Overview {
 pub enum ChangeError {
     /// The change is impossible or not safe. Nothing was changed.
     #[error("{reason}")]
-    Refused { reason: String },
+    Rejected { reason: String },
     /// The learner is too far behind to vote. Nothing was changed. Ask again later, because it goes on catching up.
     #[error(
         "the node has received {} of {} log entries, and must catch up before it can vote. Run the same command again in a moment",

@@ -4,7 +4,7 @@ use std::{fmt, marker::PhantomData};
 
 use bytes::Bytes;
 use openraft::{OptionalSend, RaftTypeConfig};
-use state::{CommandKind, Refusal, Reply};
+use state::{CommandKind, Rejection, Reply};
 
 use crate::Runtime;
 
@@ -89,7 +89,7 @@ impl fmt::Display for Proposal {
 
 /// The outcome of `apply`, or `None` for an entry that is no command.
 #[derive(Clone)]
-pub(crate) struct Answer(pub(crate) Option<Result<Reply, Refusal>>);
+pub(crate) struct Answer(pub(crate) Option<Result<Reply, Rejection>>);
 
 impl fmt::Debug for Answer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -72,7 +72,7 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    /// Returns none while the state has no cluster, or does not know this node. A tick would be refused then, and would only fill the audit
+    /// Returns none while the state has no cluster, or does not know this node. A tick would be rejected then, and would only fill the audit
     /// log.
     async fn tick_command(&self) -> Option<Command> {
         let state = self.core.shown_state();

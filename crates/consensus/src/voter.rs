@@ -191,7 +191,7 @@ impl<R: Runtime> Voter<R> {
         LeaderAnswer::NotLeader(self.leader_elsewhere().map(|(leader, address)| (leader.get(), address)))
     }
 
-    /// Returns the leader that openraft names in a refusal, unless it is this node.
+    /// Returns the leader that openraft names in a rejection, unless it is this node.
     pub(crate) fn leader_named_by(&self, forward: ForwardToLeader<Types<R>>) -> Option<(u64, String)> {
         Some((forward.leader_id.filter(|leader| *leader != self.node.get())?, forward.leader_node?.addr))
     }

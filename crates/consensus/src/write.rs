@@ -65,7 +65,7 @@ impl<R: Runtime> Voter<R> {
         may_repeat: bool,
         deadline: &Deadline<'_, R>,
     ) -> Result<Reply, ProposeError> {
-        // After a lost attempt the command may be in the log. From then on only a reply or a refusal of `apply` tells the outcome.
+        // After a lost attempt the command may be in the log. From then on only a reply or a rejection of `apply` tells the outcome.
         let (mut backoff, mut lost) = (RETRIES, false);
         let reason = loop {
             match self.check_running() {
@@ -78,8 +78,8 @@ impl<R: Runtime> Voter<R> {
             }
 
             let reason = match self.send_to_leader(&bytes, room, may_repeat, deadline).await {
-                LeaderAnswer::Done((_, result)) => return result.map_err(ProposeError::Refused),
-                LeaderAnswer::Refused(reason) => break reason,
+                LeaderAnswer::Done((_, result)) => return result.map_err(ProposeError::Rejected),
+                LeaderAnswer::Rejected(reason) => break reason,
                 answer @ (LeaderAnswer::NotLeader(_) | LeaderAnswer::NotDone(_)) => answer.into_reason(),
                 answer @ (LeaderAnswer::Unknown(_) | LeaderAnswer::Behind { .. }) => {
                     lost = true;
@@ -175,7 +175,7 @@ impl<R: Runtime> Voter<R> {
             Ok(command) => command,
             Err(error) => {
                 let reason = format!("the leader cannot read this request, perhaps because it runs an older version: {error}");
-                return Ok(LeaderAnswer::Refused(reason));
+                return Ok(LeaderAnswer::Rejected(reason));
             }
         };
         let Some(stamp) = self.stamp(deadline.end()).await else { return Ok(LeaderAnswer::NotDone(CLOCKS_UNKNOWN.to_owned())) };

@@ -1,4 +1,4 @@
-//! This node's copy of the audit log. It is scanned and filtered here for `operations::audit`, and it gets notes of reads and refusals.
+//! This node's copy of the audit log. It is scanned and filtered here for `operations::audit`, and it gets notes of reads and rejections.
 //!
 //! A control node answers from its own copy, which is complete up to what the node has applied. The caller is first identified on the
 //! newest state. So the answer includes everything that was acknowledged before the question. A caller sees an entry if it has the right
@@ -29,7 +29,7 @@ use wire::{ErrorKind, PublicError};
 
 use crate::{api::limits::take_place, core::Core};
 pub(crate) use filter::{Filter, Sight};
-pub(crate) use notes::{Spool, note_denied_sign_in, note_read, note_refusal, note_start_by_recovery_key, write_notes};
+pub(crate) use notes::{Spool, note_denied_sign_in, note_read, note_rejection, note_start_by_recovery_key, write_notes};
 pub(crate) use scan::{Page, Span, scan};
 pub(crate) use search::{SearchResult, search};
 pub use show::exported;

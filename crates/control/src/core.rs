@@ -63,7 +63,7 @@ pub(crate) struct Core {
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) tasks: Arc<TokioSpawn>,
     pub(crate) jobs: Jobs,
-    /// Each change in progress holds a permit. When none is left, the next change is refused with `busy`.
+    /// Each change in progress holds a permit. When none is left, the next change is rejected with `busy`.
     pub(crate) changes: Arc<Semaphore>,
     pub(crate) limits: RateLimits,
     pub(crate) sorted: SortCache,

@@ -3,31 +3,31 @@
 
 use consensus::{ProposeError, ReadError};
 use seal::SealError;
-use state::{Refusal, RefusalKind};
+use state::{Rejection, RejectionKind};
 use types::FeatureLevel;
 use wire::{ErrorKind, PublicError, reason};
 
 const STOPPED: &str = "this control node has stopped: try another node, and check this node's log";
 
-/// Converts a refusal by `apply`.
-pub(crate) fn from_refusal(refusal: Refusal) -> PublicError {
+/// Converts a rejection by `apply`.
+pub(crate) fn from_rejection(rejection: Rejection) -> PublicError {
     // Below feature level 8, the log answers with a frozen sentence.
-    let refusal = refusal.with_reason();
-    let kind = match refusal.kind {
-        RefusalKind::NotFound => ErrorKind::NotFound,
-        RefusalKind::AlreadyExists => ErrorKind::AlreadyExists,
-        RefusalKind::Denied => ErrorKind::Denied,
-        RefusalKind::Unauthenticated => ErrorKind::Unauthenticated,
-        RefusalKind::InvalidArgument => ErrorKind::InvalidArgument,
-        RefusalKind::Precondition => ErrorKind::Precondition,
-        RefusalKind::QuotaExceeded => ErrorKind::QuotaExceeded,
-        RefusalKind::Reseal => ErrorKind::Reseal,
-        RefusalKind::TooLarge => ErrorKind::TooLarge,
-        RefusalKind::RequestReused => ErrorKind::RequestReused,
-        RefusalKind::Level => ErrorKind::Level,
+    let rejection = rejection.with_reason();
+    let kind = match rejection.kind {
+        RejectionKind::NotFound => ErrorKind::NotFound,
+        RejectionKind::AlreadyExists => ErrorKind::AlreadyExists,
+        RejectionKind::Denied => ErrorKind::Denied,
+        RejectionKind::Unauthenticated => ErrorKind::Unauthenticated,
+        RejectionKind::InvalidArgument => ErrorKind::InvalidArgument,
+        RejectionKind::Precondition => ErrorKind::Precondition,
+        RejectionKind::QuotaExceeded => ErrorKind::QuotaExceeded,
+        RejectionKind::Reseal => ErrorKind::Reseal,
+        RejectionKind::TooLarge => ErrorKind::TooLarge,
+        RejectionKind::RequestReused => ErrorKind::RequestReused,
+        RejectionKind::Level => ErrorKind::Level,
     };
-    let error = PublicError::new(kind, refusal.to_string());
-    match refusal.reason() {
+    let error = PublicError::new(kind, rejection.to_string());
+    match rejection.reason() {
         Some((reason, arguments)) => error.with_reason(reason).with_arguments(arguments),
         None => error,
     }
@@ -46,7 +46,7 @@ pub(crate) fn level_needed(kind: ErrorKind, what: &str, needed: FeatureLevel) ->
 /// Converts the error of a proposal. `DeadlineExceeded` means that the command may have been applied.
 pub(crate) fn not_proposed(error: ProposeError) -> PublicError {
     match error {
-        ProposeError::Refused(refusal) => from_refusal(refusal),
+        ProposeError::Rejected(rejection) => from_rejection(rejection),
         ProposeError::Unavailable { .. } => no_majority(error.to_string()),
         ProposeError::Unknown { .. } => PublicError::new(ErrorKind::DeadlineExceeded, error.to_string()),
         ProposeError::TooLarge { .. } => PublicError::new(ErrorKind::TooLarge, error.to_string()),
@@ -117,7 +117,7 @@ mod tests {
         let list = |arguments: &[&str]| arguments.iter().map(|name| format!("`{name}`")).collect::<Vec<_>>().join(", ");
         let mut page = String::from(
             "# Reasons\n\nAn [error](errors.md#reasons) may include one of these reasons. This page is generated from the tables in \
-             `crates/state/src/refusal/reasons.rs`\nand `crates/wire/src/reason.rs`.\n\n\
+             `crates/state/src/rejection/reasons.rs`\nand `crates/wire/src/reason.rs`.\n\n\
              ## Rejected changes\nThe [audit log](audit-events.md#rejected-changes) stores these by number. An error about a \
              Worker binding also has the argument\n`worker_binding`. Text in square brackets is omitted if its argument is missing.\n\n\
              | number | reason | kind | arguments | message |\n|---|---|---|---|---|\n",

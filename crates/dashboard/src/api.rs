@@ -46,7 +46,7 @@ impl Api {
         Self { operations, peer, authorization: None }
     }
 
-    /// Calls in the name of a session or a token. The node refuses a text that is neither.
+    /// Calls in the name of a session or a token. The node rejects a text that is neither.
     pub(crate) fn with_credential(&self, credential: &str) -> Self {
         let mut bearer = HeaderValue::try_from(format!("Bearer {credential}")).unwrap_or(HeaderValue::from_static("Bearer -"));
         bearer.set_sensitive(true);

@@ -64,7 +64,7 @@ pub fn router(origin: &str, operations: Router) -> Router {
     if !site.is_secure {
         router = router.route("/", get(|| async { Redirect::to("/sign-in") }));
     }
-    let unknown = || async { frame::refuse_stranger(&Problem::new(ErrorKind::NotFound, "There is no page at this address.")) };
+    let unknown = || async { frame::reject_stranger(&Problem::new(ErrorKind::NotFound, "There is no page at this address.")) };
     router.fallback(unknown).layer(middleware::from_fn_with_state(site.clone(), guard)).with_state(site)
 }
 
@@ -72,7 +72,7 @@ async fn guard(State(site): State<Arc<Site>>, request: Request, next: Next) -> R
     let is_from_script = request.headers().contains_key(FROM_SCRIPT);
     let mut response = match site.check_sender(&request) {
         Ok(()) => next.run(request).await,
-        Err(problem) => frame::refuse_stranger(&problem),
+        Err(problem) => frame::reject_stranger(&problem),
     };
     if is_from_script && response.status() == StatusCode::SEE_OTHER {
         *response.status_mut() = StatusCode::NO_CONTENT;
@@ -91,7 +91,7 @@ async fn serve_page(site: Arc<Site>, route: &'static Route, params: RawPathParam
             // On loopback, the next session has another path.
             let then = if site.is_secure { "send this form again" } else { "copy what you typed into the form there" };
             let offer = maud::html! { p { a href="/sign-in" target="_blank" { "Sign in in a new tab" } ", and " (then) "." } };
-            return frame::refuse_stranger(&Problem::new(ErrorKind::Unauthenticated, "Your session is no longer valid.").with_offer(offer));
+            return frame::reject_stranger(&Problem::new(ErrorKind::Unauthenticated, "Your session is no longer valid.").with_offer(offer));
         }
         let next = head.uri.path_and_query().and_then(|asked| asked.as_str().strip_prefix(&base)).filter(|next| *next != "/");
         Redirect::to(&add_query("/sign-in", &[("next", next.unwrap_or_default())])).into_response()
@@ -102,7 +102,7 @@ async fn serve_page(site: Arc<Site>, route: &'static Route, params: RawPathParam
     let mut visit = match Visit::begin(site.clone(), api, base.clone(), &head.uri, params, last_account).await {
         Ok(visit) => visit,
         Err(error) if matches!(error.kind, ErrorKind::Unauthenticated | ErrorKind::Revoked) => return send_to_sign_in(),
-        Err(error) => return frame::refuse_stranger(&error.into()),
+        Err(error) => return frame::reject_stranger(&error.into()),
     };
     let answer = async {
         visit.admit(route.needs).await?;
@@ -111,7 +111,7 @@ async fn serve_page(site: Arc<Site>, route: &'static Route, params: RawPathParam
         }
         (route.page)(&visit).await
     };
-    let mut response = answer.await.unwrap_or_else(|problem| frame::refuse(&visit, &problem));
+    let mut response = answer.await.unwrap_or_else(|problem| frame::reject(&visit, &problem));
     if let Some(account) = visit.account.as_ref().filter(|account| account.id != last_account) {
         site.set_cookie(&mut response, &visit.base, ACCOUNT_COOKIE, &account.id, None);
     }

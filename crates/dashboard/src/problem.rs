@@ -58,7 +58,7 @@ impl Problem {
         // A change may have been made although no answer came. The script then keeps the form's request id, so a retry is safe.
         let is_undecided = self.kind.retryable() || matches!(self.kind, ErrorKind::DeadlineExceeded | ErrorKind::Internal);
         html! {
-            div.callout.bad role="alert" data-field=(self.field) data-refused[!is_undecided] {
+            div.callout.bad role="alert" data-field=(self.field) data-rejected[!is_undecided] {
                 (ui::icon("warning"))
                 div {
                     p { (self.message) @if is_undecided { " It is safe to try again." } }

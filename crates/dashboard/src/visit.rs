@@ -54,7 +54,7 @@ impl Visit {
         Ok(Self { site, api, base, path, params, query, form: Fields::default(), who, account: None, last_account, anywhere, here })
     }
 
-    /// Refuses a visitor whom the node would refuse, before their form is read. The node checks each call again.
+    /// Rejects a visitor whom the node would reject, before their form is read. The node checks each call again.
     pub(crate) async fn admit(&mut self, needs: Option<&str>) -> Result<(), Problem> {
         if self.params.has("account") {
             let v1::StoreRef { account, store } = self.store();

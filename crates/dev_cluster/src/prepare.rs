@@ -166,7 +166,7 @@ impl Folder<'_> {
         Ok(write_line(OPERATOR_TOKEN, new.operator.text().expose())?)
     }
 
-    /// Older versions made the CA's certificate for 90 days, after which curl and Node refuse it. This signs it again with the same key.
+    /// Older versions made the CA's certificate for 90 days, after which curl and Node reject it. This signs it again with the same key.
     /// Only those versions wrote the file without a checksum in its first line.
     fn prolong_old_authority(&self) -> Result<()> {
         let file = self.path.join(CA);

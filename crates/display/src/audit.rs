@@ -61,8 +61,8 @@ fn describe_object(entry: &AuditEntryLine, shared: &BTreeSet<&str>) -> String {
     let target = &entry.target;
     if !entry.calls.is_empty() {
         let describe = |call: &AuditCallLine| {
-            let refused = call.refusal.as_ref().map(|refusal| format!(" {refusal}")).unwrap_or_default();
-            format!("{} {}{refused} x{}", describe_caller(&call.principal, shared), call.call, call.count)
+            let rejected = call.refusal.as_ref().map(|rejection| format!(" {rejection}")).unwrap_or_default();
+            format!("{} {}{rejected} x{}", describe_caller(&call.principal, shared), call.call, call.count)
         };
         return join_first(&entry.calls.iter().map(describe).collect::<Vec<_>>(), CALLS_SHOWN);
     }

@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn anchor_of_no_set_is_refused_by_the_file_name() {
+    fn anchor_of_no_set_is_rejected_by_the_file_name() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("signers");
         let cluster = ClusterId::from_bytes([1; 16]);

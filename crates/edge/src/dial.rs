@@ -187,7 +187,7 @@ impl RecvHalf<SubscribeDown> for Watched {
                 }
                 Some(Message::Welcome(_)) => self.upstreams.probe().is_wanted.store(true, Ordering::Relaxed),
                 Some(Message::Checkpoint(_)) => self.upstreams.0.working.store(self.peer, Ordering::Relaxed),
-                Some(Message::Refused(refused)) if matches!(refused.kind(), RefusedKind::Expired | RefusedKind::NotRegistered) => {
+                Some(Message::Refused(rejected)) if matches!(rejected.kind(), RefusedKind::Expired | RefusedKind::NotRegistered) => {
                     self.upstreams.0.doubted.store(true, Ordering::Relaxed);
                 }
                 _ => {}

@@ -292,7 +292,7 @@ impl Edge {
         self.shut_out.cancelled().await;
     }
 
-    /// Refuses new work, lets open calls end, and closes all files. It drops whatever still runs at `deadline`.
+    /// Rejects new work, lets open calls end, and closes all files. It drops whatever still runs at `deadline`.
     ///
     /// # Errors
     /// [`Undrained`], which names what was dropped. The state on disk is good in any case.

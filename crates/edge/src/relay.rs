@@ -92,13 +92,13 @@ async fn serve_connection(connection: TlsConnection, relay: Arc<Relay>, serving:
     let (peer, clock) = (connection.peer().clone(), serving.clock());
     let server = FrameServer::new(connection, Arc::new(RealClock::new()));
     let Some((node, certificate)) = peer.certificate().and_then(|certificate| Some((certificate.identity.node()?, certificate))) else {
-        return server.refuse(RefusedKind::NotRegistered, "replication requires a node certificate".to_owned()).await;
+        return server.reject(RefusedKind::NotRegistered, "replication requires a node certificate".to_owned()).await;
     };
     // Nobody can renew during a control plane outage, so certificates age only with this relay's copy, for as long as that may be served.
     let now = || serving.checkpoint_time().filter(|_| serving.fresh_enough()).map_or(clock.wall(), |signed| signed.min(clock.wall()));
     if certificate.is_expired(now()) {
         let message = "this node's certificate has expired: check its log for why automatic renewal failed, and check the clocks";
-        return server.refuse(RefusedKind::Expired, message.to_owned()).await;
+        return server.reject(RefusedKind::Expired, message.to_owned()).await;
     }
     peer.keep_slot();
     // The registry has a previous key of the node during its key replacement, and after a restore of an older backup.

@@ -117,7 +117,7 @@ impl StatusSource {
         if synced && !serving.fresh_enough() {
             problems.push("the replica is too stale to serve: the control plane has been unreachable for too long".to_owned());
         }
-        let crowded = self.entrance.describe_recent_refusals();
+        let crowded = self.entrance.describe_recent_rejections();
         problems.extend(crowded.map(str::to_owned));
         // A revoked edge has dropped its keys on purpose.
         problems.extend(missing.iter().filter(|_| !serving.is_revoked()).map(|(domain, epoch)| format!("this edge lacks KEK epoch {epoch} of key domain {domain} and cannot decrypt that epoch's secrets: connect it to an unlocked control node")));

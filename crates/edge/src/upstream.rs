@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn upstream_of_another_cluster_or_without_a_node_is_refused() {
+    fn upstream_of_another_cluster_or_without_a_node_is_rejected() {
         let judge = upstream(&[], false);
         let other = judge.check_server(&node(ClusterId::from_bytes([2; 16]), 7), false).unwrap_err();
         assert!(other.contains("belongs to cluster 0202"), "{other}");

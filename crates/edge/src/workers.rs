@@ -146,22 +146,22 @@ fn damaged(error: RecordError) -> PublicError {
 }
 
 /// An error as JSON, in the form that lookups have.
-struct Refused(PublicError);
+struct JsonError(PublicError);
 
-impl From<PublicError> for Refused {
+impl From<PublicError> for JsonError {
     fn from(error: PublicError) -> Self {
         Self(error)
     }
 }
 
-impl IntoResponse for Refused {
+impl IntoResponse for JsonError {
     fn into_response(self) -> Response {
         lookup_server::build_error_response(&self.0).map(Body::new)
     }
 }
 
 /// Answers with the plan. A caller who has it already, and says how long to wait, gets the next one as soon as there is one.
-async fn plan(State(workers): State<Arc<Workers>>, request: Request) -> Result<Response, Refused> {
+async fn plan(State(workers): State<Arc<Workers>>, request: Request) -> Result<Response, JsonError> {
     let (peer, mut rules) = (request.extensions().get::<Peer>().cloned(), workers.authenticator.watch_rules());
     let known = request.headers().get(header::IF_NONE_MATCH).cloned();
     let wait = parse_wait(request.uri().query().unwrap_or_default())?;
@@ -207,7 +207,7 @@ fn reply_with_etag(tag: &str, status: StatusCode, body: Vec<u8>) -> Response {
 }
 
 /// Answers with the bytes of a module.
-async fn module(State(workers): State<Arc<Workers>>, Path(hash): Path<String>, request: Request) -> Result<Response, Refused> {
+async fn module(State(workers): State<Arc<Workers>>, Path(hash): Path<String>, request: Request) -> Result<Response, JsonError> {
     let accounts = workers.allowed_accounts(request.extensions().get())?;
     let plan = workers.current_plan(&accounts)?;
     let unknown = || PublicError::new(ErrorKind::NotFound, "this module does not belong to any Worker that you may run");
@@ -221,7 +221,7 @@ async fn module(State(workers): State<Arc<Workers>>, Path(hash): Path<String>, r
 }
 
 /// Takes a runner's report. It counts only for the accounts whose workers the caller may run.
-async fn report(State(workers): State<Arc<Workers>>, request: Request) -> Result<StatusCode, Refused> {
+async fn report(State(workers): State<Arc<Workers>>, request: Request) -> Result<StatusCode, JsonError> {
     let accounts: Vec<String> = workers.allowed_accounts(request.extensions().get())?.iter().map(AccountId::to_string).collect();
     let user = request.extensions().get::<Peer>().and_then(Peer::uid).unwrap_or_default();
     let body = axum::body::to_bytes(request.into_body(), REPORT_BYTES_MAX).await.ok();

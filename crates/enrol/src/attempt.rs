@@ -16,15 +16,15 @@ pub(crate) enum AttemptError {
     Later(String),
     /// The endpoint and this node do not trust each other.
     NotBelieved(String),
-    /// The endpoint refused, and every other one would refuse, too.
-    Refused(wire::ErrorKind, String),
+    /// The endpoint rejected, and every other one would reject, too.
+    Rejected(wire::ErrorKind, String),
 }
 
 impl AttemptError {
     /// Describes the failure, with the name of the endpoint.
     pub(crate) fn describe(&self, endpoint: &dyn Display) -> String {
         match self {
-            Self::Later(what) | Self::NotBelieved(what) | Self::Refused(_, what) => format!("{endpoint}: {what}"),
+            Self::Later(what) | Self::NotBelieved(what) | Self::Rejected(_, what) => format!("{endpoint}: {what}"),
         }
     }
 }
@@ -59,9 +59,9 @@ fn classify_failure(status: &Status) -> AttemptError {
     if public.kind.retryable() {
         return AttemptError::Later(types::and_causes(public.message, status));
     }
-    // The message of a refusal says what to do next.
+    // The message of a rejection says what to do next.
     let request = if public.request_id.is_empty() { String::new() } else { format!(" (request {})", public.request_id) };
-    AttemptError::Refused(public.kind, format!("{}{request}", public.message))
+    AttemptError::Rejected(public.kind, format!("{}{request}", public.message))
 }
 
 /// Returns a random wait between half of `about` and one and a half times `about`.

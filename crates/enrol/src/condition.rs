@@ -17,7 +17,7 @@ pub fn measure_condition(data_dir: &Path, join: &Join, tls: &ServerTls, entrance
         disk_free_bytes: room.free_bytes,
         disk_bytes: room.bytes,
         cannot_store: has_write_failed || room.is_read_only,
-        refuses_callers: entrance.describe_recent_refusals().is_some(),
+        refuses_callers: entrance.describe_recent_rejections().is_some(),
         certificate_ends_ms: tls.own_certificate().not_after.get(),
         certificate_begins_ms: tls.own_certificate().not_before.get(),
         reload_failed: runtime::config::has_reload_failed(),

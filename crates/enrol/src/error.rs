@@ -62,7 +62,7 @@ pub enum EnrolError {
         attempts: String,
     },
     #[error("the control plane at {endpoint} refused: {message}")]
-    Refused {
+    Rejected {
         endpoint: String,
         /// The reason, and what to do next.
         message: String,

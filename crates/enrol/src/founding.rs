@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn founding_damaged_or_newer_is_refused_by_the_file_name() {
+    fn founding_damaged_or_newer_is_rejected_by_the_file_name() {
         for bytes in [&b""[..], b"nonsense", b"CBN-FND\0", b"CBN-FND\0\x01\x10\x01", b"CBN-FND\0\x02whatever"] {
             let error = Founding::decode(Path::new("founding"), bytes).err().unwrap().to_string();
             assert!(error.contains("founding is corrupt"), "{error}");

@@ -93,7 +93,7 @@ pub fn envelope_key(path: &std::path::Path, entropy: &dyn Entropy) -> Result<Nod
 /// Joins the cluster that the proof pins. While no endpoint can be reached, this keeps trying. If it is cancelled, it leaves no file.
 ///
 /// # Errors
-/// [`EnrolError::Refused`] if the control plane refuses the node, [`EnrolError::Nowhere`] if every endpoint shows another CA or cluster
+/// [`EnrolError::Rejected`] if the control plane rejects the node, [`EnrolError::Nowhere`] if every endpoint shows another CA or cluster
 /// than the token, and [`EnrolError::Reply`] if an answer does not fit. Reading or writing files can fail, too.
 pub async fn join(options: &JoinOptions<'_>) -> Result<Joined, EnrolError> {
     let layout = options.layout;
@@ -134,7 +134,7 @@ pub async fn describe_token(
             let request = DescribeJoinRequest { token: token.expose_secret().to_vec() };
             match await_answer(clock, EnrolClient::new(tls.channel(endpoint)).describe(request)).await {
                 Ok(reply) => return Ok((endpoint.clone(), reply)),
-                Err(AttemptError::Refused(_, message)) => return Err(EnrolError::Refused { endpoint: endpoint.to_string(), message }),
+                Err(AttemptError::Rejected(_, message)) => return Err(EnrolError::Rejected { endpoint: endpoint.to_string(), message }),
                 Err(failed) => {
                     may_pass |= matches!(failed, AttemptError::Later(_));
                     attempts.push(failed.describe(endpoint));
@@ -162,7 +162,7 @@ async fn ask_until_admitted<'a>(
             let mut client = EnrolClient::new(tls.channel(endpoint));
             match await_answer(options.clock, client.join(request.clone())).await {
                 Ok(reply) => return Ok((endpoint, reply)),
-                Err(AttemptError::Refused(_, message)) => return Err(EnrolError::Refused { endpoint: endpoint.to_string(), message }),
+                Err(AttemptError::Rejected(_, message)) => return Err(EnrolError::Rejected { endpoint: endpoint.to_string(), message }),
                 Err(failed) => {
                     believed |= !matches!(failed, AttemptError::NotBelieved(_));
                     attempts.push(failed.describe(endpoint));
@@ -219,7 +219,7 @@ impl CheckedReply {
         if signers.hash(cluster) != pin.signers {
             return Err(wrong("its signer set does not match the one pinned by the token"));
         }
-        // A control node that knows this server's role has already refused a token for another role. An older build does not check that.
+        // A control node that knows this server's role has already rejected a token for another role. An older build does not check that.
         if reply.role() != encode_role(options.role) {
             return Err(wrong(&format!(
                 "the token registers node {node} as {}, but this server has a different role: create a token for its role",

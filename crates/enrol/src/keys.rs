@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn request_carries_key_and_names_and_a_changed_byte_is_refused() {
+    fn request_carries_key_and_names_and_a_changed_byte_is_rejected() {
         let key = NodeKey::generate().unwrap();
         let names = ["edge-1.example".to_owned(), "10.0.0.7".to_owned(), "fd00::7".to_owned()];
         let request = key.request(&names).unwrap();

@@ -25,7 +25,7 @@ const ATTEMPT_WITHIN: Duration = Duration::from_secs(5);
 /// Asks the endpoints in turn until one has removed this node, or until `within` is over. Returns the name that the node had.
 ///
 /// # Errors
-/// [`EnrolError::Refused`] if the control plane refuses, and [`EnrolError::Nowhere`] if it was not reached. Reading files can fail, too.
+/// [`EnrolError::Rejected`] if the control plane rejects, and [`EnrolError::Nowhere`] if it was not reached. Reading files can fail, too.
 pub async fn leave(
     layout: &Layout,
     identity: &TlsIdentity,
@@ -42,8 +42,8 @@ pub async fn leave(
             let mut client = EnrolClient::new(tls.channel(endpoint));
             match timeout(clock, ATTEMPT_WITHIN.min(within), await_answer(clock, client.leave(LeaveRequest {}))).await {
                 Some(Ok(reply)) => return Ok(reply.name),
-                Some(Err(AttemptError::Refused(_, message))) => {
-                    return Err(EnrolError::Refused { endpoint: endpoint.to_string(), message });
+                Some(Err(AttemptError::Rejected(_, message))) => {
+                    return Err(EnrolError::Rejected { endpoint: endpoint.to_string(), message });
                 }
                 Some(Err(failed)) => attempts.push(failed.describe(endpoint)),
                 None => attempts.push(format!("{endpoint}: timed out")),

@@ -112,11 +112,11 @@ impl Remote {
         for (endpoint, channel) in (self.channels)() {
             match await_answer(&*self.clock, call(EnrolClient::new(channel))).await {
                 Ok(reply) => return Ok(reply),
-                Err(AttemptError::Refused(kind, message)) => {
+                Err(AttemptError::Rejected(kind, message)) => {
                     if kind == wire::ErrorKind::Revoked {
                         (self.on_revoked)();
                     }
-                    return Err(EnrolError::Refused { endpoint, message });
+                    return Err(EnrolError::Rejected { endpoint, message });
                 }
                 Err(failed) => attempts.push(failed.describe(&endpoint)),
             }
@@ -206,7 +206,7 @@ struct Memory {
     stray_since: Option<Duration>,
     /// The time on the monotonic clock when the node last acted on [`Renewal::doubted`].
     doubted_at: Option<Duration>,
-    /// Set once a certificate lacked a name. The node asks for the names only once by itself, because the control plane may refuse them.
+    /// Set once a certificate lacked a name. The node asks for the names only once by itself, because the control plane may reject them.
     lacking: Option<Check>,
     /// Set once a certificate was expired or not yet valid.
     validity: Option<Check>,
@@ -373,7 +373,7 @@ impl Renewal {
         }
     }
 
-    /// Looks for names that the node should have, but that its certificate lacks. Clients that use such a name refuse the certificate.
+    /// Looks for names that the node should have, but that its certificate lacks. Clients that use such a name reject the certificate.
     fn compare_names(&self, memory: &mut Memory, found: &PeerCertificate) {
         let lacking: Vec<&str> = self.names.iter().map(String::as_str).filter(|name| !has_name(found, name)).collect();
         match &memory.lacking {

@@ -8,7 +8,7 @@
 //! | the lock is 30 days old | the same, which picks up new versions of a key in a KMS |
 //!
 //! **Failure** stops nothing. It shows in `/readyz`, in the metrics and in the node's report, and the work is tried again soon.
-//! [`NodeKeys`] never sends a refused PIN again. The locked file says which rotation it has followed, so a restart loses no work.
+//! [`NodeKeys`] never sends a rejected PIN again. The locked file says which rotation it has followed, so a restart loses no work.
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 

@@ -29,7 +29,7 @@ const LIFETIME: Duration = Duration::from_secs(20);
 const IDENTITY: PeerIdentity = PeerIdentity::Node { cluster: ClusterId::from_bytes([1; 16]), node: NodeId::new(101) };
 
 /// The control plane never puts this name into a certificate.
-const REFUSED_NAME: &str = "control-1.example";
+const REJECTED_NAME: &str = "control-1.example";
 
 /// A control plane with one CA. A test can make it unreachable.
 struct Authority {
@@ -51,7 +51,7 @@ impl Source for Authority {
                 return Err(EnrolError::Nowhere { what: "renewing the certificate", attempts: "x:1: nobody answers there".into() });
             }
             let request = CertificateRequest::read(&request).unwrap();
-            let names: Vec<String> = request.names.into_iter().filter(|name| name != REFUSED_NAME).collect();
+            let names: Vec<String> = request.names.into_iter().filter(|name| name != REJECTED_NAME).collect();
             Ok(Renewed { certificates: self.issue_with(&request.public_key, &names), ..Renewed::default() })
         })
     }
@@ -200,8 +200,8 @@ async fn certificate_that_lacks_a_configured_name_is_renewed_at_the_start_and_on
     assert_eq!(world.readiness.report(), "[+] names in the certificate ready\n");
     stop.cancel();
 
-    // The control plane refuses one name. The node must not ask for it again and again.
-    world.names.push(REFUSED_NAME.to_owned());
+    // The control plane rejects one name. The node must not ask for it again and again.
+    world.names.push(REJECTED_NAME.to_owned());
     // Two certificates from the same second could not be told apart.
     world.clock.advance(Duration::from_secs(1));
     let asked = world.authority.asked.load(Ordering::SeqCst);
@@ -210,7 +210,7 @@ async fn certificate_that_lacks_a_configured_name_is_renewed_at_the_start_and_on
     world.until(LIFETIME, || world.clock.wall() > begun.plus(LIFETIME / 4)).await;
     assert_eq!(world.authority.asked.load(Ordering::SeqCst), asked + 1);
     let report = world.readiness.report();
-    assert!(report.starts_with("[!]") && report.contains(REFUSED_NAME), "{report}");
+    assert!(report.starts_with("[!]") && report.contains(REJECTED_NAME), "{report}");
 }
 
 #[tokio::test]

@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn chain_points_damaged_anywhere_are_refused() {
+    fn chain_points_damaged_anywhere_are_rejected() {
         let good = encode_chain_points(&chain_points());
         for offset in 0..good.len() {
             let mut bad = good.to_vec();

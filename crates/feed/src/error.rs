@@ -1,14 +1,14 @@
-//! The errors of this crate: [`Fault`] for input that a follower refuses, [`FeedError`] for all that stops an operation.
+//! The errors of this crate: [`Fault`] for input that a follower rejects, [`FeedError`] for all that stops an operation.
 
 use std::{error::Error, fmt::Display, io};
 
 use seams::TableError;
 use types::{ChainId, ClusterId, Generation, NodeId, Position, UnixMillis};
 
-/// A reason to refuse input from a stream or a disk. The follower always reacts in the same way: it keeps the last good state, drops the
+/// A reason to reject input from a stream or a disk. The follower always reacts in the same way: it keeps the last good state, drops the
 /// stream or sets the file aside, and syncs again. Each fault has its own name, so that an alarm tells what happened.
 ///
-/// In the fields, `got` and `at` describe the refused input, and `have` and `want` describe this edge. `what` is the kind of data, such as
+/// In the fields, `got` and `at` describe the rejected input, and `have` and `want` describe this edge. `what` is the kind of data, such as
 /// "batch". The follower does not call the peer again for `retry_after_ms`.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -106,7 +106,7 @@ impl Fault {
         Self::Malformed { what, detail: detail.to_string() }
     }
 
-    pub(crate) fn count_refusal(&self) {
+    pub(crate) fn count_rejection(&self) {
         metrics::counter!("cinnabar_feed_refused_total", "fault" => self.name()).increment(1);
     }
 
@@ -160,7 +160,7 @@ impl Fault {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FeedError {
-    /// The input was refused. The last good state stays in service.
+    /// The input was rejected. The last good state stays in service.
     #[error("refused ({})", .0.name())]
     Fault(#[from] Fault),
     #[error("the stream to {peer} closed: {reason}")]
@@ -171,9 +171,9 @@ pub enum FeedError {
     #[error("{peer} is unresponsive or lagging, and another upstream has newer data")]
     Behind { peer: String },
     #[error("{peer} rejected the subscription ({kind}): {message}")]
-    Refused {
+    Rejected {
         peer: String,
-        /// The kind of refusal, as the protocol names it.
+        /// The kind of rejection, as the protocol names it.
         kind: &'static str,
         message: String,
         /// The time for which the peer asks this node to stay away.
@@ -243,7 +243,7 @@ impl FeedError {
     /// The time for which the other side asks this node to stay away, or 0.
     pub const fn retry_after_ms(&self) -> u64 {
         match self {
-            Self::Refused { retry_after_ms, .. }
+            Self::Rejected { retry_after_ms, .. }
             | Self::Revoked { retry_after_ms, .. }
             | Self::Fault(Fault::Fork { retry_after_ms, .. } | Fault::OtherGeneration { retry_after_ms, .. }) => *retry_after_ms,
             _ => 0,

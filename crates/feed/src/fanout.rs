@@ -342,7 +342,7 @@ impl Fanout {
     /// Returns the newest checkpoint that does not go beyond `position`, with its number, if that is above `after`.
     pub(crate) fn find_checkpoint(&self, position: Position, after: u64) -> Option<(u64, Frame)> {
         let inner = self.lock();
-        // After a change of the signer set, wait for the next tick: edges refuse a signature under the old set.
+        // After a change of the signer set, wait for the next tick: edges reject a signature under the old set.
         let in_force = inner.window.tip().signer_set;
         let mut newer = inner.ticks.iter().rev().take_while(|(number, _)| inner.may_serve && *number > after);
         let (number, tick) = newer.find(|(_, tick)| tick.point.position <= position && tick.point.signer_set == in_force)?.clone();

@@ -66,9 +66,9 @@ pub struct CoreOptions {
     pub snapshot_every_bytes: u64,
     /// The most bytes of change sets that wait for their signature.
     pub unsigned_bytes_max: usize,
-    /// The most bytes of records in memory ([`state::Propagated::bytes`]). A batch or snapshot that needs more is refused.
+    /// The most bytes of records in memory ([`state::Propagated::bytes`]). A batch or snapshot that needs more is rejected.
     pub index_bytes_max: u64,
-    /// The highest feature level that this node accepts, at most that of the build. A batch or snapshot with a higher one is refused.
+    /// The highest feature level that this node accepts, at most that of the build. A batch or snapshot with a higher one is rejected.
     pub level_max: FeatureLevel,
     /// Sealed values above this size are in the table and not in memory.
     pub inline_bytes_max: usize,
@@ -171,7 +171,7 @@ pub struct OpenTable {
 /// Opens the table on disk.
 pub trait Tables: Send + Sync + 'static {
     /// Opens the table, or makes an empty one, and shows every entry to `visit` in the order of keys. If the table is damaged or `visit`
-    /// refuses an entry, it is moved aside, and an empty one takes its place.
+    /// rejects an entry, it is moved aside, and an empty one takes its place.
     ///
     /// # Errors
     /// [`TableError`] if not even an empty table can be opened. The follower then works with its log and snapshot files alone.

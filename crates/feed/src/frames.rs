@@ -75,10 +75,10 @@ impl<S: ByteStream> FrameServer<S> {
     }
 
     /// Turns away a client that may not subscribe.
-    pub async fn refuse(self, kind: RefusedKind, message: String) {
+    pub async fn reject(self, kind: RefusedKind, message: String) {
         metrics::counter!("cinnabar_feed_subscribers_refused_total", "kind" => kind.as_str_name()).increment(1);
-        let refused = subscribe_down::Message::Refused(Refused { kind: kind.into(), message, ..Refused::default() });
-        self.socket.lock().begin_frame(SubscribeDown { message: Some(refused) }.encode_to_vec().into());
+        let rejected = subscribe_down::Message::Refused(Refused { kind: kind.into(), message, ..Refused::default() });
+        self.socket.lock().begin_frame(SubscribeDown { message: Some(rejected) }.encode_to_vec().into());
         self.close().await;
     }
 
@@ -119,7 +119,7 @@ impl<S: ByteStream> Socket<S> {
 
     /// The frame before must be written.
     fn begin_frame(&mut self, body: Bytes) {
-        // A body of 4 GiB cannot exist, and the other side would refuse this length.
+        // A body of 4 GiB cannot exist, and the other side would reject this length.
         (self.length, self.length_written) = (u32::try_from(body.len()).unwrap_or(u32::MAX).to_be_bytes(), 0);
         self.body = body;
     }

@@ -256,8 +256,8 @@ impl Publisher {
         self.key.select(state.propagated(), node).map(|key| key.sign(statement, node, set))
     }
 
-    /// Returns a refusal that proves to `node` that it was revoked. It contains the signed revocation, and the signer sets by which the
-    /// node can check the signature. If this node may not sign, the refusal proves nothing.
+    /// Returns a rejection that proves to `node` that it was revoked. It contains the signed revocation, and the signer sets by which the
+    /// node can check the signature. If this node may not sign, the rejection proves nothing.
     pub(crate) fn prove_revocation(&self, node: NodeId) -> proto::Refused {
         let state = self.state();
         let Some(signed) = self.sign(RevocationStatement { cluster: self.fanout.options.cluster, node }, &state) else {

@@ -25,7 +25,7 @@ use self::{
     down::Downward,
     keys::Wanted,
     sender::Sender,
-    session::{refuse, retry_after},
+    session::{reject, retry_after},
     up::Upward,
 };
 pub use self::{
@@ -34,10 +34,10 @@ pub use self::{
 };
 use crate::{Frame, messages::LAST_POSITION};
 
-/// A refusal may wait this long for a subscriber that does not read.
-const REFUSAL_WITHIN: Duration = Duration::from_secs(1);
+/// A rejection may wait this long for a subscriber that does not read.
+const REJECTION_WITHIN: Duration = Duration::from_secs(1);
 
-/// Serves one subscriber until it leaves, is refused or is cut. To stop earlier, drop the future: the subscriber sees that the stream has
+/// Serves one subscriber until it leaves, is rejected or is cut. To stop earlier, drop the future: the subscriber sees that the stream has
 /// ended, and dials again. A link that takes [`Frame`]s can send the bytes that all streams share.
 pub async fn serve_subscriber<M: From<Frame> + 'static>(
     link: Link<M, SubscribeUp>,
@@ -57,7 +57,7 @@ async fn serve_link(link: Link<Frame, SubscribeUp>, source: Source, session: Ses
         Ok(()) => return ServeEnd::Probed,
         Err(end) => end,
     };
-    if let ServeEnd::Refused { kind, message } = &end {
+    if let ServeEnd::Rejected { kind, message } = &end {
         if *kind == RefusedKind::Fork {
             source.fanout().acks.record_fork(session.node);
         }
@@ -69,10 +69,10 @@ async fn serve_link(link: Link<Frame, SubscribeUp>, source: Source, session: Ses
             RefusedKind::Duplicate if !source.fanout().acks.row(session.node).is_some_and(|row| row.is_cloned) => 0,
             _ => retry_after(*kind),
         };
-        let refused = proto::Refused { kind: (*kind).into(), message: message.clone(), retry_after_ms, ..proof.unwrap_or_default() };
+        let rejected = proto::Refused { kind: (*kind).into(), message: message.clone(), retry_after_ms, ..proof.unwrap_or_default() };
         // The stream's place is free already, so do not wait long. If the subscriber is gone or does not read, only this node's log shows
-        // the refusal.
-        sender.send_last(Message::Refused(refused), REFUSAL_WITHIN).await;
+        // the rejection.
+        sender.send_last(Message::Refused(rejected), REJECTION_WITHIN).await;
         metrics::counter!("cinnabar_feed_subscribers_refused_total", "kind" => kind.as_str_name()).increment(1);
     }
     tracing::info!(node = %session.node, %peer, end = %end, "replication stream closed");
@@ -88,7 +88,7 @@ async fn serve(
     wanted: &Wanted<'_>,
 ) -> Result<(), ServeEnd> {
     let (fanout, node) = (source.fanout(), session.node);
-    let _permit = fanout.take_permit().ok_or_else(|| refuse(RefusedKind::Busy, "replication stream limit reached"))?;
+    let _permit = fanout.take_permit().ok_or_else(|| reject(RefusedKind::Busy, "replication stream limit reached"))?;
     let hello = admit::receive_hello(receiver, fanout, session).await?;
     let greeting = Greeting::read(&hello)?;
     // Subscribe before the checks, so that no revocation is missed in between.
@@ -98,9 +98,9 @@ async fn serve(
         return answer_probe(sender, source).await;
     }
     if hello.streams.as_ref().is_some_and(|stream| fanout.acks.is_abandoned(node, stream)) {
-        return Err(refuse(RefusedKind::Unavailable, "the node has already replaced this stream"));
+        return Err(reject(RefusedKind::Unavailable, "the node has already replaced this stream"));
     }
-    let _child = source.admit_child(node).ok_or_else(|| admit::refuse_loop(node))?;
+    let _child = source.admit_child(node).ok_or_else(|| admit::reject_loop(node))?;
     let upward = Upward::begin(source, node, &hello);
     if let Some(below) = &hello.below {
         wanted.update(below);
@@ -138,7 +138,7 @@ async fn receive_up(
         match (receiver.recv().await.map_err(ServeEnd::Closed)?.message, wanted) {
             (Some(Up::KeysWanted(request)), Some(wanted)) => wanted.update_slowly(&request).await,
             (Some(message), _) => upward.receive(message).await?,
-            (None, _) => return Err(refuse(RefusedKind::Protocol, "an empty or unknown message")),
+            (None, _) => return Err(reject(RefusedKind::Protocol, "an empty or unknown message")),
         }
     }
 }

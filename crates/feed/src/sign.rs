@@ -37,7 +37,7 @@ use crate::{Fault, messages::CHAIN};
 /// ```
 pub struct SigningKey(ed25519_dalek::SigningKey);
 
-/// The reason why the bytes of a signing key's file were refused.
+/// The reason why the bytes of a signing key's file were rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SigningKeyError {
     /// It is another kind of file, or a newer Cinnabar wrote it.
@@ -116,18 +116,18 @@ pub fn sign_signer_set(key: &SigningKey, node: NodeId, cluster: ClusterId, next:
 /// Checks that `next` may follow `set`: its version is one higher, its threshold can be reached, and enough members of `set` have signed
 /// it.
 pub fn verify_successor(cluster: ClusterId, set: &SignerSetRecord, next: &SignerSetRecord) -> Result<(), Fault> {
-    let refuse = |detail: String| Fault::UntrustedSignerSet { version: next.version, detail };
+    let reject = |detail: String| Fault::UntrustedSignerSet { version: next.version, detail };
     if Some(next.version) != set.version.checked_add(1) {
-        return Err(refuse(format!("it does not follow set {}", set.version)));
+        return Err(reject(format!("it does not follow set {}", set.version)));
     }
     if next.threshold == 0 || next.threshold as usize > next.keys.len() {
-        return Err(refuse(format!("a threshold of {} with {} members", next.threshold, next.keys.len())));
+        return Err(reject(format!("a threshold of {} with {} members", next.threshold, next.keys.len())));
     }
     let bytes = next.signing_bytes(cluster);
     let is_valid = |signed: &&SetSignature| set.key_of(signed.signer).is_some_and(|key| is_valid_signature(key, &bytes, &signed.signature));
     let signers: BTreeSet<NodeId> = next.signatures.iter().filter(is_valid).map(|signed| signed.signer).collect();
     if signers.len() < set.threshold.max(1) as usize {
-        return Err(refuse(format!("{} of the {} signatures that set {} requires", signers.len(), set.threshold, set.version)));
+        return Err(reject(format!("{} of the {} signatures that set {} requires", signers.len(), set.threshold, set.version)));
     }
     Ok(())
 }
@@ -162,15 +162,15 @@ impl Anchor {
 /// Checks that the recovery key signed this statement, and that it belongs to this cluster and chain.
 fn verify_generation(cluster: ClusterId, recovery: &[u8; 32], signed: &SignedGeneration) -> Result<(), Fault> {
     let statement = &signed.statement;
-    let refuse = |detail: String| Err(Fault::UntrustedGeneration { generation: statement.generation(), detail });
+    let reject = |detail: String| Err(Fault::UntrustedGeneration { generation: statement.generation(), detail });
     if statement.cluster != cluster {
-        return refuse(format!("its statement is for cluster {}", statement.cluster));
+        return reject(format!("its statement is for cluster {}", statement.cluster));
     }
     if statement.chain != CHAIN {
-        return refuse(format!("its statement is for chain {}", statement.chain));
+        return reject(format!("its statement is for chain {}", statement.chain));
     }
     if !is_valid_signature(recovery, &statement.signing_bytes(), &signed.signature) {
-        return refuse("its statement is not signed by the pinned recovery key".into());
+        return reject("its statement is not signed by the pinned recovery key".into());
     }
     Ok(())
 }
@@ -206,7 +206,7 @@ pub(crate) struct Trust {
     /// The verified statement of a newer generation, if the current stream brought one. It allows the follower to take a snapshot of that
     /// generation.
     announced: Option<SignedGeneration>,
-    /// The newest generation that this edge ever followed. It refuses older ones.
+    /// The newest generation that this edge ever followed. It rejects older ones.
     floor: Generation,
     /// The members whose nodes are revoked. Their signatures over batches and checkpoints do not count.
     revoked: Arc<[NodeId]>,
@@ -218,7 +218,7 @@ impl Trust {
         Self { cluster, anchor, set: None, keys: Arc::default(), generation: none, announced: None, floor: none, revoked: Arc::default() }
     }
 
-    /// Pins the recovery key if none is pinned yet, and refuses generations older than `followed` from now on.
+    /// Pins the recovery key if none is pinned yet, and rejects generations older than `followed` from now on.
     pub(crate) fn pin(&mut self, recovery: Option<[u8; 32]>, followed: Generation) {
         self.anchor.recovery = self.anchor.recovery.or(recovery);
         self.floor = self.floor.max(followed);
@@ -229,16 +229,16 @@ impl Trust {
     pub(crate) fn announce(&mut self, have: Position, signed: SignedGeneration) -> Result<(), Fault> {
         let statement = &signed.statement;
         let generation = statement.generation();
-        let refuse = |detail: String| Err(Fault::UntrustedGeneration { generation, detail });
+        let reject = |detail: String| Err(Fault::UntrustedGeneration { generation, detail });
         let Some(recovery) = &self.anchor.recovery else {
-            return refuse("this node has no recovery key to verify it with; enrol this node again".into());
+            return reject("this node has no recovery key to verify it with; enrol this node again".into());
         };
         verify_generation(self.cluster, recovery, &signed)?;
         if generation <= have.generation || self.announced.as_ref().is_some_and(|other| other.statement.generation() >= generation) {
             return Ok(());
         }
         if statement.begins.revision <= have.revision {
-            return refuse(format!("it begins at {}, which is not after this node's position {have}", statement.begins));
+            return reject(format!("it begins at {}, which is not after this node's position {have}", statement.begins));
         }
         self.announced = Some(signed);
         Ok(())
@@ -318,14 +318,14 @@ impl Trust {
 
     /// Finds the pinned set among the sets of version `first` and later.
     fn find_pinned_set(&self, state: &Propagated, first: u32) -> Result<SignerSetRecord, Fault> {
-        let refuse = |detail: &str| Fault::UntrustedSignerSet { version: first, detail: detail.into() };
+        let reject = |detail: &str| Fault::UntrustedSignerSet { version: first, detail: detail.into() };
         let mut sets = (first..=u32::MAX).map_while(|version| signer_set_at(state, version)).peekable();
         if sets.peek().is_none() {
-            return Err(refuse("its record is missing or corrupt"));
+            return Err(reject("its record is missing or corrupt"));
         }
         let pinned = sets.find(|set| set.hash(self.cluster) == self.anchor.first_signer_set);
         pinned.ok_or_else(|| {
-            refuse(if first == 1 { "it is not the pinned initial set" } else { "neither it nor a later set is the pinned one" })
+            reject(if first == 1 { "it is not the pinned initial set" } else { "neither it nor a later set is the pinned one" })
         })
     }
 
@@ -353,11 +353,11 @@ impl Trust {
         }
     }
 
-    /// Returns the node whose revocation a refusal proves, or none if it proves nothing. A member of a trusted signer set must have signed
+    /// Returns the node whose revocation a rejection proves, or none if it proves nothing. A member of a trusted signer set must have signed
     /// the revocation. The set must descend from the one believed here, or from the first set of an announced generation.
-    pub(crate) fn verify_revocation(&self, refused: &proto::Refused) -> Option<NodeId> {
-        let signed = Signed::<RevocationStatement>::decode(&refused.revocation_encoded).ok()?;
-        let sets = refused.signer_sets_encoded.iter().map(|set| SignerSetRecord::decode(set).ok()).collect::<Option<Vec<_>>>()?;
+    pub(crate) fn verify_revocation(&self, rejected: &proto::Refused) -> Option<NodeId> {
+        let signed = Signed::<RevocationStatement>::decode(&rejected.revocation_encoded).ok()?;
+        let sets = rejected.signer_sets_encoded.iter().map(|set| SignerSetRecord::decode(set).ok()).collect::<Option<Vec<_>>>()?;
         let mut set = match &self.announced {
             Some(begun) => sets.iter().find(|set| set.hash(self.cluster) == begun.statement.signer_set_hash)?,
             None => self.set.as_deref()?,
@@ -382,7 +382,7 @@ impl Trust {
 /// # Errors
 /// [`Fault::UntrustedGeneration`] or [`Fault::UntrustedSignerSet`] if the key has signed neither. Anybody could have made up such a state.
 pub fn anchor_by_recovery_key(state: &Propagated, cluster: ClusterId, recovery: [u8; 32]) -> Result<Anchor, Fault> {
-    let refuse = |detail: &str| Fault::UntrustedSignerSet { version: 1, detail: detail.into() };
+    let reject = |detail: &str| Fault::UntrustedSignerSet { version: 1, detail: detail.into() };
     let first = first_set(state)?;
     let anchor = Anchor { recovery: Some(recovery), ..Anchor::from_signer_set(cluster, &first) };
     if let Some(signed) = read_generation_start(state, state.generation())? {
@@ -393,7 +393,7 @@ pub fn anchor_by_recovery_key(state: &Propagated, cluster: ClusterId, recovery: 
     if is_valid_signature(&recovery, &first.signing_bytes(cluster), &signature) {
         Ok(anchor)
     } else {
-        Err(refuse("it is not signed by this recovery key"))
+        Err(reject("it is not signed by this recovery key"))
     }
 }
 
@@ -482,7 +482,7 @@ mod tests {
         let (first, second) = (set(1, 1, &[1, 2]), signed_by(set(2, 1, &[2, 3]), &[1]));
         let mut trust = Trust::new(CLUSTER, Anchor::from_signer_set(CLUSTER, &first));
         trust.set = Some(Arc::new(first.clone()));
-        let refused = |cluster: ClusterId, signer: u64, version: u32, sets: &[&SignerSetRecord]| proto::Refused {
+        let rejected = |cluster: ClusterId, signer: u64, version: u32, sets: &[&SignerSetRecord]| proto::Refused {
             revocation_encoded: key(signer)
                 .sign(RevocationStatement { cluster, node: NodeId::new(9) }, NodeId::new(signer), version)
                 .encode(),
@@ -491,16 +491,16 @@ mod tests {
         };
         let strangers = set(2, 1, &[4]);
         let cases = [
-            ("of the set known", refused(CLUSTER, 1, 1, &[]), true),
-            ("of the next set", refused(CLUSTER, 3, 2, &[&first, &second]), true),
-            ("of one that left", refused(CLUSTER, 1, 2, &[&first, &second]), false),
-            ("of a set that does not follow", refused(CLUSTER, 4, 2, &[&first, &strangers]), false),
-            ("of a stranger", refused(CLUSTER, 4, 1, &[]), false),
-            ("of another cluster", refused(ClusterId::from_bytes([8; 16]), 1, 1, &[]), false),
+            ("of the set known", rejected(CLUSTER, 1, 1, &[]), true),
+            ("of the next set", rejected(CLUSTER, 3, 2, &[&first, &second]), true),
+            ("of one that left", rejected(CLUSTER, 1, 2, &[&first, &second]), false),
+            ("of a set that does not follow", rejected(CLUSTER, 4, 2, &[&first, &strangers]), false),
+            ("of a stranger", rejected(CLUSTER, 4, 1, &[]), false),
+            ("of another cluster", rejected(ClusterId::from_bytes([8; 16]), 1, 1, &[]), false),
             ("nobody's", proto::Refused::default(), false),
         ];
-        for (case, refused, good) in &cases {
-            assert_eq!(trust.verify_revocation(refused), good.then(|| NodeId::new(9)), "{case}");
+        for (case, rejected, good) in &cases {
+            assert_eq!(trust.verify_revocation(rejected), good.then(|| NodeId::new(9)), "{case}");
         }
         trust.revoked = [NodeId::new(1)].into();
         assert_eq!(trust.verify_revocation(&cases[0].1), None, "of a member that was revoked itself");

@@ -270,42 +270,42 @@ impl SnapshotBuilder {
         }
     }
 
-    /// Checks one chunk and keeps its records, or refuses it as a whole.
+    /// Checks one chunk and keeps its records, or rejects it as a whole.
     ///
     /// # Errors
     /// [`Fault::SnapshotChunk`] if it is not the next chunk, is cut off, or has a bucket with a wrong hash. [`Fault::IndexFull`].
     pub fn add_chunk(&mut self, chunk: &proto::SnapshotChunk) -> Result<(), Fault> {
-        let refuse = |detail: String| Fault::SnapshotChunk { at: self.head.position, chunk: chunk.index, detail };
+        let reject = |detail: String| Fault::SnapshotChunk { at: self.head.position, chunk: chunk.index, detail };
         if chunk.index != self.next || chunk.index >= self.chunks {
-            return Err(refuse(format!("expected chunk {} of {}", self.next, self.chunks)));
+            return Err(reject(format!("expected chunk {} of {}", self.next, self.chunks)));
         }
         if !chunk.proof.len().is_multiple_of(2) {
-            return Err(refuse("its bucket list is truncated".into()));
+            return Err(reject("its bucket list is truncated".into()));
         }
         let listed = chunk.proof.chunks_exact(2).map(|pair| u16::from_le_bytes([pair[0], pair[1]]));
         let mut buckets: BTreeMap<u16, Vec<Content>> = listed.map(|bucket| (bucket, Vec::new())).collect();
         // Each chunk must bring the snapshot nearer to its end. Otherwise a sender could look alive for ever.
         if buckets.is_empty() || buckets.keys().any(|bucket| self.proven.contains_key(bucket)) {
-            return Err(refuse("its bucket list is empty or repeats an earlier bucket".into()));
+            return Err(reject("its bucket list is empty or repeats an earlier bucket".into()));
         }
         let mut rest = &chunk.records[..];
         let mut bytes = self.bytes;
         while !rest.is_empty() {
-            let (key, value) = take_record(&mut rest).ok_or_else(|| refuse("a record is truncated".into()))?;
+            let (key, value) = take_record(&mut rest).ok_or_else(|| reject("a record is truncated".into()))?;
             bytes += record_weight(&key, value.len(), self.base.inline_max());
             if bytes > self.bytes_max {
                 return Err(Fault::IndexFull { at: self.head.position, got: bytes, max: self.bytes_max });
             }
             let content = Content::copied(key, value);
             let bucket = content.bucket();
-            let records = buckets.get_mut(&bucket).ok_or_else(|| refuse(format!("a record of bucket {bucket}, which is not listed")))?;
+            let records = buckets.get_mut(&bucket).ok_or_else(|| reject(format!("a record of bucket {bucket}, which is not listed")))?;
             records.push(content);
         }
         for (bucket, records) in &mut buckets {
             records.sort_by(|one, other| one.key().cmp(other.key()));
             let hash = bucket_hash(records.iter());
             if self.hashes.get(usize::from(*bucket)) != Some(&hash) && !mutation::is_on(Mutation::SnapshotUnproven) {
-                return Err(refuse(format!("bucket {bucket} has a wrong hash: a record is missing, changed or added")));
+                return Err(reject(format!("bucket {bucket} has a wrong hash: a record is missing, changed or added")));
             }
         }
         for (bucket, records) in buckets {

@@ -7,7 +7,7 @@ mod download;
 mod error_code;
 mod mask;
 mod peek;
-mod refusal;
+mod rejection;
 
 use hyper::{
     HeaderMap, Response, StatusCode,
@@ -15,7 +15,7 @@ use hyper::{
 };
 
 use self::mask::Masker;
-pub(crate) use self::{download::Download, peek::PeekedBody, refusal::Refusal};
+pub(crate) use self::{download::Download, peek::PeekedBody, rejection::RequestError};
 use crate::{key::Key, record::Record, request::remove_hop_headers};
 
 /// An answer whose head is clean. Its body must still go through the masker.
@@ -24,19 +24,19 @@ pub(crate) struct Filtered {
     pub(crate) masker: Masker,
 }
 
-pub(crate) async fn filter_answer(answer: Response<PeekedBody>, keys: Vec<Key>, record: &mut Record) -> Result<Filtered, Refusal> {
+pub(crate) async fn filter_answer(answer: Response<PeekedBody>, keys: Vec<Key>, record: &mut Record) -> Result<Filtered, RequestError> {
     let (head, mut body) = answer.into_parts();
     let (status, mut headers) = (head.status, head.headers);
     if matches!(status.as_u16(), 401 | 403 | 407) && !keys.is_empty() {
         let code = error_code::read_error_code(&body.peek().await).filter(|code| Masker::new(keys).mask_text(code.as_bytes()).is_none());
         record.cause.clone_from(&code);
-        return Err(Refusal::KeyRefused { status, code });
+        return Err(RequestError::KeyRejected { status, code });
     }
     if status.is_informational() || (status.is_redirection() && status != StatusCode::NOT_MODIFIED) {
-        return Err(Refusal::Redirected { status });
+        return Err(RequestError::Redirected { status });
     }
     if status == StatusCode::PARTIAL_CONTENT || is_encoded(&headers) {
-        return Err(Refusal::Encoded);
+        return Err(RequestError::Encoded);
     }
     let masker = Masker::new(keys);
     record.has_masked = filter_headers(&mut headers, &masker);

@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn mistake_is_refused_with_its_key() {
+    fn mistake_is_rejected_with_its_key() {
         assert!(parse("listen = '0.0.0.0:8788'").unwrap_err().contains("listen: is not a loopback"));
         for (keys, key) in [
             ("name = 'Open_AI'", "name"),

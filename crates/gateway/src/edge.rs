@@ -12,7 +12,7 @@ use wire::{ErrorKind, PublicError, frames::TOKEN_BYTES_MAX, parse, v1};
 use zeroize::Zeroizing;
 
 use self::{link::Link, remote::RemoteLink};
-use crate::{GatewayConfig, answer::Refusal, key::Key};
+use crate::{GatewayConfig, answer::RequestError, key::Key};
 
 /// The lookups of a request are pipelined, so a change rarely falls between them twice in a row.
 const READ_ATTEMPTS_MAX: usize = 16;
@@ -56,32 +56,32 @@ impl Edge {
     }
 
     /// Returns the owner of a token, who must belong to the gateway's account.
-    pub(crate) async fn identify(&self, token: &str) -> Result<ConsumerRef, Refusal> {
+    pub(crate) async fn identify(&self, token: &str) -> Result<ConsumerRef, RequestError> {
         // The edge would answer an empty token with the gateway's own name. At a frame that is too long, it would end the connection
         // of all callers.
         if !(1..=TOKEN_BYTES_MAX).contains(&token.len()) {
-            return Err(Refusal::NoToken);
+            return Err(RequestError::NoToken);
         }
-        let identity = self.ask_identity(token).await.map_err(Refusal::from_edge)?;
-        let owner = identity.consumer.ok_or(Refusal::BadToken { reason: identity.refusal })?;
+        let identity = self.ask_identity(token).await.map_err(RequestError::from_edge)?;
+        let owner = identity.consumer.ok_or(RequestError::BadToken { reason: identity.refusal })?;
         if owner.account != self.own.account {
-            return Err(Refusal::BadToken { reason: "this token belongs to another account".to_owned() });
+            return Err(RequestError::BadToken { reason: "this token belongs to another account".to_owned() });
         }
-        read_consumer(owner).ok_or_else(|| Refusal::from_edge(report_other_version()))
+        read_consumer(owner).ok_or_else(|| RequestError::from_edge(report_other_version()))
     }
 
     /// Reads all keys from one state of the edge, so that secrets that changed together are never mixed.
-    pub(crate) async fn read_keys(&self, secrets: &[SecretName]) -> Result<Vec<Key>, Refusal> {
+    pub(crate) async fn read_keys(&self, secrets: &[SecretName]) -> Result<Vec<Key>, RequestError> {
         for _ in 0..READ_ATTEMPTS_MAX {
             let read = try_join_all(secrets.iter().map(|secret| self.read_key(secret))).await?;
             if read.iter().all(|(_, position)| *position == read[0].1) {
                 return Ok(read.into_iter().map(|(key, _)| key).collect());
             }
         }
-        Err(Refusal::EdgeAway { message: "its state kept changing while the keys were read".to_owned() })
+        Err(RequestError::EdgeAway { message: "its state kept changing while the keys were read".to_owned() })
     }
 
-    async fn read_key(&self, secret: &SecretName) -> Result<(Key, Option<v1::Position>), Refusal> {
+    async fn read_key(&self, secret: &SecretName) -> Result<(Key, Option<v1::Position>), RequestError> {
         let select = |which| {
             let wanted = v1::Wanted { binding: self.binding.clone(), secret: secret.to_string(), which };
             v1::GetRequest { consumer: Some(self.own.clone()), wanted: Some(wanted), freshness: None }
@@ -93,16 +93,16 @@ impl Edge {
                 let candidate = (fallback_version != 0).then(|| Box::new(select(Some(v1::wanted::Which::Version(version)))));
                 let Some(mut key) = Key::new(&Zeroizing::new(value), version) else {
                     self.report_result(candidate.as_deref(), Err("the value cannot be sent as a key".to_owned())).await;
-                    return Err(Refusal::KeyUnusable { secret: secret() });
+                    return Err(RequestError::KeyUnusable { secret: secret() });
                 };
                 key.candidate = candidate;
                 Ok((key, position))
             }
-            Err(error) if error.kind == ErrorKind::Absent => Err(Refusal::KeyMissing { secret: secret() }),
+            Err(error) if error.kind == ErrorKind::Absent => Err(RequestError::KeyMissing { secret: secret() }),
             Err(error) if error.kind == ErrorKind::NotBound => {
-                Err(Refusal::StoreNotBound { gateway: self.own.name.clone(), store: self.store.clone() })
+                Err(RequestError::StoreNotBound { gateway: self.own.name.clone(), store: self.store.clone() })
             }
-            Err(error) => Err(Refusal::from_edge(error)),
+            Err(error) => Err(RequestError::from_edge(error)),
         }
     }
 

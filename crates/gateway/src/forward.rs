@@ -17,7 +17,7 @@ use runtime::{http::PooledClient, listen::Peer};
 use crate::{
     GatewayConfig, GatewayLimits,
     activity::Activity,
-    answer::{Download, Filtered, PeekedBody, Refusal, filter_answer},
+    answer::{Download, Filtered, PeekedBody, RequestError, filter_answer},
     edge::Edge,
     key::Key,
     record::Record,
@@ -72,25 +72,25 @@ impl Gateway {
         origin.activity.note();
         match self.forward(origin, request, &mut record).await {
             Ok(answer) => Download::begin(answer, record, origin.activity.clone(), self.limits.idle_timeout).map(Either::Left),
-            Err(refusal) => {
-                let (status, code) = refusal.classify();
+            Err(rejection) => {
+                let (status, code) = rejection.classify();
                 (record.status, record.outcome) = (Some(status), code);
-                refusal.into_response().map(Either::Right)
+                rejection.into_response().map(Either::Right)
             }
         }
     }
 
-    async fn forward(&self, origin: &Origin, request: Request<Incoming>, record: &mut Record) -> Result<Filtered, Refusal> {
+    async fn forward(&self, origin: &Origin, request: Request<Incoming>, record: &mut Record) -> Result<Filtered, RequestError> {
         let (mut head, body) = request.into_parts();
         if head.version != Version::HTTP_11 {
-            return Err(Refusal::OldProtocol);
+            return Err(RequestError::OldProtocol);
         }
         let Admitted { caller, upstream, path } = match &origin.socket {
             Some(socket) => self.admit_by_socket(socket, &origin.peer, &head, record)?,
             None => self.admit_by_token(&origin.peer, &head, record).await?,
         };
         if head.headers.get(header::UPGRADE).is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket")) {
-            return Err(Refusal::WebSocket);
+            return Err(RequestError::WebSocket);
         }
         let rule = upstream.choose_headers(path);
         head.uri = route(&upstream, &head, path, record)?;
@@ -117,23 +117,23 @@ impl Gateway {
     }
 
     /// The token comes first, so that a stranger learns nothing about the upstreams.
-    async fn admit_by_token<'a>(&self, peer: &Peer, head: &'a Parts, record: &mut Record) -> Result<Admitted<'a>, Refusal> {
-        let consumer = self.edge.identify(find_token(&head.headers).ok_or(Refusal::NoToken)?).await?;
+    async fn admit_by_token<'a>(&self, peer: &Peer, head: &'a Parts, record: &mut Record) -> Result<Admitted<'a>, RequestError> {
+        let consumer = self.edge.identify(find_token(&head.headers).ok_or(RequestError::NoToken)?).await?;
         let caller = record.caller.insert(consumer.to_string().into()).clone();
         peer.keep_slot_of(Some(caller.as_bytes()));
-        let unknown = || Refusal::NoUpstream { prefix: self.prefix.clone() };
+        let unknown = || RequestError::NoUpstream { prefix: self.prefix.clone() };
         let (name, path) = split_address(head.uri.path(), &self.prefix).ok_or_else(unknown)?;
         let upstream = self.upstreams.read().find(|upstream| &*upstream.name == name).ok_or_else(unknown)?;
         record.upstream = Some(upstream.name.clone());
         if upstream.admits(&consumer) {
             Ok(Admitted { caller, upstream, path })
         } else {
-            Err(Refusal::CallerNotAllowed { caller: caller.to_string() })
+            Err(RequestError::CallerNotAllowed { caller: caller.to_string() })
         }
     }
 
-    fn admit_by_socket<'a>(&self, socket: &Socket, peer: &Peer, head: &'a Parts, record: &mut Record) -> Result<Admitted<'a>, Refusal> {
-        let upstream = self.upstreams.read().find(|upstream| upstream.socket.as_ref() == Some(socket)).ok_or(Refusal::SocketRemoved)?;
+    fn admit_by_socket<'a>(&self, socket: &Socket, peer: &Peer, head: &'a Parts, record: &mut Record) -> Result<Admitted<'a>, RequestError> {
+        let upstream = self.upstreams.read().find(|upstream| upstream.socket.as_ref() == Some(socket)).ok_or(RequestError::SocketRemoved)?;
         let caller = record.caller.insert(format!("socket/{}", upstream.name).into()).clone();
         peer.keep_slot();
         record.upstream = Some(upstream.name.clone());
@@ -141,10 +141,10 @@ impl Gateway {
     }
 
     /// Counts the request against the limits of its caller.
-    fn apply_limits(&self, caller: &Arc<str>, body: Incoming, activity: &Activity, record: &mut Record) -> Result<Upload, Refusal> {
+    fn apply_limits(&self, caller: &Arc<str>, body: Incoming, activity: &Activity, record: &mut Record) -> Result<Upload, RequestError> {
         let max = self.limits.body_max;
         if body.size_hint().lower() > max.bytes() {
-            return Err(Refusal::TooLarge { max });
+            return Err(RequestError::TooLarge { max });
         }
         let place = record.place.insert(Arc::new(self.callers.admit(caller)?)).clone();
         Ok(Upload::new(body, max.bytes(), activity.clone(), place))
@@ -157,31 +157,31 @@ impl Gateway {
         rule: &HeaderRule,
         origin: &Origin,
         headers: &mut HeaderMap,
-    ) -> Result<Vec<Key>, Refusal> {
+    ) -> Result<Vec<Key>, RequestError> {
         if upstream.takes_own_keys && origin.socket.is_none() && has_own_key(headers) {
             clean_headers(headers, KeyHeaders::OwnKey);
             return Ok(Vec::new());
         }
-        let secrets = rule.list_secrets(headers.get(ALIAS)).ok_or(Refusal::UnknownAlias)?;
+        let secrets = rule.list_secrets(headers.get(ALIAS)).ok_or(RequestError::UnknownAlias)?;
         let keys = self.edge.read_keys(secrets).await?;
         clean_headers(headers, if upstream.takes_own_keys { KeyHeaders::Removed } else { KeyHeaders::Kept });
-        rule.set_headers(&keys, headers).map_err(|_| Refusal::KeyUnusable { secret: format!("of {}", upstream.name) })?;
+        rule.set_headers(&keys, headers).map_err(|_| RequestError::KeyUnusable { secret: format!("of {}", upstream.name) })?;
         Ok(keys)
     }
 }
 
 /// Checks method and path against the upstream's rules, and returns the URI to call.
-fn route(upstream: &Upstream, head: &Parts, path: &str, record: &mut Record) -> Result<Uri, Refusal> {
-    let (path, query) = (SafePath::check(upstream.shorten(path)).ok_or(Refusal::BadPath)?, head.uri.query());
+fn route(upstream: &Upstream, head: &Parts, path: &str, record: &mut Record) -> Result<Uri, RequestError> {
+    let (path, query) = (SafePath::check(upstream.shorten(path)).ok_or(RequestError::BadPath)?, head.uri.query());
     if !upstream.allows(&head.method, &path) {
         record.note_denied_path(head.method.as_str(), path.raw());
-        return Err(Refusal::PathNotAllowed);
+        return Err(RequestError::PathNotAllowed);
     }
     if [path.raw(), query.unwrap_or_default()].iter().any(|part| has_token(&Cow::from(percent_decode_str(part)))) {
-        return Err(Refusal::TokenInAddress);
+        return Err(RequestError::TokenInAddress);
     }
     if query.is_some_and(has_override) {
-        return Err(Refusal::OverrideInQuery);
+        return Err(RequestError::OverrideInQuery);
     }
-    upstream.locate(&head.method, &path, query).map_err(|_| Refusal::BadPath)
+    upstream.locate(&head.method, &path, query).map_err(|_| RequestError::BadPath)
 }

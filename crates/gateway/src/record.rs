@@ -22,7 +22,7 @@ pub(crate) struct Record {
     /// The version of the first secret. There is none if the caller brought its own key.
     pub(crate) key_version: Option<u64>,
     pub(crate) status: Option<StatusCode>,
-    /// `answered`, `caller_left`, `upstream_broke`, `idle`, or the code of a refusal.
+    /// `answered`, `caller_left`, `upstream_broke`, `idle`, or the code of a rejection.
     pub(crate) outcome: &'static str,
     /// Says why the upstream failed, or which request `allow` lacks.
     pub(crate) cause: Option<String>,

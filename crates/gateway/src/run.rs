@@ -37,7 +37,7 @@ use crate::{
 };
 
 const PROBE_EVERY: Duration = Duration::from_secs(1);
-/// An idle connection is cut this much later than an idle request is refused, so that the caller gets its 504.
+/// An idle connection is cut this much later than an idle request is rejected, so that the caller gets its 504.
 const CUT_LATER: Duration = Duration::from_secs(1);
 const LINGER: Duration = Duration::from_secs(2);
 
@@ -157,7 +157,7 @@ async fn serve_connection(gateway: Arc<Gateway>, origin: Origin, mut stream: imp
         () = origin.activity.wait_until_idle(gateway.limits.idle_timeout + CUT_LATER) => false,
     };
     if has_ended_well {
-        // The caller may still be sending a body that was refused. Closing now would reset the connection, and hide the refusal.
+        // The caller may still be sending a body that was rejected. Closing now would reset the connection, and hide the rejection.
         let _ = tokio::time::timeout(LINGER, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
     }
 }

@@ -14,7 +14,7 @@ use seams::Clock;
 use crate::{
     GatewayLimits,
     activity::Activity,
-    answer::Refusal,
+    answer::RequestError,
     record::Record,
     request::{Upload, UploadError},
 };
@@ -28,7 +28,7 @@ pub(crate) async fn send_once(
     mut request: Request<Upload>,
     activity: &Activity,
     record: &mut Record,
-) -> Result<Response<Incoming>, Refusal> {
+) -> Result<Response<Incoming>, RequestError> {
     if request.body().size_hint().exact().is_none() {
         // Otherwise hyper would send a GET without its body.
         request.headers_mut().insert(header::TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
@@ -38,18 +38,18 @@ pub(crate) async fn send_once(
     let sent = tokio::select! {
         biased;
         sent = client.request(request) => sent,
-        () = activity.wait_until_idle(limits.idle_timeout) => return Err(Refusal::Idle),
+        () = activity.wait_until_idle(limits.idle_timeout) => return Err(RequestError::Idle),
     };
     let answer = sent.map_err(|error| match find_cause::<UploadError>(&error) {
-        Some(UploadError::TooLarge) => Refusal::TooLarge { max: limits.body_max },
-        Some(UploadError::Broken) => Refusal::BadBody,
+        Some(UploadError::TooLarge) => RequestError::TooLarge { max: limits.body_max },
+        Some(UploadError::Broken) => RequestError::BadBody,
         None => {
             record.cause = Some(types::with_causes(&error));
             match find_cause::<rustls::Error>(&error) {
-                Some(rustls::Error::InvalidCertificate(_)) => Refusal::BadCertificate,
-                // An upstream that refuses a body may close without an answer.
-                _ if is_midway.load(Ordering::Relaxed) => Refusal::UploadCut,
-                _ => Refusal::Unreachable,
+                Some(rustls::Error::InvalidCertificate(_)) => RequestError::BadCertificate,
+                // An upstream that rejects a body may close without an answer.
+                _ if is_midway.load(Ordering::Relaxed) => RequestError::UploadCut,
+                _ => RequestError::Unreachable,
             }
         }
     })?;

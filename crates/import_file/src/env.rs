@@ -2,7 +2,7 @@
 //!
 //! **`.env` and `.dev.vars`.** A value is bare, or stands in single quotes, double quotes or backticks. A value in quotes may have several
 //! lines. In double quotes, `\n` and `\r` are line breaks. A comment begins with `#`. Programs that read such files disagree about the
-//! following cases. Such a line is refused, and the error says how to write it so that all programs agree:
+//! following cases. Such a line is rejected, and the error says how to write it so that all programs agree:
 //! - `#` in a bare value without a blank before it, or within a quote or bracket. Some programs read a comment, others a part of the value.
 //! - `$NAME` and `${NAME}` outside single quotes and backticks. Some programs replace them, others keep them.
 //! - `\` in double quotes before anything but `n` and `r`, and `\` before the closing quote in the other quotes.
@@ -485,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn env_lines_on_which_readers_differ_are_refused_with_their_line_and_a_form_that_does() {
+    fn env_lines_on_which_readers_differ_are_rejected_with_their_line_and_a_form_that_does() {
         for (text, line, advice) in [
             ("A=1\nB=pa#ss", 2, "B='…'"),
             ("A=1\r\nB=pa#ss", 2, "B='…'"),

@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn json_of_another_shape_is_refused_with_line_name_and_cause_but_without_values() {
+    fn json_of_another_shape_is_rejected_with_line_name_and_cause_but_without_values() {
         for (text, line, words) in [
             (r#"{"A": 5273}"#, 1, "A: the value is a number: put it in quotes"),
             ("{\n\"A\": null}", 2, "A: its value is null"),

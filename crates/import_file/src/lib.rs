@@ -105,7 +105,7 @@ fn begins_like_json(text: &str) -> bool {
     }
 }
 
-/// Checks what the cluster would refuse, so that a dry run finds it too.
+/// Checks what the cluster would reject, so that a dry run finds it too.
 fn check_entries(entries: &[Entry], faults: &mut Vec<Fault>) {
     let mut seen = BTreeMap::new();
     let mut without = Vec::new();
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn file_refused_names_all_faults_in_order_and_never_a_value() {
+    fn file_rejected_names_all_faults_in_order_and_never_a_value() {
         for (text, wanted) in [
             ("A=s3cret\nA=s3cret2", &[(2, "A is already defined in line 1")][..]),
             ("A=s3cret\n\nB=", &[(3, "B has no value")]),
@@ -246,7 +246,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn file_of_any_text_is_understood_or_refused(text in "[A-Z=\"'`\\\\#$ \t\r\n{}\\[\\]:,a-zé]{0,80}", form in 0_u8..5) {
+        fn file_of_any_text_is_understood_or_rejected(text in "[A-Z=\"'`\\\\#$ \t\r\n{}\\[\\]:,a-zé]{0,80}", form in 0_u8..5) {
             let form = [None, Some(FileForm::Env), Some(FileForm::Json), Some(FileForm::Export), Some(FileForm::Docker)][usize::from(form)];
             if let Ok(entries) = parse_as(text.as_bytes(), form) {
                 prop_assert!(entries.iter().all(|entry| !entry.value.is_empty()));

@@ -103,7 +103,7 @@ mod tests {
 
     const SOPS: &str = "ENC[AES256_GCM,data:c2VjcmV0,iv:BBBB=,tag:CCCC==,type:str]";
 
-    fn find_refusal(file: &str) -> Option<String> {
+    fn find_rejection(file: &str) -> Option<String> {
         match parse(file.as_bytes(), ReadOptions::default()) {
             Ok(entries) => explain_locked_values(&entries),
             Err(_) => explain_locked_file(file.as_bytes()),
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn encrypted_values_and_references_are_refused_with_their_tool_and_without_their_text() {
+    fn encrypted_values_and_references_are_rejected_with_their_tool_and_without_their_text() {
         for (file, way_out) in [
             (format!("PORT_unencrypted=80\nDB={SOPS}\nsops_version=3.13.1\n"), "sops decrypt"),
             (format!(r#"{{"DB": "{SOPS}", "sops": {{"mac": "{SOPS}", "version": "3.13.1"}}}}"#), "sops decrypt"),
@@ -122,8 +122,8 @@ mod tests {
             ("-----BEGIN AGE ENCRYPTED FILE-----\nc2VjcmV0\n".to_owned(), "age --decrypt"),
             ("\0GITCRYPT\0c2VjcmV0".to_owned(), "git-crypt"),
         ] {
-            let refusal = find_refusal(&file).unwrap_or_else(|| panic!("accepted: {file}"));
-            assert!(refusal.contains(way_out) && !refusal.contains("c2VjcmV0"), "{refusal}");
+            let rejection = find_rejection(&file).unwrap_or_else(|| panic!("accepted: {file}"));
+            assert!(rejection.contains(way_out) && !rejection.contains("c2VjcmV0"), "{rejection}");
         }
     }
 
@@ -140,6 +140,6 @@ mod tests {
 
     #[test]
     fn values_that_only_contain_a_mark_are_imported() {
-        assert_eq!(find_refusal("# was op://prod/db\nURL=https://shop://x\nNOTE='see op://prod/db'\nMODE=encrypted:yes\n"), None);
+        assert_eq!(find_rejection("# was op://prod/db\nURL=https://shop://x\nNOTE='see op://prod/db'\nMODE=encrypted:yes\n"), None);
     }
 }

@@ -5,7 +5,7 @@
 //! PROGRAM ARGUMENTS... unwrap CONTEXT    stdin: the output of `wrap`       stdout: the 32 bytes of the key
 //! ```
 //!
-//! Exit code 0 is success, and [`EXIT_REFUSED`] says that the credentials were refused. The last line on stderr explains a failure. The
+//! Exit code 0 is success, and [`EXIT_REJECTED`] says that the credentials were rejected. The last line on stderr explains a failure. The
 //! program runs in a process group of its own, which is killed when the program ends or the call is dropped.
 
 use std::{collections::BTreeMap, ffi::OsString, path::PathBuf};
@@ -25,8 +25,8 @@ use crate::{
     kind::{Credentials, Keeper, WRAPPED_BYTES_MAX, read_secret},
 };
 
-/// The exit code for refused credentials. It is `EX_NOPERM` of sysexits.h.
-pub const EXIT_REFUSED: u8 = 77;
+/// The exit code for rejected credentials. It is `EX_NOPERM` of sysexits.h.
+pub const EXIT_REJECTED: u8 = 77;
 /// This path leads to the running binary, even after an upgrade has replaced its file.
 const OWN_BINARY: &str = "/proc/self/exe";
 
@@ -39,7 +39,7 @@ pub(crate) struct CommandKeeper {
 }
 
 struct Login {
-    /// Module and token. A PIN that one token has refused may be right for another.
+    /// Module and token. A PIN that one token has rejected may be right for another.
     token: String,
     pin_file: PathBuf,
 }
@@ -80,9 +80,9 @@ impl CommandKeeper {
         // Our own binary explains each failure itself, and begins the line with its name.
         let own = said.strip_prefix("cinnabar: ").filter(|_| self.login.is_some());
         Err(match status.code() {
-            Some(code) if code == i32::from(EXIT_REFUSED) => {
+            Some(code) if code == i32::from(EXIT_REJECTED) => {
                 let until = if self.login.is_some() { "the PIN file changes" } else { "the node restarts" };
-                CallError::Refused(format!("its credentials were rejected; not retrying until {until}: {}", own.unwrap_or(&said)))
+                CallError::Rejected(format!("its credentials were rejected; not retrying until {until}: {}", own.unwrap_or(&said)))
             }
             _ => CallError::Failed(own.map_or_else(|| format!("{verb} failed ({status}): {said}"), str::to_owned)),
         })

@@ -8,9 +8,9 @@ use seal::SealError;
 /// One call to a keeper has failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallError {
-    /// The keeper has refused the credentials. Another attempt with them could lock it.
+    /// The keeper has rejected the credentials. Another attempt with them could lock it.
     #[error("{0}")]
-    Refused(String),
+    Rejected(String),
     #[error("{0}")]
     Failed(String),
 }

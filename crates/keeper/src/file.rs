@@ -51,7 +51,7 @@ impl Keeper for FileKeeper {
     fn wrap<'a>(&'a self, context: Context, key: &'a LockKey) -> BoxFuture<'a, Result<Vec<u8>, CallError>> {
         Box::pin(async move {
             let secret = self.read_key().await?;
-            // Only wrapping is refused, so that a file that it has locked still opens.
+            // Only wrapping is rejected, so that a file that it has locked still opens.
             if secret.iter().all(|byte| *byte == 0) {
                 return Err(CallError::Failed(format!("{} has only zeros, but a key needs random bytes", self.path.display())));
             }

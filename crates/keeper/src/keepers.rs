@@ -1,4 +1,4 @@
-//! The keepers of one node, and the rules for every call to one: it has a deadline, and refused credentials are not tried again.
+//! The keepers of one node, and the rules for every call to one: it has a deadline, and rejected credentials are not tried again.
 
 use std::{collections::HashMap, sync::Arc};
 
@@ -23,8 +23,8 @@ pub(crate) struct Keepers {
     pub(crate) configs: Vec<KeeperConfig>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
-    /// The answer to each set of credentials that was refused. Clones share it, so that it outlasts a change of the configuration.
-    refused: Arc<Mutex<HashMap<Credentials, CallError>>>,
+    /// The answer to each set of credentials that was rejected. Clones share it, so that it outlasts a change of the configuration.
+    rejected: Arc<Mutex<HashMap<Credentials, CallError>>>,
 }
 
 /// A locked file, with its lock key and its content.
@@ -36,7 +36,7 @@ pub(crate) struct OpenFile {
 
 impl Keepers {
     pub(crate) fn new(configs: Vec<KeeperConfig>) -> Self {
-        Self { configs, clock: Arc::new(runtime::RealClock::new()), entropy: Arc::new(runtime::OsEntropy), refused: Arc::default() }
+        Self { configs, clock: Arc::new(runtime::RealClock::new()), entropy: Arc::new(runtime::OsEntropy), rejected: Arc::default() }
     }
 
     /// Makes a file with a new id and a new lock key, and a proven slot for every keeper. It writes nothing.
@@ -104,19 +104,19 @@ impl Keepers {
         keeper: &dyn Keeper,
         call: impl Future<Output = Result<T, CallError>>,
     ) -> Result<T, CallError> {
-        let unless_refused = async {
+        let unless_rejected = async {
             let Some(credentials) = keeper.credentials().await? else { return call.await };
-            let earlier = self.refused.lock().get(&credentials).cloned();
-            if let Some(refusal) = earlier {
-                return Err(refusal);
+            let earlier = self.rejected.lock().get(&credentials).cloned();
+            if let Some(rejection) = earlier {
+                return Err(rejection);
             }
             call.await.inspect_err(|error| {
-                if matches!(error, CallError::Refused(_)) {
-                    self.refused.lock().insert(credentials, error.clone());
+                if matches!(error, CallError::Rejected(_)) {
+                    self.rejected.lock().insert(credentials, error.clone());
                 }
             })
         };
-        let answer = seams::timeout(&*self.clock, config.timeout, unless_refused).await;
+        let answer = seams::timeout(&*self.clock, config.timeout, unless_rejected).await;
         answer.unwrap_or_else(|| Err(CallError::Failed(format!("timed out after {:?}", config.timeout))))
     }
 }

@@ -33,7 +33,7 @@ mod node;
 pub mod pkcs11;
 mod store;
 
-pub use command::EXIT_REFUSED;
+pub use command::EXIT_REJECTED;
 pub use error::{CallError, KeeperError};
 pub use file::ENCRYPTED_CREDENTIAL;
 pub use files::KeyFiles;

@@ -48,8 +48,8 @@ impl HsmKey<'_> {
             return Err(CallError::Failed(format!("stdin must have {KEY_BYTES} bytes")));
         }
         self.with_key(|session, key| {
-            // Only wrapping is refused. A file that such a key has locked must still open.
-            self.refuse_extractable(session, key)?;
+            // Only wrapping is rejected. A file that such a key has locked must still open.
+            self.reject_extractable(session, key)?;
             let mut nonce = [0; NONCE_BYTES];
             runtime::OsEntropy.fill(&mut nonce);
             let sealed = session.encrypt(&gcm(&mut nonce, &context)?, key, &plain).map_err(failed("cannot encrypt with AES-GCM"))?;
@@ -89,7 +89,7 @@ impl HsmKey<'_> {
                 reason @ (RvError::PinIncorrect | RvError::PinInvalid | RvError::PinLenRange | RvError::PinExpired | RvError::PinLocked),
                 _,
             )) => {
-                Err(CallError::Refused(format!("the token {:?} rejected the PIN in {} ({reason:?})", self.token, self.pin_file.display())))
+                Err(CallError::Rejected(format!("the token {:?} rejected the PIN in {} ({reason:?})", self.token, self.pin_file.display())))
             }
             Err(error) => Err(failed("cannot log in")(error)),
         }
@@ -115,7 +115,7 @@ impl HsmKey<'_> {
         exactly_one("AES key", self.key, session.find_objects(&wanted).map_err(failed("cannot search the token"))?)
     }
 
-    fn refuse_extractable(&self, session: &Session, key: ObjectHandle) -> Result<(), CallError> {
+    fn reject_extractable(&self, session: &Session, key: ObjectHandle) -> Result<(), CallError> {
         let found = session.get_attributes(key, &[AttributeType::Extractable]).map_err(failed("cannot read the key's attributes"))?;
         if found.iter().any(|attribute| matches!(attribute, Attribute::Extractable(true))) {
             return Err(CallError::Failed(format!(

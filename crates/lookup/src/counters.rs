@@ -10,18 +10,18 @@ pub(crate) struct Counters {
     pub(crate) found: Counter,
     /// Counts the reads that are missing in the report of readers, because the table was full.
     pub(crate) readers_left_out: Counter,
-    refused: Vec<(ErrorKind, Counter)>,
+    rejected: Vec<(ErrorKind, Counter)>,
 }
 
 impl Counters {
     pub(crate) fn new(node: &NodeName) -> Self {
         let register = |outcome: &'static str| counter!("cinnabar_lookups_total", "node" => node.to_string(), "outcome" => outcome);
         let readers_left_out = counter!("cinnabar_lookup_readers_left_out_total", "node" => node.to_string());
-        Self { found: register("found"), readers_left_out, refused: ErrorKind::all().map(|kind| (kind, register(kind.name()))).collect() }
+        Self { found: register("found"), readers_left_out, rejected: ErrorKind::all().map(|kind| (kind, register(kind.name()))).collect() }
     }
 
-    pub(crate) fn count_refusal(&self, kind: ErrorKind) {
-        if let Some((_, counter)) = self.refused.iter().find(|(known, _)| *known == kind) {
+    pub(crate) fn count_rejection(&self, kind: ErrorKind) {
+        if let Some((_, counter)) = self.rejected.iter().find(|(known, _)| *known == kind) {
             counter.increment(1);
         }
     }

@@ -1,4 +1,4 @@
-//! These errors say why a lookup was refused.
+//! These errors say why a lookup was rejected.
 //!
 //! The message says what is wrong. The advice comes from the table in `wire`, by the kind of the error. A message has advice only if it can
 //! be more precise than the table, and it names no command: the command line adds that by the reason.

@@ -120,7 +120,7 @@ impl Lookup {
     }
 }
 
-/// Lists the secrets that a consumer may read, under the consumer's own names for them. A list that is too long is refused and not cut,
+/// Lists the secrets that a consumer may read, under the consumer's own names for them. A list that is too long is rejected and not cut,
 /// because a service would start without the other secrets.
 fn list_readable(view: &View, consumer: &ConsumerRef, mut visit: impl FnMut(SecretId, &SecretRecord)) -> Result<Listing, LookupError> {
     let (mut found, mut unreadable, mut exclusions) = (Vec::new(), Vec::new(), Vec::new());

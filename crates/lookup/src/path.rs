@@ -75,7 +75,7 @@ impl Lookup {
         *waiting = tokio::task::spawn_blocking(work).await.unwrap_or_default();
     }
 
-    /// Looks up one value in the current state. It never waits for `min_position`, but refuses an older state. It may wait for the disk if
+    /// Looks up one value in the current state. It never waits for `min_position`, but rejects an older state. It may wait for the disk if
     /// the value is large.
     pub fn get(&self, caller: &Caller, wanted: &LookupTarget, freshness: FreshnessTarget) -> Result<OpenedValue, LookupError> {
         self.open(&self.allow_blocking(self.serving.view().as_deref(), &Query { caller, wanted, freshness }, |_| ())?)
@@ -158,7 +158,7 @@ impl Lookup {
         Ok(Some(Allowed { prepared, position: view.position(), age }))
     }
 
-    /// Decides a lookup that was prepared before. Returns none for every other one, and for one that must be refused: [`Lookup::allow`]
+    /// Decides a lookup that was prepared before. Returns none for every other one, and for one that must be rejected: [`Lookup::allow`]
     /// says why.
     pub fn allow_again(&self, caller: &Caller, target: RawTarget<'_>) -> Option<Allowed> {
         let (serving, view) = (&*self.serving, self.serving.view());
@@ -239,14 +239,14 @@ impl Lookup {
     /// Counts a denial in the metrics and the access log, and hands the error back.
     pub fn deny(&self, caller: &Caller, wanted: Option<&LookupTarget>, error: impl Into<LookupError>) -> LookupError {
         let (error, view) = (error.into(), self.serving.view());
-        self.counters.count_refusal(error.kind());
+        self.counters.count_rejection(error.kind());
         self.serving.table.count_denial(caller.describe(&self.serving, view.as_ref().map(|view| &view.state)), error.kind(), wanted);
         error
     }
 
     /// Counts the denial of a request whose consumer is not known.
     pub fn deny_unidentified(&self, origin: Origin, kind: ErrorKind) {
-        self.counters.count_refusal(kind);
+        self.counters.count_rejection(kind);
         self.serving.table.count_denial(Reader { origin, ..Reader::default() }, kind, None);
     }
 

@@ -124,7 +124,7 @@ fn check_token(
     now: UnixMillis,
 ) -> Result<(ValidToken, Vec<RuleName>, Vec<ConsumerRef>), LookupError> {
     let revoked = |what: String| LookupError::Revoked { what, position: state.position() };
-    let refuse = |error: TokenError| match error {
+    let reject = |error: TokenError| match error {
         // If the token has expired, or its key was known before, only a new token helps. `revoked` makes its holder reread the file.
         TokenError::UnknownKey { issuers, claimed_expiry } if claimed_expiry > Some(now) && seen.find(token).is_none() => {
             seen.outdated_issuers.lock().extend(issuers);
@@ -135,9 +135,9 @@ fn check_token(
         TokenError::UnknownIssuer { .. } | TokenError::UnknownKey { .. } | TokenError::NotYetValid => revoked(error.to_string()),
         _ => LookupError::NotAToken { reason: format!("invalid: {error}") },
     };
-    let signed = SignedToken::verify(&token.text, &state.issuers()?).map_err(refuse)?;
+    let signed = SignedToken::verify(&token.text, &state.issuers()?).map_err(reject)?;
     let cluster = state.settings()?.ok_or(LookupError::NotSynced)?.cluster;
-    let token = signed.accept_for(Purpose::Lookup, cluster, now).map_err(refuse)?;
+    let token = signed.accept_for(Purpose::Lookup, cluster, now).map_err(reject)?;
     let rules = token.select_rules(state.lookup_rules(&token.issuer)?);
     let consumers = rules.into_iter().filter_map(|(rule, record)| match record.result {
         RuleResult::Consumer(consumer) => Some((rule.name, consumer)),

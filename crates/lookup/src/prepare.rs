@@ -3,7 +3,7 @@
 //!
 //! **Invariants**
 //! 1. All steps read the same immutable state of the cluster.
-//! 2. A failed step ends the lookup. No step names anything that a later step could still refuse.
+//! 2. A failed step ends the lookup. No step names anything that a later step could still reject.
 
 use std::sync::atomic::AtomicBool;
 
@@ -183,7 +183,7 @@ pub(crate) fn check_freshness(serving: &Serving, view: &View, freshness: Freshne
     if let Some(wanted) = freshness.min_position.filter(|wanted| *wanted > position && !mutation::is_on(Mutation::MinPositionIgnored)) {
         return Err(LookupError::BehindPosition { position, wanted });
     }
-    // The cluster's limit refuses a state only if that is certainly too old. A caller's limit accepts a state only if that is certainly new
+    // The cluster's limit rejects a state only if that is certainly too old. A caller's limit accepts a state only if that is certainly new
     // enough.
     let too_old = view.edge_offline_max.filter(|bound| !age.may_be_within(*bound)).map(|bound| ("edge_offline_max", bound));
     let unproven = freshness.max_age.filter(|bound| !age.within(*bound)).map(|bound| ("max_age", bound));

@@ -42,7 +42,7 @@ pub(crate) struct View {
     pub(crate) unstored: Option<Propagated>,
     /// The signed state of an edge. It is none on a control node, which has applied the state itself.
     served: Option<Arc<ServedState>>,
-    /// Lookups are refused if the state is older than this. None means no limit.
+    /// Lookups are rejected if the state is older than this. None means no limit.
     pub(crate) edge_offline_max: Option<Duration>,
     /// The key domains that this node does not hold. A control node holds all.
     pub(crate) foreign: DomainSet,
@@ -112,13 +112,13 @@ impl Serving {
         }
     }
 
-    /// Refuses lookups in the key domains that this edge does not hold, and serves the candidates of rollouts that have reached it.
+    /// Rejects lookups in the key domains that this edge does not hold, and serves the candidates of rollouts that have reached it.
     #[must_use]
     pub fn for_edge(self, edge: NodeId) -> Self {
         Self { edge: Some(edge), ..self }
     }
 
-    /// Refuses all lookups if the node has the role `relay`.
+    /// Rejects all lookups if the node has the role `relay`.
     #[must_use]
     pub fn only_relaying(self, only_relays: bool) -> Self {
         Self { only_relays, ..self }
@@ -209,7 +209,7 @@ impl Serving {
         }
     }
 
-    /// Refuses all lookups from now on, because this node was revoked. Only a new process with another identity can serve again.
+    /// Rejects all lookups from now on, because this node was revoked. Only a new process with another identity can serve again.
     pub fn revoke(&self) {
         self.revoked.store(true, Ordering::Release);
         self.prepared.clear();

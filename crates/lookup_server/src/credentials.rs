@@ -5,8 +5,8 @@
 //!
 //! **Invariants**
 //! 1. Only root is answered, because any process can use such an address.
-//! 2. Every connection gets a value or a refusal before it ends, unless this process dies. With an empty answer, systemd would start the
-//!    unit with an empty credential. A refusal is longer than a credential may be, so systemd does not start the unit.
+//! 2. Every connection gets a value or a rejection before it ends, unless this process dies. With an empty answer, systemd would start the
+//!    unit with an empty credential. A rejection is longer than a credential may be, so systemd does not start the unit.
 //! 3. No connection keeps its slot, because a listener whose slots are all kept closes new connections without a word.
 
 use std::{io, time::Duration};
@@ -24,8 +24,8 @@ use wire::{
 
 use crate::{Rules, service::Service};
 
-/// systemd accepts credentials of up to 1 MiB. A refusal is one byte longer.
-const REFUSAL_BYTES: usize = (1 << 20) + 1;
+/// systemd accepts credentials of up to 1 MiB. A rejection is one byte longer.
+const REJECTION_BYTES: usize = (1 << 20) + 1;
 /// A unit waits this long for an edge that has no copy yet. Normally the unit's own `TimeoutStartSec` ends the wait earlier.
 const PATIENCE: Duration = Duration::from_mins(10);
 
@@ -65,7 +65,7 @@ async fn answer_connection(mut connection: UnixConnection, service: &Service, ru
         Err(reason) => {
             let (unit, credential) = request.map_or(("", ""), |request| (request.unit, request.credential));
             tracing::warn!(peer = %connection.peer(), unit, credential, reason, "denied a credential request; systemd will not start the unit");
-            connection.write_all(&vec![0; REFUSAL_BYTES]).await
+            connection.write_all(&vec![0; REJECTION_BYTES]).await
         }
     };
     if let Err(error) = sent.and(connection.shutdown().await) {
@@ -99,12 +99,12 @@ async fn fetch_credential(
     Ok(found)
 }
 
-/// Sends a refusal if the caller is systemd, and closes the connection.
-pub(crate) async fn refuse_systemd(stream: std::os::unix::net::UnixStream) -> io::Result<()> {
+/// Sends a rejection if the caller is systemd, and closes the connection.
+pub(crate) async fn reject_systemd(stream: std::os::unix::net::UnixStream) -> io::Result<()> {
     stream.set_nonblocking(true)?;
     let mut stream = UnixStream::from_std(stream)?;
     if stream.peer_cred()?.uid() == 0 && stream.peer_addr()?.as_abstract_name().and_then(parse_address).is_some() {
-        stream.write_all(&vec![0; REFUSAL_BYTES]).await?;
+        stream.write_all(&vec![0; REJECTION_BYTES]).await?;
     }
     Ok(())
 }

@@ -1,5 +1,5 @@
 //! Some HTTP/2 clients send the path of the UNIX socket as the authority: `:authority: run%2Fcinnabar%2Fedge.sock`. gRPC for Python, C++,
-//! Java and Swift does so. Our HTTP library refuses such a request, because a path is not a valid host. Nothing here needs the authority.
+//! Java and Swift does so. Our HTTP library rejects such a request, because a path is not a valid host. Nothing here needs the authority.
 //! So this module replaces each authority by letters before the library reads it.
 //!
 //! Both ends of a connection keep a table of recent headers, which is limited by their length (HPACK, RFC 7541). The tables must stay

@@ -9,7 +9,7 @@
 //! Watches, streams and reply bytes are limited. Only callers that the current state knows get a part of them, and one caller gets at most
 //! a quarter (`permits.rs`).
 //!
-//! **Failure**: a refused lookup fails a unary call. In the other calls, the error is one of the outcomes. When the node stops, streams end
+//! **Failure**: a rejected lookup fails a unary call. In the other calls, the error is one of the outcomes. When the node stops, streams end
 //! with "unavailable".
 
 mod bounds;
@@ -139,12 +139,12 @@ impl Service {
         error
     }
 
-    /// Verifies who calls, and counts a refusal.
+    /// Verifies who calls, and counts a rejection.
     fn verify_caller(&self, credential: &Credential, consumer: Option<ConsumerTarget>) -> Result<Caller, LookupError> {
         credential.verify_caller(&self.authenticator, consumer).map_err(|error| self.reject(credential, error))
     }
 
-    /// Fails, and counts a refusal, if new rules no longer admit the caller.
+    /// Fails, and counts a rejection, if new rules no longer admit the caller.
     fn confirm_caller(&self, caller: &Caller) -> Result<(), LookupError> {
         self.authenticator.confirm_caller(caller).map_err(|error| self.lookup.deny(caller, None, error))
     }

@@ -7,23 +7,23 @@ use futures::future::join_all;
 use runtime::listen::PassedSockets;
 use seams::Clock;
 
-use crate::credentials::refuse_systemd;
+use crate::credentials::reject_systemd;
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// systemd has this long to read its refusal.
-const REFUSE_WITHIN: Duration = Duration::from_secs(5);
+/// systemd has this long to read its rejection.
+const REJECT_WITHIN: Duration = Duration::from_secs(5);
 
 /// Ends the connections that wait now.
 pub async fn turn_away_waiting(sockets: &PassedSockets) {
     sockets.close_waiting_tcp();
     // An error means that the caller is gone.
-    let _ = tokio::time::timeout(REFUSE_WITHIN, join_all(sockets.accept_waiting_unix().into_iter().map(refuse_systemd))).await;
+    let _ = tokio::time::timeout(REJECT_WITHIN, join_all(sockets.accept_waiting_unix().into_iter().map(reject_systemd))).await;
 }
 
 /// Ends all connections until the future is dropped.
 pub async fn turn_away(sockets: &PassedSockets, clock: &dyn Clock) -> Infallible {
     loop {
-        // In a task of its own, a refusal is finished even if this future is dropped. Half of one would pass for a credential.
+        // In a task of its own, a rejection is finished even if this future is dropped. Half of one would pass for a credential.
         let sockets = sockets.clone();
         let _ = tokio::spawn(async move { turn_away_waiting(&sockets).await }).await;
         clock.sleep(LOOK_EVERY).await;

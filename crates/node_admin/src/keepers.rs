@@ -7,7 +7,7 @@ use std::{
 };
 
 use cli::{Failure, Global, KeeperCommand, KeeperPkcs11, Output, failed, misused};
-use keeper::{CallError, EXIT_REFUSED, KeeperError, KeyStore, Trial, pkcs11::HsmKey};
+use keeper::{CallError, EXIT_REJECTED, KeeperError, KeyStore, Trial, pkcs11::HsmKey};
 use runtime::{
     DataLock,
     config::{self, ConfigError, ControlConfig, EdgeConfig},
@@ -140,7 +140,7 @@ fn call_hsm(global: &Global, arguments: &KeeperPkcs11) -> Result<(), Failure> {
     let (key, context) = (HsmKey { module, token, key, pin_file }, file_id.parse().map_err(Failure::usage)?);
     match if operation == "wrap" { key.wrap(context, io::stdin()) } else { key.unwrap(context, io::stdin()) } {
         Ok(bytes) => Output::new(global).bytes(&bytes, false),
-        Err(CallError::Refused(why)) => Err(Failure::with_code(EXIT_REFUSED, why)),
+        Err(CallError::Rejected(why)) => Err(Failure::with_code(EXIT_REJECTED, why)),
         Err(CallError::Failed(why)) => Err(Failure::failed(why)),
     }
 }

@@ -92,12 +92,12 @@ fn verify(global: &Global, arguments: &SnapshotVerify) -> Result<(), Failure> {
     };
     let out = Output::new(global);
     let Some(key) = key else {
-        let checked = archive::check(open_archive(path)?).map_err(|error| explain_refusal(path, &error))?;
+        let checked = archive::check(open_archive(path)?).map_err(|error| explain_rejection(path, &error))?;
         return print(out, &report(path, checked, None, Origin::Unproven));
     };
     let origin = choose_origin(arguments.signers.as_deref(), arguments.trust_archive, key.recovery())?;
-    let opened = archive::open(open_archive(path)?, key.pair(), origin).map_err(|error| explain_refusal(path, &error))?;
-    let epochs = archive::key_epochs(&opened, key.pair()).map_err(|error| explain_refusal(path, &error))?;
+    let opened = archive::open(open_archive(path)?, key.pair(), origin).map_err(|error| explain_rejection(path, &error))?;
+    let epochs = archive::key_epochs(&opened, key.pair()).map_err(|error| explain_rejection(path, &error))?;
     let OpenedArchive { checked, contents, opened_as, anchor, .. } = opened;
     let contents = ContentsReport {
         accounts: contents.accounts,
@@ -233,7 +233,7 @@ fn open_archive(path: &Path) -> Result<impl Read, Failure> {
     Ok(io::BufReader::with_capacity(1 << 20, source))
 }
 
-fn explain_refusal(path: &Path, error: &ArchiveError) -> Failure {
+fn explain_rejection(path: &Path, error: &ArchiveError) -> Failure {
     let hint = match error {
         ArchiveError::Origin(_) => {
             ". Add --signers with the hash printed by `cluster init` or `snapshot save`. If you do not have the hash but trust the file, \

@@ -3,7 +3,7 @@
 //!
 //! **Invariants**
 //! 1. Nothing in the folder is written, created or removed.
-//! 2. A node that runs is refused, and none can start while its folder is read.
+//! 2. A node that runs is rejected, and none can start while its folder is read.
 
 mod shadow;
 

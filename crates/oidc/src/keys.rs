@@ -28,7 +28,7 @@ pub enum DocumentError {
     #[error("{name} must begin with https://, or with http:// for a loopback address, and have at most {URL_BYTES_MAX} plain characters")]
     Url { name: &'static str },
     #[error("the provider rejected the authorization code: {reason}")]
-    Refused { reason: String },
+    Rejected { reason: String },
     #[error("the provider rejected the client id or secret, which may be missing or expired: {reason}")]
     Client { reason: String },
 }
@@ -117,7 +117,7 @@ pub fn list_published_keys(document: &[u8]) -> Option<Vec<IssuerKey>> {
 fn read_key(key: &Value) -> Option<IssuerKey> {
     let number = |name: &str, bytes: std::ops::RangeInclusive<usize>| {
         let decoded = URL_SAFE_NO_PAD.decode(key[name].as_str()?.trim_end_matches('=')).ok()?;
-        // Some servers put a zero before the modulus, and the library refuses that.
+        // Some servers put a zero before the modulus, and the library rejects that.
         let digits = if name == "n" { decoded.strip_prefix(&[0]).unwrap_or(&decoded) } else { &decoded[..] };
         bytes.contains(&digits.len()).then(|| URL_SAFE_NO_PAD.encode(digits))
     };
@@ -142,7 +142,7 @@ pub fn read_tokens(document: &[u8]) -> Result<(String, String), DocumentError> {
             Err(if ["invalid_client", "unauthorized_client", "invalid_request"].contains(&code) {
                 DocumentError::Client { reason }
             } else {
-                DocumentError::Refused { reason }
+                DocumentError::Rejected { reason }
             })
         }
         (Some(token), None) => Ok((token.to_owned(), answer["access_token"].as_str().unwrap_or_default().to_owned())),

@@ -47,7 +47,7 @@ fn compare(token: &Value, rule: &[(&str, &str)]) -> Option<Mismatch> {
 }
 
 #[test]
-fn audience_of_another_cluster_or_purpose_or_beside_another_is_refused() {
+fn audience_of_another_cluster_or_purpose_or_beside_another_is_rejected() {
     let [login, lookup, _] = Purpose::ALL.map(|purpose| purpose.audience(CLUSTER));
     assert!(accept(Purpose::Login, &json!({"aud": [login]})).is_ok());
     let elsewhere = Purpose::Login.audience(ClusterId::from_bytes([2; 16]));
@@ -85,20 +85,20 @@ fn times_are_judged_by_our_clock_and_a_pod_gets_an_hour() {
 fn token_chooses_neither_its_algorithm_nor_its_key() {
     let (signer, stranger) = (LocalIssuer::rs256("one").unwrap(), LocalIssuer::es256("one").unwrap());
     let (issuers, claims) = ([register("ci", &signer, None)], claims_with(&json!({})));
-    let refusal = |text: &str| SignedToken::verify(text, &issuers).err();
+    let rejection = |text: &str| SignedToken::verify(text, &issuers).err();
     let good = signer.sign(&claims).unwrap();
-    assert_eq!(refusal(&good), None);
+    assert_eq!(rejection(&good), None);
 
     let encode = |part: &Value| URL_SAFE_NO_PAD.encode(part.to_string());
-    assert_eq!(refusal(&format!("{}.{}.", encode(&json!({"alg": "none"})), encode(&claims))), Some(TokenError::Malformed));
+    assert_eq!(rejection(&format!("{}.{}.", encode(&json!({"alg": "none"})), encode(&claims))), Some(TokenError::Malformed));
     let public_as_secret = EncodingKey::from_secret(signer.keys_json().as_bytes()).unwrap();
     let with_hmac = jsonwebtoken::encode(&Header::new(Algorithm::HS256), &claims, &public_as_secret).unwrap();
-    assert_eq!(refusal(&with_hmac), Some(TokenError::Malformed));
+    assert_eq!(rejection(&with_hmac), Some(TokenError::Malformed));
     let own_key = serde_json::from_str::<Value>(&stranger.keys_json()).unwrap()["keys"][0].clone();
     let with_own_key = stranger.sign_with_header(&json!({"alg": "ES256", "kid": "one", "jwk": own_key}), &claims).unwrap();
-    assert_eq!(refusal(&with_own_key), Some(TokenError::Signature));
+    assert_eq!(rejection(&with_own_key), Some(TokenError::Signature));
     let altered = good.replace(&encode(&claims), &encode(&claims_with(&json!({"sub": "other"}))));
-    assert_eq!(refusal(&altered), Some(TokenError::Signature));
+    assert_eq!(rejection(&altered), Some(TokenError::Signature));
 }
 
 #[test]

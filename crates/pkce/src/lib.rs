@@ -26,7 +26,7 @@ pub enum SignInError {
     #[error("the response came from an unexpected provider")]
     OtherProvider,
     #[error("the provider denied the sign-in: {0}")]
-    Refused(String),
+    Rejected(String),
 }
 
 /// One attempt to sign in.
@@ -79,7 +79,7 @@ impl SignIn {
         let Some(code) = find("code") else {
             let said =
                 find("error_description").or_else(|| find("error")).unwrap_or_else(|| "no authorization code was returned".to_owned());
-            return Err(SignInError::Refused(types::escape_invisible(&said).chars().take(ERROR_CHARS_MAX).collect()));
+            return Err(SignInError::Rejected(types::escape_invisible(&said).chars().take(ERROR_CHARS_MAX).collect()));
         };
         Ok(v1::LoginRequest {
             issuer: provider.issuer.clone(),
@@ -118,7 +118,7 @@ mod tests {
         assert_eq!(read(&theirs, "code=c"), Err(SignInError::NotOurs));
         assert_eq!(read(&theirs, "error=call+this+number"), Err(SignInError::NotOurs));
         assert_eq!(read(&ours, "code=c&iss=https%3A%2F%2Fother.example"), Err(SignInError::OtherProvider));
-        assert!(matches!(read(&ours, "error=no%1B%5B2J"), Err(SignInError::Refused(said)) if !said.contains('\u{1b}')));
+        assert!(matches!(read(&ours, "error=no%1B%5B2J"), Err(SignInError::Rejected(said)) if !said.contains('\u{1b}')));
         assert!(SignIn::resume("").is_none());
     }
 }

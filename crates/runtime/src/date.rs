@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn text_that_is_no_time_is_refused_with_the_reason() {
+    fn text_that_is_no_time_is_rejected_with_the_reason() {
         for text in [
             "",
             "2026",

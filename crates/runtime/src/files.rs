@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn secret_file_open_to_others_is_refused_with_the_remedy() {
+    fn secret_file_open_to_others_is_rejected_with_the_remedy() {
         let temporary = tempfile::tempdir().unwrap();
         let path = temporary.path().join("key");
         write_secret_file(&path, b"one").unwrap();
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn checked_file_with_any_bit_turned_or_cut_anywhere_is_refused_or_is_what_was_written() {
+    fn checked_file_with_any_bit_turned_or_cut_anywhere_is_rejected_or_is_what_was_written() {
         let temporary = tempfile::tempdir().unwrap();
         let path = temporary.path().join("ca.pem");
         write_checked_file(&path, b"what it holds\nand more").unwrap();

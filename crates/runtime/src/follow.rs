@@ -1,10 +1,10 @@
 //! The loop with which every long-running command follows its edge.
 //!
-//! Such a command keeps working with what it has while the edge is away or refuses it. That must not happen in silence, and must not
+//! Such a command keeps working with what it has while the edge is away or rejects it. That must not happen in silence, and must not
 //! fill the log either. So a [`Follower`] reads until it succeeds, and reports only the changes:
 //!
 //! ```text
-//! reads:    ok  down  down  refused  refused  ok        ok
+//! reads:    ok  down  down  rejected  rejected  ok        ok
 //! notices:      Lost        Lost              Regained
 //! ```
 

@@ -145,8 +145,8 @@ fn accept_tcp<C: Send + 'static, F: Future<Output = io::Result<C>> + Send + 'sta
                         _ = ready.send(Ok(connection)) => {}
                         () = wait_for_stop_grace(&ending) => {}
                     },
-                    Some(Ok(Err(error))) => count_refusal("handshake", &address, &error),
-                    Some(Err(_)) => count_refusal("handshake", &address, &io::Error::from(io::ErrorKind::TimedOut)),
+                    Some(Ok(Err(error))) => count_rejection("handshake", &address, &error),
+                    Some(Err(_)) => count_rejection("handshake", &address, &io::Error::from(io::ErrorKind::TimedOut)),
                     None => {}
                 }
             };
@@ -187,8 +187,8 @@ async fn greet_browser(stream: TcpStream, tls: Option<BrowserTls>, address: Sock
     Ok(Connection::new(stream, Transport::Tcp { address, certificate: None, is_nodes_only: false }, slot, None))
 }
 
-/// Logs refused connections only at debug level, because strangers must not fill the log. The metric is for alarms.
-fn count_refusal(at: &'static str, address: &dyn std::fmt::Display, error: &io::Error) {
+/// Logs rejected connections only at debug level, because strangers must not fill the log. The metric is for alarms.
+fn count_rejection(at: &'static str, address: &dyn std::fmt::Display, error: &io::Error) {
     metrics::counter!("cinnabar_connections_refused_total", "at" => at).increment(1);
     tracing::debug!(at, peer = %address, %error, "connection refused");
 }
@@ -200,7 +200,7 @@ async fn next_tcp(listener: &TcpListener, slots: &Slots, cancel: &CancellationTo
         // This waits only for the grace of one stranger, so it does not hold up a stop.
         match slots.admit(Holder::from_address(address)).await {
             Some(slot) => return Some((stream, address, slot)),
-            None => count_refusal("full", &address, &io::Error::other("all connections are in use")),
+            None => count_rejection("full", &address, &io::Error::other("all connections are in use")),
         }
     }
 }

@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_lock_held_is_refused_and_released_on_drop() {
+    fn data_lock_held_is_rejected_and_released_on_drop() {
         let folder = tempfile::tempdir().unwrap();
         let held = DataLock::acquire(folder.path()).unwrap();
         assert!(DataLock::acquire(folder.path()).unwrap_err().to_string().contains("in use by another process"));

@@ -12,7 +12,7 @@ type Running = Arc<Mutex<BTreeMap<&'static str, usize>>>;
 
 /// Starts tasks on a tokio runtime. Clones share the tracker and the tokens.
 ///
-/// **Concurrency**: any thread may use it, even one that does not belong to tokio. To stop, the owner refuses new work and then calls
+/// **Concurrency**: any thread may use it, even one that does not belong to tokio. To stop, the owner rejects new work and then calls
 /// [`TokioSpawn::drain`]. Tasks with a loop must watch [`TokioSpawn::token`].
 #[derive(Clone, Debug)]
 pub struct TokioSpawn {

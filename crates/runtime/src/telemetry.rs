@@ -28,7 +28,7 @@ pub enum TelemetryError {
     Filter { filter: String, source: ParseError },
     #[error("logging is already initialised")]
     Twice(#[source] TryInitError),
-    /// The metrics library refused the buckets of a histogram.
+    /// The metrics library rejected the buckets of a histogram.
     #[error("cannot set up metrics")]
     Buckets(#[source] BuildError),
     #[error("a metrics recorder is already installed")]
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn filter_of_another_syntax_is_refused_by_name() {
+    fn filter_of_another_syntax_is_rejected_by_name() {
         assert!(parse_filter("info,feed=debug").is_ok());
         let error = parse_filter("info,feed=loud").unwrap_err().to_string();
         assert!(error.starts_with("\"info,feed=loud\""), "{error}");

@@ -163,14 +163,14 @@ mod tests {
         let plain: [&[u8]; 3] = [b"first", b"", b"third"];
         let chunks = sealed(&key, &plain);
         assert_eq!(opened(&key, HEADER, &chunks).unwrap(), plain);
-        let refused = |what: &str, header: [u8; 32], chunks: Vec<Vec<u8>>| {
+        let rejected = |what: &str, header: [u8; 32], chunks: Vec<Vec<u8>>| {
             assert!(opened(&key, header, &chunks).is_err(), "{what}");
         };
-        refused("another header", [8; 32], chunks.clone());
-        refused("the end cut off", HEADER, chunks[..2].to_vec());
-        refused("the beginning cut off", HEADER, chunks[1..].to_vec());
-        refused("exchanged", HEADER, vec![chunks[1].clone(), chunks[0].clone(), chunks[2].clone()]);
-        refused("repeated", HEADER, [&chunks[..1], &chunks[..]].concat());
+        rejected("another header", [8; 32], chunks.clone());
+        rejected("the end cut off", HEADER, chunks[..2].to_vec());
+        rejected("the beginning cut off", HEADER, chunks[1..].to_vec());
+        rejected("exchanged", HEADER, vec![chunks[1].clone(), chunks[0].clone(), chunks[2].clone()]);
+        rejected("repeated", HEADER, [&chunks[..1], &chunks[..]].concat());
         for place in 0..chunks[0].len() {
             let mut changed = chunks.clone();
             changed[0][place] ^= 1;

@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn open_refused_leaves_no_plaintext_behind() {
+    fn open_rejected_leaves_no_plaintext_behind() {
         let (key, nonce) = ([7; 32], [9; NONCE_BYTES]);
         let mut sealed = [0; 5 + TAG_BYTES];
         seal_into(&cipher(&key), &nonce, b"here", b"CANRY", &mut sealed).unwrap();
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn lengths_that_do_not_fit_are_refused_without_panic() {
+    fn lengths_that_do_not_fit_are_rejected_without_panic() {
         let (aes, nonce) = (cipher(&[7; 32]), [9; NONCE_BYTES]);
         for len in [0, 4, 20, 22] {
             assert!(seal_into(&aes, &nonce, b"", b"12345", &mut vec![0; len]).is_err(), "{len}");

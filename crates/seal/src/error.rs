@@ -147,7 +147,7 @@ pub enum SealError {
         /// The kind of token, with its article.
         what: &'static str,
     },
-    /// A cipher refused lengths that this crate had already checked. This is a bug of Cinnabar, not bad input.
+    /// A cipher rejected lengths that this crate had already checked. This is a bug of Cinnabar, not bad input.
     #[error("the cipher failed to {operation}: this is a bug in Cinnabar, please report it")]
     Defect {
         /// The operation as a verb, such as `seal`.

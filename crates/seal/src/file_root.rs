@@ -10,8 +10,8 @@
 //! ```
 //!
 //! **Failure**: [`FileRoot::create`] never overwrites a file, because losing a root key means losing the cluster. If a crash interrupts it,
-//! an incomplete file is left, which is refused as damaged. It is safe to remove, because nothing was wrapped with that key yet. The file
-//! gets mode 0600, and is refused if others may read it, as far as the [`Disk`] can tell.
+//! an incomplete file is left, which is rejected as damaged. It is safe to remove, because nothing was wrapped with that key yet. The file
+//! gets mode 0600, and is rejected if others may read it, as far as the [`Disk`] can tell.
 
 use std::{
     io,
@@ -49,7 +49,7 @@ impl FileRoot {
         let file = disk.open(path, OpenMode::CreateNew).map_err(|source| file_error("create", path, source))?;
         let written = file.write_all_at(&root.encode()[..], 0).and_then(|()| file.sync_data()).and_then(|()| disk.sync_dir(folder(path)));
         if let Err(source) = written {
-            // If the file cannot be removed either, it is incomplete, and will be refused.
+            // If the file cannot be removed either, it is incomplete, and will be rejected.
             let _ = disk.remove_file(path);
             return Err(file_error("write", path, source));
         }

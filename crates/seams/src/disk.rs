@@ -88,7 +88,7 @@ pub trait DiskFile: Send + Sync {
         Ok(true)
     }
 
-    /// Sets mode, owner and group. A disk without permissions refuses this.
+    /// Sets mode, owner and group. A disk without permissions rejects this.
     fn set_access(&self, _access: FileAccess) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())
     }

@@ -177,7 +177,7 @@ impl<'a> Join<'a> {
         self.machine.out.say(&format!("contacting {}", self.upstreams[0]));
         let asked_ms = RealClock::wall_millis();
         let (upstream, terms) = match enrol::describe_token(&self.token, &self.upstreams, &RealClock::new(), self.machine.timeout).await {
-            Err(EnrolError::Refused { .. }) if earlier.is_some() && !self.machine.arguments.dry_run => return Ok(None),
+            Err(EnrolError::Rejected { .. }) if earlier.is_some() && !self.machine.arguments.dry_run => return Ok(None),
             described => described.map_err(failed)?,
         };
         let skew_ms = asked_ms.saturating_sub(terms.now_ms).max(terms.now_ms.saturating_sub(RealClock::wall_millis()));

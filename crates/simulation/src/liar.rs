@@ -29,8 +29,8 @@ pub enum Lie {
     Alters,
     /// Sends false chain points with each snapshot.
     InventsChainPoints,
-    /// Refuses its subscribers for reasons that would apply everywhere, without a proof.
-    Refuses,
+    /// Rejects its subscribers for reasons that would apply everywhere, without a proof.
+    Rejects,
     /// Tells its subscribers to wait, and sends nothing else.
     Queues,
     /// Holds changes back, and writes the newest position into the reports of the nodes below.
@@ -46,7 +46,7 @@ impl Lie {
         Self::Replays,
         Self::Alters,
         Self::InventsChainPoints,
-        Self::Refuses,
+        Self::Rejects,
         Self::Queues,
         Self::InflatesReports,
         Self::RepeatsReports,
@@ -98,7 +98,7 @@ impl Liar {
                 begin.marks = vec![ChainMark { position: Some(position.into()), chain_hash: vec![0xba; 32].into() }];
                 wrap(Down::SnapshotBegin(begin))
             }),
-            (Lie::Refuses, _) if self.one_in(10) => {
+            (Lie::Rejects, _) if self.one_in(10) => {
                 let kind = *self.pick(&[RefusedKind::Revoked, RefusedKind::Duplicate, RefusedKind::Fork, RefusedKind::Generation]);
                 Some(wrap(Down::Refused(Refused { kind: kind.into(), retry_after_ms: 3_000, ..Refused::default() })))
             }

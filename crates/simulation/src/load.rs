@@ -19,7 +19,7 @@ use seams::{Entropy, sim::SimEntropy};
 use sha2::{Digest, Sha256};
 use sim_runtime::SimRuntime;
 use state::{
-    Command, CommandBody, NewSecret, Origin, Principal, RefusalKind, Reply, ReplyBody, RequestKey, SealedInput, Stage, record::BoundTo,
+    Command, CommandBody, NewSecret, Origin, Principal, RejectionKind, Reply, ReplyBody, RequestKey, SealedInput, Stage, record::BoundTo,
 };
 use types::{
     BindingName, Comment, ConsumerRef, FeatureLevel, NodeId, Position, RequestId, Scope, SecretId, SecretName, StoreId, TokenId,
@@ -217,7 +217,7 @@ impl Client {
         if let Some(current) = slot.current.filter(|_| !slot.unsure) {
             match self.draw(10) {
                 0 | 1 => expect = Some(current),
-                2 if current > Version::new(1) => (expect, expected) = (Some(Version::new(1)), Expect::Refused(RefusalKind::Precondition)),
+                2 if current > Version::new(1) => (expect, expected) = (Some(Version::new(1)), Expect::Rejected(RejectionKind::Precondition)),
                 _ => {}
             }
         }
@@ -348,20 +348,20 @@ impl Client {
             match self.send(&body, request).await {
                 Tried::Done(reply) => {
                     let fate = Fate::Acknowledged(reply.position, version(&reply.body));
-                    if let Expect::Refused(kind) = expect {
+                    if let Expect::Rejected(kind) = expect {
                         self.shared.history.violated("P1", format_args!("{} was done, and was to be refused: {kind}", body.kind()));
                     }
                     self.shared.oracle.answered(id, fate);
                     return fate;
                 }
-                Tried::Refused(RefusalKind::Reseal, _) if !matches!(expect, Expect::Refused(RefusalKind::Reseal)) => {
-                    // This refusal is never remembered, so the same request goes on under the data key that is in use now.
+                Tried::Rejected(RejectionKind::Reseal, _) if !matches!(expect, Expect::Rejected(RejectionKind::Reseal)) => {
+                    // This rejection is never remembered, so the same request goes on under the data key that is in use now.
                     self.shared.history.count("sealed again");
                     self.reseal(&mut body);
                     self.pause(Duration::from_millis(50)).await;
                     continue;
                 }
-                Tried::Refused(kind, message) => return self.refused(id, expect, maybe_done, (kind, &message)),
+                Tried::Rejected(kind, message) => return self.rejected(id, expect, maybe_done, (kind, &message)),
                 Tried::NotDone => {}
                 Tried::Unknown => maybe_done = true,
             }
@@ -385,22 +385,22 @@ impl Client {
         }
     }
 
-    /// Judges a refusal. The cluster remembers most refusals like replies. All earlier tries of the request were then refused as well, and
+    /// Judges a rejection. The cluster remembers most rejections like replies. All earlier tries of the request were then rejected as well, and
     /// the write is not done. But `NotFound` and `Denied` depend on the state, and are decided anew each time. An earlier try that is still
     /// under way may end differently.
-    fn refused(&self, id: WriteId, expect: Expect, maybe_done: bool, (kind, message): (RefusalKind, &str)) -> Fate {
+    fn rejected(&self, id: WriteId, expect: Expect, maybe_done: bool, (kind, message): (RejectionKind, &str)) -> Fate {
         self.shared.history.count("refused");
         let fits = match expect {
             Expect::Done => false,
-            Expect::Refused(wanted) => kind == wanted,
-            Expect::Anything => matches!(kind, RefusalKind::NotFound | RefusalKind::Denied),
+            Expect::Rejected(wanted) => kind == wanted,
+            Expect::Anything => matches!(kind, RejectionKind::NotFound | RejectionKind::Denied),
         };
         if !fits {
             self.shared
                 .history
                 .violated("P1", format_args!("a write was refused ({kind}: {message}), though all it needs was acknowledged"));
         }
-        let asked_anew = matches!(kind, RefusalKind::NotFound | RefusalKind::Denied);
+        let asked_anew = matches!(kind, RejectionKind::NotFound | RejectionKind::Denied);
         let fate = if maybe_done && asked_anew { Fate::Open } else { Fate::Void };
         self.shared.oracle.answered(id, fate);
         fate
@@ -413,12 +413,12 @@ impl Client {
         self.shared.oracle.answered(id, Fate::Open);
     }
 
-    /// Sends a command once. It may be refused for any reason.
+    /// Sends a command once. It may be rejected for any reason.
     pub(super) async fn attempt(&self, wish: Wish, body: CommandBody) {
         let id = self.shared.oracle.sent(wish);
         let fate = match self.send(&body, None).await {
             Tried::Done(reply) => Fate::Acknowledged(reply.position, None),
-            Tried::Refused(..) | Tried::NotDone => Fate::Void,
+            Tried::Rejected(..) | Tried::NotDone => Fate::Void,
             Tried::Unknown => Fate::Open,
         };
         self.shared.oracle.answered(id, fate);
@@ -444,8 +444,8 @@ impl Client {
             match self.send(&body, request).await {
                 Tried::Done(reply) => return Some(reply.position),
                 // The command that creates the cluster has no request id, so a second try finds the work of the first.
-                Tried::Refused(RefusalKind::AlreadyExists, _) if matches!(body, CommandBody::InitCluster(_)) => return None,
-                Tried::Refused(kind, message) => {
+                Tried::Rejected(RejectionKind::AlreadyExists, _) if matches!(body, CommandBody::InitCluster(_)) => return None,
+                Tried::Rejected(kind, message) => {
                     self.shared.history.violated("P1", format_args!("{} was refused ({kind}: {message})", body.kind()));
                     return None;
                 }
@@ -468,7 +468,7 @@ impl Client {
         let items = vec![item; bytes.div_ceil(PADDING_BYTES).max(1)];
         let body = CommandBody::CreateSecrets { account: ACCOUNT, store, items, new_dek: None };
         let command = self.command(&body, Some(RequestId::from_bytes(self.entropy.id())), UnixMillis::default());
-        while !matches!(voter.propose(command.clone()).await, Answer::Replied(Err(ProposeError::Refused(_)))) {
+        while !matches!(voter.propose(command.clone()).await, Answer::Replied(Err(ProposeError::Rejected(_)))) {
             self.pause(PAUSE).await;
         }
     }
@@ -492,7 +492,7 @@ impl Client {
                 Tried::Unknown
             }
             Answer::Replied(Ok(reply)) => Tried::Done(reply),
-            Answer::Replied(Err(ProposeError::Refused(refusal))) => Tried::Refused(refusal.kind, refusal.to_string()),
+            Answer::Replied(Err(ProposeError::Rejected(rejection))) => Tried::Rejected(rejection.kind, rejection.to_string()),
             Answer::Replied(Err(_)) => {
                 self.shared.history.count("not proposed");
                 Tried::NotDone
@@ -531,8 +531,8 @@ impl Client {
 pub(super) enum Expect {
     /// The write must succeed, because everything that it needs was acknowledged.
     Done,
-    /// The write is wrong, and must be refused for this reason.
-    Refused(RefusalKind),
+    /// The write is wrong, and must be rejected for this reason.
+    Rejected(RejectionKind),
     /// The write may fail, because what it needs may be gone.
     Anything,
 }
@@ -556,7 +556,7 @@ impl After {
 /// The outcome of one try.
 enum Tried {
     Done(Reply),
-    Refused(RefusalKind, String),
+    Rejected(RejectionKind, String),
     /// Nothing was proposed.
     NotDone,
     /// It may have been done.

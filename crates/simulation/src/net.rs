@@ -73,7 +73,7 @@ impl Told for SubscribeDown {
             }
             Some(Down::SnapshotChunk(chunk)) => format!("chunk {} with {} buckets", chunk.index, chunk.proof.len() / 2),
             Some(Down::SnapshotEnd(_)) => "snapshot ends".to_owned(),
-            Some(Down::Refused(refused)) => format!("refused: {}", refused.message),
+            Some(Down::Refused(rejected)) => format!("refused: {}", rejected.message),
             Some(Down::Path(path)) => format!("path {:?}", path.nodes),
             Some(Down::Queued(queued)) => format!("queued at {}", queued.place),
             Some(Down::Envelopes(_) | Down::KeysBelow(_) | Down::AckWanted(_) | Down::Generation(_)) => "more".to_owned(),

@@ -10,7 +10,7 @@ use feed::sign_signer_set;
 use openraft::AsyncRuntime;
 use seams::Entropy;
 use state::{
-    CommandBody, Grant, GrantScope, InitCluster, NewNode, NewSignerSet, RefusalKind, Role,
+    CommandBody, Grant, GrantScope, InitCluster, NewNode, NewSignerSet, RejectionKind, Role,
     limits::Quota,
     record::{AuthorityRecord, MemberKey, NodeRole, SettingsRecord, SignerSetRecord},
 };
@@ -167,7 +167,7 @@ async fn change_members(world: &World, client: &Client, change: Change) -> bool 
     match outcome {
         Ok(()) => true,
         // An earlier attempt whose answer was lost may have made the change.
-        Err(ChangeError::Refused { .. }) => voter.status().is_some_and(|status| match change {
+        Err(ChangeError::Rejected { .. }) => voter.status().is_some_and(|status| match change {
             Change::Remove(node) => status.voters.iter().chain(&status.learners).all(|(member, _)| *member != node),
             Change::Promote(node) => status.voters.iter().any(|(member, _)| *member == node),
             Change::Add(_) => false,
@@ -200,6 +200,6 @@ async fn try_revoked_token(client: &Client) {
     client.shared.history.count("operators' tokens revoked");
     let name = format!("late-{}", client.draw(u64::MAX)).parse().expect("a name");
     let body = CommandBody::CreateStore { account: ACCOUNT, store: StoreId::from_bytes(client.entropy.id()), name };
-    client.with_token(hash).submit(Wish::Control, body, Expect::Refused(RefusalKind::Unauthenticated)).await;
+    client.with_token(hash).submit(Wish::Control, body, Expect::Rejected(RejectionKind::Unauthenticated)).await;
     NodeRuntime::sleep(Duration::from_millis(1)).await;
 }

@@ -1,7 +1,7 @@
 //! Judges from outside whether the promises hold, by the requests and answers of clients and by the states that edges show.
 //!
 //! - P1: Every acknowledged write is in the newest state, none is there twice, and positions grow. A write whose outcome nobody knows is
-//!   there once or not at all. A write that was refused or never sent is not there.
+//!   there once or not at all. A write that was rejected or never sent is not there.
 //! - P3: An edge shows the voters' state at exactly one position, and its positions never go back. The oracle computes the state at each
 //!   position itself, from the change sets as they were first committed. Each of these states must also agree with what clients know of
 //!   their own writes: it shows all that was acknowledged up to its position, and nothing that was acknowledged at a later one.
@@ -63,7 +63,7 @@ pub(super) enum Fate {
     Open,
     /// The write was acknowledged at this position, with the version that it made.
     Acknowledged(Position, Option<Version>),
-    /// The write was refused or never taken, so it is not done.
+    /// The write was rejected or never taken, so it is not done.
     Void,
 }
 

@@ -16,7 +16,7 @@ pub enum Broken {
     VoterLogsNotSynced,
     /// The edges' disks do not sync their logs, so edges show and acknowledge before anything is durable. The run must find this.
     EdgeLogsNotSynced,
-    /// Somebody tampers with the messages to each edge all the time, with one trick for each edge. The edges must refuse the result.
+    /// Somebody tampers with the messages to each edge all the time, with one trick for each edge. The edges must reject the result.
     InTheMiddle([Trick; 3]),
     /// All relays tell this lie all the time. Nobody may believe it.
     Liars(Lie),

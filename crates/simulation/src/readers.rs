@@ -52,7 +52,7 @@ impl Client {
         }
     }
 
-    /// Looks up everything that is known at an edge, and demands a position. Returns false if a lookup was refused because the copy is old.
+    /// Looks up everything that is known at an edge, and demands a position. Returns false if a lookup was rejected because the copy is old.
     pub(super) fn look_up_all(&self, edge: &Edge, least: Position) -> bool {
         let Some(lookup) = edge.lookup() else { return false };
         let mut answered = true;

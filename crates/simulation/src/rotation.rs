@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use seams::Entropy;
-use state::{CommandBody, KekStep, NewSecret, RefusalKind, ResealPlace, ResealStep, ResealedValue, State, limits::PAGE_MAX};
+use state::{CommandBody, KekStep, NewSecret, RejectionKind, ResealPlace, ResealStep, ResealedValue, State, limits::PAGE_MAX};
 use types::{Comment, SecretId, SecretName, ValueId};
 
 use super::{
@@ -15,7 +15,7 @@ use super::{
     oracle::Wish,
 };
 
-/// Mints another data key. Without grace, the cluster must refuse a value that is sealed under the key before it.
+/// Mints another data key. Without grace, the cluster must reject a value that is sealed under the key before it.
 pub(super) async fn replace_data_key(client: &Client, grace: bool) {
     let (minted, dek) = client.shared.keys.mint();
     client.insist(CommandBody::MintDek { account: ACCOUNT, dek, grace }).await;
@@ -30,7 +30,7 @@ pub(super) async fn replace_data_key(client: &Client, grace: bool) {
     let scopes = std::iter::once("workers".parse().expect("a scope")).collect();
     let item = NewSecret { id: secret, name, scopes, comment: Comment::new("").expect("a comment"), value: sealed };
     let body = CommandBody::CreateSecrets { account: ACCOUNT, store: STORE, items: vec![item], new_dek: None };
-    client.submit(Wish::Control, body, Expect::Refused(RefusalKind::Reseal)).await;
+    client.submit(Wish::Control, body, Expect::Rejected(RejectionKind::Reseal)).await;
 }
 
 pub(super) async fn rotate_and_reseal(world: &World, operator: &Client) {

@@ -270,7 +270,7 @@ impl AsyncRuntime for NodeRuntime {
         self.0.block_on(future)
     }
 
-    /// Refuses the work, because there is no other thread. This finds callers that forgot to ask for inline work.
+    /// Rejects the work, because there is no other thread. This finds callers that forgot to ask for inline work.
     fn spawn_blocking<F, T>(work: F) -> impl Future<Output = Result<T, std::io::Error>> + Send
     where
         F: FnOnce() -> T + Send + 'static,

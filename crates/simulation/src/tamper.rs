@@ -6,7 +6,7 @@ use wire::internal::{SubscribeDown, subscribe_down::Message};
 
 use super::{history::History, net::Tamper};
 
-/// A way to tamper with messages. The edge must refuse or ignore the result.
+/// A way to tamper with messages. The edge must reject or ignore the result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trick {
     /// Takes a change set out of a batch.

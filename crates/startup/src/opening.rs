@@ -58,7 +58,7 @@ async fn try_until_open(store: &KeyStore, check: &Check) -> Result<NodeKeys, Fai
     }
 }
 
-/// Without this, systemd would restart the node after its start timeout, and each restart would try a refused PIN again.
+/// Without this, systemd would restart the node after its start timeout, and each restart would try a rejected PIN again.
 async fn keep_systemd_waiting(readiness: &Readiness) -> std::convert::Infallible {
     loop {
         RealClock::new().sleep(NOTIFY_EVERY).await;

@@ -1,5 +1,5 @@
 //! An edge that has joined by its pod's token joins again by itself after it was removed, as happens to a machine that is off for a night.
-//! It ends, Kubernetes restarts it, and that start deletes the old identity. The control plane refuses the machine if its edge was revoked.
+//! It ends, Kubernetes restarts it, and that start deletes the old identity. The control plane rejects the machine if its edge was revoked.
 //!
 //! ```text
 //! joins-by-pod    this edge joins by its pod's token, so the control plane knows its machine

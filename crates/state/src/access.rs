@@ -385,7 +385,7 @@ impl Right {
         &TABLE[self as usize]
     }
 
-    /// The right's name in refusals. The audit chain hashes it, so it never changes.
+    /// The right's name in rejections. The audit chain hashes it, so it never changes.
     pub fn name(self) -> &'static str {
         self.row().name
     }

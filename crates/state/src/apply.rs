@@ -12,11 +12,11 @@
 //! **Invariants**
 //! 1. The outcome depends on nothing but the arguments. The proposer has put everything into the command that needs a clock,
 //!    randomness or keys.
-//! 2. A refusal discards everything that the handler wrote.
+//! 2. A rejection discards everything that the handler wrote.
 //! 3. Log time goes back only by an accepted `ResetTime`.
-//! 4. The wording of a refusal is no part of the outcome, except below feature level 8, where it is frozen. See [`Refusal`].
+//! 4. The wording of a rejection is no part of the outcome, except below feature level 8, where it is frozen. See [`Rejection`].
 //!
-//! **Failure**: A [`Refusal`] is an outcome like a [`Reply`]. A [`Halt`] stops the node before anything has changed.
+//! **Failure**: A [`Rejection`] is an outcome like a [`Reply`]. A [`Halt`] stops the node before anything has changed.
 
 mod admissions;
 mod archives;
@@ -77,12 +77,12 @@ use types::{FeatureLevel, LogIndex, UnixMillis, mutation, mutation::Mutation};
 
 use gate::Identity;
 pub use verdict::Halt;
-use verdict::{Stop, Verdict, refuse, split_refusal};
+use verdict::{Stop, Verdict, reject, split_rejection};
 use view::View;
 use workers::WorkerRef;
 
 use crate::{
-    Applied, ChangeSet, Command, CommandBody, FEATURE_LEVEL_MAX, LimitsEdit, Modifier, Principal, Reason, Refusal, Reply, ReplyBody,
+    Applied, ChangeSet, Command, CommandBody, FEATURE_LEVEL_MAX, LimitsEdit, Modifier, Principal, Reason, Rejection, Reply, ReplyBody,
     SecretEdit, State, key,
 };
 
@@ -106,7 +106,7 @@ impl State {
         view.author = if let Ok(Identity::Operator(operator)) = &identity { Some(&operator.token.name) } else { None };
         let mut is_retry = false;
         let (result, change_set) = match &identity {
-            Err(refusal) => (Err(refusal.clone()), None),
+            Err(rejection) => (Err(rejection.clone()), None),
             Ok(identity) => match split_outcome(&view, requests::recall_answer(&view, identity, command))? {
                 Err(id_reused) => (Err(id_reused), None),
                 Ok(Some(first_answer)) => {
@@ -144,7 +144,7 @@ impl State {
     pub fn check_level(&self, index: LogIndex, command: &Command, known: FeatureLevel) -> Result<(), Halt> {
         let brought = match &command.body {
             CommandBody::InitCluster(init) => init.settings.feature_level,
-            // `apply` refuses any level but the next one, and a node can do that without knowing the level.
+            // `apply` rejects any level but the next one, and a node can do that without knowing the level.
             CommandBody::RaiseFeatureLevel { to } if Some(*to) == self.feature_level()?.next() => *to,
             _ => FeatureLevel::default(),
         };
@@ -152,10 +152,10 @@ impl State {
         if level > known { Err(Halt::Level { index, level, known }) } else { Ok(()) }
     }
 
-    /// Checks that `principal` may do everything that a command needs, by the same rules as `apply`, and returns the [`Refusal`] that
-    /// `apply` would give. Control nodes use this to refuse a command before they do any work for it. `now` may be log time or a clock:
+    /// Checks that `principal` may do everything that a command needs, by the same rules as `apply`, and returns the [`Rejection`] that
+    /// `apply` would give. Control nodes use this to reject a command before they do any work for it. `now` may be log time or a clock:
     /// the later of `now` and log time counts.
-    pub fn authorize_body(&self, principal: Principal, body: &CommandBody, now: UnixMillis) -> Result<Result<(), Refusal>, Halt> {
+    pub fn authorize_body(&self, principal: Principal, body: &CommandBody, now: UnixMillis) -> Result<Result<(), Rejection>, Halt> {
         if let CommandBody::RaiseFeatureLevel { to } = body
             && *to > FEATURE_LEVEL_MAX
         {
@@ -163,12 +163,12 @@ impl State {
             return Ok(Err(Reason::LevelUnknown { max: FEATURE_LEVEL_MAX, to: *to }.into()));
         }
         let view = View::new(self, self.applied, now.max(self.time));
-        split_refusal(gate::identify_principal(self, principal, view.time).and_then(|identity| gate::permit_body(&view, &identity, body)))
+        split_rejection(gate::identify_principal(self, principal, view.time).and_then(|identity| gate::permit_body(&view, &identity, body)))
     }
 
-    /// Returns the [`Refusal`] that `apply` would give a command on this state, and changes nothing. Control nodes ask this before they write
+    /// Returns the [`Rejection`] that `apply` would give a command on this state, and changes nothing. Control nodes ask this before they write
     /// files for a command.
-    pub fn rehearse_body(&self, principal: Principal, body: &CommandBody, now: UnixMillis) -> Result<Result<(), Refusal>, Halt> {
+    pub fn rehearse_body(&self, principal: Principal, body: &CommandBody, now: UnixMillis) -> Result<Result<(), Rejection>, Halt> {
         self.rehearse_modified(principal, body, &[], now)
     }
 
@@ -178,10 +178,10 @@ impl State {
         body: &CommandBody,
         modifiers: &[Modifier],
         now: UnixMillis,
-    ) -> Result<Result<(), Refusal>, Halt> {
+    ) -> Result<Result<(), Rejection>, Halt> {
         let mut view = View::new(self, self.applied, now.max(self.time));
         view.modifiers = modifiers;
-        split_refusal(gate::identify_principal(self, principal, view.time).and_then(|identity| {
+        split_rejection(gate::identify_principal(self, principal, view.time).and_then(|identity| {
             gate::permit_body(&view, &identity, body)?;
             call_handler(&mut view, &identity, body)?;
             view.change_set().map(drop)
@@ -189,23 +189,23 @@ impl State {
     }
 }
 
-/// Like [`split_refusal`], for a command of the log: a refusal gets the form in which every node at this feature level stores it.
-fn split_outcome<T>(view: &View<'_>, result: Verdict<T>) -> Result<Result<T, Refusal>, Halt> {
-    Ok(match split_refusal(result)? {
-        Err(refusal) => Err(refusal.for_level(view.state.feature_level()?)),
+/// Like [`split_rejection`], for a command of the log: a rejection gets the form in which every node at this feature level stores it.
+fn split_outcome<T>(view: &View<'_>, result: Verdict<T>) -> Result<Result<T, Rejection>, Halt> {
+    Ok(match split_rejection(result)? {
+        Err(rejection) => Err(rejection.for_level(view.state.feature_level()?)),
         done => done,
     })
 }
 
-type Decision = (Result<Reply, Refusal>, Option<Arc<ChangeSet>>);
+type Decision = (Result<Reply, Rejection>, Option<Arc<ChangeSet>>);
 
 /// Checks permissions, runs the handler, builds the change set and remembers the answer.
 fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> Result<Decision, Halt> {
-    if let Err(refusal) = split_outcome(view, gate::permit_body(view, identity, &command.body))?
+    if let Err(rejection) = split_outcome(view, gate::permit_body(view, identity, &command.body))?
         && !mutation::is_on(Mutation::StaleGrantAccepted)
     {
-        // Do not remember this refusal: the same request may succeed once the principal has the grant.
-        return Ok((Err(refusal), None));
+        // Do not remember this rejection: the same request may succeed once the principal has the grant.
+        return Ok((Err(rejection), None));
     }
     let revokes = archives::always_outdates(command.body.kind());
     let handled = call_handler(view, identity, &command.body).and_then(|body| {
@@ -222,9 +222,9 @@ fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> R
             let position = change_set.as_ref().map_or(view.state.position(), |set| set.position());
             (Ok(Reply { position, time: view.time, body }), change_set)
         }
-        Err(refusal) => {
+        Err(rejection) => {
             view.discard();
-            (Err(refusal), None)
+            (Err(rejection), None)
         }
     };
     requests::remember_answer(view, identity, command, &result)?;

@@ -1,4 +1,4 @@
-//! The audit log has an entry for each change and each refusal that `apply` decides. Hashes chain the entries.
+//! The audit log has an entry for each change and each rejection that `apply` decides. Hashes chain the entries.
 //!
 //! The state holds only the head of the chain. Each entry has the hash of the one before, so a file of entries can be verified
 //! without a cluster: [`AuditEntry::hash_of`] the stored bytes of one entry must be `previous` of the next, and the hash of the
@@ -12,7 +12,7 @@ use types::{
 };
 
 use crate::{
-    CallNotes, ChangePhase, CommandKind, FormatError, Grant, GrantScope, MemberChange, MemberRef, Origin, Permission, Refusal,
+    CallNotes, ChangePhase, CommandKind, FormatError, Grant, GrantScope, MemberChange, MemberRef, Origin, Permission, Rejection,
     digest::hash_parts, format, record::RolloutEvent,
 };
 
@@ -118,8 +118,8 @@ pub enum AuditOutcome {
         /// The position at which the effect is in force.
         position: Position,
     },
-    /// The command was refused.
-    Refused(Refusal),
+    /// The command was rejected.
+    Rejected(Rejection),
     /// The command has put a node's notes of calls into the audit log. Since feature level 3.
     Noted {
         /// The position of the state, which the command has not changed.

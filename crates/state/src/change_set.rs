@@ -140,7 +140,7 @@ impl ChangeSet {
         Self::from_claims(header, changes, header.hash())
     }
 
-    /// Builds a set with these claims, without checking that they are true. Tests use this to forge sets that must be refused.
+    /// Builds a set with these claims, without checking that they are true. Tests use this to forge sets that must be rejected.
     pub fn from_claims(header: ChangeSetHeader, changes: Vec<Change>, hash: Hash) -> Self {
         let length = PREFIX_BYTES + changes.iter().map(Change::encoded_len).sum::<usize>();
         let mut bytes = Vec::with_capacity(length);

@@ -65,7 +65,7 @@ pub(crate) fn encode_behind<T: Serialize>(head: &[u8], value: &T) -> Vec<u8> {
     postcard::serialize_with_flavor(value, Buffer(buffer)).unwrap_or_default()
 }
 
-/// Checks the format byte, decodes the body and refuses bytes after it.
+/// Checks the format byte, decodes the body and rejects bytes after it.
 pub(crate) fn decode<T: DeserializeOwned>(what: &'static str, known: u8, bytes: &[u8]) -> Result<T, FormatError> {
     match bytes.split_first() {
         None => Err(FormatError::Empty { what }),
@@ -75,7 +75,7 @@ pub(crate) fn decode<T: DeserializeOwned>(what: &'static str, known: u8, bytes: 
     }
 }
 
-/// Decodes postcard and refuses bytes after it. `bytes` is the length that errors report.
+/// Decodes postcard and rejects bytes after it. `bytes` is the length that errors report.
 pub(crate) fn decode_body<T: DeserializeOwned>(what: &'static str, bytes: usize, body: &[u8]) -> Result<T, FormatError> {
     match postcard::take_from_bytes(body) {
         Ok((value, [])) => Ok(value),

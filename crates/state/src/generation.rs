@@ -374,18 +374,18 @@ fn build_signer_set(
     settings: &SettingsRecord,
     nodes: &BTreeMap<NodeId, NodeRecord>,
 ) -> Result<SignerSetRecord, GenerationError> {
-    let refuse = |detail: String| Err(GenerationError::Signers(detail));
+    let reject = |detail: String| Err(GenerationError::Signers(detail));
     let (keys, threshold) = (&beginning.signers, beginning.threshold);
     if !SignerSetRecord::is_well_formed(keys, threshold) {
-        return refuse(format!(
+        return reject(format!(
             "a signer set needs 1 to {SIGNERS_MAX} members in ascending id order, and a threshold between 1 and the member count"
         ));
     }
     if let Some(member) = keys.iter().find(|member| !nodes.get(&member.node).is_some_and(NodeRecord::is_active_control)) {
-        return refuse(format!("signer {} is revoked, or is not a control node", member.node));
+        return reject(format!("signer {} is revoked, or is not a control node", member.node));
     }
     let Some(version) = settings.signer_set.checked_add(1) else {
-        return refuse("the signer set version overflowed".into());
+        return reject("the signer set version overflowed".into());
     };
     Ok(SignerSetRecord { version, threshold, keys: keys.clone(), signatures: Vec::new() })
 }

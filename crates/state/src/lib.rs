@@ -1,7 +1,7 @@
 //! The control plane's replicated state machine.
 //!
 //! [`State`] maps typed [`Key`]s to [records](record). Consensus appends [`Command`]s to the log, and every control node passes them to
-//! [`State::apply`] in log order. Each command returns a [`Reply`] or a [`Refusal`]. It may also produce an [`AuditEntry`] and a
+//! [`State::apply`] in log order. Each command returns a [`Reply`] or a [`Rejection`]. It may also produce an [`AuditEntry`] and a
 //! [`ChangeSet`], which is replicated to edges.
 //!
 //! Edges hold a subset of the records, the [`Propagated`] state. Its change sets form a hash chain, and the state root is a hash over
@@ -16,7 +16,7 @@
 //! 4. A change set contains only propagated keys. An edge that accepts every set has the same propagated state as the leader.
 //! 5. This crate never handles plaintext or usable keys. `Debug` and `Display` never print an encrypted value or a wrapped key.
 //!
-//! **Failure**: A [`Refusal`] is returned to the caller and is part of the replicated result. A [`Halt`] or a [`CommandError`] means
+//! **Failure**: A [`Rejection`] is returned to the caller and is part of the replicated result. A [`Halt`] or a [`CommandError`] means
 //! that this node cannot apply the log, because it needs a newer build or a record is corrupt. The node must stop before it applies
 //! the command. On a [`ChainError`], an edge must reject the whole batch and request it again.
 //!
@@ -42,7 +42,7 @@ mod parallel;
 mod propagated;
 mod reads;
 pub mod record;
-mod refusal;
+mod rejection;
 mod reply;
 mod state;
 pub mod statement;
@@ -72,7 +72,7 @@ pub use propagated::{
     BUCKETS, Basis, ChainError, ChainHead, Propagated, RecordError, ServedState, StateLoader, bucket_hash, state_root_of_buckets,
 };
 pub use reads::{Read, trace_reads};
-pub use refusal::{Arguments, Declaration, List, Optional, Reason, Refusal, RefusalKind};
+pub use rejection::{Arguments, Declaration, List, Optional, Reason, Rejection, RejectionKind};
 pub use reply::{Reply, ReplyBody};
 pub use state::{
     Applied, DeletedStore, DeletionPreview, EdgeEvidence, Evidence, Judgement, KeptSecret, LoadError, Obstacle, Operator, Page,
@@ -93,7 +93,7 @@ use types::FeatureLevel;
 /// | 5 | scopes of stores, which secrets can follow; secrets without scopes; dropped candidates are deleted; access by recovery key |
 /// | 6 | a list of the consumers that read a secret lately |
 /// | 7 | workers: versions and deployments |
-/// | 8 | [`CommandBody::SetValues`], which changes several secrets together; workers change in one command, and own their secrets; refusals are stored as [`Reason`]s; key domains; sessions in the dashboard; edges that leave; issuers and logins; rollouts |
+/// | 8 | [`CommandBody::SetValues`], which changes several secrets together; workers change in one command, and own their secrets; rejections are stored as [`Reason`]s; key domains; sessions in the dashboard; edges that leave; issuers and logins; rollouts |
 /// | 9 | replacing a node's keys; resetting cluster time; retries keep the first ids and versions; `apply` guards the own secrets of workers; rollouts follow readers; dropped candidates are retained |
 ///
 /// A new cluster starts at this level, or at a lower one if `CINNABAR_LEVEL_MAX` limits its first node. Every build must be able

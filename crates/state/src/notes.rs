@@ -1,4 +1,4 @@
-//! Notes of calls that produced no command: reads by known callers, and calls that a control node refused before it made a command.
+//! Notes of calls that produced no command: reads by known callers, and calls that a control node rejected before it made a command.
 //!
 //! Each control node counts similar calls together and stores its notes in a hash chain of its own.
 //! [`CommandBody::NoteCalls`](crate::CommandBody::NoteCalls) then copies a note into the audit log, so one command covers many
@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 use types::{AccountId, Hash, NodeId, PrincipalName, StoreId, TokenId, UnixMillis};
 
-use crate::{RefusalKind, digest::hash_parts, format::stored};
+use crate::{RejectionKind, digest::hash_parts, format::stored};
 
 /// The most rows in one note.
 pub const NOTE_ROWS_MAX: usize = 256;
@@ -37,8 +37,8 @@ pub struct CallRow {
     /// The account that the calls were about, if it was known.
     pub account: Option<AccountId>,
     pub store: Option<StoreId>,
-    /// Why the calls were refused; `None` if they were answered.
-    pub refused: Option<RefusalKind>,
+    /// Why the calls were rejected; `None` if they were answered.
+    pub rejected: Option<RejectionKind>,
     pub count: u64,
     /// The times of the first and the last call, by the node's clock.
     pub times: (UnixMillis, UnixMillis),

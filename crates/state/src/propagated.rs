@@ -6,7 +6,7 @@
 //!
 //! **Invariants**
 //! 1. The state root depends on the records alone, and not on the order of the changes that led to them.
-//! 2. A change set is accepted as a whole or refused as a whole.
+//! 2. A change set is accepted as a whole or rejected as a whole.
 //! 3. Readers treat records that are marked as deleting as gone.
 //!
 //! Edges give their state a backend for [`LargeValues`]. It then holds only references to sealed values above a bound (see

@@ -36,7 +36,7 @@ pub use rollouts::{RolloutStep, RolloutSurvey, StageCount};
 pub use rotation::{KeptSecret, Unused};
 
 use crate::{
-    AuditEntry, ChangeSet, CommandKind, Content, EnvelopeHolder, JobId, Key, Prefix, Propagated, RecordError, Refusal, Reply, TypedKey,
+    AuditEntry, ChangeSet, CommandKind, Content, EnvelopeHolder, JobId, Key, Prefix, Propagated, RecordError, Rejection, Reply, TypedKey,
     digest, key,
     key::RecordKey,
     limits::{DEK_AGE, Quota},
@@ -65,7 +65,7 @@ impl std::fmt::Debug for Write {
 /// The effects of a command.
 #[derive(Clone, Debug)]
 pub struct Applied {
-    pub result: Result<Reply, Refusal>,
+    pub result: Result<Reply, Rejection>,
     /// The changes for edges; `None` if no propagated record has changed.
     pub change_set: Option<Arc<ChangeSet>>,
     /// The entry for the audit log. There is none for a tick or a report of reads that succeeds, and none for a retry that gets its
@@ -262,7 +262,7 @@ impl State {
         Ok(self.read_control(key::DekUses { account, dek })?.unwrap_or_default())
     }
 
-    /// Chooses the data key that a sealer should use now. Only sealers replace a key because of its age. `apply` refuses a key for
+    /// Chooses the data key that a sealer should use now. Only sealers replace a key because of its age. `apply` rejects a key for
     /// its use count, its era or the end of its grace period, but never for its age.
     pub fn sealing_dek(&self, account: AccountId, domain: &KeyDomain, now: UnixMillis) -> Result<SealingDek, RecordError> {
         let current = self.current_deks(account, domain)?.current;

@@ -233,7 +233,7 @@ pub struct AccessStatement {
     /// SHA-256 of the token.
     pub hash: Hash,
     pub expires: UnixMillis,
-    /// The time of signing. A statement that is too old is refused.
+    /// The time of signing. A statement that is too old is rejected.
     pub signed: UnixMillis,
 }
 
@@ -362,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn signed_of_another_type_or_length_refused() {
+    fn signed_of_another_type_or_length_rejected() {
         let bytes = signed(batch()).encode();
         assert_eq!(Signed::<CheckpointStatement>::decode(&bytes), Err(StatementError::Type { got: 1, expected: 2 }));
         for length in 0..bytes.len() {

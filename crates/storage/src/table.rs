@@ -54,7 +54,7 @@ pub(crate) fn io_failed(operation: &'static str) -> impl Fn(std::io::Error) -> T
     move |error| failed(operation, error)
 }
 
-/// Refuses a batch that contains a record too large for a table, before any of the batch is applied.
+/// Rejects a batch that contains a record too large for a table, before any of the batch is applied.
 pub(crate) fn check_sizes(batch: &TableBatch) -> Result<(), TableError> {
     for (key, value) in &batch.writes {
         if key.len() > KEY_BYTES_MAX {

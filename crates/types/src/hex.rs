@@ -19,7 +19,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hex_round_trips_and_other_text_is_refused() {
+    fn hex_round_trips_and_other_text_is_rejected() {
         assert_eq!(to_hex(&[0, 0x9f, 0xa0]), "009fa0");
         assert_eq!(from_hex("009Fa0"), Some([0, 0x9f, 0xa0]));
         for text in ["", "0", "+1", "0g", "é", "0000"] {

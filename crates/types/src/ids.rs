@@ -15,16 +15,16 @@ pub struct ParseIdError {
 }
 
 fn hex<const N: usize>(what: &'static str, text: &str) -> Result<[u8; N], ParseIdError> {
-    let refuse = || ParseIdError { what, form: if N == 16 { "32 hex digits" } else { "64 hex digits" }, got: text.chars().count() };
+    let reject = || ParseIdError { what, form: if N == 16 { "32 hex digits" } else { "64 hex digits" }, got: text.chars().count() };
     if text.len() != 2 * N {
-        return Err(refuse());
+        return Err(reject());
     }
     let mut bytes = [0; N];
     for (byte, pair) in bytes.iter_mut().zip(text.as_bytes().chunks_exact(2)) {
         let digit = |c: u8| (c as char).to_digit(16).map(|d| d as u8);
         *byte = match (digit(pair[0]), digit(pair[1])) {
             (Some(high), Some(low)) => high << 4 | low,
-            _ => return Err(refuse()),
+            _ => return Err(reject()),
         };
     }
     Ok(bytes)
@@ -71,7 +71,7 @@ macro_rules! bytes_id {
 }
 
 bytes_id!(
-    /// Names one cluster for ever. Signed and sealed bytes carry it, so that data of one cluster is refused in another.
+    /// Names one cluster for ever. Signed and sealed bytes carry it, so that data of one cluster is rejected in another.
     ClusterId, 16, "a cluster id");
 bytes_id!(
     /// Names an account, which owns stores, consumers and quotas.
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn id_bad_text_refused_with_what_was_expected() {
+    fn id_bad_text_rejected_with_what_was_expected() {
         for text in ["", "30", "zz313233343536373839616263646566", "+0313233343536373839616263646566", "3031323334353637383961626364656é"]
         {
             let error = text.parse::<StoreId>().unwrap_err().to_string();

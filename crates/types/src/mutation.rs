@@ -64,7 +64,7 @@ pub enum Mutation {
     RepetitionUnseen,
     /// A control node enforces no rate limit.
     RateIgnored,
-    /// A control node leaves the requests that it refuses by itself out of the audit log.
+    /// A control node leaves the requests that it rejects by itself out of the audit log.
     RefusalUnnoted,
     /// A control node counts a change as durable on an edge as soon as it has sent it.
     ReceiptEarly,

@@ -208,7 +208,7 @@ impl Comment {
     /// The maximum length in bytes.
     pub const BYTES_MAX: usize = 1024;
 
-    /// Checks the length, and refuses control characters other than tabs and line breaks.
+    /// Checks the length, and rejects control characters other than tabs and line breaks.
     ///
     /// # Errors
     /// Returns [`NameError`] with the first problem.

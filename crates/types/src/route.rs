@@ -30,11 +30,11 @@ impl FromStr for RoutePattern {
     type Err = ParseRouteError;
 
     fn from_str(text: &str) -> Result<Self, ParseRouteError> {
-        let refuse = || ParseRouteError { pattern: text.to_owned() };
+        let reject = || ParseRouteError { pattern: text.to_owned() };
         let rest = text.strip_prefix("https://").or_else(|| text.strip_prefix("http://")).unwrap_or(text);
         let (host, path) = rest.split_once('/').unwrap_or((rest, "*"));
         let (path, any_end) = path.strip_suffix('*').map_or((path, false), |path| (path, true));
-        let hosts = HostPattern::parse(host).filter(|_| !path.contains('*')).ok_or_else(refuse)?;
+        let hosts = HostPattern::parse(host).filter(|_| !path.contains('*')).ok_or_else(reject)?;
         Ok(Self { hosts, path: format!("/{}", normalise_escapes(path)), any_end })
     }
 }

@@ -1,4 +1,4 @@
-//! This codec is protobuf on gRPC with one more check: it refuses a message with too many fields before it decodes it.
+//! This codec is protobuf on gRPC with one more check: it rejects a message with too many fields before it decodes it.
 //!
 //! An empty entry of a list takes two bytes on the wire and about a hundred in memory. A limit on the size of a message therefore does not
 //! limit the memory that it needs. A limit on the number of its fields does.
@@ -80,7 +80,7 @@ pub(crate) fn has_too_many_fields(message: &[u8]) -> bool {
     message.len() > FIELDS_MAX && count_fields(message) > FIELDS_MAX
 }
 
-/// Counts the fields of a message. It stops at the first malformed field, which the decoder will refuse.
+/// Counts the fields of a message. It stops at the first malformed field, which the decoder will reject.
 fn count_fields(mut message: &[u8]) -> usize {
     let mut count = 0;
     while message.has_remaining()

@@ -52,7 +52,7 @@ pub enum FrameError {
 /// The content of a frame and the bytes after the frame, or none while the frame is incomplete.
 pub type Split<'a> = Option<(&'a [u8], &'a [u8])>;
 
-/// Splits the first frame off `bytes`. A length above `max` is refused at once, without waiting for the content.
+/// Splits the first frame off `bytes`. A length above `max` is rejected at once, without waiting for the content.
 pub fn split(bytes: &[u8], max: usize) -> Result<Split<'_>, FrameError> {
     let Some((length, rest)) = bytes.split_first_chunk::<LENGTH_BYTES>() else { return Ok(None) };
     // `usize` has at least 32 bits on all supported machines.
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn frame_that_is_announced_too_long_is_refused_before_it_comes() {
+    fn frame_that_is_announced_too_long_is_rejected_before_it_comes() {
         assert_eq!(split(&[0, 0, 0, 101], 100), Err(FrameError::TooLong { bytes: 101, max: 100 }));
         assert_eq!(split(&[0xff; 4], REPLY_BYTES_MAX), Err(FrameError::TooLong { bytes: u32::MAX as usize, max: REPLY_BYTES_MAX }));
         assert_eq!(decode::<v1::StreamRequest>(&[0xff]), Err(FrameError::Malformed));

@@ -59,7 +59,7 @@ pub(crate) struct Fault {
 pub(crate) enum FaultKind {
     /// The edge cannot give a part now. The version still counts as starting.
     Passing,
-    /// The edge refuses one of the version's own secrets.
+    /// The edge rejects one of the version's own secrets.
     Secret,
     Other,
 }

@@ -28,7 +28,7 @@ pub enum SocketError {
     #[error("the edge is unreachable at {}", socket.display())]
     Unreachable { socket: PathBuf, source: BoxError },
     #[error("the edge rejected {path}: {message}")]
-    Refused {
+    Rejected {
         path: String,
         status: StatusCode,
         /// The name of the error's kind, such as `revoked`. It is empty if the edge named none.
@@ -42,19 +42,19 @@ pub enum SocketError {
 impl SocketError {
     /// Tells if the same request may succeed in a moment.
     pub(crate) fn may_pass(&self) -> bool {
-        !matches!(self, Self::Refused { status, .. } if status.is_client_error() && *status != StatusCode::TOO_MANY_REQUESTS)
+        !matches!(self, Self::Rejected { status, .. } if status.is_client_error() && *status != StatusCode::TOO_MANY_REQUESTS)
     }
 
     /// Tells if the edge itself may no longer hand out secrets.
     pub(crate) fn is_edge_barred(&self) -> bool {
-        matches!(self, Self::Refused { kind, .. } if kind == "revoked" || kind == "too_stale")
+        matches!(self, Self::Rejected { kind, .. } if kind == "revoked" || kind == "too_stale")
     }
 
     /// The error without paths of this machine.
     pub(crate) fn summary(&self) -> &str {
         match self {
             Self::Unreachable { .. } => "the edge is unreachable",
-            Self::Refused { message, .. } => message,
+            Self::Rejected { message, .. } => message,
             Self::Unreadable(_) => "cannot parse the edge's response",
         }
     }
@@ -63,7 +63,7 @@ impl SocketError {
 impl Cause for SocketError {
     fn is_same_cause(&self, earlier: &Self) -> bool {
         match (self, earlier) {
-            (Self::Refused { kind, .. }, Self::Refused { kind: earlier, .. }) => kind == earlier,
+            (Self::Rejected { kind, .. }, Self::Rejected { kind: earlier, .. }) => kind == earlier,
             _ => std::mem::discriminant(self) == std::mem::discriminant(earlier),
         }
     }
@@ -111,7 +111,7 @@ impl EdgeSocket {
         if status.is_success() || status == StatusCode::NOT_MODIFIED {
             Ok((status, answer))
         } else {
-            Err(read_refusal(path, status, &answer.body))
+            Err(read_rejection(path, status, &answer.body))
         }
     }
 
@@ -127,9 +127,9 @@ impl EdgeSocket {
     }
 }
 
-fn read_refusal(path: &str, status: StatusCode, body: &[u8]) -> SocketError {
+fn read_rejection(path: &str, status: StatusCode, body: &[u8]) -> SocketError {
     let json = serde_json::from_slice::<serde_json::Value>(body).unwrap_or_default();
     let field = |name: &str| json["error"][name].as_str().map(str::to_owned);
     let message = field("message").unwrap_or_else(|| format!("it returned {status}"));
-    SocketError::Refused { path: path.to_owned(), status, kind: field("kind").unwrap_or_default(), message }
+    SocketError::Rejected { path: path.to_owned(), status, kind: field("kind").unwrap_or_default(), message }
 }

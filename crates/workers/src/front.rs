@@ -89,7 +89,7 @@ pub(crate) struct Front {
 }
 
 /// An answer of the front itself.
-struct Refusal(StatusCode, String);
+struct ErrorResponse(StatusCode, String);
 
 impl Front {
     pub(crate) fn new(tables: watch::Receiver<Option<Table>>, limits: WorkersLimits, clock: Arc<dyn Clock>) -> Self {
@@ -125,7 +125,7 @@ impl Front {
             let (front, permit) = (self.clone(), permit.clone());
             async move {
                 let request = request.map(|body| Upload::new(body, front.clock.clone()));
-                Ok::<_, std::convert::Infallible>(front.answer(from, request, permit).await.unwrap_or_else(Refusal::into_response))
+                Ok::<_, std::convert::Infallible>(front.answer(from, request, permit).await.unwrap_or_else(ErrorResponse::into_response))
             }
         });
         // With a timer, hyper closes a connection that has sent no complete head for 30 s.
@@ -138,17 +138,17 @@ impl Front {
         let _ = connection.await;
     }
 
-    async fn answer(&self, from: SocketAddr, mut request: Request<Upload>, permit: Permit) -> Result<Response<Body>, Refusal> {
-        let address = Address::read(&request).ok_or_else(|| Refusal::new(StatusCode::BAD_REQUEST, "the request needs one valid host"))?;
+    async fn answer(&self, from: SocketAddr, mut request: Request<Upload>, permit: Permit) -> Result<Response<Body>, ErrorResponse> {
+        let address = Address::read(&request).ok_or_else(|| ErrorResponse::new(StatusCode::BAD_REQUEST, "the request needs one valid host"))?;
         let target = self.wait_for_target(&address, request.headers()).await?;
         // The caller may ask for another protocol, such as WebSocket.
         let upgrade = request.headers().contains_key(header::UPGRADE).then(|| hyper::upgrade::on(&mut request));
         rewrite::rewrite_request(&mut request, &address, from.ip().to_canonical());
-        let late = || Refusal::new(StatusCode::GATEWAY_TIMEOUT, "the Worker did not respond within limits.answer_timeout");
+        let late = || ErrorResponse::new(StatusCode::GATEWAY_TIMEOUT, "the Worker did not respond within limits.answer_timeout");
         let answer = timeout(&*self.clock, self.limits.answer_timeout, target.send(request)).await.ok_or_else(late)?;
         let mut response = answer.map_err(|error| {
             tracing::debug!(error = &error as &dyn std::error::Error, host = address.host, "a Worker did not respond");
-            Refusal::new(StatusCode::BAD_GATEWAY, "the Worker did not respond: check the `cinnabar worker run` log for a crash or hang")
+            ErrorResponse::new(StatusCode::BAD_GATEWAY, "the Worker did not respond: check the `cinnabar worker run` log for a crash or hang")
         })?;
         match upgrade.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS) {
             Some(caller) => drop(tokio::spawn(join_connections(caller, hyper::upgrade::on(&mut response), (target.clone(), permit)))),
@@ -158,7 +158,7 @@ impl Front {
         Ok(response.map(|body| Download { body, _target: target }.boxed()))
     }
 
-    async fn wait_for_target(&self, address: &Address, headers: &HeaderMap) -> Result<Target, Refusal> {
+    async fn wait_for_target(&self, address: &Address, headers: &HeaderMap) -> Result<Target, ErrorResponse> {
         let point = match headers.get(KEY) {
             Some(key) => point_of_key(key.as_bytes()),
             // The remainder is below 10,000.
@@ -173,18 +173,18 @@ impl Front {
                 }
             }
         };
-        let starting = || Err(Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "the Worker is starting"));
+        let starting = || Err(ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, "the Worker is starting"));
         timeout(&*self.clock, WAIT_FOR_START, found).await.flatten().unwrap_or_else(starting)
     }
 }
 
 /// Returns none while the worker is starting.
-fn choose_target(table: Option<&Table>, address: &Address, headers: &HeaderMap, point: u16) -> Result<Option<Target>, Refusal> {
-    let unavailable = |message: &str| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, message);
+fn choose_target(table: Option<&Table>, address: &Address, headers: &HeaderMap, point: u16) -> Result<Option<Target>, ErrorResponse> {
+    let unavailable = |message: &str| ErrorResponse::new(StatusCode::SERVICE_UNAVAILABLE, message);
     let table = table.ok_or_else(|| unavailable("no Workers are running: see the /readyz endpoint of `cinnabar worker run`"))?;
     let worker = table.routing.find_worker(&address.host, &address.path).map_err(|miss| match miss {
         Miss::Contested => unavailable("several accounts claim this host: assign it to one with [[account]] in workers.toml"),
-        Miss::NoWorker => Refusal::new(
+        Miss::NoWorker => ErrorResponse::new(
             StatusCode::NOT_FOUND,
             "no Worker matches this request: use one of its routes, or http://NAME.localhost unless it has workers_dev = false",
         ),
@@ -214,7 +214,7 @@ async fn join_connections(caller: OnUpgrade, worker: OnUpgrade, _held: (Target, 
     }
 }
 
-impl Refusal {
+impl ErrorResponse {
     fn new(status: StatusCode, message: &str) -> Self {
         Self(status, format!("{message}\n"))
     }

@@ -124,15 +124,15 @@ fn tell(notice: &Notice<'_, SocketError>, plans: &watch::Sender<Option<Plan>>, c
 
 /// Sends the report after each change, and every [`Report::EVERY`].
 async fn send_reports(edge: EdgeSocket, clock: Arc<dyn Clock>, mut reports: watch::Receiver<Option<Report>>) {
-    let mut is_refused = false;
+    let mut is_rejected = false;
     while !matches!(timeout(&*clock, Report::EVERY, reports.changed()).await, Some(Err(_))) {
         let Some(Ok(json)) = reports.borrow_and_update().as_ref().map(serde_json::to_vec) else { continue };
         match edge.post_json("/v1/workers/report", json).await {
-            Ok(()) if std::mem::take(&mut is_refused) => tracing::info!("status reporting to the edge resumed"),
+            Ok(()) if std::mem::take(&mut is_rejected) => tracing::info!("status reporting to the edge resumed"),
             Ok(()) => {}
             // An older edge takes no reports, and `follow_plans` tells of an edge that is away or barred.
-            Err(SocketError::Refused { status: StatusCode::NOT_FOUND, .. } | SocketError::Unreachable { .. }) => {}
-            Err(error) if error.is_edge_barred() || std::mem::replace(&mut is_refused, true) => {}
+            Err(SocketError::Rejected { status: StatusCode::NOT_FOUND, .. } | SocketError::Unreachable { .. }) => {}
+            Err(error) if error.is_edge_barred() || std::mem::replace(&mut is_rejected, true) => {}
             Err(error) => tracing::warn!(%error, "cannot report running versions to the edge; retrying"),
         }
     }

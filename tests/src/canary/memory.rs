@@ -17,7 +17,7 @@ use seams::Clock;
 
 use super::{Search, Sighting};
 
-/// Says what a test needs when the kernel refuses.
+/// Says what a test needs when the kernel rejects.
 pub const NEEDED: &str = "to read the memory and the environment of a hardened process takes root, and in a container CAP_SYS_PTRACE \
                           (docker run --cap-add SYS_PTRACE)";
 /// The pause between two searches.
@@ -44,7 +44,7 @@ struct Mapping {
 }
 
 impl Memory {
-    /// Opens the memory of a process. If the kernel refuses, the error names the missing capability.
+    /// Opens the memory of a process. If the kernel rejects, the error names the missing capability.
     pub fn of(pid: u32) -> io::Result<Self> {
         let open = |name: &str| {
             File::open(format!("/proc/{pid}/{name}")).map_err(|error| io::Error::new(error.kind(), format!("{error}: {NEEDED}")))

@@ -1,7 +1,7 @@
 //! The canary of one cluster: a value that is written when the cluster begins to take writes, and searched for when it ends.
 //!
 //! It has an account of its own, so that it disturbs no test. It is written over TLS, and read at an edge's socket. When the search begins,
-//! everybody who wrote or read it has hung up. It must then be in nothing that was printed or logged, in no answer that refused something,
+//! everybody who wrote or read it has hung up. It must then be in nothing that was printed or logged, in no answer that rejected something,
 //! on no page of a health port, in no file, and in no node's arguments, environment or memory.
 //!
 //! **Left out**: Without root, the kernel shows neither the memory nor the environment of a hardened process. The search at the end of a

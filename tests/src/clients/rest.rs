@@ -51,7 +51,7 @@ impl Answer {
         envelope
     }
 
-    /// Returns the `result` in the envelope. It panics if the request was refused.
+    /// Returns the `result` in the envelope. It panics if the request was rejected.
     pub fn result(&self) -> Value {
         let envelope = self.envelope();
         assert_eq!(envelope["success"], true, "{}: {envelope}", self.status);
@@ -59,7 +59,7 @@ impl Answer {
     }
 
     /// Returns the status, and the code and message of the first error. It panics if there is no error.
-    pub fn refusal(&self) -> (u16, i64, String) {
+    pub fn rejection(&self) -> (u16, i64, String) {
         let envelope = self.envelope();
         let error = &envelope["errors"][0];
         let code = error["code"].as_i64().unwrap_or_else(|| panic!("{}: no code: {envelope}", self.status));

@@ -90,7 +90,7 @@ fn crc(bytes: &mut Vec<u8>, from: usize) {
 fn outside(bytes: &[u8]) -> Seen {
     let checked = match archive::check(bytes) {
         Ok(checked) => checked,
-        Err(error) => return Seen::Refused(error.to_string()),
+        Err(error) => return Seen::Rejected(error.to_string()),
     };
     assert_eq!(checked.length, bytes.len() as u64, "an archive is its whole file");
     match archive::open(bytes, recovery().0.opening(), archive::Origin::Unproven) {
@@ -138,6 +138,6 @@ fn inside(bytes: &[u8]) -> Seen {
         Ok(_) => panic!("an archive that nobody has signed is taken"),
         // The header says that there are no records, so every archive whose records can be read fails at this check.
         Err(error @ archive::ArchiveError::Differs { what: "record count" }) => Seen::Read(error.to_string()),
-        Err(error) => Seen::Refused(error.to_string()),
+        Err(error) => Seen::Rejected(error.to_string()),
     }
 }

@@ -121,7 +121,7 @@ fn export(bytes: &[u8]) -> Seen {
     let Checked { begin, entries, first, last, signed_by, checked, not_checked, faults, faults_more } =
         match taken.and_then(|()| checker.end()) {
             Ok(checked) => checked,
-            Err(failure) => return Seen::Refused(failure.to_string()),
+            Err(failure) => return Seen::Rejected(failure.to_string()),
         };
     assert_eq!(begin.format, AUDIT_EXPORT_FORMAT);
     if let Some(fault) = faults.last() {

@@ -39,7 +39,7 @@ pub struct Plan {
 #[derive(Debug)]
 pub struct Report {
     pub inputs: u64,
-    /// This many inputs were read and not refused.
+    /// This many inputs were read and not rejected.
     pub read: u64,
     /// Each new behaviour, with the shortest changed input that shows it.
     pub found: BTreeMap<String, Vec<u8>>,
@@ -52,7 +52,7 @@ pub struct Report {
 /// Runs the seeds and the corpus, then changes them until the plan's time or number of inputs is used up.
 ///
 /// # Panics
-/// It panics with the input if one breaks an invariant, or if a seed is refused.
+/// It panics with the input if one breaks an invariant, or if a seed is rejected.
 pub fn fuzz(target: &'static Target, plan: &Plan) -> Report {
     let clock = RealClock::new();
     let end = clock.monotonic() + plan.time;
@@ -101,7 +101,7 @@ impl Report {
             Ok((seen, allocated)) => {
                 self.allocated_max = self.allocated_max.max(allocated);
                 let (word, text, read) = match seen {
-                    Seen::Refused(text) => ("refused", text, false),
+                    Seen::Rejected(text) => ("refused", text, false),
                     Seen::Read(text) => ("read", text, true),
                 };
                 self.read += u64::from(read);

@@ -34,7 +34,7 @@ pub(super) const TARGETS: &[Target] = &[
 
 /// The first byte selects the format.
 fn read(bytes: &[u8]) -> Seen {
-    let Some((form, bytes)) = bytes.split_first() else { return Seen::Refused("empty".into()) };
+    let Some((form, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
     let form = &feed::FORMS[usize::from(*form) % feed::FORMS.len()];
     reread_form(form.name, form.reread, bytes)
 }
@@ -112,13 +112,13 @@ fn begun(number: usize) -> SnapshotBuilder {
 
 fn chunk(input: &[u8]) -> Seen {
     thread_local! {
-        /// A refused chunk does not change the builder, so the next input can use it again.
+        /// A rejected chunk does not change the builder, so the next input can use it again.
         static BEGUN: RefCell<Vec<Option<SnapshotBuilder>>> = const { RefCell::new(Vec::new()) };
     }
-    let Some((number, rest)) = input.split_first() else { return Seen::Refused("empty".into()) };
-    let Some((length, rest)) = rest.split_first_chunk() else { return Seen::Refused("no list".into()) };
+    let Some((number, rest)) = input.split_first() else { return Seen::Rejected("empty".into()) };
+    let Some((length, rest)) = rest.split_first_chunk() else { return Seen::Rejected("no list".into()) };
     let Some((proof, records)) = rest.split_at_checked(usize::from(u16::from_le_bytes(*length))) else {
-        return Seen::Refused("a list that is cut off".into());
+        return Seen::Rejected("a list that is cut off".into());
     };
     let number = usize::from(*number) % cuts().len();
     let sent = SnapshotChunk { index: 0, records: Bytes::copy_from_slice(records), proof: Bytes::copy_from_slice(proof) };
@@ -132,7 +132,7 @@ fn chunk(input: &[u8]) -> Seen {
             }
             Err(fault) => {
                 all[number] = Some(snapshot);
-                Seen::Refused(fault.to_string())
+                Seen::Rejected(fault.to_string())
             }
         }
     })

@@ -53,7 +53,7 @@ fn name(bytes: &[u8]) -> Seen {
             assert_eq!(identity.to_string(), text, "an identity has one name");
             Seen::Read(if identity.node().is_some() { "node".into() } else { "consumer".into() })
         }
-        Err(_) => Seen::Refused("no identity".into()),
+        Err(_) => Seen::Rejected("no identity".into()),
     }
 }
 
@@ -86,30 +86,30 @@ fn material() -> &'static Material {
 fn certificate(bytes: &[u8]) -> Seen {
     match PeerCertificate::read(bytes) {
         Ok(read) => Seen::Read(format!("{} names", read.names.len())),
-        Err(error) => Seen::Refused(error.to_string().chars().take(30).collect()),
+        Err(error) => Seen::Rejected(error.to_string().chars().take(30).collect()),
     }
 }
 
 fn request(bytes: &[u8]) -> Seen {
     match enrol::CertificateRequest::read(bytes) {
         Ok(read) => Seen::Read(format!("{} names", read.names.len())),
-        Err(error) => Seen::Refused(error.to_string()),
+        Err(error) => Seen::Rejected(error.to_string()),
     }
 }
 
 fn file(bytes: &[u8]) -> Seen {
-    let Some((which, bytes)) = bytes.split_first() else { return Seen::Refused("empty".into()) };
+    let Some((which, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
     let path = Path::new("file");
     let read = if which % 2 == 0 {
         enrol::Peers::decode(path, bytes).map(|peers| format!("{} peers", peers.0.len()))
     } else if bytes.starts_with(b"CBN-LCK") {
         return keeper::LockedFile::decode(path, bytes)
-            .map_or_else(|error| Seen::Refused(error.to_string()), |_| Seen::Read("locked keys".into()));
+            .map_or_else(|error| Seen::Rejected(error.to_string()), |_| Seen::Read("locked keys".into()));
     } else {
         enrol::Founding::decode(path, bytes).map(|_| "founding".to_owned())
     };
     match read {
         Ok(text) => Seen::Read(text),
-        Err(error) => Seen::Refused(error.to_string()),
+        Err(error) => Seen::Rejected(error.to_string()),
     }
 }

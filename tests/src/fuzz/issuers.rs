@@ -27,7 +27,7 @@ fn read(bytes: &[u8]) -> Seen {
         let keys = oidc::read_keys(bytes).map(|_| "keys");
         let discovery = Discovery::read(URL, bytes).map(|read| if read.sign_in_endpoints().is_ok() { "for people" } else { "discovery" });
         let read = oidc::read_tokens(bytes).map(|_| "answer").or(discovery).or(keys);
-        return read.map_or_else(|error| Seen::Refused(error.to_string()), |what| Seen::Read(what.to_owned()));
+        return read.map_or_else(|error| Seen::Rejected(error.to_string()), |what| Seen::Read(what.to_owned()));
     }
     let settings =
         IssuerSettings { url: URL.into(), preset: Preset::Generic, fetches_keys: false, ca_pem: None, client_id: None, scopes: Vec::new() };
@@ -35,7 +35,7 @@ fn read(bytes: &[u8]) -> Seen {
     let issuer = ("a".parse().expect("a name"), IssuerRecord { settings, published, modified: UnixMillis::new(0) });
     match SignedToken::verify(&String::from_utf8_lossy(bytes), &[issuer]).err().expect("no token has a valid signature") {
         TokenError::Signature => Seen::Read("token".to_owned()),
-        TokenError::UnknownIssuer { .. } => Seen::Refused("another issuer".to_owned()),
-        error => Seen::Refused(error.to_string()),
+        TokenError::UnknownIssuer { .. } => Seen::Rejected("another issuer".to_owned()),
+        error => Seen::Rejected(error.to_string()),
     }
 }

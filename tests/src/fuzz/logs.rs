@@ -120,7 +120,7 @@ fn log(input: &[u8]) -> Seen {
     let open = || LogWriter::open(Arc::new(disk.clone()), options(), Drive::Inline);
     let (writer, reader) = match open() {
         Ok(opened) => opened,
-        Err(error) => return Seen::Refused(error.to_string()),
+        Err(error) => return Seen::Rejected(error.to_string()),
     };
     let (bounds, _) = reader.bounds();
     let read = |reader: &storage::LogReader| reader.read(bounds.clone(), 1 << 16).map_err(|error| error.to_string());
@@ -207,7 +207,7 @@ fn snapshot(bytes: &[u8]) -> Seen {
             assert_eq!(info.bytes, bytes.len() as u64);
             Seen::Read(format!("{} records", info.records))
         }
-        Err(error) => Seen::Refused(error.to_string()),
+        Err(error) => Seen::Rejected(error.to_string()),
     }
 }
 
@@ -267,8 +267,8 @@ fn value(bytes: &[u8]) -> Seen {
             assert!(bytes.ends_with(&value), "a value that was never there");
             Seen::Read("value".into())
         }
-        Ok(None) => Seen::Refused("no value".into()),
-        Err(error) => Seen::Refused(error.to_string()),
+        Ok(None) => Seen::Rejected("no value".into()),
+        Err(error) => Seen::Rejected(error.to_string()),
     }
 }
 
@@ -290,13 +290,13 @@ fn table_record_parts(input: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 fn table_record(input: &[u8]) -> Seen {
-    let Some((key, stored)) = table_record_parts(input) else { return Seen::Refused("no record".into()) };
+    let Some((key, stored)) = table_record_parts(input) else { return Seen::Rejected("no record".into()) };
     match storage::table::decode_record("get", key, stored) {
         Ok(value) => {
             assert_eq!(storage::table::encode_record(key, value), stored, "a record has one form");
             Seen::Read("record".into())
         }
-        Err(error) => Seen::Refused(error.to_string()),
+        Err(error) => Seen::Rejected(error.to_string()),
     }
 }
 

@@ -24,7 +24,7 @@ fn forms() -> &'static [Form] {
 
 /// The first byte selects the format.
 fn read(bytes: &[u8], of: std::ops::Range<usize>) -> Seen {
-    let Some((form, bytes)) = bytes.split_first() else { return Seen::Refused("empty".into()) };
+    let Some((form, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
     let form = &forms()[of.start + usize::from(*form) % of.len()];
     reread_form(form.name, form.reread, bytes)
 }

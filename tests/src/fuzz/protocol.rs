@@ -115,11 +115,11 @@ pub fn messages() -> Vec<&'static str> {
 
 /// The first byte selects the message.
 fn read(lists: &[&[Kind]], bytes: &[u8]) -> Seen {
-    let Some((kind, bytes)) = bytes.split_first() else { return Seen::Refused("empty".into()) };
+    let Some((kind, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
     let (name, read) = lists.iter().copied().flatten().cycle().nth(usize::from(*kind)).expect("the lists are not empty");
     match read(bytes) {
         Ok(text) => Seen::Read(format!("{name}: {text}")),
-        Err(text) => Seen::Refused(text),
+        Err(text) => Seen::Rejected(text),
     }
 }
 
@@ -215,7 +215,7 @@ fn frame(bytes: &[u8]) -> Seen {
                 (rest, count) = (left, count + 1);
             }
             Ok(None) => return Seen::Read(format!("{} frames, {} read", count.min(3), read.min(3))),
-            Err(error) => return Seen::Refused(error.to_string()),
+            Err(error) => return Seen::Rejected(error.to_string()),
         }
     }
 }

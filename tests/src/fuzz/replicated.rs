@@ -88,13 +88,13 @@ fn command(bytes: &[u8]) -> Seen {
     }
 }
 
-/// A log may hold any command that decodes. `apply` must accept or refuse it without a panic.
+/// A log may hold any command that decodes. `apply` must accept or reject it without a panic.
 fn apply(command: &Command) -> String {
     let Some(mut state) = history().states.first().cloned() else { return String::new() };
     match state.apply(LogIndex::new(1000), command) {
         Ok(applied) => match applied.result {
             Ok(_) => "applied".to_owned(),
-            Err(refusal) => format!("{}: {refusal}", refusal.kind),
+            Err(rejection) => format!("{}: {rejection}", rejection.kind),
         },
         Err(halt) => halt.to_string(),
     }
@@ -124,7 +124,7 @@ fn records() -> Vec<Vec<u8>> {
 
 /// The first byte selects the keyspace.
 fn record(bytes: &[u8]) -> Seen {
-    let Some((number, bytes)) = bytes.split_first() else { return Seen::Refused("empty".into()) };
+    let Some((number, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
     let keyspace = Keyspace::ALL[usize::from(*number) % Keyspace::ALL.len()];
     reread(bytes, |bytes| keyspace.rewrite_record(bytes), |record| record.to_vec(), &format!("{keyspace:?}"))
 }
@@ -199,7 +199,7 @@ fn statement(bytes: &[u8]) -> Seen {
     let read = all.iter().position(|seen| matches!(seen, Seen::Read(_)));
     match read {
         Some(which) => Seen::Read(["batch", "checkpoint", "acknowledgement", "archive", "generation"][which].to_owned()),
-        None => Seen::Refused(format!("{:?}", all[0])),
+        None => Seen::Rejected(format!("{:?}", all[0])),
     }
 }
 
@@ -235,7 +235,7 @@ fn state(mut bytes: &[u8]) -> Seen {
             assert_eq!(again.state_root(), state.state_root());
             Seen::Read(format!("{} records", state.record_count()))
         }
-        Err(error) => Seen::Refused(error.to_string()),
+        Err(error) => Seen::Rejected(error.to_string()),
     }
 }
 

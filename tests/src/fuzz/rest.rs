@@ -145,7 +145,7 @@ fn parts() -> Vec<Vec<u8>> {
 
 /// The first byte selects the part. If a client sends back what an answer shows of it, that must read as the same.
 fn part(bytes: &[u8]) -> Seen {
-    let Some((which, bytes)) = bytes.split_first() else { return Seen::Refused("empty".into()) };
+    let Some((which, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
     let RestForm { name, read } = &rest_forms()[usize::from(*which) % rest_forms().len()];
     match read(bytes) {
         Ok(RestRead { said, again }) => {
@@ -158,7 +158,7 @@ fn part(bytes: &[u8]) -> Seen {
             // Only the length of the text counts as behaviour. If its content did, nearly every input would seem new.
             Seen::Read(format!("{name} {}", said.len().ilog2()))
         }
-        Err(error) => Seen::Refused(format!("{name}: {error}")),
+        Err(error) => Seen::Rejected(format!("{name}: {error}")),
     }
 }
 
@@ -351,7 +351,7 @@ impl Node {
 /// Sends one request and checks the invariants.
 fn whole(bytes: &[u8]) -> Seen {
     let node = Node::of_this_process();
-    let Some(request) = request(bytes, &node.token) else { return Seen::Refused("no HTTP".into()) };
+    let Some(request) = request(bytes, &node.token) else { return Seen::Rejected("no HTTP".into()) };
     let (method, path, marked) = (request.method().clone(), request.uri().path().to_owned(), only_as_a_value(&request));
     let answer = node.answer(request);
     let said = answer.body.to_string();

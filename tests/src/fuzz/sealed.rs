@@ -132,12 +132,12 @@ fn material() -> &'static Material {
 fn ended<T, E: std::fmt::Display>(result: Result<T, E>, kind: &str) -> Seen {
     match result {
         Ok(_) => Seen::Read(kind.to_owned()),
-        Err(error) => Seen::Refused(error.to_string()),
+        Err(error) => Seen::Rejected(error.to_string()),
     }
 }
 
 fn key_wrap(bytes: &[u8]) -> Seen {
-    let Some((tag, bytes)) = bytes.split_first() else { return Seen::Refused("empty".into()) };
+    let Some((tag, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
     let name = kek_name(&material().domain);
     if tag % 2 == 1 {
         return reread(bytes, |bytes| WrappedDek::decode(DEK, bytes), |wrap| wrap.as_bytes().to_vec(), "data key wrap");
@@ -150,7 +150,7 @@ fn key_wrap(bytes: &[u8]) -> Seen {
 }
 
 fn envelope(bytes: &[u8]) -> Seen {
-    let Some((tag, bytes)) = bytes.split_first() else { return Seen::Refused("empty".into()) };
+    let Some((tag, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
     let (material, node) = (material(), &material().node);
     match tag % 3 {
         0 => ended(seal::open_envelope(&kek_name(&material.domain), NODE, node, bytes), "envelope"),
@@ -164,7 +164,7 @@ fn opened_value(bytes: &[u8]) -> Seen {
     let mut opener = ArchiveOpener::new(&ArchiveKey::take(&mut [9; 32]), [0; 32]);
     assert!(opener.open(true, bytes, &mut Vec::new()).is_err(), "what was never sealed opens");
     match SealedValue::from_bytes(bytes.to_vec()) {
-        Err(error) => Seen::Refused(error.to_string()),
+        Err(error) => Seen::Rejected(error.to_string()),
         Ok(sealed) => {
             let opened = seal::open_value(&material().dek, &context(material()), &sealed);
             assert!(opened.is_err() || bytes == material().value, "a changed value opens");
@@ -178,7 +178,7 @@ fn node_public_key(bytes: &[u8]) -> Seen {
 }
 
 fn key_file(bytes: &[u8]) -> Seen {
-    let Some((tag, bytes)) = bytes.split_first() else { return Seen::Refused("empty".into()) };
+    let Some((tag, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
     match tag % 3 {
         0 => reread(bytes, NodeKeyPair::from_file_bytes, |key| key.to_file_bytes().to_vec(), "node key"),
         1 => {
@@ -231,11 +231,11 @@ fn token(bytes: &[u8]) -> Seen {
             }
         }
     }
-    Seen::Refused(said)
+    Seen::Rejected(said)
 }
 
 /// Replaces characters that no token has, so that the parser gets as far as the checksum. The checksum in the last five characters stays
-/// wrong, and most changed tokens are still refused.
+/// wrong, and most changed tokens are still rejected.
 fn repair_token(input: &mut [u8]) {
     for byte in input.iter_mut().skip(4) {
         if !matches!(byte, b'a'..=b'z' | b'2'..=b'7') {

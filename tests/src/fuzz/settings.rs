@@ -115,7 +115,7 @@ fn parsed<C: Checks>(bytes: &[u8]) -> Seen {
             assert_eq!(config::render(&again).expect("again"), written, "a configuration that is rendered and read again is another");
             Seen::Read(format!("{} bytes", written.len()))
         }
-        Err(error) => Seen::Refused(error.to_string()),
+        Err(error) => Seen::Rejected(error.to_string()),
     }
 }
 
@@ -132,7 +132,7 @@ fn context(bytes: &[u8]) -> Seen {
             let chosen = contexts.choose(None).map(|(_, context)| context.addresses().len());
             Seen::Read(format!("{} contexts, {}", contexts.contexts.len(), chosen.unwrap_or_default()))
         }
-        Err(error) => Seen::Refused(error.to_string()),
+        Err(error) => Seen::Rejected(error.to_string()),
     }
 }
 
@@ -155,6 +155,6 @@ fn import(bytes: &[u8]) -> Seen {
             assert!(found.iter().all(|(name, length)| *length > 0 && types::SecretName::new(name.as_str()).is_ok()), "{found:?}");
             Seen::Read(format!("{} secrets", found.len()))
         }
-        Err(faults) => Seen::Refused(faults.into_iter().map(|fault| fault.what).collect::<Vec<_>>().join("; ")),
+        Err(faults) => Seen::Rejected(faults.into_iter().map(|fault| fault.what).collect::<Vec<_>>().join("; ")),
     }
 }

@@ -16,8 +16,8 @@ const SUITE_INPUTS: u64 = 2000;
 /// The outcome of one input.
 #[derive(Debug)]
 pub enum Seen {
-    /// The decoder refused it with this message.
-    Refused(String),
+    /// The decoder rejected it with this message.
+    Rejected(String),
     /// The decoder read it. The text says in a few words what it found.
     Read(String),
 }
@@ -94,7 +94,7 @@ pub(super) fn reread_form(name: &str, reread: fn(Bytes) -> Result<Bytes, String>
             assert_eq!(reread(written.clone()).as_ref(), Ok(&written), "{name}: what was read and written reads as another");
             Seen::Read(name.to_owned())
         }
-        Err(error) => Seen::Refused(format!("{name}: {error}")),
+        Err(error) => Seen::Rejected(format!("{name}: {error}")),
     }
 }
 
@@ -107,7 +107,7 @@ pub(super) fn reread<T, E: Display>(
 ) -> Seen {
     let read = match decode(bytes) {
         Ok(read) => read,
-        Err(error) => return Seen::Refused(error.to_string()),
+        Err(error) => return Seen::Rejected(error.to_string()),
     };
     let written = encode(&read);
     match decode(&written) {

@@ -44,7 +44,7 @@ fn read_request(bytes: &[u8]) -> Seen {
         None => Login::from_body(bytes).map(|_| "login".to_owned()),
     };
     assert!(!parsed.as_ref().is_err_and(|rejection| rejection.status == 404), "a client would delete its copy");
-    parsed.map_or_else(|rejection| Seen::Refused(rejection.errors.concat()), Seen::Read)
+    parsed.map_or_else(|rejection| Seen::Rejected(rejection.errors.concat()), Seen::Read)
 }
 
 fn list_responses() -> Vec<Vec<u8>> {
@@ -64,5 +64,5 @@ fn read_response(bytes: &[u8]) -> Seen {
         assert_eq!(vault::read_secret(&format!(r#"{{ "data" : {fields} }}"#), false), Some((fields, None)));
     }
     let found = [secret.is_some(), vault::read_mount(&text).is_some(), vault::read_keys(&text).is_some(), vault::is_absent(&text)];
-    if found.contains(&true) { Seen::Read(format!("{found:?}")) } else { Seen::Refused("another shape".to_owned()) }
+    if found.contains(&true) { Seen::Read(format!("{found:?}")) } else { Seen::Rejected("another shape".to_owned()) }
 }

@@ -23,7 +23,7 @@ fn change(call: &Call) -> Option<Change> {
     }
 }
 
-fn refuse(what: String) -> Result<(), Violation> {
+fn reject(what: String) -> Result<(), Violation> {
     Err(Violation(what))
 }
 
@@ -31,7 +31,7 @@ pub(super) fn check(history: &History) -> Result<(), Violation> {
     let mut changes: Vec<Change> = history.calls.iter().filter_map(change).collect();
     changes.sort_by_key(|change| change.position);
     if let Some(pair) = changes.windows(2).find(|pair| pair[0].position == pair[1].position) {
-        return refuse(format!("two changes at one position: {:?} and {:?}", pair[0].call, pair[1].call));
+        return reject(format!("two changes at one position: {:?} and {:?}", pair[0].call, pair[1].call));
     }
     real_time(&changes)?;
     let mut keys: BTreeMap<u32, Vec<Change>> = BTreeMap::new();
@@ -51,7 +51,7 @@ fn real_time(changes: &[Change]) -> Result<(), Violation> {
     // Go from the highest position down, and remember the earliest end seen so far. A change that began after this end is out of order.
     for change in changes.iter().rev() {
         if let Some(earlier) = earliest.filter(|earlier| earlier.call.ended < change.call.began) {
-            return refuse(format!("{:?} was answered before {:?} began, and lies behind it", earlier.call, change.call));
+            return reject(format!("{:?} was answered before {:?} began, and lies behind it", earlier.call, change.call));
         }
         if earliest.is_none_or(|earliest| change.call.ended < earliest.call.ended) {
             earliest = Some(change);
@@ -64,17 +64,17 @@ fn real_time(changes: &[Change]) -> Result<(), Violation> {
 fn versions(key: u32, changes: &[Change], history: &History) -> Result<(), Violation> {
     let versions: Vec<(u64, &Change)> = changes.iter().filter_map(|change| change.version.map(|version| (version, change))).collect();
     if let Some(pair) = versions.windows(2).find(|pair| pair[0].0 >= pair[1].0) {
-        return refuse(format!("versions of key {key} do not rise with positions: {:?}, then {:?}", pair[0].1.call, pair[1].1.call));
+        return reject(format!("versions of key {key} do not rise with positions: {:?}, then {:?}", pair[0].1.call, pair[1].1.call));
     }
     if let Some(pair) = changes.windows(2).find(|pair| pair[0].version.is_none()) {
-        return refuse(format!("key {key} was deleted, and changed again: {:?}, then {:?}", pair[0].call, pair[1].call));
+        return reject(format!("key {key} was deleted, and changed again: {:?}, then {:?}", pair[0].call, pair[1].call));
     }
     let tried = history.calls.iter().filter(|call| call.key == key && matches!(call.op, Op::Create { .. } | Op::Set { .. }));
-    // A refused write made no version.
+    // A rejected write made no version.
     let made = tried.filter(|call| matches!(call.outcome, Outcome::Written { .. } | Outcome::Unknown)).count() as u64;
     match versions.last() {
         Some((newest, change)) if *newest > made => {
-            refuse(format!("key {key} has version {newest}, and at most {made} writes: one counts twice, at the latest {:?}", change.call))
+            reject(format!("key {key} has version {newest}, and at most {made} writes: one counts twice, at the latest {:?}", change.call))
         }
         _ => Ok(()),
     }
@@ -96,7 +96,7 @@ fn edges_go_forward(lookups: &[Lookup]) -> Result<(), Violation> {
             if ended {
                 seen = seen.max(position);
             } else if position < seen {
-                return refuse(format!("edge {edge} showed {seen}, and later {position}"));
+                return reject(format!("edge {edge} showed {seen}, and later {position}"));
             }
         }
     }
@@ -110,7 +110,7 @@ fn values(calls: &[Call]) -> Result<HashMap<u64, Call>, Violation> {
         if let Op::Create { value } | Op::Set { value, .. } = call.op
             && let Some(other) = values.insert(value, *call)
         {
-            refuse(format!("the test wrote value {value} twice: {other:?} and {call:?}"))?;
+            reject(format!("the test wrote value {value} twice: {other:?} and {call:?}"))?;
         }
     }
     Ok(values)
@@ -150,32 +150,32 @@ fn look(
     let changes = keys.get(&lookup.key).map_or(&[][..], Vec::as_slice);
     let Shown::Value { value, version, position } = lookup.shown else { return absent(lookup, history, changes) };
     if lookup.demanded.is_some_and(|demanded| position < demanded) {
-        return refuse(format!("less was shown than was demanded: {lookup:?}"));
+        return reject(format!("less was shown than was demanded: {lookup:?}"));
     }
     let Some(write) = values.get(&value).filter(|write| write.key == lookup.key) else {
-        return refuse(format!("a value was shown that nobody wrote there: {lookup:?}"));
+        return reject(format!("a value was shown that nobody wrote there: {lookup:?}"));
     };
     if write.began > lookup.ended {
-        return refuse(format!("a value was shown before it was written: {lookup:?}, {write:?}"));
+        return reject(format!("a value was shown before it was written: {lookup:?}, {write:?}"));
     }
     match write.outcome {
         Outcome::Written { version: told, position: at } if told != version || at > position => {
-            return refuse(format!("a value was shown as another version, or too early: {lookup:?}, {write:?}"));
+            return reject(format!("a value was shown as another version, or too early: {lookup:?}, {write:?}"));
         }
         Outcome::Written { .. } | Outcome::Unknown => {}
-        _ => return refuse(format!("a value was shown that was refused: {lookup:?}, {write:?}")),
+        _ => return reject(format!("a value was shown that was refused: {lookup:?}, {write:?}")),
     }
     if !told.agrees(lookup.key, version, value) {
-        return refuse(format!("one version with two values, or one value as two versions: {lookup:?}"));
+        return reject(format!("one version with two values, or one value as two versions: {lookup:?}"));
     }
     let (before, behind) = changes.split_at(changes.partition_point(|change| change.position <= position));
     // Versions rise with positions, and a deletion is the last change. It is therefore enough to check the change just before this position
     // and the one just after it.
     if let Some(newer) = before.last().filter(|change| change.version.is_none_or(|other| other > version)) {
-        return refuse(format!("an older state was shown than that of its position: {lookup:?}, though {:?}", newer.call));
+        return reject(format!("an older state was shown than that of its position: {lookup:?}, though {:?}", newer.call));
     }
     match behind.first().filter(|change| change.version.is_some_and(|other| other <= version)) {
-        Some(later) => refuse(format!("a newer state was shown than that of its position: {lookup:?}, though {:?}", later.call)),
+        Some(later) => reject(format!("a newer state was shown than that of its position: {lookup:?}, though {:?}", later.call)),
         None => Ok(()),
     }
 }
@@ -186,7 +186,7 @@ fn absent(lookup: &Lookup, history: &History, changes: &[Change]) -> Result<(), 
     let deletion = |call: &&Call| call.key == lookup.key && call.op == Op::Delete && call.began < lookup.ended;
     let deleted = history.calls.iter().filter(deletion).any(|call| matches!(call.outcome, Outcome::Deleted { .. } | Outcome::Unknown));
     match (bound, changes.first()) {
-        (true, Some(first)) if !deleted => refuse(format!("absence was claimed of what is there: {lookup:?}, {:?}", first.call)),
+        (true, Some(first)) if !deleted => reject(format!("absence was claimed of what is there: {lookup:?}, {:?}", first.call)),
         _ => Ok(()),
     }
 }

@@ -1,4 +1,4 @@
-//! Both checks must refuse every history that no correct store can give, and accept all others.
+//! Both checks must reject every history that no correct store can give, and accept all others.
 
 use proptest::prelude::*;
 use types::{Generation, Position, Revision};
@@ -46,7 +46,7 @@ fn value(value: u64, version: u64, revision: u64) -> Shown {
     Shown::Value { value, version, position: at(revision) }
 }
 
-/// Asserts that the search accepts these calls if `good`, and refuses them otherwise.
+/// Asserts that the search accepts these calls if `good`, and rejects them otherwise.
 fn searched(calls: &[Call], good: bool, what: &str) {
     let history = History { calls: calls.to_vec(), ..History::default() };
     assert_eq!(history.linearizable().is_ok(), good, "{what}: {:?}", history.linearizable());
@@ -87,7 +87,7 @@ fn search_takes_what_some_order_explains() {
 }
 
 #[test]
-fn search_refuses_what_no_order_explains() {
+fn search_rejects_what_no_order_explains() {
     let made = call(0, 1, create(10), written(1, 1));
     for (what, more) in [
         ("a stale read", vec![call(2, 3, set(11), written(2, 2)), call(4, 5, Op::Read, Outcome::Seen(1))]),
@@ -119,7 +119,7 @@ fn search_refuses_what_no_order_explains() {
     searched(&[call(0, 1, Op::Read, Outcome::Seen(1)), call(2, 3, create(10), written(1, 1))], false, "there before it was made");
 }
 
-/// Asserts that the check over all keys accepts this history if `good`, and refuses it otherwise. Key 0 is bound at position 1.2.
+/// Asserts that the check over all keys accepts this history if `good`, and rejects it otherwise. Key 0 is bound at position 1.2.
 fn ordered(calls: &[Call], lookups: &[Lookup], good: bool, what: &str) {
     let history = History { calls: calls.to_vec(), lookups: lookups.to_vec(), bound: vec![at(2)] };
     assert_eq!(history.ordered().is_ok(), good, "{what}: {:?}", history.ordered());
@@ -154,7 +154,7 @@ fn order_takes_what_agrees() {
 }
 
 #[test]
-fn order_refuses_what_does_not() {
+fn order_rejects_what_does_not() {
     let first = call(0, 1, create(10), written(1, 1));
     for (what, more) in [
         ("a later write at a lower position", call(2, 3, set(11), written(2, 0))),
@@ -179,8 +179,8 @@ fn order_refuses_what_does_not() {
     ordered(&calls, &[lookup(6, 7, None, value(11, 2, 4))], false, "a newer version than its position has");
     ordered(&gone, &[lookup(6, 7, None, value(11, 2, 8))], false, "what was deleted");
     ordered(&calls, &[lookup(4, 5, None, value(11, 2, 6)), lookup(6, 7, None, value(11, 2, 5))], false, "an edge that goes back");
-    let refused = [calls.clone(), vec![call(4, 5, set_after(12, 9), Outcome::Mismatch)]].concat();
-    ordered(&refused, &[lookup(6, 7, None, value(12, 3, 9))], false, "a value that was refused");
+    let rejected = [calls.clone(), vec![call(4, 5, set_after(12, 9), Outcome::Mismatch)]].concat();
+    ordered(&rejected, &[lookup(6, 7, None, value(12, 3, 9))], false, "a value that was refused");
     let unanswered = [calls.clone(), vec![lost(4, set(12))]].concat();
     for (what, then) in [("one write as two versions", value(12, 4, 10)), ("one version with two values", value(11, 3, 10))] {
         ordered(&unanswered, &[lookup(5, 6, None, value(12, 3, 9)), lookup(7, 8, None, then)], false, what);

@@ -1,5 +1,5 @@
 //! Typed clients with a function for each thing that tests often do as an operator or a consumer. A function that does not return a
-//! `Result` fails the test when the server refuses the request.
+//! `Result` fails the test when the server rejects the request.
 
 use std::time::Duration;
 
@@ -156,7 +156,7 @@ impl Reader {
     }
 }
 
-/// Keeps the error of a request that was refused, so that the canary is searched for in it.
+/// Keeps the error of a request that was rejected, so that the canary is searched for in it.
 fn told<T>(result: Result<T, ClientError>) -> Result<T, ClientError> {
     result.inspect_err(|error| hear(&format!("{error:?}")))
 }

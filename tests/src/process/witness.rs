@@ -236,7 +236,7 @@ pub struct Readers {
 }
 
 impl Readers {
-    /// Begins to read. The test fails if a reader is refused, or sees a position or a version go back.
+    /// Begins to read. The test fails if a reader is rejected, or sees a position or a version go back.
     pub fn start(readers: Vec<(String, Reader)>) -> Self {
         let (reads, ending): (Arc<AtomicU64>, Arc<AtomicBool>) = Default::default();
         let mut tasks = JoinSet::new();

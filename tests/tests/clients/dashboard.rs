@@ -161,8 +161,8 @@ async fn dashboard_loses_no_binding_of_people_at_different_nodes_and_no_session_
     let mut statuses = join_all(nodes.map(async |node| pages.at(node).post(&path, &same).await.status)).await;
     statuses.sort_unstable();
     assert_eq!(statuses, [303, 409, 409], "nobody replaces a binding unasked");
-    let refused = pages.post(&path, &[("variable", "LATE"), ("store", "default"), ("secret", TAKEN)]).await;
-    assert!(refused.status >= 400 && !fetch_newest(&fleet).await.1, "Deploy would have shipped versions that were only saved");
+    let rejected = pages.post(&path, &[("variable", "LATE"), ("store", "default"), ("secret", TAKEN)]).await;
+    assert!(rejected.status >= 400 && !fetch_newest(&fleet).await.1, "Deploy would have shipped versions that were only saved");
 
     fleet.kill("control-1");
     let (pages, path) = (pages.at(nodes[1]), in_account("/stores/default/secrets/TAKEN/value"));

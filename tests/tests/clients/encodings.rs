@@ -176,7 +176,7 @@ async fn paths_are_read_in_one_way(ground: &Ground, (mine, theirs): &(Tenant, Te
     let mut rest = root.token(token);
     let patch = json!({ "comment": "taken over" }).to_string();
     let new = json!([{ "name": "PLANTED", "value": "v", "scopes": ["workers"] }]).to_string();
-    let (mut refused, mut asked) = (0, 0);
+    let (mut rejected, mut asked) = (0, 0);
     for way in ways(mine, theirs) {
         let shown = String::from_utf8_lossy(&way).into_owned();
         // Some of these paths may be read as the first account's own secret. Reading that is allowed. The other methods are skipped,
@@ -197,14 +197,14 @@ async fn paths_are_read_in_one_way(ground: &Ground, (mine, theirs): &(Tenant, Te
                     if method == "GET" {
                         read = answer.status;
                     }
-                    refused += usize::from(answer.status >= 400);
+                    rejected += usize::from(answer.status >= 400);
                 }
                 // The server may close the connection when the bytes are no HTTP request.
                 Err(_) => assert!(way.iter().any(|byte| *byte <= b' ' || *byte >= 0x7f) || way.len() > 8000, "{method} {shown}"),
             }
         }
     }
-    assert!(refused > asked / 2, "{refused} of {asked} were refused");
+    assert!(rejected > asked / 2, "{rejected} of {asked} were refused");
     assert_eq!(theirs.content(&mut root).await, before, "nothing of theirs has changed");
     assert_eq!(mine.content(&mut root).await, own, "and nothing of the first's own");
 }
@@ -233,7 +233,7 @@ async fn headers_that_proxies_obey_change_nothing(ground: &Ground, (mine, theirs
     let (_, everywhere) = ground.fleet.credentials();
     let key = [("X-Auth-Key", everywhere.as_str()), ("X-Auth-Email", "root@example.com")];
     let answer = rest.send("GET", &theirs.path(), &key, b"").await.unwrap();
-    assert_eq!(answer.refusal().0, 403, "a bearer's token is who asks");
+    assert_eq!(answer.rejection().0, 403, "a bearer's token is who asks");
     assert_eq!(root.get(&mine.path()).await.result(), plain);
 }
 
@@ -277,7 +277,7 @@ async fn ids_of_another_account_are_answered_as_unknown_ones(ground: &Ground, (m
                 assert_eq!(one, two, "{role}: {method} {theirs}");
                 // A token learns for certain that something does not exist only in its own account.
                 let expected = if theirs.contains(&mine.account) { 404 } else { 403 };
-                // In its own store, a role that may not write is refused before the secret is even looked up.
+                // In its own store, a role that may not write is rejected before the secret is even looked up.
                 let own = theirs.contains(&mine.store) && one.0 == 403;
                 assert!(one.0 == expected || own, "{role}: {method} {theirs}: {}: {}", one.0, one.2);
             }

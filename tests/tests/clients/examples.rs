@@ -107,7 +107,7 @@ const SECRETS: [(&str, &str); 6] = [
     ("JWT_SECRET", "of-auth-alone"),
 ];
 
-/// A proxy that answers for every host. It repeats the request, and refuses the old key with status 401.
+/// A proxy that answers for every host. It repeats the request, and rejects the old key with status 401.
 async fn upstream() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();

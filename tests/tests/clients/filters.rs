@@ -84,7 +84,7 @@ fn read_in_shell(file: &Path) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn reader_of_each_format_gets_the_exact_value_or_render_refuses() {
+async fn reader_of_each_format_gets_the_exact_value_or_render_rejects() {
     let cluster = Cluster::start(1).await;
     let (operator, home) = (cluster.operator(), tempfile::tempdir().unwrap());
     let (programs, home) = (Programs::new(home.path(), ""), home.path());

@@ -1,5 +1,5 @@
 //! The official libraries of OpenAI and Anthropic, and a worker, call a stand-in for both providers through `cinnabar gateway run`. The
-//! stand-in, `tests/gateway/provider.py`, answers with the end of the key that it got, and refuses requests that carry a token of ours.
+//! stand-in, `tests/gateway/provider.py`, answers with the end of the key that it got, and rejects requests that carry a token of ours.
 
 use std::{fs, net::SocketAddr};
 
@@ -15,7 +15,7 @@ use super::{
 };
 
 pub(super) const PROVIDER: &str = include_str!("../../gateway/provider.py");
-/// The stand-in refuses this key, and repeats it in its error.
+/// The stand-in rejects this key, and repeats it in its error.
 const WRONG_KEY: &str = "withdrawn-7c1f09b2e4d6a835";
 
 /// A cluster, a gateway and the stand-in. `container/shop` may call both providers.

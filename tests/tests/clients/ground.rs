@@ -81,8 +81,8 @@ pub(crate) async fn run_wrangler(which: Wrangler, user: &Programs, stdin: &str, 
     run
 }
 
-/// Runs a wrangler command that must be refused with these words.
-pub(crate) async fn refuse_wrangler(which: Wrangler, user: &Programs, stdin: &str, arguments: &[&str], words: &[&str]) {
+/// Runs a wrangler command that must be rejected with these words.
+pub(crate) async fn reject_wrangler(which: Wrangler, user: &Programs, stdin: &str, arguments: &[&str], words: &[&str]) {
     let run = user.wrangler(which, stdin.as_bytes(), arguments).await;
     let said = format!("{}{}", run.stdout, run.stderr);
     assert_eq!(run.code, 1, "wrangler {}: {said}", arguments.join(" "));

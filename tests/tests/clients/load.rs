@@ -173,7 +173,7 @@ impl Load {
                 if let Some(id) = other {
                     for (path, status) in [(format!("{}/{id}", theirs.secrets()), 403), (format!("{}/{id}", mine.secrets()), 404)] {
                         let answer = client.ask("GET", &path, None, &Value::Null).await;
-                        assert_eq!(answer.refusal().0, status, "{path}");
+                        assert_eq!(answer.rejection().0, status, "{path}");
                     }
                 }
                 read.fetch_add(1, Ordering::Relaxed);

@@ -5,7 +5,7 @@
 //! The suite uses only the callers that tell one rule from another ([`Caller::tells`]). `scripts/drill matrix` uses all of them.
 //!
 //! Calls must be repeatable, so a permitted call asks for something impossible, such as a name that is taken or a node that does not exist.
-//! The test only looks at the kind of refusal: a lack of permission, or the impossible request itself.
+//! The test only looks at the kind of rejection: a lack of permission, or the impossible request itself.
 
 mod calls;
 mod page;
@@ -25,7 +25,7 @@ enum Verdict {
     /// The caller had the permission. The call may have failed for another reason.
     Allowed,
     /// The caller lacked the permission.
-    Refused,
+    Rejected,
     /// The server said that the account, or a token in it, does not exist.
     Hidden,
     /// The token is missing or not valid.
@@ -176,7 +176,7 @@ impl Caller {
     /// Reads from the tables what must happen to a call about an object in `account`. `named` is true if the request names this account.
     fn expected(&self, need: Need, account: &str, named: bool) -> Verdict {
         let has = |right: Right| self.has(right);
-        let verdict = |allowed: bool| if allowed { Verdict::Allowed } else { Verdict::Refused };
+        let verdict = |allowed: bool| if allowed { Verdict::Allowed } else { Verdict::Rejected };
         let beyond = self.account.as_ref().is_some_and(|own| own != account);
         match need {
             Need::Known if named && beyond => Verdict::Hidden,
@@ -282,7 +282,7 @@ fn verdict(answer: &raw::Answer) -> Verdict {
     let unseen = |error: &wire::PublicError| error.subject == "account" || error.message.starts_with("no token ");
     match (answer.code, answer.error.kind) {
         (0, _) => Verdict::Allowed,
-        (_, ErrorKind::Denied) => Verdict::Refused,
+        (_, ErrorKind::Denied) => Verdict::Rejected,
         (_, ErrorKind::Unauthenticated) => Verdict::Stranger,
         (_, ErrorKind::NotFound) if unseen(&answer.error) => Verdict::Hidden,
         (_, ErrorKind::Unsupported) => Verdict::Missing,
@@ -325,7 +325,7 @@ async fn check_routes(select: Select) {
                 let answer = route.ask(&mut root.token(&caller.token), &path, tenant).await;
                 let got = routes::verdict(&answer);
                 let expected = match caller.expected(need, &tenant.account, route.path.contains("{account_id}")) {
-                    Verdict::Allowed if route.also.is_some_and(|also| !caller.has(also)) => Verdict::Refused,
+                    Verdict::Allowed if route.also.is_some_and(|also| !caller.has(also)) => Verdict::Rejected,
                     expected => expected,
                 };
                 if got != expected {

@@ -50,8 +50,8 @@ async fn person_signs_in_on_the_command_line_and_across_two_dashboards_and_gets_
     assert_eq!(second.get(back).await.status, 401, "another browser has completed the sign-in");
 
     let come_back = async |path: &str| second.send("GET", path, &[("Host", second.host()), ("Cookie", cookie)], &[]).await;
-    let refused = come_back(&format!("{}&error=%3Cscript%3E", back.replace("code=", "none="))).await.text();
-    assert!(refused.contains("&lt;script&gt;"), "{refused}");
+    let rejected = come_back(&format!("{}&error=%3Cscript%3E", back.replace("code=", "none="))).await.text();
+    assert!(rejected.contains("&lt;script&gt;"), "{rejected}");
     let signed_in = come_back(back).await;
     assert!(signed_in.header("set-cookie").is_some_and(|line| line.starts_with("__Host-cinnabar-session=")), "{}", signed_in.text());
     assert_eq!(signed_in.header("location"), Some("/tokens"));

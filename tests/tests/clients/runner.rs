@@ -92,11 +92,11 @@ async fn own_secret_ends_with_its_deletion_and_with_the_edge() {
     stage.deploy(&[&api(false), &web]);
     stage.runner.until_says("web.localhost", "/", "one").await;
 
-    stage.refuse("unavailable");
+    stage.reject("unavailable");
     stage.runner.until_logs("cannot fetch deployments").await;
     assert_says(&stage.runner, "api", "one").await;
     for kind in ["revoked", "too_stale"] {
-        stage.refuse(kind);
+        stage.reject(kind);
         until("each workerd to end", async || stage.runner.list_workerds().first().map_or(Ok(()), |pid| Err(format!("{pid:?}")))).await;
         assert_eq!((stage.runner.readiness().0, stage.runner.get("api.localhost", "/").await.0), (503, 503));
         stage.deploy(&[&api(false), &web]);

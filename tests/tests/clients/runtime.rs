@@ -8,7 +8,7 @@ use tests::{
 };
 
 use super::{
-    ground::{Ground, refuse_wrangler, run_wrangler},
+    ground::{Ground, reject_wrangler, run_wrangler},
     workers::project,
 };
 
@@ -49,7 +49,7 @@ async fn heavy_worker_of_any_kind_runs_and_a_bad_one_leaves_the_others_alone() {
     runner.until_says("kinds-staging.localhost", "/", r#"["a note",5,2,"staging",36,true]"#).await;
 
     project(&user, &(worker("kv") + "kv_namespaces = [{ binding = \"CACHE\", id = \"0123\" }]\n"), &[("index.js", "export default {}")]);
-    refuse_wrangler(NEW, &user, "", &["deploy"], &["CACHE", "KV", "10021"]).await;
+    reject_wrangler(NEW, &user, "", &["deploy"], &["CACHE", "KV", "10021"]).await;
 
     // One worker fails at its start, and another never finishes it.
     project(&user, &worker("fails"), &[("index.js", "throw new Error('no'); export default { fetch() {} };")]);

@@ -19,9 +19,9 @@ enum Outcome {
     /// It succeeds, and the store is gone.
     Gone,
     /// It fails with these words, from the program itself or from the server.
-    Refused(&'static str),
+    Rejected(&'static str),
 }
-use Outcome::{Done, Gone, Refused};
+use Outcome::{Done, Gone, Rejected};
 
 /// A block of shell from a guide. `<store-id>` stands for a store that has the secrets `with`.
 struct Block {
@@ -36,11 +36,11 @@ const fn block(shell: &'static str, with: &'static [&'static str], wrangler: Out
 }
 
 /// wrangler finds a secret only by its id, and has no command for the quota. The guide says otherwise, and our commands follow the guide.
-const NO_SUCH_OPTION: Outcome = Refused("secret-id");
+const NO_SUCH_OPTION: Outcome = Rejected("secret-id");
 
 const BLOCKS: [Block; 15] = [
-    // Managing stores. Without `--remote` nothing is sent: wrangler refuses, and our command asks for `cinnabar dev`.
-    block("wrangler secrets-store store list", &[], Refused("--remote"), Refused("cinnabar dev")),
+    // Managing stores. Without `--remote` nothing is sent: wrangler rejects, and our command asks for `cinnabar dev`.
+    block("wrangler secrets-store store list", &[], Rejected("--remote"), Rejected("cinnabar dev")),
     block("wrangler secrets-store store create my-store --remote", &["ONE"], Done(&["ONE"]), Done(&["ONE"])),
     block("wrangler secrets-store store delete <store-id> --remote", &[], Gone, Gone),
     // Managing secrets. The guide's user types the value. Here it comes through a pipe.
@@ -72,7 +72,7 @@ const BLOCKS: [Block; 15] = [
         Done(&["COPIED_SECRET", "ORIGINAL_SECRET"]),
     ),
     // Troubleshooting.
-    block("wrangler secrets-store quota --remote", &[], Refused("quota"), Done(&[])),
+    block("wrangler secrets-store quota --remote", &[], Rejected("quota"), Done(&[])),
     // Pipelines of GitHub and GitLab.
     block(
         "echo \"${API_KEY_VALUE}\" | \\\nnpx wrangler secrets-store secret create ${STORE_ID} \\\n  --name API_KEY \\\n  --scopes workers \\\n  --remote",
@@ -87,8 +87,8 @@ const BLOCKS: [Block; 15] = [
         Done(&["API_KEY", "OTHER"]),
     ),
     // From the announcement. At that time there was no `--remote`, and wrangler asked for every argument that was left out.
-    block("wrangler secrets-store store create <name>", &[], Refused("--remote"), Refused("cinnabar dev")),
-    block("wrangler secrets-store secret create <store-id>", &[], Refused("name"), Refused("name")),
+    block("wrangler secrets-store store create <name>", &[], Rejected("--remote"), Rejected("cinnabar dev")),
+    block("wrangler secrets-store secret create <store-id>", &[], Rejected("name"), Rejected("name")),
 ];
 
 /// Runs blocks as the user `who`, with `call` in place of `wrangler`.
@@ -121,9 +121,9 @@ async fn replay(ground: &Ground, who: &str, call: (PathBuf, Vec<String>), blocks
             }
             Gone => {
                 assert_eq!(run.code, 0, "{who}: {script}: {said}");
-                assert_eq!(rest.get(&secrets).await.refusal().2, "store_not_found", "{who}: {script}");
+                assert_eq!(rest.get(&secrets).await.rejection().2, "store_not_found", "{who}: {script}");
             }
-            Refused(words) => {
+            Rejected(words) => {
                 assert_ne!(run.code, 0, "{who}: {script}: {said}");
                 assert!(said.contains(words), "{who}: {script} does not say {words}: {said}");
                 assert_eq!(names_in(&mut rest, &secrets).await, block.with, "{who}: {script}: {said}");
@@ -224,9 +224,9 @@ async fn requests_are_answered_as_printed(ground: &Ground) {
     assert_eq!(rest.get(&quota).await.result()["secrets"]["usage"], 4);
 
     // The guide shows another error code and other words (see `docs/reference/compatibility.md`).
-    let refused = rest.ask("POST", &secrets, &one).await;
-    assert_eq!(refused.refusal().0, 409);
-    assert!(refused.refusal().2.starts_with("secret_name_already_exists"), "{refused:?}");
+    let rejected = rest.ask("POST", &secrets, &one).await;
+    assert_eq!(rejected.rejection().0, 409);
+    assert!(rejected.rejection().2.starts_with("secret_name_already_exists"), "{rejected:?}");
 
     rest.ask("DELETE", &format!("{secrets}/{id}"), &Value::Null).await.result();
     let ids = json!({ "secret_ids": [both[0]["id"], both[1]["id"]] });

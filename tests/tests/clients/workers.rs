@@ -9,7 +9,7 @@ use tests::{
 };
 use wire::v1;
 
-use super::ground::{Ground, refuse_wrangler, run_wrangler, text};
+use super::ground::{Ground, reject_wrangler, run_wrangler, text};
 
 /// A worker whose answer names its version and the secret.
 const SHOP: &str = r#"
@@ -172,9 +172,9 @@ async fn commands(which: Wrangler, ground: &Ground) {
     assert!(named("OWN") && !named("LATER") && !shown.contains("of its own"), "{shown}");
     assert!(run("", &["deployments", "list"]).await.stdout.contains(&first));
 
-    refuse_wrangler(which, &user, "", &["tail"], &["cinnabar worker run", "10021"]).await;
+    reject_wrangler(which, &user, "", &["tail"], &["cinnabar worker run", "10021"]).await;
     run("", &["delete", "--force"]).await;
-    refuse_wrangler(which, &user, "", &["versions", "list"], &["no Worker shop", "10007"]).await;
+    reject_wrangler(which, &user, "", &["versions", "list"], &["no Worker shop", "10007"]).await;
 }
 
 /// Deploys and changes secrets, which the two versions of wrangler do with different requests.

@@ -1,14 +1,14 @@
-//! Every secrets-store command of wrangler, in the newest version and in the last one for Node 20. Commands that are refused must say why.
+//! Every secrets-store command of wrangler, in the newest version and in the last one for Node 20. Commands that are rejected must say why.
 //!
 //! wrangler needs seconds of processor time to start, so each call here has a reason. The REST tests in `control` show which
-//! error code stands for which refusal.
+//! error code stands for which rejection.
 
 use tests::{
     clients::{Programs, Wrangler},
     process::{Fleet, Run},
 };
 
-use super::ground::{Ground, refuse_wrangler, rows, run_wrangler};
+use super::ground::{Ground, reject_wrangler, rows, run_wrangler};
 
 /// Makes a command for the secrets store.
 fn secrets_store<'a>(arguments: &[&'a str]) -> Vec<&'a str> {
@@ -19,8 +19,8 @@ async fn done(which: Wrangler, user: &Programs, stdin: &str, arguments: &[&str])
     run_wrangler(which, user, stdin, &secrets_store(arguments)).await
 }
 
-async fn refused(which: Wrangler, user: &Programs, stdin: &str, arguments: &[&str], words: &str) {
-    refuse_wrangler(which, user, stdin, &secrets_store(arguments), &[words]).await;
+async fn rejected(which: Wrangler, user: &Programs, stdin: &str, arguments: &[&str], words: &str) {
+    reject_wrangler(which, user, stdin, &secrets_store(arguments), &[words]).await;
 }
 
 /// The last id in a command's output. A copy names the source before the new secret.
@@ -88,16 +88,16 @@ async fn commands(which: Wrangler, ground: &Ground) {
     assert_eq!(read("COPY").await, "rotated");
     operator.unbind("COPY").await;
     run("", &of("delete", &id(&copy)), &[]).await;
-    refused(which, &user, "", &["secret", "get", &store, "--secret-id", &id(&copy)], "secret_not_found [code: 1001]").await;
+    rejected(which, &user, "", &["secret", "get", &store, "--secret-id", &id(&copy)], "secret_not_found [code: 1001]").await;
 }
 
-/// Provokes each kind of refusal once and checks what wrangler says.
-async fn refusals(which: Wrangler, ground: &Ground) {
+/// Provokes each kind of rejection once and checks what wrangler says.
+async fn rejections(which: Wrangler, ground: &Ground) {
     let mine = ground.account("mine").await;
     let edit = ground.token("edit", &["admin", "deployer"].map(|role| format!("{role}@{mine}"))).await;
     let look = ground.token("look", &[format!("reporter@{mine}")]).await;
     let (editor, viewer) = (ground.user("edit", &edit, Some(&mine)), ground.user("look", &look, Some(&mine)));
-    let no = async |user: &Programs, stdin: &str, arguments: &[&str], words: &str| refused(which, user, stdin, arguments, words).await;
+    let no = async |user: &Programs, stdin: &str, arguments: &[&str], words: &str| rejected(which, user, stdin, arguments, words).await;
 
     let store = id(&done(which, &editor, "", &["store", "create", "team"]).await);
     let new = ["secret", "create", &store, "--name", "API_KEY", "--scopes", "workers"];
@@ -122,7 +122,7 @@ async fn account_that_is_not_named(which: Wrangler, ground: &Ground) {
 
     // If the token sees several accounts, wrangler asks for one.
     let (_, everywhere) = ground.fleet.credentials();
-    refused(which, &ground.user("root", &everywhere, None), "", &["store", "list"], "More than one account available").await;
+    rejected(which, &ground.user("root", &everywhere, None), "", &["store", "list"], "More than one account available").await;
     // The older form of credentials, with a key and an email address.
     let legacy = ground.user("legacy", "", Some(&account)).without("CLOUDFLARE_API_TOKEN");
     let legacy = legacy.with(&[("CLOUDFLARE_API_KEY", &token), ("CLOUDFLARE_EMAIL", "mine@example.com")]);
@@ -137,7 +137,7 @@ async fn heavy_wrangler_newest_does_every_command() {
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_wrangler_newest_finds_its_account_and_explains_errors() {
     let ground = Ground::new(0).await;
-    refusals(Wrangler::New, &ground).await;
+    rejections(Wrangler::New, &ground).await;
     account_that_is_not_named(Wrangler::New, &ground).await;
 }
 
@@ -149,6 +149,6 @@ async fn heavy_wrangler_of_node_20_does_every_command() {
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_wrangler_of_node_20_finds_its_account_and_explains_errors() {
     let ground = Ground::new(0).await;
-    refusals(Wrangler::Old, &ground).await;
+    rejections(Wrangler::Old, &ground).await;
     account_that_is_not_named(Wrangler::Old, &ground).await;
 }

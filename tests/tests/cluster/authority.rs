@@ -173,13 +173,13 @@ pub(crate) async fn control_node_is_stolen(fleet: &mut Fleet) {
         let fresh = thief.get(&thief.consumer(now.clone(), &edge)).await;
         let listener = thief.consumer(now.clone(), &control).status(v1::ShowStatusRequest {}).await;
         let servers = [believed(fleet, "edge-3", server).await, believed(fleet, "control-1", server).await];
-        let refused = |kind: Option<ErrorKind>| kind == Some(ErrorKind::Unavailable);
+        let rejected = |kind: Option<ErrorKind>| kind == Some(ErrorKind::Unavailable);
         let kinds = [
             open.map_err(|error| error.kind()).err(),
             fresh.map_err(|error| error.kind()).err(),
             listener.map_err(|error| error.kind()).err(),
         ];
-        if kinds.into_iter().all(refused) && servers == [false; 2] { Ok(()) } else { Err(format!("{kinds:?} {servers:?}")) }
+        if kinds.into_iter().all(rejected) && servers == [false; 2] { Ok(()) } else { Err(format!("{kinds:?} {servers:?}")) }
     })
     .await;
     let last = operator.create_bound("C", b"3").await;

@@ -77,13 +77,13 @@ struct Patient {
     /// Length of the node's log before it was last started.
     logged: usize,
     healed: Vec<String>,
-    refused: Vec<String>,
+    rejected: Vec<String>,
 }
 
 impl Patient {
     fn new(fleet: &Fleet, node: &'static str) -> Self {
         let folder = fleet.data(node);
-        Self { node, folder, names: Vec::new(), damaged: None, logged: 0, healed: Vec::new(), refused: Vec::new() }
+        Self { node, folder, names: Vec::new(), damaged: None, logged: 0, healed: Vec::new(), rejected: Vec::new() }
     }
 
     fn list_files(&mut self) {
@@ -109,7 +109,7 @@ impl Patient {
     }
 
     /// Waits until the node is ready or refuses to start, checks that it behaved well, and ends it.
-    async fn heals_or_refuses(&mut self, fleet: &mut Fleet) {
+    async fn heals_or_rejects(&mut self, fleet: &mut Fleet) {
         let Some((file, right, what)) = self.damaged.take() else { return };
         let node = self.node;
         let health = configured(fleet, node, "health").parse().unwrap();
@@ -130,10 +130,10 @@ impl Patient {
             Some(ended) => {
                 assert_eq!(ended.code(), Some(1), "{node} with {what}");
                 self.names_the_file(fleet, &file, &what);
-                if self.refused.is_empty() {
+                if self.rejected.is_empty() {
                     until_silent(fleet, node).await;
                 }
-                self.refused.push(what);
+                self.rejected.push(what);
                 fleet.kill(node);
                 fs::write(&file, right).unwrap();
             }
@@ -194,16 +194,16 @@ async fn heavy_control_node_and_edge_with_damage_in_any_file_heal_or_name_it_and
                 break;
             }
             for patient in &mut patients {
-                patient.heals_or_refuses(&mut fleet).await;
+                patient.heals_or_rejects(&mut fleet).await;
             }
         }
         for patient in &patients {
             fleet.start_node(patient.node).await;
         }
     }
-    for Patient { node, healed, refused, .. } in &patients {
-        println!("{node} healed {healed:#?}\nand refused {refused:#?}");
-        assert!(!healed.is_empty() && !refused.is_empty(), "{node} healed: {healed:?}; refused: {refused:?}");
+    for Patient { node, healed, rejected, .. } in &patients {
+        println!("{node} healed {healed:#?}\nand refused {rejected:#?}");
+        assert!(!healed.is_empty() && !rejected.is_empty(), "{node} healed: {healed:?}; refused: {rejected:?}");
         let said = log(&fleet, node);
         assert!(!said.contains("panicked"), "{node} ended in a panic:\n{said}");
     }

@@ -4,7 +4,7 @@ use std::fs;
 
 use tests::process::{Extra, Fleet, PATIENCE, Ports, Role};
 
-use super::{ground::text, revocation::until_refused};
+use super::{ground::text, revocation::until_rejected};
 
 /// Restarts both edges, so that `edge-2` is the only upstream of `edge-1`.
 async fn put_behind_relay(fleet: &mut Fleet, ports: &mut Ports) {
@@ -25,7 +25,7 @@ async fn edge_leaves_with_its_own_identity_frees_its_name_and_can_still_be_revok
     operator.live(operator.create_bound("A", b"before").await).await;
     let leave = ["node", "leave", "--config", &text(&fleet.config("edge-1"))];
     fleet.cli.ok(&leave).await;
-    until_refused(&fleet, "edge-1").await;
+    until_rejected(&fleet, "edge-1").await;
     fleet.cli.ok(&leave).await;
     let live = operator.client.wait_live(operator.set("A", b"meanwhile").await.1, PATIENCE).await.unwrap();
     assert_eq!((live.edges_live, live.edges_known), (1, 1));

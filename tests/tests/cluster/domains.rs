@@ -115,7 +115,7 @@ async fn edge_opens_no_value_that_was_never_in_its_domain_through_moves_revocati
     }
     let mut history = vec![state(&fleet).await];
     run(&fleet, "secret delete moving/DELETED --force --yes").await;
-    foreign_lookups_are_refused(&fleet).await;
+    foreign_lookups_are_rejected(&fleet).await;
 
     // A receipt does not wait for an edge of another domain.
     fleet.kill("edge-gone");
@@ -148,12 +148,12 @@ async fn edge_opens_no_value_that_was_never_in_its_domain_through_moves_revocati
     assert_eq!(of_revoked, BTreeSet::from(["eu 1".to_owned()]));
 }
 
-async fn foreign_lookups_are_refused(fleet: &Fleet) {
+async fn foreign_lookups_are_rejected(fleet: &Fleet) {
     until_read(fleet, "edge-eu", "EU", Ok("eu 1")).await;
     until_read(fleet, "edge-eu", "GLOBAL", Err(ErrorKind::ForeignDomain)).await;
     until_read(fleet, "edge-1", "EU", Err(ErrorKind::ForeignDomain)).await;
-    let refused = fleet.cli.expect(4, &["get", "worker/web", "EU", "--edge", &text(&fleet.socket("edge-1"))]).await;
-    assert!(refused.stderr.contains("key domain eu, which this edge does not hold"), "{refused:?}");
+    let rejected = fleet.cli.expect(4, &["get", "worker/web", "EU", "--edge", &text(&fleet.socket("edge-1"))]).await;
+    assert!(rejected.stderr.contains("key domain eu, which this edge does not hold"), "{rejected:?}");
     let domains = run(fleet, "--format json key domain list").await.json();
     assert_eq!([&domains[0]["name"], &domains[0]["stores"], &domains[0]["edges"]], [&json!("eu"), &json!(1), &json!(3)]);
 }

@@ -59,10 +59,10 @@ async fn heavy_nodes_killed_in_turn_and_all_at_once_under_writers_lose_nothing()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn followers_start_an_election_for_a_killed_leader_but_not_for_a_frozen_one() {
-    const REFUSAL: &str = "the leader refuses connections";
+    const REJECTION: &str = "the leader refuses connections";
     // The test network's proxies would accept connections for a dead node.
     let mut fleet = Fleet::start_with(3, 0, Extra { direct: true, ..Default::default() }).await;
-    let has_noticed = |fleet: &Fleet| fleet.names(Role::Control).iter().any(|name| log(fleet, name).contains(REFUSAL));
+    let has_noticed = |fleet: &Fleet| fleet.names(Role::Control).iter().any(|name| log(fleet, name).contains(REJECTION));
     fleet.operator().create_bound("AFTERWARDS", b"value").await;
     let frozen = fleet.leader().await;
     fleet.freeze(&frozen);
@@ -129,8 +129,8 @@ async fn takes_over(fleet: &Fleet, survivor: &str, lost: &str) {
     tokio::join!(writes, names);
 }
 
-/// Asks without pause until the token is refused as revoked. Until then a node may say that it cannot tell. It must never accept the token.
-async fn until_refused(thief: &Client) {
+/// Asks without pause until the token is rejected as revoked. Until then a node may say that it cannot tell. It must never accept the token.
+async fn until_rejected(thief: &Client) {
     let thief = thief.timeout(Duration::from_secs(1));
     until("a revoked token to be refused", async || match thief.who_am_i(v1::WhoAmIRequest {}).await {
         Ok(who) => panic!("a revoked token was served: {who:?}"),
@@ -164,9 +164,9 @@ async fn heavy_leader_frozen_or_cut_off_under_writers_is_followed_by_another_and
         // heard of this.
         let revoke = v1::RevokeTokenRequest { token_id: made.token_id, ..Default::default() };
         fleet.operator_at(&[&survivors[0]]).client.revoke_token(revoke).await.unwrap();
-        let refused = until_refused(&thief);
+        let rejected = until_rejected(&thief);
         let repaired = fleet.repair(&leader);
-        tokio::join!(refused, repaired);
+        tokio::join!(rejected, repaired);
         fail_over(&mut writers, &format!("{leader} back"), AFTER_SILENCE).await;
     }
     name_made_anew_is_found_by_a_sleeper(&mut fleet).await;

@@ -116,7 +116,7 @@ pub(crate) async fn until_all_unreachable(fleet: &Fleet) {
     until_diagnosed(fleet, &addresses.iter().map(|address| ("control_unreachable", address.as_str())).collect::<Vec<_>>()).await;
 }
 
-/// Starts writers, and readers at every edge that notice each refusal. The writers' secrets are live everywhere when it returns.
+/// Starts writers, and readers at every edge that notice each rejection. The writers' secrets are live everywhere when it returns.
 pub(crate) async fn clients(fleet: &Fleet) -> (Writers, Readers) {
     let writers = Writers::start((0..WRITERS).map(|_| fleet.operator()).collect()).await;
     fleet.operator().live(writers.bound()).await;
@@ -143,7 +143,7 @@ pub(crate) async fn fail_over(writers: &mut Writers, fault: &str, bound: Duratio
     assert!(pause <= bound, "{fault}: writes paused for {pause:?}, and docs/reference/failure-modes.md allows {bound:?}");
 }
 
-/// Checks that every acknowledged write is at every edge exactly once, that no read was refused, and that all control nodes agree.
+/// Checks that every acknowledged write is at every edge exactly once, that no read was rejected, and that all control nodes agree.
 pub(crate) async fn judge(fleet: &Fleet, writers: Writers, readers: Readers) {
     let written = writers.end().await;
     assert!(readers.end().await > 0);

@@ -3,7 +3,7 @@
 //!
 //! Eight clients set, check and set, delete and read metadata of the same few secrets through all control nodes. Readers look the secrets
 //! up at both edges, with and without a demanded position. Each phase of the load starts only when the fault before it is in place, so
-//! every fault meets running operations. [`tests::linear`] then judges what was seen. It must also refuse the same history with a lie in
+//! every fault meets running operations. [`tests::linear`] then judges what was seen. It must also reject the same history with a lie in
 //! it: a stale read, an old value at an edge, or exchanged writes.
 
 use std::{
@@ -133,7 +133,7 @@ impl Caller {
     /// Runs one operation and records it.
     async fn ask(&mut self, key: u32, op: Op) {
         let began = self.stage.recorder.begin();
-        let outcome = self.send(key, op).await.unwrap_or_else(|error| refused(&error));
+        let outcome = self.send(key, op).await.unwrap_or_else(|error| rejected(&error));
         self.stage.recorder.answered(self.number, key, op, began, outcome);
         match outcome {
             Outcome::Written { version, position } => {
@@ -170,7 +170,7 @@ impl Caller {
 }
 
 /// Converts an error into an outcome for the key. When a client gave up waiting, its request may or may not have been done.
-fn refused(error: &ClientError) -> Outcome {
+fn rejected(error: &ClientError) -> Outcome {
     match error.kind() {
         ErrorKind::NotFound => Outcome::Missing,
         ErrorKind::AlreadyExists => Outcome::Exists,
@@ -365,7 +365,7 @@ async fn history_of_clients_while_the_leader_is_killed_and_cut_off_is_linearizab
     assert!(written >= PHASE && seen >= PHASE / 2 && mismatches > 0, "too little happened");
     assert!(history.lookups.len() >= 100, "too few lookups");
 
-    // The same history with a lie in it must be refused.
+    // The same history with a lie in it must be rejected.
     let stale = with_a_stale_read(&history);
     assert!(stale.ordered().is_ok() && stale.linearizable().is_err(), "a read that is older than a write answered before it");
     assert!(with_an_old_value(&history).ordered().is_err(), "an edge that shows an older value at its position");

@@ -85,7 +85,7 @@ async fn stolen_folders_open_nothing_and_a_lost_root_leaves_the_recovery_key() {
     fleet.operator().live(position).await;
     assert!(log(&fleet, "edge-1").contains("its join token is still on disk"));
 
-    // The root cannot be read from its token. A key that can is refused, and so is a label that two keys have.
+    // The root cannot be read from its token. A key that can is rejected, and so is a label that two keys have.
     hsms[0].make_key("open", "--extractable");
     assert_eq!((hsms[0].read_key("root-1"), hsms[0].read_key("open").map(|key| key.len())), (None, Some(32)));
     (0..2).for_each(|_| hsms[0].make_key("twice", "--sensitive"));
@@ -93,8 +93,8 @@ async fn stolen_folders_open_nothing_and_a_lost_root_leaves_the_recovery_key() {
         let file = format!("[node]\nname = 'new'\ndata_dir = '{}'\n{}", text(&at("new")), SoftHsm::section(&at("control-1"), key));
         fs::write(at("new.toml"), file).unwrap();
         let init = ["cluster", "init", "--config", &text(&at("new.toml")), "-c", "new", "--recovery-key-file", &text(&at("new.key"))];
-        let refused = fleet.cli.expect(1, &init).await;
-        assert!(refused.stderr.contains(reason) && !at("new").exists(), "{refused:?}");
+        let rejected = fleet.cli.expect(1, &init).await;
+        assert!(rejected.stderr.contains(reason) && !at("new").exists(), "{rejected:?}");
     }
 
     // A keeper opens an archive.

@@ -28,7 +28,7 @@ async fn power_cut_of_all_nodes_takes_nothing_that_was_acknowledged() {
     let mut fleet = Fleet::start_with(3, 2, Extra { disks: Disks::Forgetful, ..Extra::default() }).await;
     fleet.operator().create_bound("RECEIPTS", b"a value").await;
     let (mut writers, readers) = clients(&fleet).await;
-    // The edges are about to die, and would refuse reads.
+    // The edges are about to die, and would reject reads.
     readers.end().await;
     for cut in 1..=CUTS {
         let durable = Arc::<Mutex<Position>>::default();

@@ -89,8 +89,8 @@ async fn edge_two_relays_away_from_the_control_plane_lacks_nothing() {
     assert_eq!(fs::read_dir(fleet.data("top").join("keks")).unwrap().count(), 0);
     let (_, token) = operator.consumer_token().await;
     let config = client::Config::unix(fleet.socket("top")).token(client::Token::new(token).unwrap()).retries(client::Retries::NONE);
-    let refused = client::Client::new(config).unwrap().get(fleet.reader("top").request("DB")).await.unwrap_err();
-    assert!(refused.error.to_string().contains("this node is a relay"), "{refused}");
+    let rejected = client::Client::new(config).unwrap().get(fleet.reader("top").request("DB")).await.unwrap_err();
+    assert!(rejected.error.to_string().contains("this node is a relay"), "{rejected}");
 
     fleet.cli.ok(&["node", "revoke", "edge-1", "--yes"]).await;
     fleet.until_health("edge-1", "/readyz", 503).await;

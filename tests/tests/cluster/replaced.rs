@@ -68,8 +68,8 @@ async fn heavy_cluster_whose_disks_are_all_lost_one_by_one_loses_nothing_and_cli
     assert!(told.stderr.contains("the CA was not rotated"), "{told:?}");
     let after = authorities(&fleet).await;
     assert_eq!((&after["version"], &after["authorities"], &after["exposed"]), (&before["version"], &before["authorities"], &false.into()));
-    let refused = fleet.cli.pipe(b"", &["node", "revoke", "control-3", "--yes"]).await;
-    assert!(refused.code != 0 && refused.stderr.contains("already revoked"), "{refused:?}");
+    let rejected = fleet.cli.pipe(b"", &["node", "revoke", "control-3", "--yes"]).await;
+    assert!(rejected.code != 0 && rejected.stderr.contains("already revoked"), "{rejected:?}");
     called(&client).await.unwrap();
     judge(&fleet, writers, readers).await;
 }

@@ -114,15 +114,15 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
     let told = fleet.cli.ok(&["--format", "json", "snapshot", "verify", &file, "--key-file", &node_key, "--signers", &signers]).await;
     assert_eq!(told.json()["origin"], "proven by --signers");
     let other = "0".repeat(64);
-    let refused = fleet.cli.expect(1, &["snapshot", "verify", &file, "--key-file", &node_key, "--signers", &other]).await;
-    assert!(refused.stderr.contains("not signed by the cluster's control nodes"), "{refused:?}");
+    let rejected = fleet.cli.expect(1, &["snapshot", "verify", &file, "--key-file", &node_key, "--signers", &other]).await;
+    assert!(rejected.stderr.contains("not signed by the cluster's control nodes"), "{rejected:?}");
     let damaged = fleet.folder().join("damaged.cbsnap");
     let mut bytes = fs::read(&archive).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(&damaged, &bytes).unwrap();
-    let refused = fleet.cli.expect(1, &["snapshot", "verify", &text(&damaged)]).await;
-    assert!(refused.stderr.contains("is corrupt: "), "{refused:?}");
+    let rejected = fleet.cli.expect(1, &["snapshot", "verify", &text(&damaged)]).await;
+    assert!(rejected.stderr.contains("is corrupt: "), "{rejected:?}");
 
     // Changes after the save are lost with the control plane, but the edges still hold them. One of them is the key epoch that begins when
     // a node is revoked.
@@ -144,8 +144,8 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
     let other = fleet.folder().join("other.key");
     runtime::write_secret_file(&other, RecoveryKey::generate(&runtime::OsEntropy).unwrap().text().expose().as_bytes()).unwrap();
     let wrong = ["snapshot", "restore", &file, "--config", &config, "--recovery-key-file", &text(&other)];
-    let refused = fleet.cli.expect(1, &wrong).await;
-    assert!(refused.stderr.contains("matches none of the backup's"), "{refused:?}");
+    let rejected = fleet.cli.expect(1, &wrong).await;
+    assert!(rejected.stderr.contains("matches none of the backup's"), "{rejected:?}");
     let broken = ["snapshot", "restore", &text(&damaged), "--config", &config, "--recovery-key-file", &recovery];
     fleet.cli.expect(1, &broken).await;
     assert!(!fleet.data("control-1").exists(), "a refused restore leaves nothing");
@@ -204,7 +204,7 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
     let later = text(&fleet.folder().join("later.cbsnap"));
     let saved = fleet.cli.ok(&["--format", "json", "snapshot", "save", &later]).await.json();
     fleet.cli.ok(&["snapshot", "verify", &later, "--recovery-key-file", &recovery]).await;
-    // The origin of an archive can also be proven by its signers. Those of the old generation must be refused.
+    // The origin of an archive can also be proven by its signers. Those of the old generation must be rejected.
     let node_key = text(&fleet.data("control-1").join("identity/envelope.key"));
     let verify = ["snapshot", "verify", &later, "--key-file", &node_key, "--signers"];
     fleet.cli.ok(&[&verify[..], &[saved["signers"].as_str().unwrap()]].concat()).await;
@@ -266,8 +266,8 @@ async fn control_plane_of_before_and_one_restored_apart_are_followed_by_no_edge(
     fleet.start_node("control-1").await;
 
     // The operator's token is still valid, but the new cluster has another CA.
-    let refused = fleet.cli.expect(6, &["--timeout", "20s", "status"]).await;
-    assert!(refused.stderr.contains("certificate") || refused.stderr.contains("TLS"), "{refused:?}");
+    let rejected = fleet.cli.expect(6, &["--timeout", "20s", "status"]).await;
+    assert!(rejected.stderr.contains("certificate") || rejected.stderr.contains("TLS"), "{rejected:?}");
     let ca = fleet.data("control-1").join("identity/ca.pem");
     let contexts = contexts(&fleet);
     let mut trusting = cli::Contexts::load(&contexts).unwrap();

@@ -70,8 +70,8 @@ pub(super) async fn state(fleet: &Fleet) -> State {
     archive::open(fs::File::open(file).unwrap(), recovery.opening(), archive::Origin::RecoveryKey(recovery.public().signing)).unwrap().state
 }
 
-/// Waits until an edge refuses a lookup because it is revoked.
-pub(super) async fn until_refused(fleet: &Fleet, edge: &str) {
+/// Waits until an edge rejects a lookup because it is revoked.
+pub(super) async fn until_rejected(fleet: &Fleet, edge: &str) {
     let reader = fleet.reader(edge);
     until(&format!("{edge} to refuse lookups"), async || match reader.get("A").await {
         Err(error) if error.error.message.contains("this edge has been revoked") => {
@@ -107,7 +107,7 @@ async fn edge_is_stolen(fleet: &mut Fleet) {
 
     // Once it is reached, it must serve nothing more, and tell that to everybody who asks.
     fleet.net.mend();
-    until_refused(fleet, "edge-1").await;
+    until_rejected(fleet, "edge-1").await;
     fleet.until_health("edge-1", "/readyz", 503).await;
     until("its metrics to say so", async || {
         let seen = ["cinnabar_edge_serving", "cinnabar_edge_connected"].map(|name| metric(fleet, "edge-1", name));
@@ -150,7 +150,7 @@ async fn edge_is_stolen(fleet: &mut Fleet) {
     fleet.stop("edge-1").await;
     fleet.net.part_from_all("edge-1");
     fleet.launch("edge-1");
-    until_refused(fleet, "edge-1").await;
+    until_rejected(fleet, "edge-1").await;
     fleet.kill("edge-1");
     fleet.net.mend();
 }

@@ -89,7 +89,7 @@ pub(crate) fn read_files() -> Vec<File> {
     ]
 }
 
-/// The types from all sources that refuse unknown keys, as every configuration does.
+/// The types from all sources that reject unknown keys, as every configuration does.
 #[derive(Default)]
 struct Types {
     structs: BTreeMap<String, syn::ItemStruct>,

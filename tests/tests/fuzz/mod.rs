@@ -77,7 +77,7 @@ fn keep(name: &str, report: &Report) {
     let before = fs::read_to_string(&path).unwrap_or_default();
     let mut lines: Vec<String> = before.lines().filter(|line| !line.is_empty()).map(str::to_owned).collect();
     lines.extend(short.into_iter().take(KEEP_INPUTS).map(|input| fuzz::hex(input)));
-    // If every changed input was refused in the same way, the corpus is still empty. It then gets the inputs that the run began with.
+    // If every changed input was rejected in the same way, the corpus is still empty. It then gets the inputs that the run began with.
     if lines.is_empty() {
         let seeds = fuzz::target(name).map(|target| (target.seeds)()).unwrap_or_default();
         lines.extend(seeds.iter().take(KEEP_LONG_INPUTS).map(|input| fuzz::hex(input)));

@@ -232,8 +232,8 @@ async fn secrets_in_files_are_replaced_whole_and_their_service_is_told() {
 
     // When one file cannot be filled, all files stay as they are.
     fs::write(&plan, text.replace("secret = \"DB\"", "secret = \"NOPE\"")).unwrap();
-    let refused = render(&[]).output().unwrap();
-    assert!(refused.status.code() == Some(4) && String::from_utf8_lossy(&refused.stderr).contains("NOPE"), "{refused:?}");
+    let rejected = render(&[]).output().unwrap();
+    assert!(rejected.status.code() == Some(4) && String::from_utf8_lossy(&rejected.stderr).contains("NOPE"), "{rejected:?}");
     assert_eq!(read("password"), "three");
 }
 

@@ -96,7 +96,7 @@ async fn use_values_everywhere() -> Used {
 
     written(&cluster, &operator, &canaries).await;
     files_folders_and_sockets_belong_to_their_owner_alone(&cluster);
-    refused(&cluster, &operator, &canaries, &mut said).await;
+    rejected(&cluster, &operator, &canaries, &mut said).await;
     commands(&cli, &canaries, &token_file, &mut said).await;
     read(&cluster, &operator, &canaries, &consumer_token, &mut said).await;
     use_environments_as_every_role(&operator, &canaries, &mut said).await;
@@ -293,8 +293,8 @@ async fn written(cluster: &Cluster, operator: &Operator, canaries: &Canaries) {
     assert_eq!(cluster.reader(1).get("LARGE").await.unwrap().value, large.as_bytes());
 }
 
-/// Sends requests that carry the needles and are refused for many different reasons.
-async fn refused(cluster: &Cluster, operator: &Operator, canaries: &Canaries, said: &mut Said) {
+/// Sends requests that carry the needles and are rejected for many different reasons.
+async fn rejected(cluster: &Cluster, operator: &Operator, canaries: &Canaries, said: &mut Said) {
     let value = canaries.text.as_bytes();
     let client = Client::new(cluster.control_client(Some(&cluster.operator_token()), None).retries(Retries::NONE)).unwrap();
     let create = |store: v1::StoreRef, items: Vec<v1::NewSecret>| {
@@ -348,7 +348,7 @@ async fn refused(cluster: &Cluster, operator: &Operator, canaries: &Canaries, sa
     said.raw("a cut frame", &answer);
 }
 
-/// Gives values to the command line through a pipe, in commands that succeed and in commands that are refused.
+/// Gives values to the command line through a pipe, in commands that succeed and in commands that are rejected.
 async fn commands(cli: &Cli, canaries: &Canaries, token_file: &std::path::Path, said: &mut Said) {
     let value = canaries.text.as_bytes();
     said.run(cli.pipe(value, &["-v", "secret", "create", "default/CLI", "--wait"]).await, 0);

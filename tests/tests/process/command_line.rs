@@ -57,14 +57,14 @@ async fn import_writes_all_or_none_and_usage_tells_who_reads(dev: &Dev, cli: &Cl
     let found = cli.ok(&["get", "worker/web", "PEM", "--raw"]).await.stdout;
     assert_eq!(found, format!("-----BEGIN-----\n{VALUE}\n-----END-----"), "a value over several lines arrives as it was written");
 
-    none_when_one_is_refused(dev, cli).await;
+    none_when_one_is_rejected(dev, cli).await;
     update(cli).await;
     usage(cli).await;
     secrets_are_generated_found_and_bound_anew(cli).await;
 }
 
 /// If one secret of a file already exists, or one line is ambiguous, the import writes nothing at all.
-async fn none_when_one_is_refused(dev: &Dev, cli: &Cli) {
+async fn none_when_one_is_rejected(dev: &Dev, cli: &Cli) {
     let file = dev.path("more.json");
     fs::write(&file, format!(r#"{{"FRESH": "{VALUE}", "API_KEY": "{VALUE}"}}"#)).unwrap();
     let taken = cli.expect(5, &["secret", "import", "default", &file]).await;
@@ -210,8 +210,8 @@ async fn wranglers_commands_keep_local_and_remote_apart(dev: &Dev, cli: &Cli) {
     let file = dev.path("contexts.toml");
     let contexts = fs::read_to_string(&file).unwrap();
     fs::write(&file, contexts.replace("[contexts.dev", "[contexts.prod").replace("current = \"dev\"", "current = \"prod\"")).unwrap();
-    let refused = cli.expect(6, &["secrets-store", "secret", "list", "default"]).await;
-    assert!(refused.stderr.contains("cinnabar dev") && refused.stderr.contains("--remote"), "{refused:?}");
+    let rejected = cli.expect(6, &["secrets-store", "secret", "list", "default"]).await;
+    assert!(rejected.stderr.contains("cinnabar dev") && rejected.stderr.contains("--remote"), "{rejected:?}");
     cli.expect(2, &["-c", "prod", "secrets-store", "quota"]).await;
     let remote = cli.ok(&["secrets-store", "secret", "list", "default", "--remote"]).await;
     assert!(remote.stderr.contains("context prod, "), "{remote:?}");
@@ -339,10 +339,10 @@ async fn lists_that_are_empty_say_so(cli: &Cli) {
 
 /// A deleted secret can be brought back as it was, until it is destroyed. Its expiry date is only a reminder, and never blocks a lookup.
 async fn deleted_secret_comes_back_with_its_bindings_until_it_is_destroyed(cli: &Cli) {
-    let refused = cli.pipe(VALUE.as_bytes(), &["secret", "create", "default/A", "--rotate-every", "0s"]).await;
-    assert!(refused.code == 2 && refused.stderr.contains("--rotate-every is 0"), "{refused:?}");
-    let refused = cli.pipe(VALUE.as_bytes(), &["secret", "create", "default/A", "--rotate-every", "5s"]).await;
-    assert!(refused.code == 2 && refused.stderr.contains("between 1 minute and 100 years"), "{refused:?}");
+    let rejected = cli.pipe(VALUE.as_bytes(), &["secret", "create", "default/A", "--rotate-every", "0s"]).await;
+    assert!(rejected.code == 2 && rejected.stderr.contains("--rotate-every is 0"), "{rejected:?}");
+    let rejected = cli.pipe(VALUE.as_bytes(), &["secret", "create", "default/A", "--rotate-every", "5s"]).await;
+    assert!(rejected.code == 2 && rejected.stderr.contains("between 1 minute and 100 years"), "{rejected:?}");
     let create = ["secret", "create", "default/A", "--expires", "2099-01-01", "--rotate-every", "90d", "--wait"];
     let made = cli.pipe(VALUE.as_bytes(), &create).await;
     assert!(made.code == 0 && made.stdout.contains("2099-01-01T00:00:00Z"), "{made:?}");
@@ -433,8 +433,8 @@ async fn import_over_an_api_takes_names_there_and_values_from_a_file(dev: &Dev) 
     assert_eq!(cli.ok(&["get", "worker/web", "COPY", "--raw"]).await.stdout, VALUE);
 
     let elsewhere: Vec<_> = import.iter().map(|word| if *word == "first" { "nosuch" } else { word }).collect();
-    let refused = cli.expect(3, &elsewhere).await;
-    assert!(refused.stderr.contains("store_not_found"), "{refused:?}");
+    let rejected = cli.expect(3, &elsewhere).await;
+    assert!(rejected.stderr.contains("store_not_found"), "{rejected:?}");
     cli.set_environment(&[("CLOUDFLARE_API_TOKEN", "not-a-token")]);
     cli.expect(4, &import).await;
 }
@@ -453,7 +453,7 @@ async fn value_scopes_and_comment_are_set_in_one_step(cli: &Cli) {
     let unchanged = cli.pipe(b"three", &set).await.json();
     assert_eq!((&unchanged["comment"], &unchanged["scopes"]), (&changed["comment"], &changed["scopes"]), "what is left out stays");
 
-    // A refused check-and-set leaves the comment unchanged as well.
+    // A rejected check-and-set leaves the comment unchanged as well.
     let late = [&set[..], &["--cas", "2", "--comment", "late"]].concat();
     assert_eq!(cli.pipe(b"four", &late).await.code, 5);
     let shown = cli.ok(&["--format", "json", "secret", "show", "default/KEY"]).await.json();

@@ -31,7 +31,7 @@ async fn control_node_that_is_killed_has_each_acknowledged_write_once_and_says_w
     assert_eq!(down.kind(), ErrorKind::Unavailable);
     cluster.start_control().await;
 
-    // A repeated request gets its first reply. The same request id with other content is refused.
+    // A repeated request gets its first reply. The same request id with other content is rejected.
     let again = operator.client.set_value(set(b"second")).await.unwrap();
     assert_eq!((again.version, again.receipt), (first.version, first.receipt));
     let other = operator.client.set_value(set(b"third")).await.unwrap_err();

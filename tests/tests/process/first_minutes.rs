@@ -215,7 +215,7 @@ async fn command_line_writes_binds_and_reads_at_both_edges(dev: &mut Dev) {
 
     versions(dev, &cli).await;
     shown(&cli).await;
-    refusals(dev, &cli).await;
+    rejections(dev, &cli).await;
 
     let status = dev.stop().await;
     assert_eq!(status.code(), Some(0));
@@ -280,8 +280,8 @@ async fn shown(cli: &Cli) {
     assert_eq!(bindings.as_array().unwrap().len(), 2, "{bindings}");
 }
 
-/// Every kind of refusal has its own exit code, and errors say what to do next.
-async fn refusals(dev: &Dev, cli: &Cli) {
+/// Every kind of rejection has its own exit code, and errors say what to do next.
+async fn rejections(dev: &Dev, cli: &Cli) {
     // Exit code 2 means wrong usage. A secret value among the arguments is wrong usage too.
     for arguments in [
         &["secret", "create", "default/X", "s3cret"][..],
@@ -301,7 +301,7 @@ async fn refusals(dev: &Dev, cli: &Cli) {
     assert!(full.stderr.contains("so nothing was deleted"), "{full:?}");
     let named = cli.pipe(b"v", &["secret", "create", "default/no.dots"]).await;
     assert!(named.code == 2 && named.stderr.contains("cannot use the secret's name"), "{named:?}");
-    // Exit code 3 means not found, 4 refused and 5 conflict. The error also names its kind, and the request id that finds it in the log.
+    // Exit code 3 means not found, 4 rejected and 5 conflict. The error also names its kind, and the request id that finds it in the log.
     let missing = cli.expect(3, &["secret", "show", "default/NOPE"]).await;
     assert!(missing.stderr.contains("[not_found, ") && missing.stderr.contains("request "), "{missing:?}");
     assert_eq!(cli.pipe(b"v", &["secret", "create", "nostore/X"]).await.code, 3);

@@ -94,7 +94,7 @@ impl Scene {
         })
     }
 
-    async fn expect_refusal(&mut self, token: &str, status: u16, words: &str) {
+    async fn expect_rejection(&mut self, token: &str, status: u16, words: &str) {
         tokio::select! {
             answer = self.call(token) => assert!(answer.as_ref().is_ok_and(|(got, text)| *got == status && text.contains(words)), "{answer:?}"),
             _ = self.arrivals.recv() => panic!("the request has reached the upstream"),
@@ -145,14 +145,14 @@ async fn gateway_follows_rotation_and_revocation_at_the_next_request_and_logs_no
     scene.cli.ok(&["consumer", "token", "revoke", "container/shop", &id, "--wait"]).await;
     // One caller's bad tokens cost the others nothing.
     for _ in 0..200 {
-        scene.expect_refusal(&revoked, 401, "this token is unknown").await;
+        scene.expect_rejection(&revoked, 401, "this token is unknown").await;
     }
     scene.expect_key(&token, SECOND).await;
 
     scene.cli.ok(&["account", "create", "other"]).await;
     scene.cli.ok(&["consumer", "create", "container/shop", "--account", "other"]).await;
     let (_, foreign) = scene.create_token(&["--account", "other"]).await;
-    scene.expect_refusal(&foreign, 401, "another account").await;
+    scene.expect_rejection(&foreign, 401, "another account").await;
 
     until("the gateway to be shown as a reader", async || {
         let rows = scene.cli.ok(&["--format", "json", "secret", "usage", SECRET]).await.json();
@@ -160,7 +160,7 @@ async fn gateway_follows_rotation_and_revocation_at_the_next_request_and_logs_no
     })
     .await;
     scene.cli.ok(&["unbind", "gateway/main", "--store", "default", "--wait"]).await;
-    scene.expect_refusal(&token, 424, "cinnabar bind gateway/main --store default").await;
+    scene.expect_rejection(&token, 424, "cinnabar bind gateway/main --store default").await;
 
     let (metrics, log) = (scene.gateway.health("/metrics").unwrap().1, scene.gateway.log());
     for line in [
@@ -185,7 +185,7 @@ async fn gateway_works_without_the_control_plane_and_outlives_its_edge() {
     scene.expect_key(&token, FIRST).await;
 
     scene.cluster.take_edge(1).kill();
-    scene.expect_refusal(&token, 503, "edge_away").await;
+    scene.expect_rejection(&token, 503, "edge_away").await;
     scene.until_readiness(503, "cannot reach the edge").await;
     scene.cluster.start_edge(1).await;
     scene.expect_key(&token, FIRST).await;
@@ -195,7 +195,7 @@ async fn gateway_works_without_the_control_plane_and_outlives_its_edge() {
     scene.cluster.configure_edge(1, |config| config.peer.clear());
     scene.cluster.edge(1).reload();
     scene.until_readiness(503, "[[peer]]").await;
-    scene.expect_refusal(&token, 424, "[[peer]]").await;
+    scene.expect_rejection(&token, 424, "[[peer]]").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -208,7 +208,7 @@ async fn gateway_reloads_its_upstreams_and_finishes_open_requests_before_it_stop
     fs::write(&scene.file, fs::read_to_string(&scene.file).unwrap().replace("container/shop", "container/blog")).unwrap();
     scene.gateway.reload();
     scene.until_logs("reloaded the rules").await;
-    scene.expect_refusal(&token, 403, "caller_not_allowed").await;
+    scene.expect_rejection(&token, 403, "caller_not_allowed").await;
 
     scene.gateway.terminate();
     until("the port to close", async || TcpStream::connect(scene.listen).await.err().ok_or_else(|| "it is open".to_owned())).await;

@@ -148,7 +148,7 @@ async fn floods_and_slow_writers_are_survived(cluster: &Cluster) {
         attackers.spawn(async move {
             let mut made = 0;
             while !over.load(Ordering::Relaxed) {
-                // One full handshake, and a call that is refused.
+                // One full handshake, and a call that is rejected.
                 let mut channel = raw::connect(address, &ca, None);
                 let answer = raw::try_call(&mut channel, "/cinnabar.v1.Secrets/List", None, raw::framed(b"")).await;
                 made += usize::from(answer.is_ok_and(|answer| answer.code != 0));
@@ -285,7 +285,7 @@ async fn heavy_edge_and_leader_without_descriptors_serve_who_is_connected_lose_n
     judge(&fleet, writers, readers).await;
 }
 
-/// Strangers announce the largest message that is allowed, and send nothing of it. They must be refused at once, so that no memory is
+/// Strangers announce the largest message that is allowed, and send nothing of it. They must be rejected at once, so that no memory is
 /// reserved for it.
 async fn announced_messages_take_no_room(cluster: &Cluster) {
     const HEALTH: &str = "/grpc.health.v1.Health/Check";

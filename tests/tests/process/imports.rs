@@ -37,8 +37,8 @@ async fn certificate_and_key_change_together_or_not_at_all() {
 
     cli.ok(&["quota", "set", "--value-bytes", "100"]).await;
     let file = format!("FRESH=new\nCERT=new\nKEY={}\n", "k".repeat(101));
-    let refused = cli.pipe(file.as_bytes(), &["secret", "import", "default", "-", "--update"]).await;
-    assert!(refused.code != 0 && refused.stderr.contains("nothing was written"), "{refused:?}");
+    let rejected = cli.pipe(file.as_bytes(), &["secret", "import", "default", "-", "--update"]).await;
+    assert!(rejected.code != 0 && rejected.stderr.contains("nothing was written"), "{rejected:?}");
     assert_eq!(cli.ok(&["secret", "show", "default/CERT", "--format", "json"]).await.json()["version"], 2);
     cli.expect(3, &["secret", "show", "default/FRESH"]).await;
 

@@ -213,11 +213,11 @@ async fn cluster_founded_by_init_takes_an_edge_in_by_token_which_stays_without_i
     Ground::until_ready("edge-1", &mut edge).await;
     ground.written_is_read(&account, "edge-1", "FIRST", "one").await;
 
-    // The token is used up. Another node that shows it must be refused, with advice on what to do.
+    // The token is used up. Another node that shows it must be rejected, with advice on what to do.
     let other = ground.edge("edge-2", &account, &join_section(&token));
-    let mut refused = ground.launch("edge-2", "edge", other);
-    assert_eq!(refused.ended().await.code(), Some(1));
-    assert!(refused.log().contains("the join token is not valid") && refused.log().contains("node token"), "{}", refused.log());
+    let mut rejected = ground.launch("edge-2", "edge", other);
+    assert_eq!(rejected.ended().await.code(), Some(1));
+    assert!(rejected.log().contains("the join token is not valid") && rejected.log().contains("node token"), "{}", rejected.log());
 
     // This is the state after a crash before the certificate was written. The same key with the same token gets a certificate again, and
     // this does not count as another use.

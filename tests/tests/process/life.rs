@@ -13,11 +13,11 @@ use tokio::task::JoinSet;
 use wire::ErrorKind;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn sigterm_drains_acknowledged_writes_are_kept_and_the_rest_is_refused() {
+async fn sigterm_drains_acknowledged_writes_are_kept_and_the_rest_is_rejected() {
     let mut cluster = Cluster::start(1).await;
     let operator = cluster.operator();
     operator.found().await;
-    // Each writer counts its acknowledged writes until the first refusal.
+    // Each writer counts its acknowledged writes until the first rejection.
     let acknowledged = Arc::new(Mutex::new(Vec::new()));
     let mut writers = JoinSet::new();
     for number in 0..4 {
@@ -48,9 +48,9 @@ async fn sigterm_drains_acknowledged_writes_are_kept_and_the_rest_is_refused() {
     control.terminate();
     let status = control.ended().await;
     assert_eq!(status.code(), Some(0), "{}", control.log());
-    while let Some(refused) = writers.join_next().await {
-        let refused = refused.unwrap();
-        assert!(refused.kind().retryable(), "a write on its way is acknowledged, or the caller may try again: {}", refused.error);
+    while let Some(rejected) = writers.join_next().await {
+        let rejected = rejected.unwrap();
+        assert!(rejected.kind().retryable(), "a write on its way is acknowledged, or the caller may try again: {}", rejected.error);
     }
     assert!(control.health("/readyz").is_err(), "nobody answers any more");
 
@@ -91,8 +91,8 @@ async fn sigterm_ends_an_edge_with_open_watches_and_streams_at_once() {
     let status = edge.ended().await;
     assert_eq!(status.code(), Some(0), "{}", edge.log());
     assert!(!socket.exists(), "the socket is gone with its server");
-    let refused = reader.get("API_KEY").await.unwrap_err();
-    assert_eq!(refused.kind(), ErrorKind::Unavailable);
+    let rejected = reader.get("API_KEY").await.unwrap_err();
+    assert_eq!(rejected.kind(), ErrorKind::Unavailable);
 }
 
 /// Mistakes in a configuration: the file, a line in it, the wrong line that replaces it, and words that the error must contain.
@@ -110,7 +110,7 @@ const WRONG: &[(&str, &str, &str, &[&str])] = &[
 ];
 
 #[tokio::test]
-async fn config_check_names_file_line_and_key_and_servers_refuse_the_same() {
+async fn config_check_names_file_line_and_key_and_servers_reject_the_same() {
     let mut cluster = Cluster::prepare(1);
     let cli = Cli::new(&cluster.cli_folder(), &cluster.cli_folder().join("contexts.toml"));
     for (file, from, to, says) in WRONG {
@@ -123,14 +123,14 @@ async fn config_check_names_file_line_and_key_and_servers_refuse_the_same() {
         assert!(fine.stdout.contains("is a valid configuration"), "{fine:?}");
         assert!(good.contains(from), "{from} is no longer in {file}.toml");
         fs::write(&path, good.replacen(from, to, 1)).unwrap();
-        let refused = cli.expect(2, &check).await;
-        assert!(says.iter().all(|words| refused.stderr.contains(words)), "{to}: {says:?} is missing in {refused:?}");
+        let rejected = cli.expect(2, &check).await;
+        assert!(says.iter().all(|words| rejected.stderr.contains(words)), "{to}: {says:?} is missing in {rejected:?}");
         if says.len() > 1 && says[0].ends_with(".toml:") {
             let line = 1 + good.lines().position(|line| line == from.lines().next().unwrap()).unwrap() + to.matches('\n').count();
-            assert!(refused.stderr.contains(&format!(".toml:{line}:")), "{to}: line {line} is missing in {refused:?}");
+            assert!(rejected.stderr.contains(&format!(".toml:{line}:")), "{to}: line {line} is missing in {rejected:?}");
         }
         let server = cli.expect(2, &[role, "--config", &name]).await;
-        assert_eq!(server.stderr, refused.stderr, "the server says the same, and has opened nothing");
+        assert_eq!(server.stderr, rejected.stderr, "the server says the same, and has opened nothing");
         fs::write(&path, good).unwrap();
     }
     let other = cli.expect(2, &["config", "check", &cluster.edge_file(1).display().to_string(), "--role", "control"]).await;
@@ -144,7 +144,7 @@ async fn config_check_names_file_line_and_key_and_servers_refuse_the_same() {
 }
 
 /// Starts a server that must not start, and returns what it said.
-async fn refuses_to_start(cluster: &Cluster, role: &str, file: &Path) -> String {
+async fn fails_to_start(cluster: &Cluster, role: &str, file: &Path) -> String {
     let log = cluster.logs().join("refused.log");
     let _ = fs::remove_file(&log);
     let mut server = Server::start(role, &[role, "--config", &file.display().to_string()], &[], &log, None);
@@ -154,7 +154,7 @@ async fn refuses_to_start(cluster: &Cluster, role: &str, file: &Path) -> String 
 }
 
 #[tokio::test]
-async fn server_refuses_a_newer_format_other_peoples_data_and_open_keys_by_name() {
+async fn server_rejects_a_newer_format_other_peoples_data_and_open_keys_by_name() {
     let mut cluster = Cluster::start(1).await;
     let operator = cluster.operator();
     operator.found().await;
@@ -175,25 +175,25 @@ async fn server_refuses_a_newer_format_other_peoples_data_and_open_keys_by_name(
         let checksum = crc32c::crc32c(&newer[..508]).to_le_bytes();
         newer[508..512].copy_from_slice(&checksum);
         fs::write(&segment, newer).unwrap();
-        let said = refuses_to_start(&cluster, role, &file).await;
+        let said = fails_to_start(&cluster, role, &file).await;
         assert!(said.contains("has format 9, but this version reads only up to 1") && said.contains("run the newer Cinnabar"), "{said}");
         fs::write(&segment, good).unwrap();
     }
 
     let root = cluster.control_config().keys.root;
     set_mode(&root, 0o644);
-    let said = refuses_to_start(&cluster, "control", &cluster.control_file()).await;
+    let said = fails_to_start(&cluster, "control", &cluster.control_file()).await;
     assert!(said.contains("root.key") && said.contains("chmod 600"), "{said}");
     set_mode(&root, 0o600);
 
     let other = Cluster::prepare(1);
     let folder = cluster.control_config().node.data_dir;
     other.configure_control(|config| config.node.data_dir = folder);
-    let said = refuses_to_start(&other, "control", &other.control_file()).await;
+    let said = fails_to_start(&other, "control", &other.control_file()).await;
     let id = cluster.control_config().node.cluster.unwrap().to_string();
     assert!(said.contains(&id), "the data's cluster is named: {said}");
 
-    // The refused starts must have changed nothing.
+    // The rejected starts must have changed nothing.
     cluster.start_control().await;
     cluster.start_edge(1).await;
     assert_eq!(cluster.reader(1).get("API_KEY").await.unwrap().value, b"s3cret");
@@ -202,7 +202,7 @@ async fn server_refuses_a_newer_format_other_peoples_data_and_open_keys_by_name(
 
 #[tokio::test]
 #[ignore = "needs root: it mounts a folder read-only"]
-async fn server_refuses_a_disk_that_takes_no_writes_by_name() {
+async fn server_rejects_a_disk_that_takes_no_writes_by_name() {
     let mut cluster = Cluster::start(1).await;
     assert_eq!(cluster.take_control().stop().await.code(), Some(0));
     assert_eq!(cluster.take_edge(1).stop().await.code(), Some(0));

@@ -1,4 +1,4 @@
-//! A control node must refuse the wrong callers at each of its interfaces: other roles, certificates of another CA, and expired
+//! A control node must reject the wrong callers at each of its interfaces: other roles, certificates of another CA, and expired
 //! certificates. It must also end the calls of known callers that never finish their message.
 
 use std::{fs, time::Duration};
@@ -60,14 +60,14 @@ async fn doors_between_control_nodes_are_shut_to_others(cluster: &Cluster) {
                 }
             }
         }
-        // Here a message is announced and never sent. A caller without permission must be refused before the message arrives, so that no
+        // Here a message is announced and never sent. A caller without permission must be rejected before the message arrives, so that no
         // memory is held for it.
         for path in ["/cinnabar.internal.v1.Raft/Call", "/cinnabar.internal.v1.Peers/HandOver", "/cinnabar.internal.v1.Peers/Watermarks"] {
             let mut channel = raw::connect(address, &cluster.ca_pem(), files.as_ref());
             let answer = raw::begin_only(&mut channel, path, None, vec![0, 0, 0x7f, 0, 0]).await;
             let code = answer.as_ref().ok().and_then(|answer| answer.headers().get("grpc-status")?.to_str().ok()?.parse().ok());
-            let refused = code.is_some_and(|code: i32| [7, 16].contains(&code));
-            assert!(refused || whose.contains("another CA"), "{whose} to {path}: {answer:?}");
+            let rejected = code.is_some_and(|code: i32| [7, 16].contains(&code));
+            assert!(rejected || whose.contains("another CA"), "{whose} to {path}: {answer:?}");
         }
     }
 }
@@ -92,8 +92,8 @@ async fn expired_certificate_gets_a_fresh_one_and_nothing_else(cluster: &Cluster
         let channel = raw::connect(cluster.control_config().listen.grpc, &cluster.ca_pem(), Some(&files));
         let fed = subscribe(channel.clone(), cluster, node).await.unwrap_err();
         let asked = StatusClient::new(channel.clone()).show(v1::ShowStatusRequest::default()).await.unwrap_err();
-        for refused in [fed, PublicError::from_status(&asked)] {
-            assert!(refused.kind == ErrorKind::Unauthenticated && refused.message.contains("expired"), "node {node}: {refused:?}");
+        for rejected in [fed, PublicError::from_status(&asked)] {
+            assert!(rejected.kind == ErrorKind::Unauthenticated && rejected.message.contains("expired"), "node {node}: {rejected:?}");
         }
         let request = |key: enrol::NodeKey| RenewRequest { certificate_request: key.request(&[]).unwrap().into(), ..Default::default() };
         let mut enrol = EnrolClient::new(channel);

@@ -1,4 +1,4 @@
-//! rustls is built with TLS 1.2 for the servers of others. Our own listeners and clients must still refuse it.
+//! rustls is built with TLS 1.2 for the servers of others. Our own listeners and clients must still reject it.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ fn read_tls_error(error: &std::io::Error) -> &rustls::Error {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn own_listeners_and_clients_refuse_tls_1_2() {
+async fn own_listeners_and_clients_reject_tls_1_2() {
     let cluster = Cluster::start(1).await;
     let (control, mut roots) = (cluster.control_config(), RootCertStore::empty());
     roots.add(CertificateDer::from_pem_slice(cluster.ca_pem().as_bytes()).unwrap()).unwrap();

@@ -248,8 +248,8 @@ fn configuration_files_of_every_release_are_accepted() {
                 check_sample::<cli::RenderConfig>(&release, "render.toml", set_optional_keys),
                 check_sample::<cli::RotatorConfig>(&release, "rotator.toml", set_optional_keys),
             ];
-            let refusals: Vec<_> = errors.into_iter().flatten().collect();
-            assert!(refusals.is_empty(), "nodes do not start with the old configuration: {}", refusals.join("; "));
+            let rejections: Vec<_> = errors.into_iter().flatten().collect();
+            assert!(rejections.is_empty(), "nodes do not start with the old configuration: {}", rejections.join("; "));
         }
     }
 }

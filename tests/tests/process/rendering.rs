@@ -62,7 +62,7 @@ impl Machine {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn render_and_watch_say_once_that_their_token_is_refused_and_go_on_with_the_next_one() {
+async fn render_and_watch_say_once_that_their_token_is_rejected_and_go_on_with_the_next_one() {
     let machine = Machine::start(&[("DB", "one")]).await;
     let ((id, old), (_, new)) = (machine.operator.consumer_token().await, machine.operator.consumer_token().await);
     machine.operator.live(machine.operator.set("DB", b"first").await.1).await;

@@ -9,7 +9,7 @@ use super::first_minutes::Dev;
 
 const MORNING: Option<&str> = Some("2026-11-22T09:30:00Z");
 
-/// Each text with its meaning. `None` means that it is refused.
+/// Each text with its meaning. `None` means that it is rejected.
 const TIMES: &[(&str, Option<&str>)] = &[
     ("2026-11-22T09:30:00Z", MORNING),
     ("2026-11-21T23:30:00.25-10:00", MORNING),

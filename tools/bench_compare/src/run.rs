@@ -15,7 +15,7 @@ use crate::{
     writes,
 };
 
-/// Runs the benchmark. `said` gets a line about each step. It panics if a system cannot be started or refuses a request.
+/// Runs the benchmark. `said` gets a line about each step. It panics if a system cannot be started or rejects a request.
 pub(crate) async fn run(plan: &Plan, said: impl Fn(&str)) -> Report {
     let mut report = Report::default();
     setup(plan, &mut report);

@@ -217,7 +217,7 @@ impl Follower {
                 Some(Message::SnapshotBegin(begin)) => snapshot_seal = begin.seal_encoded,
                 Some(Message::SnapshotEnd(_)) => self.accept_seal(&snapshot_seal)?,
                 Some(Message::Checkpoint(_)) => self.show_held(),
-                Some(Message::Refused(refused)) => bail!("rejected: {}", refused.message),
+                Some(Message::Refused(rejected)) => bail!("rejected: {}", rejected.message),
                 _ => {}
             }
             while let Some(message) = self.reporter.take_message() {

@@ -144,7 +144,7 @@ impl EdgeReader {
         let client = || self.connection.lock().client.clone();
         let sent = self.connection.lock().token.clone();
         match send(client()).await {
-            Err(error) if refuses_caller(error.kind()) || error.error.reason == wire::reason::SIGNING_KEY_UNKNOWN => {
+            Err(error) if rejects_caller(error.kind()) || error.error.reason == wire::reason::SIGNING_KEY_UNKNOWN => {
                 let was_renewed = self.connection.lock().token != sent;
                 if was_renewed || Box::pin(self.renew_token()).await? { Ok(send(client()).await?) } else { Err(error.into()) }
             }
@@ -179,7 +179,7 @@ impl EdgeReader {
 }
 
 /// Tells if another token could mend an error of this kind.
-pub(crate) fn refuses_caller(kind: ErrorKind) -> bool {
+pub(crate) fn rejects_caller(kind: ErrorKind) -> bool {
     matches!(kind, ErrorKind::Revoked | ErrorKind::Unauthenticated | ErrorKind::Denied)
 }
 

@@ -341,8 +341,8 @@ mod tests {
         assert_eq!(launch.environment().map(|(name, _)| name).collect::<Vec<_>>(), ["C", "B", "D"]);
         assert!(launch.left_out[0].contains("such as A (50 KiB). Choose fewer with `--only`"), "{:?}", launch.left_out);
 
-        let refusal = make_launch(&[("A", 64, true), ("B", 1, true), ("C", 63, true), ("D", 64, false)]).fit_into(&room).unwrap_err();
-        assert!(refusal.to_string().contains("A (64 KiB), C (63 KiB), B (1 KiB). Choose fewer with `--only`"), "{refusal}");
+        let rejection = make_launch(&[("A", 64, true), ("B", 1, true), ("C", 63, true), ("D", 64, false)]).fit_into(&room).unwrap_err();
+        assert!(rejection.to_string().contains("A (64 KiB), C (63 KiB), B (1 KiB). Choose fewer with `--only`"), "{rejection}");
     }
 
     #[test]

@@ -75,7 +75,7 @@ async fn render_files(session: &Session, arguments: &RenderArgs) -> Result<(), F
     let (contents, basis) = contents::make_all(&edge, &plan, listed, &suspects).await?;
 
     // At the start a mistake ends the command before it writes. It would otherwise only reach the log of a service that seems to run.
-    contents::refuse_mistakes(&contents)?;
+    contents::reject_mistakes(&contents)?;
     plan.file.iter().try_for_each(|target| files::find_owners(target).map(drop))?;
 
     let mut sets = Sets::new(&plan, &edge, (&suspects, &in_use), session.out, arguments.watch);

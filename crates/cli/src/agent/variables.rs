@@ -146,7 +146,7 @@ pub(super) fn choose(bound: &[v1::Bound], only: &[String], map: &[String], held:
             let before = held.get(name.as_str()).copied();
             // Somebody has chosen the name of a binding on purpose, as with `--only`.
             let is_binding = candidates.iter().any(|one| one.secret.is_empty());
-            match refuse_steering(name, candidates[0], &[&HARMFUL, if is_binding { &[] } else { RISKY }])
+            match reject_steering(name, candidates[0], &[&HARMFUL, if is_binding { &[] } else { RISKY }])
                 .and_then(|()| choose_source(name, candidates, before, &mut chosen.contested))
             {
                 Ok(one) => chosen.variables.push(make_variable(name.clone(), one, before.is_some())),
@@ -161,8 +161,8 @@ pub(super) fn choose(bound: &[v1::Bound], only: &[String], map: &[String], held:
         let by_path = find_by_path(bound, wanted).filter(|one| !one.secret.is_empty());
         let name = by_path.map_or_else(|| sanitize_name(wanted), derive_name);
         let candidates =
-            by_path.map(|one| vec![one]).or_else(|| by_name.get(&name).cloned()).ok_or_else(|| refuse_unbound(wanted, bound))?;
-        refuse_steering(&name, candidates[0], &[&HARMFUL]).map_err(Failure::usage)?;
+            by_path.map(|one| vec![one]).or_else(|| by_name.get(&name).cloned()).ok_or_else(|| reject_unbound(wanted, bound))?;
+        reject_steering(&name, candidates[0], &[&HARMFUL]).map_err(Failure::usage)?;
         let one = choose_source(&name, &candidates, held.get(name.as_str()).copied(), &mut chosen.contested).map_err(Failure::usage)?;
         chosen.variables.push(make_variable(name, one, true));
     }
@@ -216,7 +216,7 @@ fn choose_source<'a>(
     Ok(kept)
 }
 
-fn refuse_steering(name: &str, source: &v1::Bound, lists: &[&[&str]]) -> Result<(), String> {
+fn reject_steering(name: &str, source: &v1::Bound, lists: &[&[&str]]) -> Result<(), String> {
     if !lists.iter().any(|list| is_listed(name, list)) {
         return Ok(());
     }
@@ -235,7 +235,7 @@ fn parse_mapping(bound: &[v1::Bound], text: &str) -> Result<Variable, Failure> {
     if !usable {
         return Err(Failure::usage("--map: a variable's name may contain only letters, digits and `_`, and must not begin with a digit"));
     }
-    let found = find_by_path(bound, path).ok_or_else(|| refuse_unbound(path, bound))?;
+    let found = find_by_path(bound, path).ok_or_else(|| reject_unbound(path, bound))?;
     Ok(make_variable(name.to_owned(), found, true))
 }
 
@@ -260,7 +260,7 @@ fn is_listed(name: &str, list: &[&str]) -> bool {
     list.iter().any(|known| known.strip_suffix('*').map_or(*known == name, |start| name.starts_with(start)))
 }
 
-fn refuse_unbound(missing: &str, bound: &[v1::Bound]) -> Failure {
+fn reject_unbound(missing: &str, bound: &[v1::Bound]) -> Failure {
     const SHOWN_MAX: usize = 20;
     let known: Vec<String> = bound.iter().take(SHOWN_MAX).map(format_path).collect();
     let known = if known.is_empty() { "nothing".to_owned() } else { known.join(", ") };
@@ -290,7 +290,7 @@ mod tests {
         chosen.variables.iter().map(|one| format!("{}={}", one.name, path(one))).collect()
     }
 
-    fn refusal(bound: &[v1::Bound], only: &str, map: &[&str]) -> String {
+    fn rejection(bound: &[v1::Bound], only: &str, map: &[&str]) -> String {
         let map: Vec<String> = map.iter().map(|one| (*one).to_owned()).collect();
         let only: Vec<String> = only.split(',').filter(|one| !one.is_empty()).map(ToOwned::to_owned).collect();
         choose(bound, &only, &map, &[]).unwrap_err().to_string()
@@ -304,11 +304,11 @@ mod tests {
         assert_eq!(names(&all, &["KEY"], &["KEY=my_store/api-key"]), ["KEY=my_store/api-key"]);
         assert_eq!(names(&all, &["my_store/TOKEN", " api-key"], &[]), ["TOKEN=my_store/TOKEN", "api_key=my_store/api-key"]);
         for (only, map) in [("NOTHING", "A=DB"), ("DB", "A=NOTHING")] {
-            let refusal = refusal(&all, only, &[map]);
-            assert!(refusal.contains("cannot read NOTHING") && refusal.contains("my_store/TOKEN"), "{refusal}");
+            let rejection = rejection(&all, only, &[map]);
+            assert!(rejection.contains("cannot read NOTHING") && rejection.contains("my_store/TOKEN"), "{rejection}");
         }
         for map in ["DB", "1A=DB", "=DB", "A-B=DB"] {
-            refusal(&all, "", &[map]);
+            rejection(&all, "", &[map]);
         }
     }
 
@@ -331,7 +331,7 @@ mod tests {
         assert!(choose(&all, &[], &[], &[]).unwrap().left_out[0].contains("matches one/KEY and two/KEY"));
         assert_eq!(names(&all, &[], &["KEY=two/KEY"]), ["DB=DB", "KEY=two/KEY"]);
         assert_eq!(names(&all, &["one/KEY"], &[]), ["KEY=one/KEY"]);
-        assert!(refusal(&all, "KEY", &[]).contains("--map KEY=one/KEY"));
+        assert!(rejection(&all, "KEY", &[]).contains("--map KEY=one/KEY"));
         all[3].tag = all[2].tag;
         assert_eq!(names(&all, &[], &[]), ["DB=DB", "KEY=one/KEY"]);
     }
@@ -355,7 +355,7 @@ mod tests {
             assert_eq!((names(&all, &[], &[]).len(), names(&all, &[risky], &[]).len()), (0, 1), "{risky}");
         }
         for only in ["LD_PRELOAD", "shared/LD_PRELOAD"] {
-            assert!(refusal(&all, only, &[]).contains("changes how programs run"), "{only}");
+            assert!(rejection(&all, only, &[]).contains("changes how programs run"), "{only}");
         }
     }
 }

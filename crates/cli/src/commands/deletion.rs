@@ -11,8 +11,8 @@ pub(super) async fn preview(client: &Client, store: &v1::StoreRef, secrets: Vec<
     client.preview_delete(v1::PreviewDeleteRequest { store: Some(store.clone()), secrets }).await.ok()
 }
 
-/// Makes the failure for a deletion that the cluster would refuse. `who` names the consumers that need what would be deleted.
-pub(super) fn refuse_without_force(who: &str) -> Failure {
+/// Makes the failure for a deletion that the cluster would reject. `who` names the consumers that need what would be deleted.
+pub(super) fn reject_without_force(who: &str) -> Failure {
     Failure::with_kind(ErrorKind::Precondition, format!("{who}, so nothing was deleted. Add `--force` to delete it anyway"))
 }
 

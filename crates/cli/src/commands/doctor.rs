@@ -1,7 +1,7 @@
 //! Runs `doctor`. A control node makes the findings, and this adds the commands that mend them.
 //!
 //! All control nodes of the context are asked at once, because the first one may be the one that is cut off. If none gives a diagnosis,
-//! their refusals and their silence are the findings. That happens after the lease, when a node without a majority accepts no token.
+//! their rejections and their silence are the findings. That happens after the lease, when a node without a majority accepts no token.
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -139,7 +139,7 @@ async fn fetch_diagnosis(session: &Session) -> Result<Diagnosis, Failure> {
 
 /// Makes findings of the failed calls. An error that is about the caller, such as a wrong token, says nothing about the cluster.
 fn diagnose_from_here(errors: BTreeMap<String, ClientError>) -> Result<Diagnosis, Failure> {
-    let (mut refusing, mut unreachable) = (Vec::new(), Vec::new());
+    let (mut rejecting, mut unreachable) = (Vec::new(), Vec::new());
     for (address, error) in errors {
         let public = &error.error;
         let case = |seen: String| CaseRow { node: Some(address), seen };
@@ -151,7 +151,7 @@ fn diagnose_from_here(errors: BTreeMap<String, ClientError>) -> Result<Diagnosis
                 unreachable.push(case(format!("is unreachable: {}", public.argument("cause").unwrap_or(&public.message))));
             }
             ErrorKind::DeadlineExceeded => unreachable.push(case("did not respond in time".to_owned())),
-            ErrorKind::Unavailable => refusing.push(case(format!("is running but returned: {}", public.message))),
+            ErrorKind::Unavailable => rejecting.push(case(format!("is running but returned: {}", public.message))),
             _ => return Err(fetch::explain_old_node(error, "run health checks")),
         }
     }
@@ -166,7 +166,7 @@ fn diagnose_from_here(errors: BTreeMap<String, ClientError>) -> Result<Diagnosis
             remedy: remedy.to_owned(),
         })
     };
-    let findings = [make_finding(refusing, remedies::NOT_SERVING), make_finding(unreachable, remedies::UNREACHABLE)];
+    let findings = [make_finding(rejecting, remedies::NOT_SERVING), make_finding(unreachable, remedies::UNREACHABLE)];
     Ok(Diagnosis { safe: false, node: None, summary: None, findings: findings.into_iter().flatten().collect() })
 }
 

@@ -203,7 +203,7 @@ fn make_private_folder() -> Option<PathBuf> {
 
 /// Writes a text without secrets into the first folder that allows it.
 fn write_for_others(folders: &[PathBuf], name: &str, text: &str) -> Result<PathBuf, Failure> {
-    let mut refused = Vec::new();
+    let mut rejected = Vec::new();
     for folder in folders {
         let path = folder.join(name);
         if fs::read_to_string(&path).is_ok_and(|before| before == text) {
@@ -211,10 +211,10 @@ fn write_for_others(folders: &[PathBuf], name: &str, text: &str) -> Result<PathB
         }
         match disk::replace_file(&path, text.as_bytes(), None) {
             Ok(()) => return Ok(path),
-            Err(error) => refused.push(format!("{}: {error}", path.display())),
+            Err(error) => rejected.push(format!("{}: {error}", path.display())),
         }
     }
-    Err(Failure::failed(format!("cannot write the cluster's CA file for other programs: {}", refused.join("; "))))
+    Err(Failure::failed(format!("cannot write the cluster's CA file for other programs: {}", rejected.join("; "))))
 }
 
 #[cfg(test)]

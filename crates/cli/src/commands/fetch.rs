@@ -56,10 +56,10 @@ pub(super) async fn secret(client: &Client, secret: v1::SecretRef) -> Result<v1:
 
 /// Converts the error of a call that older control nodes do not know. `what` completes "too old to".
 pub(super) fn explain_old_node(error: ClientError, what: &str) -> Failure {
-    if error.kind() == ErrorKind::Unsupported { refuse_old_node(what) } else { error.into() }
+    if error.kind() == ErrorKind::Unsupported { reject_old_node(what) } else { error.into() }
 }
 
-pub(super) fn refuse_old_node(what: &str) -> Failure {
+pub(super) fn reject_old_node(what: &str) -> Failure {
     Failure::with_kind(
         ErrorKind::Unsupported,
         format!("the control node is too old to {what}: upgrade it, or use a matching version of `cinnabar`"),

@@ -292,7 +292,7 @@ async fn warn_of_lost_scopes(
     if warnings.is_empty() { Ok(()) } else { usage::confirm_loss(session, &warnings.join(". "), arguments.yes || arguments.dry_run) }
 }
 
-/// Refuses more secrets or longer values than the account may have, before anything is written. Whoever may not see the limits learns of them
+/// Rejects more secrets or longer values than the account may have, before anything is written. Whoever may not see the limits learns of them
 /// from the import itself.
 pub(super) async fn check_quota(client: &Client, account: &str, fresh: usize, longest: usize) -> Result<(), Failure> {
     let Ok(quota) = client.show_quota(v1::ShowQuotaRequest { account: account.to_owned() }).await else { return Ok(()) };
@@ -406,7 +406,7 @@ mod tests {
         let mut all = Contexts::default();
         all.contexts.extend(contexts);
         let contexts = all;
-        for (token, url, is_refused) in [
+        for (token, url, is_rejected) in [
             ("cbo_1", "https://api.cloudflare.com/client/v4", true),
             ("cbo_replaced", "https://api.cloudflare.com/client/v4", true),
             ("cbo_1", "https://[::1]:7400/client/v4", true),
@@ -414,7 +414,7 @@ mod tests {
             ("cbo_2", "https://[::1]:7400/client/v4", false),
             ("of-cloudflare", "https://api.cloudflare.com/client/v4", false),
         ] {
-            assert_eq!(is_for_another_server(token, &contexts, url), is_refused, "{token} {url}");
+            assert_eq!(is_for_another_server(token, &contexts, url), is_rejected, "{token} {url}");
         }
     }
 }

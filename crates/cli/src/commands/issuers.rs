@@ -308,7 +308,7 @@ async fn test_token(session: &Session, client: &Client, file: Option<&Path>) -> 
         })?;
     }
     match report.refusal {
-        Some(refusal) => Err(Failure::with_kind(ErrorKind::Unauthenticated, types::escape_invisible(&refusal))),
+        Some(rejection) => Err(Failure::with_kind(ErrorKind::Unauthenticated, types::escape_invisible(&rejection))),
         None if report.rules.iter().any(|row| row.mismatch.is_none()) => Ok(()),
         None => Err(Failure::with_kind(ErrorKind::Denied, "the token is valid, but no rule matches it")),
     }

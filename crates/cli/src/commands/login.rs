@@ -9,7 +9,7 @@ use runtime::RealClock;
 use wire::{ErrorKind, v1};
 
 use super::{Session, status};
-use crate::{Contexts, Failure, LoginArgs, agent::edge_reader::refuses_caller, value};
+use crate::{Contexts, Failure, LoginArgs, agent::edge_reader::rejects_caller, value};
 
 /// A login lasts a day at most. One more hour allows for clocks that differ.
 const LOGIN_MS_MAX: u64 = 25 * 60 * 60 * 1000;
@@ -47,7 +47,7 @@ pub(super) async fn log_out(session: &Session, user: Option<String>) -> Result<(
     let (name, token) = (session.context_name()?, session.context()?.token);
     if !token.is_empty()
         && let Err(error) = session.control()?.log_out(v1::LogOutRequest {}).await
-        && !(refuses_caller(error.kind()) && session.context()?.oidc)
+        && !(rejects_caller(error.kind()) && session.context()?.oidc)
     {
         return Err(error.into());
     }
@@ -74,7 +74,7 @@ async fn protect_lasting_token(session: &Session, name: &str) -> Result<(), Fail
             );
             Err(Failure::with_kind(ErrorKind::Precondition, message))
         }
-        Err(error) if !refuses_caller(error.kind()) => Err(error.into()),
+        Err(error) if !rejects_caller(error.kind()) => Err(error.into()),
         _ => Ok(()),
     }
 }
@@ -111,7 +111,7 @@ async fn exchange_identity(session: &Session, arguments: &LoginArgs) -> Result<S
     Ok(login.token)
 }
 
-/// Repeats a login while its rule's rate refuses it. One workflow can start hundreds of jobs at once.
+/// Repeats a login while its rule's rate rejects it. One workflow can start hundreds of jobs at once.
 async fn wait_for_turn<T>(
     pause: Duration,
     announce: impl Fn(),
@@ -139,13 +139,13 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn job_waits_for_the_rate_of_its_rule_but_not_for_ever_nor_for_other_refusals() {
-        let count_calls = async |reason: &str, refusals: u32| {
+    async fn job_waits_for_the_rate_of_its_rule_but_not_for_ever_nor_for_other_rejections() {
+        let count_calls = async |reason: &str, rejections: u32| {
             let calls = Cell::new(0);
             let log_in = async || {
                 let error = PublicError::new(ErrorKind::QuotaExceeded, "no").with_reason(reason);
-                let refusal = ClientError { call: "logins.create", server: String::new(), error, attempts: 1, is_change: true };
-                if calls.replace(calls.get() + 1) < refusals { Err(refusal) } else { Ok(()) }
+                let rejection = ClientError { call: "logins.create", server: String::new(), error, attempts: 1, is_change: true };
+                if calls.replace(calls.get() + 1) < rejections { Err(rejection) } else { Ok(()) }
             };
             (wait_for_turn(Duration::ZERO, || {}, log_in).await.is_ok(), calls.get())
         };

@@ -12,7 +12,7 @@ use super::Session;
 use crate::{
     Failure, LookupArgs,
     agent::{
-        edge_reader::{EdgeReader, refuses_caller},
+        edge_reader::{EdgeReader, rejects_caller},
         in_use::name_supervisor,
         variables,
     },
@@ -45,7 +45,7 @@ pub(super) async fn watch(session: &Session, arguments: LookupArgs) -> Result<()
 
 async fn print_new_values(session: &Session, arguments: &LookupArgs) -> Result<(), Failure> {
     let (edge, mut request) = (make_reader(session, arguments, name_supervisor()).await?, build_request(session, arguments)?);
-    // A caller that is refused from the start has made a mistake, so that ends the command.
+    // A caller that is rejected from the start has made a mistake, so that ends the command.
     let mut first = open_watch(&edge, &request).await?.1.ok();
     let mut following = edge.follow(session, Duration::ZERO);
     let (mut open, mut shown) = (None, None);
@@ -71,7 +71,7 @@ async fn receive_value(edge: &EdgeReader, request: &v1::GetRequest, open: &mut O
             Ok(Ok(found)) => return Ok(found),
             // A new watch finds another edge, or rereads the token.
             Ok(Err(error)) if edge.is_remote && error.kind.retryable() || error.reason == wire::reason::SIGNING_KEY_UNKNOWN => *open = None,
-            Ok(Err(error)) if !refuses_caller(error.kind) => return Err(explain(error)),
+            Ok(Err(error)) if !rejects_caller(error.kind) => return Err(explain(error)),
             _ => *open = None,
         }
     }

@@ -148,7 +148,7 @@ async fn run_token(session: &Session, command: JoinTokenCommand) -> Result<(), F
         JoinTokenCommand::Create { role, name, label, domains, uses, expires_in, out } => {
             let labels = parse_labels("--label", &label)?;
             if !domains::are_global(&domains) {
-                // An older control node would ignore the domains, and hand out the keys of `global`. It refuses this call.
+                // An older control node would ignore the domains, and hand out the keys of `global`. It rejects this call.
                 client.list_domains(v1::ListDomainsRequest {}).await?;
             }
             let request = v1::CreateJoinTokenRequest {

@@ -201,7 +201,7 @@ pub(super) fn has_stages(plan: Option<&v1::RolloutPlan>) -> bool {
     plan.is_some_and(|plan| !plan.stages.is_empty())
 }
 
-/// Returns the field `stage` for a write with this plan. It makes an older control node refuse a plan that it would otherwise ignore.
+/// Returns the field `stage` for a write with this plan. It makes an older control node reject a plan that it would otherwise ignore.
 pub(super) fn choose_stage(plan: Option<&v1::RolloutPlan>) -> i32 {
     if has_stages(plan) { v1::Stage::Planned } else { v1::Stage::Unspecified }.into()
 }

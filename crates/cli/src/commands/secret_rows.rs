@@ -187,7 +187,7 @@ async fn fetch_matching(
         };
         // An older node ignores the filter, and each page may come from another node.
         if reply.filter.unwrap_or_default() != *filter {
-            return Err(fetch::refuse_old_node("search secrets"));
+            return Err(fetch::reject_old_node("search secrets"));
         }
         secrets.extend(reply.secrets);
         if reply.next_page.is_empty() {

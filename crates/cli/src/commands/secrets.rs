@@ -266,8 +266,8 @@ async fn delete_secret(session: &Session, client: &Client, secret: &str, force: 
         session.out.say(&readers);
     }
     if !yes && is_bound && !force {
-        // The cluster would refuse the deletion. So do not ask whether to go on.
-        return Err(deletion::refuse_without_force(&readers));
+        // The cluster would reject the deletion. So do not ask whether to go on.
+        return Err(deletion::reject_without_force(&readers));
     }
     if found.staged_version != 0 {
         rollouts::warn_of_siblings(session, client, &session.secret_by_id(&found)?).await;

@@ -29,7 +29,7 @@ pub(super) async fn run(session: &Session, command: SecretsStoreCommand) -> Resu
     }
 }
 
-/// Returns the session for the chosen cluster. Refuses if that should be `cinnabar dev`, but it is not running.
+/// Returns the session for the chosen cluster. Rejects if that should be `cinnabar dev`, but it is not running.
 async fn open_session(session: &Session, place: RemoteArgs) -> Result<Session, Failure> {
     if place.remote {
         let here = Session {
@@ -50,17 +50,17 @@ async fn open_session(session: &Session, place: RemoteArgs) -> Result<Session, F
     let here = Session::new(&Global { context: Some(LOCAL.into()), ..session.global.clone() });
     let has_others = here.contexts().is_ok_and(|contexts| contexts.contexts.keys().any(|name| name != LOCAL));
     let remote = if has_others { ", or add --remote" } else { "" };
-    let refuse = |why: &str| {
+    let reject = |why: &str| {
         let message = format!("without --remote, this command uses `cinnabar dev` on this machine, but {why}: start it{remote}");
         Failure::with_kind(ErrorKind::Unavailable, message)
     };
-    let Ok(context) = here.context() else { return Err(refuse("it was never started here")) };
+    let Ok(context) = here.context() else { return Err(reject("it was never started here")) };
     let Some(address) = context.control.parse::<SocketAddr>().ok().filter(|address| address.ip().is_loopback()) else {
         return Err(Failure::usage(format!("context {LOCAL:?} is at {}, which is not this machine: add --remote", context.control)));
     };
     match tokio::time::timeout(LOCAL_CONNECT, tokio::net::TcpStream::connect(address)).await {
         Ok(Ok(_)) => Ok(here),
-        _ => Err(refuse("it is not running")),
+        _ => Err(reject("it is not running")),
     }
 }
 
@@ -86,7 +86,7 @@ async fn run_store(session: &Session, command: AliasStoreCommand) -> Result<(), 
             let session = open_session(session, place).await?;
             let request = v1::DeleteStoreRequest { store: Some(session.store(&store)?), ..Default::default() };
             let deleted = session.control()?.delete_store(request).await;
-            deleted.map_err(|error| explain_refused_delete(&session, error, &format!("store delete {store}")))?;
+            deleted.map_err(|error| explain_rejected_delete(&session, error, &format!("store delete {store}")))?;
             print_line(&session, &format!("✅ Deleted store! (ID: {store})"))
         }
     }
@@ -133,7 +133,7 @@ async fn run_secret(session: &Session, command: AliasSecretCommand) -> Result<()
             let (store, id) = (Some(session.store(&found.store_id)?), found.id);
             let request = v1::DeleteSecretsRequest { store, secrets: vec![id.clone()], ..Default::default() };
             let command = format!("secret delete {}/{}", found.store_name, found.name);
-            client.delete_secrets(request).await.map_err(|error| explain_refused_delete(&session, error, &command))?;
+            client.delete_secrets(request).await.map_err(|error| explain_rejected_delete(&session, error, &command))?;
             print_line(&session, &format!("✅ Deleted secret! (ID: {id})"))
         }
         AliasSecretCommand::Duplicate { store, secret_id, name, new_name, scopes, comment, place } => {
@@ -148,7 +148,7 @@ async fn run_secret(session: &Session, command: AliasSecretCommand) -> Result<()
 }
 
 /// wrangler's commands have no `--force`. So this names the command that has it, for the same cluster and account.
-fn explain_refused_delete(session: &Session, error: ClientError, command: &str) -> Failure {
+fn explain_rejected_delete(session: &Session, error: ClientError, command: &str) -> Failure {
     if error.kind() != ErrorKind::Precondition {
         return error.into();
     }

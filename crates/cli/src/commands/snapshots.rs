@@ -50,7 +50,7 @@ impl SavedArchive {
     }
 }
 
-/// Looks at the place for an archive, and refuses a terminal.
+/// Looks at the place for an archive, and rejects a terminal.
 pub fn choose_archive_destination(path: &Path, force: bool) -> Result<Destination, Failure> {
     let destination = Destination::choose(path, Some(force))?;
     if destination.is_stdout() && io::stdout().is_terminal() {

@@ -229,9 +229,9 @@ async fn delete_store(session: &Session, client: &Client, store: &str, force: bo
     let preview = deletion::preview(client, &reference, Vec::new()).await;
     let who = usage::name_dependents(session, preview.as_ref());
     if !yes && !force && (who.is_some() || preview.as_ref().is_some_and(|preview| preview.secrets > 0)) {
-        // The cluster would refuse the deletion. So do not ask whether to go on.
+        // The cluster would reject the deletion. So do not ask whether to go on.
         let held = preview.as_ref().map_or(0, |preview| preview.secrets);
-        return Err(deletion::refuse_without_force(&format!(
+        return Err(deletion::reject_without_force(&format!(
             "{store} has {held} secrets{}",
             who.map(|who| format!(", and {who}")).unwrap_or_default()
         )));

@@ -109,7 +109,7 @@ pub(super) fn name_dependents(session: &Session, preview: Option<&v1::PreviewDel
     }
 }
 
-/// Warns before a secret gets other scopes, if a consumer that reads it now would be refused.
+/// Warns before a secret gets other scopes, if a consumer that reads it now would be rejected.
 pub(super) async fn warn_of_secret(session: &Session, client: &Client, secret: &v1::SecretRef, scopes: &[String]) -> Result<(), Failure> {
     warn_of_edits(session, client, Some(secret.clone()), vec![Edit::Scopes(v1::ScopeList { scopes: scopes.to_vec() }).into()]).await
 }
@@ -158,7 +158,7 @@ async fn describe_loss(session: &Session, client: &Client, preview: Result<v1::L
     if preview.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unsupported) {
         session.out.say(NO_PREVIEW);
     }
-    // If the preview is refused, the change itself will be refused too, and say why.
+    // If the preview is rejected, the change itself will be rejected too, and say why.
     let v1::LostAccess { count, first, .. } = preview.unwrap_or_default();
     let first = first.first()?;
     let consumer = format_consumer(first.consumer_kind, &first.consumer_name);

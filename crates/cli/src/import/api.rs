@@ -22,7 +22,7 @@ use crate::Failure;
 const PAGE_SIZE: usize = 100;
 /// Ask for at most this many pages.
 const PAGES_MAX: usize = 1000;
-/// Refuse a page with more bytes.
+/// Reject a page with more bytes.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 /// Show at most this many characters of a message from the server.
 const MESSAGE_CHARS_MAX: usize = 300;
@@ -89,12 +89,12 @@ impl Api {
     /// # Errors
     /// [`Failure`] with exit code 2 for a URL that is not `https`, and for certificates that cannot be read.
     pub(crate) fn new(url: &str, ca: Option<&Path>, token: Zeroizing<String>) -> Result<Self, Failure> {
-        let refuse =
+        let reject =
             || Failure::usage("--from-api is not a valid API URL: expected https://HOST[:PORT]/client/v4, without user, password or query");
-        let uri: Uri = url.parse().map_err(|_| refuse())?;
-        let authority = uri.authority().filter(|authority| !authority.as_str().contains('@')).ok_or_else(refuse)?;
+        let uri: Uri = url.parse().map_err(|_| reject())?;
+        let authority = uri.authority().filter(|authority| !authority.as_str().contains('@')).ok_or_else(reject)?;
         if uri.scheme_str() != Some("https") || uri.query().is_some() {
-            return Err(refuse());
+            return Err(reject());
         }
         Ok(Self {
             host: authority.to_string(),

@@ -249,7 +249,7 @@ impl<R: Runtime> Voter<R> {
             }
 
             let transfer = Change::Transfer { to: Some(member.node.get()) };
-            if !matches!(self.ask_for_change(leader.clone(), &transfer, self.timing.deadline).await, LeaderAnswer::Refused(_)) {
+            if !matches!(self.ask_for_change(leader.clone(), &transfer, self.timing.deadline).await, LeaderAnswer::Rejected(_)) {
                 return true;
             }
         }

@@ -7,7 +7,7 @@
 
 use bytes::{BufMut, Bytes};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use state::{Refusal, Reply};
+use state::{Rejection, Reply};
 use std::time::Duration;
 use types::{LogIndex, NodeId};
 
@@ -81,7 +81,7 @@ pub(crate) enum LeaderAnswer<T> {
     /// It may have been done.
     Unknown(String),
     /// Nothing was done, and a retry does not help.
-    Refused(String),
+    Rejected(String),
     /// Nothing was done, because the learner is behind.
     Behind { matched: Option<u64>, last: Option<u64> },
 }
@@ -93,14 +93,14 @@ impl<T> LeaderAnswer<T> {
             Self::Done(_) => "done".to_owned(),
             Self::NotLeader(Some((node, address))) => format!("node {node} at {address} is the leader"),
             Self::NotLeader(None) => "no leader is known".to_owned(),
-            Self::NotDone(reason) | Self::Unknown(reason) | Self::Refused(reason) => reason,
+            Self::NotDone(reason) | Self::Unknown(reason) | Self::Rejected(reason) => reason,
             Self::Behind { .. } => "a learner is behind".to_owned(),
         }
     }
 }
 
 /// The answer to a proposal: the index of its entry, and what `apply` returned.
-pub(crate) type AppliedEntry = (u64, Result<Reply, Refusal>);
+pub(crate) type AppliedEntry = (u64, Result<Reply, Rejection>);
 
 /// The members as the leader sees them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

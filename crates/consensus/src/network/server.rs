@@ -47,7 +47,7 @@ pub(crate) struct Transfer {
     file: Incoming,
 }
 
-/// Larger snapshot files are refused. Memory bounds the state long before it reaches this size.
+/// Larger snapshot files are rejected. Memory bounds the state long before it reaches this size.
 const SNAPSHOT_BYTES_MAX: u64 = 64 << 30;
 
 impl<R: Runtime> Server<R> {
@@ -137,9 +137,9 @@ impl<R: Runtime> Server<R> {
 
     /// Takes a chunk. After the last chunk, the file is verified and installed.
     async fn receive_chunk(&self, chunk: SnapshotChunk) -> Result<Bytes, PeerError> {
-        let refused = |detail: String| PeerError::Malformed { rpc: PeerRpc::Snapshot, detail };
+        let rejected = |detail: String| PeerError::Malformed { rpc: PeerRpc::Snapshot, detail };
         if chunk.length > SNAPSHOT_BYTES_MAX || chunk.offset.checked_add(chunk.bytes.len() as u64).is_none_or(|end| end > chunk.length) {
-            return Err(refused("the chunk is outside the bounds of the snapshot file, or the file is too large".to_owned()));
+            return Err(rejected("the chunk is outside the bounds of the snapshot file, or the file is too large".to_owned()));
         }
         self.leader_check.check(&chunk.vote, chunk.meta.last_log_id)?;
         let own = self.own_vote().await?;
@@ -162,7 +162,7 @@ impl<R: Runtime> Server<R> {
             }
         });
         let stored = stored.await;
-        let transfer = stored.map_err(|error| refused(format!("cannot store the chunk: {error}")))?;
+        let transfer = stored.map_err(|error| rejected(format!("cannot store the chunk: {error}")))?;
         let received = transfer.file.received;
         self.core.vitals.record_transfer(None);
         if received < length {
@@ -176,7 +176,7 @@ impl<R: Runtime> Server<R> {
         let snapshot = finished.map_err(|error| {
             let leader = vote.leader_id.voted_for;
             tracing::error!(leader, %error, "rejected a corrupt snapshot file from the leader. If this repeats, run `cinnabar cluster transfer`");
-            refused(format!("the received snapshot file is corrupt: {error}"))
+            rejected(format!("the received snapshot file is corrupt: {error}"))
         })?;
         // Verifying a large file takes a while.
         self.leader_check.check(&vote, meta.last_log_id)?;
@@ -186,7 +186,7 @@ impl<R: Runtime> Server<R> {
         // the vote is old.
         let snapshots = self.snapshots.clone();
         let removed = self.offload.run(move || snapshots.remove_if_there(&path)).await;
-        removed.map_err(|error| refused(format!("the received file cannot be removed: {error}")))?;
+        removed.map_err(|error| rejected(format!("the received file cannot be removed: {error}")))?;
         Ok(SnapshotAnswer { vote: answer.vote, received }.encode())
     }
 

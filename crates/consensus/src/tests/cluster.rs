@@ -172,9 +172,9 @@ impl Cluster {
             let voter = &self.voters[(number as usize + attempt) % self.voters.len()];
             match voter.propose(command.clone()).await {
                 Ok(_) => return true,
-                // The cluster is created only once, so a refusal means that an earlier attempt has created it.
-                Err(ProposeError::Refused(_)) if number == 0 => return true,
-                Err(ProposeError::Refused(refusal)) => panic!("account {number}: {refusal}"),
+                // The cluster is created only once, so a rejection means that an earlier attempt has created it.
+                Err(ProposeError::Rejected(_)) if number == 0 => return true,
+                Err(ProposeError::Rejected(rejection)) => panic!("account {number}: {rejection}"),
                 Err(_) => SimRuntime::sleep(Duration::from_millis(50)).await,
             }
         }

@@ -217,7 +217,7 @@ fn removal_right_after_an_election_waits_until_the_voters_have_answered() {
 }
 
 #[test]
-fn removal_that_costs_the_majority_is_refused_unless_forced() {
+fn removal_that_costs_the_majority_is_rejected_unless_forced() {
     simulate(72, async {
         let cluster = Cluster::start(72, 0).await;
         assert!(cluster.write(0).await);
@@ -227,15 +227,15 @@ fn removal_that_costs_the_majority_is_refused_unless_forced() {
         cluster.net.isolate(cluster.nodes()[dead], &cluster.nodes());
         SimRuntime::sleep(Duration::from_secs(5)).await;
         let (voter, alive) = (&cluster.voters[leader], cluster.nodes()[alive]);
-        let refused = voter.remove(alive, false).await.unwrap_err();
-        assert!(matches!(&refused, ChangeError::Refused { reason } if reason.contains("would lose quorum")), "{refused}");
+        let rejected = voter.remove(alive, false).await.unwrap_err();
+        assert!(matches!(&rejected, ChangeError::Rejected { reason } if reason.contains("would lose quorum")), "{rejected}");
         // The dead voter may go. Then the other one may go too, because the last voter is a majority by itself.
         voter.remove(cluster.nodes()[dead], false).await.unwrap();
         voter.remove(alive, true).await.unwrap();
         let last = voter.remove(cluster.nodes()[leader], true).await.unwrap_err();
-        assert!(matches!(&last, ChangeError::Refused { reason } if reason.contains("last voter")), "{last}");
+        assert!(matches!(&last, ChangeError::Rejected { reason } if reason.contains("last voter")), "{last}");
         let stranger = voter.remove(NodeId::new(9), false).await.unwrap_err();
-        assert!(matches!(stranger, ChangeError::Refused { .. }), "{stranger}");
+        assert!(matches!(stranger, ChangeError::Rejected { .. }), "{stranger}");
         voter.propose(create_account_once(1)).await.unwrap();
     });
 }
@@ -251,7 +251,7 @@ fn leadership_goes_where_it_is_asked_to_and_nowhere_else() {
         // Ask the third voter.
         assert_eq!(cluster.voters[(leader + 2) % 3].transfer(Some(to)).await.unwrap(), to);
         until("all follow", || cluster.voters.iter().all(|voter| voter.status().leader == Some(to))).await;
-        assert!(matches!(cluster.voters[0].transfer(Some(NodeId::new(9))).await, Err(ChangeError::Refused { .. })));
+        assert!(matches!(cluster.voters[0].transfer(Some(NodeId::new(9))).await, Err(ChangeError::Rejected { .. })));
         assert!(cluster.write(1).await);
     });
 }

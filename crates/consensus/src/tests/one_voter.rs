@@ -1,4 +1,4 @@
-//! Tests one voter: what it acknowledged survives every crash, and damage is repaired or refused.
+//! Tests one voter: what it acknowledged survives every crash, and damage is repaired or rejected.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,7 +9,7 @@ use seams::{
     sim::{DiskFaults, SimEntropy},
 };
 use sim_runtime::SimRuntime;
-use state::{RefusalKind, State};
+use state::{RejectionKind, State};
 use types::LogIndex;
 
 use super::{
@@ -41,8 +41,8 @@ pub(super) fn proposal_is_applied_and_read_back_by_who_was_answered() {
         let reply = voter.propose(create_account(1)).await.unwrap();
         assert!(voter.local_state().position() >= reply.position);
         assert!(voter.linearizable().await.unwrap().account(account_id(1)).unwrap().is_some());
-        let refused = voter.propose(create_account(1)).await.unwrap_err();
-        assert!(matches!(&refused, ProposeError::Refused(refusal) if refusal.kind == RefusalKind::AlreadyExists), "{refused}");
+        let rejected = voter.propose(create_account(1)).await.unwrap_err();
+        assert!(matches!(&rejected, ProposeError::Rejected(rejection) if rejection.kind == RejectionKind::AlreadyExists), "{rejected}");
         let status = voter.status();
         assert_eq!((status.leader, status.in_flight, status.voters.len()), (Some(rig.node), 0, 1));
         assert_eq!(heard.sets().keys().last(), Some(&reply.position));
@@ -206,8 +206,8 @@ fn voter_goes_on_without_a_snapshot_file_that_does_not_fit_and_writes_it_once_th
             SimRuntime::sleep(Duration::from_secs(3)).await;
             let used = rig.disk.files().iter().map(|file| rig.disk.read(file).unwrap().len() as u64).sum::<u64>();
             rig.disk.set_faults(DiskFaults { capacity: Some(used + 200), ..DiskFaults::default() });
-            let refused = voter.snapshot().await.unwrap_err();
-            let ReadError::Unavailable { reason } = refused else { panic!("{refused}") };
+            let rejected = voter.snapshot().await.unwrap_err();
+            let ReadError::Unavailable { reason } = rejected else { panic!("{rejected}") };
             assert!(reason.contains("the disk is full"), "{reason}");
             assert_eq!(voter.status().snapshot_trouble, Some(reason.clone()));
             rig.disk.set_faults(DiskFaults::default());
@@ -271,7 +271,7 @@ fn voter_starts_without_the_newest_snapshot_file_when_that_is_damaged() {
 }
 
 #[test]
-fn voter_whose_copies_are_all_gone_refuses_to_start() {
+fn voter_whose_copies_are_all_gone_fails_to_start() {
     let rig = Rig::new(1, &[1]);
     simulate(1, async {
         let voter = ready(&rig, &Arc::default()).await;
@@ -369,7 +369,7 @@ fn voter_held_at_level_1_stops_before_the_level_rises_and_does_not_start_above_i
     });
     // After an update, the voter applies the command that stopped it. The older build cannot go on from there, neither by the log nor by a
     // snapshot file.
-    for (round, refused) in [(0, text), (1, "the state needs feature level 2, but this node supports up to 1")] {
+    for (round, rejected) in [(0, text), (1, "the state needs feature level 2, but this node supports up to 1")] {
         simulate(2 + round, async {
             let voter = ready(&rig, &Arc::default()).await;
             assert_eq!(voter.local_state().feature_level().unwrap().get(), 2);
@@ -380,7 +380,7 @@ fn voter_held_at_level_1_stops_before_the_level_rises_and_does_not_start_above_i
         });
         simulate(4 + round, async {
             let error = held(&rig).start(Arc::new(())).await.err().unwrap();
-            assert!(error.to_string().contains(refused), "{error}");
+            assert!(error.to_string().contains(rejected), "{error}");
         });
     }
 }
@@ -435,7 +435,7 @@ pub(super) fn leader_ticks_once_a_second_by_its_clock() {
 }
 
 #[test]
-fn bad_options_are_refused_before_anything_is_touched() {
+fn bad_options_are_rejected_before_anything_is_touched() {
     let rig = Rig::new(1, &[2, 3]);
     simulate(1, async {
         let error = rig.start(Arc::new(())).await.err().unwrap();

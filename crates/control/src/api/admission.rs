@@ -1,7 +1,7 @@
 //! Every request passes the admission layer before its body is read. [`admit`] takes three steps:
 //!
 //! 1. If this node does not know the request's token or session, it catches up with the cluster.
-//! 2. It refuses a sender to whom the service is not open ([`Access`]).
+//! 2. It rejects a sender to whom the service is not open ([`Access`]).
 //! 3. It limits the time in which the message must arrive.
 
 use std::{net::IpAddr, sync::Arc};
@@ -117,7 +117,7 @@ fn read_call_of_known_caller(core: &Core, access: Access, head: &Parts) -> Optio
 /// An unknown token may have been made at another node a moment ago, and is then just as valid here. The rate limits
 /// bound how often this node catches up for one, and a caller above the limit is told to wait.
 ///
-/// An expired token takes the same path as an unknown one, so that the time until the refusal does not tell them apart.
+/// An expired token takes the same path as an unknown one, so that the time until the rejection does not tell them apart.
 async fn catch_up_for_unknown_token(core: &Core, access: Access, head: &Parts) -> Result<(), PublicError> {
     let Some(token) = read_token(&head.headers).filter(|_| core.is_open()) else { return Ok(()) };
     let session = if matches!(access, Access::Browsers) { read_session(&head.headers) } else { None };
@@ -175,15 +175,15 @@ pub(crate) fn check_open(core: &Core) -> Result<(), PublicError> {
     Err(PublicError::new(ErrorKind::Unavailable, "this control node is not ready yet: try another node, or check its /readyz"))
 }
 
-/// Refuses a caller whom this node's state does not know. Each operation identifies its caller again, on the state that it works with.
+/// Rejects a caller whom this node's state does not know. Each operation identifies its caller again, on the state that it works with.
 pub(crate) fn check_caller(core: &Core, call: &Call, extensions: &Extensions) -> Result<(), PublicError> {
     check_open(core)?;
     if let Some(OverLimit(error)) = extensions.get() {
         return Err(error.clone());
     }
     let known = Caller::identify(&core.consensus.local_state(), call, core.now()).map(drop);
-    // Note refusals of expired tokens, because their owner is known. Unknown callers are not noted.
-    known.inspect_err(|error| audit::note_refusal(core, call, "door", error))
+    // Note rejections of expired tokens, because their owner is known. Unknown callers are not noted.
+    known.inspect_err(|error| audit::note_rejection(core, call, "door", error))
 }
 
 fn identify_node(core: &Core, peer: Option<&Peer>) -> Option<CallingNode> {
@@ -194,7 +194,7 @@ fn identify_node(core: &Core, peer: Option<&Peer>) -> Option<CallingNode> {
 }
 
 /// A caller may announce a message and then send it late, or never. So a message has as long to arrive as a request may take. After that
-/// the call is refused, and its place and memory are free again.
+/// the call is rejected, and its place and memory are free again.
 fn limit_arrival(core: &Core, body: Body) -> Body {
     let within = core.request_timeout;
     let late = move || {

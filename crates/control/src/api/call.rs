@@ -56,7 +56,7 @@ pub(crate) struct Call {
     pub(crate) browser: Option<Browser>,
     /// The limits for strangers count by this address.
     pub(crate) address: Option<IpAddr>,
-    /// The operation that runs needs this. Before one runs, every check of a right refuses.
+    /// The operation that runs needs this. Before one runs, every check of a right rejects.
     pub(crate) need: Option<Need>,
     /// The audit log keeps this.
     pub(crate) origin: Origin,

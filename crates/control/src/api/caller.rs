@@ -88,13 +88,13 @@ impl Caller {
         }
     }
 
-    /// Refuses a token that has no other role than `backup` before its call begins. Most operations look up their target first, and count
+    /// Rejects a token that has no other role than `backup` before its call begins. Most operations look up their target first, and count
     /// on every role to read metadata.
     fn confine_backup(rights: &Rights, call: &Call) -> Result<(), PublicError> {
         let only_saves = !rights.grants().is_empty() && rights.grants().iter().all(|grant| grant.role == state::Role::Backup);
         match call.need {
-            Some(Need::Everywhere(right)) if only_saves && right != Right::SaveSnapshots => Err(Self::refusal(right, "the whole cluster")),
-            Some(Need::Of(right) | Need::Somewhere(right)) if only_saves => Err(Self::refusal(right, "the cluster, an account or a store")),
+            Some(Need::Everywhere(right)) if only_saves && right != Right::SaveSnapshots => Err(Self::rejection(right, "the whole cluster")),
+            Some(Need::Of(right) | Need::Somewhere(right)) if only_saves => Err(Self::rejection(right, "the cluster, an account or a store")),
             _ => Ok(()),
         }
     }
@@ -176,7 +176,7 @@ impl Caller {
         self.needs.ok_or_else(|| PublicError::new(ErrorKind::Internal, message))
     }
 
-    /// Refuses a caller who has the right that its call needs nowhere. For all others, a list shows what lies within their reach.
+    /// Rejects a caller who has the right that its call needs nowhere. For all others, a list shows what lies within their reach.
     pub(crate) fn require_somewhere(&self) -> Result<(), PublicError> {
         let right = self.needed_right()?;
         let is_relevant = |grant: &&Grant| self.may(right, grant.scope) || self.rights.has_role(right, grant.scope);
@@ -185,12 +185,12 @@ impl Caller {
             None if self.may(right, GrantScope::Cluster) => Ok(()),
             None => {
                 self.trace_reach(GrantScope::Cluster);
-                Err(Self::refusal(right, "the cluster, an account or a store"))
+                Err(Self::rejection(right, "the cluster, an account or a store"))
             }
         }
     }
 
-    /// Refuses a caller who lacks the right that its call needs on `target`. For a change this only saves work, because `apply` checks
+    /// Rejects a caller who lacks the right that its call needs on `target`. For a change this only saves work, because `apply` checks
     /// again. For a read it is the only check.
     pub(crate) fn require(&self, target: GrantScope) -> Result<(), PublicError> {
         self.require_right(self.needed_right()?, target)
@@ -212,11 +212,11 @@ impl Caller {
             GrantScope::Account(_) => "this account",
             GrantScope::Store(..) => "this store",
         };
-        Err(Self::refusal(right, place))
+        Err(Self::rejection(right, place))
     }
 
     /// Says which role a caller lacks.
-    fn refusal(right: Right, place: &str) -> PublicError {
+    fn rejection(right: Right, place: &str) -> PublicError {
         // The last role of the table that may do it has the least power.
         let needed = right.roles().iter().last().map_or_else(
             || "only cluster nodes have this permission".to_owned(),
@@ -249,7 +249,7 @@ impl Caller {
 }
 
 impl Core {
-    /// Identifies the caller and runs `find`. The local state comes first, because everything in it is committed. If that refuses the
+    /// Identifies the caller and runs `find`. The local state comes first, because everything in it is committed. If that rejects the
     /// request, the newest state decides, because something may be missing only here. A node without a majority does not know the newest
     /// state, and says so.
     ///
@@ -268,7 +268,7 @@ impl Core {
                 return on(&self.newest_state_for(call).await?);
             }
             match on(&self.consensus.local_state()) {
-                // The local state may be behind, so it refuses only requests that are wrong in themselves. A caller that it does not know
+                // The local state may be behind, so it rejects only requests that are wrong in themselves. A caller that it does not know
                 // may be known by now. One that it knows may be revoked, and must not learn from the error what this node holds.
                 Err(error) if !matches!(error.kind, ErrorKind::InvalidArgument | ErrorKind::TooLarge) => {
                     on(&self.newest_state_for(call).await?)
@@ -334,7 +334,7 @@ impl Core {
     }
 }
 
-/// Refuses a call without a usable credential, before it costs a look at the state or the log.
+/// Rejects a call without a usable credential, before it costs a look at the state or the log.
 fn require_credential(call: &Call) -> Result<(), PublicError> {
     match call.credential {
         Credential::None | Credential::Malformed => Err(Caller::unknown()),

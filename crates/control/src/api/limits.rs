@@ -1,14 +1,14 @@
 //! Limits how often one caller may do something that costs others. Changes are counted by token. Unknown tokens are counted by the address
 //! that sends them, and all together.
 //!
-//! Each limit is a leaky bucket (GCRA, from the library `governor`) in this node's memory alone, so a refusal touches neither the log nor
+//! Each limit is a leaky bucket (GCRA, from the library `governor`) in this node's memory alone, so a rejection touches neither the log nor
 //! another node. The library's own tables grow without bound, so the table is ours ([`Buckets`]).
 //!
 //! **Invariants**
-//! 1. A token that this node knows is never refused because of unknown tokens, whoever sends those.
+//! 1. A token that this node knows is never rejected because of unknown tokens, whoever sends those.
 //! 2. The tables are bounded. A full one forgets the half of its keys that have used least of their limit. The limit for all addresses
 //!    together still holds then.
-//! 3. A refusal says when to ask again.
+//! 3. A rejection says when to ask again.
 
 use std::{
     collections::BTreeMap,
@@ -119,7 +119,7 @@ impl RateLimits {
     }
 }
 
-/// Takes one of a limited number of places, or refuses the call as busy.
+/// Takes one of a limited number of places, or rejects the call as busy.
 pub(crate) fn take_place(places: &Arc<Semaphore>, busy: &str, retry_after: Duration) -> Result<OwnedSemaphorePermit, PublicError> {
     places.clone().try_acquire_owned().map_err(|_| PublicError::new(ErrorKind::Busy, busy).with_retry_after(retry_after))
 }
@@ -218,9 +218,9 @@ mod tests {
 
     #[track_caller]
     fn waits(result: Result<(), PublicError>) -> Duration {
-        let refused = result.unwrap_err();
-        assert_eq!(refused.kind, ErrorKind::Busy);
-        refused.retry_after.expect("a refusal says when to ask again")
+        let rejected = result.unwrap_err();
+        assert_eq!(rejected.kind, ErrorKind::Busy);
+        rejected.retry_after.expect("a refusal says when to ask again")
     }
 
     #[test]
@@ -262,7 +262,7 @@ mod tests {
         for _ in 0..100 {
             waits(limits.count_unknown_token(address(1)));
         }
-        // Attempts that were refused for one address do not count towards the total.
+        // Attempts that were rejected for one address do not count towards the total.
         for number in 2..7 {
             limits.count_unknown_token(address(number)).unwrap();
         }

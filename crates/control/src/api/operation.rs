@@ -200,7 +200,7 @@ async fn run_attached<M, R>(operation: &'static Operation<M, R>, core: Arc<Core>
     match &result {
         Ok(_) if operation.notes_success => audit::note_read(&core, &call, name),
         Ok(_) => {}
-        Err(error) => audit::note_refusal(&core, &call, name, error),
+        Err(error) => audit::note_rejection(&core, &call, name, error),
     }
     result
 }
@@ -230,7 +230,7 @@ async fn run_change<M: Change, R: Message + Default>(
         run_detached(&core, name, work.inspect(|_| drop(place)).boxed()).await
     }
     .await;
-    record_outcome(&core, name, &received, started, result).inspect_err(|error| audit::note_refusal(&core, &received, name, error))
+    record_outcome(&core, name, &received, started, result).inspect_err(|error| audit::note_rejection(&core, &received, name, error))
 }
 
 fn encode_request<M: Message>(
@@ -278,7 +278,7 @@ fn record_outcome<R>(
     metrics::counter!("cinnabar_control_calls_total", "operation" => operation, "outcome" => outcome).increment(1);
     metrics::histogram!("cinnabar_control_call_seconds", "operation" => operation).record((core.clock.monotonic() - started).as_secs_f64());
     result.map_err(|error| {
-        // Log what a known caller was refused. Refusals of strangers are only counted, because they would fill the log.
+        // Log what a known caller was rejected. Rejections of strangers are only counted, because they would fill the log.
         if error.kind == ErrorKind::Denied {
             tracing::info!(operation, request = call.origin.request, "permission denied");
         }

@@ -6,11 +6,11 @@
 //!
 //! **Invariants**
 //! 1. Every answer carries the request's id. Except for the OpenAPI description, it is an envelope whose `success` agrees with the status.
-//! 2. A path without a route gets 404 with code 7003, unless it belongs to a part of Cloudflare's platform that is refused by name. A
+//! 2. A path without a route gets 404 with code 7003, unless it belongs to a part of Cloudflare's platform that is rejected by name. A
 //!    node never answers 404 because it cannot know something.
 //! 3. No rule lives here: `operations` and `apply` decide what is allowed.
 //!
-//! **Failure**: the size of a request and the time to send it are limited. What exceeds a limit is refused before it is parsed.
+//! **Failure**: the size of a request and the time to send it are limited. What exceeds a limit is rejected before it is parsed.
 
 mod advice;
 mod answer;
@@ -107,7 +107,7 @@ pub(crate) fn router(core: &Arc<Core>) -> Router {
         }
         routes.clone().oneshot(request)
     });
-    // `Ask` checks the caller, so that a refusal comes in an envelope.
+    // `Ask` checks the caller, so that a rejection comes in an envelope.
     guard_routes(core, Access::Rest, routes)
 }
 
@@ -167,15 +167,15 @@ async fn no_route(State(core): State<Arc<Core>>, request: Request) -> Response {
         return tonic::Status::unimplemented("this control node does not implement this gRPC method").into_http::<axum::body::Body>();
     }
     let path = request.uri().path();
-    let refusal = missing::refuse_path(path).unwrap_or_else(|| Failure::no_route(path));
+    let rejection = missing::reject_path(path).unwrap_or_else(|| Failure::no_route(path));
     body::discard(&core, request.into_body()).await;
-    refusal.into_response()
+    rejection.into_response()
 }
 
 async fn no_method(State(core): State<Arc<Core>>, request: Request) -> Response {
-    let refusal = missing::refuse_path(request.uri().path()).unwrap_or_else(|| Failure::no_method(request.method()));
+    let rejection = missing::reject_path(request.uri().path()).unwrap_or_else(|| Failure::no_method(request.method()));
     body::discard(&core, request.into_body()).await;
-    refusal.into_response()
+    rejection.into_response()
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! A [`Filter`] selects the entries that are asked for, and a [`Sight`] those that the caller may see.
 
-use state::{AuditEntry, AuditOutcome, AuditPrincipal, CallRow, CommandKind, GrantScope, NotedPrincipal, RefusalKind, State};
+use state::{AuditEntry, AuditOutcome, AuditPrincipal, CallRow, CommandKind, GrantScope, NotedPrincipal, RejectionKind, State};
 use types::{AccountId, RequestId, SecretId, SecretName, StoreId, StoreName, TokenId, UnixMillis};
 use wire::{
     PublicError,
@@ -74,30 +74,30 @@ fn roles_in(entry: &AuditEntry) -> impl Iterator<Item = GrantScope> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
     Done,
-    Refused,
+    Rejected,
     Noted,
-    Kind(RefusalKind),
+    Kind(RejectionKind),
 }
 
 impl Outcome {
     fn parse(text: &str) -> Result<Self, FieldError> {
         match text {
             "done" => Ok(Self::Done),
-            "refused" => Ok(Self::Refused),
+            "refused" => Ok(Self::Rejected),
             "noted" => Ok(Self::Noted),
-            _ => RefusalKind::ALL.into_iter().find(|kind| kind.name() == text).map(Self::Kind).ok_or_else(|| {
-                let kinds = RefusalKind::ALL.map(RefusalKind::name).join(", ");
+            _ => RejectionKind::ALL.into_iter().find(|kind| kind.name() == text).map(Self::Kind).ok_or_else(|| {
+                let kinds = RejectionKind::ALL.map(RejectionKind::name).join(", ");
                 FieldError::new("filter.outcome", format_args!("must be done, refused, noted or an error kind ({kinds})"))
             }),
         }
     }
 
-    fn matches(self, refused: Option<RefusalKind>) -> bool {
+    fn matches(self, rejected: Option<RejectionKind>) -> bool {
         match self {
-            Self::Done => refused.is_none(),
-            Self::Refused => refused.is_some(),
+            Self::Done => rejected.is_none(),
+            Self::Rejected => rejected.is_some(),
             Self::Noted => false,
-            Self::Kind(kind) => refused == Some(kind),
+            Self::Kind(kind) => rejected == Some(kind),
         }
     }
 }
@@ -270,8 +270,8 @@ impl Filter {
 
     fn matches(&self, entry: &AuditEntry) -> bool {
         let (target, detail) = (&entry.target, entry.detail.as_ref());
-        let refused = match &entry.outcome {
-            AuditOutcome::Refused(refusal) => Some(refusal.kind),
+        let rejected = match &entry.outcome {
+            AuditOutcome::Rejected(rejection) => Some(rejection.kind),
             AuditOutcome::Done { .. } | AuditOutcome::Noted { .. } => None,
         };
         let token = |wanted: TokenId| {
@@ -289,7 +289,7 @@ impl Filter {
                 || entry.copied_from().map(|(store, _)| *store) == self.store
                 || roles_in(entry).any(|scope| matches!(scope, GrantScope::Store(_, id) if Some(id) == self.store)))
             && self.secret.as_ref().is_none_or(secret)
-            && self.outcome.is_none_or(|outcome| outcome.matches(refused))
+            && self.outcome.is_none_or(|outcome| outcome.matches(rejected))
             && matches_if_set(self.request, entry.request)
             && self.matches_origin(&entry.origin.peer, &entry.origin.request)
     }
@@ -301,7 +301,7 @@ impl Filter {
             && matches_if_set(self.account, row.account)
             && matches_if_set(self.store, row.store)
             && self.secret.is_none()
-            && self.outcome.is_none_or(|outcome| outcome == Outcome::Noted || outcome.matches(row.refused))
+            && self.outcome.is_none_or(|outcome| outcome == Outcome::Noted || outcome.matches(row.rejected))
             && self.request.is_none()
             && self.matches_origin(&row.peer, &row.request)
     }

@@ -1,7 +1,7 @@
-//! The audit log also says what known callers read, and what the admission layer refused them. These calls make no command. So this node
+//! The audit log also says what known callers read, and what the admission layer rejected them. These calls make no command. So this node
 //! counts them, and writes the counts to the audit log as notes.
 //!
-//! A call adds to a row of a bounded table in memory. The table becomes a note ([`CallNotes`]) once a second if a call was refused, and
+//! A call adds to a row of a bounded table in memory. The table becomes a note ([`CallNotes`]) once a second if a call was rejected, and
 //! once a minute if there were only reads. The notes of a node form a chain. A note is first appended to the spool, which is a log in the
 //! node's data folder. Then it is proposed as one command ([`CommandBody::NoteCalls`]), and then dropped from the spool.
 //!
@@ -19,7 +19,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use seams::{Disk, mutation, mutation::Mutation};
-use state::{CallNotes, CallRow, Command, CommandBody, CommandKind, GrantScope, NotedPrincipal, Principal, RefusalKind, RequestKey};
+use state::{CallNotes, CallRow, Command, CommandBody, CommandKind, GrantScope, NotedPrincipal, Principal, RejectionKind, RequestKey};
 use storage::{Drive, LogError, LogOptions, LogReader, LogWriter, completion};
 use types::{Hash, PrincipalName, RequestId, TokenId};
 use wire::{ErrorKind, PublicError};
@@ -35,17 +35,17 @@ const FOLDER: &str = "notes";
 const SPOOL_MAX: u64 = 512;
 /// The spool's segments are small, so that dropped notes free their space.
 const SEGMENT_BYTES: u64 = 256 << 10;
-/// The node waits this long between two notes while calls are refused, and between two commands.
+/// The node waits this long between two notes while calls are rejected, and between two commands.
 const NOTE_EVERY: Duration = Duration::from_secs(1);
 /// A note of reads alone waits for this many of those pauses, which is a minute.
 const READS_WAIT: u32 = 60;
 
-/// Selects the refusals that are noted: the caller may not do something, or may not know of it.
-const fn noted_refusal(kind: ErrorKind) -> Option<RefusalKind> {
+/// Selects the rejections that are noted: the caller may not do something, or may not know of it.
+const fn noted_rejection(kind: ErrorKind) -> Option<RejectionKind> {
     match kind {
-        ErrorKind::Denied => Some(RefusalKind::Denied),
-        ErrorKind::NotFound => Some(RefusalKind::NotFound),
-        ErrorKind::Unauthenticated => Some(RefusalKind::Unauthenticated),
+        ErrorKind::Denied => Some(RejectionKind::Denied),
+        ErrorKind::NotFound => Some(RejectionKind::NotFound),
+        ErrorKind::Unauthenticated => Some(RejectionKind::Unauthenticated),
         _ => None,
     }
 }
@@ -70,9 +70,9 @@ pub(crate) fn note_read(core: &Core, call: &Call, operation: &'static str) {
     count_call(core, call, operation, None);
 }
 
-/// Notes a refusal, unless the call has made a command. A command has an entry of its own.
-pub(crate) fn note_refusal(core: &Core, call: &Call, operation: &'static str, error: &PublicError) {
-    if let Some(kind) = noted_refusal(error.kind)
+/// Notes a rejection, unless the call has made a command. A command has an entry of its own.
+pub(crate) fn note_rejection(core: &Core, call: &Call, operation: &'static str, error: &PublicError) {
+    if let Some(kind) = noted_rejection(error.kind)
         && !mutation::is_on(Mutation::RefusalUnnoted)
     {
         // Asking whether a visible secret has a rollout is an ordinary read.
@@ -91,10 +91,10 @@ pub(crate) fn note_start_by_recovery_key(core: &Core) {
 /// Notes a person whom the provider has authenticated, but no rule admits. They have no token, so its id is zero.
 pub(crate) fn note_denied_sign_in(core: &Core, call: &Call, name: PrincipalName) {
     let principal = NotedPrincipal::Operator { token: TokenId::from_bytes([0; 16]), name };
-    core.audit.notes.count((principal, "logins.create", None, None, Some(RefusalKind::Denied)), core.clock.wall(), &call.origin);
+    core.audit.notes.count((principal, "logins.create", None, None, Some(RejectionKind::Denied)), core.clock.wall(), &call.origin);
 }
 
-fn count_call(core: &Core, call: &Call, operation: &'static str, refused: Option<RefusalKind>) {
+fn count_call(core: &Core, call: &Call, operation: &'static str, rejected: Option<RejectionKind>) {
     let Trace { reach, audited_elsewhere } = *call.lock_trace();
     if audited_elsewhere {
         return;
@@ -105,7 +105,7 @@ fn count_call(core: &Core, call: &Call, operation: &'static str, refused: Option
         Some(GrantScope::Account(account)) => (Some(account), None),
         Some(GrantScope::Store(account, store)) => (Some(account), Some(store)),
     };
-    core.audit.notes.count((principal, operation, account, store, refused), core.clock.wall(), &call.origin);
+    core.audit.notes.count((principal, operation, account, store, rejected), core.clock.wall(), &call.origin);
 }
 
 /// Notes that wait on this node's disk until the audit log takes them. Note `n` is at index `n - 1`.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use state::{
     AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditTarget, CallRow, ChangePhase, Grant, GrantScope, MemberChange, Permission,
-    RefusalKind, State,
+    RejectionKind, State,
 };
 use types::SecretId;
 use wire::v1;
@@ -42,11 +42,11 @@ pub(crate) fn entry(entry: &AuditEntry, stored: &Bytes, with_stored: bool) -> v1
             shown.outcome = "done".to_owned();
             shown.position = Some((*position).into());
         }
-        AuditOutcome::Refused(refusal) => {
+        AuditOutcome::Rejected(rejection) => {
             shown.outcome = "refused".to_owned();
-            shown.refusal = refusal.kind.name().to_owned();
-            shown.message = refusal.to_string();
-            if let Some((reason, arguments)) = refusal.reason() {
+            shown.refusal = rejection.kind.name().to_owned();
+            shown.message = rejection.to_string();
+            if let Some((reason, arguments)) = rejection.reason() {
                 (shown.reason, shown.arguments) = (reason, arguments.clone());
             }
         }
@@ -158,7 +158,7 @@ fn call(row: &CallRow) -> v1::AuditCall {
         call: row.call.clone(),
         account_id: text(row.account),
         store_id: text(row.store),
-        refusal: row.refused.map(RefusalKind::name).unwrap_or_default().to_owned(),
+        refusal: row.rejected.map(RejectionKind::name).unwrap_or_default().to_owned(),
         count: row.count,
         first_ms: row.times.0.get(),
         last_ms: row.times.1.get(),

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use state::{CallRow, NOTE_ROWS_MAX, NOTE_TEXT_BYTES_MAX, NotedPrincipal, Origin, RefusalKind};
+use state::{CallRow, NOTE_ROWS_MAX, NOTE_TEXT_BYTES_MAX, NotedPrincipal, Origin, RejectionKind};
 use tokio::sync::Notify;
 use types::{AccountId, StoreId, UnixMillis};
 
 /// Calls are alike if all of these are equal.
-pub(super) type RowKey = (NotedPrincipal, &'static str, Option<AccountId>, Option<StoreId>, Option<RefusalKind>);
+pub(super) type RowKey = (NotedPrincipal, &'static str, Option<AccountId>, Option<StoreId>, Option<RejectionKind>);
 
 struct Count {
     count: u64,
@@ -66,19 +66,19 @@ impl Notes {
         self.table.lock().rows.is_empty()
     }
 
-    /// Takes all rows out of the table if it is time for a note. That is at once after a refusal, and otherwise if `reads` is set.
+    /// Takes all rows out of the table if it is time for a note. That is at once after a rejection, and otherwise if `reads` is set.
     pub(super) fn take(&self, reads: bool) -> Option<(Vec<CallRow>, u64)> {
         let mut table = self.table.lock();
         if table.rows.is_empty() || !(reads || table.is_urgent) {
             return None;
         }
         let Table { rows, left_out, .. } = std::mem::take(&mut *table);
-        let row = |((principal, call, account, store, refused), count): (RowKey, Count)| CallRow {
+        let row = |((principal, call, account, store, rejected), count): (RowKey, Count)| CallRow {
             principal,
             call: call.to_owned(),
             account,
             store,
-            refused,
+            rejected,
             count: count.count,
             times: count.times,
             peer: count.peer,

@@ -78,7 +78,7 @@ pub(crate) const FIRST_OPERATOR: &str = "first-operator";
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
     #[error("could not {what}: {message}")]
-    Refused {
+    Rejected {
         /// The purpose of the command, such as "found the cluster".
         what: &'static str,
         message: String,
@@ -122,8 +122,8 @@ pub enum BootstrapError {
     Name(#[from] NameError),
 }
 
-fn refused_to(what: &'static str) -> impl Fn(PublicError) -> BootstrapError {
-    move |error| BootstrapError::Refused { what, message: error.message }
+fn rejection_for(what: &'static str) -> impl Fn(PublicError) -> BootstrapError {
+    move |error| BootstrapError::Rejected { what, message: error.message }
 }
 
 /// Everything that founding a cluster needs, apart from the file that `cluster init` left.
@@ -184,7 +184,7 @@ pub(crate) async fn found_cluster(core: &Core, ground: FoundingOptions<'_>) -> R
     };
     core.propose(&own_call(core), Principal::System, CommandBody::InitCluster(Box::new(init)))
         .await
-        .map_err(refused_to("bootstrap the cluster"))?;
+        .map_err(rejection_for("bootstrap the cluster"))?;
     core.node_keys.forget_founding().await?;
     tracing::info!(cluster = %core.cluster, "bootstrapped a new cluster");
     Ok(())
@@ -207,10 +207,10 @@ pub(crate) async fn register(core: &Core, nodes: &[NewNode]) -> Result<(), Boots
     let own = Principal::Node { node: core.node };
     let call = own_call(core);
     for node in nodes {
-        let known = core.consensus.local_state().node_even_former(node.id).map_err(damaged).map_err(refused_to("register a node"))?;
+        let known = core.consensus.local_state().node_even_former(node.id).map_err(damaged).map_err(rejection_for("register a node"))?;
         match known {
             None => {
-                core.propose(&call, own, CommandBody::RegisterNode { node: node.clone() }).await.map_err(refused_to("register a node"))?;
+                core.propose(&call, own, CommandBody::RegisterNode { node: node.clone() }).await.map_err(rejection_for("register a node"))?;
                 tracing::info!(node = %node.id, name = %node.name, "registered a node");
             }
             Some(record) if record.public_key != node.public_key && !has_replaced_keys(core, node.id) => {

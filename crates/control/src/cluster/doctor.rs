@@ -214,7 +214,7 @@ fn describe_failing_jobs(core: &Core, scrub_failure: Option<&str>) -> String {
     }
 }
 
-/// Tries a write, because a file system that refuses writes after an error does not always call itself read-only.
+/// Tries a write, because a file system that rejects writes after an error does not always call itself read-only.
 fn is_writable(folder: &Path) -> bool {
     let probe = folder.join("probe");
     let written = fs::write(&probe, [1]);

@@ -41,7 +41,7 @@ const APPLIED_WITHIN: Duration = Duration::from_secs(1);
 /// The reason why a node, or every node, has not done the request.
 enum HandOverError {
     /// Unless the node is only locked, its reason holds at every node.
-    Refused(PublicError),
+    Rejected(PublicError),
     /// The answer of this node was lost, so the request may have been done there.
     Lost(NodeId, String),
     NotTaken,
@@ -66,7 +66,7 @@ pub(crate) async fn hand_over<M: Message, R: Message + Default>(
             timeout(&*core.clock, APPLIED_WITHIN.min(call.time_left(&core)), core.newest_state()).await;
             Ok(reply)
         }
-        Err(HandOverError::Refused(error)) => Err(error),
+        Err(HandOverError::Rejected(error)) => Err(error),
         Err(HandOverError::Lost(node, reason)) => Err(explain_lost_answer(node, &reason)),
         Err(HandOverError::NotTaken) => Err(PublicError::new(
             ErrorKind::Locked,
@@ -91,7 +91,7 @@ pub(crate) async fn hand_to_leader<M: Message, R: Message + Default>(
     };
     let nodes = rank_members(core).into_iter().filter(|(node, _)| *node == leader).collect();
     ask_in_turn(core, call, token, nodes, operation, message, false).await.map_err(|undone| match undone {
-        HandOverError::Refused(error) => error,
+        HandOverError::Rejected(error) => error,
         HandOverError::Lost(node, reason) => explain_lost_answer(node, &reason),
         HandOverError::NotTaken => PublicError::new(ErrorKind::Unavailable, "this node cannot reach the leader, so nothing was changed"),
     })
@@ -115,7 +115,7 @@ pub(crate) async fn remove_this_node(
     };
     let message = v1::ClusterRemoveRequest { node: core.node.to_string(), force };
     ask_in_turn(core, call, token, rank_members(core), operation, message, true).await.map_err(|undone| match undone {
-        HandOverError::Refused(error) => error,
+        HandOverError::Rejected(error) => error,
         HandOverError::Lost(node, reason) => {
             let message = format!(
                 "the request to remove this node was forwarded to node {node}, which did not respond ({reason}): run the same command \
@@ -169,9 +169,9 @@ async fn ask_in_turn<M: Message, R: Message + Default>(
         match ask_node(core, node, &address, request, within).await {
             Ok(reply) => {
                 metrics::counter!("cinnabar_control_handed_over_total").increment(1);
-                return R::decode(reply).map_err(|_| HandOverError::Refused(unreadable("response")));
+                return R::decode(reply).map_err(|_| HandOverError::Rejected(unreadable("response")));
             }
-            Err(HandOverError::Refused(error)) if error.kind == ErrorKind::Locked => {}
+            Err(HandOverError::Rejected(error)) if error.kind == ErrorKind::Locked => {}
             Err(HandOverError::NotTaken) => {}
             Err(lost @ HandOverError::Lost(..)) if again => undone = lost,
             Err(last) => return Err(last),
@@ -203,7 +203,7 @@ async fn ask_node(core: &Core, node: NodeId, address: &str, request: HandOverReq
     match answer.map(|reply| reply.into_inner().outcome).map_err(|status| classify_failure(node, &status)) {
         Ok(Some(Outcome::Reply(reply))) => Ok(reply),
         Ok(Some(Outcome::Error(detail))) => {
-            Err(HandOverError::Refused(v1::ErrorDetail::decode(detail).map_or_else(|_| unreadable("error"), PublicError::from_detail)))
+            Err(HandOverError::Rejected(v1::ErrorDetail::decode(detail).map_or_else(|_| unreadable("error"), PublicError::from_detail)))
         }
         Ok(None) => Err(HandOverError::Lost(node, "empty response".to_owned())),
         Err(PeerError::Unreachable { reason, .. }) => {

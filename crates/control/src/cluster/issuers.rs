@@ -45,7 +45,7 @@ impl Identified {
     }
 }
 
-/// Identifies the holder of a token. The local state comes first. If that refuses the token, the newest one decides.
+/// Identifies the holder of a token. The local state comes first. If that rejects the token, the newest one decides.
 pub(crate) async fn identify_holder(
     core: &Arc<Core>,
     call: &Call,

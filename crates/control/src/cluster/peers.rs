@@ -8,9 +8,9 @@
 //!    This is checked again for every message of a stream. The caller checks the same about the other node when it connects.
 //! 2. Invariant 1 has one exception. A node that was off does not know which nodes were registered meanwhile. If it has had no leader for a
 //!    while, it accepts entries, votes and snapshots from an unknown node, but nothing else, and only if the CA certified that node as a
-//!    control node ([`Standing::Vouched`]). It always refuses a node that it knows as revoked. A sole voter accepts only a
+//!    control node ([`Standing::Vouched`]). It always rejects a node that it knows as revoked. A sole voter accepts only a
 //!    report from such a node ([`Standing::Witness`]), which can stop it but not change its state.
-//! 3. A node refuses messages for another node or cluster. So it does no harm if an address now belongs to another node.
+//! 3. A node rejects messages for another node or cluster. So it does no harm if an address now belongs to another node.
 //!
 //! **Concurrency**: each peer has one connection for entries, one for heartbeats and votes, one for forwarded calls, and one for snapshot
 //! files and uploads. So none of these can delay another. Each connection is opened when it is first used.

@@ -109,7 +109,7 @@ async fn complete_envelopes(core: &Core, served: Option<NodeId>) -> Result<(), P
     for (domain, epoch) in core.ring.epochs() {
         let mut after = served;
         loop {
-            // Read the state anew for each command: `apply` refuses an envelope for a node that has left meanwhile.
+            // Read the state anew for each command: `apply` rejects an envelope for a node that has left meanwhile.
             let state = core.consensus.local_state();
             if state.kek_epoch(&domain, epoch).map_err(damaged)?.is_none_or(|record| record.state == KekState::Destroyed) {
                 break;

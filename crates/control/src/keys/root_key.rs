@@ -37,7 +37,7 @@ pub(crate) fn list_blockers(core: &Core, state: &State) -> Result<Vec<String>, P
         blockers.push(format!("the feature level is {level}, not {needed}"));
     } else if blockers.is_empty() {
         let rehearsed = state.rehearse_body(Principal::Node { node: core.node }, &CommandBody::RetireRootKey, core.now());
-        blockers.extend(convert_judgement(rehearsed).err().map(|refusal| refusal.message));
+        blockers.extend(convert_judgement(rehearsed).err().map(|rejection| rejection.message));
     }
     Ok(blockers)
 }

@@ -168,7 +168,7 @@ async fn add_recovery_slot(core: &Core) {
 /// Shows in `/readyz` when callers are turned away, and when no snapshot file can be written. The node goes on in both cases.
 fn watch_trouble(core: Arc<Core>, (accepting, entrance): (Check, Entrance), snapshot_file: Check) {
     core.jobs.clone().watch(Job::new("check_resources", LOOK_EVERY), move || {
-        match entrance.describe_recent_refusals() {
+        match entrance.describe_recent_rejections() {
             None => accepting.ready(),
             Some(why) => accepting.ready_with_limits(why),
         }

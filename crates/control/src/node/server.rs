@@ -380,7 +380,7 @@ impl Control {
         }
     }
 
-    /// Hands leadership over, refuses new work, ends streams, and waits up to `deadline` for work that was accepted. Then stops the voter
+    /// Hands leadership over, rejects new work, ends streams, and waits up to `deadline` for work that was accepted. Then stops the voter
     /// and its disk threads. Returns true if everything ended in time.
     pub async fn shutdown(&self, deadline: Duration) -> bool {
         doctor::wait_for_last_report(&self.core).await;

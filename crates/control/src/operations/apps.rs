@@ -16,7 +16,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{damaged, from_refusal},
+    error::{damaged, from_rejection},
 };
 
 pub(crate) static CREATE_APP: Operation<v1::CreateAppRequest, v1::CreateAppReply> =
@@ -82,7 +82,7 @@ fn plan_steps(
         let name: BindingName = parse::name("name", types::name_store_binding(name.as_str()))?;
         let taken = bindings.iter().find(|bound| bound.name == name.as_str());
         if taken.is_some_and(|taken| !taken.target_deleted) {
-            return Err(from_refusal(Reason::BindingExists { consumer, binding: name }.into()));
+            return Err(from_rejection(Reason::BindingExists { consumer, binding: name }.into()));
         }
         steps.push(CommandBody::Bind { consumer, name, store, target: BoundTo::Store(store), replace: taken.is_some() });
     }

@@ -34,7 +34,7 @@ pub(crate) async fn resolve_query(core: &Core, call: &Call, filter: Option<v1::A
     Ok(AuditQuery { sight, filter: wanted.resolve(state, caller)?, state: state.clone() })
 }
 
-/// Returns what the caller may read of the log, or refuses a caller who may read nothing.
+/// Returns what the caller may read of the log, or rejects a caller who may read nothing.
 pub(crate) fn require_sight(caller: &Caller) -> Result<Sight, PublicError> {
     let sight = Sight::for_caller(caller);
     if sight.is_empty() {

@@ -81,7 +81,7 @@ async fn bind(core: Arc<Core>, call: Call, message: v1::BindRequest) -> Result<v
     Ok(v1::BindReply { binding: Some(binding), receipt })
 }
 
-/// Explains why a binding was refused if the caller may bind, but the secret lacks the consumer's scope.
+/// Explains why a binding was rejected if the caller may bind, but the secret lacks the consumer's scope.
 async fn missing_scope(core: &Core, call: &Call, consumer: &ConsumerTarget, target: &BindTarget) -> Option<PublicError> {
     let BindTarget::Secret(target) = target else { return None };
     let found = core.find(call, |state, caller| {

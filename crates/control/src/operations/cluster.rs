@@ -34,7 +34,7 @@ const ELECTED_WITHIN: Duration = Duration::from_secs(3);
 fn not_changed(error: ChangeError) -> PublicError {
     let message = error.to_string();
     match error {
-        ChangeError::Refused { .. } => PublicError::new(ErrorKind::Precondition, message).with_reason(reason::MEMBERSHIP_REFUSED),
+        ChangeError::Rejected { .. } => PublicError::new(ErrorKind::Precondition, message).with_reason(reason::MEMBERSHIP_REFUSED),
         ChangeError::Behind { .. } => PublicError::new(ErrorKind::Unavailable, message),
         ChangeError::Unavailable { .. } => crate::error::no_majority(message),
         ChangeError::Unknown { .. } => PublicError::new(ErrorKind::DeadlineExceeded, message),
@@ -94,9 +94,9 @@ async fn fetch_overview(core: &Core) -> Result<Option<Overview>, PublicError> {
 /// Removes a node from the Raft cluster, and then from the signer set. If an earlier command stopped halfway, for example because the node
 /// that ran it died, this one finishes it.
 async fn remove_member(core: &Core, call: &Call, node: NodeId, force: bool) -> Result<(), PublicError> {
-    let refused = match core.consensus.remove(node, force).await {
+    let rejected = match core.consensus.remove(node, force).await {
         Ok(()) => None,
-        Err(error @ ChangeError::Refused { .. }) => {
+        Err(error @ ChangeError::Rejected { .. }) => {
             // Wait for the newest state, because this node's log then has the newest membership, too.
             core.newest_state().await?;
             if core.consensus.membership().is_member(node) {
@@ -110,7 +110,7 @@ async fn remove_member(core: &Core, call: &Call, node: NodeId, force: bool) -> R
     // A node hands its own removal over only while it still takes itself for a member. So if it is none any more, the answer to an earlier
     // attempt was lost.
     let done = signed || call.handed_over;
-    refused.filter(|_| !done).map_or(Ok(()), |error| Err(not_changed(error)))
+    rejected.filter(|_| !done).map_or(Ok(()), |error| Err(not_changed(error)))
 }
 
 fn member_ids(members: &Membership) -> impl Iterator<Item = NodeId> {

@@ -30,7 +30,7 @@ use crate::{
     },
 };
 
-/// Finds the consumer. Refuses callers who may not manage the consumers of its account.
+/// Finds the consumer. Rejects callers who may not manage the consumers of its account.
 fn find_managed(state: &State, caller: &Caller, target: &ConsumerTarget) -> Result<ConsumerRef, PublicError> {
     let consumer = resolve::consumer(state, caller, target)?;
     caller.require(GrantScope::Account(consumer.account))?;

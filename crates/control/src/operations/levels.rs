@@ -1,7 +1,7 @@
 //! The feature level in force, the levels that each node supports, and the step to the next level.
 //!
-//! `apply` refuses a level that a control node has not reported to support. The state does not say which edges are running. So the node
-//! that is asked checks the edges by their acknowledgements. If an edge connects later and supports less, the feed refuses it.
+//! `apply` rejects a level that a control node has not reported to support. The state does not say which edges are running. So the node
+//! that is asked checks the edges by their acknowledgements. If an edge connects later and supports less, the feed rejects it.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -21,7 +21,7 @@ use crate::{
     operations::write,
 };
 
-/// A refusal names at most this many nodes.
+/// A rejection names at most this many nodes.
 const NAMED_MAX: usize = 8;
 
 /// Lists the level that each node supports. Revoked nodes are left out.

@@ -43,7 +43,7 @@ use crate::{
 
 /// At most this many lists per process read every secret of a store at the same time.
 const SCANS_MAX: usize = 2;
-/// At most this many further lists wait for their turn. One more is refused as busy.
+/// At most this many further lists wait for their turn. One more is rejected as busy.
 const WAITING_MAX: usize = 64;
 /// Such a list sorts and shows at most this many entries, which bounds its memory.
 const DEPTH_MAX: u64 = 100_000;

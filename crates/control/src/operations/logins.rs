@@ -145,7 +145,7 @@ fn complete_claims<'a>(token: &mut ValidToken, redeemed: &'a provider::Redeemed)
     }
 }
 
-/// A login above the limits of its rule is refused here already, so that it adds nothing to the log.
+/// A login above the limits of its rule is rejected here already, so that it adds nothing to the log.
 async fn propose_login(core: &Core, call: &Call, login: NewLogin) -> Result<ReplyBody, PublicError> {
     let (principal, body) = (Principal::Node { node: core.node }, CommandBody::LogIn(Box::new(login)));
     let _place = take_place(&core.changes, "this node is busy with too many concurrent changes: try again", Duration::from_millis(50))?;

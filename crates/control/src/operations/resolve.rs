@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn call_without_a_declared_right_is_refused_whoever_calls() {
+    fn call_without_a_declared_right_is_rejected_whoever_calls() {
         let (world, mut call) = (World::new(1), Call::for_test(Credential::Token(TOKEN_HASH)));
         let (declared, known) = (Some(Need::Everywhere(Right::ReadCluster)), Some(Need::Known));
         for (need, expected) in [(declared, Ok(())), (None, Err(ErrorKind::Internal)), (known, Err(ErrorKind::Internal))] {

@@ -7,15 +7,15 @@
 //! - A repetition takes the number of an equal request that was done within the last [`WINDOW`], if its effect still holds ([`Effect`]).
 //!   What was created must exist, and what was deleted must be gone.
 //!
-//! Two first attempts are two requests, however equal they are. The second one is judged on its own, and refused because the name is taken
+//! Two first attempts are two requests, however equal they are. The second one is judged on its own, and rejected because the name is taken
 //! or nothing is there.
 //!
 //! The id never depends on a value. Ids are not secret, so a caller could find out the value by guessing. The keyed fingerprint of each
 //! remembered request shows whether a repetition brings the same value.
 //!
 //! Some changes depend on the current state of a secret: a rollback, a value with an expected version, an undelete. Done twice, such a
-//! change would undo or refuse itself. It is remembered in the same way. But if the secret has changed since, nobody can tell a repetition
-//! from a new request. It is then refused, and nothing is done.
+//! change would undo or reject itself. It is remembered in the same way. But if the secret has changed since, nobody can tell a repetition
+//! from a new request. It is then rejected, and nothing is done.
 //!
 //! **Left out**: changes that say what the result should be. Setting the same value twice does no harm. With a derived id, the third of
 //! three changes, back to the first value, would be taken for a repetition of the first.
@@ -109,7 +109,7 @@ pub(crate) static FIND_REQUEST_ID: Operation<CountedRequest, Option<RequestId>> 
 /// Returns the id under which the request is remembered. It is none if the request is not remembered.
 async fn find_request_id(core: Arc<Core>, call: Call, counted: CountedRequest) -> Result<Option<RequestId>, PublicError> {
     let (caller, state) = &core.identify_on_newest(&call).await?;
-    // If the target does not exist, the operation itself refuses the request.
+    // If the target does not exist, the operation itself rejects the request.
     let Ok(evidence) = counted.effect.read_evidence(state, caller) else { return Ok(None) };
     let (mut free, mut done, mut overtaken) = (None, None, false);
     for (number, id) in counted.ids() {
@@ -144,7 +144,7 @@ impl Effect {
             Self::Created(None) => Evidence::Created(None),
             Self::Created(Some(named)) => Evidence::Created(resolve::store(state, caller, &store_of(named)?).ok().map(|store| store.id)),
             Self::Deleted(named, secrets) => {
-                // This is more than one command takes, so the operation refuses it.
+                // This is more than one command takes, so the operation rejects it.
                 if secrets.len() > ITEMS_MAX {
                     return Ok(Evidence::Gone(false));
                 }
@@ -193,7 +193,7 @@ fn recorded_at(record: &RequestRecord) -> UnixMillis {
     UnixMillis::new(record.expires.get().saturating_sub(to_millis(REQUEST_AGE)))
 }
 
-/// Returns true if the effect of a remembered request still holds. A request that was refused is judged again.
+/// Returns true if the effect of a remembered request still holds. A request that was rejected is judged again.
 fn effect_holds(state: &State, evidence: &Evidence, record: &RequestRecord) -> Result<bool, PublicError> {
     let Ok(reply) = &record.result else { return Ok(false) };
     match (&reply.body, evidence) {

@@ -29,7 +29,7 @@ use crate::{
     },
     cluster::rotators::Rotation,
     core::Core,
-    error::{damaged, from_refusal},
+    error::{damaged, from_rejection},
     keys::SealingKey,
 };
 
@@ -117,7 +117,7 @@ async fn step(core: Arc<Core>, call: Call, message: v1::StepRotatorRequest) -> R
             Step::Abandon(abandon) => RotatorStep::Abandon { user: parse_user(&abandon.user)?, error: shorten(&abandon.error) },
             Step::Retire(user) => plan_retirement(&core, state, secret, user)
                 .map_err(damaged)?
-                .ok_or_else(|| from_refusal(Reason::RotationOvertaken.into()))?,
+                .ok_or_else(|| from_rejection(Reason::RotationOvertaken.into()))?,
             Step::Forget(user) => RotatorStep::Forget { user: parse_user(user)? },
             Step::Survey(survey) => RotatorStep::Survey(UserSurvey {
                 missing: parse_users(&survey.missing)?,

@@ -31,7 +31,7 @@ impl Search {
 pub(super) struct UnusedSince(UnixMillis);
 
 impl UnusedSince {
-    /// Refuses if the cluster has not recorded reads for that long, because somebody may delete secrets by this list.
+    /// Rejects if the cluster has not recorded reads for that long, because somebody may delete secrets by this list.
     pub(super) fn new(state: &State, now: UnixMillis, unused_for_ms: u64) -> Result<Self, PublicError> {
         let time = UnixMillis::new(now.get().saturating_sub(unused_for_ms));
         let message = match state.readers_since().map_err(damaged)? {

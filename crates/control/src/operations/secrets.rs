@@ -102,7 +102,7 @@ pub(super) fn changeable_secret(state: &State, caller: &Caller, target: &SecretT
 }
 
 /// Converts scopes to those that the cluster's feature level can store. Older levels have no scopes of stores: a secret that would follow
-/// its store gets `workers` there, which every store has, and a secret without any scope is refused.
+/// its store gets `workers` there, which every store has, and a secret without any scope is rejected.
 fn scopes_for_level(state: &State, scopes: SecretScopes) -> Result<SecretScopes, PublicError> {
     if state.feature_level().map_err(damaged)? >= CommandKind::EditStore.level() {
         return Ok(scopes);
@@ -117,7 +117,7 @@ fn scopes_for_level(state: &State, scopes: SecretScopes) -> Result<SecretScopes,
     }
 }
 
-/// Refuses an empty list, and one that is too long for a command, before any work is done for it.
+/// Rejects an empty list, and one that is too long for a command, before any work is done for it.
 fn check_count(field: &str, items: usize, when_empty: &str) -> Result<(), FieldError> {
     match items {
         0 => Err(FieldError::new(field, when_empty)),

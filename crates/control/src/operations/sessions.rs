@@ -15,7 +15,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{damaged, from_refusal, unexpected},
+    error::{damaged, from_rejection, unexpected},
     operations::write,
 };
 
@@ -47,7 +47,7 @@ async fn start(core: Arc<Core>, call: Call, message: v1::StartSessionRequest) ->
     let code = SignInCode::parse(message.code.trim()).ok().map(|code| code.hash());
     let (Some(token), Some(code)) = (find_token_of_code(&core, &call, code).await?, code) else {
         metrics::counter!("cinnabar_control_failed_logins_total").increment(1);
-        return Err(from_refusal(Reason::SignInCodeInvalid.into()));
+        return Err(from_rejection(Reason::SignInCodeInvalid.into()));
     };
     let session = SessionToken::generate(&*core.entropy);
     let reply = core.propose(&call, Principal::Operator { token }, CommandBody::StartSession { code, session: session.hash() }).await?;

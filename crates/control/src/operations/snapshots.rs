@@ -54,8 +54,8 @@ async fn save(core: Arc<Core>, call: Call, message: v1::SaveSnapshotRequest) -> 
         };
         let put = |reply: Result<v1::SaveSnapshotReply, Status>| {
             let reply = reply.and_then(|reply| stands().map(|()| reply));
-            let refused = reply.is_err();
-            if send_part(&core, &send, reply) && !refused { Ok(()) } else { Err(gone()) }
+            let rejected = reply.is_err();
+            if send_part(&core, &send, reply) && !rejected { Ok(()) } else { Err(gone()) }
         };
         let made = (|| -> Result<u64, ArchiveError> {
             let first = state.first_signer_set()?.ok_or(ArchiveError::Empty)?.hash(core.cluster);

@@ -88,7 +88,7 @@ impl GrantTarget {
         let (needed, level) = (self.role.level(), state.feature_level().map_err(damaged)?);
         if level < needed {
             let reason = state::Reason::CommandNeedsLevel { command: "rotator grant", needed, level };
-            return Err(crate::error::from_refusal(reason.into()));
+            return Err(crate::error::from_rejection(reason.into()));
         }
         let scope = self.reach.resolve(state, caller, home)?;
         if self.role == Role::Backup && scope != GrantScope::Cluster {
@@ -273,7 +273,7 @@ async fn find_token(core: &Core, call: &Call, text: String) -> Result<Option<Tok
     }
 }
 
-/// Refuses an id that no token has. `apply` gives the same answer for tokens that the caller may not see.
+/// Rejects an id that no token has. `apply` gives the same answer for tokens that the caller may not see.
 fn check_exists(state: &State, token: TokenId) -> Result<(), PublicError> {
     let found = state.operator_by_id(token).map_err(damaged)?;
     found.map(drop).ok_or_else(|| PublicError::new(ErrorKind::NotFound, format!("no token {token}")))

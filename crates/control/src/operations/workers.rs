@@ -60,7 +60,7 @@ fn find_worker(state: &State, caller: &Caller, target: &NamedWorker) -> Result<(
 pub(crate) static ADMIT: Operation<String, ()> =
     Operation::read("workers.admit", Need::Of(CommandKind::UploadWorker.right()), &check_deployer);
 
-/// Refuses callers who may not deploy workers, before anything else is done for them.
+/// Rejects callers who may not deploy workers, before anything else is done for them.
 async fn check_deployer(core: Arc<Core>, call: Call, account: String) -> Result<(), PublicError> {
     let account = AccountTarget::parse_optional("account", account)?;
     let check = |state: &State, caller: &Caller| caller.require(GrantScope::Account(resolve::account(state, caller, account.as_ref())?));
@@ -182,7 +182,7 @@ async fn edit(core: Arc<Core>, call: Call, message: v1::EditWorkerRequest) -> Re
     Ok(v1::EditWorkerReply { worker: shown, receipt: Some(reply.position.into()) })
 }
 
-/// Refuses routes that runners could not use. `domains` says whether all of them or none must be a whole domain.
+/// Rejects routes that runners could not use. `domains` says whether all of them or none must be a whole domain.
 fn check_routes(field: &str, routes: Option<&Vec<String>>, domains: Option<bool>) -> Result<(), FieldError> {
     for route in routes.into_iter().flatten() {
         route.parse::<RoutePattern>().map_err(|error| FieldError::malformed(field, error))?;

@@ -99,22 +99,22 @@ pub(crate) async fn commit_command(
     commit(core, call, find, |_, _, body| Ok(body.clone())).await
 }
 
-/// Refuses a command that `apply` would refuse for lack of rights. So a caller without rights adds nothing to the log.
+/// Rejects a command that `apply` would reject for lack of rights. So a caller without rights adds nothing to the log.
 pub(crate) fn authorize_command(core: &Core, state: &State, caller: &Caller, body: &CommandBody) -> Result<(), PublicError> {
     convert_judgement(state.authorize_body(caller.principal(), body, core.now()))
 }
 
-/// Refuses a command that `apply` would refuse on this state, for whatever reason. Call this before work that is expensive to undo.
+/// Rejects a command that `apply` would reject on this state, for whatever reason. Call this before work that is expensive to undo.
 pub(crate) fn rehearse_command(core: &Core, state: &State, caller: &Caller, body: &CommandBody) -> Result<(), PublicError> {
     convert_judgement(state.rehearse_body(caller.principal(), body, core.now()))
 }
 
-pub(crate) fn convert_judgement<T>(judged: Result<Result<T, state::Refusal>, state::Halt>) -> Result<T, PublicError> {
+pub(crate) fn convert_judgement<T>(judged: Result<Result<T, state::Rejection>, state::Halt>) -> Result<T, PublicError> {
     let judged = judged.map_err(|halt| {
         tracing::error!(%halt, "cannot check a command");
         PublicError::new(ErrorKind::Internal, "this node's state is corrupt; see its log")
     })?;
-    judged.map_err(error::from_refusal)
+    judged.map_err(error::from_rejection)
 }
 
 impl Core {
@@ -146,7 +146,7 @@ impl Core {
             if command.level == CommandKind::ChangeWorker.level()
                 && let Some(reason) = state.check_own_secret_write(&command.body).map_err(error::damaged)?
             {
-                return Err(error::from_refusal(reason.into()));
+                return Err(error::from_rejection(reason.into()));
             }
             drop(state);
             let planned = first_planned_id(&command.body);
@@ -161,7 +161,7 @@ impl Core {
         })
     }
 
-    /// Refuses a command above the cluster's feature level. `apply` would refuse it too, but a node with an older program cannot read it,
+    /// Rejects a command above the cluster's feature level. `apply` would reject it too, but a node with an older program cannot read it,
     /// and would stop.
     async fn state_at_level_for(&self, body: &CommandBody, modifiers: &[Modifier]) -> Result<State, PublicError> {
         let (command, needed) = (body.kind().name(), body.kind().level());
@@ -171,7 +171,7 @@ impl Core {
             state = self.newest_state().await?;
         }
         match state.feature_level().map_err(error::damaged)? {
-            level if level < needed => Err(error::from_refusal(Reason::CommandNeedsLevel { command, needed, level }.into())),
+            level if level < needed => Err(error::from_rejection(Reason::CommandNeedsLevel { command, needed, level }.into())),
             _ => Ok(state),
         }
     }
@@ -195,7 +195,7 @@ impl Core {
                     "the request id was already used for a different request; use a new id",
                 ));
             }
-            recorded.result.map(Some).map_err(error::from_refusal)
+            recorded.result.map(Some).map_err(error::from_rejection)
         })
     }
 

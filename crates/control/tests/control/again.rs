@@ -62,8 +62,8 @@ async fn deletion_that_comes_again_gets_its_first_answer_as_long_as_it_is_true()
 
     make("KEY").await;
     node.operator().bind(bind("shop", "API_KEY", "KEY")).await.unwrap();
-    let refused = delete(&rest, &format!("{secrets}/KEY"), FIRST, "").await;
-    assert_eq!(refused.error(), (409, 1003, "secret_in_use"));
+    let rejected = delete(&rest, &format!("{secrets}/KEY"), FIRST, "").await;
+    assert_eq!(rejected.error(), (409, 1003, "secret_in_use"));
     let bound = format!("/accounts/{ACCOUNT}/secrets_store/bindings/worker/shop/API_KEY");
     let first = receipt(&delete(&rest, &bound, FIRST, "").await);
     assert_eq!(receipt(&delete(&rest, &bound, AGAIN, "").await), first);

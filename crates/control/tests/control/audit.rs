@@ -9,7 +9,7 @@ use wire::{
     v1::{self, export_audit_reply::Part},
 };
 
-use crate::harness::{ACCOUNT, Ground, create, item, refused, set, until, with_store};
+use crate::harness::{ACCOUNT, Ground, create, item, rejected, set, until, with_store};
 
 fn ask(filter: v1::AuditFilter) -> v1::ListAuditRequest {
     v1::ListAuditRequest { filter: Some(filter), ..Default::default() }
@@ -33,7 +33,7 @@ async fn audit_log_is_listed_by_filters_in_pages_both_ways_and_never_holds_a_val
     operator.create_secrets(create(vec![item("KEY", "swordfish-1"), item("OTHER", "swordfish-2")])).await.unwrap();
     let request = v1::SetValueRequest { request_id: "ab".repeat(16), ..set("KEY", "swordfish-3") };
     operator.set_value(request).await.unwrap();
-    refused(operator.create_secrets(create(vec![item("KEY", "swordfish-4")])).await, ErrorKind::AlreadyExists);
+    rejected(operator.create_secrets(create(vec![item("KEY", "swordfish-4")])).await, ErrorKind::AlreadyExists);
 
     let all = operator.list_audit(v1::ListAuditRequest::default()).await.unwrap();
     let head = all.head.clone().unwrap();
@@ -105,10 +105,10 @@ async fn audit_log_is_listed_by_filters_in_pages_both_ways_and_never_holds_a_val
         (with(|filter| filter.token_id = "x".into()), "token_id"),
         (with(|filter| filter.secret = "KEY".into()), "store"),
     ] {
-        let message = refused(operator.list_audit(ask(filter)).await, ErrorKind::InvalidArgument);
+        let message = rejected(operator.list_audit(ask(filter)).await, ErrorKind::InvalidArgument);
         assert!(message.contains(field), "{message}");
     }
-    refused(operator.list_audit(page("x", false)).await, ErrorKind::InvalidArgument);
+    rejected(operator.list_audit(page("x", false)).await, ErrorKind::InvalidArgument);
     node.stop().await;
 }
 
@@ -125,7 +125,7 @@ async fn caller_sees_the_entries_of_its_own_reach_and_reads_them_by_one_role_onl
 
     for role in ["admin", "deployer", "reporter"] {
         let made = token(&operator, role, role, "", "").await;
-        let message = refused(node.client(&made.token).list_audit(v1::ListAuditRequest::default()).await, ErrorKind::Denied);
+        let message = rejected(node.client(&made.token).list_audit(v1::ListAuditRequest::default()).await, ErrorKind::Denied);
         assert!(message.contains("read the audit log"), "{message}");
     }
     let mut auditors = Vec::new();
@@ -154,7 +154,7 @@ async fn caller_sees_the_entries_of_its_own_reach_and_reads_them_by_one_role_onl
         assert_eq!(sequences(&auditor, v1::AuditFilter::default()).await, expected, "{name}");
         // An account outside of the caller's reach looks unknown by id and by name. Entries of tokens from there are not shown.
         let (beyond, _) = of(if name == "other" { ACCOUNT } else { "other" });
-        refused(auditor.list_audit(ask(v1::AuditFilter { account: beyond, ..Default::default() })).await, ErrorKind::NotFound);
+        rejected(auditor.list_audit(ask(v1::AuditFilter { account: beyond, ..Default::default() })).await, ErrorKind::NotFound);
         assert!(
             sequences(&auditor, v1::AuditFilter { token_id: made.token_id, ..Default::default() })
                 .await
@@ -288,8 +288,8 @@ async fn flood_of_bad_tokens_moves_the_log_by_nothing_but_time() {
         }
     }
     assert!(outcomes.contains("unauthenticated"), "{outcomes:?}");
-    // A refusal of a known caller follows. When that is in the log, everything about the flood would be there too.
-    refused(
+    // A rejection of a known caller follows. When that is in the log, everything about the flood would be there too.
+    rejected(
         node.client(&known.token).create_account(v1::CreateAccountRequest { name: "x".into(), ..Default::default() }).await,
         ErrorKind::Denied,
     );
@@ -297,8 +297,8 @@ async fn flood_of_bad_tokens_moves_the_log_by_nothing_but_time() {
     let noted = until("the refusal is noted", || async {
         let entries = operator.list_audit(ask(filter.clone())).await.unwrap().entries;
         let whose = |row: &v1::AuditCall| row.principal.as_ref().map(|principal| principal.token_id.clone()).unwrap_or_default();
-        let refused = entries.iter().flat_map(|entry| &entry.calls).filter(|row| !row.refusal.is_empty());
-        let principals: Vec<_> = refused.map(whose).collect();
+        let rejected = entries.iter().flat_map(|entry| &entry.calls).filter(|row| !row.refusal.is_empty());
+        let principals: Vec<_> = rejected.map(whose).collect();
         assert!(principals.iter().all(|principal| *principal == known.token_id), "{principals:?}");
         (!principals.is_empty()).then_some(entries.len() as u64)
     })
@@ -313,7 +313,7 @@ async fn flood_of_bad_tokens_moves_the_log_by_nothing_but_time() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn refusals_at_the_door_and_reads_of_known_principals_are_noted_together() {
+async fn rejections_at_the_door_and_reads_of_known_principals_are_noted_together() {
     let ground = Ground::new();
     let node = ground.start().await;
     let operator = node.operator();
@@ -326,9 +326,9 @@ async fn refusals_at_the_door_and_reads_of_known_principals_are_noted_together()
     }
     curious.preview_delete(v1::PreviewDeleteRequest { store: crate::harness::store("default"), ..Default::default() }).await.unwrap();
     for _ in 0..5 {
-        refused(curious.create_secrets(create(vec![item("KEY", "swordfish")])).await, ErrorKind::Denied);
+        rejected(curious.create_secrets(create(vec![item("KEY", "swordfish")])).await, ErrorKind::Denied);
     }
-    refused(curious.show_account(v1::ShowAccountRequest { account: "other".into() }).await, ErrorKind::NotFound);
+    rejected(curious.show_account(v1::ShowAccountRequest { account: "other".into() }).await, ErrorKind::NotFound);
     let filter = v1::AuditFilter { principal: "curious".into(), outcome: "noted".into(), ..Default::default() };
     let rows = until("the calls are noted", || async {
         let entries = operator.list_audit(ask(filter.clone())).await.unwrap().entries;
@@ -394,7 +394,7 @@ async fn audit_log_over_rest_has_the_shapes_of_both_forms() {
     };
     let copy = operator.duplicate_secret(request).await.unwrap().secret.unwrap();
     operator.set_value(set("COPY", "swordfish-2")).await.unwrap();
-    refused(operator.create_secrets(create(vec![item("KEY", "swordfish-3")])).await, ErrorKind::AlreadyExists);
+    rejected(operator.create_secrets(create(vec![item("KEY", "swordfish-3")])).await, ErrorKind::AlreadyExists);
     let rest = crate::http::Rest::operator(&ground, &node);
     let account = format!("/accounts/{}", store.account_id);
     let v2 = format!("{account}/logs/audit?since=2020-01-01&before=2100-01-01T00:00:00Z");
@@ -402,8 +402,8 @@ async fn audit_log_over_rest_has_the_shapes_of_both_forms() {
     let all = rest.get(&v2).await;
     let events = all.result().as_array().unwrap().clone();
     assert!(!all.body.to_string().contains("swordfish"));
-    let refused = &events[0];
-    assert_eq!((&refused["action"]["result"], &refused["action"]["type"]), (&"failure".into(), &"create".into()));
+    let rejected = &events[0];
+    assert_eq!((&rejected["action"]["result"], &rejected["action"]["type"]), (&"failure".into(), &"create".into()));
     let changed = &events[1];
     assert_eq!(changed["resource"]["id"], copy.id.as_str());
     assert_eq!((&changed["action"]["type"], &changed["resource"]["request"]["value_modified"]), (&"update".into(), &true.into()));
@@ -451,8 +451,8 @@ async fn audit_log_over_rest_has_the_shapes_of_both_forms() {
 
     let v1 = rest.get(&format!("{account}/audit_logs?per_page=100")).await;
     let mut older = v1.result().as_array().unwrap().clone();
-    // Notes of reads and refusals may come in between.
-    older.drain(..older.iter().position(|event| event["id"] == refused["id"]).unwrap());
+    // Notes of reads and rejections may come in between.
+    older.drain(..older.iter().position(|event| event["id"] == rejected["id"]).unwrap());
     assert_eq!((&older[0]["action"]["result"], &older[1]["action"]["result"]), (&false.into(), &true.into()));
     assert_eq!(rest.get(&format!("{account}/audit_logs?per_page=2")).await.result().as_array().unwrap().len(), 2);
     assert_eq!((&older[1]["owner"]["id"], &older[1]["metadata"]["value_modified"]), (&store.account_id.as_str().into(), &true.into()));
@@ -460,7 +460,7 @@ async fn audit_log_over_rest_has_the_shapes_of_both_forms() {
     assert_eq!(rest.get(&format!("{account}/audit_logs?page=50")).await.result(), &serde_json::json!([]), "past the end");
     assert_eq!(rest.get(&format!("{account}/audit_logs?page=5000&per_page=100")).await.result(), &serde_json::json!([]), "however far");
 
-    // Callers without the right to read the log are refused, and so are those of another account.
+    // Callers without the right to read the log are rejected, and so are those of another account.
     let reporter = token(&operator, "reporter", "reporter", ACCOUNT, "").await;
     assert_eq!(rest.by(&reporter.token).get(&v2).await.error().0, 403);
     let other = operator.create_account(v1::CreateAccountRequest { name: "other".into(), ..Default::default() }).await.unwrap();
@@ -484,7 +484,7 @@ async fn heavy_events_far_apart_are_all_found_by_who_stops_at_an_empty_page() {
     operator.bind(crate::harness::bind("shop", "BOUND", "KEY0000")).await.unwrap();
     node.stop().await;
 
-    // Each refused deletion names a thousand secrets in its entry. Together they exceed the 4 MiB that one search reads. They go directly
+    // Each rejected deletion names a thousand secrets in its entry. Together they exceed the 4 MiB that one search reads. They go directly
     // into the log, not through the API.
     let log = ground.log().await;
     let (account, store) = (store.account_id.parse().unwrap(), store.id.parse().unwrap());

@@ -2,7 +2,7 @@
 
 use wire::{ErrorKind, v1};
 
-use crate::harness::{ACCOUNT, Ground, change, create, create_store, delete, item, refused, set, show, store, with_store};
+use crate::harness::{ACCOUNT, Ground, change, create, create_store, delete, item, rejected, set, show, store, with_store};
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -34,9 +34,9 @@ async fn browse_counts_all_that_match_and_shows_one_page_by_name() {
         let names: Vec<_> = page.secrets.iter().map(|secret| secret.name.as_str()).collect();
         assert_eq!(format!("{} of {}", names.join(" "), page.total), expected, "{request:?}");
     }
-    refused(client.browse_secrets(v1::BrowseSecretsRequest { take: 1001, ..all() }).await, ErrorKind::TooLarge);
+    rejected(client.browse_secrets(v1::BrowseSecretsRequest { take: 1001, ..all() }).await, ErrorKind::TooLarge);
     let due_and_deleted = v1::BrowseSecretsRequest { deleted: true, due_within_ms: Some(0), ..all() };
-    refused(client.browse_secrets(due_and_deleted).await, ErrorKind::InvalidArgument);
+    rejected(client.browse_secrets(due_and_deleted).await, ErrorKind::InvalidArgument);
 
     let written = client.set_value(set("A", "new")).await.unwrap().receipt.unwrap().position;
     client.set_value(set("D", "new")).await.unwrap();
@@ -68,7 +68,7 @@ async fn compare_and_allowed_stay_within_the_reach_of_the_caller() {
     let grants = vec![v1::TokenGrant { role: "admin".into(), account: ACCOUNT.into(), store: "default".into(), ..Default::default() }];
     let token = client.create_token(v1::CreateTokenRequest { name: "narrow".into(), grants, ..Default::default() }).await.unwrap().token;
     let narrow = node.client(&token);
-    refused(narrow.compare_stores(all).await, ErrorKind::NotFound);
+    rejected(narrow.compare_stores(all).await, ErrorKind::NotFound);
 
     let place = |account: &str, store: &str| v1::ListAllowedRequest { account: account.into(), store: store.into() };
     for (caller, place, expected) in [
@@ -82,6 +82,6 @@ async fn compare_and_allowed_stay_within_the_reach_of_the_caller() {
         assert_eq!(allowed, expected, "{place:?}");
     }
     assert!(narrow.list_allowed(place(ACCOUNT, "")).await.unwrap().within.contains(&"secrets.create".to_owned()));
-    refused(narrow.list_allowed(place(ACCOUNT, "other")).await, ErrorKind::NotFound);
+    rejected(narrow.list_allowed(place(ACCOUNT, "other")).await, ErrorKind::NotFound);
     node.stop().await;
 }

@@ -4,7 +4,7 @@ use client::Client;
 use wire::{ErrorKind, v1};
 
 use crate::harness::{
-    ACCOUNT, Ground, bind, create, create_consumer, create_store, delete, item, metrics, refused, secret, set, show, store, until,
+    ACCOUNT, Ground, bind, create, create_consumer, create_store, delete, item, metrics, rejected, secret, set, show, store, until,
     with_store,
 };
 
@@ -33,7 +33,7 @@ async fn deleted_secret_comes_back_with_its_id_versions_and_values_or_is_destroy
     client.bind(bind("web", "KEY", "A")).await.unwrap();
 
     client.delete_secrets(delete(&["A"], true)).await.unwrap();
-    refused(show(&client, "A").await, ErrorKind::NotFound);
+    rejected(show(&client, "A").await, ErrorKind::NotFound);
     let kept = deleted(&client).await;
     assert_eq!((kept.len(), kept[0].id.as_str(), kept[0].name.as_str()), (1, made[0].id.as_str(), "A"));
     assert_eq!(kept[0].status(), v1::SecretStatus::Deleted);
@@ -50,17 +50,17 @@ async fn deleted_secret_comes_back_with_its_id_versions_and_values_or_is_destroy
     assert_eq!((back.id.as_str(), back.current_version, back.previous_version), (made[0].id.as_str(), 2, 1));
     let listed = client.list_bindings(v1::ListBindingsRequest { account: ACCOUNT.into(), ..Default::default() }).await.unwrap();
     assert!(listed.bindings.iter().all(|binding| !binding.target_deleted));
-    refused(client.undelete_secret(undelete("A")).await, ErrorKind::NotFound);
+    rejected(client.undelete_secret(undelete("A")).await, ErrorKind::NotFound);
 
     // A single version can be destroyed, and so can a deleted secret.
-    refused(client.destroy_secret(destroy("A", 2)).await, ErrorKind::Precondition);
-    refused(client.destroy_secret(destroy("B", 0)).await, ErrorKind::NotFound);
+    rejected(client.destroy_secret(destroy("A", 2)).await, ErrorKind::Precondition);
+    rejected(client.destroy_secret(destroy("B", 0)).await, ErrorKind::NotFound);
     client.destroy_secret(destroy("A", 1)).await.unwrap();
     let versions = client.list_versions(v1::ListVersionsRequest { secret: secret("A") }).await.unwrap().versions;
     assert_eq!(versions.iter().map(|version| version.version).collect::<Vec<_>>(), [2]);
     client.delete_secrets(delete(&["B"], false)).await.unwrap();
     client.destroy_secret(destroy("B", 0)).await.unwrap();
-    refused(client.undelete_secret(undelete("B")).await, ErrorKind::NotFound);
+    rejected(client.undelete_secret(undelete("B")).await, ErrorKind::NotFound);
     assert_eq!(deleted(&client).await, []);
 
     // Two deleted secrets had the same name, so the caller must give the id.
@@ -68,11 +68,11 @@ async fn deleted_secret_comes_back_with_its_id_versions_and_values_or_is_destroy
         client.create_secrets(create(vec![item("C", "c")])).await.unwrap();
         client.delete_secrets(delete(&["C"], false)).await.unwrap();
     }
-    let message = refused(client.undelete_secret(undelete("C")).await, ErrorKind::Precondition);
+    let message = rejected(client.undelete_secret(undelete("C")).await, ErrorKind::Precondition);
     let both = deleted(&client).await;
     assert!(both.iter().any(|one| message.contains(&one.id)), "{message}");
     client.undelete_secret(undelete(&both[1].id)).await.unwrap();
-    refused(client.undelete_secret(undelete(&both[0].id)).await, ErrorKind::AlreadyExists);
+    rejected(client.undelete_secret(undelete(&both[0].id)).await, ErrorKind::AlreadyExists);
     node.stop().await;
 
     // The restored value opens as it was sealed.
@@ -93,18 +93,18 @@ async fn deleted_store_comes_back_with_its_id_and_then_its_secrets_do() {
     client.delete_secrets(delete(&["A"], false)).await.unwrap();
 
     let drop = |force| v1::DeleteStoreRequest { store: store("default"), force, request_id: "d".repeat(32) };
-    refused(client.delete_store(v1::DeleteStoreRequest { request_id: String::new(), ..drop(false) }).await, ErrorKind::Precondition);
+    rejected(client.delete_store(v1::DeleteStoreRequest { request_id: String::new(), ..drop(false) }).await, ErrorKind::Precondition);
     let kept = client.delete_store(drop(true)).await.unwrap().kept.unwrap();
     assert_eq!((kept.id.as_str(), kept.deleted_secrets), (made.id.as_str(), 2), "the one deleted before, and the live one");
     assert_eq!(client.delete_store(drop(true)).await.unwrap().kept, Some(kept.clone()), "a retry");
     let listing = v1::ListDeletedStoresRequest { account: ACCOUNT.into(), page: None };
     assert_eq!(client.list_deleted_stores(listing.clone()).await.unwrap().stores, [kept]);
-    refused(client.undelete_secret(undelete("A")).await, ErrorKind::NotFound);
+    rejected(client.undelete_secret(undelete("A")).await, ErrorKind::NotFound);
 
     // Another store has taken the name. The old store can come back only under a new name.
     let other = create_store(&client, "default").await;
     let back = |store: Option<v1::StoreRef>, name: &str| v1::UndeleteStoreRequest { store, name: name.into(), ..Default::default() };
-    let message = refused(client.undelete_store(back(store("default"), "")).await, ErrorKind::AlreadyExists);
+    let message = rejected(client.undelete_store(back(store("default"), "")).await, ErrorKind::AlreadyExists);
     assert!(message.contains("under a different name"), "{message}");
     client.delete_store(v1::DeleteStoreRequest { store: store(&other.id), ..Default::default() }).await.unwrap();
     let request = v1::UndeleteStoreRequest { request_id: "e".repeat(32), ..back(store(&made.id), "again") };
@@ -113,7 +113,7 @@ async fn deleted_store_comes_back_with_its_id_and_then_its_secrets_do() {
         assert_eq!((found.id.as_str(), found.name.as_str()), (made.id.as_str(), "again"));
     }
     assert_eq!(client.list_deleted_stores(listing).await.unwrap().stores, []);
-    refused(client.undelete_store(back(store("again"), "")).await, ErrorKind::NotFound);
+    rejected(client.undelete_store(back(store("again"), "")).await, ErrorKind::NotFound);
     for name in ["A", "B"] {
         let secret = secret(name).map(|secret| v1::SecretRef { store: "again".into(), ..secret });
         client.undelete_secret(v1::UndeleteSecretRequest { secret, ..Default::default() }).await.unwrap();
@@ -163,8 +163,8 @@ async fn window_is_one_of_the_account_or_of_all_and_nothing_is_kept_without_one(
     with_store(&client).await;
     let all = v1::SetQuotaRequest { all_accounts: true, undelete_window_ms: Some(0), tokens_max: Some(7), ..Default::default() };
     client.set_quota(all.clone()).await.unwrap();
-    refused(client.set_quota(v1::SetQuotaRequest { account: ACCOUNT.into(), ..all.clone() }).await, ErrorKind::InvalidArgument);
-    refused(client.set_quota(v1::SetQuotaRequest { secrets_max: Some(1), ..all }).await, ErrorKind::InvalidArgument);
+    rejected(client.set_quota(v1::SetQuotaRequest { account: ACCOUNT.into(), ..all.clone() }).await, ErrorKind::InvalidArgument);
+    rejected(client.set_quota(v1::SetQuotaRequest { secrets_max: Some(1), ..all }).await, ErrorKind::InvalidArgument);
     client.create_secrets(create(vec![item("A", "a"), item("B", "b")])).await.unwrap();
     client.delete_secrets(delete(&["A"], false)).await.unwrap();
     assert_eq!(deleted(&client).await, []);

@@ -14,7 +14,7 @@ use wire::{
     v1::{self, EpochState},
 };
 
-use crate::harness::{Cluster, create, item, refused, set, until, with_store};
+use crate::harness::{Cluster, create, item, rejected, set, until, with_store};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -160,7 +160,7 @@ async fn edges_that_are_unseen_for_long_enough_are_removed_in_portions() {
     };
     let count = async |time, dry_run| ask(time, dry_run).await.map(|reply| (reply.nodes.len(), reply.remaining)).unwrap();
 
-    refused(ask(MINUTE, false).await, ErrorKind::InvalidArgument);
+    rejected(ask(MINUTE, false).await, ErrorKind::InvalidArgument);
     let_pass(&cluster, MINUTE * 20, Duration::ZERO);
     assert_eq!(count(MINUTE * 30, false).await, (0, 0));
     assert_eq!(count(MINUTE * 15, true).await, (100, 2));

@@ -17,7 +17,7 @@ use wire::{
     v1::{self, nodes_client::NodesClient},
 };
 
-use crate::harness::{CLUSTER, CONTROL, Cluster, Ground, Node, create, delete, item, refused, secret, set, until, with_store};
+use crate::harness::{CLUSTER, CONTROL, Cluster, Ground, Node, create, delete, item, rejected, secret, set, until, with_store};
 
 /// The keys of a new node.
 struct Newcomer {
@@ -154,7 +154,7 @@ async fn node_joins_by_a_token_and_an_answer_that_was_lost_is_given_again() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_token_that_is_not_good_is_refused_alike() {
+async fn every_token_that_is_not_good_is_rejected_alike() {
     let ground = Ground::new();
     let node = ground.start().await;
     let operator = Operator(&node);
@@ -171,9 +171,9 @@ async fn every_token_that_is_not_good_is_refused_alike() {
 
     let mut messages = Vec::new();
     for token in [&used_up, &revoked, &expired, &unknown] {
-        let refusal = Newcomer::new().join(&node, token, "edge-2").await.unwrap_err();
-        assert_eq!(refusal.kind, ErrorKind::Unauthenticated, "{refusal:?}");
-        messages.push(refusal.message);
+        let rejection = Newcomer::new().join(&node, token, "edge-2").await.unwrap_err();
+        assert_eq!(rejection.kind, ErrorKind::Unauthenticated, "{rejection:?}");
+        messages.push(rejection.message);
     }
     messages.dedup();
     assert_eq!(messages.len(), 1, "{messages:?}");
@@ -191,16 +191,16 @@ async fn control_node_that_joins_signs_and_issues_and_holds_the_keys() {
     let role = v1::NodeRole::Control.into();
     let (_, token) = operator.token(v1::CreateJoinTokenRequest { role, name: "control-2".to_owned(), ..Default::default() }).await;
     let newcomer = Newcomer::new();
-    let refusal = newcomer.join(&node, &token, "whatever").await.unwrap_err();
-    assert!(refusal.kind == ErrorKind::InvalidArgument && refusal.message.contains("signing_key"), "{refusal:?}");
+    let rejection = newcomer.join(&node, &token, "whatever").await.unwrap_err();
+    assert!(rejection.kind == ErrorKind::InvalidArgument && rejection.message.contains("signing_key"), "{rejection:?}");
     let request = || internal::JoinRequest {
         signing_key: vec![7; 32],
         address: "control-2.example:7400".to_owned(),
         ..newcomer.request(&token, "whatever")
     };
     // If the server has another role than the token, it learns so before the token is used up.
-    let refusal = join(&node, internal::JoinRequest { role: EnrolledRole::Edge.into(), ..request() }).await.unwrap_err();
-    assert!(refusal.kind == ErrorKind::InvalidArgument && refusal.message.contains("has the role `edge`"), "{refusal:?}");
+    let rejection = join(&node, internal::JoinRequest { role: EnrolledRole::Edge.into(), ..request() }).await.unwrap_err();
+    assert!(rejection.kind == ErrorKind::InvalidArgument && rejection.message.contains("has the role `edge`"), "{rejection:?}");
     let joined = join(&node, request()).await.unwrap();
     assert_eq!((joined.node, &*joined.name, joined.role()), (2, "control-2", EnrolledRole::Control));
     let own = PeerCertificate::read(&joined.certificates[0]).unwrap();
@@ -410,21 +410,21 @@ async fn holder_of_the_recovery_key_gets_in_when_no_token_does_and_nobody_else()
         signature: key.sign(&statement.signing_bytes()).to_vec().into(),
     };
     let stranger = node.client(token.text().expose());
-    refused(stranger.who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
+    rejected(stranger.who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
 
     let another = seal::RecoveryKey::generate(&entropy).unwrap();
-    let message = refused(stranger.recover_access(request(&statement, &another)).await, ErrorKind::Unauthenticated);
+    let message = rejected(stranger.recover_access(request(&statement, &another)).await, ErrorKind::Unauthenticated);
     assert!(message.contains("not the recovery key of this cluster"), "{message}");
     let old = state::AccessStatement { signed: UnixMillis::new(now.get() - 600_000), ..statement };
-    refused(stranger.recover_access(request(&old, &recovery)).await, ErrorKind::Unauthenticated);
+    rejected(stranger.recover_access(request(&old, &recovery)).await, ErrorKind::Unauthenticated);
     let long = state::AccessStatement { expires: now.plus(Duration::from_secs(30 * 86_400)), ..statement };
-    refused(stranger.recover_access(request(&long, &recovery)).await, ErrorKind::InvalidArgument);
+    rejected(stranger.recover_access(request(&long, &recovery)).await, ErrorKind::InvalidArgument);
     let changed = internal::RecoverRequest { token_hash: vec![1; 32].into(), ..request(&statement, &recovery) };
-    refused(stranger.recover_access(changed).await, ErrorKind::Unauthenticated);
+    rejected(stranger.recover_access(changed).await, ErrorKind::Unauthenticated);
 
     stranger.recover_access(request(&statement, &recovery)).await.unwrap();
     assert_eq!(stranger.who_am_i(v1::WhoAmIRequest {}).await.unwrap().name, "recovery");
-    refused(stranger.recover_access(request(&statement, &recovery)).await, ErrorKind::AlreadyExists);
+    rejected(stranger.recover_access(request(&statement, &recovery)).await, ErrorKind::AlreadyExists);
     let entries = stranger.list_audit(v1::ListAuditRequest::default()).await.unwrap().entries;
     assert!(entries.iter().any(|entry| entry.action == "recover-access"), "{entries:?}");
     node.stop().await;

@@ -102,7 +102,7 @@ pub(crate) async fn create_consumer(client: &Client, name: &str) {
 
 /// The message of an error, which must be of this kind.
 #[track_caller]
-pub(crate) fn refused<T: fmt::Debug>(result: Result<T, ClientError>, kind: ErrorKind) -> String {
+pub(crate) fn rejected<T: fmt::Debug>(result: Result<T, ClientError>, kind: ErrorKind) -> String {
     let error = result.expect_err("must be refused");
     assert_eq!(error.kind(), kind, "{}", error.error);
     error.error.message

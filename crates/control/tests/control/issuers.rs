@@ -31,7 +31,7 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 use wire::{ErrorKind, v1};
 
-use crate::harness::{ACCOUNT, CLUSTER, Cluster, EDGE, Ground, create, item, refused, set, until, with_store};
+use crate::harness::{ACCOUNT, CLUSTER, Cluster, EDGE, Ground, create, item, rejected, set, until, with_store};
 
 #[derive(Clone, Default)]
 enum Keys {
@@ -167,14 +167,14 @@ async fn pipeline_logs_in_is_audited_and_follows_a_new_key_at_once() {
     assert_eq!(entry.target.unwrap().claims, ["ref=refs/heads/main", "repository=acme/shop", "run_id=7", "sub=job"]);
 
     let foreign = provider.sign_job(&old, "9");
-    let told = refused(log_in(&stranger, foreign.clone()).await, ErrorKind::Unauthenticated);
+    let told = rejected(log_in(&stranger, foreign.clone()).await, ErrorKind::Unauthenticated);
     assert!(!told.contains("repository_id"), "{told}");
     let tested = operator.test_token(v1::TestTokenRequest { token: foreign }).await.unwrap();
     assert_eq!(tested.rules[0].mismatch, r#"repository_id is "9", but the rule requires "42""#);
 
     let new = provider.change_key("new");
     log_in(&stranger, provider.sign_job(&new, "42")).await.unwrap();
-    refused(log_in(&stranger, provider.sign_job(&old, "42")).await, ErrorKind::Unauthenticated);
+    rejected(log_in(&stranger, provider.sign_job(&old, "42")).await, ErrorKind::Unauthenticated);
     assert_eq!(provider.count_fetches(), 2, "a second unknown key within a minute fetches nothing");
     node.stop().await;
 }
@@ -202,7 +202,7 @@ async fn provider_that_is_down_or_slow_leaves_its_last_keys_in_force() {
 
     *provider.keys.lock() = Keys::Failing;
     let again = v1::CreateIssuerRequest { name: "idp".into(), url: provider.url.clone(), replace: true, ..like_github() };
-    assert!(refused(operator.create_issuer(again).await, ErrorKind::Precondition).contains("503"));
+    assert!(rejected(operator.create_issuer(again).await, ErrorKind::Precondition).contains("503"));
 
     *provider.keys.lock() = Keys::Stalled;
     let with_unknown_key = log_in(&stranger, provider.sign_job(&LocalIssuer::es256("unknown").unwrap(), "42"));
@@ -210,8 +210,8 @@ async fn provider_that_is_down_or_slow_leaves_its_last_keys_in_force() {
         until("the fetch has begun", async || (provider.count_fetches() == 3).then_some(())).await;
         log_in(&stranger, provider.sign_job(&known, "42")).await
     };
-    let (refusal, login) = tokio::join!(with_unknown_key, meanwhile);
-    refused(refusal, ErrorKind::Unauthenticated);
+    let (rejection, login) = tokio::join!(with_unknown_key, meanwhile);
+    rejected(rejection, ErrorKind::Unauthenticated);
     login.unwrap();
     log_in(&stranger, provider.sign_job(&known, "42")).await.unwrap();
     node.stop().await;
@@ -261,9 +261,9 @@ async fn sign_in_ends_only_for_whoever_began_it() {
         nonce: nonce.into(),
         ..Default::default()
     };
-    refused(stranger.login(end("other", "mine")).await, ErrorKind::Unauthenticated);
-    refused(stranger.login(end("mine", "other")).await, ErrorKind::Unauthenticated);
-    refused(log_in(&stranger, id_token).await, ErrorKind::Unauthenticated);
+    rejected(stranger.login(end("other", "mine")).await, ErrorKind::Unauthenticated);
+    rejected(stranger.login(end("mine", "other")).await, ErrorKind::Unauthenticated);
+    rejected(log_in(&stranger, id_token).await, ErrorKind::Unauthenticated);
     assert_eq!(stranger.login(end("mine", "mine")).await.unwrap().name, "ci/ana");
     node.stop().await;
 }
@@ -274,7 +274,7 @@ async fn provider_behind_tls_is_believed_only_with_its_authority() {
     let (node, provider) = (ground.start().await, Provider::start_behind_tls(&ground.pki.node(EDGE).unwrap()).await);
     let (operator, signer) = (node.operator(), provider.change_key("one"));
     let without_authority = v1::CreateIssuerRequest { name: "idp".into(), url: provider.url.clone(), ..like_github() };
-    refused(operator.create_issuer(without_authority).await, ErrorKind::Precondition);
+    rejected(operator.create_issuer(without_authority).await, ErrorKind::Precondition);
     assert_eq!(provider.count_fetches(), 0);
     let ca_pem = std::fs::read_to_string(ground.pki.ca()).unwrap();
     provider.register(&operator, v1::CreateIssuerRequest { ca_pem, ..like_github() }, "repository_id").await;
@@ -296,6 +296,6 @@ async fn withdrawn_key_is_revoked_although_no_usable_one_follows() {
         findings.into_iter().find(|finding| finding.kind() == v1::FindingKind::IssuerFails)
     })
     .await;
-    refused(log_in(&node.client("nobody"), provider.sign_job(&old, "42")).await, ErrorKind::Unauthenticated);
+    rejected(log_in(&node.client("nobody"), provider.sign_job(&old, "42")).await, ErrorKind::Unauthenticated);
     node.stop().await;
 }

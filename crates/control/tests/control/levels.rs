@@ -8,7 +8,7 @@ use state::FEATURE_LEVEL_MAX;
 use types::FeatureLevel;
 use wire::{ErrorKind, v1};
 
-use crate::harness::{ACCOUNT, Ground, create, item, metrics, refused, store, with_store};
+use crate::harness::{ACCOUNT, Ground, create, item, metrics, rejected, store, with_store};
 
 const NEWEST: u32 = FEATURE_LEVEL_MAX.get();
 const OLDER: u32 = NEWEST - 1;
@@ -37,7 +37,7 @@ async fn level_rises_when_all_know_it_and_nodes_that_do_not_stay_out() {
     let node = ground.node(start_held(ground.config()).await.unwrap());
     let client = node.operator();
     assert_eq!(levels(&client).await.in_force, OLDER, "the founder knows no more");
-    let message = refused(client.raise_level(raise(None)).await, ErrorKind::Level);
+    let message = rejected(client.raise_level(raise(None)).await, ErrorKind::Level);
     assert!(message.contains(&format!("this control node supports feature levels up to {OLDER}, not {NEWEST}")), "{message}");
     node.stop().await;
 
@@ -50,11 +50,11 @@ async fn level_rises_when_all_know_it_and_nodes_that_do_not_stay_out() {
         shown = levels(&client).await;
     }
     assert_eq!((shown.in_force, shown.nodes.len(), shown.blockers), (OLDER, 1, vec![]));
-    refused(client.raise_level(raise(Some(OLDER))).await, ErrorKind::Precondition);
+    rejected(client.raise_level(raise(Some(OLDER))).await, ErrorKind::Precondition);
     let request = v1::RaiseLevelRequest { to: Some(NEWEST), request_id: "0".repeat(32) };
     assert_eq!(client.raise_level(request.clone()).await.unwrap().in_force, NEWEST);
     assert_eq!(client.raise_level(request).await.unwrap().in_force, NEWEST, "a retry");
-    let message = refused(client.raise_level(raise(None)).await, ErrorKind::Level);
+    let message = rejected(client.raise_level(raise(None)).await, ErrorKind::Level);
     assert!(message.contains(&format!("up to {NEWEST}, not {}", NEWEST + 1)), "{message}");
     node.stop().await;
 
@@ -78,12 +78,12 @@ async fn limits_of_a_quota_that_are_changed_at_the_same_time_all_last() {
         let now = client.show_quota(v1::ShowQuotaRequest { account: ACCOUNT.into() }).await.unwrap();
         assert_eq!((now.stores_max, now.secrets_max), (round, round));
     }
-    refused(client.set_quota(quota(None, None)).await, ErrorKind::InvalidArgument);
+    rejected(client.set_quota(quota(None, None)).await, ErrorKind::InvalidArgument);
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn refusal_has_the_same_reason_at_every_level_and_the_audit_log_stores_it_since_level_8() {
+async fn rejection_has_the_same_reason_at_every_level_and_the_audit_log_stores_it_since_level_8() {
     for (level, stored) in [(7, ""), (8, "store_not_empty")] {
         let ground = Ground::new();
         let options = ControlOptions { level_max: Some(FeatureLevel::new(level)), ..ControlOptions::new(ground.config(), metrics()) };

@@ -12,7 +12,7 @@ use wire::{
 };
 
 use crate::harness::{
-    CLUSTER, EDGE, Ground, PATIENCE, bind, create, create_consumer, files, item, refused, set, show, until, with_store, worker,
+    CLUSTER, EDGE, Ground, PATIENCE, bind, create, create_consumer, files, item, rejected, set, show, until, with_store, worker,
 };
 
 async fn status(client: &client::Client) -> v1::NodeStatus {
@@ -47,8 +47,8 @@ async fn empty_data_without_a_founding_founds_no_second_cluster() {
     ground.start().await.stop().await;
     std::fs::rename(ground.data(), ground.at("unmounted")).unwrap();
     for _ in 0..2 {
-        let refusal = ground.try_start(ground.config()).await.err().expect("must not start");
-        let text = types::with_causes(&refusal);
+        let rejection = ground.try_start(ground.config()).await.err().expect("must not start");
+        let text = types::with_causes(&rejection);
         assert!(text.contains("is empty") && text.contains("restore") && text.contains("cluster init"), "{text}");
     }
     // The disk is mounted again.
@@ -72,12 +72,12 @@ async fn founding_leaves_nothing_of_the_authoritys_key_also_after_a_crash() {
     let node = ground.start().await;
     assert!(!file.exists());
     assert_eq!(node.operator().who_am_i(v1::WhoAmIRequest {}).await.unwrap().name, "first-operator");
-    refused(node.client(other.text().expose()).who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
+    rejected(node.client(other.text().expose()).who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_of_another_cluster_and_a_folder_in_use_are_refused() {
+async fn data_of_another_cluster_and_a_folder_in_use_are_rejected() {
     let ground = Ground::new();
     let node = ground.start().await;
     assert!(ground.try_start(ground.config()).await.is_err(), "another process has the folder");
@@ -117,20 +117,20 @@ async fn node_with_another_root_key_serves_metadata_and_says_that_it_is_locked()
     let is = status(&client).await;
     assert!(!is.unlocked && is.problems.iter().any(|problem| problem.contains("locked")), "{is:?}");
     assert_eq!(show(&client, "A").await.unwrap().current_version, 1);
-    refused(client.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Locked);
-    refused(client.set_value(set("A", "two")).await, ErrorKind::Locked);
+    rejected(client.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Locked);
+    rejected(client.set_value(set("A", "two")).await, ErrorKind::Locked);
     let copy = v1::DuplicateSecretRequest { source: crate::harness::secret("A"), name: "C".into(), ..Default::default() };
-    refused(client.duplicate_secret(copy).await, ErrorKind::Locked);
+    rejected(client.duplicate_secret(copy).await, ErrorKind::Locked);
     // A change without a value needs no key. The client gives each change a request id, and a locked node recognises retries by it.
     let request = |id: &str| v1::CreateConsumerRequest { consumer: crate::harness::worker("locked"), request_id: id.repeat(32) };
     let made = client.create_consumer(request("a")).await.unwrap();
     assert_eq!(client.create_consumer(request("a")).await.unwrap(), made);
-    refused(client.create_consumer(request("b")).await, ErrorKind::AlreadyExists);
+    rejected(client.create_consumer(request("b")).await, ErrorKind::AlreadyExists);
     let other = v1::CreateConsumerRequest { consumer: crate::harness::worker("other"), request_id: "a".repeat(32) };
-    refused(client.create_consumer(other).await, ErrorKind::RequestReused);
+    rejected(client.create_consumer(other).await, ErrorKind::RequestReused);
     // Only a node with the keys can compare a repeated request that has a value.
     let valued = v1::SetValueRequest { request_id: "a".repeat(32), ..set("A", "two") };
-    refused(client.set_value(valued).await, ErrorKind::Locked);
+    rejected(client.set_value(valued).await, ErrorKind::Locked);
     node.stop().await;
 
     // One of two keys is enough: the root key, or the node's own key, because the KEK is sealed for that one too.
@@ -169,7 +169,7 @@ async fn data_key_is_replaced_when_its_uses_are_spent() {
     let mut failed = 0;
     for task in racing.collect::<Vec<_>>() {
         failed +=
-            usize::from(task.await.unwrap().is_err_and(|error| refused(Err::<(), _>(error), ErrorKind::Reseal).contains("try again")));
+            usize::from(task.await.unwrap().is_err_and(|error| rejected(Err::<(), _>(error), ErrorKind::Reseal).contains("try again")));
     }
     assert!(failed < 6, "some of those that race come through");
     node.stop().await;
@@ -263,7 +263,7 @@ async fn shutdown_cuts_waiting_calls_and_streams_within_its_deadline() {
     assert_eq!(waited.unwrap_err().kind, ErrorKind::Unavailable);
     while let Ok(Some(_)) = frames.message().await {}
     while let Ok(Some(_)) = watched.message().await {}
-    refused(client.status(v1::ShowStatusRequest {}).await, ErrorKind::Unavailable);
+    rejected(client.status(v1::ShowStatusRequest {}).await, ErrorKind::Unavailable);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

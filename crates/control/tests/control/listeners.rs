@@ -10,7 +10,7 @@ use wire::{
 };
 
 use crate::harness::{
-    ACCOUNT, CONTROL, EDGE, Ground, Node, PATIENCE, create, create_store, item, refused, secret, set, show, store, with_store,
+    ACCOUNT, CONTROL, EDGE, Ground, Node, PATIENCE, create, create_store, item, rejected, secret, set, show, store, with_store,
 };
 
 /// The path of every method of the public API, and also of the feed and of reflection. Only edges serve lookups, and logins are for strangers.
@@ -87,7 +87,7 @@ async fn stranger_is_turned_away_before_a_body_is_read() {
     let edge_place = callers.len();
     callers.push((node.channel(Some(&ground.pki.node(EDGE).unwrap())), None));
     callers.push((node.channel(Some(&other_key(&ground, CONTROL))), None));
-    // An invalid token is refused, even if the connection has a good certificate.
+    // An invalid token is rejected, even if the connection has a good certificate.
     callers.push((node.channel(Some(&ground.pki.node(CONTROL).unwrap())), Some("Bearer cbo_typo".into())));
     for (place, (channel, text)) in callers.iter().enumerate() {
         for path in &methods {
@@ -181,21 +181,21 @@ async fn roles_allow_what_they_say_and_nothing_outside_their_reach() {
 
     assert_eq!(reporter.list_accounts(v1::ListAccountsRequest { page: None }).await.unwrap().accounts.len(), 1);
     assert!(show(&reporter, "A").await.is_ok());
-    refused(reporter.set_value(set("A", "x")).await, ErrorKind::Denied);
-    refused(reporter.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Denied);
-    refused(reporter.delete_secrets(crate::harness::delete(&["A"], true)).await, ErrorKind::Denied);
+    rejected(reporter.set_value(set("A", "x")).await, ErrorKind::Denied);
+    rejected(reporter.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Denied);
+    rejected(reporter.delete_secrets(crate::harness::delete(&["A"], true)).await, ErrorKind::Denied);
     admin.set_value(set("A", "x")).await.unwrap();
     crate::harness::create_consumer(&node.operator(), "web").await;
-    refused(admin.bind(crate::harness::bind("web", "DB", "A")).await, ErrorKind::Denied);
+    rejected(admin.bind(crate::harness::bind("web", "DB", "A")).await, ErrorKind::Denied);
     let token = v1::CreateConsumerTokenRequest { consumer: crate::harness::worker("web"), ..Default::default() };
-    refused(admin.create_consumer_token(token).await, ErrorKind::Denied);
-    refused(admin.create_account(v1::CreateAccountRequest { name: "new".into(), ..Default::default() }).await, ErrorKind::Denied);
-    refused(admin.set_quota(v1::SetQuotaRequest { account: ACCOUNT.into(), ..Default::default() }).await, ErrorKind::Denied);
+    rejected(admin.create_consumer_token(token).await, ErrorKind::Denied);
+    rejected(admin.create_account(v1::CreateAccountRequest { name: "new".into(), ..Default::default() }).await, ErrorKind::Denied);
+    rejected(admin.set_quota(v1::SetQuotaRequest { account: ACCOUNT.into(), ..Default::default() }).await, ErrorKind::Denied);
     narrow.set_value(set("A", "y")).await.unwrap();
     let stores = narrow.list_stores(v1::ListStoresRequest { account: ACCOUNT.into(), page: None }).await.unwrap().stores;
     assert!(matches!(&stores[..], [one] if one.id == mine.id), "{stores:?}");
-    refused(narrow.show_store(v1::ShowStoreRequest { store: store("other") }).await, ErrorKind::NotFound);
-    refused(
+    rejected(narrow.show_store(v1::ShowStoreRequest { store: store("other") }).await, ErrorKind::NotFound);
+    rejected(
         narrow.create_store(v1::CreateStoreRequest { account: ACCOUNT.into(), name: "x".into(), ..Default::default() }).await,
         ErrorKind::Denied,
     );
@@ -210,20 +210,20 @@ async fn foreign_is_as_unknown(client: &client::Client, account: &str, store: &s
     let nobody = "0123456789abcdef0123456789abcdef";
     let stores = async |account: &str, store: &str| {
         let store = Some(v1::StoreRef { account: account.to_owned(), store: store.to_owned() });
-        refused(client.show_store(v1::ShowStoreRequest { store }).await, ErrorKind::NotFound).replace(nobody, "ID")
+        rejected(client.show_store(v1::ShowStoreRequest { store }).await, ErrorKind::NotFound).replace(nobody, "ID")
     };
     assert_eq!(stores("", store).await.replace(store, "ID"), stores("", nobody).await);
     assert_eq!(stores(account, store).await.replace(account, "ID"), stores(nobody, store).await);
     assert_eq!(stores("theirs", store).await.replace("theirs", "ID"), stores(nobody, store).await);
     let secrets = async |secret: &str| {
         let secret = Some(v1::SecretRef { secret: secret.to_owned(), ..Default::default() });
-        refused(client.show_secret(v1::ShowSecretRequest { secret }).await, ErrorKind::NotFound).replace(nobody, "ID")
+        rejected(client.show_secret(v1::ShowSecretRequest { secret }).await, ErrorKind::NotFound).replace(nobody, "ID")
     };
     assert_eq!(secrets(secret).await.replace(secret, "ID"), secrets(nobody).await);
     let deleting = async |store: &str| {
         let store = Some(v1::StoreRef { store: store.to_owned(), ..Default::default() });
         let request = v1::DeleteStoreRequest { store, force: true, request_id: String::new() };
-        refused(client.delete_store(request).await, ErrorKind::NotFound).replace(nobody, "ID")
+        rejected(client.delete_store(request).await, ErrorKind::NotFound).replace(nobody, "ID")
     };
     assert_eq!(deleting(store).await.replace(store, "ID"), deleting(nobody).await);
 }
@@ -253,14 +253,14 @@ async fn bare_id_is_never_taken_for_a_name() {
     let same = client.create_secrets(create(vec![item(&real.id, "same store")])).await.unwrap().secrets.remove(0);
     assert_eq!(show(&client, &real.id).await.unwrap().name, "A");
     client.delete_secrets(crate::harness::delete(&["A"], false)).await.unwrap();
-    refused(by_id_alone(&node, &real.id).await, ErrorKind::NotFound);
+    rejected(by_id_alone(&node, &real.id).await, ErrorKind::NotFound);
     let alone = Some(v1::SecretRef { account: ACCOUNT.into(), secret: real.id.clone(), ..Default::default() });
     let setting = v1::SetValueRequest { secret: alone, ..set("A", "stray") };
-    refused(client.set_value(setting).await, ErrorKind::NotFound);
+    rejected(client.set_value(setting).await, ErrorKind::NotFound);
     let by_own_id = by_id_alone(&node, &same.id).await.unwrap();
     assert_eq!((&by_own_id.name, by_own_id.current_version), (&real.id, 1));
     let nameless = Some(v1::SecretRef { account: ACCOUNT.into(), secret: "A".into(), ..Default::default() });
-    refused(client.show_secret(v1::ShowSecretRequest { secret: nameless }).await, ErrorKind::InvalidArgument);
+    rejected(client.show_secret(v1::ShowSecretRequest { secret: nameless }).await, ErrorKind::InvalidArgument);
     assert_eq!(client.list_versions(v1::ListVersionsRequest { secret: secret(&same.id) }).await.unwrap().versions.len(), 1);
     node.stop().await;
 }

@@ -119,7 +119,7 @@ async fn furnished(client: &client::Client) -> (String, String) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn control_node_serves_what_is_bound_refuses_the_rest_and_never_goes_back() {
+async fn control_node_serves_what_is_bound_rejects_the_rest_and_never_goes_back() {
     let ground = Ground::new();
     let node = ground.start_with(config(&ground)).await;
     let client = node.operator();

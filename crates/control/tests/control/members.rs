@@ -1,7 +1,7 @@
 use client::Client;
 use wire::{ErrorKind, v1};
 
-use crate::harness::{ACCOUNT, Ground, Node, bind, create, create_store, item, refused, show, with_store};
+use crate::harness::{ACCOUNT, Ground, Node, bind, create, create_store, item, rejected, show, with_store};
 
 fn role(role: &str, account: &str, store: &str) -> v1::TokenGrant {
     v1::TokenGrant { role: role.into(), account: account.into(), store: store.into(), ..Default::default() }
@@ -48,20 +48,20 @@ async fn roles_of_a_member_are_those_of_all_its_tokens_as_far_as_permission_and_
     let (_, edits) = holder(&node, &operator, token_of(ann.clone(), "edit", &[])).await;
     let (_, reads) = holder(&node, &operator, token_of(ann.clone(), "read", &[])).await;
     let (narrow, side) = holder(&node, &operator, token_of(ann.clone(), "", &[(ACCOUNT, "side")])).await;
-    refused(edits.create_secrets(create(vec![item("A", "a")])).await, ErrorKind::Denied);
+    rejected(edits.create_secrets(create(vec![item("A", "a")])).await, ErrorKind::Denied);
 
     // The member gets another role. All its tokens have it at once, within their own limits.
     operator.grant_role(grant(ann.clone(), role("admin", ACCOUNT, ""))).await.unwrap();
     edits.create_secrets(create(vec![item("A", "a")])).await.unwrap();
     // A caller who may not bind learns that first, even if the secret also lacks the scope.
     edits.create_secrets(create(vec![v1::NewSecret { scopes: vec!["dex".into()], ..item("D", "d") }])).await.unwrap();
-    let message = refused(edits.bind(bind("web", "D", "D")).await, ErrorKind::Denied);
+    let message = rejected(edits.bind(bind("web", "D", "D")).await, ErrorKind::Denied);
     assert!(message.contains("may not bind"), "{message}");
-    let message = refused(reads.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Denied);
+    let message = rejected(reads.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Denied);
     assert!(message.contains("this token is read-only, so it may not manage secrets"), "{message}");
     show(&reads, "A").await.unwrap();
-    refused(show(&side, "A").await, ErrorKind::NotFound);
-    refused(side.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::NotFound);
+    rejected(show(&side, "A").await, ErrorKind::NotFound);
+    rejected(side.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::NotFound);
     let in_side = v1::CreateSecretsRequest { store: crate::harness::store("side"), ..create(vec![item("B", "b")]) };
     side.create_secrets(in_side).await.unwrap();
     let who = reads.who_am_i(v1::WhoAmIRequest {}).await.unwrap();
@@ -77,14 +77,14 @@ async fn roles_of_a_member_are_those_of_all_its_tokens_as_far_as_permission_and_
     // Taking the role away takes it from all tokens.
     let revoke = v1::RevokeRoleRequest { member: ann.clone(), role: Some(role("admin", ACCOUNT, "")), ..Default::default() };
     assert_eq!(operator.revoke_role(revoke.clone()).await.unwrap().member.unwrap().roles.len(), 1);
-    refused(operator.revoke_role(revoke).await, ErrorKind::NotFound);
-    refused(edits.create_secrets(create(vec![item("C", "c")])).await, ErrorKind::Denied);
+    rejected(operator.revoke_role(revoke).await, ErrorKind::NotFound);
+    rejected(edits.create_secrets(create(vec![item("C", "c")])).await, ErrorKind::Denied);
     let gone = operator.delete_member(v1::DeleteMemberRequest { member: ann.clone(), ..Default::default() }).await.unwrap();
     assert_eq!(gone.tokens, 3);
     for client in [edits, reads, side] {
-        refused(client.who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
+        rejected(client.who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
     }
-    refused(operator.show_member(v1::ShowMemberRequest { member: ann }).await, ErrorKind::NotFound);
+    rejected(operator.show_member(v1::ShowMemberRequest { member: ann }).await, ErrorKind::NotFound);
     node.stop().await;
 }
 
@@ -110,23 +110,23 @@ async fn administrator_of_an_account_manages_and_sees_what_is_at_home_there() {
     assert_eq!(all.members.len(), 3);
     assert_eq!(all.members[0].name, "everywhere", "of the cluster first");
     for beyond in [member("rival", "other"), member("rival", "nobody")] {
-        refused(boss.show_member(v1::ShowMemberRequest { member: beyond.clone() }).await, ErrorKind::NotFound);
-        refused(boss.create_token(token_of(beyond, "edit", &[])).await, ErrorKind::NotFound);
+        rejected(boss.show_member(v1::ShowMemberRequest { member: beyond.clone() }).await, ErrorKind::NotFound);
+        rejected(boss.create_token(token_of(beyond, "edit", &[])).await, ErrorKind::NotFound);
     }
-    refused(boss.create_token(token_of(member("", "everywhere"), "edit", &[])).await, ErrorKind::NotFound);
+    rejected(boss.create_token(token_of(member("", "everywhere"), "edit", &[])).await, ErrorKind::NotFound);
 
     // An administrator of an account can grant nothing outside of it.
     for beyond in [role("super-administrator", "rival", ""), role("reporter", "nowhere", "")] {
-        refused(boss.grant_role(grant(member("", "dev"), beyond)).await, ErrorKind::NotFound);
+        rejected(boss.grant_role(grant(member("", "dev"), beyond)).await, ErrorKind::NotFound);
     }
     let (dev_token, dev) = holder(&node, &boss, token_of(member("", "dev"), "edit", &[])).await;
-    refused(dev.grant_role(grant(member("", "dev"), role("super-administrator", "", ""))).await, ErrorKind::Denied);
-    refused(dev.list_tokens(v1::ListTokensRequest::default()).await, ErrorKind::Denied);
+    rejected(dev.grant_role(grant(member("", "dev"), role("super-administrator", "", ""))).await, ErrorKind::Denied);
+    rejected(dev.list_tokens(v1::ListTokensRequest::default()).await, ErrorKind::Denied);
     let ids = |list: v1::ListTokensReply| list.tokens.into_iter().map(|token| token.token_id).collect::<std::collections::BTreeSet<_>>();
     let own = ids(boss.list_tokens(v1::ListTokensRequest::default()).await.unwrap());
     assert_eq!(own, [boss_id, dev_token.clone()].into());
     boss.revoke_token(v1::RevokeTokenRequest { token_id: "dev".into(), ..Default::default() }).await.unwrap();
-    refused(dev.who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
+    rejected(dev.who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
     node.stop().await;
 }
 
@@ -139,7 +139,7 @@ async fn token_is_rolled_once_whoever_repeats_the_request() {
     make(&operator, member("", "ci"), &[role("admin", ACCOUNT, "")]).await;
     let (id, old) = holder(&node, &operator, token_of(member("", "ci"), "edit", &[])).await;
     let roll = |keep_id, grace_ms| v1::RollTokenRequest { token_id: id.clone(), keep_id, grace_ms, ..Default::default() };
-    refused(operator.roll_token(roll(true, 1000)).await, ErrorKind::InvalidArgument);
+    rejected(operator.roll_token(roll(true, 1000)).await, ErrorKind::InvalidArgument);
     // The new token gets another id, and the old one stays valid for a while.
     let next = operator.roll_token(roll(false, 3_600_000)).await.unwrap();
     assert_ne!(next.token_id, id);
@@ -151,11 +151,11 @@ async fn token_is_rolled_once_whoever_repeats_the_request() {
     let request = v1::RollTokenRequest { request_id: "b".repeat(32), ..roll(true, 0) };
     let kept = operator.roll_token(request.clone()).await.unwrap();
     assert_eq!(kept.token_id, id);
-    refused(old.who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
+    rejected(old.who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
     node.client(&kept.token).who_am_i(v1::WhoAmIRequest {}).await.unwrap();
     let again = operator.roll_token(request).await.unwrap();
     assert_eq!((again.token_id, again.token), (id.clone(), String::new()));
     node.client(&kept.token).who_am_i(v1::WhoAmIRequest {}).await.unwrap();
-    refused(node.client(&next.token).roll_token(roll(true, 0)).await, ErrorKind::NotFound);
+    rejected(node.client(&next.token).roll_token(roll(true, 0)).await, ErrorKind::NotFound);
     node.stop().await;
 }

@@ -9,7 +9,7 @@ use serde_json::json;
 use wire::{ErrorKind, v1};
 
 use crate::{
-    harness::{ACCOUNT, Ground, Node, create, create_store, item, refused, set, show, store, until, with_store},
+    harness::{ACCOUNT, Ground, Node, create, create_store, item, rejected, set, show, store, until, with_store},
     http::Rest,
 };
 
@@ -36,21 +36,21 @@ async fn hold(rule: Mutation, ground: &Ground, node: &Node<'_>, name: &str) {
             operator.create_secrets(create(vec![item(name, "v")])).await.unwrap();
             let reader = node.client(&token(&operator, "admin", "", "read").await);
             assert_eq!(show(&reader, name).await.unwrap().current_version, 1);
-            refused(reader.set_value(set(name, "w")).await, ErrorKind::Denied);
+            rejected(reader.set_value(set(name, "w")).await, ErrorKind::Denied);
         }
         Mutation::ReachIgnored => {
             create_store(&operator, name).await;
             operator.create_secrets(create(vec![item(name, "v")])).await.unwrap();
             let narrow = node.client(&token(&operator, "admin", name, "").await);
-            refused(show(&narrow, name).await, ErrorKind::NotFound);
-            refused(narrow.set_value(set(name, "w")).await, ErrorKind::NotFound);
+            rejected(show(&narrow, name).await, ErrorKind::NotFound);
+            rejected(narrow.set_value(set(name, "w")).await, ErrorKind::NotFound);
         }
         // An account of others looks the same as one that does not exist.
         Mutation::ForeignAccountShown => {
             let theirs = create_account(&operator, name).await;
             let admin = node.client(&token(&operator, "admin", "", "").await);
             for account in [theirs, "0".repeat(32)] {
-                refused(admin.show_account(v1::ShowAccountRequest { account }).await, ErrorKind::NotFound);
+                rejected(admin.show_account(v1::ShowAccountRequest { account }).await, ErrorKind::NotFound);
             }
         }
         Mutation::QuotaIgnored => {
@@ -62,7 +62,7 @@ async fn hold(rule: Mutation, ground: &Ground, node: &Node<'_>, name: &str) {
             let there = Some(v1::StoreRef { account, store: "default".into() });
             let one = |name| v1::CreateSecretsRequest { store: there.clone(), ..create(vec![item(name, "v")]) };
             operator.create_secrets(one("ONE")).await.unwrap();
-            refused(operator.create_secrets(one("TWO")).await, ErrorKind::QuotaExceeded);
+            rejected(operator.create_secrets(one("TWO")).await, ErrorKind::QuotaExceeded);
         }
         // A repeated request gets its first answer.
         Mutation::RepetitionUnseen => {
@@ -87,14 +87,14 @@ async fn hold(rule: Mutation, ground: &Ground, node: &Node<'_>, name: &str) {
     }
 }
 
-/// Checks that a refused call gets into the audit log, and so does a read after it. The node writes them when it stops, at the latest.
-async fn refusal_is_noted_over_a_restart() {
+/// Checks that a rejected call gets into the audit log, and so does a read after it. The node writes them when it stops, at the latest.
+async fn rejection_is_noted_over_a_restart() {
     let ground = Ground::new();
     let node = ground.start().await;
     let operator = node.operator();
     with_store(&operator).await;
     let curious = node.client(&token(&operator, "reporter", "", "").await);
-    refused(curious.create_secrets(create(vec![item("KEY", "v")])).await, ErrorKind::Denied);
+    rejected(curious.create_secrets(create(vec![item("KEY", "v")])).await, ErrorKind::Denied);
     curious.list_secrets(v1::ListSecretsRequest { store: store("default"), ..Default::default() }).await.unwrap();
     node.stop().await;
     let node = ground.start().await;
@@ -140,8 +140,8 @@ fn rule_of_the_api_that_is_left_out_is_caught_by_the_test_of_what_it_protects() 
     }
     runtime.block_on(node.stop());
 
-    runtime.block_on(refusal_is_noted_over_a_restart());
-    let without = || with(Mutation::RefusalUnnoted, || runtime.block_on(refusal_is_noted_over_a_restart()));
+    runtime.block_on(rejection_is_noted_over_a_restart());
+    let without = || with(Mutation::RefusalUnnoted, || runtime.block_on(rejection_is_noted_over_a_restart()));
     if catch_unwind(AssertUnwindSafe(without)).is_ok() {
         survivors.push(Mutation::RefusalUnnoted);
     }

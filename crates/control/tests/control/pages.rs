@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use wire::{ErrorKind, v1};
 
-use crate::harness::{ACCOUNT, Ground, bind, create, create_consumer, create_store, item, page, refused, store, with_store, worker};
+use crate::harness::{ACCOUNT, Ground, bind, create, create_consumer, create_store, item, page, rejected, store, with_store, worker};
 
 /// Reads a list in pages of two. Each entry must come once, and only the last page may be short.
 macro_rules! all_pages {
@@ -68,7 +68,7 @@ async fn every_list_goes_on_where_the_page_before_ended() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn page_token_that_no_page_gave_out_is_refused() {
+async fn page_token_that_no_page_gave_out_is_rejected() {
     let ground = Ground::new();
     let node = ground.start().await;
     let client = node.operator();
@@ -86,15 +86,15 @@ async fn page_token_that_no_page_gave_out_is_refused() {
     for forged in
         ["zz", "0", "é", "ffff", "-1", &good[..good.len() - 1], &good.replacen('0', "+", 1), &format!("ff{good}"), &"0".repeat(5000)]
     {
-        let message = refused(secrets("default", forged).await, ErrorKind::InvalidArgument);
+        let message = rejected(secrets("default", forged).await, ErrorKind::InvalidArgument);
         assert!(message.contains("page.token"), "{message}");
-        refused(
+        rejected(
             client.list_stores(v1::ListStoresRequest { account: ACCOUNT.into(), page: page(1, forged.to_owned()) }).await,
             ErrorKind::InvalidArgument,
         );
-        refused(client.list_accounts(v1::ListAccountsRequest { page: page(1, forged.to_owned()) }).await, ErrorKind::InvalidArgument);
+        rejected(client.list_accounts(v1::ListAccountsRequest { page: page(1, forged.to_owned()) }).await, ErrorKind::InvalidArgument);
     }
-    // A page token of another list must not reveal anything of that list. It is refused, or gives a page of the list that was asked for.
+    // A page token of another list must not reveal anything of that list. It is rejected, or gives a page of the list that was asked for.
     let stores = client.list_stores(v1::ListStoresRequest { account: ACCOUNT.into(), page: page(1, String::new()) }).await.unwrap();
     let foreign = secrets("other", "").await.unwrap().next_page;
     for token in [stores.next_page, foreign] {

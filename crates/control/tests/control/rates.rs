@@ -7,7 +7,7 @@ use runtime::{OsEntropy, RealClock};
 use seams::Clock;
 use wire::{ErrorKind, v1};
 
-use crate::harness::{ACCOUNT, Ground, metrics, refused, set, until, with_store};
+use crate::harness::{ACCOUNT, Ground, metrics, rejected, set, until, with_store};
 
 fn unknown() -> String {
     seal::OperatorToken::generate(&OsEntropy).text().expose().to_owned()
@@ -39,7 +39,7 @@ async fn token_that_changes_too_much_is_told_to_wait_and_the_others_are_not() {
     let request = v1::CreateTokenRequest { name: "ci".into(), grants: vec![grant], ..Default::default() };
     let other = node.client(&operator.create_token(request).await.unwrap().token);
 
-    // Changes that are refused for another reason count too, because they made work.
+    // Changes that are rejected for another reason count too, because they made work.
     let wait = loop {
         match operator.set_value(set("NONE", "x")).await {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
@@ -48,7 +48,7 @@ async fn token_that_changes_too_much_is_told_to_wait_and_the_others_are_not() {
     };
     assert!(wait <= Duration::from_millis(1001), "{wait:?}");
     assert!(counted("cinnabar_control_rate_limited_total{limit=\"writes\"}") > 0);
-    refused(other.set_value(set("NONE", "x")).await, ErrorKind::NotFound);
+    rejected(other.set_value(set("NONE", "x")).await, ErrorKind::NotFound);
     // Reads are not limited.
     operator.who_am_i(v1::WhoAmIRequest {}).await.unwrap();
     // A caller who waits as long as told succeeds.
@@ -104,13 +104,13 @@ async fn token_that_has_expired_is_met_as_one_that_never_was() {
     let grant = v1::TokenGrant { role: "admin".into(), account: ACCOUNT.into(), ..Default::default() };
     let request = v1::CreateTokenRequest { name: "short".into(), grants: vec![grant], expires_in_ms: 1500, ..Default::default() };
     let short = node.client(&operator.create_token(request).await.unwrap().token);
-    // A call that is under way when its token expires is refused, but does not count as a failed login. Only calls that begin later count.
+    // A call that is under way when its token expires is rejected, but does not count as a failed login. Only calls that begin later count.
     until("the token to expire", async || short.who_am_i(v1::WhoAmIRequest {}).await.is_err().then_some(())).await;
     let before = counted("cinnabar_control_failed_logins_total");
     assert!(before <= 1, "{before}");
-    let expired = refused(short.who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
+    let expired = rejected(short.who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
     assert_eq!(counted("cinnabar_control_failed_logins_total"), before + 1, "an expired token is looked up as an unknown one is");
-    let unknown = refused(node.client(&unknown()).who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
+    let unknown = rejected(node.client(&unknown()).who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
     assert_eq!(expired, unknown);
     assert_eq!(counted("cinnabar_control_failed_logins_total"), before + 2);
     node.stop().await;

@@ -3,7 +3,7 @@
 use wire::{ErrorKind, v1};
 
 use crate::harness::{
-    ACCOUNT, Ground, bind, create, create_consumer, create_store, delete, item, refused, secret, set, show, store, with_store, worker,
+    ACCOUNT, Ground, bind, create, create_consumer, create_store, delete, item, rejected, secret, set, show, store, with_store, worker,
 };
 
 fn id(n: u8) -> String {
@@ -34,7 +34,7 @@ async fn retry_of_a_secrets_change_gets_the_first_answer_also_when_all_is_gone()
     let ids = |reply: &v1::CreateSecretsReply| reply.secrets.iter().map(|secret| secret.id.clone()).collect::<Vec<_>>();
     assert_eq!((ids(&again), again.receipt), (ids(&created), created.receipt), "the first answer, and nothing made again");
     assert!(again.secrets.iter().all(|secret| secret.status() == v1::SecretStatus::Deleted));
-    refused(show(&client, "A").await, ErrorKind::NotFound);
+    rejected(show(&client, "A").await, ErrorKind::NotFound);
     assert_eq!(client.set_value(setting.clone()).await.unwrap().version, 2);
 
     // The whole store is deleted. The answers stay, also over a restart.
@@ -81,22 +81,22 @@ async fn retry_of_other_changes_gets_the_first_answer() {
     let limited = client.set_quota(quota.clone()).await.unwrap();
     assert_eq!(client.set_quota(quota).await.unwrap(), limited);
 
-    // A refusal is an answer too, and is repeated even if the request would succeed by now. Only "not found" is not remembered, because a
+    // A rejection is an answer too, and is repeated even if the request would succeed by now. Only "not found" is not remembered, because a
     // node that is behind may have looked the object up.
     let early = v1::BindRequest { request_id: id(7), ..bind("later", "DB", "A") };
-    refused(client.bind(early.clone()).await, ErrorKind::NotFound);
+    rejected(client.bind(early.clone()).await, ErrorKind::NotFound);
     create_consumer(&client, "later").await;
     client.bind(early).await.unwrap();
     let taken = v1::CreateConsumerRequest { consumer: worker("web"), request_id: id(9) };
-    refused(client.create_consumer(taken.clone()).await, ErrorKind::AlreadyExists);
+    rejected(client.create_consumer(taken.clone()).await, ErrorKind::AlreadyExists);
 
     let deleting = v1::DeleteConsumerRequest { consumer: worker("web"), request_id: id(8) };
     let deleted = client.delete_consumer(deleting.clone()).await.unwrap();
     assert_eq!(client.delete_consumer(deleting).await.unwrap(), deleted);
-    refused(client.create_consumer(taken).await, ErrorKind::AlreadyExists);
+    rejected(client.create_consumer(taken).await, ErrorKind::AlreadyExists);
     assert_eq!(client.unbind(unbinding).await.unwrap(), unbound);
     assert_eq!(client.create_consumer(consumer).await.unwrap().receipt, consumed.receipt);
-    refused(client.create_consumer_token(token("web", "")).await, ErrorKind::NotFound);
+    rejected(client.create_consumer_token(token("web", "")).await, ErrorKind::NotFound);
     node.stop().await;
 }
 
@@ -149,7 +149,7 @@ async fn retry_of_a_token_creation_names_the_token_and_shows_none() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn request_id_with_other_content_is_refused_and_of_another_operator_is_another() {
+async fn request_id_with_other_content_is_rejected_and_of_another_operator_is_another() {
     let ground = Ground::new();
     ground.start().await.stop().await;
     let [second] =
@@ -159,20 +159,20 @@ async fn request_id_with_other_content_is_refused_and_of_another_operator_is_ano
     with_store(&client).await;
     let creating = |name: &str, value: &str| v1::CreateSecretsRequest { request_id: id(1), ..create(vec![item(name, value)]) };
     client.create_secrets(creating("A", "one")).await.unwrap();
-    refused(client.create_secrets(creating("A", "two")).await, ErrorKind::RequestReused);
-    refused(client.create_secrets(creating("B", "one")).await, ErrorKind::RequestReused);
+    rejected(client.create_secrets(creating("A", "two")).await, ErrorKind::RequestReused);
+    rejected(client.create_secrets(creating("B", "one")).await, ErrorKind::RequestReused);
     // The id was used for another operation, though the message encodes to the same bytes.
     let store = v1::CreateStoreRequest { account: ACCOUNT.into(), name: "x".into(), request_id: id(1), ..Default::default() };
-    refused(client.create_store(store).await, ErrorKind::RequestReused);
+    rejected(client.create_store(store).await, ErrorKind::RequestReused);
     for value in ["two", "three"] {
         let setting = v1::SetValueRequest { request_id: id(2), ..set("A", value) };
         match value {
             "two" => assert_eq!(client.set_value(setting).await.unwrap().version, 2),
-            _ => drop(refused(client.set_value(setting).await, ErrorKind::RequestReused)),
+            _ => drop(rejected(client.set_value(setting).await, ErrorKind::RequestReused)),
         }
     }
     let malformed = v1::SetValueRequest { request_id: "short".into(), ..set("A", "x") };
-    let message = refused(client.set_value(malformed).await, ErrorKind::InvalidArgument);
+    let message = rejected(client.set_value(malformed).await, ErrorKind::InvalidArgument);
     assert!(message.contains("request_id"), "{message}");
     // Each token has request ids of its own, so they say nothing about the requests of another token.
     let other = node.client(&second);

@@ -352,7 +352,7 @@ async fn secrets_are_made_and_deleted_all_or_none() {
 }
 
 #[tokio::test]
-async fn wrong_secret_is_refused_by_the_word_that_clients_know() {
+async fn wrong_secret_is_rejected_by_the_word_that_clients_know() {
     let ground = Ground::new();
     let node = ground.start().await;
     let (_, secrets) = begun(&node).await;
@@ -504,9 +504,9 @@ async fn name_and_store_of_a_secret_cannot_be_changed_but_may_be_sent() {
     let made = rest.post(&secrets, &json!([new("A")])).await.result()[0].clone();
     let one = format!("{secrets}/A");
     for (field, value) in [("name", "B"), ("store_id", "b")] {
-        let refused = rest.patch(&one, &json!({field: value, "comment": "new"})).await;
-        assert_eq!(refused.error().0, 400, "{field}");
-        assert!(refused.body.to_string().contains("cannot be changed"), "{refused:?}");
+        let rejected = rest.patch(&one, &json!({field: value, "comment": "new"})).await;
+        assert_eq!(rejected.error().0, 400, "{field}");
+        assert!(rejected.body.to_string().contains("cannot be changed"), "{rejected:?}");
     }
     assert!(rest.get(&one).await.result()["comment"].is_null(), "nothing was changed");
     let mut whole = made;
@@ -515,9 +515,9 @@ async fn name_and_store_of_a_secret_cannot_be_changed_but_may_be_sent() {
     node.stop().await;
 }
 
-/// Clients read a refusal only after they have sent the whole body.
+/// Clients read a rejection only after they have sent the whole body.
 #[tokio::test]
-async fn body_that_is_too_large_is_read_on_and_refused_with_413() {
+async fn body_that_is_too_large_is_read_on_and_rejected_with_413() {
     let ground = Ground::new();
     let node = ground.start().await;
     let (_, secrets) = begun(&node).await;

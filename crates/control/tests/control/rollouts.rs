@@ -8,7 +8,7 @@ use wire::{
     v1::{self, RolloutAction, RolloutState},
 };
 
-use crate::harness::{ACCOUNT, Cluster, create, item, refused, secret, set, show, store, until, with_store};
+use crate::harness::{ACCOUNT, Cluster, create, item, rejected, secret, set, show, store, until, with_store};
 
 fn plan(stages: &[&str]) -> Option<v1::RolloutPlan> {
     Some(v1::RolloutPlan { stages: stages.iter().map(|stage| (*stage).to_owned()).collect(), soak_ms: 1, ..Default::default() })
@@ -61,8 +61,8 @@ async fn rollout_waits_for_reports_goes_on_under_another_leader_and_is_taken_bac
     };
 
     let staged = |stages: &[&str]| v1::SetValueRequest { stage: v1::Stage::Planned.into(), plan: plan(stages), ..set("A", "two") };
-    refused(client.set_value(staged(&["half"])).await, ErrorKind::InvalidArgument);
-    refused(client.set_value(v1::SetValueRequest { stage: 0, ..staged(&["50%"]) }).await, ErrorKind::InvalidArgument);
+    rejected(client.set_value(staged(&["half"])).await, ErrorKind::InvalidArgument);
+    rejected(client.set_value(v1::SetValueRequest { stage: 0, ..staged(&["50%"]) }).await, ErrorKind::InvalidArgument);
     let reply = client.set_value(staged(&["canary=true", "100%"])).await.unwrap();
     assert_eq!((reply.version, reply.secret.unwrap().current_version), (2, 1));
     assert!(wait_for(&client, 1, RolloutState::Waiting).await.reason.contains("edge-101"));
@@ -89,10 +89,10 @@ async fn rollout_waits_for_reports_goes_on_under_another_leader_and_is_taken_bac
     .await;
 
     let abort = || v1::SteerRolloutRequest { secret: secret("A"), action: RolloutAction::Abort.into(), ..Default::default() };
-    refused(client.steer_rollout(abort()).await, ErrorKind::Precondition);
+    rejected(client.steer_rollout(abort()).await, ErrorKind::Precondition);
     let first = client.set_value(set("A", "doubtful")).await.unwrap();
     let expecting = |version, value| v1::SetValueRequest { expect_version: Some(version), ..set("A", value) };
-    refused(client.set_value(expecting(2, "of a second writer")).await, ErrorKind::Precondition);
+    rejected(client.set_value(expecting(2, "of a second writer")).await, ErrorKind::Precondition);
     let again = client.set_value(expecting(show(&client, "A").await.unwrap().staged_version, "doubtful")).await.unwrap();
     assert_eq!((again.version, again.rollout), (first.version, first.rollout), "a repeated write leaves its rollout alone");
     assert_eq!(client.steer_rollout(abort()).await.unwrap().rollout.unwrap().state(), RolloutState::Aborted);

@@ -10,7 +10,7 @@ use wire::{
     v1::{self, EpochState},
 };
 
-use crate::harness::{Cluster, Ground, create, delete, item, refused, secret, set, until, with_store};
+use crate::harness::{Cluster, Ground, create, delete, item, rejected, secret, set, until, with_store};
 
 async fn read_status(client: &Client) -> v1::KeyStatusReply {
     client.key_status(v1::KeyStatusRequest::default()).await.unwrap()
@@ -151,9 +151,9 @@ async fn command_above_the_feature_level_never_reaches_the_log_where_it_would_st
     let cluster = Cluster::at_level(1, FeatureLevel::new(7)).await;
     let node = cluster.start(1).await;
     node.ready().await;
-    let message = refused(node.operator().rotate_kek(v1::RotateKekRequest::default()).await, ErrorKind::Level);
+    let message = rejected(node.operator().rotate_kek(v1::RotateKekRequest::default()).await, ErrorKind::Level);
     assert!(message.contains("requires feature level 8"), "{message}");
-    refused(node.operator().reseal(v1::ResealRequest::default()).await, ErrorKind::Level);
+    rejected(node.operator().reseal(v1::ResealRequest::default()).await, ErrorKind::Level);
     with_store(&node.operator()).await;
     node.stop().await;
 }

@@ -2,7 +2,7 @@
 
 use wire::{ErrorKind, v1};
 
-use crate::harness::{ACCOUNT, Ground, create, delete, item, page, refused, store, with_store};
+use crate::harness::{ACCOUNT, Ground, create, delete, item, page, rejected, store, with_store};
 
 fn names(reply: &v1::ListSecretsReply) -> Vec<&str> {
     reply.secrets.iter().map(|secret| secret.name.as_str()).collect()
@@ -29,7 +29,7 @@ async fn search_fills_its_pages_and_says_that_it_was_applied() {
     assert_eq!((names(&deleted), &deleted.filter, &first.filter), (vec!["F_SHOP"], &filter, &filter));
 
     let too_long = Some(v1::SecretFilter { unused_for_ms: Some(86_400_000), ..Default::default() });
-    refused(client.list_secrets(v1::ListSecretsRequest { filter: too_long, ..request(String::new()) }).await, ErrorKind::Precondition);
+    rejected(client.list_secrets(v1::ListSecretsRequest { filter: too_long, ..request(String::new()) }).await, ErrorKind::Precondition);
     node.stop().await;
 }
 

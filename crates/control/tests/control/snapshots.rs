@@ -11,7 +11,7 @@ use wire::{
     v1::{self, save_snapshot_reply::Part},
 };
 
-use crate::harness::{Ground, create, item, refused, until, with_store};
+use crate::harness::{Ground, create, item, rejected, until, with_store};
 
 /// Saves a snapshot. Returns the message before its data, and the data itself.
 async fn save(client: &client::Client) -> (v1::SnapshotBegin, Vec<u8>) {
@@ -68,8 +68,8 @@ async fn snapshot_counts_as_the_last_archive_only_when_it_is_confirmed() {
             break end.index;
         }
     };
-    let refusal = client.confirm_snapshot(v1::ConfirmSnapshotRequest { index: u64::MAX }).await.unwrap_err();
-    assert_eq!(refusal.kind(), ErrorKind::InvalidArgument);
+    let rejection = client.confirm_snapshot(v1::ConfirmSnapshotRequest { index: u64::MAX }).await.unwrap_err();
+    assert_eq!(rejection.kind(), ErrorKind::InvalidArgument);
     assert!(!is_counted().await);
     client.confirm_snapshot(v1::ConfirmSnapshotRequest { index }).await.unwrap();
     assert!(is_counted().await);
@@ -108,7 +108,7 @@ async fn snapshot_is_cut_when_its_token_is_revoked_or_its_holder_loses_the_role(
                 end => break end,
             }
         };
-        refused(end, expected);
+        rejected(end, expected);
     }
     save(&operator).await;
     node.stop().await;
@@ -131,8 +131,8 @@ async fn snapshot_is_for_super_administrators_of_the_cluster() {
         .await;
     let node = ground.start().await;
     for token in [admin, own_account] {
-        let refusal = node.client(&token).save_snapshot().await.map(drop);
-        assert!(refused(refusal, ErrorKind::Denied).contains("may not save snapshots"));
+        let rejection = node.client(&token).save_snapshot().await.map(drop);
+        assert!(rejected(rejection, ErrorKind::Denied).contains("may not save snapshots"));
     }
     save(&node.client(&cluster)).await;
     node.stop().await;
@@ -182,12 +182,12 @@ async fn snapshot_cut_off_by_a_stopping_node_is_an_error_and_no_end() {
     let mut parts = client.save_snapshot().await.unwrap();
     parts.next().await.unwrap();
     node.stop().await;
-    let refusal = loop {
+    let rejection = loop {
         match parts.next().await {
             Ok(Some(Part::Data(_))) => {}
             Ok(other) => panic!("{other:?}"),
             Err(error) => break error,
         }
     };
-    assert_eq!(refusal.kind(), ErrorKind::Unavailable, "{}", refusal.error);
+    assert_eq!(rejection.kind(), ErrorKind::Unavailable, "{}", rejection.error);
 }

@@ -3,7 +3,7 @@
 use client::Client;
 use wire::{ErrorKind, v1};
 
-use crate::harness::{Ground, create, delete, item, refused, show, store, with_store};
+use crate::harness::{Ground, create, delete, item, rejected, show, store, with_store};
 
 fn set_values(values: &[(&str, &str)]) -> v1::SetValuesRequest {
     let new = |(name, value): &(&str, &str)| v1::NewValue { secret: (*name).into(), value: value.as_bytes().into(), ..Default::default() };
@@ -35,12 +35,12 @@ async fn values_and_new_secrets_make_one_change_with_one_entry_however_often_it_
     assert_eq!(versions_after(&client, set_values(&[("CERT", "c3"), ("KEY", "k2")])).await, [3, 2], "the key is the same");
     let mut stale = pair.clone();
     stale.values[1].expect_version = Some(1);
-    refused(client.set_values(stale).await, ErrorKind::Precondition);
-    refused(client.set_values(set_values(&[("CERT", "c4"), ("NONE", "x")])).await, ErrorKind::NotFound);
-    refused(client.set_values(set_values(&[("CERT", "c4"), ("KEY", &"k".repeat(65_537))])).await, ErrorKind::TooLarge);
-    refused(client.set_values(set_values(&[])).await, ErrorKind::InvalidArgument);
-    refused(client.set_values(set_values(&vec![("CERT", "c4"); 1001])).await, ErrorKind::TooLarge);
-    refused(client.set_values(v1::SetValuesRequest { request_id: "1".repeat(32), ..pair }).await, ErrorKind::RequestReused);
+    rejected(client.set_values(stale).await, ErrorKind::Precondition);
+    rejected(client.set_values(set_values(&[("CERT", "c4"), ("NONE", "x")])).await, ErrorKind::NotFound);
+    rejected(client.set_values(set_values(&[("CERT", "c4"), ("KEY", &"k".repeat(65_537))])).await, ErrorKind::TooLarge);
+    rejected(client.set_values(set_values(&[])).await, ErrorKind::InvalidArgument);
+    rejected(client.set_values(set_values(&vec![("CERT", "c4"); 1001])).await, ErrorKind::TooLarge);
+    rejected(client.set_values(v1::SetValuesRequest { request_id: "1".repeat(32), ..pair }).await, ErrorKind::RequestReused);
 
     client.delete_secrets(delete(&["KEY"], false)).await.unwrap();
     let again = client.set_values(request).await.unwrap();

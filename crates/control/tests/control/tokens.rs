@@ -3,7 +3,7 @@
 use client::Client;
 use wire::{ErrorKind, v1};
 
-use crate::harness::{ACCOUNT, Ground, refused, with_store};
+use crate::harness::{ACCOUNT, Ground, rejected, with_store};
 
 async fn make(client: &Client, name: &str, role: &str, account: &str) -> v1::TokenReply {
     let grant = v1::TokenGrant { role: role.to_owned(), account: account.to_owned(), ..Default::default() };
@@ -21,7 +21,7 @@ async fn token_is_revoked_by_name_where_only_one_has_it() {
     let operator = node.operator();
     with_store(&operator).await;
     let (first, second) = (make(&operator, "ci", "reporter", ACCOUNT).await, make(&operator, "ci", "reporter", ACCOUNT).await);
-    let ambiguous = refused(operator.revoke_token(revoke("ci")).await, ErrorKind::Precondition);
+    let ambiguous = rejected(operator.revoke_token(revoke("ci")).await, ErrorKind::Precondition);
     assert!(ambiguous.contains(&first.token_id) && ambiguous.contains(&second.token_id), "{ambiguous}");
     operator.revoke_token(revoke(&first.token_id)).await.unwrap();
     // Repeating the request gives the first answer, though no token has the name by then.
@@ -29,8 +29,8 @@ async fn token_is_revoked_by_name_where_only_one_has_it() {
     for _ in 0..2 {
         operator.revoke_token(request.clone()).await.unwrap();
     }
-    refused(node.client(&second.token).who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
-    let unknown = refused(operator.revoke_token(revoke("ci")).await, ErrorKind::NotFound);
+    rejected(node.client(&second.token).who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
+    let unknown = rejected(operator.revoke_token(revoke("ci")).await, ErrorKind::NotFound);
     assert!(unknown.contains("no token has this id or name"), "{unknown}");
     // Somebody may paste the token itself. The error must not repeat it.
     let pasted = operator.revoke_token(revoke(&second.token)).await.unwrap_err();
@@ -40,8 +40,8 @@ async fn token_is_revoked_by_name_where_only_one_has_it() {
     let beyond = make(&operator, "beyond", "super-administrator", "").await;
     let within = make(&operator, "within", "admin", ACCOUNT).await;
     let admin = node.client(&within.token);
-    refused(admin.revoke_token(revoke("beyond")).await, ErrorKind::NotFound);
-    refused(admin.revoke_token(revoke(&beyond.token_id)).await, ErrorKind::NotFound);
+    rejected(admin.revoke_token(revoke("beyond")).await, ErrorKind::NotFound);
+    rejected(admin.revoke_token(revoke(&beyond.token_id)).await, ErrorKind::NotFound);
     node.stop().await;
 }
 
@@ -57,9 +57,9 @@ async fn call_of_who_may_not_make_it_leaves_nothing_in_the_replicated_log() {
     let foreign = make(&operator, "foreign", "super-administrator", "").await;
     let mut answers = Vec::new();
     for token in ["0123456789abcdef0123456789abcdef", &foreign.token_id] {
-        let said = refused(reader.revoke_token(revoke(token)).await, ErrorKind::NotFound);
+        let said = rejected(reader.revoke_token(revoke(token)).await, ErrorKind::NotFound);
         let roll = v1::RollTokenRequest { token_id: token.to_owned(), ..Default::default() };
-        assert_eq!(refused(reader.roll_token(roll).await, ErrorKind::NotFound), said);
+        assert_eq!(rejected(reader.roll_token(roll).await, ErrorKind::NotFound), said);
         answers.push(said.replace(token, "ID"));
     }
     assert_eq!(answers[0], answers[1], "a foreign token is as unknown as none");

@@ -7,7 +7,7 @@ use wire::{
 };
 
 use crate::harness::{
-    ACCOUNT, Ground, bind, create, create_consumer, create_store, item, page, refused, scope_list, secret, store, with_store,
+    ACCOUNT, Ground, bind, create, create_consumer, create_store, item, page, rejected, scope_list, secret, store, with_store,
 };
 
 /// `OWN` has the scope `workers`, and `FOLLOWS` gets it from the store. Both are bound to `worker/web`. `worker/all` and `container/job` are
@@ -77,9 +77,9 @@ async fn usage_and_previews_follow_bindings_and_scopes_for_those_who_see_the_sto
     let grants = vec![v1::TokenGrant { role: "admin".into(), account: ACCOUNT.into(), store: "other".into(), ..Default::default() }];
     let made = client.create_token(v1::CreateTokenRequest { name: "other".into(), grants, ..Default::default() }).await.unwrap();
     let other = node.client(&made.token);
-    refused(other.list_usage(v1::ListUsageRequest { secret: secret("OWN"), page: None }).await, ErrorKind::NotFound);
-    refused(other.preview_secret_change(preview("OWN", Edit::RemoveScopes(scope_list(&["dex"])))).await, ErrorKind::NotFound);
-    refused(other.preview_store_edit(of_store).await, ErrorKind::NotFound);
+    rejected(other.list_usage(v1::ListUsageRequest { secret: secret("OWN"), page: None }).await, ErrorKind::NotFound);
+    rejected(other.preview_secret_change(preview("OWN", Edit::RemoveScopes(scope_list(&["dex"])))).await, ErrorKind::NotFound);
+    rejected(other.preview_store_edit(of_store).await, ErrorKind::NotFound);
     node.stop().await;
 }
 

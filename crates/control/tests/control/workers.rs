@@ -1,4 +1,4 @@
-//! Deploys over REST: at the same time, sent again, refused, and below level 8. Also the files of scripts at control nodes.
+//! Deploys over REST: at the same time, sent again, rejected, and below level 8. Also the files of scripts at control nodes.
 //! `tests/tests/clients` deploys with the real wrangler.
 
 use control::{Control, ControlOptions};
@@ -12,7 +12,7 @@ use wire::{
 };
 
 use crate::{
-    harness::{ACCOUNT, Cluster, Ground, item, metrics, refused, store, until, with_store},
+    harness::{ACCOUNT, Cluster, Ground, item, metrics, rejected, store, until, with_store},
     http::{Answer, Rest},
 };
 
@@ -112,7 +112,7 @@ async fn secrets_that_are_set_at_once_at_all_nodes_are_all_deployed() {
 }
 
 #[tokio::test]
-async fn refusals_have_the_codes_that_wrangler_knows_and_write_nothing() {
+async fn rejections_have_the_codes_that_wrangler_knows_and_write_nothing() {
     let ground = Ground::new();
     let node = ground.start().await;
     let account = format!("/accounts/{}", with_store(&node.operator()).await.account_id);
@@ -134,8 +134,8 @@ async fn refusals_have_the_codes_that_wrangler_knows_and_write_nothing() {
         (json!({"name": "S", "type": "service", "service": "api", "environment": "staging"}), "`environment`"),
         (json!({"name": "S", "type": "secrets_store_secret", "store_id": "none", "secret_name": "X"}), "the binding S"),
     ] {
-        let refused = upload(&rest, &worker, json!({"bindings": [own, other]}), "refused").await;
-        assert!(refused.error().2.contains(words), "{refused:?}");
+        let rejected = upload(&rest, &worker, json!({"bindings": [own, other]}), "refused").await;
+        assert!(rejected.error().2.contains(words), "{rejected:?}");
     }
     let limits = v1::EditWorkerLimitsRequest { account: ACCOUNT.into(), version_bytes: Some(5), ..Default::default() };
     node.operator().edit_worker_limits(limits).await.unwrap();
@@ -152,7 +152,7 @@ async fn refusals_have_the_codes_that_wrangler_knows_and_write_nothing() {
 
     let secret = Some(v1::SecretRef { account: ACCOUNT.into(), store: "worker-secrets".into(), secret: "web--KEY".into() });
     let destroy = v1::DestroySecretRequest { secret, version: 1, ..Default::default() };
-    refused(node.operator().destroy_secret(destroy.clone()).await, ErrorKind::Precondition);
+    rejected(node.operator().destroy_secret(destroy.clone()).await, ErrorKind::Precondition);
     node.operator().destroy_secret(v1::DestroySecretRequest { force: true, ..destroy }).await.unwrap();
 
     let route = rest.send(Method::PUT, &format!("{worker}/routes"), &[], r#"[{"pattern": "a.*.com/x*y"}]"#).await;

@@ -6,7 +6,7 @@ use wire::{
 };
 
 use crate::harness::{
-    ACCOUNT, Ground, bind, create, create_consumer, create_store, delete, item, refused, secret, set, show, store, until, with_store,
+    ACCOUNT, Ground, bind, create, create_consumer, create_store, delete, item, rejected, secret, set, show, store, until, with_store,
     worker,
 };
 
@@ -31,18 +31,18 @@ async fn batch_of_secrets_is_created_whole_or_not_at_all() {
     assert!(reply.secrets.iter().all(|secret| secret.status() == SecretStatus::Pending), "no edge has them");
     let receipt = reply.receipt.unwrap().position.unwrap();
 
-    let message = refused(client.create_secrets(create(vec![item("C", "c"), item("A", "again")])).await, ErrorKind::AlreadyExists);
+    let message = rejected(client.create_secrets(create(vec![item("C", "c"), item("A", "again")])).await, ErrorKind::AlreadyExists);
     assert!(message.contains('A'), "{message}");
-    refused(show(&client, "C").await, ErrorKind::NotFound);
-    refused(client.create_secrets(create(vec![item("D", "d"), item("D", "d")])).await, ErrorKind::AlreadyExists);
-    refused(client.create_secrets(create(Vec::new())).await, ErrorKind::InvalidArgument);
+    rejected(show(&client, "C").await, ErrorKind::NotFound);
+    rejected(client.create_secrets(create(vec![item("D", "d"), item("D", "d")])).await, ErrorKind::AlreadyExists);
+    rejected(client.create_secrets(create(Vec::new())).await, ErrorKind::InvalidArgument);
     let long = item("L", vec![0; types::VALUE_BYTES_MAX + 1]);
-    let message = refused(client.create_secrets(create(vec![item("E", "e"), long])).await, ErrorKind::TooLarge);
+    let message = rejected(client.create_secrets(create(vec![item("E", "e"), long])).await, ErrorKind::TooLarge);
     assert!(message.contains("secrets[1]"), "{message}");
     let many = (0..=state::limits::ITEMS_MAX).map(|n| item(&format!("M{n}"), "m")).collect();
-    refused(client.create_secrets(create(many)).await, ErrorKind::TooLarge);
+    rejected(client.create_secrets(create(many)).await, ErrorKind::TooLarge);
     let no_scope = v1::NewSecret { scopes: vec!["moon".into()], ..item("S", "s") };
-    refused(client.create_secrets(create(vec![no_scope])).await, ErrorKind::InvalidArgument);
+    rejected(client.create_secrets(create(vec![no_scope])).await, ErrorKind::InvalidArgument);
 
     let listed = client.list_secrets(v1::ListSecretsRequest { store: store("default"), page: None, filter: None }).await.unwrap();
     let mut names: Vec<_> = listed.secrets.into_iter().map(|secret| secret.name).collect();
@@ -63,10 +63,10 @@ async fn value_set_with_an_expectation_that_fails_changes_nothing() {
 
     let reply = client.set_value(v1::SetValueRequest { expect_version: Some(1), ..set("A", "two") }).await.unwrap();
     assert_eq!((reply.version, pointers(&reply.secret.unwrap())), (2, (2, 1, 0)));
-    refused(client.set_value(v1::SetValueRequest { expect_version: Some(1), ..set("A", "three") }).await, ErrorKind::Precondition);
-    refused(client.set_value(set("NONE", "x")).await, ErrorKind::NotFound);
-    refused(client.set_value(v1::SetValueRequest { stage: 77, ..set("A", "x") }).await, ErrorKind::InvalidArgument);
-    refused(client.set_value(set("A", vec![0; types::VALUE_BYTES_MAX + 1])).await, ErrorKind::TooLarge);
+    rejected(client.set_value(v1::SetValueRequest { expect_version: Some(1), ..set("A", "three") }).await, ErrorKind::Precondition);
+    rejected(client.set_value(set("NONE", "x")).await, ErrorKind::NotFound);
+    rejected(client.set_value(v1::SetValueRequest { stage: 77, ..set("A", "x") }).await, ErrorKind::InvalidArgument);
+    rejected(client.set_value(set("A", vec![0; types::VALUE_BYTES_MAX + 1])).await, ErrorKind::TooLarge);
     assert_eq!(pointers(&show(&client, "A").await.unwrap()), (2, 1, 0));
     node.stop().await;
 
@@ -86,16 +86,16 @@ async fn pointers_move_without_a_new_value() {
     client.create_secrets(create(vec![item("A", "one")])).await.unwrap();
     let shown = async |request| pointers(&client.move_pointer(request).await.unwrap().secret.unwrap());
 
-    refused(client.move_pointer(moved("A", PointerMove::Promote, 0)).await, ErrorKind::Precondition);
-    refused(client.move_pointer(moved("A", PointerMove::Revert, 0)).await, ErrorKind::Precondition);
-    refused(client.move_pointer(moved("A", PointerMove::Unspecified, 0)).await, ErrorKind::InvalidArgument);
+    rejected(client.move_pointer(moved("A", PointerMove::Promote, 0)).await, ErrorKind::Precondition);
+    rejected(client.move_pointer(moved("A", PointerMove::Revert, 0)).await, ErrorKind::Precondition);
+    rejected(client.move_pointer(moved("A", PointerMove::Unspecified, 0)).await, ErrorKind::InvalidArgument);
     let staged = client.set_value(v1::SetValueRequest { stage: Stage::Candidate.into(), ..set("A", "two") }).await.unwrap();
     assert_eq!((staged.version, pointers(&staged.secret.unwrap())), (2, (1, 0, 2)));
     assert_eq!(shown(moved("A", PointerMove::Promote, 0)).await, (2, 1, 0));
     assert_eq!(shown(moved("A", PointerMove::Revert, 0)).await, (1, 2, 0));
     client.set_value(set("A", "three")).await.unwrap();
     assert_eq!(shown(moved("A", PointerMove::Rollback, 2)).await, (2, 3, 0));
-    refused(client.move_pointer(moved("A", PointerMove::Rollback, 99)).await, ErrorKind::NotFound);
+    rejected(client.move_pointer(moved("A", PointerMove::Rollback, 99)).await, ErrorKind::NotFound);
     client.set_value(v1::SetValueRequest { stage: Stage::Candidate.into(), ..set("A", "four") }).await.unwrap();
     assert_eq!(shown(moved("A", PointerMove::DropCandidate, 0)).await, (2, 3, 0));
 
@@ -132,7 +132,7 @@ async fn value_that_is_set_again_makes_no_version_unless_that_would_tell_a_guess
     assert_eq!([version(&one, commented.clone()).await, version(&one, commented).await], [4, 4], "also when it is sent twice");
     let shown = show(&reader, "A").await.unwrap();
     assert_eq!((pointers(&shown), &*shown.comment), ((4, 3, 0), "again"), "a rollback finds what was before");
-    refused(one.set_value(v1::SetValueRequest { expect_version: Some(1), ..set("A", "two") }).await, ErrorKind::Precondition);
+    rejected(one.set_value(v1::SetValueRequest { expect_version: Some(1), ..set("A", "two") }).await, ErrorKind::Precondition);
     let copy = v1::DuplicateSecretRequest { source: secret("A"), name: "B".into(), ..Default::default() };
     one.duplicate_secret(copy).await.unwrap();
     assert_eq!(version(&one, set("B", "two")).await, 2, "whoever copies a value may not know it");
@@ -180,7 +180,7 @@ async fn duplicate_holds_the_value_under_its_own_name_and_seal() {
     let copy = client.duplicate_secret(request.clone()).await.unwrap().secret.unwrap();
     assert_eq!((&*copy.name, &*copy.comment, &copy.scopes[..]), ("B", "copy", &["workers".to_owned()][..]));
     assert_eq!(pointers(&copy), (1, 0, 0));
-    refused(client.duplicate_secret(request).await, ErrorKind::AlreadyExists);
+    rejected(client.duplicate_secret(request).await, ErrorKind::AlreadyExists);
     // A copy is independent. Changes of the source do not affect it.
     client.set_value(set("A", "three")).await.unwrap();
     node.stop().await;
@@ -208,16 +208,16 @@ async fn bound_secret_is_deleted_only_by_force_and_its_binding_says_so() {
     assert_eq!((&*bound.name, &*bound.secret_name, &*bound.store_name, bound.target_deleted), ("DB", "A", "default", false));
     // Binding the same secret twice gives one binding. The name cannot be bound to another secret.
     client.bind(bind("web", "DB", "A")).await.unwrap();
-    refused(client.bind(bind("web", "DB", "B")).await, ErrorKind::AlreadyExists);
+    rejected(client.bind(bind("web", "DB", "B")).await, ErrorKind::AlreadyExists);
 
-    let message = refused(client.delete_secrets(delete(&["B", "A"], false)).await, ErrorKind::Precondition);
+    let message = rejected(client.delete_secrets(delete(&["B", "A"], false)).await, ErrorKind::Precondition);
     assert!(message.contains("worker/web") && message.contains("DB"), "names the consumer: {message}");
     assert!(show(&client, "B").await.is_ok(), "nothing was deleted");
-    refused(client.delete_secrets(delete(&["B", "NONE"], false)).await, ErrorKind::NotFound);
-    refused(client.delete_secrets(delete(&[], false)).await, ErrorKind::InvalidArgument);
+    rejected(client.delete_secrets(delete(&["B", "NONE"], false)).await, ErrorKind::NotFound);
+    rejected(client.delete_secrets(delete(&[], false)).await, ErrorKind::InvalidArgument);
     client.delete_secrets(delete(&["B"], false)).await.unwrap();
     client.delete_secrets(delete(&["A"], true)).await.unwrap();
-    refused(show(&client, "A").await, ErrorKind::NotFound);
+    rejected(show(&client, "A").await, ErrorKind::NotFound);
     let list = v1::ListBindingsRequest { account: ACCOUNT.into(), consumer: worker("web"), page: None };
     let bindings = client.list_bindings(list).await.unwrap().bindings;
     assert!(matches!(&bindings[..], [one] if one.target_deleted), "{bindings:?}");
@@ -225,7 +225,7 @@ async fn bound_secret_is_deleted_only_by_force_and_its_binding_says_so() {
     client.create_secrets(create(vec![item("A", "new")])).await.unwrap();
     let unbind = v1::UnbindRequest { consumer: worker("web"), name: "DB".into(), request_id: String::new() };
     client.unbind(unbind.clone()).await.unwrap();
-    refused(client.unbind(unbind).await, ErrorKind::NotFound);
+    rejected(client.unbind(unbind).await, ErrorKind::NotFound);
     node.stop().await;
 }
 
@@ -242,12 +242,12 @@ async fn deleted_store_is_gone_at_once_and_emptied_in_the_background() {
     assert_eq!((quota().await.stores, quota().await.secrets), (2, 50));
 
     let request = |force| v1::DeleteStoreRequest { store: store("default"), force, request_id: String::new() };
-    let message = refused(client.delete_store(request(false)).await, ErrorKind::Precondition);
+    let message = rejected(client.delete_store(request(false)).await, ErrorKind::Precondition);
     assert!(message.contains("not empty"), "{message}");
     client.delete_store(request(true)).await.unwrap();
-    refused(client.show_store(v1::ShowStoreRequest { store: store("default") }).await, ErrorKind::NotFound);
-    refused(show(&client, "S1").await, ErrorKind::NotFound);
-    refused(client.create_secrets(create(vec![item("A", "a")])).await, ErrorKind::NotFound);
+    rejected(client.show_store(v1::ShowStoreRequest { store: store("default") }).await, ErrorKind::NotFound);
+    rejected(show(&client, "S1").await, ErrorKind::NotFound);
+    rejected(client.create_secrets(create(vec![item("A", "a")])).await, ErrorKind::NotFound);
     let stores = client.list_stores(v1::ListStoresRequest { account: ACCOUNT.into(), page: None }).await.unwrap().stores;
     assert!(matches!(&stores[..], [one] if one.name == "other"), "{stores:?}");
     until("the store was emptied", async || (quota().await.secrets == 0).then_some(())).await;
@@ -271,11 +271,11 @@ async fn quota_bounds_what_is_created_and_keeps_what_is_not_named() {
     let quota = client.set_quota(set_quota).await.unwrap().quota.unwrap();
     assert_eq!((quota.secrets_max, quota.stores), (2, 1));
     assert!(quota.stores_max > 2, "what is not named stays: {quota:?}");
-    refused(client.create_secrets(create(vec![item("A", ""), item("B", ""), item("C", "")])).await, ErrorKind::QuotaExceeded);
+    rejected(client.create_secrets(create(vec![item("A", ""), item("B", ""), item("C", "")])).await, ErrorKind::QuotaExceeded);
     client.create_secrets(create(vec![item("A", ""), item("B", "")])).await.unwrap();
-    refused(client.create_secrets(create(vec![item("C", "")])).await, ErrorKind::QuotaExceeded);
+    rejected(client.create_secrets(create(vec![item("C", "")])).await, ErrorKind::QuotaExceeded);
     let wide = v1::SetQuotaRequest { account: ACCOUNT.into(), stores_max: Some(1 << 32), ..Default::default() };
-    refused(client.set_quota(wide).await, ErrorKind::InvalidArgument);
+    rejected(client.set_quota(wide).await, ErrorKind::InvalidArgument);
     node.stop().await;
 }
 
@@ -307,12 +307,12 @@ async fn consumer_tokens_are_made_rolled_and_revoked() {
     let revoke = v1::RevokeConsumerTokenRequest { consumer: worker("web"), token_id: first.token_id, request_id: String::new() };
     client.revoke_consumer_token(revoke).await.unwrap();
     assert_eq!(list().await, [(second.token_id, true)].into());
-    refused(
+    rejected(
         client.create_consumer_token(v1::CreateConsumerTokenRequest { lifetime_ms: u64::MAX, ..make.clone() }).await,
         ErrorKind::InvalidArgument,
     );
     let gone = v1::DeleteConsumerRequest { consumer: worker("web"), request_id: String::new() };
     client.delete_consumer(gone).await.unwrap();
-    refused(client.create_consumer_token(make).await, ErrorKind::NotFound);
+    rejected(client.create_consumer_token(make).await, ErrorKind::NotFound);
     node.stop().await;
 }

@@ -120,7 +120,7 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
     Page::new(visit, Section::Audit, "Audit").lead(lead).actions(export).command(format!("cinnabar audit list{options}")).show(html! {
         div.card {
             (filters)
-            // A refused filter stays in its fields.
+            // A rejected filter stays in its fields.
             @match found { Ok(page) => (render_entries(visit, page)), Err(problem) => div.fields { (problem.render()) } }
         }
     })
@@ -136,7 +136,7 @@ fn render_entries(visit: &Visit, page: v1::ListAuditReply) -> Markup {
                 td.wide.faint { (entry.sequence) }
                 td.main.top {
                     span.name title=(entry.action) { (label_action(&entry.action)) } " "
-                    @if let Some(refusal) = &entry.refusal { (ui::badge(Tone::Bad, format!("Refused: {refusal}"))) }
+                    @if let Some(rejection) = &entry.refusal { (ui::badge(Tone::Bad, format!("Refused: {rejection}"))) }
                     small { (ui::user_text(&describe_target(entry, &shared))) }
                 }
                 td { (ui::user_text(&describe_caller(&entry.principal, &shared))) }

@@ -157,16 +157,16 @@ pub(crate) async fn add(visit: &Visit) -> Answer {
 
 /// Finds the usual mistakes before a secret is created, and returns the variable's name.
 async fn check_binding(visit: &Visit) -> Result<String, Problem> {
-    let refuse = |error| Problem::invalid("variable", ui::capitalise(&format!("{error}.")));
+    let reject = |error| Problem::invalid("variable", ui::capitalise(&format!("{error}.")));
     let of_store = (visit.form.text("target") == "store").then(|| types::name_store_binding(&visit.form.text("store")));
     let variable = BindingName::new(display::non_empty(visit.form.text("variable")).or(of_store).unwrap_or_default())
-        .map_err(refuse)?
+        .map_err(reject)?
         .as_str()
         .to_owned();
     if is_worker(visit) && visit.form.text("target") == "new" && !visit.form.has("save_version") {
         let (worker, versions) = workers::fetch(visit).await?;
         if !workers::is_newest_deployed(&worker, &versions) {
-            return Err(workers::refuse_to_deploy());
+            return Err(workers::reject_deploy());
         }
     }
     Ok(variable)

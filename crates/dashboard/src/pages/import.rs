@@ -178,7 +178,7 @@ fn read_seen(text: &str) -> Option<(&str, (&str, u64))> {
     Some((name, (id, version.parse().ok()?)))
 }
 
-/// Does exactly what the preview showed. The node refuses it all if a secret was created or changed since.
+/// Does exactly what the preview showed. The node rejects it all if a secret was created or changed since.
 pub(super) async fn write(visit: &Visit, store: v1::StoreRef, entries: Vec<Entry>) -> Result<v1::SetValuesReply, Problem> {
     let seen = visit.form.text("seen");
     let seen: BTreeMap<_, _> = seen.split(' ').filter_map(read_seen).collect();

@@ -255,7 +255,7 @@ pub(crate) async fn test(visit: &Visit) -> Answer {
     let (tone, summary) = match reply.refusal.as_str() {
         "" if has_match => (Tone::Good, format!("The token is valid for {}.", reply.purpose)),
         "" => (Tone::Warn, "The token is valid, but no rule matches it.".to_owned()),
-        refusal => (Tone::Bad, format!("The token was rejected: {refusal}.")),
+        rejection => (Tone::Bad, format!("The token was rejected: {rejection}.")),
     };
     let outcome = html! {
         p role="status" { (ui::user_text(&summary)) }

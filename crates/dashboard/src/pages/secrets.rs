@@ -66,7 +66,7 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
     let (store, found, quota) = futures::join!(
         visit.call(v1::ShowStoreRequest { store: Some(visit.store()) }),
         visit.call(request),
-        // The audit log would note a refusal at each visit of somebody who has a role in this store only.
+        // The audit log would note a rejection at each visit of somebody who has a role in this store only.
         OptionFuture::from(visit.sees_whole_account().then(|| visit.call(v1::ShowQuotaRequest { account: visit.account_id() })))
     );
     let store = store?;
@@ -78,7 +78,7 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
             let table = render_present(visit, view, &found.secrets, &variables::fetch(visit, &store.id, plain).await?);
             html! { (selection::add_actions(visit, table)) (ui::pager::by_number(visit, found.total)) }
         }
-        // The filter is refused, for example because reads have not been recorded for that long. The visitor can choose another.
+        // The filter is rejected, for example because reads have not been recorded for that long. The visitor can choose another.
         Err(problem) if matches!(problem.kind, ErrorKind::InvalidArgument | ErrorKind::Precondition | ErrorKind::Level) => {
             ui::empty("This list is not available", problem.message(), html! {})
         }

@@ -61,7 +61,7 @@ pub(crate) async fn show(State(site): State<Arc<Site>>, head: Parts) -> Html<Str
 }
 
 pub(crate) async fn start(State(site): State<Arc<Site>>, request: Request) -> Response {
-    start_session(&site, request).await.unwrap_or_else(|problem| frame::refuse_stranger(&problem))
+    start_session(&site, request).await.unwrap_or_else(|problem| frame::reject_stranger(&problem))
 }
 
 async fn start_session(site: &Site, request: Request) -> Answer {
@@ -95,7 +95,7 @@ pub(crate) async fn leave_for_provider(State(site): State<Arc<Site>>, head: Part
     let query = read_query(&head);
     let provider = match find_provider(&site.open_api(&head.extensions), &query.text("issuer")).await {
         Ok(provider) => provider,
-        Err(problem) => return frame::refuse_stranger(&problem),
+        Err(problem) => return frame::reject_stranger(&problem),
     };
     let attempt = SignIn::begin();
     let mut response = Redirect::to(&attempt.make_url(&provider, &make_redirect_uri(&site))).into_response();
@@ -105,17 +105,17 @@ pub(crate) async fn leave_for_provider(State(site): State<Arc<Site>>, head: Part
 }
 
 pub(crate) async fn return_from_provider(State(site): State<Arc<Site>>, head: Parts) -> Response {
-    Box::pin(complete_attempt(&site, &head)).await.unwrap_or_else(|problem| frame::refuse_stranger(&problem))
+    Box::pin(complete_attempt(&site, &head)).await.unwrap_or_else(|problem| frame::reject_stranger(&problem))
 }
 
 async fn complete_attempt(site: &Site, head: &Parts) -> Answer {
-    let refuse = |error: SignInError| Problem::new(ErrorKind::Unauthenticated, format!("{}.", ui::capitalise(&error.to_string())));
+    let reject = |error: SignInError| Problem::new(ErrorKind::Unauthenticated, format!("{}.", ui::capitalise(&error.to_string())));
     let mut kept = site.read_cookie(&head.headers, &name_cookie(&read_query(head).text("state"))).unwrap_or_default().splitn(4, '.');
-    let attempt = kept.next().and_then(SignIn::resume).ok_or_else(|| refuse(SignInError::NotOurs))?;
+    let attempt = kept.next().and_then(SignIn::resume).ok_or_else(|| reject(SignInError::NotOurs))?;
     let (issuer, rule) = (kept.next().unwrap_or_default(), kept.next().unwrap_or_default().to_owned());
     let api = site.open_api(&head.extensions);
     let provider = find_provider(&api, issuer).await?;
-    let request = attempt.read_answer(&provider, &make_redirect_uri(site), head.uri.query().unwrap_or_default()).map_err(refuse)?;
+    let request = attempt.read_answer(&provider, &make_redirect_uri(site), head.uri.query().unwrap_or_default()).map_err(reject)?;
     let login = api.call(v1::LoginRequest { rule: rule.clone(), ..request }).await?;
     let code = api.with_credential(&login.token).call(v1::CreateSignInCodeRequest {}).await?.code;
     let next = kept.next().unwrap_or_default();
@@ -180,7 +180,7 @@ pub(crate) async fn end(visit: &Visit) -> Answer {
         Err(problem) => {
             let message =
                 "This browser is signed out, but the cluster could not revoke the session. Roll the token if its cookie may have leaked.";
-            frame::refuse_stranger(&Problem::new(ErrorKind::Precondition, message).after(problem.message()))
+            frame::reject_stranger(&Problem::new(ErrorKind::Precondition, message).after(problem.message()))
         }
     };
     visit.site.set_cookie(&mut response, &visit.base, SESSION_COOKIE, "", Some(0));

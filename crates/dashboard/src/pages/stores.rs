@@ -85,7 +85,7 @@ pub(crate) async fn create(visit: &Visit) -> Answer {
     finish(&visit.account_url(&format!("/stores/{}", store.name)), "store-created", None)
 }
 
-/// The node refuses this if the store has secrets.
+/// The node rejects this if the store has secrets.
 pub(crate) async fn delete(visit: &Visit) -> Answer {
     visit.call(v1::DeleteStoreRequest { store: Some(visit.store()), force: false, request_id: visit.form.request_id() }).await?;
     finish(&visit.account_url("/stores"), "store-deleted", None)

@@ -250,7 +250,7 @@ pub(crate) fn warn_if_undeployed(worker: &v1::Worker, versions: &Versions) -> Ma
     html! { @if !is_newest_deployed(worker, versions) { (ui::callout(Tone::Warn, text)) } }
 }
 
-pub(crate) fn refuse_to_deploy() -> Problem {
+pub(crate) fn reject_deploy() -> Problem {
     let message = "The newest version is not fully deployed, and Deploy would release its code too. Choose Save version.";
     Problem::new(ErrorKind::Precondition, message)
 }
@@ -270,7 +270,7 @@ pub(crate) async fn patch(visit: &Visit, bindings: Vec<v1::WorkerBinding>, remov
 pub(super) fn finish_upload(visit: &Visit, reply: Result<v1::UploadWorkerReply, PublicError>) -> Answer {
     let deploy = !visit.form.has("save_version");
     let receipt = match reply {
-        Err(error) if error.reason == "newest_not_deployed" => return Err(refuse_to_deploy()),
+        Err(error) if error.reason == "newest_not_deployed" => return Err(reject_deploy()),
         reply => reply?.receipt,
     };
     if deploy {

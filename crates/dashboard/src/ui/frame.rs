@@ -217,12 +217,12 @@ pub(crate) fn show_part(part: Markup) -> Answer {
     Ok(Html(html! { div #part { (part) } }.into_string()).into_response())
 }
 
-pub(crate) fn refuse(visit: &Visit, problem: &Problem) -> Response {
+pub(crate) fn reject(visit: &Visit, problem: &Problem) -> Response {
     let body = html! { div #part { (problem.render()) } p { a.button href=(visit.url("/")) { "Go to the home page" } } };
     (problem.status(), Page::new(visit, Section::None, problem.title()).render(&body)).into_response()
 }
 
-pub(crate) fn refuse_stranger(problem: &Problem) -> Response {
+pub(crate) fn reject_stranger(problem: &Problem) -> Response {
     let body = html! { div #part { (problem.render()) } p { a.button href="/" { "Go to the home page" } } };
     (problem.status(), show_to_stranger(problem.title(), &body)).into_response()
 }

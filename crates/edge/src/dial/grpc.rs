@@ -57,8 +57,8 @@ impl Down {
             ErrorKind::Unauthenticated => (RefusedKind::Expired, 0),
             _ => return Err(LinkClosed { reason: types::and_causes(error.to_string(), status) }),
         };
-        let refused = Refused { kind: kind.into(), message: error.message, retry_after_ms, ..Refused::default() };
-        Ok(SubscribeDown { message: Some(Message::Refused(refused)) })
+        let rejected = Refused { kind: kind.into(), message: error.message, retry_after_ms, ..Refused::default() };
+        Ok(SubscribeDown { message: Some(Message::Refused(rejected)) })
     }
 }
 

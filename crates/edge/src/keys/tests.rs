@@ -99,7 +99,7 @@ fn envelope_kept_opens_after_a_restart_without_the_control_plane() {
 }
 
 #[test]
-fn envelope_of_another_key_is_refused_and_a_good_one_takes_its_place() {
+fn envelope_of_another_key_is_rejected_and_a_good_one_takes_its_place() {
     let node = Node::new();
     let (good, record) = node.epoch(1, KekState::Active);
     let (forged, _) = node.epoch(1, KekState::Active);

@@ -21,8 +21,8 @@ async fn edge_serves_on_until_a_recovered_control_plane_shows_the_statement_and_
     plane.recover(&yesterday, &feed::SigningKey::generate(&SimEntropy::new(66)));
     plane.serve().await;
     plane.tick();
-    let refused = |problem: &String| problem.contains("not signed by the pinned recovery key");
-    until_status(&edge, |status| status.problems.iter().any(refused)).await;
+    let rejected = |problem: &String| problem.contains("not signed by the pinned recovery key");
+    until_status(&edge, |status| status.problems.iter().any(rejected)).await;
     let found = read(&edge, get(&plane, "API_KEY", None, None)).await.unwrap();
     assert_eq!((found.value.as_slice(), found.position), (&b"of today"[..], Some(position.into())), "what it has stays in service");
     plane.stop().await;

@@ -74,7 +74,7 @@ pub(crate) struct Plane {
     dek: Option<MintedDek>,
     publisher: Arc<Publisher>,
     /// Answer subscriptions with the status "revoked" but without any proof, as control nodes of the first release do.
-    pub(crate) refusing: Arc<AtomicBool>,
+    pub(crate) rejecting: Arc<AtomicBool>,
     /// Hand out no envelopes, as if the edge had none yet.
     pub(crate) withholding: Arc<AtomicBool>,
     tls: ServerTls,
@@ -158,7 +158,7 @@ impl Plane {
             ring,
             dek: None,
             publisher,
-            refusing: Arc::default(),
+            rejecting: Arc::default(),
             withholding,
             tls,
             address,
@@ -302,7 +302,7 @@ impl Plane {
         let listener = TcpListener::bind(self.address).await.unwrap();
         let tasks = TokioSpawn::new(Handle::current(), CancellationToken::new());
         let incoming = accept_tls(listener, self.tls.clone(), AcceptLimits::from(&ConnectionLimits::default()), &tasks);
-        let service = FeedServer::new(FeedService(self.publisher.clone(), tasks.token().clone(), self.refusing.clone()));
+        let service = FeedServer::new(FeedService(self.publisher.clone(), tasks.token().clone(), self.rejecting.clone()));
         let server = tonic::transport::Server::builder().add_service(service);
         let stop = tasks.token().clone().cancelled_owned();
         tokio::spawn(server.serve_with_incoming_shutdown(incoming, stop));

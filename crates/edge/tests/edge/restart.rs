@@ -96,7 +96,7 @@ async fn edge_keeps_its_key_epochs_sealed_and_without_its_key_says_unavailable()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_start_refusals_name_the_key_of_the_configuration() {
+async fn edge_start_rejections_name_the_key_of_the_configuration() {
     let plane = Plane::start().await;
     let start = |config| async { edge::Edge::start(options(config)).await.map(|_| ()).unwrap_err().to_string() };
     let mut config = plane.config(Vec::new());

@@ -79,7 +79,7 @@ async fn greeting(plane: &mut Plane, config: EdgeConfig) -> Edge {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_serves_what_was_written_and_refuses_what_was_unbound() {
+async fn edge_serves_what_was_written_and_rejects_what_was_unbound() {
     let mut plane = Plane::start().await;
     let edge = plane.edge().await;
     plane.write("GREETING", "hello");
@@ -173,13 +173,13 @@ async fn edge_is_ready_when_synced_fresh_and_unlocked_and_shows_it() {
     let status = StatusClient::new(unix(&edge)).show(v1::ShowStatusRequest {}).await.unwrap().into_inner();
     assert_eq!((status.position, status.unlocked, status.connected), (Some(position.into()), true, true));
     assert_eq!((status.problems.len(), status.node_name.as_str()), (0, "edge-1"));
-    // Credentials that are refused before the state is read count too. The error has a request id that the caller can quote.
+    // Credentials that are rejected before the state is read count too. The error has a request id that the caller can quote.
     let mut stranger = get(&plane, "API_KEY", None, None);
     stranger.metadata_mut().insert("authorization", "Bearer cbc_nonsense".parse().unwrap());
-    let refused = LookupClient::new(unix(&edge)).get(stranger).await.unwrap_err();
-    let refused = PublicError::from_status(&refused);
-    assert_eq!(refused.kind, ErrorKind::Unauthenticated);
-    assert!(refused.request_id.starts_with("edge-1-"), "{refused:?}");
+    let rejected = LookupClient::new(unix(&edge)).get(stranger).await.unwrap_err();
+    let rejected = PublicError::from_status(&rejected);
+    assert_eq!(rejected.kind, ErrorKind::Unauthenticated);
+    assert!(rejected.request_id.starts_with("edge-1-"), "{rejected:?}");
     let metrics = until(&edge, "/metrics", "cinnabar_edge_serving{node=\"edge-1\"} 1").await;
     assert!(metrics.contains("cinnabar_lookups_total{node=\"edge-1\",outcome=\"unauthenticated\"}"), "{metrics}");
     assert!(!metrics.contains("GREETING") && metrics.contains("cinnabar_lookups_total"), "{metrics}");

@@ -195,7 +195,7 @@ async fn edge_that_is_told_of_its_revocation_goes_on_without_a_proof_and_erases_
     plane.tick();
     read(&edge, get(&plane, "API_KEY", Some(position), None)).await.unwrap();
     plane.stop().await;
-    plane.refusing.store(true, Ordering::Release);
+    plane.rejecting.store(true, Ordering::Release);
     plane.serve().await;
     until_status(&edge, |status| status.problems.iter().any(|problem| problem.contains("REFUSED_KIND_REVOKED"))).await;
     read(&edge, get(&plane, "API_KEY", None, None)).await.unwrap();
@@ -203,7 +203,7 @@ async fn edge_that_is_told_of_its_revocation_goes_on_without_a_proof_and_erases_
     edge.shutdown(PATIENCE).await.unwrap();
 
     plane.stop().await;
-    plane.refusing.store(false, Ordering::Release);
+    plane.rejecting.store(false, Ordering::Release);
     plane.revoke();
     plane.serve().await;
     let edge = plane.edge().await;

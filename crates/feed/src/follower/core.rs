@@ -11,7 +11,7 @@
 //!
 //! **Concurrency**: the core has one owner at a time. Each method may block for the disk.
 //!
-//! **Failure**: after [`FeedError::Fault`] or a refusal, the stream must end. After [`FeedError::Log`], [`FeedError::Disk`] or
+//! **Failure**: after [`FeedError::Fault`] or a rejection, the stream must end. After [`FeedError::Log`], [`FeedError::Disk`] or
 //! [`FeedError::Snapshot`], nobody knows what is durable, so this core must be dropped and opened again. A table that fails is replaced at
 //! once. If large values were lost with it, the error is [`FeedError::Table`], and the core must be opened again too.
 
@@ -229,12 +229,12 @@ impl FollowerCore {
                 staged.held = self.held.clone();
                 Ok(())
             }
-            Message::Refused(refused) => Err(match self.held.trust.verify_revocation(&refused) {
+            Message::Refused(rejected) => Err(match self.held.trust.verify_revocation(&rejected) {
                 Some(node) => {
                     self.relay.iter().for_each(|relay| relay.shut_if_named(node));
-                    FeedError::Revoked { peer: String::new(), node, retry_after_ms: refused.retry_after_ms }
+                    FeedError::Revoked { peer: String::new(), node, retry_after_ms: rejected.retry_after_ms }
                 }
-                None => refusal_to_error(&refused, self.held.state.position()),
+                None => rejection_to_error(&rejected, self.held.state.position()),
             }),
         }
     }
@@ -280,7 +280,7 @@ impl FollowerCore {
         Ok(())
     }
 
-    /// Refuses a state whose feature level this node does not know, and one that needs too much memory. A state that is smaller than the
+    /// Rejects a state whose feature level this node does not know, and one that needs too much memory. A state that is smaller than the
     /// one before passes in any case, so that a delete can free memory.
     pub(super) fn check_limits(&self, before: &Propagated, after: &Propagated) -> Result<(), Fault> {
         let (level, known) = (level_in_force(after), self.options.level_max);
@@ -315,7 +315,7 @@ impl FollowerCore {
             }
             // The control node may be a tick behind the last one. Its checkpoint is then old, but not wrong.
             Err(fault @ Fault::OldCheckpoint { .. }) => {
-                fault.count_refusal();
+                fault.count_rejection();
                 handled.passed_over.push(fault);
             }
             Err(fault) => return Err(fault.into()),
@@ -585,12 +585,12 @@ const fn may_divide_a_batch(message: &Message) -> bool {
     matches!(message, Message::Batch(_) | Message::Envelopes(_) | Message::AckWanted(_) | Message::Refused(_))
 }
 
-fn refusal_to_error(refused: &proto::Refused, at: Position) -> FeedError {
-    let kind = refused.kind();
-    let (detail, retry_after_ms) = (refused.message.chars().take(200).collect(), refused.retry_after_ms);
+fn rejection_to_error(rejected: &proto::Refused, at: Position) -> FeedError {
+    let kind = rejected.kind();
+    let (detail, retry_after_ms) = (rejected.message.chars().take(200).collect(), rejected.retry_after_ms);
     match kind {
         RefusedKind::Fork => Fault::Fork { at, detail, retry_after_ms }.into(),
         RefusedKind::Generation => Fault::OtherGeneration { at, detail, retry_after_ms }.into(),
-        _ => FeedError::Refused { peer: String::new(), kind: kind.as_str_name(), message: detail, retry_after_ms },
+        _ => FeedError::Rejected { peer: String::new(), kind: kind.as_str_name(), message: detail, retry_after_ms },
     }
 }

@@ -17,7 +17,7 @@ const MESSAGES_MAX: usize = 32;
 #[derive(Debug, Default)]
 pub(super) struct Answer {
     pub(super) peer: usize,
-    /// None if the upstream could not be reached, or has refused.
+    /// None if the upstream could not be reached, or has rejected.
     pub(super) welcome: Option<proto::Welcome>,
     pub(super) checkpoint: Option<Bytes>,
 }

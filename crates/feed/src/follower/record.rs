@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn log_entry_of_unknown_format_or_cut_off_is_refused() {
+    fn log_entry_of_unknown_format_or_cut_off_is_rejected() {
         for bytes in [&b""[..], b"\x01\x00", b"\x02\x00\x00set", b"\x01\x09\x00set"] {
             assert_eq!(decode(&Bytes::from_static(bytes)).unwrap_err().name(), "malformed");
         }

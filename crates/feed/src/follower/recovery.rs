@@ -152,7 +152,7 @@ impl FollowerCore {
             whole = false;
         } else if let Err(fault) = self.replay_log() {
             tracing::error!(error = &fault as &dyn std::error::Error, at = %self.held.state.position(), "part of the local log failed verification; the control plane will resend it");
-            fault.count_refusal();
+            fault.count_rejection();
             whole = false;
         }
         // The log must end where the state ends, because the next entry follows there. So cut off an unfinished batch, or restart the log
@@ -294,7 +294,7 @@ fn open_table(parts: &mut CoreParts, values: &Arc<Values>, trust: &Trust) -> (Op
     }
     let content = load.verify_content(trust).unwrap_or_else(|why| {
         if let FeedError::Fault(fault) = &why {
-            fault.count_refusal();
+            fault.count_rejection();
         }
         report_damaged_table(&why);
         // The caller resets the table, as it does with an unfinished one.

@@ -36,7 +36,7 @@ impl FollowerCore {
         Ok(())
     }
 
-    /// Refuses a snapshot that is not newer than the held state.
+    /// Rejects a snapshot that is not newer than the held state.
     fn check_newer(&self, got: Position) -> Result<(), Fault> {
         let have = self.held.state.position();
         if self.held.signed.is_some() && got <= have { Err(Fault::SnapshotBack { got, have }) } else { Ok(()) }

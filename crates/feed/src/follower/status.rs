@@ -52,7 +52,7 @@ impl FollowerStatus {
         // The error may quote an upstream, and a relay must not be able to write lines of its own into the log.
         let chain = types::escape_invisible(&types::with_causes(error)).into_owned();
         if let FeedError::Fault(fault) = error {
-            fault.count_refusal();
+            fault.count_rejection();
             if fault.alarms() {
                 tracing::error!(fault = fault.name(), "refused upstream data, keeping the last verified state: {chain}");
             } else {

@@ -59,7 +59,7 @@ impl Follower {
         let mut failover = Failover::new(peer, Pace::new(self.read_progress(), patience, lenience, began), patience);
         self.core.begin_stream(self.upstreams.is_relay(peer));
         let Err(mut end) = self.handle_events(&mut link, &mut failover).await;
-        if self.upward.reporter.is_displaced() && matches!(&end, StreamEnd::Failed(FeedError::Closed { .. } | FeedError::Refused { .. })) {
+        if self.upward.reporter.is_displaced() && matches!(&end, StreamEnd::Failed(FeedError::Closed { .. } | FeedError::Rejected { .. })) {
             end = StreamEnd::Displaced;
         }
         self.hooks.iter_mut().for_each(|hook| hook.end());
@@ -246,16 +246,16 @@ fn record_bytes(message: &SubscribeDown) -> usize {
     }
 }
 
-/// Adds the peer's name to an error. A proof that another node than `own` was revoked counts as an ordinary refusal, because a faulty
+/// Adds the peer's name to an error. A proof that another node than `own` was revoked counts as an ordinary rejection, because a faulty
 /// server may show any proof that it has.
 fn name_peer(error: FeedError, name: &str, own: NodeId) -> FeedError {
     match error {
         FeedError::Revoked { node, retry_after_ms, .. } if node == own => FeedError::Revoked { peer: name.into(), node, retry_after_ms },
         FeedError::Revoked { node, retry_after_ms, .. } => {
             let message = format!("it sent a revocation for node {node}, which is not this node");
-            FeedError::Refused { peer: name.into(), kind: RefusedKind::Revoked.as_str_name(), message, retry_after_ms }
+            FeedError::Rejected { peer: name.into(), kind: RefusedKind::Revoked.as_str_name(), message, retry_after_ms }
         }
-        FeedError::Refused { kind, message, retry_after_ms, .. } => FeedError::Refused { peer: name.into(), kind, message, retry_after_ms },
+        FeedError::Rejected { kind, message, retry_after_ms, .. } => FeedError::Rejected { peer: name.into(), kind, message, retry_after_ms },
         other => other,
     }
 }

@@ -204,12 +204,12 @@ fn take_pause(pauses: Backoff, failures: &mut u32, random: u64) -> Duration {
     jitter_between(pause / 2, pause, random)
 }
 
-/// Tells if any other peer would refuse this node for the same reason. One faulty peer must not keep an edge from the others. So a
+/// Tells if any other peer would reject this node for the same reason. One faulty peer must not keep an edge from the others. So a
 /// revocation needs a proof, and only a control node is believed that a second machine uses this identity.
 fn holds_everywhere(error: &FeedError, is_relay: bool) -> bool {
     match error {
         FeedError::Revoked { .. } => true,
-        FeedError::Refused { kind, .. } => !is_relay && *kind == RefusedKind::Duplicate.as_str_name(),
+        FeedError::Rejected { kind, .. } => !is_relay && *kind == RefusedKind::Duplicate.as_str_name(),
         _ => false,
     }
 }
@@ -222,8 +222,8 @@ mod tests {
     const FRUITLESS: StreamRecord = StreamRecord { lasted: SECOND, was_fresh: false, was_current: false };
     const GOOD: StreamRecord = StreamRecord { lasted: SECOND, was_fresh: true, was_current: true };
 
-    fn refused(kind: RefusedKind, retry_after_ms: u64) -> FeedError {
-        FeedError::Refused { peer: "a".into(), kind: kind.as_str_name(), message: String::new(), retry_after_ms }
+    fn rejected(kind: RefusedKind, retry_after_ms: u64) -> FeedError {
+        FeedError::Rejected { peer: "a".into(), kind: kind.as_str_name(), message: String::new(), retry_after_ms }
     }
 
     #[test]
@@ -231,31 +231,31 @@ mod tests {
         let mut upstreams = UpstreamSelector::new(4, 2, 1);
         let mut fail = |stream| {
             let peer = upstreams.choose(SECOND);
-            (peer, upstreams.record_end(peer, &refused(RefusedKind::Behind, 0), stream, SECOND, 0))
+            (peer, upstreams.record_end(peer, &rejected(RefusedKind::Behind, 0), stream, SECOND, 0))
         };
         assert_eq!([FRUITLESS; 8].map(&mut fail), [(0, 0), (1, 0), (3, 0), (2, 1), (0, 0), (1, 0), (3, 0), (2, 2)]);
         assert_eq!([GOOD; 3].map(&mut fail), [(0, 0), (1, 0), (0, 0)], "relays that die in turn send nobody to a control node");
     }
 
     #[test]
-    fn turns_believe_a_refusal_for_all_peers_only_with_a_proof_or_from_a_control_node() {
+    fn turns_believe_a_rejection_for_all_peers_only_with_a_proof_or_from_a_control_node() {
         let wait = |peer, error: FeedError| {
             let mut upstreams = UpstreamSelector::new(3, 1, 0);
             upstreams.record_end(peer, &error, FRUITLESS, SECOND, 0);
             assert_ne!(upstreams.choose(SECOND), peer);
             upstreams.requested_wait(SECOND).as_secs()
         };
-        assert_eq!(wait(0, refused(RefusedKind::Duplicate, 10_000)), 0);
-        assert_eq!(wait(1, refused(RefusedKind::Duplicate, 10_000)), 10);
-        assert_eq!(wait(1, refused(RefusedKind::Revoked, 60_000)), 0);
+        assert_eq!(wait(0, rejected(RefusedKind::Duplicate, 10_000)), 0);
+        assert_eq!(wait(1, rejected(RefusedKind::Duplicate, 10_000)), 10);
+        assert_eq!(wait(1, rejected(RefusedKind::Revoked, 60_000)), 0);
         assert_eq!(wait(0, FeedError::Revoked { peer: "a".into(), node: types::NodeId::new(1), retry_after_ms: 60_000 }), 60);
     }
 
     #[test]
     fn turns_wait_for_the_first_peer_when_all_have_asked_for_a_pause() {
         let mut upstreams = UpstreamSelector::new(2, 0, 0);
-        upstreams.record_end(0, &refused(RefusedKind::Fork, 60_000), FRUITLESS, SECOND, 0);
-        upstreams.record_end(1, &refused(RefusedKind::Fork, 60_000), FRUITLESS, 11 * SECOND, 0);
+        upstreams.record_end(0, &rejected(RefusedKind::Fork, 60_000), FRUITLESS, SECOND, 0);
+        upstreams.record_end(1, &rejected(RefusedKind::Fork, 60_000), FRUITLESS, 11 * SECOND, 0);
         assert_eq!((upstreams.requested_wait(11 * SECOND), upstreams.choose(61 * SECOND)), (50 * SECOND, 0));
     }
 

@@ -159,7 +159,7 @@ impl Reporter {
             Some(Down::Welcome(welcome)) if self.stream.upstream.is_none() => self.take_welcome(welcome),
             Some(Down::AckWanted(question)) if question.challenge.len() <= CHALLENGE_BYTES_MAX => self.take_question(question),
             Some(Down::Checkpoint(_)) => self.stream.has_new_checkpoint = true,
-            Some(Down::Refused(refused)) if refused.kind() == proto::RefusedKind::Duplicate && !self.is_displaced() => {
+            Some(Down::Refused(rejected)) if rejected.kind() == proto::RefusedKind::Duplicate && !self.is_displaced() => {
                 self.record_eviction()
             }
             _ => {}

@@ -194,8 +194,8 @@ fn edge_behind_a_relay_reports_trouble_at_once_and_free_space_at_the_roll_call()
     assert!(control.condition(EDGE).unwrap().cannot_store);
 }
 
-/// Returns true if every altered report is refused.
-fn are_altered_reports_refused() -> bool {
+/// Returns true if every altered report is rejected.
+fn are_altered_reports_rejected() -> bool {
     let ground = Ground::new();
     let changes: [fn(&mut proto::NodeReport); 5] = [
         |report| report.position = Some(at(HEAD).into()),
@@ -217,8 +217,8 @@ fn are_altered_reports_refused() -> bool {
 
 #[test]
 fn altered_report_ends_the_stream_and_changes_nothing() {
-    assert!(are_altered_reports_refused());
-    assert!(!mutation::with(Mutation::ReportUnchecked, are_altered_reports_refused));
+    assert!(are_altered_reports_rejected());
+    assert!(!mutation::with(Mutation::ReportUnchecked, are_altered_reports_rejected));
 }
 
 #[test]

@@ -13,7 +13,7 @@ use wire::internal::{self as proto, RefusedKind, SubscribeUp, subscribe_down::Me
 
 use super::{
     sender::Sender,
-    session::{ServeEnd, Session, refuse, refuse_fork},
+    session::{ServeEnd, Session, reject, reject_fork},
     source::Source,
 };
 use crate::{
@@ -49,7 +49,7 @@ pub(super) struct Greeting {
 
 impl Greeting {
     pub(super) fn read(hello: &proto::Hello) -> Result<Self, ServeEnd> {
-        let bad = |_| refuse(RefusedKind::Protocol, "the hello's hash is not 32 bytes long");
+        let bad = |_| reject(RefusedKind::Protocol, "the hello's hash is not 32 bytes long");
         let held = match hello.position {
             Some(position) => Some((position.into(), hash_from_bytes(&hello.chain_hash).map_err(bad)?)),
             None => None,
@@ -63,7 +63,7 @@ impl Greeting {
         };
         if hello.marks.len() > CHAIN_POINTS_MAX {
             let message = format!("the hello has {} chain marks, but the limit is {CHAIN_POINTS_MAX}", hello.marks.len());
-            return Err(refuse(RefusedKind::Protocol, message));
+            return Err(reject(RefusedKind::Protocol, message));
         }
         Ok(Self {
             held,
@@ -90,19 +90,19 @@ pub(super) async fn receive_hello(
     session: &Session,
 ) -> Result<proto::Hello, ServeEnd> {
     let first = timeout(&*fanout.clock, session.hello_within, receiver.recv()).await;
-    let first = first.ok_or_else(|| refuse(RefusedKind::TooSlow, "no hello was received"))?.map_err(ServeEnd::Closed)?;
+    let first = first.ok_or_else(|| reject(RefusedKind::TooSlow, "no hello was received"))?.map_err(ServeEnd::Closed)?;
     let Some(Up::Hello(hello)) = first.message else {
-        return Err(refuse(RefusedKind::Protocol, "the first message must be a hello"));
+        return Err(reject(RefusedKind::Protocol, "the first message must be a hello"));
     };
     if hello.cluster[..] != fanout.options.cluster.as_bytes()[..] {
-        return Err(refuse(RefusedKind::WrongCluster, format!("this is cluster {}", fanout.options.cluster)));
+        return Err(reject(RefusedKind::WrongCluster, format!("this is cluster {}", fanout.options.cluster)));
     }
     if hello.node != session.node.get() {
         let message = format!("the hello is from node {}, but the connection is authenticated as node {}", hello.node, session.node);
-        return Err(refuse(RefusedKind::NotRegistered, message));
+        return Err(reject(RefusedKind::NotRegistered, message));
     }
     if hello.chain != CHAIN.get() {
-        return Err(refuse(RefusedKind::UnknownChain, format!("chain {} is not served here", hello.chain)));
+        return Err(reject(RefusedKind::UnknownChain, format!("chain {} is not served here", hello.chain)));
     }
     Ok(hello)
 }
@@ -121,15 +121,15 @@ pub(super) async fn check_subscriber(sender: &mut Sender, source: &Source, sessi
         }
     }
     check_feature_level(fanout, greeting.level)?;
-    if let Err(refused) = check_standing(source, node) {
+    if let Err(rejected) = check_standing(source, node) {
         // Announce a newer generation first: the node needs its signers to check the proof of the revocation.
         if let Some(held) = greeting.position().filter(|held| held.generation < fanout.head().generation) {
             announce_generations(sender, fanout, held).await?;
         }
-        return Err(refused);
+        return Err(rejected);
     }
     if source.is_above(node) {
-        return Err(refuse_loop(node));
+        return Err(reject_loop(node));
     }
     check_history(source, greeting)?;
     Ok(fanout.check_may_serve()?)
@@ -145,22 +145,22 @@ fn has_other_key(fanout: &Fanout, session: &Session) -> bool {
 fn check_registered_key(fanout: &Fanout, session: &Session) -> Result<(), ServeEnd> {
     let Ok(Some(record)) = fanout.state().node(session.node) else { return Ok(()) };
     if has_other_key(fanout, session) {
-        return Err(refuse(RefusedKind::NotRegistered, "the certificate's key is not the one registered for this node"));
+        return Err(reject(RefusedKind::NotRegistered, "the certificate's key is not the one registered for this node"));
     }
     if record.role == NodeRole::Control {
-        return Err(refuse(RefusedKind::NotRegistered, "control nodes replicate through Raft and cannot subscribe"));
+        return Err(reject(RefusedKind::NotRegistered, "control nodes replicate through Raft and cannot subscribe"));
     }
     Ok(())
 }
 
-/// Refuses a node that was revoked or has left. This runs at the start of a stream and whenever the node's record may have changed.
+/// Rejects a node that was revoked or has left. This runs at the start of a stream and whenever the node's record may have changed.
 pub(super) fn check_standing(source: &Source, node: NodeId) -> Result<(), ServeEnd> {
     let record = match source {
         Source::Control(publisher) => publisher.state().node_even_former(node),
         Source::Relay(_) if mutation::is_on(Mutation::RevokedFed) => return Ok(()),
         Source::Relay(relay) => relay.fanout.state().node(node),
     };
-    let record = record.map_err(|_| refuse(RefusedKind::Unavailable, "cannot read the node's record"))?;
+    let record = record.map_err(|_| reject(RefusedKind::Unavailable, "cannot read the node's record"))?;
     let is_revoked = match (record, source) {
         (Some(record), _) => record.revoked.is_some(),
         // The transport of a control node decides about nodes without a record.
@@ -169,17 +169,17 @@ pub(super) fn check_standing(source: &Source, node: NodeId) -> Result<(), ServeE
         (None, Source::Relay(relay)) if relay.find_proof(node).is_some() => true,
         (None, Source::Relay(relay)) => {
             let message = format!("the node is not in this relay's replica of the registry, which is at {}", relay.head());
-            return Err(refuse(RefusedKind::Behind, message));
+            return Err(reject(RefusedKind::Behind, message));
         }
     };
-    if is_revoked { Err(refuse(RefusedKind::Revoked, "the node has been revoked")) } else { Ok(()) }
+    if is_revoked { Err(reject(RefusedKind::Revoked, "the node has been revoked")) } else { Ok(()) }
 }
 
-pub(super) fn refuse_loop(node: NodeId) -> ServeEnd {
-    refuse(RefusedKind::Unavailable, format!("this relay replicates from node {node}, so it cannot be that node's upstream"))
+pub(super) fn reject_loop(node: NodeId) -> ServeEnd {
+    reject(RefusedKind::Unavailable, format!("this relay replicates from node {node}, so it cannot be that node's upstream"))
 }
 
-/// Refuses a subscriber with another history than this node's, however old the fork is, and whichever of the two is ahead. It also refuses
+/// Rejects a subscriber with another history than this node's, however old the fork is, and whichever of the two is ahead. It also rejects
 /// a subscriber in a newer generation, because a recovery has then replaced this control plane. A node that has just started cannot tell
 /// that yet. The state on its disk may be older than the generation that its own cluster is in, and so may the state of a relay.
 fn check_history(source: &Source, greeting: &Greeting) -> Result<(), ServeEnd> {
@@ -192,21 +192,21 @@ fn check_history(source: &Source, greeting: &Greeting) -> Result<(), ServeEnd> {
             Source::Control(_) => format!("this control node has just started and is still at {head}, while the edge is at {held}"),
             Source::Relay(_) => format!("this relay is still at {head}, while the edge is at {held}"),
         };
-        return Err(refuse(RefusedKind::Behind, message));
+        return Err(reject(RefusedKind::Behind, message));
     }
     if let Some(held) = newer {
         metrics::counter!("cinnabar_feed_generations_refused_total").increment(1);
         tracing::error!(%held, %head, "an edge is in a newer generation, so a recovery has replaced this control plane. Stop this node with `systemctl stop cinnabar-control`");
         let message = format!("this control plane is in generation {}, which a recovery has replaced", head.generation);
-        return Err(refuse(RefusedKind::Generation, message));
+        return Err(reject(RefusedKind::Generation, message));
     }
     match greeting.chain_points.iter().find(|(position, hash)| fanout.contradicts(*position, *hash)) {
-        Some((position, _)) => Err(refuse_fork(*position)),
+        Some((position, _)) => Err(reject_fork(*position)),
         None => Ok(()),
     }
 }
 
-/// Refuses a node that does not know the cluster's feature level, because it could not read new records. This runs at the start of a stream
+/// Rejects a node that does not know the cluster's feature level, because it could not read new records. This runs at the start of a stream
 /// and whenever the settings change ([`watch_registry`]).
 fn check_feature_level(fanout: &Fanout, level: FeatureLevel) -> Result<(), ServeEnd> {
     let in_force = level_in_force(&fanout.state());
@@ -214,7 +214,7 @@ fn check_feature_level(fanout: &Fanout, level: FeatureLevel) -> Result<(), Serve
         return Ok(());
     }
     let message = format!("the cluster is at feature level {in_force}, but the node supports only {level}: upgrade it");
-    Err(refuse(RefusedKind::FeatureLevel, message))
+    Err(reject(RefusedKind::FeatureLevel, message))
 }
 
 /// Ends the stream when its node is revoked, has new keys, or lacks the feature level. This also works while a send waits.
@@ -226,7 +226,7 @@ pub(super) async fn watch_registry(
 ) -> Result<Infallible, ServeEnd> {
     loop {
         if has_other_key(source.fanout(), session) {
-            return Err(refuse(RefusedKind::Unavailable, "the node's keys were rotated: reconnect with the new keys"));
+            return Err(reject(RefusedKind::Unavailable, "the node's keys were rotated: reconnect with the new keys"));
         }
         registry.changed().await;
         check_standing(source, session.node)?;
@@ -234,7 +234,7 @@ pub(super) async fn watch_registry(
     }
 }
 
-/// Sends an edge in an older generation the signed statements about the newer ones. Without a statement, the edge would refuse the snapshot
+/// Sends an edge in an older generation the signed statements about the newer ones. Without a statement, the edge would reject the snapshot
 /// that follows.
 pub(super) async fn announce_generations(sender: &mut Sender, fanout: &Fanout, held: Position) -> Result<(), ServeEnd> {
     let state = fanout.state();
@@ -253,7 +253,7 @@ pub(super) async fn announce_generations(sender: &mut Sender, fanout: &Fanout, h
                 tracing::error!(%held, %newest, "an edge in an older generation cannot replicate from this node, which has no recovery key signature for the newer generation");
                 let message =
                     format!("this control plane is in generation {newest}, but has no recovery key signature for that generation");
-                return Err(refuse(RefusedKind::Generation, message));
+                return Err(reject(RefusedKind::Generation, message));
             }
         }
     }

@@ -10,10 +10,10 @@ use types::{NodeId, Position};
 use wire::internal::{self as proto, RefusedKind, subscribe_down::Message};
 
 use super::{
-    admit::{Greeting, announce_generations, check_standing, refuse_loop},
+    admit::{Greeting, announce_generations, check_standing, reject_loop},
     keys::{KeySender, Wanted},
     sender::{STALLED_AFTER, Sender},
-    session::{ServeEnd, refuse, refuse_fork},
+    session::{ServeEnd, reject, reject_fork},
     source::Source,
     up::Upward,
 };
@@ -92,9 +92,9 @@ impl<'a> Downward<'a> {
                 After::Ahead => {
                     let kind = if matches!(source, Source::Relay(_)) { "relay" } else { "control node" };
                     let message = format!("this {kind} is still at {head}, behind the edge at {}", self.position());
-                    return Err(refuse(RefusedKind::Behind, message));
+                    return Err(reject(RefusedKind::Behind, message));
                 }
-                After::Fork => return Err(refuse_fork(self.position())),
+                After::Fork => return Err(reject_fork(self.position())),
             }
             // Send checkpoints also while writes never pause, because an edge knows the age of its copy only from them.
             self.send_checkpoint().await?;
@@ -129,7 +129,7 @@ impl<'a> Downward<'a> {
         }
         if self.greeting.is_relay && before.is_none_or(|before| before.path != round.path) {
             if self.source.is_above(self.node) {
-                return Err(refuse_loop(self.node));
+                return Err(reject_loop(self.node));
             }
             let nodes: Vec<u64> = self.source.path().iter().map(|node| node.get()).collect();
             if nodes != self.path {
@@ -174,7 +174,7 @@ impl<'a> Downward<'a> {
         let mut turn = self.wait_for_turn().await?;
         let (resume, ends) = (self.greeting.resume.take(), fanout.clock.monotonic() + TURN_MAX);
         let cut = fanout.plan_snapshot(resume, self.held).await;
-        let cut = cut.ok_or_else(|| refuse(RefusedKind::Unavailable, "cannot prepare the snapshot"))??;
+        let cut = cut.ok_or_else(|| reject(RefusedKind::Unavailable, "cannot prepare the snapshot"))??;
         if self.round.is_none_or(|round| round.keys != fanout.round().keys) {
             // The snapshot is newer than the keys that were sent.
             let mut sending = std::pin::pin!(self.send_news(fanout.round()));
@@ -196,7 +196,7 @@ impl<'a> Downward<'a> {
         for index in first_chunk..cut.chunks() {
             let Some(chunk) = make_chunk(source, &cut, index).await else {
                 fanout.drop_cuts();
-                return Err(refuse(RefusedKind::Unavailable, "cannot build a snapshot chunk"));
+                return Err(reject(RefusedKind::Unavailable, "cannot build a snapshot chunk"));
             };
             metrics::counter!("cinnabar_feed_snapshot_sent_bytes_total").increment(chunk.records.len() as u64);
             self.sender.send_holding(Message::SnapshotChunk(chunk).into(), &mut turn).await?;

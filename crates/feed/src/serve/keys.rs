@@ -22,7 +22,7 @@ use wire::internal::{self as proto, RefusedKind, subscribe_down::Message};
 use super::{
     admit::Greeting,
     sender::Sender,
-    session::{ServeEnd, refuse},
+    session::{ServeEnd, reject},
     source::Source,
 };
 use crate::{
@@ -118,7 +118,7 @@ impl<'a> Wanted<'a> {
     }
 
     /// Gives a relay a moment to fetch the keys that the subscriber is about to need. If they do not come, a subscriber that has a copy is
-    /// refused: a new epoch wraps old data keys too, so it could no longer open what it serves now.
+    /// rejected: a new epoch wraps old data keys too, so it could no longer open what it serves now.
     pub(super) async fn wait_for_keys(&self, greeting: &Greeting) -> Result<(), ServeEnd> {
         let Source::Relay(relay) = self.source else { return Ok(()) };
         let state = relay.fanout.state();
@@ -136,7 +136,7 @@ impl<'a> Wanted<'a> {
         let has_all = || relay.has_keys(edges.iter().copied());
         self.source.wait_until(KEYS_WITHIN, || !relay.has_upstream() || has_all()).await;
         if lacks_epoch && greeting.held.is_some() && !has_all() {
-            return Err(refuse(RefusedKind::Unavailable, "this relay cannot fetch the node's wrapped KEKs: use another upstream"));
+            return Err(reject(RefusedKind::Unavailable, "this relay cannot fetch the node's wrapped KEKs: use another upstream"));
         }
         Ok(())
     }
@@ -209,14 +209,14 @@ impl<'a> KeySender<'a> {
             changed.extend(std::mem::take(&mut self.lacking));
         }
         if changed.as_ref().is_none_or(|changed| changed.contains(&self.node))
-            && let Some(envelopes) = self.find_new_envelopes().map_err(|error| self.refuse_unreadable(&error))?
+            && let Some(envelopes) = self.find_new_envelopes().map_err(|error| self.reject_unreadable(&error))?
         {
             sender.send(Message::Envelopes(proto::Envelopes { envelopes })).await?;
         }
         if self.is_relay {
             let mut due = self.wanted.take_due(changed.as_deref());
             while !due.is_empty() {
-                let nodes = self.find_new_keys(&mut due).map_err(|error| self.refuse_unreadable(&error))?;
+                let nodes = self.find_new_keys(&mut due).map_err(|error| self.reject_unreadable(&error))?;
                 if !nodes.is_empty() {
                     sender.send(Message::KeysBelow(proto::KeysBelow { nodes })).await?;
                 }
@@ -284,8 +284,8 @@ impl<'a> KeySender<'a> {
     }
 
     /// Ends the stream, because the subscriber would stay locked and not know why.
-    fn refuse_unreadable(&self, error: &RecordError) -> ServeEnd {
+    fn reject_unreadable(&self, error: &RecordError) -> ServeEnd {
         tracing::error!(node = %self.node, error = types::with_causes(error), "cannot read a subscriber's wrapped KEKs");
-        refuse(RefusedKind::Unavailable, "this node cannot read its wrapped KEKs: use another upstream")
+        reject(RefusedKind::Unavailable, "this node cannot read its wrapped KEKs: use another upstream")
     }
 }

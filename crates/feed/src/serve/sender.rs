@@ -6,7 +6,7 @@ use futures::FutureExt;
 use seams::{BoxFuture, Clock, LinkClosed, SendHalf, timeout};
 use wire::internal::RefusedKind;
 
-use super::session::{ServeEnd, refuse};
+use super::session::{ServeEnd, reject};
 use crate::{Frame, fanout::Ticket};
 
 /// A subscriber that takes longer for one message loses its turn or its place in the queue.
@@ -47,7 +47,7 @@ impl Sender {
             sent = timeout(&*self.clock, self.within + transfer, sending).await;
         }
         self.is_stuck = sent.is_none();
-        sent.ok_or_else(|| refuse(RefusedKind::TooSlow, "the subscriber has stopped reading"))?.map_err(ServeEnd::Closed)
+        sent.ok_or_else(|| reject(RefusedKind::TooSlow, "the subscriber has stopped reading"))?.map_err(ServeEnd::Closed)
     }
 
     /// Tries to send the last message of the stream.

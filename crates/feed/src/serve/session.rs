@@ -36,9 +36,9 @@ pub enum ServeEnd {
     /// The other node only compared its upstreams, and has its answer.
     #[error("probe completed")]
     Probed,
-    /// This node refused the subscription or cut the stream, and told the subscriber so.
+    /// This node rejected the subscription or cut the stream, and told the subscriber so.
     #[error("rejected ({}): {message}", .kind.as_str_name())]
-    Refused {
+    Rejected {
         kind: RefusedKind,
         /// The explanation that the subscriber got.
         message: String,
@@ -47,21 +47,21 @@ pub enum ServeEnd {
 
 impl From<CannotServe> for ServeEnd {
     fn from(error: CannotServe) -> Self {
-        refuse(RefusedKind::Unavailable, error.to_string())
+        reject(RefusedKind::Unavailable, error.to_string())
     }
 }
 
-pub(super) fn refuse(kind: RefusedKind, message: impl Into<String>) -> ServeEnd {
-    ServeEnd::Refused { kind, message: message.into() }
+pub(super) fn reject(kind: RefusedKind, message: impl Into<String>) -> ServeEnd {
+    ServeEnd::Rejected { kind, message: message.into() }
 }
 
-pub(super) fn refuse_fork(position: Position) -> ServeEnd {
+pub(super) fn reject_fork(position: Position) -> ServeEnd {
     metrics::counter!("cinnabar_feed_forks_total").increment(1);
     tracing::error!(%position, "fork: an edge has a different history than this node. Check if one of them was restored from an old backup");
-    refuse(RefusedKind::Fork, format!("histories differ at {position}"))
+    reject(RefusedKind::Fork, format!("histories differ at {position}"))
 }
 
-/// Returns the time in milliseconds for which a refused subscriber should stay away from this node.
+/// Returns the time in milliseconds for which a rejected subscriber should stay away from this node.
 pub(super) const fn retry_after(kind: RefusedKind) -> u64 {
     match kind {
         RefusedKind::Revoked | RefusedKind::Fork | RefusedKind::Generation | RefusedKind::WrongCluster | RefusedKind::UnknownChain => {

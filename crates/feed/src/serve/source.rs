@@ -112,7 +112,7 @@ impl Source {
         }
     }
 
-    /// Returns a refusal that proves to `node` that it was revoked. A relay cannot sign one, and passes on that of its upstream.
+    /// Returns a rejection that proves to `node` that it was revoked. A relay cannot sign one, and passes on that of its upstream.
     pub(super) async fn prove_revocation(&self, node: NodeId) -> Option<proto::Refused> {
         match self {
             Self::Control(publisher) => Some(publisher.prove_revocation(node)),

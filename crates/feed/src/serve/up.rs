@@ -6,7 +6,7 @@ use types::{FeatureLevel, NodeId, Position, Revision};
 use wire::internal::{self as proto, RefusedKind, ReportMode, subscribe_down::Message, subscribe_up::Message as Up};
 
 use super::{
-    session::{ServeEnd, refuse, refuse_fork},
+    session::{ServeEnd, reject, reject_fork},
     source::Source,
 };
 use crate::{
@@ -61,7 +61,7 @@ impl Upward {
     /// Completes when the node has opened a newer stream.
     pub(super) async fn superseded(&self) -> ServeEnd {
         self.claim.superseded().await;
-        refuse_duplicate()
+        reject_duplicate()
     }
 
     /// Records the position that the subscriber presents, and raises an alarm if it once acknowledged more.
@@ -111,7 +111,7 @@ impl Upward {
         match message {
             Up::Ack(ack) => self.receive_ack(ack),
             Up::Reports(reports) => Box::pin(self.receive_reports(reports)).await,
-            _ => Err(refuse(RefusedKind::Protocol, "only acknowledgements are allowed after the hello")),
+            _ => Err(reject(RefusedKind::Protocol, "only acknowledgements are allowed after the hello")),
         }
     }
 
@@ -122,20 +122,20 @@ impl Upward {
         self.inbox.receive(reports, &known).await.map_err(|bad| {
             metrics::counter!("cinnabar_feed_reports_refused_total").increment(1);
             tracing::error!(node = %self.claim.node, reason = %bad, "closed the stream of a subscriber that sent invalid reports. If this repeats, revoke it with `cinnabar node revoke`");
-            refuse(RefusedKind::Protocol, bad.to_string())
+            reject(RefusedKind::Protocol, bad.to_string())
         })
     }
 
     fn receive_ack(&self, ack: proto::Ack) -> Result<(), ServeEnd> {
         let fanout = self.source.fanout();
-        let position: Position = ack.position.ok_or_else(|| refuse(RefusedKind::Protocol, "an acknowledgement without a position"))?.into();
+        let position: Position = ack.position.ok_or_else(|| reject(RefusedKind::Protocol, "an acknowledgement without a position"))?.into();
         let hash = hash_from_bytes(&ack.chain_hash)
-            .map_err(|_| refuse(RefusedKind::Protocol, "an acknowledgement's hash is not 32 bytes long"))?;
+            .map_err(|_| reject(RefusedKind::Protocol, "an acknowledgement's hash is not 32 bytes long"))?;
         if position > fanout.head() {
-            return Err(refuse(RefusedKind::Protocol, format!("{position} is acknowledged, but was never sent")));
+            return Err(reject(RefusedKind::Protocol, format!("{position} is acknowledged, but was never sent")));
         }
         if fanout.contradicts(position, hash) {
-            return Err(refuse_fork(position));
+            return Err(reject_fork(position));
         }
         if let Some(keepers) = ack.keepers {
             self.claim.report_keepers(keepers);
@@ -145,12 +145,12 @@ impl Upward {
         }
         metrics::counter!("cinnabar_feed_acks_total").increment(1);
         if !self.claim.acknowledge(position, FeatureLevel::new(ack.feature_level)) {
-            return Err(refuse_duplicate());
+            return Err(reject_duplicate());
         }
         Ok(())
     }
 }
 
-fn refuse_duplicate() -> ServeEnd {
-    refuse(RefusedKind::Duplicate, "the node opened another stream, so this one is closed")
+fn reject_duplicate() -> ServeEnd {
+    reject(RefusedKind::Duplicate, "the node opened another stream, so this one is closed")
 }

@@ -180,7 +180,7 @@ async fn follower_drops_a_stream_that_brings_nothing_new() {
     assert!(matches!(ends.receiver.recv().await.and_then(|up| up.message), Some(Up::Hello(_))));
     plane.clock.advance(Duration::from_secs(5));
     settle().await;
-    // An edge without data refuses checkpoints, so send a batch as the sign of life.
+    // An edge without data rejects checkpoints, so send a batch as the sign of life.
     ends.sender.send(batch(&plane.sets, Some(&plane.sign()))).await.unwrap();
     running.reaches(at(1)).await;
     plane.clock.advance(Duration::from_secs(6));

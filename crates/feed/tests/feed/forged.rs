@@ -1,4 +1,4 @@
-//! An edge refuses every kind of bad message with its own fault name, never shows it, and continues when a good stream follows.
+//! An edge rejects every kind of bad message with its own fault name, never shows it, and continues when a good stream follows.
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ fn signed_again(signed: Signed<BatchStatement>, change: impl FnOnce(&mut BatchSt
 }
 
 #[test]
-pub(crate) fn stream_that_is_wrong_is_refused_by_name_never_shown_and_healed() {
+pub(crate) fn stream_that_is_wrong_is_rejected_by_name_never_shown_and_healed() {
     let (plane, edge, mut core) = scene();
     let (four, five) = (&plane.sets[3..4], &plane.sets[4..5]);
     let both = &plane.sets[3..5];
@@ -152,7 +152,7 @@ fn unsigned_change_sets_wait_for_their_signature_and_are_dropped_with_the_stream
     assert!(handled.acknowledge.is_none() && !handled.fresh);
     assert_eq!(edge.seen.position(), Some(at(3)), "nothing is shown without a signature");
     core.forget_stream();
-    // If the unsigned sets were still held, this batch would be refused as a repeat.
+    // If the unsigned sets were still held, this batch would be rejected as a repeat.
     take(&mut core, batch(&plane.sets[3..4], None));
     let handled = take(&mut core, batch(&plane.sets[4..5], Some(&plane.sign())));
     assert_eq!(handled.acknowledge.map(|synced| synced.position), Some(at(5)), "parts of one batch are signed by its last");
@@ -172,7 +172,7 @@ fn good_batches_before_a_bad_one_are_kept_and_what_follows_it_is_not_looked_at()
 }
 
 #[test]
-pub(crate) fn checkpoint_forged_is_refused_older_is_passed_over_and_only_a_newer_one_counts() {
+pub(crate) fn checkpoint_forged_is_rejected_older_is_passed_over_and_only_a_newer_one_counts() {
     let (mut plane, edge, mut core) = scene();
     take(&mut core, batch(&plane.sets[3..5], Some(&plane.sign())));
     let good = plane.checkpoint(START_MS + 2000);
@@ -216,8 +216,8 @@ pub(crate) fn checkpoint_forged_is_refused_older_is_passed_over_and_only_a_newer
 }
 
 #[test]
-fn change_set_with_a_fork_in_it_is_refused_though_signed() {
-    // A control node signs a history that differs from the edge's. The edge refuses it because of the chain, though the signature is good.
+fn change_set_with_a_fork_in_it_is_rejected_though_signed() {
+    // A control node signs a history that differs from the edge's. The edge rejects it because of the chain, though the signature is good.
     let (plane, edge, mut core) = scene();
     let branch = Arc::new(next_set(&plane.history[2], START_MS, vec![delete(1), put(2, "other")]));
     let signed = signed_after(&plane.history[2], &branch);
@@ -226,9 +226,9 @@ fn change_set_with_a_fork_in_it_is_refused_though_signed() {
 }
 
 #[test]
-fn refusal_of_the_server_is_told_apart() {
+fn rejection_of_the_server_is_told_apart() {
     let (_, _, mut core) = scene();
-    let refused = |kind: wire::internal::RefusedKind| {
+    let rejected = |kind: wire::internal::RefusedKind| {
         crate::harness::down(Message::Refused(wire::internal::Refused {
             kind: kind.into(),
             message: "because".into(),
@@ -236,9 +236,9 @@ fn refusal_of_the_server_is_told_apart() {
             ..Default::default()
         }))
     };
-    assert_eq!(fault_of(core.handle(vec![refused(wire::internal::RefusedKind::Fork)])), "fork");
-    let error = core.handle(vec![refused(wire::internal::RefusedKind::Behind)]).unwrap_err();
-    assert!(matches!(error, FeedError::Refused { kind: "REFUSED_KIND_BEHIND", retry_after_ms: 7, .. }), "{error}");
+    assert_eq!(fault_of(core.handle(vec![rejected(wire::internal::RefusedKind::Fork)])), "fork");
+    let error = core.handle(vec![rejected(wire::internal::RefusedKind::Behind)]).unwrap_err();
+    assert!(matches!(error, FeedError::Rejected { kind: "REFUSED_KIND_BEHIND", retry_after_ms: 7, .. }), "{error}");
 }
 
 /// The changes that put `set` in force.
@@ -295,8 +295,8 @@ fn index_full_keeps_the_last_position_and_goes_on_once_something_was_deleted() {
     take(&mut core, batch(&plane.sets, Some(&plane.sign())));
     let held = plane.position();
     plane.commit(vec![put(500, vec![1; 2000])]);
-    let refused = core.handle(vec![batch(&plane.sets[plane.sets.len() - 1..], Some(&plane.sign()))]);
-    assert_eq!(fault_of(refused), "index_full");
+    let rejected = core.handle(vec![batch(&plane.sets[plane.sets.len() - 1..], Some(&plane.sign()))]);
+    assert_eq!(fault_of(rejected), "index_full");
     assert_eq!(edge.seen.position(), Some(held), "the last position that fitted stays in service");
     // The control plane makes room. The edge accepts the waiting changes together, since their result fits.
     plane.commit(vec![delete(500)]);

@@ -1,4 +1,4 @@
-//! A control plane is recovered in a new generation. These tests show which parts of it an edge accepts and refuses.
+//! A control plane is recovered in a new generation. These tests show which parts of it an edge accepts and rejects.
 
 use feed::{Anchor, Cut, FollowerCore};
 use seams::sim::SimEntropy;
@@ -96,7 +96,7 @@ fn generation_of_before_is_never_taken_again() {
 }
 
 #[test]
-fn generation_is_refused_where_anything_is_less_than_it_must_be() {
+fn generation_is_rejected_where_anything_is_less_than_it_must_be() {
     let statement = |plane: &mut Plane, key: &feed::SigningKey| plane.recover(5, 40, NEW, key);
     let (mut plane, edge, mut core) = scene();
     let bad = statement(&mut plane, &other_key());

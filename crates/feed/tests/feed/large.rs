@@ -119,8 +119,8 @@ fn large_values_fit_where_their_sum_does_not() {
         let mut next = plane.propagated().clone();
         next.accept(&more).unwrap();
         let signed = signing_key().sign(next.batch_statement(CLUSTER), CONTROL, 1);
-        let refused = core.handle(vec![batch(&[Arc::new(more)], Some(&signed))]);
-        assert_eq!(crate::harness::fault_of(refused), "index_full");
+        let rejected = core.handle(vec![batch(&[Arc::new(more)], Some(&signed))]);
+        assert_eq!(crate::harness::fault_of(rejected), "index_full");
         assert_eq!(core.published(), Some(plane.position()));
     }
 }

@@ -212,9 +212,9 @@ async fn revoked_subscriber_gets_a_proof_and_no_change_also_when_it_comes_back_a
     core.handle(wrap(drain(&mut link).await)).unwrap();
     let held = at_head(&plane);
     let mut expect_proof = |mut messages: Vec<Message>| {
-        let refusal = messages.split_off(messages.len() - 1);
+        let rejection = messages.split_off(messages.len() - 1);
         assert!(!messages.iter().any(|message| matches!(message, Message::Batch(_) | Message::SnapshotBegin(_))), "{messages:?}");
-        assert!(matches!(core.handle(wrap(refusal)), Err(feed::FeedError::Revoked { node: EDGE, .. })));
+        assert!(matches!(core.handle(wrap(rejection)), Err(feed::FeedError::Revoked { node: EDGE, .. })));
     };
     revoke(&mut plane, EDGE);
     plane.write(1);
@@ -235,8 +235,8 @@ async fn subscriber_that_is_newer_than_the_relays_copy_gets_in_when_its_record_c
     register(&mut plane, newcomer, NodeRole::Edge);
     assert!(has_envelope_for(&drain(&mut early).await, newcomer));
     pass(&plane, 2100).await;
-    let refused = drain(&mut unknown).await;
-    assert!(matches!(&refused[..], [Message::Refused(refused)] if refused.retry_after_ms == 0), "{refused:?}");
+    let rejected = drain(&mut unknown).await;
+    assert!(matches!(&rejected[..], [Message::Refused(rejected)] if rejected.retry_after_ms == 0), "{rejected:?}");
 }
 
 #[tokio::test]
@@ -305,7 +305,7 @@ async fn relay_waits_a_moment_for_what_its_subscriber_has_already() {
     plane.write(1);
     let mut ahead = subscribe(&relay.relay, LOWER, 64, at_head(&plane)).await;
     pass(&plane, 600).await;
-    assert!(matches!(&drain(&mut ahead).await[..], [.., Message::Refused(refused)] if refused.kind() == RefusedKind::Behind));
+    assert!(matches!(&drain(&mut ahead).await[..], [.., Message::Refused(rejected)] if rejected.kind() == RefusedKind::Behind));
 }
 
 #[tokio::test]

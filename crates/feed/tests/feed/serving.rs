@@ -1,4 +1,4 @@
-//! Tests a publisher on whole streams: what it sends to subscribers and which of them it refuses. The test moves the clock.
+//! Tests a publisher on whole streams: what it sends to subscribers and which of them it rejects. The test moves the clock.
 
 use std::{
     sync::{Arc, Mutex},
@@ -109,18 +109,18 @@ fn ack(position: Position, hash: Hash) -> SubscribeUp {
     SubscribeUp { message: Some(Up::Ack(ack)) }
 }
 
-/// Reads messages until one is a refusal.
-async fn refusal(link: &mut Link<SubscribeUp, SubscribeDown>) -> RefusedKind {
+/// Reads messages until one is a rejection.
+async fn rejection(link: &mut Link<SubscribeUp, SubscribeDown>) -> RefusedKind {
     loop {
         let message = tokio::time::timeout(Duration::from_secs(20), link.receiver.recv()).await.unwrap().unwrap();
-        if let Some(Message::Refused(refused)) = message.message {
-            return refused.kind();
+        if let Some(Message::Refused(rejected)) = message.message {
+            return rejected.kind();
         }
     }
 }
 
 #[tokio::test]
-async fn subscription_that_cannot_be_served_is_refused_by_its_own_kind() {
+async fn subscription_that_cannot_be_served_is_rejected_by_its_own_kind() {
     let mut plane = Plane::new();
     plane.write(9);
     plane.tick();
@@ -165,8 +165,8 @@ async fn subscription_that_cannot_be_served_is_refused_by_its_own_kind() {
     for (case, up, kind) in cases {
         let (mut link, serving) = served(&plane.publisher, EDGE, 4);
         link.sender.send(up).await.unwrap();
-        assert_eq!(refusal(&mut link).await, kind, "{case}");
-        assert!(matches!(serving.await.unwrap(), ServeEnd::Refused { .. }), "{case}");
+        assert_eq!(rejection(&mut link).await, kind, "{case}");
+        assert!(matches!(serving.await.unwrap(), ServeEnd::Rejected { .. }), "{case}");
         assert_eq!(plane.publisher.subscribers(), 0, "{case}");
     }
 }
@@ -180,7 +180,7 @@ async fn node_that_has_heard_no_tick_is_behind_and_not_replaced() {
     for kind in [RefusedKind::Behind, RefusedKind::Generation] {
         let (mut link, _) = served(&plane.publisher, EDGE, 4);
         link.sender.send(hello(newer)).await.unwrap();
-        assert_eq!(refusal(&mut link).await, kind);
+        assert_eq!(rejection(&mut link).await, kind);
         plane.tick();
     }
 }
@@ -196,27 +196,27 @@ async fn subscriber_is_cut_when_revoked_doubled_or_lying() {
     settle().await;
     let (mut new, serving) = served(&plane.publisher, EDGE, 8);
     new.sender.send(hello(held)).await.unwrap();
-    assert_eq!(refusal(&mut old).await, RefusedKind::Duplicate, "the newer stream counts");
+    assert_eq!(rejection(&mut old).await, RefusedKind::Duplicate, "the newer stream counts");
 
     let (mut lying, _) = served(&plane.publisher, NodeId::new(31), 8);
     lying.sender.send(named_hello(31, held)).await.unwrap();
     lying.sender.send(ack(at(400), Hash::ZERO)).await.unwrap();
-    assert_eq!(refusal(&mut lying).await, RefusedKind::Protocol, "it acknowledges what was never sent");
+    assert_eq!(rejection(&mut lying).await, RefusedKind::Protocol, "it acknowledges what was never sent");
 
     let (mut forked, _) = served(&plane.publisher, NodeId::new(32), 8);
     forked.sender.send(named_hello(32, held)).await.unwrap();
     forked.sender.send(ack(at(3), Hash::from_bytes([1; 32]))).await.unwrap();
-    assert_eq!(refusal(&mut forked).await, RefusedKind::Fork);
+    assert_eq!(rejection(&mut forked).await, RefusedKind::Fork);
 
     let key = TypedKey::Node { node: EDGE }.encode();
     let mut record = plane.propagated().node(EDGE).unwrap().unwrap();
     record.revoked = Some(UnixMillis::new(1));
     plane.commit(vec![Change { key, value: Some(record.encode()) }]);
-    assert_eq!(refusal(&mut new).await, RefusedKind::Revoked);
-    assert!(matches!(serving.await.unwrap(), ServeEnd::Refused { kind: RefusedKind::Revoked, .. }));
+    assert_eq!(rejection(&mut new).await, RefusedKind::Revoked);
+    assert!(matches!(serving.await.unwrap(), ServeEnd::Rejected { kind: RefusedKind::Revoked, .. }));
     let (mut again, _) = served(&plane.publisher, EDGE, 8);
     again.sender.send(hello(held)).await.unwrap();
-    assert_eq!(refusal(&mut again).await, RefusedKind::Revoked, "and it does not come in again");
+    assert_eq!(rejection(&mut again).await, RefusedKind::Revoked, "and it does not come in again");
 }
 
 #[tokio::test]
@@ -226,7 +226,7 @@ async fn subscriber_that_says_nothing_or_takes_nothing_is_given_up() {
     let (mut silent, _) = served(&plane.publisher, EDGE, 8);
     settle().await;
     plane.clock.advance(Duration::from_secs(11));
-    assert_eq!(refusal(&mut silent).await, RefusedKind::TooSlow);
+    assert_eq!(rejection(&mut silent).await, RefusedKind::TooSlow);
 
     let (mut full, serving) = served(&plane.publisher, EDGE, 1);
     full.sender.send(hello(None)).await.unwrap();
@@ -234,11 +234,11 @@ async fn subscriber_that_says_nothing_or_takes_nothing_is_given_up() {
     plane.clock.advance(Duration::from_secs(61));
     settle().await;
     assert!(serving.is_finished(), "a refusal would wait as long again");
-    assert!(matches!(serving.await.unwrap(), ServeEnd::Refused { kind: RefusedKind::TooSlow, .. }));
+    assert!(matches!(serving.await.unwrap(), ServeEnd::Rejected { kind: RefusedKind::TooSlow, .. }));
 }
 
 #[tokio::test]
-async fn streams_beyond_the_bound_are_refused_and_a_place_is_free_again_afterwards() {
+async fn streams_beyond_the_bound_are_rejected_and_a_place_is_free_again_afterwards() {
     let mut small = options();
     small.subscribers_max = 1;
     let plane = Plane::with(small);
@@ -246,7 +246,7 @@ async fn streams_beyond_the_bound_are_refused_and_a_place_is_free_again_afterwar
     first.sender.send(hello(None)).await.unwrap();
     settle().await;
     let (mut second, _) = served(&plane.publisher, NodeId::new(40), 8);
-    assert_eq!(refusal(&mut second).await, RefusedKind::Busy);
+    assert_eq!(rejection(&mut second).await, RefusedKind::Busy);
     drop(first);
     assert!(matches!(serving.await.unwrap(), ServeEnd::Closed(_)));
     let (mut third, _) = served(&plane.publisher, NodeId::new(40), 8);
@@ -493,12 +493,12 @@ async fn subscriber_revoked_while_it_reads_a_snapshot_slowly_gets_no_more_of_it(
     let kind = loop {
         match slow.receiver.recv().await.unwrap().message {
             Some(Message::SnapshotChunk(_)) => chunks += 1,
-            Some(Message::Refused(refused)) => break refused.kind(),
+            Some(Message::Refused(rejected)) => break rejected.kind(),
             _ => {}
         }
     };
     assert_eq!((kind, chunks), (RefusedKind::Revoked, 0));
-    assert!(matches!(serving.await.unwrap(), ServeEnd::Refused { kind: RefusedKind::Revoked, .. }));
+    assert!(matches!(serving.await.unwrap(), ServeEnd::Rejected { kind: RefusedKind::Revoked, .. }));
 }
 
 #[tokio::test]
@@ -508,7 +508,7 @@ async fn subscriber_is_not_fed_by_a_node_that_is_revoked() {
     revoke(&mut plane, crate::harness::CONTROL);
     let (mut link, _serving) = served(&plane.publisher, EDGE, 8);
     link.sender.send(hello(None)).await.unwrap();
-    assert_eq!(refusal(&mut link).await, RefusedKind::Unavailable, "an edge would refuse its signatures");
+    assert_eq!(rejection(&mut link).await, RefusedKind::Unavailable, "an edge would refuse its signatures");
 }
 
 #[tokio::test]

@@ -62,7 +62,7 @@ fn snapshot_is_installed_shown_acknowledged_and_there_after_a_restart() {
 }
 
 #[test]
-pub(crate) fn snapshot_chunk_that_is_not_proven_is_refused_by_name_and_healed() {
+pub(crate) fn snapshot_chunk_that_is_not_proven_is_rejected_by_name_and_healed() {
     let (plane, edge, mut core) = scene();
     let cut = cut(&plane);
     let good = cut.make_chunk(1).unwrap();
@@ -113,7 +113,7 @@ pub(crate) fn snapshot_chunk_that_is_not_proven_is_refused_by_name_and_healed() 
     for (case, bad) in cases {
         take(&mut core, begin(cut.begin(0)));
         take(&mut core, chunk(cut.make_chunk(0).unwrap()));
-        // A chunk that leaves out a whole bucket is valid for the buckets that it lists. Only the check at the end can refuse it.
+        // A chunk that leaves out a whole bucket is valid for the buckets that it lists. Only the check at the end can reject it.
         let name = if case == "a bucket's records and its listing missing" {
             take(&mut core, chunk(bad));
             for index in 2..cut.chunks() {
@@ -139,7 +139,7 @@ fn without_first_bucket(good: &SnapshotChunk, records: &[(Vec<u8>, Vec<u8>)]) ->
 }
 
 #[test]
-fn snapshot_whose_whole_is_wrong_is_refused_by_name() {
+fn snapshot_whose_whole_is_wrong_is_rejected_by_name() {
     let (plane, edge, mut core) = scene();
     let cut = cut(&plane);
     let good = cut.begin(0);
@@ -184,7 +184,7 @@ fn snapshot_whose_whole_is_wrong_is_refused_by_name() {
 }
 
 #[test]
-fn snapshot_of_another_first_signer_set_is_refused() {
+fn snapshot_of_another_first_signer_set_is_rejected() {
     // The whole forged history is well-formed and signed by its own signer, but this signer set is not the pinned one.
     let (_, edge, mut core) = scene();
     let forged = {
@@ -266,7 +266,7 @@ fn snapshot_after_a_snapshot_sends_only_what_differs() {
 
 #[test]
 pub(crate) fn snapshot_complete_takes_away_what_was_deleted_since() {
-    // Regression test, found by the simulation with seed 1: an edge that held a record in a bucket refused every complete snapshot in which
+    // Regression test, found by the simulation with seed 1: an edge that held a record in a bucket rejected every complete snapshot in which
     // this bucket was empty.
     let (mut plane, edge, mut core) = scene();
     send(&mut core, &cut(&plane));
@@ -276,7 +276,7 @@ pub(crate) fn snapshot_complete_takes_away_what_was_deleted_since() {
 }
 
 #[test]
-fn snapshot_that_would_go_back_is_refused() {
+fn snapshot_that_would_go_back_is_rejected() {
     let (mut plane, edge, mut core) = scene();
     let old = cut(&plane);
     plane.write(1);
@@ -345,7 +345,7 @@ fn snapshot_head_with_a_time_far_ahead_holds_no_edge_back_after_damage() {
 }
 
 #[test]
-fn snapshot_too_large_is_refused_at_its_beginning_or_at_the_first_chunk_too_many() {
+fn snapshot_too_large_is_rejected_at_its_beginning_or_at_the_first_chunk_too_many() {
     let (plane, edge, core) = scene();
     drop(core);
     let cut = cut(&plane);
@@ -357,7 +357,7 @@ fn snapshot_too_large_is_refused_at_its_beginning_or_at_the_first_chunk_too_many
 }
 
 #[test]
-fn snapshot_signed_by_nobody_known_is_refused_at_its_beginning_and_a_stale_one_dropped() {
+fn snapshot_signed_by_nobody_known_is_rejected_at_its_beginning_and_a_stale_one_dropped() {
     let (mut plane, edge, mut core) = scene();
     take(&mut core, batch(&plane.sets, Some(&plane.sign())));
     plane.write(1);

@@ -2,7 +2,7 @@
 //!
 //! A task owns the connection. It writes the questions that have queued up with one system call, and hands each reply to its asker by the
 //! tag. So the busier the gateway is, the less a question costs. The edge knows the gateway by its user id, or by the token
-//! with which the connection begins. When the edge refuses that token, the connection ends, and the next one reads the file again.
+//! with which the connection begins. When the edge rejects that token, the connection ends, and the next one reads the file again.
 //!
 //! **Failure**: when the connection ends, all who wait for a reply get its error. Repeating a question does no harm, so each is asked again
 //! on a new connection. If nobody listens at the socket, the question fails at once.
@@ -43,12 +43,12 @@ impl Link {
         Self(sender)
     }
 
-    /// An error is one of the connection. The edge's refusal of this question is in the reply.
+    /// An error is one of the connection. The edge's rejection of this question is in the reply.
     pub(super) async fn ask(&self, request: v1::StreamRequest) -> Reply {
         let asking = async {
             for _ in 1..TRIES {
                 match self.ask_once(request.clone()).await {
-                    Err(error) if error.kind == ErrorKind::Unavailable || refuses_token(&error) => {}
+                    Err(error) if error.kind == ErrorKind::Unavailable || rejects_token(&error) => {}
                     reply => return reply,
                 }
             }
@@ -96,8 +96,8 @@ pub(super) fn read_token(file: &Path) -> Result<Zeroizing<String>, PublicError> 
     Ok(text)
 }
 
-/// The edge's refusal of a caller's token is part of an identity, so such an error is about the gateway's own.
-fn refuses_token(error: &PublicError) -> bool {
+/// The edge's rejection of a caller's token is part of an identity, so such an error is about the gateway's own.
+fn rejects_token(error: &PublicError) -> bool {
     matches!(error.kind, ErrorKind::Revoked | ErrorKind::Unauthenticated) || error.reason == wire::reason::SIGNING_KEY_UNKNOWN
 }
 
@@ -164,7 +164,7 @@ impl Session {
             self.received[..used].zeroize();
             self.received.advance(used);
             if self.has_token
-                && let Some(error) = find_error(&reply).filter(refuses_token)
+                && let Some(error) = find_error(&reply).filter(rejects_token)
             {
                 return Err(error);
             }

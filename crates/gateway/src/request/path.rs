@@ -1,4 +1,4 @@
-//! Reads the path of a request, and refuses one that an upstream could read as another path than the gateway does.
+//! Reads the path of a request, and rejects one that an upstream could read as another path than the gateway does.
 
 use std::borrow::Cow;
 

@@ -14,11 +14,11 @@ const BILLING: &str = "[[upstream]]\nname = 'billing'\nurl = 'http://127.0.0.1:P
 async fn caller_needs_a_valid_token_and_a_place_among_the_callers() {
     let scene = Scene::start(BILLING).await;
     for headers in ["", "authorization: Bearer sk-own\r\n", "cf-aig-authorization: Bearer \r\n", &format!("x-api-key: {SHOP:0<9000}\r\n")] {
-        scene.call_with("GET /nothing", headers).await.expect_refusal(401, "no_token").await;
+        scene.call_with("GET /nothing", headers).await.expect_rejection(401, "no_token").await;
     }
-    scene.call(CHAT, "cf-aig-authorization: Bearer cbc_wrong\r\n").await.expect_refusal(401, "bad_token").await;
-    scene.call_with("GET /billing/invoices/1", &format!("x-api-key: {BLOG}\r\n")).await.expect_refusal(403, "caller_not_allowed").await;
-    scene.call("GET /nothing/models", "").await.expect_refusal(404, "no_upstream").await;
+    scene.call(CHAT, "cf-aig-authorization: Bearer cbc_wrong\r\n").await.expect_rejection(401, "bad_token").await;
+    scene.call_with("GET /billing/invoices/1", &format!("x-api-key: {BLOG}\r\n")).await.expect_rejection(403, "caller_not_allowed").await;
+    scene.call("GET /nothing/models", "").await.expect_rejection(404, "no_upstream").await;
     let mut old = Wire::new(TcpStream::connect(scene.gateway.http).await.unwrap());
     old.send("GET / HTTP/1.0\r\n\r\n").await;
     assert!(old.read_to_end().await.contains("proxy_http_version 1.1"));
@@ -30,7 +30,7 @@ async fn token_of_a_pod_goes_to_the_edge_and_never_to_an_upstream() {
     // Its claims are `{"aud":["cinnabar:1:lookup"]}`.
     const POD: &str = "eyJhbGciOiJFUzI1NiJ9.eyJhdWQiOlsiY2lubmFiYXI6MTpsb29rdXAiXX0.c2ln";
     let scene = Scene::start("").await;
-    scene.call_with(CHAT, &format!("x-api-key: {POD}\r\n")).await.expect_refusal(401, "bad_token").await;
+    scene.call_with(CHAT, &format!("x-api-key: {POD}\r\n")).await.expect_rejection(401, "bad_token").await;
     let headers = format!("cf-aig-authorization: Bearer {SHOP}\r\nauthorization: Bearer {POD}\r\nx-note: was {POD}\r\n");
     let _caller = scene.call_with(CHAT, &headers).await;
     let (_, head) = scene.accept().await;
@@ -42,7 +42,7 @@ async fn alias_chooses_among_listed_keys_and_an_own_key_replaces_them() {
     let scene = Scene::start("").await;
     scene.store("main_openai_team", "sk-of-the-team");
     scene.store("main_openai_other", "sk-of-others");
-    scene.call(CHAT, "cf-aig-byok-alias: other\r\n").await.expect_refusal(400, "unknown_alias").await;
+    scene.call(CHAT, "cf-aig-byok-alias: other\r\n").await.expect_rejection(400, "unknown_alias").await;
     let to_gateway = format!("cf-aig-authorization: Bearer {SHOP}\r\n");
     for (headers, key, is_payer_sent) in [
         (format!("x-api-key: {SHOP}\r\napi-key: placeholder\r\ncf-aig-byok-alias: team\r\n"), "sk-of-the-team", false),
@@ -76,7 +76,7 @@ async fn header_rule_answers_at_its_socket_without_a_token_and_masks_each_secret
         caller.send(&format!("GET {path} HTTP/1.1\r\n{headers}\r\n")).await;
         caller
     };
-    call("/admin").await.expect_refusal(403, "path_not_allowed").await;
+    call("/admin").await.expect_rejection(403, "path_not_allowed").await;
     let caller = call("/invoices/7").await;
     let (mut upstream, head) = scene.accept().await;
     let secret = format!("cf-access-client-secret: v1 {KEY}\r\n");
@@ -93,7 +93,7 @@ async fn header_rule_answers_at_its_socket_without_a_token_and_masks_each_secret
 async fn open_requests_are_limited_for_each_caller_until_their_streams_end() {
     let scene = Scene::start("[limits]\nopen_requests_max = 1").await;
     let (caller, mut upstream) = scene.open_stream().await;
-    assert!(scene.call(CHAT, "").await.expect_refusal(429, "too_many_open").await.contains("retry-after: 1\r\n"));
+    assert!(scene.call(CHAT, "").await.expect_rejection(429, "too_many_open").await.contains("retry-after: 1\r\n"));
     let _other = scene.call_with(CHAT, &format!("x-api-key: {BLOG}\r\n")).await;
     scene.accept().await;
     upstream.send_chunk("").await;
@@ -108,11 +108,11 @@ async fn request_stays_open_while_its_upload_goes_on_after_the_answer() {
     let (mut upstream, _) = scene.accept().await;
     upstream.send("HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nearly").await;
     caller.read_through("early").await;
-    scene.call(CHAT, "").await.expect_refusal(429, "too_many_open").await;
+    scene.call(CHAT, "").await.expect_rejection(429, "too_many_open").await;
     caller.send_chunk("").await;
     upstream.read_through("0\r\n\r\n").await;
     // The key is looked up only for a request that has a place.
-    scene.call(CHAT, "cf-aig-byok-alias: team\r\n").await.expect_refusal(424, "key_missing").await;
+    scene.call(CHAT, "cf-aig-byok-alias: team\r\n").await.expect_rejection(424, "key_missing").await;
 }
 
 #[tokio::test]
@@ -136,7 +136,7 @@ async fn preset_takes_the_paths_of_its_providers_own_sdk() {
 async fn requests_in_a_minute_are_limited_for_each_caller() {
     let scene = Scene::start("[limits]\nrequests_per_minute = 1").await;
     scene.relay("200 OK", "", "").await;
-    assert!(scene.call(CHAT, "").await.expect_refusal(429, "too_fast").await.contains("retry-after: "));
+    assert!(scene.call(CHAT, "").await.expect_rejection(429, "too_fast").await.contains("retry-after: "));
     let _other = scene.call_with(CHAT, &format!("x-api-key: {BLOG}\r\n")).await;
     scene.accept().await;
 }
@@ -147,13 +147,13 @@ async fn body_is_limited_whether_its_length_is_announced_or_not() {
     // Some clients read nothing before they have sent everything.
     let mut caller = scene.call(CHAT, "content-length: 16000000\r\n").await;
     caller.send(&"x".repeat(16_000_000)).await;
-    caller.expect_refusal(413, "too_large").await;
+    caller.expect_rejection(413, "too_large").await;
     let mut caller = scene.call(CHAT, CHUNKED).await;
     let (mut upstream, _) = scene.accept().await;
     caller.send_chunk("12345678").await;
     upstream.read_through("12345678\r\n").await;
     caller.send_chunk("9").await;
-    caller.expect_refusal(413, "too_large").await;
+    caller.expect_rejection(413, "too_large").await;
     assert_eq!(upstream.read_to_end().await, "", "the upstream must not take the body for whole");
 }
 
@@ -173,7 +173,7 @@ async fn upstream_gets_the_key_over_tls_1_2_but_only_with_a_trusted_certificate(
     };
     let caller = scene.call("GET /billing/invoices/1", "").await;
     assert!(greet(&other).await.is_err());
-    assert!(caller.expect_refusal(502, "bad_certificate").await.contains("CA:FALSE"));
+    assert!(caller.expect_rejection(502, "bad_certificate").await.contains("CA:FALSE"));
     let _caller = scene.call("GET /billing/invoices/1", "").await;
     Wire::new(greet(&own).await.unwrap()).read_through(KEY).await;
 }

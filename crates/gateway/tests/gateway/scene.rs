@@ -149,15 +149,15 @@ impl Wire {
         String::from_utf8(read).unwrap()
     }
 
-    pub(crate) async fn expect_refusal(self, status: u16, code: &str) -> String {
+    pub(crate) async fn expect_rejection(self, status: u16, code: &str) -> String {
         let answer = self.read_to_end().await;
-        assert_refusal(&answer, status, code);
+        assert_rejection(&answer, status, code);
         answer
     }
 }
 
 /// Checks that the answer is an error in the form that the SDKs print.
-pub(crate) fn assert_refusal(answer: &str, status: u16, code: &str) {
+pub(crate) fn assert_rejection(answer: &str, status: u16, code: &str) {
     assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{status} {code}: {answer}");
     let json: serde_json::Value = serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap();
     let error = &json["error"];

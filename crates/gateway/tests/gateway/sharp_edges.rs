@@ -3,7 +3,7 @@
 use futures::FutureExt;
 use tokio::net::TcpListener;
 
-use crate::scene::{CANDIDATE, CHAT, CHUNKED, KEY, OUTGOING, SHOP, Scene, assert_refusal};
+use crate::scene::{CANDIDATE, CHAT, CHUNKED, KEY, OUTGOING, SHOP, Scene, assert_rejection};
 
 fn has_piece_of_key(text: &str) -> bool {
     let (text, key) = (text.to_lowercase(), KEY.to_lowercase());
@@ -16,7 +16,7 @@ async fn key_that_an_error_echoes_is_in_no_body_header_or_reason_phrase() {
     let piece = &KEY[5..15];
     for status in [401, 403, 407] {
         let answer = scene.relay(&format!("{status} {piece}"), &format!("x-hint: {piece}\r\n"), "wrong key sk-Q...H8mB").await;
-        assert_refusal(&answer, status, "key_refused");
+        assert_rejection(&answer, status, "key_refused");
         assert!(!has_piece_of_key(&answer) && !answer.contains("H8mB"), "{answer}");
     }
     let headers = format!("x-echo: Bearer {KEY}\r\n{KEY}: 1\r\nset-cookie: session=1\r\nx-request-id: 7\r\n");
@@ -62,7 +62,7 @@ async fn answer_cannot_be_fetched_in_parts() {
     let (mut upstream, head) = scene.accept().await;
     assert!(!head.contains("range"), "{head}");
     upstream.answer("206 Partial Content", "").await;
-    caller.expect_refusal(502, "encoded").await;
+    caller.expect_rejection(502, "encoded").await;
 }
 
 #[tokio::test]
@@ -94,7 +94,7 @@ async fn no_part_of_a_request_chooses_the_host() {
         assert_eq!(first, format!("GET {path} HTTP/1.1"));
         assert!(headers.contains(&format!("host: {own}\r\n")) && !headers.contains(&elsewhere.to_string()), "{head}");
     }
-    scene.call(&format!("GET /openai@{elsewhere}/models"), "").await.expect_refusal(404, "no_upstream").await;
+    scene.call(&format!("GET /openai@{elsewhere}/models"), "").await.expect_rejection(404, "no_upstream").await;
     assert!(other.accept().now_or_never().is_none());
 }
 
@@ -103,7 +103,7 @@ async fn redirect_is_neither_followed_nor_passed_on() {
     let (scene, other) = (Scene::start("").await, TcpListener::bind("127.0.0.1:0").await.unwrap());
     let location = format!("location: http://{}/?key={KEY}\r\n", other.local_addr().unwrap());
     let answer = scene.relay("307 Temporary Redirect", &location, "").await;
-    assert_refusal(&answer, 502, "redirected");
+    assert_rejection(&answer, 502, "redirected");
     assert!(!answer.contains("location") && answer.contains("x-should-retry: false"), "{answer}");
     assert!(other.accept().now_or_never().is_none());
     assert!(scene.relay("304 Not Modified", "", "").await.starts_with("HTTP/1.1 304 "));
@@ -115,10 +115,10 @@ async fn path_cannot_leave_what_is_allowed_however_it_is_encoded() {
     for escape in
         ["../keys", "%2e%2E/keys", "a%2f..%2f..%2fkeys", "%252e%252e/keys", "..%5ckeys", "a\\b", "..;/keys", "%c0%ae", "a%00", "%"]
     {
-        scene.call(&format!("GET /openai/models/{escape}"), "").await.expect_refusal(400, "bad_path").await;
+        scene.call(&format!("GET /openai/models/{escape}"), "").await.expect_rejection(400, "bad_path").await;
     }
     for line in ["GET /openai/organization/admin_api_keys", "DELETE /openai/models/a", "POST /openai/chat%2Fcompletions"] {
-        scene.call(line, "").await.expect_refusal(403, "path_not_allowed").await;
+        scene.call(line, "").await.expect_rejection(403, "path_not_allowed").await;
     }
     let _caller = scene.call("GET /openai/v1/models/meta%2Fllama:3?a=%2F", "x-http-method-override: DELETE\r\n").await;
     let (_, head) = scene.accept().await;
@@ -131,7 +131,7 @@ async fn no_parameter_and_no_spelling_of_a_header_changes_the_method() {
     for query in
         ["_method=PUT", "a=1&%24HTTPMethod=PUT", "a=1;_HttpMethod=PUT", ".method=PUT", "x-http-method-override=PUT", "$userProject=a"]
     {
-        scene.call(&format!("GET /openai/models?{query}"), "").await.expect_refusal(400, "bad_path").await;
+        scene.call(&format!("GET /openai/models?{query}"), "").await.expect_rejection(400, "bad_path").await;
     }
     let headers = "x_http_method_override: PUT\r\nx_forwarded-for: PUT\r\nopenai_project: PUT\r\nsession_id: 7\r\n";
     let _caller = scene.call("GET /openai/models?method=card&a=_method", headers).await;
@@ -155,11 +155,11 @@ async fn long_upload_that_the_upstream_cuts_is_not_to_be_repeated() {
     let start = format!("{}end", "x".repeat(70_000));
     tokio::join!(caller.send(&start), upstream.read_through("end"));
     drop(upstream);
-    assert!(caller.expect_refusal(502, "upload_cut").await.contains("x-should-retry: false"));
+    assert!(caller.expect_rejection(502, "upload_cut").await.contains("x-should-retry: false"));
 }
 
 #[tokio::test]
-async fn refusal_of_an_upstream_arrives_although_it_closes_during_the_upload() {
+async fn rejection_of_an_upstream_arrives_although_it_closes_during_the_upload() {
     let scene = Scene::start("").await;
     let mut caller = scene.call(CHAT, "content-length: 8000000\r\n").await;
     let (mut upstream, _) = scene.accept().await;
@@ -190,7 +190,7 @@ async fn compression_is_not_asked_for_and_not_accepted() {
         let (mut upstream, head) = scene.accept().await;
         assert!(head.contains("accept-encoding: identity\r\n") && !head.contains("gzip"), "{head}");
         upstream.answer("200 OK", encoding).await;
-        caller.expect_refusal(502, "encoded").await;
+        caller.expect_rejection(502, "encoded").await;
     }
 }
 
@@ -220,7 +220,7 @@ async fn idle_time_has_a_limit_and_total_time_has_none() {
         upstream.send_chunk("more\n").await;
         caller.read_through("more\n\r\n").await;
     }
-    unanswered.expect_refusal(504, "idle").await;
+    unanswered.expect_rejection(504, "idle").await;
     assert_eq!(caller.read_to_end().await, "", "a stalled stream is cut, and does not end");
 }
 
@@ -270,10 +270,10 @@ async fn token_is_read_from_each_key_header_and_reaches_the_upstream_in_none() {
 }
 
 #[tokio::test]
-async fn token_in_the_address_is_refused_and_no_key_is_put_there() {
+async fn token_in_the_address_is_rejected_and_no_key_is_put_there() {
     let scene = Scene::start("").await;
     for address in [format!("?key={SHOP}"), format!("/{}", SHOP.replace('_', "%5F"))] {
-        let answer = scene.call(&format!("GET /openai/models{address}"), "").await.expect_refusal(400, "bad_path").await;
+        let answer = scene.call(&format!("GET /openai/models{address}"), "").await.expect_rejection(400, "bad_path").await;
         assert!(!answer.contains("shop0"), "{answer}");
     }
     scene.assert_upstream_untouched().await;
@@ -284,7 +284,7 @@ async fn stored_key_loses_its_line_break_and_may_have_no_other_control_byte() {
     let scene = Scene::start("").await;
     for unusable in [format!("{KEY}\r\nx-more: 1"), format!("{KEY}\0"), "\n".to_owned()] {
         scene.store("main_openai_default", &unusable);
-        let answer = scene.call(CHAT, "").await.expect_refusal(424, "key_unusable").await;
+        let answer = scene.call(CHAT, "").await.expect_rejection(424, "key_unusable").await;
         assert!(answer.contains("default/main_openai_default") && !has_piece_of_key(&answer), "{answer}");
     }
     scene.store("main_openai_default", &format!("{KEY}\r\n"));
@@ -295,14 +295,14 @@ async fn stored_key_loses_its_line_break_and_may_have_no_other_control_byte() {
 #[tokio::test]
 async fn permanent_fault_has_a_status_that_clients_do_not_retry() {
     let scene = Scene::start("").await;
-    let answer = scene.call(CHAT, "cf-aig-byok-alias: team\r\n").await.expect_refusal(424, "key_missing").await;
+    let answer = scene.call(CHAT, "cf-aig-byok-alias: team\r\n").await.expect_rejection(424, "key_missing").await;
     assert!(answer.contains("x-should-retry: false") && answer.contains("secret create default/main_openai_team --scope ai_gateway"));
 
-    scene.call("GET /openai/responses", "upgrade: websocket\r\n").await.expect_refusal(400, "websocket").await;
+    scene.call("GET /openai/responses", "upgrade: websocket\r\n").await.expect_rejection(400, "websocket").await;
 
     let caller = scene.call(CHAT, "").await;
     drop(scene.accept().await);
-    assert!(!caller.expect_refusal(502, "unreachable").await.contains("x-should-retry"), "this fault may pass");
+    assert!(!caller.expect_rejection(502, "unreachable").await.contains("x-should-retry"), "this fault may pass");
     scene.assert_upstream_untouched().await;
 }
 
@@ -328,7 +328,7 @@ async fn error_code_of_a_denial_passes_only_if_it_consists_of_known_words() {
         (r#""code": "invalid_key_wxyz", "type": "permission_error""#, "permission_error"),
     ] {
         let answer = scene.relay("403 Forbidden", "", &format!(r#"{{"error": {{{error}, "message": "sk-...H8mB"}}}}"#)).await;
-        assert_refusal(&answer, 403, "key_refused");
+        assert_rejection(&answer, 403, "key_refused");
         assert!(answer.contains(&format!(r#""upstream_code":"{code}""#)) && answer.contains(&format!("({code})")), "{answer}");
         assert!(!answer.contains("H8mB") && !answer.contains("stored key"), "{answer}");
     }

@@ -93,7 +93,7 @@ impl Ground {
     }
 
     /// Returns the message of a start that must fail.
-    pub(crate) async fn refusal(&self, keepers: &str) -> String {
+    pub(crate) async fn rejection(&self, keepers: &str) -> String {
         self.store(keepers).open().await.err().expect("the keys do not open").to_string()
     }
 

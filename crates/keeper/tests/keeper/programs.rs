@@ -37,8 +37,8 @@ async fn program_that_breaks_the_protocol_locks_nothing() {
         ("head -c 32 /dev/zero", "unwrapped key does not match"),
     ];
     for (script, expected) in cases {
-        let refusal = ground.refusal(&ground.script_keeper(script)).await;
-        assert!(refusal.contains("keeper script") && refusal.contains(expected), "{script}: {refusal}");
+        let rejection = ground.rejection(&ground.script_keeper(script)).await;
+        assert!(rejection.contains("keeper script") && rejection.contains(expected), "{script}: {rejection}");
         assert_eq!((ground.locked(), ground.clear_files().len()), (None, 4), "{script}");
     }
 }
@@ -47,8 +47,8 @@ async fn program_that_breaks_the_protocol_locks_nothing() {
 async fn program_that_hangs_is_ended_with_its_children() {
     let ground = Ground::new();
     let keeper = ground.script_keeper("sleep 1000 & echo $! >child.new; mv child.new child; wait");
-    let refusal = ground.refusal(&format!("{keeper}timeout = '100ms'")).await;
-    assert!(refusal.contains("timed out after 100ms"), "{refusal}");
+    let rejection = ground.rejection(&format!("{keeper}timeout = '100ms'")).await;
+    assert!(rejection.contains("timed out after 100ms"), "{rejection}");
 
     // A deadline drops the call, as this does. Here the child is sure to exist by then.
     let (clock, store) = (runtime::RealClock::new(), ground.store(&keeper));
@@ -69,7 +69,7 @@ async fn program_that_hangs_is_ended_with_its_children() {
 }
 
 #[tokio::test]
-async fn refused_credentials_are_never_tried_again_but_other_failures_are() {
+async fn rejected_credentials_are_never_tried_again_but_other_failures_are() {
     let ground = Ground::new();
     let keeper = ground.script_keeper(&format!("[ ! -e code ] || exit $(cat code)\n{WORKING}"));
     let running = ground.store(&keeper).open().await.unwrap();
@@ -85,7 +85,7 @@ async fn refused_credentials_are_never_tried_again_but_other_failures_are() {
     let before = ground.calls().len();
     running.test_slots().await;
     running.test_slots().await;
-    assert!(matches!(running.relock(1).await, Err(KeeperError::CannotLock { problem: CallError::Refused(_), .. })));
+    assert!(matches!(running.relock(1).await, Err(KeeperError::CannotLock { problem: CallError::Rejected(_), .. })));
     assert_eq!(ground.calls().len() - before, 1);
     assert!(running.report().keepers[0].problem.as_ref().unwrap().contains("rejected"));
 }

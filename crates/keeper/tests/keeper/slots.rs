@@ -30,7 +30,7 @@ async fn key_file_of_zeros_locks_nothing() {
     let ground = Ground::new();
     let keeper = ground.file_keeper("a");
     fs::write(ground.at("a"), [0; 32]).unwrap();
-    assert!(ground.refusal(&keeper).await.contains("only zeros"));
+    assert!(ground.rejection(&keeper).await.contains("only zeros"));
 }
 
 #[tokio::test]
@@ -39,14 +39,14 @@ async fn missing_key_is_named_and_made_only_for_a_node_that_joins() {
     let keeper = ground.file_keeper("a");
     ground.disk.remove_file(Path::new("/data/identity/envelope.key")).unwrap();
     for keepers in ["", &keeper] {
-        assert!(ground.refusal(keepers).await.starts_with("/data/identity/envelope.key is missing"));
+        assert!(ground.rejection(keepers).await.starts_with("/data/identity/envelope.key is missing"));
         assert_eq!(ground.disk.files().len(), 3);
     }
     let new = keys().with(KeyName::Identity, b"another than the registry may know");
     assert!(is_complete(&ground.store(&keeper).with_new_keys(new).open().await.unwrap()));
     assert!(ground.clear_files().is_empty());
     ground.disk.remove_file(Path::new(LOCKED)).unwrap();
-    assert!(ground.refusal(&keeper).await.starts_with("/data/identity/keys.locked is missing"));
+    assert!(ground.rejection(&keeper).await.starts_with("/data/identity/keys.locked is missing"));
 }
 
 #[tokio::test]
@@ -79,7 +79,7 @@ async fn any_slot_opens_the_file_and_a_start_follows_the_configuration() {
 
     // A renamed keeper finds its slot, and a removed one loses it.
     assert!(is_complete(&ground.store(&b.replace("name = 'b'", "name = 'c'")).open().await.unwrap()));
-    assert!(ground.refusal(&ground.file_keeper("a")).await.contains("no slot for it"));
+    assert!(ground.rejection(&ground.file_keeper("a")).await.contains("no slot for it"));
 }
 
 #[tokio::test]
@@ -121,7 +121,7 @@ async fn recovery_key_opens_the_file_and_gives_a_new_device_its_slot() {
     assert_eq!(failing(&recovered), ["a"]);
 
     runtime::write_secret_file(&ground.at("a"), &[0xa5; 32]).unwrap();
-    assert!(ground.refusal(&keeper).await.contains("does not contain the key that encrypted"));
+    assert!(ground.rejection(&keeper).await.contains("does not contain the key that encrypted"));
     recover(1).await.unwrap();
     assert!(!ground.store(&keeper).open().await.unwrap().report().opened_by_recovery_key);
 }

@@ -53,7 +53,7 @@ fn token_newer_than_the_copy_is_not_synced_when_the_request_demands_its_position
 }
 
 #[test]
-fn token_of_a_bad_form_is_refused_without_repeating_it() {
+fn token_of_a_bad_form_is_rejected_without_repeating_it() {
     for text in ["", "cbc_", "cbc_aaaa", "cbo_aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa", "hunter2"] {
         let error = Authenticator::default().verify_caller(&ProvenPeer::default(), Some(text), None).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Unauthenticated, "{text}");

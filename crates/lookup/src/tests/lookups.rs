@@ -66,7 +66,7 @@ pub(super) fn lookup_before_the_first_state_says_not_synced_and_never_absent() {
 
 /// Each case breaks one thing in a valid state, and names the error that must follow.
 #[test]
-fn lookup_refusals_are_distinct() {
+fn lookup_rejections_are_distinct() {
     type Break = fn(&mut World);
     let (consumer, binding) = (consumer("worker/web"), binding("API_KEY"));
     let deleted = LookupError::Deleted { consumer: consumer.clone(), binding: binding.clone() };
@@ -211,7 +211,7 @@ fn lookup_in_another_account_finds_nothing_through_a_forged_binding() {
 }
 
 #[test]
-pub(super) fn lookup_freshness_is_refused_by_position_by_max_age_and_by_the_cluster() {
+pub(super) fn lookup_freshness_is_rejected_by_position_by_max_age_and_by_the_cluster() {
     let mut world = World::new();
     let get = |world: &World, freshness| opened(world.lookup.get(&certified("worker/web"), &wanted("API_KEY"), freshness));
     let max_age = |ms| FreshnessTarget { max_age: Some(Duration::from_millis(ms)), ..unbounded() };
@@ -330,7 +330,7 @@ fn list_says_which_bindings_cannot_be_read() {
 }
 
 #[test]
-fn list_that_is_too_long_is_refused_and_not_cut() {
+fn list_that_is_too_long_is_rejected_and_not_cut() {
     let mut world = World::new();
     let secret = world.to_secret(world.first());
     for number in 1..10_000 {

@@ -5,7 +5,7 @@
 //!
 //! | sender | largest message |
 //! |---|---|
-//! | has no valid proof | none: the call is refused at once |
+//! | has no valid proof | none: the call is rejected at once |
 //! | not known in this copy, for example with a new token | 2 KiB, and only a limited number of calls at the same time |
 //! | known | 16 KiB, or 256 KiB for calls that may name many secrets |
 //!
@@ -122,8 +122,8 @@ where
             Err(error) => {
                 let call_id = CallId::from_headers(request.headers()).text();
                 let credential = Credential::from_head(request.headers(), request.extensions());
-                let refusal = self.0.service.report_error("head", call_id, &self.0.service.reject(&credential, error)).into_http();
-                return Box::pin(async move { Ok(refusal) });
+                let rejection = self.0.service.report_error("head", call_id, &self.0.service.reject(&credential, error)).into_http();
+                return Box::pin(async move { Ok(rejection) });
             }
         };
         Box::pin(async move {

@@ -90,13 +90,13 @@ impl CallId {
 }
 
 fn parse_bearer(value: &[u8]) -> Result<zeroize::Zeroizing<String>, LookupError> {
-    let refuse = |reason: &str| LookupError::NotAToken { reason: reason.to_owned() };
+    let reject = |reason: &str| LookupError::NotAToken { reason: reason.to_owned() };
     if value.len() > AUTHORIZATION_BYTES_MAX {
-        return Err(refuse("too long to be a token"));
+        return Err(reject("too long to be a token"));
     }
-    let text = std::str::from_utf8(value).map_err(|_| refuse("not text"))?;
+    let text = std::str::from_utf8(value).map_err(|_| reject("not text"))?;
     let parts = text.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
-    let (_, token) = parts.ok_or_else(|| refuse("not of the form `Bearer TOKEN`"))?;
+    let (_, token) = parts.ok_or_else(|| reject("not of the form `Bearer TOKEN`"))?;
     Ok(zeroize::Zeroizing::new(token.trim().to_owned()))
 }
 
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bearer_other_schemes_and_endless_texts_are_refused_without_repeating_them() {
+    fn bearer_other_schemes_and_endless_texts_are_rejected_without_repeating_them() {
         assert_eq!(parse_bearer(b"bearer cbc_x").unwrap().as_str(), "cbc_x");
         for bad in [&b"Basic c2VjcmV0"[..], b"secret", &[b'x'; AUTHORIZATION_BYTES_MAX + 1], b"Bearer \xff"] {
             let error = parse_bearer(bad).unwrap_err().to_string();

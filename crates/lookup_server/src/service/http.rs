@@ -81,13 +81,13 @@ impl Service {
             biased;
             answer = self.try_answer(request.method(), request.uri(), request.headers(), credential, proven) => answer,
             () = self.lookup.serving().clock().sleep(limit) => {
-                Err(Refusal::Request(PublicError::new(ErrorKind::DeadlineExceeded, format!("the lookup timed out after {limit:?}"))))
+                Err(HttpError::Request(PublicError::new(ErrorKind::DeadlineExceeded, format!("the lookup timed out after {limit:?}"))))
             }
         };
         let response = match answer {
             Ok(response) => response,
-            Err(Refusal::Request(error)) => build_error_response(&error.with_request_id(call_id.unwrap_or_default())),
-            Err(Refusal::Method) => {
+            Err(HttpError::Request(error)) => build_error_response(&error.with_request_id(call_id.unwrap_or_default())),
+            Err(HttpError::Method) => {
                 let message = "only GET is allowed: to change a secret, use `cinnabar secret set STORE/NAME`";
                 let mut response =
                     build_error_response(&PublicError::new(ErrorKind::Unsupported, message).with_request_id(call_id.unwrap_or_default()));
@@ -95,7 +95,7 @@ impl Service {
                 response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("GET, HEAD"));
                 response
             }
-            Err(Refusal::Lookup(error)) => build_error_response(&PublicError::from_status(&self.report_error("http", call_id, &error))),
+            Err(HttpError::Lookup(error)) => build_error_response(&PublicError::from_status(&self.report_error("http", call_id, &error))),
         };
         forbid_caching(response)
     }
@@ -111,16 +111,16 @@ impl Service {
         headers: &HeaderMap,
         credential: Credential,
         proven: &(dyn Fn() + Sync),
-    ) -> Result<http::Response<Body>, Refusal> {
+    ) -> Result<http::Response<Body>, HttpError> {
         let mut target = read_path(uri.path())?;
         let is_read = method == Method::GET || method == Method::HEAD;
         if !is_read && method != Method::POST {
-            return Err(Refusal::Method);
+            return Err(HttpError::Method);
         }
         read_query(&mut target, uri.query().unwrap_or_default())?;
         match (target.failure.as_deref().map(CandidateResult::Failure).or(target.result), is_read) {
             (None, true) => {}
-            (None, false) => return Err(Refusal::Method),
+            (None, false) => return Err(HttpError::Method),
             (Some(_), true) => return Err(FieldError::new("failure", "is a report: send it with POST").into()),
             (Some(result), false) => return self.take_result(&credential, &target, result).await,
         }
@@ -163,7 +163,7 @@ impl Service {
         credential: &Credential,
         target: &UrlTarget,
         result: CandidateResult<'_>,
-    ) -> Result<http::Response<Body>, Refusal> {
+    ) -> Result<http::Response<Body>, HttpError> {
         let wanted =
             target.wanted.as_ref().ok_or_else(|| FieldError::new("failure", "needs a secret in the path, as in /v1/secrets/NAME"))?;
         let caller = self.find_http_caller(credential, target).await?;
@@ -175,7 +175,7 @@ impl Service {
 
     /// Finds the caller, and waits for the position that `freshness` demands. If a user may act as several consumers and names none, the
     /// caller is the only one of them that has the binding, or any binding for a list. It must belong to the account in the path.
-    async fn find_http_caller(&self, credential: &Credential, target: &UrlTarget) -> Result<Caller, Refusal> {
+    async fn find_http_caller(&self, credential: &Credential, target: &UrlTarget) -> Result<Caller, HttpError> {
         let (account, freshness) = (target.account.as_ref(), target.freshness);
         let binding = target.wanted.as_ref().map(|wanted| &wanted.binding);
         let proven = match credential.verify_caller(&self.authenticator, target.consumer.clone()) {
@@ -205,18 +205,18 @@ impl Service {
                 "no consumer{within} that uid {uid} may act as has {what}: bind the secret with `cinnabar bind KIND/NAME VAR=STORE/NAME`"
             );
             self.lookup.deny_unidentified(credential.origin(), ErrorKind::NotBound);
-            return Err(Refusal::Request(PublicError::new(ErrorKind::NotBound, message)));
+            return Err(HttpError::Request(PublicError::new(ErrorKind::NotBound, message)));
         };
         if readers.len() > 1 {
             let ConsumerRef { kind, name, .. } = first;
             let message = format!("uid {uid} may act as several consumers: specify one, as in /v1/consumers/{kind}/{name}/secrets");
-            return Err(Refusal::Request(PublicError::new(ErrorKind::InvalidArgument, message)));
+            return Err(HttpError::Request(PublicError::new(ErrorKind::InvalidArgument, message)));
         }
         let account = Some(IdOrName { id: Some(first.account), name: None });
         Ok(self.verify_caller(credential, Some(ConsumerTarget { account, kind: first.kind, name: first.name.clone() }))?)
     }
 
-    async fn list_names(&self, credential: &Credential, target: &UrlTarget) -> Result<http::Response<Body>, Refusal> {
+    async fn list_names(&self, credential: &Credential, target: &UrlTarget) -> Result<http::Response<Body>, HttpError> {
         let caller = self.find_http_caller(credential, target).await?;
         let listed = self.lookup.list(&caller, target.freshness).map_err(|error| self.lookup.deny(&caller, None, error))?;
         let row = |bound: &BoundName| {
@@ -233,7 +233,7 @@ impl Service {
 }
 
 /// The reason why there is no value.
-pub(super) enum Refusal {
+pub(super) enum HttpError {
     /// The request itself is wrong.
     Request(PublicError),
     /// The method would change something, which is not possible here.
@@ -241,22 +241,22 @@ pub(super) enum Refusal {
     Lookup(LookupError),
 }
 
-impl From<FieldError> for Refusal {
+impl From<FieldError> for HttpError {
     fn from(error: FieldError) -> Self {
         Self::Request(error.into())
     }
 }
 
-impl From<LookupError> for Refusal {
+impl From<LookupError> for HttpError {
     fn from(error: LookupError) -> Self {
         Self::Lookup(error)
     }
 }
 
-pub(super) fn read_path(path: &str) -> Result<UrlTarget, Refusal> {
+pub(super) fn read_path(path: &str) -> Result<UrlTarget, HttpError> {
     let unknown = || {
         let message = "this path does not exist: read a secret at /v1/secrets/NAME, or list all names at /v1/secrets";
-        Refusal::Request(PublicError::new(ErrorKind::NotFound, message))
+        HttpError::Request(PublicError::new(ErrorKind::NotFound, message))
     };
     // Some clients send `STORE%2FNAME` for a name with two parts.
     let path = percent_decode_str(path).decode_utf8().map_err(|_| unknown())?;
@@ -285,7 +285,7 @@ pub(super) fn read_path(path: &str) -> Result<UrlTarget, Refusal> {
     Ok(UrlTarget { account, consumer, wanted: Some(wanted), ..UrlTarget::default() })
 }
 
-fn read_query(target: &mut UrlTarget, query: &str) -> Result<(), Refusal> {
+fn read_query(target: &mut UrlTarget, query: &str) -> Result<(), HttpError> {
     for (name, value) in form_urlencoded::parse(query.as_bytes()) {
         let duration = || {
             humantime::parse_duration(&value)

@@ -141,7 +141,7 @@ impl StreamLookups {
         }
     }
 
-    /// A bad token is an answer and no refusal, because it is not the fault of the proxy that asks.
+    /// A bad token is an answer and no rejection, because it is not the fault of the proxy that asks.
     fn identify(&mut self, request: v1::IdentifyRequest, wanted: Option<Position>) -> Result<v1::Identity, LookupError> {
         let Self { service, callers, .. } = self;
         if let Some((position, wanted)) = service.lookup.serving().position().zip(wanted).filter(|(position, wanted)| position < wanted) {
@@ -156,7 +156,7 @@ impl StreamLookups {
                 bearer.and_then(|bearer| service.lookup.vouch_for(&bearer))
             }
         };
-        let (consumer, refusal) = match owner {
+        let (consumer, rejection) = match owner {
             Ok(owner) => (Some(owner.into()), String::new()),
             Err(LookupError::UnknownSigningKey { .. }) => return Err(LookupError::UnknownSigningKey { is_callers: false }),
             // The usual advice is about lookups, which the token's owner does not make.
@@ -164,7 +164,7 @@ impl StreamLookups {
             Err(error) if matches!(error.kind(), ErrorKind::Unauthenticated | ErrorKind::Revoked) => (None, error.to_string()),
             Err(error) => return Err(error),
         };
-        Ok(v1::Identity { consumer, refusal, position: service.lookup.serving().position().map(Into::into) })
+        Ok(v1::Identity { consumer, refusal: rejection, position: service.lookup.serving().position().map(Into::into) })
     }
 
     /// Answers a request that was answered before, without decoding it. Returns none if [`StreamLookups::begin`] has to look at it.

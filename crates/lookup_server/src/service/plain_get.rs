@@ -1,7 +1,7 @@
 //! The short way for the most common request: a plain `GET` of one value, in HTTP/1.1. The HTTP server and its layers cost several times
 //! as much as the lookup.
 //!
-//! This module only ever answers with a value. At the first request of any other kind, and at the first that would be refused, it hands
+//! This module only ever answers with a value. At the first request of any other kind, and at the first that would be rejected, it hands
 //! the connection to the HTTP server for good. So all errors, waits and bodies are handled in one place, `http.rs`.
 //!
 //! **Invariant**: an answer from here has the same status, headers and body as the one from there.
@@ -81,7 +81,7 @@ impl Service {
         }
     }
 
-    /// Returns none, and counts no refusal, if the request is not allowed or its value is on the disk.
+    /// Returns none, and counts no rejection, if the request is not allowed or its value is on the disk.
     fn allow_plain_get(&self, request: &PlainGet<'_>, connection: &ProvenPeer) -> Option<Allowed> {
         let UrlTarget { account: None, consumer, wanted, freshness, .. } = read_path(request.path).ok()? else { return None };
         let mut credential = Credential::in_frames(connection.clone(), request.authorization.unwrap_or_default());

@@ -76,7 +76,7 @@ pub struct Checker {
     named: BTreeSet<u64>,
     noted_seen: Option<Hash>,
     faults: Findings,
-    /// The numbers of the refusals that the file words differently than this build.
+    /// The numbers of the rejections that the file words differently than this build.
     reworded: Findings,
     /// The entry of the last line, until somebody takes it.
     entry: Option<AuditEntry>,

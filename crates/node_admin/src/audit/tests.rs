@@ -217,7 +217,7 @@ fn log_that_was_cut_for_its_age_goes_on_from_the_signed_record() {
 }
 
 #[test]
-fn file_that_is_no_whole_export_is_refused_as_such() {
+fn file_that_is_no_whole_export_is_rejected_as_such() {
     let part = Export { begin: AuditBegin { whole: false, ..export().begin }, ..export() };
     assert_eq!(part.check(Checker::new(None, Vec::new())).err().unwrap().code(), 2);
     let newer = Export { begin: AuditBegin { format: 2, ..export().begin }, ..export() };
@@ -236,19 +236,19 @@ fn faults_beyond_the_first_are_counted_and_not_kept() {
     assert_eq!((checked.faults.len(), checked.faults_more), (100, 150));
 }
 
-/// Makes an export of one refusal, and lets `change` edit its line.
-fn export_refusal(change: fn(&mut AuditEntryLine)) -> Export {
+/// Makes an export of one rejection, and lets `change` edit its line.
+fn export_rejection(change: fn(&mut AuditEntryLine)) -> Export {
     let stored = BASE64.decode(chain(1, 1, Hash::ZERO)[0].stored.as_ref().unwrap()).unwrap();
-    let outcome = AuditOutcome::Refused(state::Reason::StoreNotEmpty { store: "web".parse().unwrap() }.into());
+    let outcome = AuditOutcome::Rejected(state::Reason::StoreNotEmpty { store: "web".parse().unwrap() }.into());
     let mut entry = line(&AuditEntry { outcome, ..AuditEntry::decode(&stored).unwrap() }.encode());
     change(&mut entry);
     Export::new(vec![entry], None)
 }
 
 #[test]
-fn refusal_in_other_words_is_reported_but_only_another_reason_or_argument_is_a_fault() {
+fn rejection_in_other_words_is_reported_but_only_another_reason_or_argument_is_a_fault() {
     let check = |change| {
-        let checked = export_refusal(change).check(Checker::new(None, Vec::new())).unwrap();
+        let checked = export_rejection(change).check(Checker::new(None, Vec::new())).unwrap();
         (checked.faults.len(), checked.not_checked.iter().any(|text| text.starts_with("the message of entries 1:")))
     };
     assert_eq!(check(|_| {}), (0, false));

@@ -52,7 +52,7 @@ use state::{
 use types::{ClusterId, KekEpoch, NodeId, Revision, UnixMillis};
 
 use super::{
-    check_stdin_is_used_once, choose_origin, explain_refusal,
+    check_stdin_is_used_once, choose_origin, explain_rejection,
     later::read_exports,
     open_archive, read_recovery_key,
     review::Review,
@@ -104,7 +104,7 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
     let origin = choose_origin(arguments.signers.as_deref(), arguments.trust_archive, Some(recovery.public().signing))?;
     out.say("decrypting and verifying the backup");
     let opened = archive::open(open_archive(&arguments.file)?, recovery.opening(), origin)
-        .map_err(|error| explain_refusal(&arguments.file, &error))?;
+        .map_err(|error| explain_rejection(&arguments.file, &error))?;
     check_recovery_key(&opened.state, &recovery).map_err(failed)?;
     let (cluster, now) = (opened.checked.header.cluster, RealClock::new().wall());
     let superseded = arguments.supersede.as_deref().map(|file| open_superseded(file, arguments, &recovery, &opened)).transpose()?;
@@ -216,7 +216,7 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
 
 fn open_superseded(file: &Path, arguments: &SnapshotRestore, recovery: &RecoveryKey, restored: &OpenedArchive) -> Result<State, Failure> {
     let origin = choose_origin(None, arguments.trust_archive, Some(recovery.public().signing))?;
-    let opened = archive::open(open_archive(file)?, recovery.opening(), origin).map_err(|error| explain_refusal(file, &error))?;
+    let opened = archive::open(open_archive(file)?, recovery.opening(), origin).map_err(|error| explain_rejection(file, &error))?;
     if opened.checked.header.cluster != restored.checked.header.cluster || opened.state.position() <= restored.state.position() {
         return Err(Failure::usage(format!("--supersede: {} is not a later backup of the same cluster", file.display())));
     }
@@ -271,7 +271,7 @@ struct RestoredNode {
     way_in: WayIn,
 }
 
-/// Refuses a data folder that is not empty, because it may hold data that is newer than the archive. Also refuses to replace a node's keys
+/// Rejects a data folder that is not empty, because it may hold data that is newer than the archive. Also refuses to replace a node's keys
 /// and certificates elsewhere.
 fn check_nothing_is_overwritten(config: &ControlConfig, layout: &Layout) -> Result<(), Failure> {
     let data = &config.node.data_dir;
@@ -379,7 +379,7 @@ fn make_node(plan: &Plan<'_>, opened: &OpenedArchive, withdrawals: &mut Withdraw
 /// Returns a number for the new node. It is far above all numbers in the archive, because nodes may have joined after the archive was
 /// saved, and no number is ever given twice.
 fn next_id(registry: &[(NodeId, NodeRecord)]) -> Result<NodeId> {
-    // An autoscaler can use up thousands in a day, and edges refuse a control node whose number they know as that of an edge.
+    // An autoscaler can use up thousands in a day, and edges reject a control node whose number they know as that of an edge.
     const SPARED: u64 = 1_000_000;
     let highest = registry.iter().map(|(node, _)| node.get()).max().unwrap_or_default();
     highest.checked_add(SPARED).map(NodeId::new).context("node ids are exhausted")

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, bail};
 use state::{
-    AuditEntry, Command, CommandBody, CommandKind, NodePublicKeys, Origin, Principal, RefusalKind, RolloutAction, RuleRef, State, TypedKey,
+    AuditEntry, Command, CommandBody, CommandKind, NodePublicKeys, Origin, Principal, RejectionKind, RolloutAction, RuleRef, State, TypedKey,
     Write,
     record::{BoundTo, NodeRole, RolloutEvent},
 };
@@ -360,10 +360,10 @@ impl Withdrawals {
             match state.rehearse_body(principal, &body, now)? {
                 Ok(()) => {}
                 // It came after the archive, or an earlier withdrawal has taken it along.
-                Err(refusal) if refusal.kind == RefusalKind::NotFound => continue,
+                Err(rejection) if rejection.kind == RejectionKind::NotFound => continue,
                 // Another history has ended the rollout, too.
-                Err(refusal) if refusal.kind == RefusalKind::Precondition && body.kind() == CommandKind::SteerRollout => continue,
-                Err(refusal) => bail!("cannot reapply {}: {refusal}", body.kind()),
+                Err(rejection) if rejection.kind == RejectionKind::Precondition && body.kind() == CommandKind::SteerRollout => continue,
+                Err(rejection) => bail!("cannot reapply {}: {rejection}", body.kind()),
             }
             let origin = Origin { peer: "offline".to_owned(), request: String::new() };
             let command =

@@ -46,14 +46,14 @@ impl DashboardConfig {
     /// Returns `url` as browsers write it in `Origin`. `bound` is `listen`, with the port that the system has chosen.
     pub fn origin(&self, bound: SocketAddr) -> Result<String, Fault> {
         let url = self.url.clone().unwrap_or_else(|| format!("http://{bound}"));
-        let refuse = |problem: &str| ("dashboard.url", problem.to_owned());
+        let reject = |problem: &str| ("dashboard.url", problem.to_owned());
         let url = WebOrigin::parse(&url).ok_or_else(|| {
-            refuse("must be https://HOST or https://HOST:PORT without a path, such as \"https://secrets.example.com:7443\"")
+            reject("must be https://HOST or https://HOST:PORT without a path, such as \"https://secrets.example.com:7443\"")
         })?;
         match (url.is_https, self.cert.is_some()) {
-            (false, true) => Err(refuse("must begin with https://, because dashboard.cert is set")),
+            (false, true) => Err(reject("must begin with https://, because dashboard.cert is set")),
             (false, false) if !url.is_loopback => {
-                Err(refuse("may begin with http:// only for localhost or a loopback address; behind a proxy, use the proxy's https:// URL"))
+                Err(reject("may begin with http:// only for localhost or a loopback address; behind a proxy, use the proxy's https:// URL"))
             }
             _ => Ok(url.text),
         }
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn dashboard_that_is_unsafe_or_incomplete_is_refused_by_key() {
+    fn dashboard_that_is_unsafe_or_incomplete_is_rejected_by_key() {
         for url in ["a.example", "ftp://a", "https://", "https://a/b", "https://a?b", "https://u@a", "https://a:0", "http://a.example"] {
             assert_eq!(judge(&format!("{LOCAL}url = '{url}'")), "dashboard.url", "{url}");
         }

@@ -74,7 +74,7 @@ fn sample_workers_equals_the_defaults_and_holds_every_key() {
 }
 
 #[test]
-fn workers_with_an_unknown_network_host_or_route_are_refused() {
+fn workers_with_an_unknown_network_host_or_route_are_rejected() {
     let network = |text: &str| parsed::<WorkersConfig>(&format!("[workerd]\nnetwork = [\"public\", \"{text}\"]\n"));
     for right in ["private", "local", "10.0.0.0/8", "fd00::/64"] {
         network(right).unwrap();
@@ -158,7 +158,7 @@ fn config_mistake_is_reported_with_line_column_and_key() {
 }
 
 #[test]
-fn config_that_contradicts_itself_is_refused_by_key() {
+fn config_that_contradicts_itself_is_rejected_by_key() {
     let control = [
         ("[cluster]\nedge_offline_max = \"30s\"", "x.toml:2: cluster.edge_offline_max: is shorter than cluster.lease"),
         ("[cluster]\nlease = \"1s\"", "x.toml:2: cluster.lease: is 1000, must be 3000 to 86400000 milliseconds"),
@@ -232,7 +232,7 @@ fn config_with_several_mistakes_names_all_in_the_words_of_the_samples() {
 }
 
 #[test]
-fn config_file_without_its_node_is_refused() {
+fn config_file_without_its_node_is_rejected() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("edge.toml");
     for text in ["", "[log]\nfilter = \"info\"\n"] {

@@ -43,13 +43,13 @@ impl ByteSize {
 impl FromStr for ByteSize {
     type Err = UnitError;
     fn from_str(text: &str) -> Result<Self, UnitError> {
-        let refuse = || UnitError::new("a size such as \"64MiB\"; units are B, KiB, MiB, GiB and TiB", text);
-        let (unit, factor) = BYTE_UNITS.iter().find(|(unit, _)| text.ends_with(unit)).ok_or_else(refuse)?;
+        let reject = || UnitError::new("a size such as \"64MiB\"; units are B, KiB, MiB, GiB and TiB", text);
+        let (unit, factor) = BYTE_UNITS.iter().find(|(unit, _)| text.ends_with(unit)).ok_or_else(reject)?;
         let number = text[..text.len() - unit.len()].trim_end();
         if number.is_empty() || !number.bytes().all(|digit| digit.is_ascii_digit()) {
-            return Err(refuse());
+            return Err(reject());
         }
-        number.parse::<u64>().ok().and_then(|number| number.checked_mul(*factor)).map(Self).ok_or_else(refuse)
+        number.parse::<u64>().ok().and_then(|number| number.checked_mul(*factor)).map(Self).ok_or_else(reject)
     }
 }
 
@@ -107,16 +107,16 @@ pub(super) fn is_host(text: &str) -> bool {
 impl FromStr for HostPort {
     type Err = UnitError;
     fn from_str(text: &str) -> Result<Self, UnitError> {
-        let refuse = || UnitError::new("an address of the form HOST:PORT, such as \"control-1.example:7400\" or \"[::1]:7400\"", text);
-        let (host, port) = text.rsplit_once(':').ok_or_else(refuse)?;
-        let port = port.parse().ok().filter(|port| *port != 0).ok_or_else(refuse)?;
+        let reject = || UnitError::new("an address of the form HOST:PORT, such as \"control-1.example:7400\" or \"[::1]:7400\"", text);
+        let (host, port) = text.rsplit_once(':').ok_or_else(reject)?;
+        let port = port.parse().ok().filter(|port| *port != 0).ok_or_else(reject)?;
         let host = match host.strip_prefix('[').map(|rest| rest.strip_suffix(']')) {
-            Some(inside) => inside.filter(|inside| inside.parse::<std::net::Ipv6Addr>().is_ok()).ok_or_else(refuse)?,
-            None if host.contains(':') => return Err(refuse()),
+            Some(inside) => inside.filter(|inside| inside.parse::<std::net::Ipv6Addr>().is_ok()).ok_or_else(reject)?,
+            None if host.contains(':') => return Err(reject()),
             None => host,
         };
         if !is_host(host) {
-            return Err(refuse());
+            return Err(reject());
         }
         Ok(Self { host: host.to_owned(), port })
     }
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn byte_size_round_trips_and_refuses_what_is_ambiguous() {
+    fn byte_size_round_trips_and_rejects_what_is_ambiguous() {
         for (text, bytes) in
             [("0B", 0), ("1B", 1), ("1023B", 1023), ("64KiB", 65_536), ("64MiB", 64 << 20), ("3GiB", 3 << 30), ("1TiB", 1 << 40)]
         {
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn host_port_round_trips_and_refuses_urls() {
+    fn host_port_round_trips_and_rejects_urls() {
         for (text, host, port) in [("localhost:7400", "localhost", 7400), ("10.0.0.1:1", "10.0.0.1", 1), ("[::1]:7400", "::1", 7400)] {
             let parsed: HostPort = text.parse().unwrap();
             assert_eq!((parsed.host(), parsed.port(), parsed.to_string().as_str()), (host, port, text));

@@ -6,7 +6,7 @@
 //!
 //! **Invariants**
 //! 1. A tunnel leads only to a configured upstream. The client has no say in that.
-//! 2. A connection passes each relay at most once, however the relays are configured. A ClientHello holds random bytes, and a relay refuses
+//! 2. A connection passes each relay at most once, however the relays are configured. A ClientHello holds random bytes, and a relay rejects
 //!    one that it has passed on before.
 //! 3. The number of tunnels is limited. When all are in use, a new one replaces the oldest, by the rules for strangers in `slots.rs`.
 //! 4. With `nodes_only`, the ClientHello offers no protocol but that for the calls of nodes. A control node that is too old to enforce the

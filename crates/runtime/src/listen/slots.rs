@@ -96,13 +96,13 @@ impl Entrance {
     }
 
     /// Returns advice for people if callers were turned away within the last minute.
-    pub fn describe_recent_refusals(&self) -> Option<&'static str> {
+    pub fn describe_recent_rejections(&self) -> Option<&'static str> {
         let last = self.crowded.lock().last;
         last.is_some_and(|last| last.elapsed() < REPORT_FOR)
             .then_some("clients were rejected in the last minute because all connections or file descriptors are in use. Look for a service that leaks connections, or raise `connections_max` or `LimitNOFILE`")
     }
 
-    fn record_refusal(&self, from: Holder) {
+    fn record_rejection(&self, from: Holder) {
         if self.crowded.lock().record(Instant::now()) {
             tracing::warn!(%from, "all connections are in use; rejecting or closing this client's connections. If it holds many, look for a leak; otherwise raise connections_max");
         }
@@ -219,15 +219,15 @@ impl Slots {
                 Some(oldest) => {
                     let stranger = table.rows.get(&oldest).map_or(from, |row| row.from);
                     table.displace_after_grace(oldest)?;
-                    self.0.entrance.record_refusal(stranger);
+                    self.0.entrance.record_rejection(stranger);
                 }
                 None => match table.find_largest_holder((self.0.connections_max / SHARES).max(1), from) {
                     Some((holder, oldest)) => {
-                        self.0.entrance.record_refusal(holder);
+                        self.0.entrance.record_rejection(holder);
                         table.displace(oldest, "share");
                     }
                     None => {
-                        self.0.entrance.record_refusal(from);
+                        self.0.entrance.record_rejection(from);
                         return Ok(None);
                     }
                 },
@@ -476,7 +476,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn slot_of_who_made_a_call_is_kept_and_the_next_is_refused_when_all_are() {
+    async fn slot_of_who_made_a_call_is_kept_and_the_next_is_rejected_when_all_are() {
         let slots = slots(2, 2);
         let held = [admit(&slots).await.unwrap(), admit(&slots).await.unwrap()];
         for slot in &held {
@@ -497,10 +497,10 @@ mod tests {
         for number in 0..8 {
             held.push(caller(&slots, 1, number).await.unwrap());
         }
-        assert_eq!(slots.0.entrance.describe_recent_refusals(), None);
+        assert_eq!(slots.0.entrance.describe_recent_rejections(), None);
         // An address that leaks connections can continue, because it gives up its oldest ones.
         held.push(caller(&slots, 1, 100).await.unwrap());
-        assert!(slots.0.entrance.describe_recent_refusals().is_some());
+        assert!(slots.0.entrance.describe_recent_rejections().is_some());
         // It loses slots until it has only its share, a quarter. Clients with less lose none.
         for number in 2..8 {
             held.push(caller(&slots, number, 100 + number as u8).await.unwrap());

@@ -17,7 +17,7 @@ use tokio::{net::UnixListener, sync::mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::{
-    AcceptLimits, Connection, READY_MAX, Transport, UnixConnection, accept_with_retries, count_refusal,
+    AcceptLimits, Connection, READY_MAX, Transport, UnixConnection, accept_with_retries, count_rejection,
     slots::{Holder, Slots},
 };
 use crate::{TokioSpawn, config::UnixListen};
@@ -113,7 +113,7 @@ pub fn bind_unix_for_group(listen: &UnixListen, group: Option<u32>) -> io::Resul
         Ok(()) => return Err(io::Error::new(io::ErrorKind::AddrInUse, format!("another server is listening on {}", path.display()))),
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         // Connecting to a regular file fails like connecting to a dead socket. So check the type, because other files must not be replaced.
-        Err(_) => refuse_other_files(path)?,
+        Err(_) => reject_other_files(path)?,
     }
     let mut beside = path.clone().into_os_string();
     beside.push(".new");
@@ -167,7 +167,7 @@ fn connect_at_once(path: &Path) -> io::Result<()> {
     }
 }
 
-fn refuse_other_files(path: &Path) -> io::Result<()> {
+fn reject_other_files(path: &Path) -> io::Result<()> {
     use std::os::unix::fs::FileTypeExt;
     match fs::symlink_metadata(path) {
         Ok(found) if !found.file_type().is_socket() => Err(io::Error::new(
@@ -206,7 +206,7 @@ pub fn accept_unix(socket: UnixSocket, limits: &AcceptLimits, tasks: &TokioSpawn
             let Ok(credentials) = stream.peer_cred() else { continue };
             // This waits only for the grace of one stranger, so it does not hold up a stop.
             let Some(slot) = slots.admit(Holder::User(credentials.uid())).await else {
-                count_refusal("full", &format_args!("unix uid={}", credentials.uid()), &io::Error::other("all connections are in use"));
+                count_rejection("full", &format_args!("unix uid={}", credentials.uid()), &io::Error::other("all connections are in use"));
                 continue;
             };
             slot.finish_handshake();

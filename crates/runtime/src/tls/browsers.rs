@@ -87,14 +87,14 @@ fn read_chain(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
 }
 
 fn add_key(chain: Vec<CertificateDer<'static>>, path: &Path) -> Result<CertifiedKey, TlsError> {
-    let refuse = |problem, source| TlsError::OwnFile { path: path.to_owned(), problem, source };
+    let reject = |problem, source| TlsError::OwnFile { path: path.to_owned(), problem, source };
     let pem = Zeroizing::new(read_secret_file(path)?);
     let key = PrivateKeyDer::from_pem_slice(&pem)
-        .map_err(|_| refuse("contains no private key in PEM format, or the key is password-protected", None))?;
+        .map_err(|_| reject("contains no private key in PEM format, or the key is password-protected", None))?;
     let pair = CertifiedKey::from_der(chain, key, &provider())
-        .map_err(|error| refuse("is not a usable key for the first certificate of the chain", Some(error)))?;
+        .map_err(|error| reject("is not a usable key for the first certificate of the chain", Some(error)))?;
     if pair.key.algorithm() == rustls::SignatureAlgorithm::ED25519 {
-        return Err(refuse("is an Ed25519 key, which browsers do not accept: use RSA or ECDSA", None));
+        return Err(reject("is an Ed25519 key, which browsers do not accept: use RSA or ECDSA", None));
     }
     Ok(pair)
 }

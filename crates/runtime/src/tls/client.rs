@@ -47,7 +47,7 @@ const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 /// Decides in each handshake if a server is accepted. The handshake proves that the server holds its certificate's key. The decision must
 /// not block.
 pub trait ServerCheck: Send + Sync {
-    /// Accepts or refuses a server. `expired` is true if its certificate is no longer valid, because it has expired or because its CA is
+    /// Accepts or rejects a server. `expired` is true if its certificate is no longer valid, because it has expired or because its CA is
     /// not trusted. Then accept the server only if its key is known.
     ///
     /// # Errors
@@ -262,7 +262,7 @@ impl fmt::Debug for Handshaker {
 impl Handshaker {
     /// Checks that the server is one that the caller expects.
     fn check_identity(&self, peer: &PeerCertificate, expired: bool) -> Result<(), Error> {
-        let refuse = |why: String| Err(Error::General(why));
+        let reject = |why: String| Err(Error::General(why));
         let identity = &peer.identity;
         let cluster = match &self.expect {
             Expect::AcceptedBy(judge) => return judge.check_server(peer, expired).map_err(Error::General),
@@ -270,14 +270,14 @@ impl Handshaker {
             Expect::Host { cluster } => *cluster,
         };
         if cluster.is_some_and(|cluster| cluster != identity.cluster()) {
-            return refuse(format!("the server belongs to cluster {}", identity.cluster()));
+            return reject(format!("the server belongs to cluster {}", identity.cluster()));
         }
         match (identity.node(), &self.expect) {
-            (None, _) => refuse("the server presented a consumer certificate".into()),
+            (None, _) => reject("the server presented a consumer certificate".into()),
             (Some(got), Expect::Authority { .. }) if !peer.may_control() => {
-                refuse(format!("the server is node {got}, which is not a control node; check the address"))
+                reject(format!("the server is node {got}, which is not a control node; check the address"))
             }
-            (Some(got), Expect::Node { node, .. }) if got != *node => refuse(format!("the server is node {got}, not node {node}")),
+            (Some(got), Expect::Node { node, .. }) if got != *node => reject(format!("the server is node {got}, not node {node}")),
             _ => Ok(()),
         }
     }

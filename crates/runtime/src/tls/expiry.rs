@@ -7,7 +7,7 @@ use types::UnixMillis;
 
 use super::PeerCertificate;
 
-/// True if a certificate was refused only because it has expired.
+/// True if a certificate was rejected only because it has expired.
 pub(super) fn has_expired(error: &Error) -> bool {
     matches!(error, Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }))
 }

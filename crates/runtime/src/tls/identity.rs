@@ -106,14 +106,14 @@ impl PeerIdentity {
 
     /// Parses a SPIFFE id. It accepts only the exact form that [`fmt::Display`] writes, so that ids can be compared as text.
     pub fn parse(uri: &str) -> Result<Self, IdentityError> {
-        let refuse = || IdentityError::Form { got: uri.chars().take(200).collect() };
-        let parts: Vec<&str> = uri.strip_prefix("spiffe://").ok_or_else(refuse)?.split('/').collect();
+        let reject = || IdentityError::Form { got: uri.chars().take(200).collect() };
+        let parts: Vec<&str> = uri.strip_prefix("spiffe://").ok_or_else(reject)?.split('/').collect();
         let parsed = match parts.as_slice() {
             [cluster, "node", id] => parse_node(cluster, id),
             [cluster, "account", account, kind, name] => parse_consumer(cluster, account, kind, name),
             _ => None,
         };
-        parsed.filter(|identity| identity.to_string() == uri).ok_or_else(refuse)
+        parsed.filter(|identity| identity.to_string() == uri).ok_or_else(reject)
     }
 }
 
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn identity_of_any_other_form_is_refused() {
+    fn identity_of_any_other_form_is_rejected() {
         let c = "00112233445566778899aabbccddeeff";
         let upper = c.to_uppercase();
         for text in [

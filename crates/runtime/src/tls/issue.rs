@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn issuer_refuses_a_key_of_another_authority_and_what_is_no_authority() {
+    fn issuer_rejects_a_key_of_another_authority_and_what_is_no_authority() {
         let (one, key) = Issuer::create("one", VALIDITY).unwrap();
         let (other, _) = Issuer::create("two", VALIDITY).unwrap();
         assert!(matches!(Issuer::open(other.certificate(), &key), Err(IssueError::OtherKey)));

@@ -34,7 +34,7 @@ pub enum TlsError {
     NoPem { path: PathBuf, what: &'static str },
     #[error("the certificate in {path} does not identify a node or consumer: restore the file, or revoke the node and rejoin")]
     Identity { path: PathBuf, source: IdentityError },
-    /// Key, certificate and CA do not match, or the TLS library refuses them.
+    /// Key, certificate and CA do not match, or the TLS library rejects them.
     #[error("the certificate, key or CA at {path} is not usable: restore the file, or revoke the node and rejoin")]
     Unusable {
         /// The file that was read last.

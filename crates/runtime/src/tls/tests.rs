@@ -130,7 +130,7 @@ async fn tls_consumer_certificate_names_the_consumer_and_is_no_server() {
 }
 
 #[tokio::test]
-async fn tls_client_refuses_another_node_of_the_same_ca() {
+async fn tls_client_rejects_another_node_of_the_same_ca() {
     let (_keep, pki) = pki(CLUSTER);
     let edge = server(&pki.node(node(101)).unwrap(), ClientCertificates::Optional);
     let client = ClientTls::load(&pki.node(node(102)).unwrap(), expect_nodes(&[1])).unwrap();
@@ -142,7 +142,7 @@ async fn tls_client_refuses_another_node_of_the_same_ca() {
 }
 
 #[tokio::test]
-async fn tls_both_sides_refuse_another_ca_and_another_cluster() {
+async fn tls_both_sides_reject_another_ca_and_another_cluster() {
     let (_keep, ours) = pki(CLUSTER);
     let (_keep_too, theirs) = pki(ClusterId::from_bytes([2; 16]));
     let (our_files, their_files) = (ours.node(node(1)).unwrap(), theirs.node(node(1)).unwrap());
@@ -202,13 +202,13 @@ async fn tls_expired_server_is_accepted_by_a_judge_that_says_so_alone() {
     let files = pki.node(node(1)).unwrap();
     let server = server(&files, ClientCertificates::Optional);
     let fingerprint = fingerprint(&pki);
-    let refusing = [
+    let rejecting = [
         Expect::Node { cluster: CLUSTER, node: node(1) },
         Expect::Host { cluster: None },
         Expect::Authority { cluster: CLUSTER, fingerprint },
         expect_nodes(&[1]),
     ];
-    for expect in refusing {
+    for expect in rejecting {
         let client = ClientTls::load(&files, expect).unwrap();
         let error = meet(&server, &client, "localhost").await.unwrap_err();
         assert!(error.to_lowercase().contains("expired"), "{error}");
@@ -278,7 +278,7 @@ async fn tls_joining_believes_the_authority_of_its_fingerprint_alone() {
 }
 
 #[test]
-fn tls_files_that_do_not_fit_are_refused_by_name() {
+fn tls_files_that_do_not_fit_are_rejected_by_name() {
     let (_keep, pki) = pki(CLUSTER);
     let (one, two) = (pki.node(node(1)).unwrap(), pki.node(node(2)).unwrap());
     let cases = [

@@ -82,8 +82,8 @@ proptest! {
         for (field, other) in &others {
             // Try a ring that has cached the DEK under the right name, and a ring with an empty cache.
             for ring in [&ring, &self::ring(ClusterId::from_bytes([1; 16]))] {
-                let refused = matches!(ring.open_value(other, wrap, &sealed).err(), Some(SealError::NotAuthentic { .. }));
-                prop_assert!(refused, "{} was changed", field);
+                let rejected = matches!(ring.open_value(other, wrap, &sealed).err(), Some(SealError::NotAuthentic { .. }));
+                prop_assert!(rejected, "{} was changed", field);
             }
         }
 
@@ -92,8 +92,8 @@ proptest! {
         bytes[at] ^= mask;
         match SealedValue::from_bytes(bytes) {
             Ok(changed) => {
-                let refused = matches!(ring.open_value(&context, wrap, &changed).err(), Some(SealError::NotAuthentic { .. }));
-                prop_assert!(refused, "byte {}", at);
+                let rejected = matches!(ring.open_value(&context, wrap, &changed).err(), Some(SealError::NotAuthentic { .. }));
+                prop_assert!(rejected, "byte {}", at);
             }
             Err(_) => prop_assert_eq!(at, 0),
         }
@@ -103,7 +103,7 @@ proptest! {
     fn value_fields_are_bound_to_the_derived_key_and_not_only_to_the_dek(
         location in location(), at in any::<usize>(), mask in 1..=255u8, seed in any::<u64>(),
     ) {
-        // Use one DEK directly, so that the value itself has to refuse and not a wrap.
+        // Use one DEK directly, so that the value itself has to reject and not a wrap.
         let entropy = SimEntropy::new(seed);
         let dek = seal::Dek::generate(&entropy);
         let (domain, zone, name) = (KeyDomain::global(), KeyDomain::new("zone").unwrap(), SecretName::new(&location.name).unwrap());
@@ -162,19 +162,19 @@ proptest! {
             KekName { epoch: KekEpoch::new(3 ^ u32::from(mask)), ..name },
         ];
         for other in &others {
-            let refused = matches!(root.unwrap_kek(id, other, &wrapped).err(), Some(SealError::NotAuthentic { .. }));
-            prop_assert!(refused, "{:?}", other);
+            let rejected = matches!(root.unwrap_kek(id, other, &wrapped).err(), Some(SealError::NotAuthentic { .. }));
+            prop_assert!(rejected, "{:?}", other);
         }
         let other_id = RootKeyId::from_bytes(flipped(&[4; 16], at, mask));
-        let refused = matches!(root.unwrap_kek(other_id, &name, &wrapped).err(), Some(SealError::OtherRoot { .. }));
-        prop_assert!(refused);
-        let refused = matches!(RootKey::generate(&entropy).unwrap_kek(id, &name, &wrapped).err(), Some(SealError::NotAuthentic { .. }));
-        prop_assert!(refused);
+        let rejected = matches!(root.unwrap_kek(other_id, &name, &wrapped).err(), Some(SealError::OtherRoot { .. }));
+        prop_assert!(rejected);
+        let rejected = matches!(RootKey::generate(&entropy).unwrap_kek(id, &name, &wrapped).err(), Some(SealError::NotAuthentic { .. }));
+        prop_assert!(rejected);
 
         let mut changed = wrapped.as_bytes().to_vec();
         let at = at % changed.len();
         changed[at] ^= mask;
-        // A changed root key id is refused, whether the provider claims to hold the old id or the changed one.
+        // A changed root key id is rejected, whether the provider claims to hold the old id or the changed one.
         match WrappedKek::decode(&name, &changed) {
             Ok(changed) => {
                 prop_assert!(root.unwrap_kek(id, &name, &changed).is_err(), "byte {}", at);
@@ -206,8 +206,8 @@ proptest! {
             (name, node, &other_pair),
         ];
         for (name, recipient, pair) in &others {
-            let refused = matches!(seal::open_envelope(name, *recipient, pair, &envelope).err(), Some(SealError::NotAuthentic { .. }));
-            prop_assert!(refused, "{:?} {:?}", name, recipient);
+            let rejected = matches!(seal::open_envelope(name, *recipient, pair, &envelope).err(), Some(SealError::NotAuthentic { .. }));
+            prop_assert!(rejected, "{:?} {:?}", name, recipient);
         }
         let mut changed = envelope.clone();
         changed[at % envelope.len()] ^= mask;

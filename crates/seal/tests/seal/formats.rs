@@ -162,7 +162,7 @@ fn authority_key_opens_for_its_recipient_alone_and_never_as_an_epoch() {
     *changed.last_mut().unwrap() ^= 1;
     let other = NodeKeyPair::generate(&entropy(9)).unwrap();
     let long = [&sealed[..], &[0; 2000]].concat();
-    for refused in [
+    for rejected in [
         open_authority(CLUSTER, NodeId::new(4), &pair, &sealed),
         open_authority(CLUSTER, Recipient::Recovery, &pair, &sealed),
         open_authority(ClusterId::from_bytes([9; 16]), NodeId::new(3), &pair, &sealed),
@@ -173,7 +173,7 @@ fn authority_key_opens_for_its_recipient_alone_and_never_as_an_epoch() {
         open_authority(CLUSTER, NodeId::new(3), &pair, &[]),
         open_authority(CLUSTER, NodeId::new(3), &pair, &long),
     ] {
-        assert!(refused.is_err());
+        assert!(rejected.is_err());
     }
     // This key is as long as a KEK. Only the labels of the envelopes tell the two apart.
     let domain = KeyDomain::global();
@@ -185,7 +185,7 @@ fn authority_key_opens_for_its_recipient_alone_and_never_as_an_epoch() {
 }
 
 #[test]
-fn newer_formats_are_refused_by_their_number() {
+fn newer_formats_are_rejected_by_their_number() {
     let domain = KeyDomain::global();
     let name = KekName { cluster: CLUSTER, domain: &domain, epoch: EPOCH };
     let pair = NodeKeyPair::generate(&entropy(3)).unwrap();
@@ -227,7 +227,7 @@ fn newer_formats_are_refused_by_their_number() {
 }
 
 #[test]
-fn other_algorithms_are_refused_by_their_number() {
+fn other_algorithms_are_rejected_by_their_number() {
     let domain = KeyDomain::global();
     let name = KekName { cluster: CLUSTER, domain: &domain, epoch: EPOCH };
     let pair = NodeKeyPair::generate(&entropy(3)).unwrap();
@@ -257,7 +257,7 @@ fn dek_held_by_the_caller_seals_as_the_ring_does() {
 proptest! {
     #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(0xc1), failure_persistence: None, ..ProptestConfig::default() })]
     #[test]
-    fn bytes_that_nobody_wrote_are_refused_without_panic(start in 0..5usize, rest in proptest::collection::vec(any::<u8>(), 0..1300)) {
+    fn bytes_that_nobody_wrote_are_rejected_without_panic(start in 0..5usize, rest in proptest::collection::vec(any::<u8>(), 0..1300)) {
         let starts: [&[u8]; 5] = [b"", b"\x01", b"\x01\x64\x7a\x00\x01\x00\x02", b"\x64\x7a", b"CBN-NODE\x01\x64\x7a"];
         let bytes = [starts[start], &rest].concat();
         // The pair is made once, because X-Wing takes milliseconds without optimization.

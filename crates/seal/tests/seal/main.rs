@@ -1,4 +1,4 @@
-//! Tests the public interface of `seal`: keys, values, tokens, refusals, and the bytes of every format.
+//! Tests the public interface of `seal`: keys, values, tokens, rejections, and the bytes of every format.
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, reason = "helpers of tests fail as tests do")]
 

@@ -86,7 +86,7 @@ fn ring_without_the_epoch_names_what_is_missing() {
 }
 
 #[test]
-fn kek_that_is_not_the_announced_one_is_refused() {
+fn kek_that_is_not_the_announced_one_is_rejected() {
     let (world, ring) = (World::new(), KeyRing::new(CLUSTER));
     let epoch = KekEpoch::new(1);
     let zone = KeyDomain::new("zone").unwrap();
@@ -96,8 +96,8 @@ fn kek_that_is_not_the_announced_one_is_refused() {
         ring.install_kek(&zone, epoch, &world.announced(1), kek(1)),
         KeyRing::new(ClusterId::from_bytes([9; 16])).install_kek(&world.domain, epoch, &world.announced(1), kek(1)),
     ];
-    for refused in wrong {
-        assert!(matches!(refused, Err(SealError::CommitmentMismatch { .. })));
+    for rejected in wrong {
+        assert!(matches!(rejected, Err(SealError::CommitmentMismatch { .. })));
     }
     assert!(ring.is_locked());
     world.install(&ring, 1);
@@ -134,13 +134,13 @@ fn ring_locked_holds_nothing() {
 }
 
 #[test]
-fn ring_full_refuses_another_epoch() {
+fn ring_full_rejects_another_epoch() {
     let (world, ring) = (World::new(), KeyRing::new(CLUSTER));
     for epoch in 1..=64 {
         world.install(&ring, epoch);
     }
-    let refused = ring.install_kek(&world.domain, KekEpoch::new(65), &world.announced(65), kek(65));
-    assert!(matches!(refused, Err(SealError::TooManyEpochs { max: 64 })));
+    let rejected = ring.install_kek(&world.domain, KekEpoch::new(65), &world.announced(65), kek(65));
+    assert!(matches!(rejected, Err(SealError::TooManyEpochs { max: 64 })));
     world.install(&ring, 64);
     ring.remove_kek(&world.domain, KekEpoch::new(1));
     world.install(&ring, 65);
@@ -175,7 +175,7 @@ fn dek_rewrapped_opens_the_same_values_in_another_epoch_and_domain() {
 }
 
 #[test]
-fn forged_wrap_is_refused_though_the_dek_is_cached() {
+fn forged_wrap_is_rejected_though_the_dek_is_cached() {
     let (world, ring) = (World::new(), KeyRing::new(CLUSTER));
     world.install(&ring, 1);
     let minted = world.mint(&ring, 1);
@@ -183,8 +183,8 @@ fn forged_wrap_is_refused_though_the_dek_is_cached() {
     assert!(world.open(&ring, &minted, &sealed).is_ok());
     let mut forged = minted.wrapped.as_bytes().to_vec();
     forged[20] ^= 1;
-    let refused = ring.open_value(&world.context(&minted), DekWrap { epoch: minted.epoch, bytes: &forged }, &sealed).err();
-    assert!(matches!(refused, Some(SealError::NotAuthentic { .. })));
+    let rejected = ring.open_value(&world.context(&minted), DekWrap { epoch: minted.epoch, bytes: &forged }, &sealed).err();
+    assert!(matches!(rejected, Some(SealError::NotAuthentic { .. })));
     assert!(world.open(&ring, &minted, &sealed).is_ok());
 }
 
@@ -197,8 +197,8 @@ fn value_bounds_are_checked_when_it_is_sealed() {
         let plain = vec![0xa5; len];
         assert_eq!(world.open(&ring, &minted, &world.seal(&ring, &minted, &plain)).unwrap(), plain);
     }
-    let refused = ring.seal_value(&world.entropy, &world.context(&minted), wrap(&minted), &vec![0; VALUE_BYTES_MAX + 1]);
-    assert_eq!(refused.unwrap_err().to_string(), "the value has 65537 bytes, but at most 65536 are allowed");
+    let rejected = ring.seal_value(&world.entropy, &world.context(&minted), wrap(&minted), &vec![0; VALUE_BYTES_MAX + 1]);
+    assert_eq!(rejected.unwrap_err().to_string(), "the value has 65537 bytes, but at most 65536 are allowed");
 }
 
 #[test]
@@ -246,8 +246,8 @@ fn kek_leaves_the_ring_only_wrapped_and_comes_back_the_same() {
 
     // HPKE's base mode does not authenticate the sender. The commitment stops a KEK that a stranger has sealed.
     let forged = seal::seal_envelope(&world.entropy, &name, NodeId::new(4), pair.public(), &kek(66)).unwrap();
-    let refused = KeyRing::new(CLUSTER).open_envelope(NodeId::new(4), &pair, &world.domain, epoch, &world.announced(1), &forged);
-    assert!(matches!(refused, Err(SealError::CommitmentMismatch { .. })));
+    let rejected = KeyRing::new(CLUSTER).open_envelope(NodeId::new(4), &pair, &world.domain, epoch, &world.announced(1), &forged);
+    assert!(matches!(rejected, Err(SealError::CommitmentMismatch { .. })));
 }
 
 #[test]

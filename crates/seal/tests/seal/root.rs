@@ -54,7 +54,7 @@ fn root_file_that_cannot_be_written_is_removed_again() {
 }
 
 #[test]
-fn root_file_damaged_anywhere_is_refused() {
+fn root_file_damaged_anywhere_is_rejected() {
     let disk = SimDisk::new();
     FileRoot::create(&disk, &SimEntropy::new(1), path()).unwrap();
     let good = disk.read(path()).unwrap();
@@ -125,7 +125,7 @@ impl DiskFile for SharedFile {
 }
 
 #[test]
-fn root_file_that_others_can_read_is_refused() {
+fn root_file_that_others_can_read_is_rejected() {
     let disk = SimDisk::new();
     FileRoot::create(&disk, &SimEntropy::new(1), path()).unwrap();
     let error = FileRoot::open(&Shared(disk), path()).err().unwrap();
@@ -133,7 +133,7 @@ fn root_file_that_others_can_read_is_refused() {
 }
 
 #[test]
-fn root_of_another_file_is_named_in_the_refusal() {
+fn root_of_another_file_is_named_in_the_rejection() {
     let (disk, entropy, domain) = (SimDisk::new(), SimEntropy::new(1), KeyDomain::global());
     let one = FileRoot::create(&disk, &entropy, path()).unwrap();
     let two: Box<dyn RootProvider> = Box::new(FileRoot::create(&disk, &entropy, Path::new("keys/other")).unwrap());

@@ -12,7 +12,7 @@ fn operator(seed: u64) -> OperatorToken {
 }
 
 #[test]
-fn token_refused_says_what_is_wrong_and_never_the_token() {
+fn token_rejected_says_what_is_wrong_and_never_the_token() {
     let text = operator(1).text().expose().to_owned();
     let consumer = ConsumerToken::generate(&SimEntropy::new(1)).text().expose().to_owned();
     let mistyped = format!("{}{}", &text[..59], if text.ends_with('a') { 'b' } else { 'a' });
@@ -87,16 +87,16 @@ proptest! {
     }
 
     #[test]
-    fn token_with_one_character_changed_is_refused(seed in any::<u64>(), at in 4..60usize, to in "[a-z2-7]") {
+    fn token_with_one_character_changed_is_rejected(seed in any::<u64>(), at in 4..60usize, to in "[a-z2-7]") {
         let text = operator(seed).text().expose().to_owned();
         prop_assume!(text[at..=at] != to);
         let changed = format!("{}{to}{}", &text[..at], &text[at + 1..]);
-        let refused = matches!(OperatorToken::parse(&changed).err(), Some(SealError::TokenChecksum { .. }));
-        prop_assert!(refused);
+        let rejected = matches!(OperatorToken::parse(&changed).err(), Some(SealError::TokenChecksum { .. }));
+        prop_assert!(rejected);
     }
 
     #[test]
-    fn token_of_any_text_is_refused_without_panic(text in "(cb[ocjr]_)?.{0,190}") {
+    fn token_of_any_text_is_rejected_without_panic(text in "(cb[ocjr]_)?.{0,190}") {
         prop_assert!(OperatorToken::parse(&text).is_err());
         prop_assert!(ConsumerToken::parse(&text).is_err());
         prop_assert!(JoinToken::parse(&text).is_err());

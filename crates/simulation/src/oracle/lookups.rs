@@ -2,7 +2,7 @@
 //!
 //! - P3, P6: The value is the one that was current at that position, for a token and a binding that were valid there.
 //! - P5: An edge calls something absent, unbound or revoked only if its copy says so. It keeps to the position or the age that the caller
-//!   demands, or refuses the lookup. It refuses a lookup for no other reason. The age that it reports is not younger than the oldest change
+//!   demands, or rejects the lookup. It rejects a lookup for no other reason. The age that it reports is not younger than the oldest change
 //!   that it lacks.
 //! - P7: A revoked token and a revoked edge serve nothing after the bound in force, one second, and the skew of the clocks.
 //! - P9: An edge serves the candidate of a rollout if, and only if, one of the stages at that position has the edge.
@@ -54,7 +54,7 @@ impl Oracle {
                 self.history.count("lookups answered");
                 books.found(edge, ask, told, (value, *version, *position, *age))
             }
-            Err(error) => books.refused(edge, ask, told, error),
+            Err(error) => books.rejected(edge, ask, told, error),
         };
         if let Err((promise, what)) = judged {
             let asked = format!("{} {:?} with {:?}", ask.binding, ask.secret, ask.freshness);
@@ -124,7 +124,7 @@ impl Books {
         Ok(())
     }
 
-    fn refused(&self, edge: NodeId, ask: &Ask, told: &Told, error: &LookupError) -> Judged {
+    fn rejected(&self, edge: NodeId, ask: &Ask, told: &Told, error: &LookupError) -> Judged {
         let behind = ask.freshness.min_position > told.shown;
         let was_shown = self.edges.get(&edge).filter(|shown| !shown.lost).and_then(|shown| shown.published);
         let wrong = |what: &str| Err(("P5", format!("{what}: {error}")));
@@ -166,7 +166,7 @@ impl Books {
         self.chain.get(at.revision.get() as usize).filter(|known| known.position() == at)
     }
 
-    /// Returns the value that a lookup must get from the state at a position, or the kind of its refusal.
+    /// Returns the value that a lookup must get from the state at a position, or the kind of its rejection.
     fn expected(&self, edge: NodeId, ask: &Ask, at: Position) -> Result<(&[u8], Version), ErrorKind> {
         let damaged = |_| ErrorKind::Internal;
         let state = self.known(at).ok_or(ErrorKind::Internal)?;

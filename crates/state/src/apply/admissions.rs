@@ -4,9 +4,9 @@
 //! 1. A token admits one edge. Its id is remembered until it expires.
 //! 2. Once an edge was revoked, its machine is never admitted again. [`nodes::revoke`] bars it.
 
-use super::{Halt, Verdict, View, authorities, enrolment, logins, nodes, refuse, registry, split_refusal};
+use super::{Halt, Verdict, View, authorities, enrolment, logins, nodes, reject, registry, split_rejection};
 use crate::{
-    Admission, EnrolNode, Keyspace, Prefix, Reason, Refusal, ReplyBody, State, key,
+    Admission, EnrolNode, Keyspace, Prefix, Reason, Rejection, ReplyBody, State, key,
     limits::LOGINS_SWEPT_MAX,
     record::{NodeRole, RuleResult},
 };
@@ -15,14 +15,14 @@ use crate::{
 pub(super) fn admit(view: &mut View<'_>, admission: &Admission, enrol: &EnrolNode) -> Verdict<ReplyBody> {
     let (node, machine) = (enrol.node.id, admission.machine);
     let (RuleResult::Edge(domains), NodeRole::Edge) = (logins::find_result(view, &admission.matched)?, enrol.node.role) else {
-        return refuse(Reason::NoRule { rule: admission.matched.rule.clone() });
+        return reject(Reason::NoRule { rule: admission.matched.rule.clone() });
     };
     if let Some(node) = view.state.find_admitted_node(machine, &enrol.node.public_key)? {
         return Ok(ReplyBody::NodeEnrolled { node });
     }
     check_admissible(view, admission, enrol.token)?;
     if registry::is_id_taken(view, node) {
-        return refuse(Reason::JoiningIdTaken { node });
+        return reject(Reason::JoiningIdTaken { node });
     }
     nodes::register(view, &enrol.node)?;
     view.put(key::NodeDomains { node }, &domains);
@@ -35,10 +35,10 @@ pub(super) fn admit(view: &mut View<'_>, admission: &Admission, enrol: &EnrolNod
 
 fn check_admissible(view: &View<'_>, admission: &Admission, token: [u8; 32]) -> Verdict<()> {
     if let Some(node) = view.read(key::BarredMachine { machine: admission.machine })? {
-        return refuse(Reason::MachineRevoked { node });
+        return reject(Reason::MachineRevoked { node });
     }
     if admission.expires <= view.time || view.has(key::SpentToken { until: admission.expires, hash: token }) {
-        return refuse(Reason::PodTokenSpent);
+        return reject(Reason::PodTokenSpent);
     }
     Ok(())
 }
@@ -50,9 +50,9 @@ pub(super) fn sweep(view: &mut View<'_>) {
 }
 
 impl State {
-    /// Returns the refusal that `apply` would give because of the machine or the token. Nodes ask this before they remove the edge whose name
+    /// Returns the rejection that `apply` would give because of the machine or the token. Nodes ask this before they remove the edge whose name
     /// the new one takes.
-    pub fn judge_admission(&self, admission: &Admission, token: [u8; 32]) -> Result<Result<(), Refusal>, Halt> {
-        split_refusal(check_admissible(&View::new(self, self.applied, self.time), admission, token))
+    pub fn judge_admission(&self, admission: &Admission, token: [u8; 32]) -> Result<Result<(), Rejection>, Halt> {
+        split_rejection(check_admissible(&View::new(self, self.applied, self.time), admission, token))
     }
 }

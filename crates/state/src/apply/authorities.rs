@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use types::NodeId;
 
-use super::{Identity, Verdict, View, enrolment, refuse};
+use super::{Identity, Verdict, View, enrolment, reject};
 use crate::{
     EnvelopeHolder, Keyspace, List, Prefix, Reason, ReplyBody, RotateAuthority, key,
     limits::{FORMER_AUTHORITIES_MAX, WRAP_BYTES_MAX},
     record::{AuthorityRecord, CertifiedRecord, FormerAuthority, JoinTokenRecord, TrustRecord},
 };
 
-/// How many nodes a refusal names.
+/// How many nodes a rejection names.
 const NAMED_MAX: usize = 8;
 
 /// The current authorities, even if none of them was ever replaced.
@@ -28,13 +28,13 @@ pub(super) fn rotate(view: &mut View<'_>, identity: &Identity, new: &RotateAutho
     view.settings()?;
     let (mut trust, before) = read_authorities(view)?;
     if matches!(identity, Identity::Node(_)) && trust.exposed.is_none() {
-        return refuse(Reason::AuthorityNotExposed);
+        return reject(Reason::AuthorityNotExposed);
     }
     if trust.issuing.checked_add(1) != Some(new.number) {
-        return refuse(Reason::AuthorityNotNext { authority: new.number, current: trust.issuing });
+        return reject(Reason::AuthorityNotNext { authority: new.number, current: trust.issuing });
     }
     if new.crossed.is_empty() || new.crossed.len() > WRAP_BYTES_MAX {
-        return refuse(Reason::AuthorityNotCrossSigned);
+        return reject(Reason::AuthorityNotCrossSigned);
     }
     check_recipients(view, &before, &new.authority)?;
     let (keep_until, drop_by) =
@@ -73,13 +73,13 @@ fn check_recipients(view: &View<'_>, before: &AuthorityRecord, new: &AuthorityRe
             EnvelopeHolder::Recovery => {}
             EnvelopeHolder::Node(node) if view.is_active_control_node(*node)? => {}
             EnvelopeHolder::Node(_) | EnvelopeHolder::Root(_) => {
-                return refuse(Reason::AuthorityForStranger { recipient: format!("{recipient:?}") });
+                return reject(Reason::AuthorityForStranger { recipient: format!("{recipient:?}") });
             }
         }
     }
     let lacks = |(recipient, _): &&(EnvelopeHolder, _)| new.envelope(*recipient).is_none();
     match before.envelopes.iter().find(lacks) {
-        Some((recipient, _)) => refuse(Reason::AuthorityLacksRecipient { recipient: format!("{recipient:?}") }),
+        Some((recipient, _)) => reject(Reason::AuthorityLacksRecipient { recipient: format!("{recipient:?}") }),
         None => Ok(()),
     }
 }
@@ -101,23 +101,23 @@ fn void_join_tokens(view: &mut View<'_>) -> Verdict<()> {
 pub(super) fn finish(view: &mut View<'_>, identity: &Identity, number: u32, force: bool) -> Verdict<ReplyBody> {
     let (mut trust, _) = read_authorities(view)?;
     if trust.issuing != number {
-        return refuse(Reason::AuthorityChanged { current: trust.issuing, authority: number });
+        return reject(Reason::AuthorityChanged { current: trust.issuing, authority: number });
     }
     if trust.former.is_empty() {
-        return refuse(Reason::NoFormerAuthority);
+        return reject(Reason::NoFormerAuthority);
     }
     let behind = list_nodes_behind(view, trust.issuing)?;
     match identity {
         Identity::Operator(_) if !behind.is_empty() && !force => {
             let (nodes, more) = List::first(&behind, NAMED_MAX);
-            return refuse(Reason::NodesLackCertificate { count: behind.len(), nodes, more });
+            return reject(Reason::NodesLackCertificate { count: behind.len(), nodes, more });
         }
         Identity::Operator(_) | Identity::System => trust.former.clear(),
         Identity::Node(_) => {
             let (time, before) = (view.time, trust.former.len());
             trust.former.retain(|former| !former.is_over(time, behind.is_empty()));
             if trust.former.len() == before {
-                return refuse(Reason::FormerAuthorityNotDue);
+                return reject(Reason::FormerAuthorityNotDue);
             }
         }
     }
@@ -142,10 +142,10 @@ fn list_nodes_behind(view: &View<'_>, issuing: u32) -> Verdict<Vec<types::NodeNa
 pub(super) fn note_certificate(view: &mut View<'_>, node: NodeId, authority: u32) -> Verdict<ReplyBody> {
     let (trust, _) = read_authorities(view)?;
     if view.node(node)?.revoked.is_some() {
-        return refuse(Reason::NodeRevoked { node });
+        return reject(Reason::NodeRevoked { node });
     }
     if authority == 0 || authority > trust.issuing {
-        return refuse(Reason::NoAuthority { authority });
+        return reject(Reason::NoAuthority { authority });
     }
     view.put(key::Certified { node }, &CertifiedRecord { authority });
     Ok(ReplyBody::CertificateNoted)
@@ -174,5 +174,5 @@ pub(super) fn check_number(view: &View<'_>, number: u32) -> Verdict<()> {
     if trust.issuing == number {
         return Ok(());
     }
-    refuse(Reason::KeyOfOtherAuthority { authority: number, current: trust.issuing })
+    reject(Reason::KeyOfOtherAuthority { authority: number, current: trust.issuing })
 }

@@ -11,7 +11,7 @@ use types::{AccountId, SecretId, StoreId};
 use super::{
     Halt, Verdict, View,
     deleted::{self, Trash},
-    dropped, readers, refuse, reminders, rollouts,
+    dropped, readers, reject, reminders, rollouts,
     secrets::{SecretRef, find_secret},
 };
 use crate::{
@@ -23,10 +23,10 @@ use crate::{
 pub(super) fn delete_store(view: &mut View<'_>, account: AccountId, store: StoreId, force: bool) -> Verdict<ReplyBody> {
     let record = view.store(account, store)?;
     if !force && view.state.has_secrets(store) {
-        return refuse(Reason::StoreNotEmpty { store: record.name.clone() });
+        return reject(Reason::StoreNotEmpty { store: record.name.clone() });
     }
     if !force && let Some(Users { bindings, more, draining, standing_in }) = find_users(view, BoundTo::Store(store))? {
-        return refuse(Reason::StoreInUse { store: record.name, bindings, more, draining, standing_in });
+        return reject(Reason::StoreInUse { store: record.name, bindings, more, draining, standing_in });
     }
     view.update(key::Usage { account }, |usage| usage.stores = usage.stores.saturating_sub(1))?;
     view.delete(key::StoreName { account, name: record.name.clone() });
@@ -45,14 +45,14 @@ pub(super) fn delete_secrets(
     force: bool,
 ) -> Verdict<ReplyBody> {
     if secrets.is_empty() || secrets.len() > ITEMS_MAX || BTreeSet::from_iter(secrets).len() != secrets.len() {
-        return refuse(Reason::DeletionCount { count: secrets.len(), max: ITEMS_MAX });
+        return reject(Reason::DeletionCount { count: secrets.len(), max: ITEMS_MAX });
     }
     let mut trash = Trash::new(view, account)?;
     for &secret in secrets {
         let at = SecretRef { account, store, secret };
         let record = find_secret(view, at)?;
         if !force && let Some(Users { bindings, more, draining, standing_in }) = find_users(view, BoundTo::Secret(secret))? {
-            return refuse(Reason::SecretInUse { secret: record.name, bindings, more, draining, standing_in });
+            return reject(Reason::SecretInUse { secret: record.name, bindings, more, draining, standing_in });
         }
         release_secret(view, at, &record, Some(&mut trash))?;
         view.put(key::Secret { store, secret }, &SecretRecord { deleting: true, modified: view.time, ..record });

@@ -5,7 +5,7 @@ use types::{BindingName, ConsumerRef, FeatureLevel, Scope, StoreId, TokenId, Uni
 use super::{
     Halt, Identity, Verdict, View, gate, issuers,
     operators::check_expiry,
-    refuse,
+    reject,
     secrets::{SecretRef, find_secret},
 };
 use crate::{
@@ -22,11 +22,11 @@ pub(super) fn create(view: &mut View<'_>, consumer: &ConsumerRef) -> Verdict<Rep
     view.account(account)?;
     let key = key::Consumer { consumer: consumer.clone() };
     if view.has(key.clone()) {
-        return refuse(Reason::ConsumerExists { consumer: consumer.clone() });
+        return reject(Reason::ConsumerExists { consumer: consumer.clone() });
     }
     let mut usage = view.usage(account)?;
     if usage.consumers >= CONSUMERS_PER_ACCOUNT_MAX {
-        return refuse(Reason::TooManyConsumers { max: CONSUMERS_PER_ACCOUNT_MAX });
+        return reject(Reason::TooManyConsumers { max: CONSUMERS_PER_ACCOUNT_MAX });
     }
     usage.consumers += 1;
     view.put(key::Usage { account }, &usage);
@@ -59,7 +59,7 @@ pub(super) fn check_consumer_exists(view: &View<'_>, consumer: &ConsumerRef) -> 
     if view.has(key::Consumer { consumer: consumer.clone() }) {
         return Ok(());
     }
-    refuse(Reason::NoConsumer { consumer: consumer.clone() })
+    reject(Reason::NoConsumer { consumer: consumer.clone() })
 }
 
 fn read_usage(view: &View<'_>, consumer: &ConsumerRef) -> Result<ConsumerUsageRecord, Halt> {
@@ -84,11 +84,11 @@ pub(super) fn create_token(
     let key = key::ConsumerToken { hash };
     let by_id = key::ConsumerTokenId { consumer: consumer.clone(), token };
     if view.has(key.clone()) || view.has(by_id.clone()) {
-        return refuse(Reason::TokenExists { token });
+        return reject(Reason::TokenExists { token });
     }
     let mut usage = read_usage(view, consumer)?;
     if usage.tokens >= TOKENS_PER_CONSUMER_MAX {
-        return refuse(Reason::TooManyConsumerTokens { consumer: consumer.clone(), max: TOKENS_PER_CONSUMER_MAX });
+        return reject(Reason::TooManyConsumerTokens { consumer: consumer.clone(), max: TOKENS_PER_CONSUMER_MAX });
     }
     usage.tokens += 1;
     put_usage(view, consumer, usage);
@@ -150,7 +150,7 @@ pub(super) fn bind(
     match view.read(key.clone())? {
         Some(bound) if bound.target == target => return Ok(ReplyBody::Bound { target }),
         Some(_) if !replace => {
-            return refuse(Reason::BindingExists { consumer: consumer.clone(), binding: name.clone() });
+            return reject(Reason::BindingExists { consumer: consumer.clone(), binding: name.clone() });
         }
         Some(bound) => {
             // The old target may be in another store than the new one.
@@ -165,7 +165,7 @@ pub(super) fn bind(
     }
     let mut usage = read_usage(view, consumer)?;
     if usage.bindings >= BINDINGS_PER_CONSUMER_MAX {
-        return refuse(Reason::TooManyBindings { consumer: consumer.clone(), max: BINDINGS_PER_CONSUMER_MAX });
+        return reject(Reason::TooManyBindings { consumer: consumer.clone(), max: BINDINGS_PER_CONSUMER_MAX });
     }
     usage.bindings += 1;
     put_usage(view, consumer, usage);
@@ -183,7 +183,7 @@ fn check_shadowing(view: &View<'_>, identity: &Identity, consumer: &ConsumerRef,
         let Some(BindingRecord { target: BindingTarget::Store { store, .. }, .. }) = view.read(key)? else { continue };
         let may_replace = gate::permit(identity, CommandKind::Unbind.right(), GrantScope::Store(consumer.account, store)).is_ok();
         if !may_replace && view.state.keys(&Prefix::secret_names(store)).any(is_shadowed) {
-            return refuse(Reason::BindingShadows { consumer: consumer.clone(), binding: name.clone() });
+            return reject(Reason::BindingShadows { consumer: consumer.clone(), binding: name.clone() });
         }
     }
     Ok(())
@@ -195,12 +195,12 @@ pub(super) fn resolve_target(view: &View<'_>, consumer: &ConsumerRef, store: Sto
     let record = view.store(account, store)?;
     match target {
         BoundTo::Store(same) if same == store => Ok(BindingTarget::Store { store, name: record.name }),
-        BoundTo::Store(_) => refuse(Reason::BindingNamesTwoStores),
+        BoundTo::Store(_) => reject(Reason::BindingNamesTwoStores),
         BoundTo::Secret(secret) => {
             let record = find_secret(view, SecretRef { account, store, secret })?;
             let scope = Scope::of_kind(consumer.kind);
             if !view.scopes_of(&record)?.admits(consumer.kind) {
-                return refuse(Reason::ScopeMissing { secret: record.name.clone(), scope, consumer: consumer.clone() });
+                return reject(Reason::ScopeMissing { secret: record.name.clone(), scope, consumer: consumer.clone() });
             }
             Ok(BindingTarget::Secret { store, secret, name: record.name })
         }
@@ -209,7 +209,7 @@ pub(super) fn resolve_target(view: &View<'_>, consumer: &ConsumerRef, store: Sto
 
 pub(super) fn unbind(view: &mut View<'_>, consumer: &ConsumerRef, name: &BindingName) -> Verdict<ReplyBody> {
     if !view.has(key::Binding { consumer: consumer.clone(), name: name.clone() }) {
-        return refuse(Reason::NoBinding { consumer: consumer.clone(), binding: name.clone() });
+        return reject(Reason::NoBinding { consumer: consumer.clone(), binding: name.clone() });
     }
     remove_binding(view, consumer, name)?;
     Ok(ReplyBody::Unbound)

@@ -6,7 +6,7 @@
 use types::{AccountId, ConsumerKind, Scope, StoreId, Version};
 
 use super::{
-    Halt, Identity, Verdict, View, domains, gate, refuse, rotation, secrets,
+    Halt, Identity, Verdict, View, domains, gate, reject, rotation, secrets,
     secrets::{SecretRef, find_secret},
 };
 use crate::{CopiedSecret, GrantScope, NewDek, NewSecret, Reason, ReplyBody, Right, key, record::SecretRecord};
@@ -31,19 +31,19 @@ pub(super) fn copy_across(
 ) -> Verdict<ReplyBody> {
     let domains = (domains::read_store_domain(view, from)?, domains::read_store_domain(view, store)?);
     if domains.0 != domains.1 && gate::permit(identity, Right::ManageDomains, GrantScope::Cluster).is_err() {
-        return refuse(Reason::CopyChangesDomain { from: domains.0, to: domains.1 });
+        return reject(Reason::CopyChangesDomain { from: domains.0, to: domains.1 });
     }
     for item in items {
         let source = inherit(view, SecretRef { account, store: from, secret: item.source }, item.version, &item.copy)?;
         let scopes = view.scopes_of(&source)?;
         if scopes.is_empty() {
-            return refuse(Reason::CopyNeedsScope { secret: source.name });
+            return reject(Reason::CopyNeedsScope { secret: source.name });
         }
         // Binding such a key does not reveal it, but an Admin of the target can add any scope to the copy.
         if scopes.iter().eq([Scope::of_kind(ConsumerKind::Gateway)])
             && gate::permit(identity, Right::ManageSecrets, GrantScope::Store(account, from)).is_err()
         {
-            return refuse(Reason::CopyExposesKey { secret: source.name });
+            return reject(Reason::CopyExposesKey { secret: source.name });
         }
     }
     secrets::create(view, account, store, &items.iter().map(|item| item.copy.clone()).collect::<Vec<_>>(), new_dek)
@@ -53,7 +53,7 @@ pub(super) fn copy_across(
 fn inherit(view: &mut View<'_>, source: SecretRef, source_version: Version, item: &NewSecret) -> Verdict<SecretRecord> {
     let record = find_secret(view, source)?;
     let Some(entry) = record.version(source_version) else {
-        return refuse(Reason::CopiedVersionGone { version: source_version, secret: record.name.clone() });
+        return reject(Reason::CopiedVersionGone { version: source_version, secret: record.name.clone() });
     };
     if view.has(key::Plain { secret: source.secret }) {
         view.put(key::Plain { secret: item.id }, &());

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 
 use types::{AccountId, KeyDomain, StoreId, mutation, mutation::Mutation};
 
-use super::{Halt, Verdict, View, domains, refuse};
+use super::{Halt, Verdict, View, domains, reject};
 use crate::{
-    NewDek, Reason, Refusal, RefusalKind, ReplyBody, Rewrap, SealedInput, key,
+    NewDek, Reason, Rejection, RejectionKind, ReplyBody, Rewrap, SealedInput, key,
     limits::{DEK_GRACE, ITEMS_MAX, WRAP_BYTES_MAX, WRAPS_MAX},
     record::{AccountRecord, CurrentDeksRecord, DekRecord, DekState, PreviousDek, WrappedDek},
 };
@@ -19,24 +19,24 @@ pub(super) fn count_use(view: &mut View<'_>, account: AccountId, store: StoreId,
     let deks = read_current(view, account, &domain)?;
     let settings = view.settings()?;
     if value.domain != domain && settings.feature_level >= domains::LEVEL {
-        return refuse(Reason::ValueOfOtherDomain { sealed_in: value.domain.clone(), domain });
+        return reject(Reason::ValueOfOtherDomain { sealed_in: value.domain.clone(), domain });
     }
     let previous = deks.previous.filter(|previous| previous.dek == value.dek && view.time < previous.until);
     if deks.current != Some(value.dek) && previous.is_none() && !mutation::is_on(Mutation::GraceEndless) {
-        return refuse(Reason::DataKeyNotCurrent);
+        return reject(Reason::DataKeyNotCurrent);
     }
     // A key of an earlier era may have been deleted.
     let dek = view.require(key::Dek { account, dek: value.dek }, || Reason::DataKeyNotCurrent)?;
     if dek.era != settings.dek_era {
-        return refuse(Reason::DataKeyExposed);
+        return reject(Reason::DataKeyExposed);
     }
     if dek.wrap(&value.domain).is_none() {
-        return refuse(Reason::DataKeyOfOtherDomain { domain: value.domain.clone() });
+        return reject(Reason::DataKeyOfOtherDomain { domain: value.domain.clone() });
     }
     let key = key::DekUses { account, dek: value.dek };
     let uses: u64 = view.read(key.clone())?.unwrap_or(0);
     if uses >= settings.dek_uses_max {
-        return refuse(Reason::DataKeyUsedUp);
+        return reject(Reason::DataKeyUsedUp);
     }
     view.put(key, &(uses + 1));
     Ok(())
@@ -45,28 +45,28 @@ pub(super) fn count_use(view: &mut View<'_>, account: AccountId, store: StoreId,
 /// Installs the data key that a command brings with its value. If another key has become current meanwhile, the sealer must use that one.
 pub(super) fn install_if_new(view: &mut View<'_>, account: AccountId, new_dek: Option<&NewDek>) -> Verdict<()> {
     match new_dek {
-        Some(dek) => install(view, account, dek, true, RefusalKind::Reseal),
+        Some(dek) => install(view, account, dek, true, RejectionKind::Reseal),
         None => Ok(()),
     }
 }
 
 pub(super) fn mint(view: &mut View<'_>, account: AccountId, dek: &NewDek, grace: bool) -> Verdict<ReplyBody> {
-    install(view, account, dek, grace, RefusalKind::Precondition)?;
+    install(view, account, dek, grace, RejectionKind::Precondition)?;
     Ok(ReplyBody::DekMinted { dek: dek.id })
 }
 
-/// Makes a data key current. `stale` is the kind of refusal for a proposer that did not know the newest data key or epoch.
-fn install(view: &mut View<'_>, account: AccountId, new: &NewDek, grace: bool, stale: RefusalKind) -> Verdict<()> {
+/// Makes a data key current. `stale` is the kind of rejection for a proposer that did not know the newest data key or epoch.
+fn install(view: &mut View<'_>, account: AccountId, new: &NewDek, grace: bool, stale: RejectionKind) -> Verdict<()> {
     let has_domains = view.level()? >= domains::LEVEL;
     let domain = new.wraps.first().filter(|_| has_domains).map_or_else(KeyDomain::global, |wrap| wrap.domain.clone());
     let before = read_current(view, account, &domain)?;
     let settings = view.settings()?;
     if new.replaces != before.current {
-        return refuse(Refusal::from(Reason::DataKeyReplaced).with_kind(stale));
+        return reject(Rejection::from(Reason::DataKeyReplaced).with_kind(stale));
     }
     let key = key::Dek { account, dek: new.id };
     if view.has(key.clone()) {
-        return refuse(Reason::DataKeyIdTaken { key: new.id });
+        return reject(Reason::DataKeyIdTaken { key: new.id });
     }
     check_wraps(view, &new.wraps, if has_domains { 1 } else { WRAPS_MAX }, stale)?;
     for wrap in &new.wraps {
@@ -116,32 +116,32 @@ fn replace_current(
     Ok(CurrentDeksRecord { current: Some(new.id), previous: kept.map(|dek| PreviousDek { dek, until: view.time.plus(DEK_GRACE) }) })
 }
 
-fn check_wraps(view: &View<'_>, wraps: &[WrappedDek], max: usize, stale: RefusalKind) -> Verdict<()> {
+fn check_wraps(view: &View<'_>, wraps: &[WrappedDek], max: usize, stale: RejectionKind) -> Verdict<()> {
     let domains: BTreeSet<_> = wraps.iter().map(|wrap| &wrap.domain).collect();
     if wraps.is_empty() || wraps.len() > max || domains.len() != wraps.len() {
-        return refuse(Reason::WrapCount { max });
+        return reject(Reason::WrapCount { max });
     }
     wraps.iter().try_for_each(|wrap| check_wrap(view, wrap, stale))
 }
 
-fn check_wrap(view: &View<'_>, wrap: &WrappedDek, stale: RefusalKind) -> Verdict<()> {
+fn check_wrap(view: &View<'_>, wrap: &WrappedDek, stale: RejectionKind) -> Verdict<()> {
     if wrap.bytes.is_empty() || wrap.bytes.len() > WRAP_BYTES_MAX {
-        return refuse(Reason::WrapLength { bytes: wrap.bytes.len(), max: WRAP_BYTES_MAX });
+        return reject(Reason::WrapLength { bytes: wrap.bytes.len(), max: WRAP_BYTES_MAX });
     }
     match view.state.active_kek_epoch(&wrap.domain)? {
         Some(active) if active.n == wrap.epoch => Ok(()),
         Some(active) => {
             let reason = Reason::EpochNotActive { active: active.n, domain: wrap.domain.clone(), epoch: wrap.epoch };
-            refuse(Refusal::from(reason).with_kind(stale))
+            reject(Rejection::from(reason).with_kind(stale))
         }
-        None => refuse(Reason::NoActiveEpoch { domain: wrap.domain.clone() }),
+        None => reject(Reason::NoActiveEpoch { domain: wrap.domain.clone() }),
     }
 }
 
 /// Keeps the counts of the epochs for a data key that belongs to no account.
 pub(super) fn replace_wrap(view: &mut View<'_>, old: Option<&WrappedDek>, new: Option<&WrappedDek>) -> Verdict<()> {
     if let Some(new) = new {
-        check_wrap(view, new, RefusalKind::Reseal)?;
+        check_wrap(view, new, RejectionKind::Reseal)?;
         view.change_count(epoch_uses_key(new), |uses| uses.checked_add(1))?;
     }
     Ok(old.into_iter().try_for_each(|old| view.change_count(epoch_uses_key(old), |uses| uses.checked_sub(1)))?)
@@ -154,11 +154,11 @@ fn epoch_uses_key(wrap: &WrappedDek) -> key::EpochUses {
 /// Wraps data keys again. An item is skipped if its key is not wrapped by the epoch that it names, because somebody else has done the work.
 pub(super) fn rewrap(view: &mut View<'_>, items: &[Rewrap]) -> Verdict<ReplyBody> {
     if items.is_empty() || items.len() > ITEMS_MAX {
-        return refuse(Reason::DataKeyCount { count: items.len(), max: ITEMS_MAX });
+        return reject(Reason::DataKeyCount { count: items.len(), max: ITEMS_MAX });
     }
     let mut count = 0;
     for item in items {
-        check_wrap(view, &item.wrap, RefusalKind::Precondition)?;
+        check_wrap(view, &item.wrap, RejectionKind::Precondition)?;
         let key = key::Dek { account: item.account, dek: item.dek };
         let mut dek: DekRecord = view.require(key.clone(), || Reason::NoDataKey { key: item.dek })?;
         let Some(wrap) = dek.wraps.iter_mut().find(|wrap| wrap.domain == item.wrap.domain && wrap.epoch == item.from) else { continue };

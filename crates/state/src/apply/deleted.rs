@@ -16,7 +16,7 @@ use std::collections::VecDeque;
 use types::{AccountId, FeatureLevel, SecretId, StoreId, StoreName, Version};
 
 use super::{
-    Halt, Verdict, View, limits, refuse, reminders, rollouts,
+    Halt, Verdict, View, limits, reject, reminders, rollouts,
     secrets::{SecretRef, find_secret, reserve_quota},
     stores,
 };
@@ -168,14 +168,14 @@ pub(super) fn undelete_store(view: &mut View<'_>, (account, store): (AccountId, 
     let key = key::DeletedStore { account, store };
     let record = match view.read(key.clone())? {
         Some(record) if view.state.keeps_any(store, view.time)? => record,
-        _ => return refuse(Reason::NoDeletedStore { store }),
+        _ => return reject(Reason::NoDeletedStore { store }),
     };
     let name = name.unwrap_or(&record.store.name).clone();
     if view.has(key::Store { store }) {
-        return refuse(Reason::StoreBeingCleared { store: name.clone() });
+        return reject(Reason::StoreBeingCleared { store: name.clone() });
     }
     if view.has(key::StoreName { account, name: name.clone() }) {
-        return refuse(Reason::DeletedStoreNameTaken { store: name.clone() });
+        return reject(Reason::DeletedStoreNameTaken { store: name.clone() });
     }
     stores::insert(view, store, &StoreRecord { name, modified: view.time, ..record.store })?;
     view.delete(key);
@@ -204,7 +204,7 @@ fn find_deleted(view: &View<'_>, SecretRef { account, store, secret }: SecretRef
     view.store(account, store)?;
     match view.read(key::Deleted { store, secret })? {
         Some(record) if record.secret.account == account && view.time < record.until => Ok(record),
-        _ => refuse(Reason::NoDeletedSecret { secret }),
+        _ => reject(Reason::NoDeletedSecret { secret }),
     }
 }
 
@@ -213,11 +213,11 @@ pub(super) fn undelete(view: &mut View<'_>, at: SecretRef) -> Verdict<ReplyBody>
     let SecretRef { account, store, secret } = at;
     let (key, name) = (key::Secret { store, secret }, record.secret.name.clone());
     if view.has(key.clone()) {
-        return refuse(Reason::SecretBeingCleared { secret: name.clone() });
+        return reject(Reason::SecretBeingCleared { secret: name.clone() });
     }
     let by_name = key::SecretName { store, name: name.clone() };
     if view.has(by_name.clone()) {
-        return refuse(Reason::DeletedSecretNameTaken { secret: name.clone() });
+        return reject(Reason::DeletedSecretNameTaken { secret: name.clone() });
     }
     reserve_quota(view, account, 1)?;
     for entry in &record.secret.versions {
@@ -237,17 +237,17 @@ pub(super) fn destroy_secret_or_version(view: &mut View<'_>, at: SecretRef, vers
         if let Err(missing) = find_deleted(view, at) {
             // A secret must be deleted first, because destroying it cannot be undone.
             let record = find_secret(view, at).map_err(|_| missing)?;
-            return refuse(Reason::SecretNotDeleted { secret: record.name.clone() });
+            return reject(Reason::SecretNotDeleted { secret: record.name.clone() });
         }
         destroy(view, at.store, at.secret)?;
         return Ok(ReplyBody::SecretDestroyed);
     };
     let mut record = find_secret(view, at)?;
     if version == record.current {
-        return refuse(Reason::VersionIsCurrent { version, secret: record.name.clone() });
+        return reject(Reason::VersionIsCurrent { version, secret: record.name.clone() });
     }
     let Some(entry) = record.version(version).copied() else {
-        return refuse(Reason::NoVersion { secret: record.name.clone(), version });
+        return reject(Reason::NoVersion { secret: record.name.clone(), version });
     };
     if record.candidate == Some(version) {
         rollouts::overtake(view, at, RolloutEnd::Deleted)?;

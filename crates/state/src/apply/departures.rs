@@ -12,13 +12,13 @@
 //! **Invariants**
 //! 1. Edges and relays see no difference between a departure and a revocation.
 //! 2. The node with the highest id stays in the registry. So a restore, and whoever else takes the next id from there, gives none twice.
-//! 3. Control nodes stay in the registry, because edges must refuse the signatures of revoked ones.
+//! 3. Control nodes stay in the registry, because edges must reject the signatures of revoked ones.
 
 use std::collections::BTreeMap;
 
 use types::{KekEpoch, KeyDomain, NodeId, UnixMillis};
 
-use super::{Halt, Verdict, View, deks, nodes, refuse, registry, rotators};
+use super::{Halt, Verdict, View, deks, nodes, reject, registry, rotators};
 use crate::{
     NewEpoch, Reason, ReplyBody, key,
     limits::{FORMER_NODES_LISTED_FOR, ITEMS_MAX},
@@ -32,7 +32,7 @@ pub(super) fn remove(view: &mut View<'_>, node: NodeId) -> Verdict<ReplyBody> {
     }
     let record = view.node(node)?;
     if record.role == NodeRole::Control {
-        return refuse(Reason::ControlNodeCannotLeave { node: record.name });
+        return reject(Reason::ControlNodeCannotLeave { node: record.name });
     }
     if record.revoked.is_some() {
         return Ok(ReplyBody::NodeRemoved { node });
@@ -77,7 +77,7 @@ pub(super) fn note_replacement(view: &mut View<'_>, domain: &KeyDomain, active: 
 /// Revokes a node that has left. The epochs that it knows are replaced now, if the leader has not done that yet.
 pub(super) fn revoke(view: &mut View<'_>, node: NodeId, mut former: FormerNodeRecord, epochs: &[NewEpoch]) -> Verdict<ReplyBody> {
     let Some(departure) = former.departure.as_mut().filter(|departure| departure.revoked.is_none()) else {
-        return refuse(Reason::NodeRevokedAlready { node });
+        return reject(Reason::NodeRevokedAlready { node });
     };
     departure.revoked = Some(view.time);
     view.put(key::FormerNode { node }, &former);

@@ -5,7 +5,7 @@ use types::{AccountId, KeyDomain, StoreId, StoreName};
 use super::{
     Identity, Verdict, View,
     domains::{assign, check_exists, read_store_domain},
-    enrolment, keks, refuse, reseal, rollouts, stores,
+    enrolment, keks, reject, reseal, rollouts, stores,
 };
 use crate::{
     NewEpoch, NewJoinToken, Reason, ReplyBody, key,
@@ -16,10 +16,10 @@ use crate::{
 pub(super) fn create(view: &mut View<'_>, first: &NewEpoch) -> Verdict<ReplyBody> {
     let domains = view.state.domains();
     if domains.contains(&first.domain) {
-        return refuse(Reason::DomainExists { domain: first.domain.clone() });
+        return reject(Reason::DomainExists { domain: first.domain.clone() });
     }
     if domains.len() >= DOMAINS_MAX {
-        return refuse(Reason::TooManyDomains { max: DOMAINS_MAX });
+        return reject(Reason::TooManyDomains { max: DOMAINS_MAX });
     }
     keks::announce(view, first, KekState::Active)?;
     Ok(ReplyBody::DomainCreated)
@@ -54,10 +54,10 @@ pub(super) fn create_join_token(
     domains: &DomainSet,
 ) -> Verdict<ReplyBody> {
     if token.role != NodeRole::Edge {
-        return refuse(Reason::DomainsNeedEdge);
+        return reject(Reason::DomainsNeedEdge);
     }
     if domains.is_empty() {
-        return refuse(Reason::NoDomainNamed);
+        return reject(Reason::NoDomainNamed);
     }
     domains.iter().try_for_each(|domain| check_exists(view, domain))?;
     let reply = enrolment::create_token(view, identity, token, hash)?;

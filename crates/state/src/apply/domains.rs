@@ -10,7 +10,7 @@
 
 use types::{FeatureLevel, KeyDomain, StoreId};
 
-use super::{Halt, Verdict, View, refuse};
+use super::{Halt, Verdict, View, reject};
 use crate::{
     CommandKind, Reason,
     key::{self, RecordKey},
@@ -20,7 +20,7 @@ use crate::{
 pub(super) const LEVEL: FeatureLevel = CommandKind::CreateDomain.level();
 
 pub(super) fn check_exists(view: &View<'_>, domain: &KeyDomain) -> Verdict<()> {
-    if view.state.has_domain(domain) { Ok(()) } else { refuse(Reason::NoDomain { domain: domain.clone() }) }
+    if view.state.has_domain(domain) { Ok(()) } else { reject(Reason::NoDomain { domain: domain.clone() }) }
 }
 
 /// Like [`State::domain_of_store`](crate::State::domain_of_store), but also knows a store that this command has created or moved.

@@ -10,7 +10,7 @@ use types::Version;
 use super::{
     rollouts,
     secrets::{self, SecretRef},
-    verdict::{Halt, Verdict, refuse},
+    verdict::{Halt, Verdict, reject},
     view::View,
 };
 use crate::{
@@ -43,10 +43,10 @@ pub(super) fn retry(view: &mut View<'_>, at: SecretRef, version: Option<Version>
     let record = secrets::find_secret(view, at)?;
     let version = version.unwrap_or(record.newest);
     let Some(dropped) = view.read(key::Dropped { secret: at.secret, version })?.filter(|_| record.version(version).is_some()) else {
-        return refuse(Reason::NothingToRetry { secret: record.name, version });
+        return reject(Reason::NothingToRetry { secret: record.name, version });
     };
     let Some(plan) = rollouts::choose_plan(view, at.store, plan.or(dropped.rollout.as_ref().map(|(_, plan)| plan)))? else {
-        return refuse(Reason::RetryNeedsPlan { secret: record.name });
+        return reject(Reason::RetryNeedsPlan { secret: record.name });
     };
     let mut values = vec![(at.secret, version)];
     for (secret, version, other) in view.state.list_dropped()? {

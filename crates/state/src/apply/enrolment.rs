@@ -2,7 +2,7 @@
 
 use types::{NodeId, TokenId};
 
-use super::{Halt, Identity, Verdict, View, authorities, keks, nodes, refuse, registry};
+use super::{Halt, Identity, Verdict, View, authorities, keks, nodes, reject, registry};
 use crate::{
     EnrolNode, EnvelopeHolder, Keyspace, NewJoinToken, NewNode, Prefix, Reason, ReplyBody, key,
     limits::{JOIN_TOKEN_AGE_MAX, JOIN_TOKEN_KEPT, JOIN_TOKEN_NODES_LISTED, JOIN_TOKEN_USES_MAX, JOIN_TOKENS_MAX, WRAP_BYTES_MAX},
@@ -12,16 +12,16 @@ use crate::{
 pub(super) fn create_token(view: &mut View<'_>, identity: &Identity, new: &NewJoinToken, hash: [u8; 32]) -> Verdict<ReplyBody> {
     view.settings()?;
     let Identity::Operator(creator) = identity else {
-        return refuse(Reason::JoinTokenNeedsOperator);
+        return reject(Reason::JoinTokenNeedsOperator);
     };
     check_token(view, new)?;
     let kept = sweep_tokens(view)?;
     if kept >= JOIN_TOKENS_MAX {
-        return refuse(Reason::TooManyJoinTokens { max: JOIN_TOKENS_MAX });
+        return reject(Reason::TooManyJoinTokens { max: JOIN_TOKENS_MAX });
     }
     let (key, by_id) = (key::JoinToken { hash }, key::JoinTokenId { token: new.id });
     if view.has(key.clone()) || view.has(by_id.clone()) {
-        return refuse(Reason::JoinTokenExists { token: new.id });
+        return reject(Reason::JoinTokenExists { token: new.id });
     }
     let record = JoinTokenRecord {
         token_id: new.id,
@@ -42,14 +42,14 @@ pub(super) fn create_token(view: &mut View<'_>, identity: &Identity, new: &NewJo
 
 fn check_token(view: &View<'_>, new: &NewJoinToken) -> Verdict<()> {
     if new.expires <= view.time || new.expires > view.time.plus(JOIN_TOKEN_AGE_MAX) {
-        return refuse(Reason::JoinTokenLifetime { max_hours: JOIN_TOKEN_AGE_MAX.as_secs() / 3600 });
+        return reject(Reason::JoinTokenLifetime { max_hours: JOIN_TOKEN_AGE_MAX.as_secs() / 3600 });
     }
     let max = if view.level()? >= registry::LEVEL { JOIN_TOKEN_USES_MAX } else { JOIN_TOKEN_NODES_LISTED };
     if new.uses == 0 || new.uses > max {
-        return refuse(Reason::JoinTokenUses { max, count: new.uses });
+        return reject(Reason::JoinTokenUses { max, count: new.uses });
     }
     if new.name.is_some() && new.uses != 1 {
-        return refuse(Reason::NamedJoinTokenUses);
+        return reject(Reason::NamedJoinTokenUses);
     }
     nodes::check_labels(&new.labels)
 }
@@ -72,7 +72,7 @@ fn sweep_tokens(view: &mut View<'_>) -> Result<usize, Halt> {
 
 pub(super) fn revoke_token(view: &mut View<'_>, token: TokenId) -> Verdict<ReplyBody> {
     let Some(hash) = view.read(key::JoinTokenId { token })? else {
-        return refuse(Reason::NoJoinToken { token });
+        return reject(Reason::NoJoinToken { token });
     };
     let Some(record) = view.read(key::JoinToken { hash })? else {
         return Err(Halt::Broken { what: "a join token id refers to a missing token" }.into());
@@ -87,16 +87,16 @@ pub(super) fn revoke_token(view: &mut View<'_>, token: TokenId) -> Verdict<Reply
 /// signer set. If a node missed the answer and asks again, it gets the same answer, and the token is not used again.
 pub(super) fn enrol(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<ReplyBody> {
     let key = key::JoinToken { hash: enrol.token };
-    let Some(mut token) = view.read(key.clone())? else { return refuse_token() };
+    let Some(mut token) = view.read(key.clone())? else { return reject_token() };
     if let Some(node) = view.state.find_enrolled_node(&token, &enrol.node.public_key)? {
         return Ok(ReplyBody::NodeEnrolled { node });
     }
     if !token.is_usable(view.time) {
-        return refuse_token();
+        return reject_token();
     }
     check_node_matches_token(&token, &enrol.node)?;
     if registry::is_id_taken(view, enrol.node.id) {
-        return refuse(Reason::JoiningIdTaken { node: enrol.node.id });
+        return reject(Reason::JoiningIdTaken { node: enrol.node.id });
     }
     nodes::register(view, &enrol.node)?;
     if let Some(domains) = view.read(key::JoinTokenDomains { token: token.token_id })? {
@@ -118,13 +118,13 @@ pub(super) fn enrol(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<ReplyBody
 }
 
 /// The answer for every invalid token, whether it is unknown, used up, expired or revoked. A stranger learns nothing from it.
-fn refuse_token<T>() -> Verdict<T> {
-    refuse(Reason::JoinTokenInvalid)
+fn reject_token<T>() -> Verdict<T> {
+    reject(Reason::JoinTokenInvalid)
 }
 
 fn check_node_matches_token(token: &JoinTokenRecord, node: &NewNode) -> Verdict<()> {
     if node.role != token.role || token.name.as_ref().is_some_and(|name| *name != node.name) || node.labels != token.labels {
-        return refuse(Reason::NodeDiffersFromToken);
+        return reject(Reason::NodeDiffersFromToken);
     }
     Ok(())
 }
@@ -133,7 +133,7 @@ fn check_node_matches_token(token: &JoinTokenRecord, node: &NewNode) -> Verdict<
 pub(super) fn hand_over_keys(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<()> {
     let (node, role) = (enrol.node.id, enrol.node.role);
     if role == NodeRole::Relay && !enrol.envelopes.is_empty() {
-        return refuse(Reason::RelayWithEnvelope);
+        return reject(Reason::RelayWithEnvelope);
     }
     for one in &enrol.envelopes {
         let epoch = view.read(key::KekEpoch { domain: one.domain.clone(), epoch: one.epoch })?;
@@ -146,13 +146,13 @@ pub(super) fn hand_over_keys(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<
         (NodeRole::Control, Some(share), Some(set)) => {
             authorities::check_number(view, share.number)?;
             if set.keys.iter().all(|member| member.node != node) {
-                return refuse(Reason::ControlNodeNotSigner);
+                return reject(Reason::ControlNodeNotSigner);
             }
             nodes::set_signers(view, set)?;
             share_authority(view, node, &share.envelope)
         }
         (NodeRole::Edge | NodeRole::Relay, None, None) => Ok(()),
-        _ => refuse(Reason::KeysDoNotFitRole),
+        _ => reject(Reason::KeysDoNotFitRole),
     }
 }
 
@@ -179,7 +179,7 @@ pub(super) fn put_authority(view: &mut View<'_>, mut authority: AuthorityRecord)
     let fits = |bytes: &[u8]| !bytes.is_empty() && bytes.len() <= WRAP_BYTES_MAX;
     let distinct = authority.envelopes.is_sorted_by(|(one, _), (next, _)| one < next);
     if !fits(&authority.certificate) || !authority.envelopes.iter().all(|(_, envelope)| fits(&envelope.bytes)) || !distinct {
-        return refuse(Reason::AuthorityMalformed { max_bytes: WRAP_BYTES_MAX });
+        return reject(Reason::AuthorityMalformed { max_bytes: WRAP_BYTES_MAX });
     }
     view.put(key::Authority, &authority);
     Ok(())

@@ -5,7 +5,7 @@ use types::{AccountId, ConsumerRef, FeatureLevel, PrincipalName};
 use super::{Halt, Identity, View, identity_entry, operators};
 use crate::{
     AccountEdit, AuditDetail, AuditEntry, AuditOutcome, AuditPrincipal, AuditRights, AuditTarget, Command, CommandBody, CommandKind, Grant,
-    GrantScope, MemberRef, Modifier, NewEpoch, NodePublicKeys, Origin, Permission, Principal, Refusal, Reply, ReplyBody, RotatorStep,
+    GrantScope, MemberRef, Modifier, NewEpoch, NodePublicKeys, Origin, Permission, Principal, Rejection, Reply, ReplyBody, RotatorStep,
     TokenHolder, key,
     limits::{DOMAINS_MAX, GRANTS_MAX, REACH_MAX},
     record::{AuditHeadRecord, BoundTo, OperatorTokenRecord, RuleResult},
@@ -27,7 +27,7 @@ pub(super) fn append_audit_entry(
     view: &mut View<'_>,
     identity: Option<&Identity>,
     command: &Command,
-    result: &Result<Reply, Refusal>,
+    result: &Result<Reply, Rejection>,
 ) -> Result<Option<AuditEntry>, Halt> {
     if matches!(
         (&command.body, result),
@@ -118,7 +118,7 @@ pub(super) fn append_audit_entry(
                 AuditOutcome::Noted { position: reply.position, notes: notes.clone() }
             }
             Ok(reply) => AuditOutcome::Done { position: reply.position },
-            Err(refusal) => AuditOutcome::Refused(refusal.clone()),
+            Err(rejection) => AuditOutcome::Rejected(rejection.clone()),
         },
         request: command.request.map(|request| request.id),
         origin: Origin { peer: truncate_text(&command.origin.peer), request: truncate_text(&command.origin.request) },
@@ -128,7 +128,7 @@ pub(super) fn append_audit_entry(
     Ok(Some(entry))
 }
 
-/// Names the caller, even if the gate has refused it: an expired token still has a known owner.
+/// Names the caller, even if the gate has rejected it: an expired token still has a known owner.
 fn describe_caller(view: &View<'_>, identity: Option<&Identity>, command: &Command) -> Result<AuditPrincipal, Halt> {
     if matches!(command.body, CommandBody::RecoverAccess { .. }) {
         return Ok(AuditPrincipal::RecoveryKey);
@@ -236,7 +236,7 @@ impl AffectedRights {
     }
 }
 
-/// Limits the size of an entry, because a refused command may list more than anybody can have.
+/// Limits the size of an entry, because a rejected command may list more than anybody can have.
 fn copy_at_most<T: Clone>(all: &[T], most: usize) -> Vec<T> {
     all.iter().take(most).cloned().collect()
 }

@@ -3,7 +3,7 @@
 
 use types::{AccountId, BindingName, ConsumerRef, NodeId, TokenId, UnixMillis, mutation, mutation::Mutation};
 
-use super::{Stop, Verdict, View, logins, operators, refuse};
+use super::{Stop, Verdict, View, logins, operators, reject};
 use crate::{
     Command, CommandBody, CommandKind, GrantScope, Modifier, Operator, Principal, Reason, RecordError, Right, State, TokenHolder, key,
     record::RequestOwner,
@@ -33,10 +33,10 @@ pub(super) fn identify_caller(view: &View<'_>, command: &Command) -> Verdict<Ide
     let (needed, level) = (command.level.max(command.body.kind().level()), view.state.feature_level()?);
     let needed = if command.modifiers.is_empty() { needed } else { needed.max(Modifier::LEVEL) };
     if needed > level {
-        return refuse(Reason::CommandNeedsLevel { command: command.body.kind().name(), needed, level });
+        return reject(Reason::CommandNeedsLevel { command: command.body.kind().name(), needed, level });
     }
     match identify_principal(view.state, command.principal, view.time) {
-        Err(Stop::Refused(_)) if mutation::is_on(Mutation::StaleGrantAccepted) => Ok(Identity::System),
+        Err(Stop::Rejected(_)) if mutation::is_on(Mutation::StaleGrantAccepted) => Ok(Identity::System),
         identified => identified,
     }
 }
@@ -46,13 +46,13 @@ pub(super) fn identify_principal(state: &State, principal: Principal, now: UnixM
         Principal::System => Ok(Identity::System),
         Principal::Node { node } => match state.node(node)? {
             Some(record) if record.is_active_control() => Ok(Identity::Node(node)),
-            Some(_) => refuse(Reason::CallerNoControlNode { node }),
-            None => refuse(Reason::CallerNotRegistered { node }),
+            Some(_) => reject(Reason::CallerNoControlNode { node }),
+            None => reject(Reason::CallerNotRegistered { node }),
         },
         Principal::Operator { token } => match state.operator(token)? {
             Some(operator) if operator.token.expires.is_none_or(|expires| now < expires) => Ok(Identity::Operator(Box::new(operator))),
-            Some(operator) => refuse(Reason::TokenExpired { token: operator.token.token_id }),
-            None => refuse(Reason::TokenUnknown),
+            Some(operator) => reject(Reason::TokenExpired { token: operator.token.token_id }),
+            None => reject(Reason::TokenUnknown),
         },
     }
 }
@@ -62,9 +62,9 @@ pub(super) fn identify_principal(state: &State, principal: Principal, now: UnixM
 pub(super) fn permit(identity: &Identity, right: Right, target: GrantScope) -> Verdict<()> {
     match identity {
         Identity::System if right == Right::Housekeep => Ok(()),
-        Identity::System => refuse(Reason::BootstrapOnlyFounds),
+        Identity::System => reject(Reason::BootstrapOnlyFounds),
         Identity::Node(_) if right.open_to_nodes() => Ok(()),
-        Identity::Node(node) => refuse(Reason::NotOpenToNodes { node: *node, operation: right.name() }),
+        Identity::Node(node) => reject(Reason::NotOpenToNodes { node: *node, operation: right.name() }),
         Identity::Operator(operator) => {
             let (rights, name) = (&operator.rights, &operator.token.name);
             if rights.allows(right, target) {
@@ -72,18 +72,18 @@ pub(super) fn permit(identity: &Identity, right: Right, target: GrantScope) -> V
             }
             match target {
                 GrantScope::Account(account) if rights.grants().iter().all(|grant| !reaches_into(grant.scope, target)) => {
-                    refuse(Reason::NoAccount { account })
+                    reject(Reason::NoAccount { account })
                 }
                 GrantScope::Store(_, store) if rights.grants().iter().all(|grant| !grant.scope.covers(target)) => {
-                    refuse(Reason::NoStore { store })
+                    reject(Reason::NoStore { store })
                 }
-                _ if right.roles().is_empty() => refuse(Reason::OnlyForNodes { principal: name.clone(), operation: right.name() }),
-                _ if rights.has_role(right, target) => refuse(Reason::TokenOnlyReads {
+                _ if right.roles().is_empty() => reject(Reason::OnlyForNodes { principal: name.clone(), operation: right.name() }),
+                _ if rights.has_role(right, target) => reject(Reason::TokenOnlyReads {
                     principal: name.clone(),
                     operation: right.name(),
                     permission: right.permission().name(),
                 }),
-                _ => refuse(Reason::RoleMissing { principal: name.clone(), operation: right.name() }),
+                _ => reject(Reason::RoleMissing { principal: name.clone(), operation: right.name() }),
             }
         }
     }
@@ -99,7 +99,7 @@ pub(super) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBo
     let permitted = list_needs(view, body)?.into_iter().try_for_each(|(right, target)| permit(identity, right, target));
     match (body, permitted) {
         (CommandBody::InitCluster(_), _) if matches!(identity, Identity::System) => Ok(()),
-        (CommandBody::InitCluster(_), _) => refuse(Reason::OnlyBootstrapFounds),
+        (CommandBody::InitCluster(_), _) => reject(Reason::OnlyBootstrapFounds),
         // A control node with `join.voter` records its own admission.
         (CommandBody::NoteMembership(note), _)
             if matches!(identity, Identity::Node(node) if note.node == Some(*node)) && view.state.feature_level()?.get() >= 9 =>
@@ -109,7 +109,7 @@ pub(super) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBo
         // A token beyond the caller's reach is answered like one that does not exist.
         (
             CommandBody::RevokeOperatorToken { token } | CommandBody::RollOperatorToken { replaces: token, .. },
-            Err(Stop::Refused(refusal)),
+            Err(Stop::Rejected(rejection)),
         ) => match view.state.operator_by_id(*token)? {
             Some(_)
                 if body.kind() == CommandKind::RevokeOperatorToken && is_joined_login_of(view, identity, body.kind().right(), *token)? =>
@@ -117,8 +117,8 @@ pub(super) fn permit_body(view: &View<'_>, identity: &Identity, body: &CommandBo
                 Ok(())
             }
             // The caller can list this token, so say what is missing: the permission to change it.
-            Some(_) if may_list(view, identity, *token)? => refuse(refusal),
-            _ => operators::refuse_unknown_token(*token),
+            Some(_) if may_list(view, identity, *token)? => reject(rejection),
+            _ => operators::reject_unknown_token(*token),
         },
         (_, Ok(())) if let Identity::Operator(caller) = identity => logins::check_new_token(view, caller.token.token_id, body),
         (_, permitted) => permitted,
@@ -133,7 +133,7 @@ fn list_needs(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<(Right, GrantS
     Ok(match body {
         CommandBody::UploadWorker { account, content, .. } => own.chain(content.bound_stores().map(bind_in(*account))).collect(),
         CommandBody::ChangeWorker { account, worker, upload } => {
-            // If the version cannot be built, the handler refuses the command.
+            // If the version cannot be built, the handler rejects the command.
             let newest = view.state.newest_worker_version(*account, worker)?;
             let content = upload.build_on(newest.as_ref().map(|(_, newest)| &newest.content));
             let stores = content.iter().flat_map(|content| content.bound_stores());
@@ -149,7 +149,7 @@ fn list_needs(view: &View<'_>, body: &CommandBody) -> Verdict<Vec<(Right, GrantS
             }
             own.chain(stores.into_iter().map(bind_in(*account))).collect()
         }
-        // The domain decides which edges get the values, so a tenant cannot choose it. Its refusal is the same for every name.
+        // The domain decides which edges get the values, so a tenant cannot choose it. Its rejection is the same for every name.
         CommandBody::CreateStoreInDomain { account, domain, .. } if *domain != view.state.default_domain(*account)? => {
             own.chain([(Right::ManageDomains, GrantScope::Cluster)]).collect()
         }

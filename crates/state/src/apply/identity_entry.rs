@@ -57,7 +57,7 @@ fn describe_issuer(issuer: &IssuerName, claims: Vec<(String, String)>) -> AuditD
     AuditDetail { identity: Some(AuditIdentity { issuer: issuer.clone(), rule: None, claims }), ..AuditDetail::default() }
 }
 
-/// Limits the size of the entry, because a refused rule may have more and longer claims than any rule can.
+/// Limits the size of the entry, because a rejected rule may have more and longer claims than any rule can.
 fn describe_rule(rule: &RuleRef, claims: &Claims) -> AuditDetail {
     let cut = |text: &str| text[..text.floor_char_boundary(CLAIM_BYTES_MAX)].to_owned();
     let claims = claims.iter().take(CLAIMS_MAX).map(|(pointer, value)| (cut(name_claim(pointer)), cut(value))).collect();

@@ -2,7 +2,7 @@
 
 use types::{DekId, IssuerName};
 
-use super::{Verdict, View, deks, refuse};
+use super::{Verdict, View, deks, reject};
 use crate::{
     IssuerEdit, Reason, RecordError, ReplyBody, State, key,
     record::{ClientSecret, IssuerOptions, Preset},
@@ -21,8 +21,8 @@ pub(super) fn edit(view: &mut View<'_>, issuer: &IssuerName, edits: &[IssuerEdit
     for edit in edits.iter().cloned() {
         match edit {
             IssuerEdit::IdentifyingClaims(claims) if settings.preset == Preset::Generic => options.identifying_claims = claims,
-            IssuerEdit::IdentifyingClaims(_) => return refuse(Reason::PresetHasOwnClaims { preset: settings.preset.name() }),
-            _ if settings.client_id.is_none() => return refuse(Reason::IssuerNotForPeople { issuer: issuer.clone() }),
+            IssuerEdit::IdentifyingClaims(_) => return reject(Reason::PresetHasOwnClaims { preset: settings.preset.name() }),
+            _ if settings.client_id.is_none() => return reject(Reason::IssuerNotForPeople { issuer: issuer.clone() }),
             IssuerEdit::ClientSecret(new) => {
                 deks::replace_wrap(view, options.client_secret.as_ref().map(|old| &old.wrap), new.as_ref().map(|new| &new.wrap))?;
                 options.client_secret = new;
@@ -39,7 +39,7 @@ pub(super) fn edit(view: &mut View<'_>, issuer: &IssuerName, edits: &[IssuerEdit
 
 pub(super) fn reseal(view: &mut View<'_>, issuer: &IssuerName, replaces: DekId, secret: &ClientSecret) -> Verdict<ReplyBody> {
     if view.state.issuer_options(issuer)?.client_secret.is_none_or(|old| old.dek != replaces) {
-        return refuse(Reason::IssuerChanged { issuer: issuer.clone() });
+        return reject(Reason::IssuerChanged { issuer: issuer.clone() });
     }
     edit(view, issuer, &[IssuerEdit::ClientSecret(Some(secret.clone()))])
 }

@@ -7,7 +7,7 @@
 
 use types::{IssuerName, UnixMillis, to_millis};
 
-use super::{Halt, Verdict, View, domains, issuer_options, refuse, rule_claims};
+use super::{Halt, Verdict, View, domains, issuer_options, reject, rule_claims};
 use crate::{
     IssuerEdit, Keyspace, Modifier, Prefix, Reason, ReplyBody, RuleRef, key,
     limits::{ISSUERS_MAX, LOGIN_AGE_MAX, LOGINS_MAX, RULES_MAX},
@@ -27,13 +27,13 @@ pub(super) fn put(
     };
     let all = view.state.issuers()?;
     match view.read(key::Issuer { issuer: issuer.clone() })? {
-        Some(_) if !replace => return refuse(Reason::IssuerExists { issuer: issuer.clone() }),
+        Some(_) if !replace => return reject(Reason::IssuerExists { issuer: issuer.clone() }),
         // The rules were written for the claims of the former one.
         Some(old) if !is_same_use(&old.settings) => {
-            return refuse(Reason::IssuerDiffers { issuer: issuer.clone() });
+            return reject(Reason::IssuerDiffers { issuer: issuer.clone() });
         }
         Some(old) if old.settings.preset != settings.preset => rule_claims::check_existing(view, issuer, settings.preset)?,
-        None if all.len() >= ISSUERS_MAX => return refuse(Reason::TooManyIssuers { max: ISSUERS_MAX }),
+        None if all.len() >= ISSUERS_MAX => return reject(Reason::TooManyIssuers { max: ISSUERS_MAX }),
         _ => {}
     }
     // A token finds only one of two twins. So the holders of one would be judged by the rules of the other.
@@ -42,7 +42,7 @@ pub(super) fn put(
             && other.published.keys.iter().any(|theirs| published.keys.iter().any(|ours| ours.public == theirs.public))
     };
     if let Some((issuer, _)) = all.into_iter().find(|(name, other)| name != issuer && is_twin(other)) {
-        return refuse(Reason::IssuerHasTwin { issuer });
+        return reject(Reason::IssuerHasTwin { issuer });
     }
     let reply = write_issuer(view, issuer, settings, published);
     // These could widen somebody's access, so an issuer from an earlier level gets them only on request.
@@ -66,7 +66,7 @@ fn write_issuer(view: &mut View<'_>, issuer: &IssuerName, settings: &IssuerSetti
 pub(super) fn note_keys(view: &mut View<'_>, issuer: &IssuerName, published: &IssuerKeys, modified: UnixMillis) -> Verdict<ReplyBody> {
     let record = find_issuer(view, issuer)?;
     if record.modified != modified {
-        return refuse(Reason::IssuerChanged { issuer: issuer.clone() });
+        return reject(Reason::IssuerChanged { issuer: issuer.clone() });
     }
     Ok(write_issuer(view, issuer, &record.settings, published))
 }
@@ -84,14 +84,14 @@ pub(super) fn create_rule(view: &mut View<'_>, rule: &RuleRef, claims: &Claims, 
     let settings = find_issuer(view, &rule.issuer)?.settings;
     rule_claims::check(view, &rule.issuer, &settings, claims)?;
     if settings.client_id.is_some() && matches!(result, RuleResult::Consumer(_)) && view.level()? >= Modifier::LEVEL {
-        return refuse(Reason::RuleNeedsMember { issuer: rule.issuer.clone() });
+        return reject(Reason::RuleNeedsMember { issuer: rule.issuer.clone() });
     }
     check_result(view, settings.preset, result)?;
     if view.has(key::Rule { rule: rule.clone() }) {
-        return refuse(Reason::RuleExists { rule: rule.clone() });
+        return reject(Reason::RuleExists { rule: rule.clone() });
     }
     if view.state.keys(&Prefix::keyspace(Keyspace::Rule)).count() >= RULES_MAX {
-        return refuse(Reason::TooManyRules { max: RULES_MAX });
+        return reject(Reason::TooManyRules { max: RULES_MAX });
     }
     let record = RuleRecord { claims: claims.clone(), result: result.clone(), made: view.index, created: view.time };
     view.put(key::Rule { rule: rule.clone() }, &record);
@@ -107,15 +107,15 @@ fn check_result(view: &View<'_>, preset: Preset, result: &RuleResult) -> Verdict
         RuleResult::Login(LoginTerms { member, lifetime_ms, logins_max, logins_per_minute }) => {
             let is_count = |count: &u32| (1..=LOGINS_MAX).contains(count);
             if !(1000..=to_millis(LOGIN_AGE_MAX)).contains(lifetime_ms) || !is_count(logins_max) || !is_count(logins_per_minute) {
-                return refuse(Reason::LoginTermsInvalid { max_hours: LOGIN_AGE_MAX.as_secs() / 3600, max: LOGINS_MAX });
+                return reject(Reason::LoginTermsInvalid { max_hours: LOGIN_AGE_MAX.as_secs() / 3600, max: LOGINS_MAX });
             }
             view.require(key::Member { member: member.clone() }, || Reason::NoMember { member: member.name.clone() }).map(drop)
         }
         RuleResult::Consumer(consumer) => {
             view.require(key::Consumer { consumer: consumer.clone() }, || Reason::NoConsumer { consumer: consumer.clone() }).map(drop)
         }
-        RuleResult::Edge(_) if preset != Preset::Kubernetes => refuse(Reason::AdmissionNeedsKubernetes),
-        RuleResult::Edge(held) if held.is_empty() => refuse(Reason::NoDomainNamed),
+        RuleResult::Edge(_) if preset != Preset::Kubernetes => reject(Reason::AdmissionNeedsKubernetes),
+        RuleResult::Edge(held) if held.is_empty() => reject(Reason::NoDomainNamed),
         RuleResult::Edge(held) => held.iter().try_for_each(|domain| domains::check_exists(view, domain)),
     }
 }

@@ -2,7 +2,7 @@
 
 use types::{KekEpoch, KeyDomain};
 
-use super::{Verdict, View, deks, departures, domains, refuse, registry, rotation};
+use super::{Verdict, View, deks, departures, domains, reject, registry, rotation};
 use crate::{
     EnvelopeHolder, KekStep, Keyspace, NewEpoch, Prefix, Reason, ReplyBody, key,
     limits::{DESTROYED_EPOCHS_KEPT, ENVELOPES_MAX, ITEMS_MAX, OPEN_EPOCHS_MAX, WRAP_BYTES_MAX},
@@ -27,7 +27,7 @@ pub(super) fn step_epoch(view: &mut View<'_>, domain: &KeyDomain, epoch: KekEpoc
             if view.level()? >= rotation::LEVEL {
                 // A revocation has come in between, and the revoked node may have this epoch.
                 if view.state.active_kek_epoch(domain)?.is_some_and(|active| active.n > epoch) {
-                    return refuse(Reason::EpochOvertaken { epoch, domain: domain.clone() });
+                    return reject(Reason::EpochOvertaken { epoch, domain: domain.clone() });
                 }
                 // Whoever has the old KEK has the data keys too, however they are wrapped from now on.
                 deks::begin_era(view)?;
@@ -56,13 +56,13 @@ pub(super) fn announce(view: &mut View<'_>, new: &NewEpoch, state: KekState) -> 
     let next = newest.map_or(Some(KekEpoch::new(1)), KekEpoch::next);
     if Some(new.epoch) != next {
         let newest = newest.map_or("none".to_owned(), |newest| newest.to_string());
-        return refuse(Reason::EpochNotNext { epoch: new.epoch, domain: new.domain.clone(), newest });
+        return reject(Reason::EpochNotNext { epoch: new.epoch, domain: new.domain.clone(), newest });
     }
     if let (Some(pending), KekState::Announced) = (pending, state) {
-        return refuse(Reason::EpochAnnounced { epoch: pending, domain: new.domain.clone() });
+        return reject(Reason::EpochAnnounced { epoch: pending, domain: new.domain.clone() });
     }
     if count_open_epochs(view)? >= OPEN_EPOCHS_MAX {
-        return refuse(Reason::TooManyEpochs { max: OPEN_EPOCHS_MAX });
+        return reject(Reason::TooManyEpochs { max: OPEN_EPOCHS_MAX });
     }
     put_envelopes(view, &new.domain, new.epoch, &new.envelopes)?;
     let created = view.time;
@@ -103,7 +103,7 @@ fn destroy(view: &mut View<'_>, domain: &KeyDomain, epoch: KekEpoch) -> Verdict<
     let record = find_epoch(view, domain, epoch, states)?;
     let uses = view.read(key::EpochUses { domain: domain.clone(), epoch })?.unwrap_or(0_u64);
     if uses > 0 {
-        return refuse(Reason::EpochInUse { epoch, domain: domain.clone(), count: uses });
+        return reject(Reason::EpochInUse { epoch, domain: domain.clone(), count: uses });
     }
     let most = if is_paced { ENVELOPES_MAX } else { usize::MAX };
     view.state.keys(&Prefix::envelopes(domain, epoch)).take(most).for_each(|key| view.delete(key));
@@ -138,9 +138,9 @@ fn find_epoch(view: &View<'_>, domain: &KeyDomain, epoch: KekEpoch, states: &[Ke
     match view.read(key::KekEpoch { domain: domain.clone(), epoch })? {
         Some(record) if states.contains(&record.state) => Ok(record),
         Some(record) => {
-            refuse(Reason::EpochInOtherState { epoch, domain: domain.clone(), state: format!("{:?}", record.state).to_lowercase() })
+            reject(Reason::EpochInOtherState { epoch, domain: domain.clone(), state: format!("{:?}", record.state).to_lowercase() })
         }
-        None => refuse(Reason::NoEpoch { domain: domain.clone(), epoch }),
+        None => reject(Reason::NoEpoch { domain: domain.clone(), epoch }),
     }
 }
 
@@ -151,15 +151,15 @@ pub(super) fn put_envelopes(
     envelopes: &[(EnvelopeHolder, EnvelopeRecord)],
 ) -> Verdict<()> {
     if envelopes.len() > ENVELOPES_MAX {
-        return refuse(Reason::TooManyEnvelopes { count: envelopes.len(), max: ENVELOPES_MAX });
+        return reject(Reason::TooManyEnvelopes { count: envelopes.len(), max: ENVELOPES_MAX });
     }
     for (recipient, envelope) in envelopes {
         if envelope.bytes.is_empty() || envelope.bytes.len() > WRAP_BYTES_MAX {
-            return refuse(Reason::EnvelopeLength { bytes: envelope.bytes.len(), max: WRAP_BYTES_MAX });
+            return reject(Reason::EnvelopeLength { bytes: envelope.bytes.len(), max: WRAP_BYTES_MAX });
         }
         match recipient {
             EnvelopeHolder::Node(node) => check_key_holder(view, *node, domain)?,
-            // The command was made before the retirement. Do not refuse it: it may be a revocation.
+            // The command was made before the retirement. Do not reject it: it may be a revocation.
             EnvelopeHolder::Root(_) if view.has(key::RootKeyRetired) => continue,
             EnvelopeHolder::Root(_) | EnvelopeHolder::Recovery => {}
         }
@@ -173,11 +173,11 @@ pub(super) fn put_envelopes(
 fn check_key_holder(view: &View<'_>, node: types::NodeId, domain: &KeyDomain) -> Verdict<()> {
     let role = match view.read(key::Node { node })? {
         Some(record) if record.revoked.is_none() && record.role != NodeRole::Relay => record.role,
-        _ => return refuse(Reason::NodeMayHoldNoKey { node }),
+        _ => return reject(Reason::NodeMayHoldNoKey { node }),
     };
     let is_named = view.read(key::NodeDomains { node })?.map_or(domain.is_global(), |named| named.contains(domain));
     if role == NodeRole::Edge && !is_named && view.level()? >= domains::LEVEL {
-        return refuse(Reason::NodeOutsideDomain { node, domain: domain.clone() });
+        return reject(Reason::NodeOutsideDomain { node, domain: domain.clone() });
     }
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use types::{AccountId, FeatureLevel};
 
-use super::{Halt, Verdict, View, domains, operators, refuse, stores};
+use super::{Halt, Verdict, View, domains, operators, reject, stores};
 use crate::{
     AccountEdit, LimitsEdit, Reason, ReplyBody, key,
     limits::{UNDELETE_BYTES_MAX, UNDELETE_SECRETS_MAX, UNDELETE_WINDOW_MAX, WORKER_VERSION_BYTES_MAX, WORKER_VERSIONS_MAX},
@@ -21,9 +21,9 @@ pub(super) fn change_account(view: &mut View<'_>, account: AccountId, edits: &[A
     for edit in edits {
         match *edit {
             AccountEdit::WorkerVersionBytes(bytes @ ..=WORKER_VERSION_BYTES_MAX) => workers.version_bytes = bytes,
-            AccountEdit::WorkerVersionBytes(_) => return refuse(Reason::VersionLimitTooLarge { max: WORKER_VERSION_BYTES_MAX }),
+            AccountEdit::WorkerVersionBytes(_) => return reject(Reason::VersionLimitTooLarge { max: WORKER_VERSION_BYTES_MAX }),
             AccountEdit::WorkerVersions(versions @ 2..=WORKER_VERSIONS_MAX) => workers.versions = versions,
-            AccountEdit::WorkerVersions(_) => return refuse(Reason::KeptVersionCount { max: WORKER_VERSIONS_MAX }),
+            AccountEdit::WorkerVersions(_) => return reject(Reason::KeptVersionCount { max: WORKER_VERSIONS_MAX }),
             AccountEdit::ScriptBytes(bytes) => view.put(key::ScriptQuota { account }, &bytes),
             AccountEdit::DefaultDomain(ref domain) => domains::assign(view, key::AccountDomain { account }, domain)?,
         }
@@ -39,18 +39,18 @@ pub(super) fn edit(view: &mut View<'_>, account: Option<AccountId>, edit: &Limit
     match account {
         Some(account) => drop(view.account(account)?),
         None if of_quota => {
-            return refuse(Reason::QuotaNeedsAccount);
+            return reject(Reason::QuotaNeedsAccount);
         }
         None => {}
     }
     if !of_quota && !more {
-        return refuse(Reason::NoLimitNamed);
+        return reject(Reason::NoLimitNamed);
     }
     if undelete_window_ms.is_some_and(|window| u128::from(window) > UNDELETE_WINDOW_MAX.as_millis()) {
-        return refuse(Reason::UndeleteWindowTooLong { max_days: UNDELETE_WINDOW_MAX.as_secs() / 86_400 });
+        return reject(Reason::UndeleteWindowTooLong { max_days: UNDELETE_WINDOW_MAX.as_secs() / 86_400 });
     }
     if undelete_secrets.is_some_and(|most| most > UNDELETE_SECRETS_MAX) || undelete_bytes.is_some_and(|most| most > UNDELETE_BYTES_MAX) {
-        return refuse(Reason::UndeleteLimitTooLarge { max_secrets: UNDELETE_SECRETS_MAX, max_bytes: UNDELETE_BYTES_MAX });
+        return reject(Reason::UndeleteLimitTooLarge { max_secrets: UNDELETE_SECRETS_MAX, max_bytes: UNDELETE_BYTES_MAX });
     }
     if let (Some(account), true) = (account, of_quota) {
         stores::edit_quota(view, account, edit)?;
@@ -84,7 +84,7 @@ pub(super) fn reserve_token(view: &mut View<'_>, account: Option<AccountId>) -> 
     }
     let mut held = holdings(view, account)?;
     if held.tokens >= most {
-        return refuse(Reason::TokenQuotaReached { count: held.tokens, max: most });
+        return reject(Reason::TokenQuotaReached { count: held.tokens, max: most });
     }
     held.tokens += 1;
     view.put(key::Holdings { account: Some(account) }, &held);

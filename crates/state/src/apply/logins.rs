@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use types::{TokenId, UnixMillis};
 
-use super::{Halt, Verdict, View, refuse};
+use super::{Halt, Verdict, View, reject};
 use crate::{
     CommandBody, Keyspace, Modifier, NewLogin, Permission, Prefix, Reason, ReplyBody, RuleMatch, RuleRef, key,
     limits::LOGINS_SWEPT_MAX,
@@ -23,10 +23,10 @@ pub(super) fn create(view: &mut View<'_>, login: &NewLogin) -> Verdict<ReplyBody
     let (rule, token, hash) = (&login.matched.rule, login.token, login.hash);
     let terms = match find_result(view, &login.matched)? {
         RuleResult::Login(terms) if terms.member == login.member => terms,
-        _ => return refuse(Reason::NoRule { rule: rule.clone() }),
+        _ => return reject(Reason::NoRule { rule: rule.clone() }),
     };
     if view.has(key::OperatorToken { hash }) || view.has(key::OperatorTokenId { token }) {
-        return refuse(Reason::TokenExists { token });
+        return reject(Reason::TokenExists { token });
     }
     count_login(view, rule, &terms)?;
     let (mut joined, mut lifetime_ms) = (JoinedRules::default(), terms.lifetime_ms);
@@ -56,7 +56,7 @@ pub(super) fn create(view: &mut View<'_>, login: &NewLogin) -> Verdict<ReplyBody
 pub(super) fn find_result(view: &View<'_>, matched: &RuleMatch) -> Verdict<RuleResult> {
     match view.read(key::Rule { rule: matched.rule.clone() })? {
         Some(record) if record.made == matched.made => Ok(record.result),
-        _ => refuse(Reason::NoRule { rule: matched.rule.clone() }),
+        _ => reject(Reason::NoRule { rule: matched.rule.clone() }),
     }
 }
 
@@ -68,10 +68,10 @@ fn count_login(view: &mut View<'_>, rule: &RuleRef, terms: &LoginTerms) -> Verdi
         (logins.minute_began, logins.in_minute) = (view.time, 0);
     }
     if logins.held >= terms.logins_max {
-        return refuse(Reason::TooManyLogins { rule: rule.clone(), max: terms.logins_max });
+        return reject(Reason::TooManyLogins { rule: rule.clone(), max: terms.logins_max });
     }
     if logins.in_minute >= terms.logins_per_minute {
-        return refuse(Reason::LoginsTooFast { rule: rule.clone(), max: terms.logins_per_minute });
+        return reject(Reason::LoginsTooFast { rule: rule.clone(), max: terms.logins_per_minute });
     }
     view.put(key, &RuleLoginsRecord { held: logins.held + 1, in_minute: logins.in_minute + 1, ..logins });
     Ok(())
@@ -106,21 +106,21 @@ pub(super) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
     expired.try_for_each(|key| remove(view, key.token).map(drop))
 }
 
-/// Refuses a command by which a login would make a token that outlives it. It may make no operator's token at all, because even a short-lived
+/// Rejects a command by which a login would make a token that outlives it. It may make no operator's token at all, because even a short-lived
 /// one could make the next. So could an issuer, a rule or a control node.
 pub(super) fn check_new_token(view: &View<'_>, caller: TokenId, body: &CommandBody) -> Verdict<()> {
-    let refuse_login = |reason: Reason| if view.has(key::Login { token: caller }) { refuse(reason) } else { Ok(()) };
+    let reject_login = |reason: Reason| if view.has(key::Login { token: caller }) { reject(reason) } else { Ok(()) };
     let expires: Option<UnixMillis> = match body {
         CommandBody::CreateOperatorToken { .. } | CommandBody::CreateToken { .. } | CommandBody::RollOperatorToken { .. } => {
-            return refuse_login(Reason::LoginMakesNoToken);
+            return reject_login(Reason::LoginMakesNoToken);
         }
         CommandBody::PutIssuer { .. } | CommandBody::EditIssuer { .. } | CommandBody::CreateRule { .. } => {
-            return refuse_login(Reason::LoginMakesNoRule);
+            return reject_login(Reason::LoginMakesNoRule);
         }
         CommandBody::CreateJoinToken { token, .. } | CommandBody::CreateJoinTokenForDomains { token, .. }
             if token.role == NodeRole::Control =>
         {
-            return refuse_login(Reason::LoginAdmitsNoControlNode);
+            return reject_login(Reason::LoginAdmitsNoControlNode);
         }
         CommandBody::CreateConsumerToken { expires, .. }
         | CommandBody::RollConsumerToken { expires, .. }
@@ -131,7 +131,7 @@ pub(super) fn check_new_token(view: &View<'_>, caller: TokenId, body: &CommandBo
     match view.read(key::Login { token: caller })? {
         Some(login) if expires.is_none_or(|expires| expires > login.expires) => {
             let (seconds, is_grant) = (login.expires.since(view.time).as_secs(), matches!(body, CommandBody::CreateReadGrant { .. }));
-            refuse(if is_grant { Reason::GrantOutlivesLogin { seconds } } else { Reason::TokenOutlivesLogin { seconds } })
+            reject(if is_grant { Reason::GrantOutlivesLogin { seconds } } else { Reason::TokenOutlivesLogin { seconds } })
         }
         _ => Ok(()),
     }

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use types::{IssuerName, PrincipalName, TokenId};
 
-use super::{Identity, Verdict, View, logins, read_grants, refuse, sessions};
+use super::{Identity, Verdict, View, logins, read_grants, reject, sessions};
 use crate::{Keyspace, Prefix, Reason, ReplyBody, key};
 
 pub(super) fn revoke_own(view: &mut View<'_>, identity: &Identity) -> Verdict<ReplyBody> {
     match identity {
         Identity::Operator(caller) if view.state.is_login(caller.token.token_id)? => revoke(view, [caller.token.token_id]),
-        _ => refuse(Reason::TokenIsNoLogin),
+        _ => reject(Reason::TokenIsNoLogin),
     }
 }
 
@@ -30,7 +30,7 @@ pub(super) fn revoke_person(view: &mut View<'_>, user: &PrincipalName) -> Verdic
         logins.push((token, person));
     }
     if meant.is_empty() {
-        return refuse(Reason::NoLogins);
+        return reject(Reason::NoLogins);
     }
     revoke(view, logins.into_iter().filter(|(_, person)| meant.contains(person)).map(|(token, _)| token))
 }

@@ -3,7 +3,7 @@
 //! All roles of a member lie within its home. So whoever administers the home can give away nothing beyond it. A member's tokens
 //! have the roles that it has at the moment of use, so a change of a role changes only one record.
 
-use super::{Verdict, View, issuers, operators, refuse};
+use super::{Verdict, View, issuers, operators, reject};
 use crate::{
     Grant, GrantScope, MemberRef, Reason, ReplyBody, key,
     limits::{GRANTS_MAX, MEMBERS_MAX},
@@ -14,7 +14,7 @@ pub(super) fn create(view: &mut View<'_>, member: &MemberRef, grants: &[Grant]) 
     operators::check_scope_exists(view, member.home())?;
     let key = key::Member { member: member.clone() };
     if view.has(key.clone()) {
-        return refuse(Reason::MemberExists { member: member.name.clone() });
+        return reject(Reason::MemberExists { member: member.name.clone() });
     }
     let mut record = MemberRecord { grants: Vec::new(), created: view.time, modified: view.time };
     for grant in grants {
@@ -23,7 +23,7 @@ pub(super) fn create(view: &mut View<'_>, member: &MemberRef, grants: &[Grant]) 
     let holdings = key::Holdings { account: member.account };
     let mut held: HoldingsRecord = view.read(holdings.clone())?.unwrap_or_default();
     if held.members >= MEMBERS_MAX {
-        return refuse(Reason::TooManyMembers { max: MEMBERS_MAX });
+        return reject(Reason::TooManyMembers { max: MEMBERS_MAX });
     }
     held.members += 1;
     view.put(holdings, &held);
@@ -63,7 +63,7 @@ pub(super) fn grant(view: &mut View<'_>, member: &MemberRef, grant: Grant) -> Ve
 pub(super) fn revoke(view: &mut View<'_>, member: &MemberRef, grant: Grant) -> Verdict<ReplyBody> {
     let mut record = find_member(view, member)?;
     let Ok(place) = record.grants.binary_search(&grant) else {
-        return refuse(Reason::RoleNotHeld { member: member.clone(), role: grant.role.name() });
+        return reject(Reason::RoleNotHeld { member: member.clone(), role: grant.role.name() });
     };
     let before = operators::list_administrators(view)?;
     record.grants.remove(place);
@@ -76,21 +76,21 @@ pub(super) fn revoke(view: &mut View<'_>, member: &MemberRef, grant: Grant) -> V
 /// Adds a role that lies within the member's home. Returns whether it is new.
 fn add_grant(view: &View<'_>, member: &MemberRef, record: &mut MemberRecord, grant: Grant) -> Verdict<bool> {
     if !member.home().covers(grant.scope) {
-        return refuse_beyond_home(member, grant.scope);
+        return reject_beyond_home(member, grant.scope);
     }
     operators::check_scope_exists(view, grant.scope)?;
     let Err(place) = record.grants.binary_search(&grant) else { return Ok(false) };
     if record.grants.len() >= GRANTS_MAX {
-        return refuse(Reason::TooManyRoles { member: member.clone(), max: GRANTS_MAX });
+        return reject(Reason::TooManyRoles { member: member.clone(), max: GRANTS_MAX });
     }
     record.grants.insert(place, grant);
     Ok(true)
 }
 
-/// The refusal of a reach that lies outside a member's home.
-pub(super) fn refuse_beyond_home<T>(member: &MemberRef, scope: GrantScope) -> Verdict<T> {
+/// The rejection of a reach that lies outside a member's home.
+pub(super) fn reject_beyond_home<T>(member: &MemberRef, scope: GrantScope) -> Verdict<T> {
     let member = member.clone();
-    refuse(match scope {
+    reject(match scope {
         GrantScope::Cluster => Reason::ClusterBeyondHome { member },
         GrantScope::Account(account) => Reason::AccountBeyondHome { member, account },
         GrantScope::Store(_, store) => Reason::StoreBeyondHome { member, store },
@@ -104,7 +104,7 @@ pub(super) fn find_member(view: &View<'_>, member: &MemberRef) -> Verdict<Member
 /// Refuses to take away the last token that can administer the cluster.
 fn check_administrator_left(view: &View<'_>, before: &[types::TokenId]) -> Verdict<()> {
     if !before.is_empty() && operators::list_administrators(view)?.is_empty() {
-        return refuse(Reason::NoAdministratorLeft);
+        return reject(Reason::NoAdministratorLeft);
     }
     Ok(())
 }

@@ -5,7 +5,7 @@
 
 use types::NodeId;
 
-use super::{Verdict, View, nodes, refuse, registry, rotation};
+use super::{Verdict, View, nodes, reject, registry, rotation};
 use crate::{
     NewSignerSet, Reason, RecordError, ReplyBody, State, key,
     limits::WRAP_BYTES_MAX,
@@ -27,10 +27,10 @@ pub(super) fn replace(
 ) -> Verdict<ReplyBody> {
     let record = require_member(view, node)?;
     if record.public_key != replaces {
-        return refuse(Reason::NodeKeysChanged { node });
+        return reject(Reason::NodeKeysChanged { node });
     }
     if public_key.is_empty() || public_key.len().max(envelope_key.len()) > WRAP_BYTES_MAX {
-        return refuse(Reason::NodeKeyLength { node });
+        return reject(Reason::NodeKeyLength { node });
     }
     index_new_key(view, node, &record, public_key)?;
     let authority = match (record.role, signer_set) {
@@ -39,7 +39,7 @@ pub(super) fn replace(
             Some(view.read(key::Trust)?.map_or(1, |trust| trust.issuing))
         }
         (NodeRole::Edge | NodeRole::Relay, None) => None,
-        _ => return refuse(Reason::KeysDoNotFitRole),
+        _ => return reject(Reason::KeysDoNotFitRole),
     };
     // The next epoch may already be on its way to the log, sealed for the old key. Only the one after it is certainly safe.
     let domains = view.state.domains_of_node(node)?;
@@ -73,7 +73,7 @@ pub(super) fn note_old_key(view: &mut View<'_>, node: NodeId) -> Verdict<ReplyBo
 
 fn require_member(view: &View<'_>, node: NodeId) -> Verdict<NodeRecord> {
     let record = view.node(node)?;
-    if record.revoked.is_some() { refuse(Reason::NodeRevoked { node }) } else { Ok(record) }
+    if record.revoked.is_some() { reject(Reason::NodeRevoked { node }) } else { Ok(record) }
 }
 
 impl State {

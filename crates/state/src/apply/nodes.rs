@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use types::{FeatureLevel, KekEpoch, KeyDomain, NodeId, VALUE_BYTES_MAX};
 
-use super::{Verdict, View, authorities, deks, departures, enrolment, keks, limits, readers, refuse, registry, rotators};
+use super::{Verdict, View, authorities, deks, departures, enrolment, keks, limits, readers, reject, registry, rotators};
 use crate::{
     CallNotes, ChangePhase, EnvelopeHolder, Grant, GrantScope, InitCluster, Keyspace, MemberChange, MemberNote, NewEpoch, NewNode,
     NewSignerSet, Prefix, Reason, ReplyBody, Role, key,
@@ -20,7 +20,7 @@ pub(super) fn note_membership(note: &MemberNote) -> Verdict<ReplyBody> {
     let address = matches!(&note.change, MemberChange::Add { address } if address.len() > ADDRESS_BYTES_MAX);
     let reason = matches!(&note.phase, ChangePhase::Failed { reason } if reason.len() > REASON_BYTES_MAX);
     if address || reason {
-        return refuse(Reason::MembershipNoteTooLarge);
+        return reject(Reason::MembershipNoteTooLarge);
     }
     Ok(ReplyBody::MembershipNoted)
 }
@@ -29,17 +29,17 @@ pub(super) fn note_calls(notes: &CallNotes) -> Verdict<ReplyBody> {
     if notes.is_within_bounds() {
         return Ok(ReplyBody::CallsNoted);
     }
-    refuse(Reason::CallNotesTooLarge)
+    reject(Reason::CallNotesTooLarge)
 }
 
 pub(super) fn init(view: &mut View<'_>, init: &InitCluster) -> Verdict<ReplyBody> {
     if view.has(key::Settings) {
-        return refuse(Reason::ClusterExists);
+        return reject(Reason::ClusterExists);
     }
     check_settings(init)?;
     let keys: BTreeSet<_> = init.nodes.iter().map(|node| &node.public_key).collect();
     if keys.len() != init.nodes.len() {
-        return refuse(Reason::FoundersShareKey);
+        return reject(Reason::FoundersShareKey);
     }
     view.put(key::Settings, &init.settings);
     for node in &init.nodes {
@@ -51,7 +51,7 @@ pub(super) fn init(view: &mut View<'_>, init: &InitCluster) -> Verdict<ReplyBody
     enrolment::put_authority(view, init.authority.clone())?;
     if let Some(recovery) = &init.recovery {
         if recovery.envelope_key.is_empty() || recovery.envelope_key.len() > WRAP_BYTES_MAX {
-            return refuse(Reason::RecoveryKeyLength);
+            return reject(Reason::RecoveryKeyLength);
         }
         view.put(key::Recovery, recovery);
     }
@@ -87,13 +87,13 @@ fn check_settings(init: &InitCluster) -> Verdict<()> {
     } else {
         return Ok(());
     };
-    refuse(wrong)
+    reject(wrong)
 }
 
 pub(super) fn register(view: &mut View<'_>, node: &NewNode) -> Verdict<ReplyBody> {
     check_node(node)?;
     if registry::is_id_taken(view, node.id) {
-        return refuse(Reason::NodeIdTaken { node: node.id });
+        return reject(Reason::NodeIdTaken { node: node.id });
     }
     registry::admit(view, node)?;
     let mut totals = view.totals()?;
@@ -105,7 +105,7 @@ pub(super) fn register(view: &mut View<'_>, node: &NewNode) -> Verdict<ReplyBody
 
 fn check_node(node: &NewNode) -> Verdict<()> {
     if node.public_key.is_empty() || node.public_key.len() > WRAP_BYTES_MAX || node.envelope_key.len() > WRAP_BYTES_MAX {
-        return refuse(Reason::NodeKeyLength { node: node.id });
+        return reject(Reason::NodeKeyLength { node: node.id });
     }
     check_address(node.role, node.address.as_ref())?;
     check_labels(&node.labels)
@@ -113,7 +113,7 @@ fn check_node(node: &NewNode) -> Verdict<()> {
 
 pub(super) fn check_labels(labels: &BTreeMap<String, String>) -> Verdict<()> {
     if labels.len() > LABELS_MAX || labels.iter().any(|(key, value)| key.len().max(value.len()) > LABEL_BYTES_MAX) {
-        return refuse(Reason::TooManyLabels { max: LABELS_MAX, max_bytes: LABEL_BYTES_MAX });
+        return reject(Reason::TooManyLabels { max: LABELS_MAX, max_bytes: LABEL_BYTES_MAX });
     }
     Ok(())
 }
@@ -124,14 +124,14 @@ fn check_address(role: NodeRole, address: Option<&String>) -> Verdict<()> {
         Some(address) if address.is_empty() || address.len() > ADDRESS_BYTES_MAX => Reason::AddressLength,
         _ => return Ok(()),
     };
-    refuse(wrong)
+    reject(wrong)
 }
 
 /// Stores what a node reports about itself.
 pub(super) fn update(view: &mut View<'_>, node: NodeId, address: Option<&String>, feature_level: FeatureLevel) -> Verdict<ReplyBody> {
     let record = view.node(node)?;
     if record.revoked.is_some() {
-        return refuse(Reason::NodeRevoked { node });
+        return reject(Reason::NodeRevoked { node });
     }
     check_address(record.role, address)?;
     view.put(key::Node { node }, &NodeRecord { address: address.cloned(), feature_level, ..record });
@@ -141,7 +141,7 @@ pub(super) fn update(view: &mut View<'_>, node: NodeId, address: Option<&String>
 pub(super) fn label(view: &mut View<'_>, node: NodeId, set: &BTreeMap<String, String>, remove: &[String]) -> Verdict<ReplyBody> {
     let mut record = view.node(node)?;
     if record.revoked.is_some() {
-        return refuse(Reason::NodeRevoked { node });
+        return reject(Reason::NodeRevoked { node });
     }
     record.labels.retain(|key, _| !remove.contains(key));
     record.labels.extend(set.clone());
@@ -178,10 +178,10 @@ pub(super) fn revoke(
     }
     let record = view.node(node)?;
     if record.revoked.is_some() {
-        return refuse(Reason::NodeRevokedAlready { node });
+        return reject(Reason::NodeRevokedAlready { node });
     }
     if record.role == NodeRole::Control && view.state.control_nodes()?.iter().all(|(other, _)| *other == node) {
-        return refuse(Reason::LastControlNode { node });
+        return reject(Reason::LastControlNode { node });
     }
     check_one_epoch_per_domain(epochs)?;
     registry::release(view, node, &record)?;
@@ -205,19 +205,19 @@ pub(super) fn revoke(
 
 pub(super) fn check_one_epoch_per_domain(epochs: &[NewEpoch]) -> Verdict<()> {
     let domains: BTreeSet<_> = epochs.iter().map(|epoch| &epoch.domain).collect();
-    if domains.len() == epochs.len() { Ok(()) } else { refuse(Reason::RevocationRepeatsDomain) }
+    if domains.len() == epochs.len() { Ok(()) } else { reject(Reason::RevocationRepeatsDomain) }
 }
 
 /// Makes the epochs of a revocation active. There must be one for each domain in `opened`.
 pub(super) fn replace_epochs(view: &mut View<'_>, node: NodeId, epochs: &[NewEpoch], opened: &DomainSet) -> Verdict<()> {
     for epoch in epochs {
         if epoch.envelopes.iter().any(|(recipient, _)| *recipient == EnvelopeHolder::Node(node)) {
-            return refuse(Reason::EnvelopeForRevokedNode { node });
+            return reject(Reason::EnvelopeForRevokedNode { node });
         }
         keks::announce(view, epoch, KekState::Active)?;
     }
     match opened.iter().find(|domain| epochs.iter().all(|epoch| epoch.domain != **domain)) {
-        Some(domain) => refuse(Reason::RevocationNeedsEpoch { node, domain: domain.clone() }),
+        Some(domain) => reject(Reason::RevocationNeedsEpoch { node, domain: domain.clone() }),
         None => Ok(()),
     }
 }
@@ -227,7 +227,7 @@ fn stop_signing(view: &mut View<'_>, node: NodeId, signer_set: Option<&NewSigner
     let signs = view.state.signer_set()?.is_some_and(|set| set.key_of(node).is_some());
     match signer_set {
         Some(set) => set_signers(view, set).map(drop),
-        None if signs => refuse(Reason::RevocationNeedsSigners { node }),
+        None if signs => reject(Reason::RevocationNeedsSigners { node }),
         None => Ok(()),
     }
 }
@@ -251,7 +251,7 @@ pub(super) fn set_signers(view: &mut View<'_>, new: &NewSignerSet) -> Verdict<Re
     let NewSignerSet { version, threshold, keys, signatures } = new;
     let mut settings = view.settings()?;
     if settings.signer_set.checked_add(1) != Some(*version) {
-        return refuse(Reason::SignerSetNotNext { version: *version, current: settings.signer_set });
+        return reject(Reason::SignerSetNotNext { version: *version, current: settings.signer_set });
     }
     let Some(before) = view.read(key::SignerSet { version: settings.signer_set })? else {
         return Err(super::Halt::Broken { what: "the current signer set is missing" }.into());
@@ -261,7 +261,7 @@ pub(super) fn set_signers(view: &mut View<'_>, new: &NewSignerSet) -> Verdict<Re
     let members = signatures.iter().filter(|one| before.key_of(one.signer).is_some() && one.signature.len() == 64);
     let signers: BTreeSet<_> = members.map(|one| one.signer).collect();
     if signers.len() != signatures.len() || signers.len() < before.threshold as usize {
-        return refuse(Reason::SignerSetNotSigned {
+        return reject(Reason::SignerSetNotSigned {
             version: *version,
             count: signers.len(),
             current: before.version,
@@ -276,11 +276,11 @@ pub(super) fn set_signers(view: &mut View<'_>, new: &NewSignerSet) -> Verdict<Re
 
 fn check_signers(view: &View<'_>, set: &SignerSetRecord) -> Verdict<()> {
     if !SignerSetRecord::is_well_formed(&set.keys, set.threshold) {
-        return refuse(Reason::SignerSetMalformed { max: SIGNERS_MAX });
+        return reject(Reason::SignerSetMalformed { max: SIGNERS_MAX });
     }
     for member in &set.keys {
         if !view.is_active_control_node(member.node)? {
-            return refuse(Reason::SignerNoControlNode { node: member.node });
+            return reject(Reason::SignerNoControlNode { node: member.node });
         }
     }
     Ok(())
@@ -290,11 +290,11 @@ fn check_signers(view: &View<'_>, set: &SignerSetRecord) -> Verdict<()> {
 pub(super) fn raise_level(view: &mut View<'_>, to: FeatureLevel) -> Verdict<ReplyBody> {
     let mut settings = view.settings()?;
     if settings.feature_level.next() != Some(to) {
-        return refuse(Reason::LevelNotNext { level: settings.feature_level, to });
+        return reject(Reason::LevelNotNext { level: settings.feature_level, to });
     }
     for (_, NodeRecord { name, feature_level, .. }) in view.state.control_nodes()? {
         if feature_level < to {
-            return refuse(Reason::NodeBelowLevel { node: name.clone(), level: feature_level, to });
+            return reject(Reason::NodeBelowLevel { node: name.clone(), level: feature_level, to });
         }
     }
     settings.feature_level = to;

@@ -2,7 +2,7 @@
 
 use types::{FeatureLevel, PrincipalName, TokenId, UnixMillis};
 
-use super::{Halt, Verdict, View, limits, logins, members, refuse, sessions};
+use super::{Halt, Verdict, View, limits, logins, members, reject, sessions};
 use crate::{
     Grant, GrantScope, Keyspace, Operator, Permission, Prefix, Reason, ReplyBody, Right, Role, TokenHolder, key,
     limits::{EXPIRED_REMOVED_MAX, GRANTS_MAX, OPERATOR_TOKENS_MAX, REACH_MAX, TOKENS_PER_MEMBER_MAX},
@@ -42,7 +42,7 @@ pub(super) fn recovery_name() -> Result<PrincipalName, Halt> {
 
 fn check_grant_count(grants: &[Grant]) -> Verdict<()> {
     if grants.is_empty() || grants.len() > GRANTS_MAX {
-        return refuse(Reason::TokenRoleCount { count: grants.len(), max: GRANTS_MAX });
+        return reject(Reason::TokenRoleCount { count: grants.len(), max: GRANTS_MAX });
     }
     Ok(())
 }
@@ -62,7 +62,7 @@ pub(super) fn create_with_terms(
 ) -> Verdict<ReplyBody> {
     check_expiry(view, new.expires)?;
     if reach.len() > REACH_MAX {
-        return refuse(Reason::ReachTooLong { count: reach.len(), max: REACH_MAX });
+        return reject(Reason::ReachTooLong { count: reach.len(), max: REACH_MAX });
     }
     let (record, member) = match holder {
         TokenHolder::Own { name, grants } => {
@@ -73,14 +73,14 @@ pub(super) fn create_with_terms(
         TokenHolder::Member(member) => {
             members::find_member(view, member)?;
             if let Some(beyond) = reach.iter().find(|reach| !member.home().covers(**reach)) {
-                return members::refuse_beyond_home(member, *beyond);
+                return members::reject_beyond_home(member, *beyond);
             }
             let mut held = view.state.member_tokens(member).len();
             if held >= TOKENS_PER_MEMBER_MAX && view.level()? >= LEVEL {
                 held -= drop_expired(view, |operator| operator.member() == Some(member))?;
             }
             if held >= TOKENS_PER_MEMBER_MAX {
-                return refuse(Reason::TooManyMemberTokens { member: member.clone(), max: TOKENS_PER_MEMBER_MAX });
+                return reject(Reason::TooManyMemberTokens { member: member.clone(), max: TOKENS_PER_MEMBER_MAX });
             }
             (build_record(view, new, &member.name, &[]), Some(member.clone()))
         }
@@ -109,7 +109,7 @@ pub(super) fn insert(view: &mut View<'_>, hash: [u8; 32], record: &OperatorToken
     let token = record.token_id;
     let (key, by_id) = (key::OperatorToken { hash }, key::OperatorTokenId { token });
     if view.has(key.clone()) || view.has(by_id.clone()) {
-        return refuse(Reason::TokenExists { token });
+        return reject(Reason::TokenExists { token });
     }
     limits::reserve_token(view, own_account(&record.grants, member_of(terms)))?;
     if view.totals()?.operator_tokens >= OPERATOR_TOKENS_MAX && view.level()? >= LEVEL {
@@ -117,7 +117,7 @@ pub(super) fn insert(view: &mut View<'_>, hash: [u8; 32], record: &OperatorToken
     }
     let mut totals = view.totals()?;
     if totals.operator_tokens >= OPERATOR_TOKENS_MAX {
-        return refuse(Reason::TooManyTokens { max: OPERATOR_TOKENS_MAX });
+        return reject(Reason::TooManyTokens { max: OPERATOR_TOKENS_MAX });
     }
     totals.operator_tokens += 1;
     view.put(key::Totals, &totals);
@@ -134,16 +134,16 @@ pub(super) fn insert(view: &mut View<'_>, hash: [u8; 32], record: &OperatorToken
 
 pub(super) fn check_expiry(view: &View<'_>, expires: Option<UnixMillis>) -> Verdict<()> {
     match expires {
-        Some(expires) if expires <= view.time => refuse(Reason::ExpiryInPast),
+        Some(expires) if expires <= view.time => reject(Reason::ExpiryInPast),
         _ => Ok(()),
     }
 }
 
 pub(super) fn revoke(view: &mut View<'_>, token: TokenId) -> Verdict<ReplyBody> {
-    let Some(hash) = view.read(key::OperatorTokenId { token })? else { return refuse_unknown_token(token) };
+    let Some(hash) = view.read(key::OperatorTokenId { token })? else { return reject_unknown_token(token) };
     let before = list_administrators(view)?;
     if before == [token] {
-        return refuse(Reason::LastAdministratorToken);
+        return reject(Reason::LastAdministratorToken);
     }
     remove(view, token, hash)?;
     Ok(ReplyBody::OperatorTokenRevoked)
@@ -175,10 +175,10 @@ pub(super) fn remove(view: &mut View<'_>, token: TokenId, hash: [u8; 32]) -> Res
 
 /// Creates a token that replaces another one and has the same rights.
 pub(super) fn roll(view: &mut View<'_>, replaces: TokenId, new: &NewToken, old_until: Option<UnixMillis>) -> Verdict<ReplyBody> {
-    let Some(hash) = view.read(key::OperatorTokenId { token: replaces })? else { return refuse_unknown_token(replaces) };
-    let Some(old) = view.read(key::OperatorToken { hash })? else { return refuse_unknown_token(replaces) };
+    let Some(hash) = view.read(key::OperatorTokenId { token: replaces })? else { return reject_unknown_token(replaces) };
+    let Some(old) = view.read(key::OperatorToken { hash })? else { return reject_unknown_token(replaces) };
     if view.has(key::Login { token: replaces }) {
-        return refuse(Reason::LoginCannotBeRolled);
+        return reject(Reason::LoginCannotBeRolled);
     }
     let terms = view.read(key::TokenTerms { token: replaces })?;
     let expires = new.expires.or(old.expires);
@@ -187,7 +187,7 @@ pub(super) fn roll(view: &mut View<'_>, replaces: TokenId, new: &NewToken, old_u
     match old_until {
         None => remove(view, replaces, hash)?,
         Some(_) if new.token == replaces => {
-            return refuse(Reason::GraceNeedsNewId);
+            return reject(Reason::GraceNeedsNewId);
         }
         Some(until) => {
             let until = old.expires.map_or(until, |expires| expires.min(until));
@@ -202,8 +202,8 @@ pub(super) fn roll(view: &mut View<'_>, replaces: TokenId, new: &NewToken, old_u
 }
 
 /// The answer for a token that does not exist, or that the caller must not know of.
-pub(super) fn refuse_unknown_token<T>(token: TokenId) -> Verdict<T> {
-    refuse(Reason::NoToken { token })
+pub(super) fn reject_unknown_token<T>(token: TokenId) -> Verdict<T> {
+    reject(Reason::NoToken { token })
 }
 
 /// The tokens that can administer the cluster.

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use types::{Comment, ConsumerRef, FeatureLevel, ScopeSet, SecretId, StoreId, StoreName, Version, WorkerName, WorkerVersionId};
 
 use super::{
-    Halt, Verdict, View, cascade, deks, refuse,
+    Halt, Verdict, View, cascade, deks, reject,
     secrets::{self, SecretRef},
     stores,
     workers::{Versions, WorkerRef},
@@ -29,7 +29,7 @@ type NamedValues = BTreeMap<(StoreId, SecretId), BTreeSet<Version>>;
 /// Since feature level 9. At level 8, the proposer checks the same rule on its own state.
 pub(super) fn reject_direct_write(view: &View<'_>, body: &CommandBody) -> Verdict<()> {
     match view.state.check_own_secret_write(body)? {
-        Some(reason) if view.level()? >= FeatureLevel::new(9) => refuse(reason),
+        Some(reason) if view.level()? >= FeatureLevel::new(9) => reject(reason),
         _ => Ok(()),
     }
 }
@@ -44,7 +44,7 @@ pub(super) fn store_values(view: &mut View<'_>, at: WorkerRef<'_>, upload: &Work
         let version = match view.read(key::SecretName { store, name: name.clone() })? {
             Some(known) if known == secret => {
                 if let Some(owner) = read_owner(view, secret)?.filter(|owner| owner != at.worker) {
-                    return refuse(Reason::SecretOfOtherWorker { secret: name.clone(), worker: owner, binding: new.name.clone() });
+                    return reject(Reason::SecretOfOtherWorker { secret: name.clone(), worker: owner, binding: new.name.clone() });
                 }
                 let place = SecretRef { account: at.account, store, secret };
                 secrets::set_value(view, place, value, None, Stage::Current, &[])?;
@@ -57,7 +57,7 @@ pub(super) fn store_values(view: &mut View<'_>, at: WorkerRef<'_>, upload: &Work
                 secrets::insert(view, at.account, store, &item)?
             }
             // The seal binds the value to the secret's id.
-            _ => return refuse(Reason::OwnSecretChanged),
+            _ => return reject(Reason::OwnSecretChanged),
         };
         for binding in content.bindings.iter_mut().filter(|binding| binding.name == new.name) {
             binding.target = WorkerTarget::OwnSecret { store, secret, version };
@@ -72,7 +72,7 @@ fn prepare_store(view: &mut View<'_>, at: WorkerRef<'_>, store: StoreId) -> Verd
     match view.read(key::StoreName { account: at.account, name: name.clone() })? {
         Some(known) if known == store => Ok(()),
         None if !view.has(TypedKey::Store { store }) => stores::create_store(view, at.account, store, &name).map(drop),
-        _ => refuse(Reason::OwnStoreChanged),
+        _ => reject(Reason::OwnStoreChanged),
     }
 }
 
@@ -99,15 +99,15 @@ fn list_named_values(versions: &[(WorkerVersionId, WorkerVersionRecord)]) -> Nam
     named
 }
 
-/// Refuses a version that takes a worker over its limits. It is the last one in `kept`. A worker that was over them before may stay so.
+/// Rejects a version that takes a worker over its limits. It is the last one in `kept`. A worker that was over them before may stay so.
 pub(super) fn check_counts(kept: &Versions) -> Verdict<()> {
     let Some(((_, new), older)) = kept.split_last() else { return Ok(()) };
     let (count, before) = (new.content.own_values().count(), older.last().map_or(0, |(_, last)| last.content.own_values().count()));
     if count > OWN_SECRETS_MAX.max(before) {
-        return refuse(Reason::TooManyOwnSecrets { count, max: OWN_SECRETS_MAX });
+        return reject(Reason::TooManyOwnSecrets { count, max: OWN_SECRETS_MAX });
     }
     if list_named_values(kept).len() > OWN_SECRETS_KEPT_MAX.max(list_named_values(older).len()) {
-        return refuse(Reason::TooManyKeptSecrets { max: OWN_SECRETS_KEPT_MAX });
+        return reject(Reason::TooManyKeptSecrets { max: OWN_SECRETS_KEPT_MAX });
     }
     Ok(())
 }

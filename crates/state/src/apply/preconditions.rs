@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use types::{ScopeSet, SecretId, StoreId};
 
 use super::{
-    Verdict, View, refuse,
+    Verdict, View, reject,
     secrets::{SecretRef, find_secret},
 };
 use crate::{
@@ -23,20 +23,20 @@ pub(super) fn check(view: &View<'_>, body: &CommandBody) -> Verdict<()> {
         }
         (Modifier::ExpectLostAccess(tag), &CommandBody::ChangeSecret { account, store, secret, ref edits }) => {
             let before = find_secret(view, SecretRef { account, store, secret })?;
-            let after = SecretRecord { scopes: view.state.scopes_after(secret, &before, edits)?.or_else(refuse)?, ..before.clone() };
+            let after = SecretRecord { scopes: view.state.scopes_after(secret, &before, edits)?.or_else(reject)?, ..before.clone() };
             check_lost_access(view, store, &[(secret, view.scopes_of(&before)?.without(view.scopes_of(&after)?))], *tag)
         }
         (Modifier::OnlyNewBindings, CommandBody::ChangeWorker { account, worker, upload }) => {
             let mut known = view.state.newest_worker_version(*account, worker)?.into_iter().flat_map(|(_, newest)| newest.content.bindings);
             let taken = known.find(|known| upload.bindings.iter().any(|new| new.name == known.name));
-            taken.map_or(Ok(()), |taken| refuse(Reason::BindingNamedTwice { binding: taken.name }))
+            taken.map_or(Ok(()), |taken| reject(Reason::BindingNamedTwice { binding: taken.name }))
         }
         _ => Ok(()),
     })
 }
 
 fn check_lost_access(view: &View<'_>, store: StoreId, removed: &[(SecretId, ScopeSet)], expected: u64) -> Verdict<()> {
-    if [0, expected].contains(&view.state.tag_lost_access(store, removed)) { Ok(()) } else { refuse(Reason::LostAccessNotExpected) }
+    if [0, expected].contains(&view.state.tag_lost_access(store, removed)) { Ok(()) } else { reject(Reason::LostAccessNotExpected) }
 }
 
 impl State {

@@ -8,7 +8,7 @@
 
 use types::{ConsumerRef, UnixMillis};
 
-use super::{Halt, Verdict, View, consumers, gate::Identity, members, refuse};
+use super::{Halt, Verdict, View, consumers, gate::Identity, members, reject};
 use crate::{
     Keyspace, MemberRef, Prefix, Reason, RecordError, ReplyBody, State, key,
     limits::{READ_GRANTS_PER_CONSUMER_MAX, READ_TOKEN_AGE, READ_TOKENS_MAX, READ_TOKENS_PER_LOGIN_MAX},
@@ -39,13 +39,13 @@ pub(super) fn create(view: &mut View<'_>, consumer: &ConsumerRef, member: &Membe
     consumers::check_consumer_exists(view, consumer)?;
     members::find_member(view, member)?;
     if view.state.list_read_grants(Some(consumer)).iter().filter(|(_, other)| other != member).count() >= READ_GRANTS_PER_CONSUMER_MAX {
-        return refuse(Reason::TooManyReadGrants { consumer: consumer.clone(), max: READ_GRANTS_PER_CONSUMER_MAX });
+        return reject(Reason::TooManyReadGrants { consumer: consumer.clone(), max: READ_GRANTS_PER_CONSUMER_MAX });
     }
     match find_active(view, consumer, member)? {
         None => view.put(make_key(consumer, member), &ReadGrantRecord { created: view.time, expires }),
         Some(same) if same.expires == expires => {}
         // A restore replays revocations, but could not replay a shortened expiry.
-        Some(_) => return refuse(Reason::ReadGrantExists { consumer: consumer.clone(), member: member.name.clone() }),
+        Some(_) => return reject(Reason::ReadGrantExists { consumer: consumer.clone(), member: member.name.clone() }),
     }
     Ok(ReplyBody::ReadGrantChanged { member: member.clone() })
 }
@@ -57,15 +57,15 @@ pub(super) fn revoke(view: &mut View<'_>, consumer: &ConsumerRef, member: &Membe
 }
 
 pub(super) fn create_token(view: &mut View<'_>, caller: &Identity, consumer: &ConsumerRef, hash: [u8; 32]) -> Verdict<ReplyBody> {
-    let Identity::Operator(operator) = caller else { return refuse(Reason::ReadNeedsLogin) };
+    let Identity::Operator(operator) = caller else { return reject(Reason::ReadNeedsLogin) };
     let token_id = operator.token.token_id;
     let Some((login, member)) = view.read(key::Login { token: token_id })?.zip(operator.member()) else {
-        return refuse(Reason::ReadNeedsLogin);
+        return reject(Reason::ReadNeedsLogin);
     };
     let mut granted =
         operator.members().filter_map(|member| Some(find_active(view, consumer, member).transpose()?.map(|grant| (member, grant))));
     let Some((member, grant)) = granted.next().transpose()? else {
-        return refuse(Reason::ReadNotGranted { consumer: consumer.to_string(), member: member.name.clone() });
+        return reject(Reason::ReadNotGranted { consumer: consumer.to_string(), member: member.name.clone() });
     };
     let (mut tokens, mut kept, mut kept_of_login) = (list_tokens(view)?, 1, 1);
     tokens.sort_by_key(|(_, record)| std::cmp::Reverse(record.token.created));

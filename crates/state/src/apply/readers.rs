@@ -2,7 +2,7 @@
 
 use types::FeatureLevel;
 
-use super::{Verdict, View, refuse, secrets::SecretRef};
+use super::{Verdict, View, reject, secrets::SecretRef};
 use crate::{
     Reason, ReplyBody, ReportedRead, key,
     limits::READS_NOTED_MAX,
@@ -20,7 +20,7 @@ pub(super) fn begin_recording(view: &mut View<'_>) {
 
 pub(super) fn note_reads(view: &mut View<'_>, reads: &[ReportedRead]) -> Verdict<ReplyBody> {
     if reads.len() > READS_NOTED_MAX {
-        return refuse(Reason::TooManyReads { count: reads.len(), max: READS_NOTED_MAX });
+        return reject(Reason::TooManyReads { count: reads.len(), max: READS_NOTED_MAX });
     }
     for read in reads {
         let (store, secret) = (read.store, read.secret);

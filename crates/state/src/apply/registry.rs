@@ -5,7 +5,7 @@
 
 use types::{FeatureLevel, NodeId};
 
-use super::{Halt, Verdict, View, refuse};
+use super::{Halt, Verdict, View, reject};
 use crate::{
     CommandKind, Keyspace, NewNode, Prefix, Reason, key,
     limits::{MEMBER_NODES_MAX, NODES_MAX},
@@ -30,10 +30,10 @@ pub(super) fn admit(view: &mut View<'_>, node: &NewNode) -> Verdict<()> {
     if let Some(holder) = view.read(key::NodeName { name: node.name.clone() })?
         && view.read(key::Node { node: holder })?.is_some_and(|record| record.revoked.is_none())
     {
-        return refuse(Reason::NodeNameTaken { node: node.name.clone() });
+        return reject(Reason::NodeNameTaken { node: node.name.clone() });
     }
     if registry.members >= MEMBER_NODES_MAX {
-        return refuse(Reason::TooManyNodes { max: MEMBER_NODES_MAX });
+        return reject(Reason::TooManyNodes { max: MEMBER_NODES_MAX });
     }
     let record = node.to_record(view.time);
     add_to_indexes(view, &mut registry, node.id, &record);
@@ -45,7 +45,7 @@ pub(super) fn check_key_unused(view: &View<'_>, public_key: &[u8]) -> Verdict<()
     let Some(owner) = view.read(key::NodeKey::for_public_key(public_key))? else { return Ok(()) };
     let former = view.read(key::FormerNode { node: owner.node })?;
     let record = former.map_or_else(|| view.node(owner.node), |former| Ok(former.node))?;
-    refuse(Reason::NodeKeyTaken { node: record.name })
+    reject(Reason::NodeKeyTaken { node: record.name })
 }
 
 /// Below feature level 8, revoked nodes count for ever.
@@ -53,14 +53,14 @@ fn check_by_scan(view: &View<'_>, node: &NewNode) -> Verdict<()> {
     for key in view.state.keys_of::<key::Node>(&Prefix::keyspace(Keyspace::Node)) {
         let Some(other) = view.read(key)? else { continue };
         if other.public_key == node.public_key {
-            return refuse(Reason::NodeKeyTaken { node: other.name });
+            return reject(Reason::NodeKeyTaken { node: other.name });
         }
         if other.name == node.name && other.revoked.is_none() {
-            return refuse(Reason::NodeNameTaken { node: node.name.clone() });
+            return reject(Reason::NodeNameTaken { node: node.name.clone() });
         }
     }
     if view.totals()?.nodes >= NODES_MAX {
-        return refuse(Reason::TooManyNodes { max: NODES_MAX });
+        return reject(Reason::TooManyNodes { max: NODES_MAX });
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Halt, Verdict, View, refuse, secrets::SecretRef};
+use super::{Halt, Verdict, View, reject, secrets::SecretRef};
 use crate::{
     Reason, Reminder, ReminderKind, key,
     limits::{ROTATE_EVERY_MAX_MS, ROTATE_EVERY_MIN_MS},
@@ -45,7 +45,7 @@ pub(super) fn edit(view: &mut View<'_>, at: SecretRef, secret: &SecretRecord, ch
 
 pub(super) fn check_interval(rotate_every_ms: Option<u64>) -> Verdict<()> {
     match rotate_every_ms {
-        Some(every) if !(ROTATE_EVERY_MIN_MS..=ROTATE_EVERY_MAX_MS).contains(&every) => refuse(Reason::RotationOutOfRange),
+        Some(every) if !(ROTATE_EVERY_MIN_MS..=ROTATE_EVERY_MAX_MS).contains(&every) => reject(Reason::RotationOutOfRange),
         _ => Ok(()),
     }
 }

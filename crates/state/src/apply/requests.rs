@@ -1,28 +1,28 @@
 //! Remembers the answers to requests. A retry gets the first answer again, and nobody can use a request id for two different requests.
 //!
-//! The answers of handlers are remembered for 24 hours of log time. The refusals of the gate and of the permission table are not,
+//! The answers of handlers are remembered for 24 hours of log time. The rejections of the gate and of the permission table are not,
 //! because the same request may succeed later. `Reseal` and `NotFound` are not either: the proposer then seals the value again,
 //! or looks up the name again, and tries once more with the same id. If there are too many answers, the oldest are forgotten
 //! first.
 
 use types::{mutation, mutation::Mutation};
 
-use super::{Halt, Identity, Verdict, View, refuse};
+use super::{Halt, Identity, Verdict, View, reject};
 use crate::{
-    Command, CommandBody, Keyspace, Prefix, Reason, Refusal, RefusalKind, Reply, key,
+    Command, CommandBody, Keyspace, Prefix, Reason, Rejection, RejectionKind, Reply, key,
     limits::{REQUEST_AGE, REQUESTS_MAX, REQUESTS_SWEPT_MAX},
     propagated::decode_content,
     record::{OutcomeRecord, RequestAgeRecord, RequestRecord, SecretOutcome, SecretRecord},
 };
 
-/// Returns the first answer if this is a retry, and `None` if the request is new. Refuses an id that was used for a different request.
-pub(super) fn recall_answer(view: &View<'_>, identity: &Identity, command: &Command) -> Verdict<Option<Result<Reply, Refusal>>> {
+/// Returns the first answer if this is a retry, and `None` if the request is new. Rejects an id that was used for a different request.
+pub(super) fn recall_answer(view: &View<'_>, identity: &Identity, command: &Command) -> Verdict<Option<Result<Reply, Rejection>>> {
     let (Some(owner), Some(request)) = (identity.owner(), command.request) else { return Ok(None) };
     let first = view.read(key::Request { owner, request: request.id })?;
     match first.filter(|first| view.time < first.expires) {
         None => Ok(None),
         Some(first) if first.fingerprint == request.fingerprint => Ok(Some(first.result)),
-        Some(_) => refuse(Reason::RequestIdReused),
+        Some(_) => reject(Reason::RequestIdReused),
     }
 }
 
@@ -30,10 +30,10 @@ pub(super) fn remember_answer(
     view: &mut View<'_>,
     identity: &Identity,
     command: &Command,
-    result: &Result<Reply, Refusal>,
+    result: &Result<Reply, Rejection>,
 ) -> Result<(), Halt> {
     let (Some(owner), Some(request)) = (identity.owner(), command.request) else { return Ok(()) };
-    if matches!(result, Err(Refusal { kind: RefusalKind::Reseal | RefusalKind::NotFound, .. }))
+    if matches!(result, Err(Rejection { kind: RejectionKind::Reseal | RejectionKind::NotFound, .. }))
         || mutation::is_on(Mutation::RequestForgotten)
     {
         return Ok(());

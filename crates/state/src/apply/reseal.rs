@@ -4,13 +4,13 @@
 //! record of its secret is not touched. So versions, times and tags stay as they are, and readers notice nothing.
 //!
 //! **Invariants**
-//! 1. No value escapes a job. Once it has started, new values are refused unless they are sealed as the job would seal them. A secret that
+//! 1. No value escapes a job. Once it has started, new values are rejected unless they are sealed as the job would seal them. A secret that
 //!    is deleted or undeleted keeps its place in the order of the job.
 //! 2. A data key is deleted only if no stored value names it, and no new value may.
 
 use types::{SecretId, StoreId, ValueId};
 
-use super::{Halt, Verdict, View, deks, refuse};
+use super::{Halt, Verdict, View, deks, reject};
 use crate::{
     Reason, ReplyBody, ResealPlace, ResealStep, ResealedValue, key,
     limits::ITEMS_MAX,
@@ -51,14 +51,14 @@ fn put_new_job(view: &mut View<'_>, store: Option<StoreId>, era: u32) {
 fn find_job(view: &View<'_>, place: ResealPlace) -> Verdict<ResealRecord> {
     match view.read(key::Reseal { store: place.job })? {
         Some(job) if (job.id, job.cursor, job.ended) == (place.id, place.cursor, None) => Ok(job),
-        _ => refuse(Reason::ResealMovedOn),
+        _ => reject(Reason::ResealMovedOn),
     }
 }
 
 pub(super) fn step(view: &mut View<'_>, step: &ResealStep) -> Verdict<ReplyBody> {
     let mut job = find_job(view, step.from)?;
     if step.values.len() > ITEMS_MAX {
-        return refuse(Reason::SecretCount { count: step.values.len(), max: ITEMS_MAX });
+        return reject(Reason::SecretCount { count: step.values.len(), max: ITEMS_MAX });
     }
     deks::install_if_new(view, step.account, step.new_dek.as_ref())?;
     for resealed in &step.values {
@@ -80,10 +80,10 @@ fn replace_value(view: &mut View<'_>, step: &ResealStep, resealed: &ResealedValu
     let Some(old) = live.as_ref().or(deleted.as_ref()) else { return Ok(false) };
     let owner = find_owner(view, step.store, secret, value)?.filter(|owner| owner.account == step.account);
     let Some(entry) = owner.iter().flat_map(|owner| &owner.versions).find(|entry| entry.value_id == value) else {
-        return refuse(Reason::NoSecret { secret });
+        return reject(Reason::NoSecret { secret });
     };
     if new.sealed.plaintext_len() != old.sealed.plaintext_len() {
-        return refuse(Reason::ResealChangesValue { secret });
+        return reject(Reason::ResealChangesValue { secret });
     }
     deks::count_use(view, step.account, step.store, new)?;
     if new.domain != old.domain {

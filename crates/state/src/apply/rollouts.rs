@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use types::{AccountId, FeatureLevel, NodeId, Position, SecretId, StoreId, UnixMillis, Version};
 
 use super::{
-    Halt, Verdict, View, archives, refuse,
+    Halt, Verdict, View, archives, reject,
     secrets::{self, SecretRef},
 };
 use crate::{
@@ -39,19 +39,19 @@ pub(super) const EVIDENCE_LEVEL: FeatureLevel = CommandKind::DecideRollout.level
 
 fn check_plan(plan: &RolloutPlan) -> Verdict<()> {
     if plan.stages.len() > STAGES_MAX {
-        return refuse(Reason::TooManyStages { max: STAGES_MAX });
+        return reject(Reason::TooManyStages { max: STAGES_MAX });
     }
     if !plan.stages.is_empty() && !(1..=SOAK_MAX_DAYS * 86_400_000).contains(&plan.soak_ms) {
-        return refuse(Reason::SoakOutOfRange { max_days: SOAK_MAX_DAYS });
+        return reject(Reason::SoakOutOfRange { max_days: SOAK_MAX_DAYS });
     }
     let mut share = 0;
     for stage in &plan.stages {
         match stage {
             PlanStage::Label { key, value } if key.is_empty() || key.len().max(value.len()) > LABEL_BYTES_MAX => {
-                return refuse(Reason::StageLabelLength { max_bytes: LABEL_BYTES_MAX });
+                return reject(Reason::StageLabelLength { max_bytes: LABEL_BYTES_MAX });
             }
             PlanStage::Label { .. } => {}
-            PlanStage::Share { percent } if *percent <= share || *percent > 100 => return refuse(Reason::SharesNotRising),
+            PlanStage::Share { percent } if *percent <= share || *percent > 100 => return reject(Reason::SharesNotRising),
             PlanStage::Share { percent } => share = *percent,
         }
     }
@@ -71,7 +71,7 @@ pub(super) fn choose_plan(view: &View<'_>, store: StoreId, own: Option<&RolloutP
         let PlanStage::Label { key, value } = stage else { continue };
         let first = view.state.each_edge_of(&domain).find(|found| !matches!(found, Ok((_, edge)) if edge.labels.get(key) != Some(value)));
         if first.transpose()?.is_none() {
-            return refuse(Reason::NoEdgeWithLabel { label: stage.to_string(), domain });
+            return reject(Reason::NoEdgeWithLabel { label: stage.to_string(), domain });
         }
     }
     Ok(Some(plan.clone()))
@@ -119,7 +119,7 @@ pub(super) fn start(
 ) -> Verdict<Position> {
     let count = secrets.len() + list_running(view, account, store)?.iter().map(|(_, other)| other.secrets.len()).sum::<usize>();
     if count > STAGED_PER_STORE_MAX {
-        return refuse(Reason::TooManyStaged { count, max: STAGED_PER_STORE_MAX });
+        return reject(Reason::TooManyStaged { count, max: STAGED_PER_STORE_MAX });
     }
     let seed = secrets.iter().map(|(secret, _)| *secret).min().ok_or(Halt::Broken { what: "a rollout has no secrets" })?;
     let reach = Reach { domain: view.state.domain_of_store(store)?, seed, stages: Vec::new() };
@@ -235,7 +235,7 @@ pub(super) fn steer(view: &mut View<'_>, at: key::Rollout, store: StoreId, actio
     let (rollout, note) = (at.rollout, shorten(note));
     // The caller's rights were checked for this store.
     let Some(record) = view.read(at.clone())?.filter(|record| record.store == store) else {
-        return refuse(Reason::RolloutNotRunning { rollout });
+        return reject(Reason::RolloutNotRunning { rollout });
     };
     match action {
         RolloutAction::Promote => end(view, at, record, RolloutEnd::Promoted { note }, None)?,
@@ -271,7 +271,7 @@ pub(super) fn decide(
             view.put(key::Selection { rollout }, &selection);
             view.put(at, &RolloutRecord { stage_began: view.time, ..record });
         }
-        _ => return refuse(Reason::RolloutNotDue { rollout }),
+        _ => return reject(Reason::RolloutNotDue { rollout }),
     }
     Ok(ReplyBody::RolloutChanged { rollout })
 }
@@ -281,14 +281,14 @@ pub(super) fn step(view: &mut View<'_>, at: key::Rollout) -> Verdict<ReplyBody> 
     let rollout = at.rollout;
     let mut record = view.require(at.clone(), || Reason::RolloutNotRunning { rollout })?;
     match view.state.find_rollout_step(rollout, &record, view.time)? {
-        _ if view.has(key::Selection { rollout }) => return refuse(Reason::RolloutNotDue { rollout }),
+        _ if view.has(key::Selection { rollout }) => return reject(Reason::RolloutNotDue { rollout }),
         RolloutStep::Drop(failures) => end(view, at, record, RolloutEnd::Failed(failures), None)?,
         RolloutStep::MoveOn => move_on(view, at, record)?,
         RolloutStep::ChooseAgain => {
             record.reach.stages.pop();
             move_on(view, at, record)?;
         }
-        _ => return refuse(Reason::RolloutNotDue { rollout }),
+        _ => return reject(Reason::RolloutNotDue { rollout }),
     }
     Ok(ReplyBody::RolloutChanged { rollout })
 }
@@ -296,7 +296,7 @@ pub(super) fn step(view: &mut View<'_>, at: key::Rollout) -> Verdict<ReplyBody> 
 /// Records the reports that are new, and skips the others.
 pub(super) fn note_trials(view: &mut View<'_>, node: NodeId, trials: &[HealthReport]) -> Verdict<ReplyBody> {
     if trials.len() > HEALTH_REPORTS_MAX {
-        return refuse(Reason::TooManyTrials { count: trials.len(), max: HEALTH_REPORTS_MAX });
+        return reject(Reason::TooManyTrials { count: trials.len(), max: HEALTH_REPORTS_MAX });
     }
     let mut noted = BTreeSet::new();
     for trial in trials {

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::{Verdict, View, refuse};
+use super::{Verdict, View, reject};
 use crate::{
     EnvelopeHolder, Keyspace, Prefix, Reason, ReplyBody, key,
     record::{KekState, RootKeyRetiredRecord, RootRotationRecord},
@@ -41,10 +41,10 @@ fn check_other_envelopes(view: &View<'_>) -> Verdict<()> {
         let (domain, epoch) = (record.domain, record.n);
         let lacks = |recipient| !view.has(key::Envelope { domain: domain.clone(), epoch, recipient });
         if lacks(EnvelopeHolder::Recovery) {
-            return refuse(Reason::EpochNotSealedForRecovery { epoch, domain });
+            return reject(Reason::EpochNotSealedForRecovery { epoch, domain });
         }
         if let Some(node) = controls.iter().copied().find(|node| lacks(EnvelopeHolder::Node(*node))) {
-            return refuse(Reason::EpochNotSealedForNode { epoch, domain, node });
+            return reject(Reason::EpochNotSealedForNode { epoch, domain, node });
         }
     }
     Ok(())

@@ -3,7 +3,7 @@
 
 use types::{FeatureLevel, KekEpoch, KeyDomain};
 
-use super::{Halt, Verdict, View, refuse, reseal};
+use super::{Halt, Verdict, View, reject, reseal};
 use crate::{
     CommandKind, KeyEdit, Keyspace, Prefix, Reason, ReplyBody, key,
     limits::{KEK_EVERY_MAX_DAYS, KEK_EVERY_MIN_DAYS},
@@ -20,7 +20,7 @@ pub(super) fn change_settings(view: &mut View<'_>, edits: &[KeyEdit]) -> Verdict
     for edit in edits {
         match *edit {
             KeyEdit::KekEvery(Some(every)) if !(KEK_EVERY_MIN_DAYS * DAY_MS..=KEK_EVERY_MAX_DAYS * DAY_MS).contains(&every) => {
-                return refuse(Reason::KekInterval { min_days: KEK_EVERY_MIN_DAYS, max_days: KEK_EVERY_MAX_DAYS });
+                return reject(Reason::KekInterval { min_days: KEK_EVERY_MIN_DAYS, max_days: KEK_EVERY_MAX_DAYS });
             }
             KeyEdit::KekEvery(every) => settings.kek_every_ms = every,
             KeyEdit::ResealAfterRotation(reseal) => settings.reseal_after_rotation = reseal,
@@ -34,7 +34,7 @@ pub(super) fn change_settings(view: &mut View<'_>, edits: &[KeyEdit]) -> Verdict
 pub(super) fn request(view: &mut View<'_>, domains: &[KeyDomain], reseal: bool) -> Verdict<ReplyBody> {
     let newest = list_newest_epochs(view);
     if let Some(unknown) = domains.iter().find(|domain| newest.iter().all(|(known, _)| known != *domain)) {
-        return refuse(Reason::NoDomain { domain: unknown.clone() });
+        return reject(Reason::NoDomain { domain: unknown.clone() });
     }
     replace_epochs(view, newest.into_iter().filter(|(domain, _)| domains.is_empty() || domains.contains(domain)).collect(), reseal)?;
     Ok(ReplyBody::KekRotationRequested)
@@ -65,7 +65,7 @@ pub(super) fn list_newest_epochs(view: &View<'_>) -> Vec<(KeyDomain, KekEpoch)> 
 pub(super) fn finish(view: &mut View<'_>) -> Verdict<ReplyBody> {
     let rotation = view.require(key::KekRotation, || Reason::NoKekRotation)?;
     if let Some(domain) = view.state.find_unfinished_domain(&rotation)? {
-        return refuse(Reason::KekRotationUnfinished { domain });
+        return reject(Reason::KekRotationUnfinished { domain });
     }
     view.delete(key::KekRotation);
     if rotation.reseal {

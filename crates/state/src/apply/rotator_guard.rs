@@ -3,7 +3,7 @@
 use types::{SecretId, Version};
 
 use super::{
-    Verdict, View, refuse,
+    Verdict, View, reject,
     rotators::Group,
     secrets::{self, SecretRef, find_secret},
 };
@@ -28,7 +28,7 @@ pub(super) fn reject_direct_write(view: &View<'_>, body: &CommandBody) -> Verdic
         _ => return Ok(()),
     };
     let Some(secret) = rotated else { return Ok(()) };
-    refuse(Reason::SecretIsRotated { secret: find_secret(view, SecretRef { account, store, secret })?.name })
+    reject(Reason::SecretIsRotated { secret: find_secret(view, SecretRef { account, store, secret })?.name })
 }
 
 /// Moves a secret's pointers, and with them those of its group.
@@ -58,7 +58,7 @@ pub(super) fn confirm_served_users(view: &mut View<'_>, at: SecretRef) -> Verdic
             Some(user) if !user.is_missing && user.generation == view.state.generation() => {
                 (user.old_since, user.has_sessions) = (None, false)
             }
-            _ => return refuse(Reason::VersionHasNoUser),
+            _ => return reject(Reason::VersionHasNoUser),
         }
     }
     group.save(view);

@@ -14,7 +14,7 @@ use std::time::Duration;
 use types::{ORIGINAL_USER, SecretId, StoreId, Version};
 
 use super::{
-    Halt, Verdict, View, deks, deleted, refuse, reminders, rollouts, secrets,
+    Halt, Verdict, View, deks, deleted, reject, reminders, rollouts, secrets,
     secrets::{SecretRef, find_secret},
 };
 use crate::{
@@ -72,7 +72,7 @@ pub(super) fn step(view: &mut View<'_>, at: SecretRef, step: &RotatorStep) -> Ve
         }
         RotatorStep::Retire { user, old_since } => {
             if group.find_user(user, UserState::Issued)?.old_since != Some(*old_since) {
-                return refuse(Reason::RotationOvertaken);
+                return reject(Reason::RotationOvertaken);
             }
             group.retire(view, |other| other.name == *user)?;
         }
@@ -133,7 +133,7 @@ fn enable(view: &mut View<'_>, at: SecretRef, others: &[SecretId], schedule: Rot
             (record.candidate.is_some(), "it has a candidate"),
         ];
         if let Some((_, cause)) = obstacles.into_iter().find(|(applies, _)| *applies) {
-            return refuse(Reason::SecretNotRotatable { secret: record.name, cause });
+            return reject(Reason::SecretNotRotatable { secret: record.name, cause });
         }
         versions.push(record.current);
         view.put(key::Rotated { secret }, &first.secret);
@@ -160,7 +160,7 @@ fn make_user(view: &View<'_>, name: &str, state: UserState, versions: Vec<Versio
 impl Group {
     pub(super) fn load(view: &View<'_>, at: SecretRef) -> Verdict<Self> {
         let name = find_secret(view, at)?.name;
-        let Some(mut record) = view.state.rotator(at.store, at.secret)? else { return refuse(Reason::SecretNotRotated { secret: name }) };
+        let Some(mut record) = view.state.rotator(at.store, at.secret)? else { return reject(Reason::SecretNotRotated { secret: name }) };
         // A user that was pending in a restored backup may be in use. It becomes unmanaged.
         record.users.retain(|user| user.state != UserState::Pending || user.generation == view.state.generation());
         Ok(Self { first: SecretRef { secret: record.secrets[0], ..at }, record })
@@ -184,7 +184,7 @@ impl Group {
             .users
             .iter_mut()
             .find(|user| user.name == name && user.state == state)
-            .map_or_else(|| refuse(Reason::RotationOvertaken), Ok)
+            .map_or_else(|| reject(Reason::RotationOvertaken), Ok)
     }
 
     fn is_tracked(&self, name: &str) -> bool {
@@ -195,7 +195,7 @@ impl Group {
     fn request(&mut self, view: &mut View<'_>, urgency: Urgency) -> Verdict<()> {
         (self.record.requested, self.record.retry_at) = (self.record.requested.max(Some(urgency)), view.time);
         if self.record.is_full(&self.read_first(view)?) {
-            return refuse(Reason::TooManyOldUsers { max: RotatorRecord::WAITING_MAX });
+            return reject(Reason::TooManyOldUsers { max: RotatorRecord::WAITING_MAX });
         }
         (self.record.attempt_error, self.record.check_error) = Default::default();
         self.retire(view, |user| user.state == UserState::Pending)
@@ -205,7 +205,7 @@ impl Group {
         let first = self.read_first(view)?;
         let is_taken = self.is_tracked(user) || self.record.revoked.contains(user) || self.record.unmanaged.contains(user);
         if is_taken || !self.record.may_begin(&first, view.state.generation(), view.time) {
-            return refuse(Reason::RotationOvertaken);
+            return reject(Reason::RotationOvertaken);
         }
         self.retire(view, |user| user.state == UserState::Pending)?;
         let has_succeeded = first.current == first.newest && self.record.attempt_error.is_empty();
@@ -216,7 +216,7 @@ impl Group {
 
     fn publish(&mut self, view: &mut View<'_>, name: &str, values: &[(SecretId, SealedInput)]) -> Verdict<()> {
         if !values.iter().map(|(secret, _)| secret).eq(&self.record.secrets) {
-            return refuse(Reason::RotationOvertaken);
+            return reject(Reason::RotationOvertaken);
         }
         let skips_plan = self.record.is_urgent() || self.record.secrets.iter().all(|secret| view.state.is_plan_exempt(*secret));
         let (first, plan) = (self.first, rollouts::choose_plan(view, self.first.store, None)?.filter(|_| !skips_plan));
@@ -251,7 +251,7 @@ impl Group {
         let first = self.read_first(view)?;
         for user in self.record.users.iter_mut().filter(|user| is_chosen(user)) {
             if user.is_served(&first) {
-                return refuse(Reason::UserStillServed);
+                return reject(Reason::UserStillServed);
             }
             user.state = UserState::Retired;
             for (&secret, version) in self.record.secrets.iter().zip(user.versions.drain(..)) {
@@ -271,7 +271,7 @@ impl Group {
             return self.retire(view, |user| user.name == name);
         }
         if self.record.unmanaged.extract_if(.., |user| user == name).count() == 0 {
-            return refuse(Reason::NoRotatedUser);
+            return reject(Reason::NoRotatedUser);
         }
         for (store, secret) in view.state.list_rotators() {
             let is_in_account = view.state.store(store)?.is_some_and(|store| store.account == self.first.account);
@@ -283,7 +283,7 @@ impl Group {
                     .any(|user| user.state != UserState::Retired && (user.name == name || is_unmanaged && user.name == ORIGINAL_USER))
             };
             if is_in_account && secret != self.first.secret && view.state.rotator(store, secret)?.is_some_and(is_using) {
-                return refuse(Reason::UserOfOtherGroup);
+                return reject(Reason::UserOfOtherGroup);
             }
         }
         self.record.users.push(make_user(view, name, UserState::Retired, Vec::new()));

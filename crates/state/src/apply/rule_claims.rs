@@ -2,7 +2,7 @@
 
 use types::IssuerName;
 
-use super::{Verdict, View, refuse};
+use super::{Verdict, View, reject};
 use crate::{
     List, Modifier, Reason,
     limits::{CLAIM_BYTES_MAX, CLAIMS_MAX},
@@ -14,14 +14,14 @@ pub(super) fn check(view: &View<'_>, issuer: &IssuerName, settings: &IssuerSetti
     let fits = |text: &str| (1..=CLAIM_BYTES_MAX).contains(&text.len()) && !text.contains('*');
     let is_valid = |(name, value): (&String, &String)| fits(name) && fits(value.strip_suffix('*').filter(|_| has_options).unwrap_or(value));
     if claims.len() > CLAIMS_MAX || !claims.iter().all(is_valid) {
-        return refuse(Reason::ClaimsMalformed { max: CLAIMS_MAX, max_bytes: CLAIM_BYTES_MAX });
+        return reject(Reason::ClaimsMalformed { max: CLAIMS_MAX, max_bytes: CLAIM_BYTES_MAX });
     }
     let (mut needed, declared) = (settings.preset.identifying_claims().to_vec(), view.state.issuer_options(issuer)?.identifying_claims);
     if settings.preset == Preset::Generic && !declared.is_empty() {
         needed = declared.iter().map(String::as_str).collect();
     } else if settings.preset == Preset::Generic {
         if let Some(preset) = find_missing_preset(claims).filter(|_| has_options && settings.client_id.is_none()) {
-            return refuse(Reason::RuleNeedsPreset { preset: preset.name() });
+            return reject(Reason::RuleNeedsPreset { preset: preset.name() });
         }
         needed.extend(claims.keys().map(String::as_str).filter(|pointer| has_exact(claims, pointer) && names_groups(pointer, has_options)));
         needed.extend((has_options && has_exact(claims, "/tid")).then_some("/oid"));
@@ -29,18 +29,18 @@ pub(super) fn check(view: &View<'_>, issuer: &IssuerName, settings: &IssuerSetti
     }
     let mut present = needed.iter().filter(|pointer| has_exact(claims, pointer)).peekable();
     if present.peek().is_none() {
-        return refuse(Reason::RuleTooWide { claims: list_names(&needed) });
+        return reject(Reason::RuleTooWide { claims: list_names(&needed) });
     }
     let relies_on_email = claims.contains_key("/email") && present.all(|pointer| ["/email", "/hd"].contains(pointer));
     if relies_on_email && claims.get("/email_verified").is_none_or(|value| value != "true") {
-        return refuse(Reason::EmailNotVerified);
+        return reject(Reason::EmailNotVerified);
     }
     Ok(())
 }
 
 pub(super) fn check_existing(view: &View<'_>, issuer: &IssuerName, preset: Preset) -> Verdict<()> {
     let unfit = view.state.rules_of(issuer)?.into_iter().find(|(_, record)| !has_id_of(&record.claims, preset));
-    unfit.map_or(Ok(()), |(rule, _)| refuse(Reason::RuleLacksPresetClaim { rule, claims: list_names(preset.identifying_claims()) }))
+    unfit.map_or(Ok(()), |(rule, _)| reject(Reason::RuleLacksPresetClaim { rule, claims: list_names(preset.identifying_claims()) }))
 }
 
 fn list_names(pointers: &[&str]) -> List {

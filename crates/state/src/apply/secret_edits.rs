@@ -3,11 +3,11 @@
 use types::{SecretId, SecretScopes};
 
 use super::{
-    Halt, Verdict, View, archives, refuse, reminders,
+    Halt, Verdict, View, archives, reject, reminders,
     secrets::{SecretRef, check_scopes, find_secret},
-    verdict::split_refusal,
+    verdict::split_rejection,
 };
-use crate::{List, Reason, Refusal, ReplyBody, SecretEdit, State, key, record::SecretRecord};
+use crate::{List, Reason, Rejection, ReplyBody, SecretEdit, State, key, record::SecretRecord};
 
 pub(super) fn edit(view: &mut View<'_>, at: SecretRef, edits: &[SecretEdit]) -> Verdict<ReplyBody> {
     let before = find_secret(view, at)?;
@@ -40,7 +40,7 @@ pub(super) fn apply_edits(view: &mut View<'_>, at: SecretRef, record: &mut Secre
             SecretEdit::RemoveScopes(removed) => {
                 let scopes = view.scopes_of(record)?;
                 if let Some(missing) = removed.without(scopes).iter().next() {
-                    return refuse(Reason::NoScopeToRemove {
+                    return reject(Reason::NoScopeToRemove {
                         secret: record.name.clone(),
                         scope: missing,
                         scopes: List::new(scopes.iter()),
@@ -65,15 +65,15 @@ pub(super) fn apply_edits(view: &mut View<'_>, at: SecretRef, record: &mut Secre
 }
 
 impl State {
-    /// Returns the scopes that a secret would have after these edits, or the [`Refusal`] of an edit. It changes nothing and checks no rights.
+    /// Returns the scopes that a secret would have after these edits, or the [`Rejection`] of an edit. It changes nothing and checks no rights.
     pub fn scopes_after(
         &self,
         secret: SecretId,
         record: &SecretRecord,
         edits: &[SecretEdit],
-    ) -> Result<Result<SecretScopes, Refusal>, Halt> {
+    ) -> Result<Result<SecretScopes, Rejection>, Halt> {
         let at = SecretRef { account: record.account, store: record.store, secret };
         let (mut view, mut record) = (View::new(self, self.applied, self.time), record.clone());
-        split_refusal(apply_edits(&mut view, at, &mut record, edits).map(|()| record.scopes))
+        split_rejection(apply_edits(&mut view, at, &mut record, edits).map(|()| record.scopes))
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use types::{AccountId, FeatureLevel, ScopeSet, SecretId, SecretScopes, StoreId, ValueId, Version, mutation, mutation::Mutation};
 
-use super::{Halt, Verdict, View, authors, deks, dropped, refuse, reminders, rollouts, secret_edits, variables};
+use super::{Halt, Verdict, View, authors, deks, dropped, reject, reminders, rollouts, secret_edits, variables};
 use crate::{
     CommandKind, NewDek, NewSecret, NewValue, PointerMove, Prefix, Reason, Reminder, ReplyBody, SealedInput, SecretEdit, Stage, key,
     limits::{DROPPED_MAX, ITEMS_MAX, VERSIONS_MAX},
@@ -37,7 +37,7 @@ pub(super) fn create_with_reminders(
     reminders: &[Reminder],
 ) -> Verdict<ReplyBody> {
     if reminders.len() != items.len() {
-        return refuse(Reason::ReminderCount { reminders: reminders.len(), secrets: items.len() });
+        return reject(Reason::ReminderCount { reminders: reminders.len(), secrets: items.len() });
     }
     reminders.iter().try_for_each(|reminder| reminders::check_interval(reminder.rotate_every_ms))?;
     let reply = create(view, account, store, items, new_dek)?;
@@ -65,7 +65,7 @@ pub(super) fn create(
 
 fn check_count(secrets: usize) -> Verdict<()> {
     if secrets == 0 || secrets > ITEMS_MAX {
-        return refuse(Reason::SecretCount { count: secrets, max: ITEMS_MAX });
+        return reject(Reason::SecretCount { count: secrets, max: ITEMS_MAX });
     }
     Ok(())
 }
@@ -78,7 +78,7 @@ fn insert_all(view: &mut View<'_>, account: AccountId, store: StoreId, items: &[
 pub(super) fn reserve_quota(view: &mut View<'_>, account: AccountId, more: usize) -> Verdict<()> {
     let (mut usage, quota) = (view.usage(account)?, view.state.quota(account)?);
     if usage.secrets as usize + more > quota.secrets as usize && !mutation::is_on(Mutation::QuotaIgnored) {
-        return refuse(Reason::SecretQuotaReached { count: usage.secrets, max: quota.secrets });
+        return reject(Reason::SecretQuotaReached { count: usage.secrets, max: quota.secrets });
     }
     usage.secrets += more as u32;
     view.put(key::Usage { account }, &usage);
@@ -91,11 +91,11 @@ pub(super) fn insert(view: &mut View<'_>, account: AccountId, store: StoreId, it
     check_scopes(view, item.scopes)?;
     let by_name = key::SecretName { store, name: item.name.clone() };
     if view.has(by_name.clone()) {
-        return refuse(Reason::SecretExists { secret: item.name.clone() });
+        return reject(Reason::SecretExists { secret: item.name.clone() });
     }
     // A deleted secret that can be undeleted still owns its id.
     if view.has(at.key()) || view.has(key::Deleted { store, secret: item.id }) {
-        return refuse(Reason::SecretIdTaken { secret: item.id });
+        return reject(Reason::SecretIdTaken { secret: item.id });
     }
     store_value(view, at, &item.value)?;
     let version = Version::new(1);
@@ -126,12 +126,12 @@ fn store_value(view: &mut View<'_>, at: SecretRef, value: &SealedInput) -> Verdi
     let max = view.state.quota(at.account)?.value_bytes as usize;
     let length = value.sealed.plaintext_len();
     if length > max {
-        return refuse(Reason::ValueTooLarge { bytes: length, max });
+        return reject(Reason::ValueTooLarge { bytes: length, max });
     }
     deks::count_use(view, at.account, at.store, value)?;
     let key = key::Value { secret: at.secret, value: value.value_id };
     if view.has(key.clone()) {
-        return refuse(Reason::ValueIdTaken { value: value.value_id });
+        return reject(Reason::ValueIdTaken { value: value.value_id });
     }
     let record = ValueRecord { secret: at.secret, dek: value.dek, domain: value.domain.clone(), sealed: value.sealed.clone() };
     view.put(key, &record);
@@ -140,7 +140,7 @@ fn store_value(view: &mut View<'_>, at: SecretRef, value: &SealedInput) -> Verdi
 
 pub(super) fn check_scopes(view: &View<'_>, scopes: SecretScopes) -> Verdict<()> {
     if scopes.within(ScopeSet::default()).is_empty() && view.level()? < LEVEL {
-        return refuse(Reason::SecretNeedsScope);
+        return reject(Reason::SecretNeedsScope);
     }
     Ok(())
 }
@@ -150,14 +150,14 @@ pub(super) fn find_secret(view: &View<'_>, at: SecretRef) -> Verdict<SecretRecor
     view.store(at.account, at.store)?;
     match view.read(at.key())? {
         Some(record) if !record.deleting => Ok(record),
-        _ => refuse(Reason::NoSecret { secret: at.secret }),
+        _ => reject(Reason::NoSecret { secret: at.secret }),
     }
 }
 
 fn check_expected_version(record: &SecretRecord, expect: Option<Version>) -> Verdict<()> {
     match expect {
         Some(expect) if expect != record.current && !mutation::is_on(Mutation::ExpectationIgnored) => {
-            refuse(Reason::VersionNotExpected { current: record.current, secret: record.name.clone(), expected: expect })
+            reject(Reason::VersionNotExpected { current: record.current, secret: record.name.clone(), expected: expect })
         }
         _ => Ok(()),
     }
@@ -170,11 +170,11 @@ fn check_replaced_version(view: &View<'_>, at: SecretRef, record: &SecretRecord,
     match view.read(key::Staged { secret: at.secret })? {
         None => check_expected_version(record, expect),
         Some(staged) if staged.version == expected => Ok(()),
-        Some(staged) => refuse(Reason::StagedVersionNotExpected { staged: staged.version, secret: record.name.clone(), expected }),
+        Some(staged) => reject(Reason::StagedVersionNotExpected { staged: staged.version, secret: record.name.clone(), expected }),
     }
 }
 
-/// Gives secrets new values and creates others. Each follows the rules of its own command, and one refusal discards them all.
+/// Gives secrets new values and creates others. Each follows the rules of its own command, and one rejection discards them all.
 pub(super) fn set_values(
     view: &mut View<'_>,
     (account, store): (AccountId, StoreId),
@@ -198,7 +198,7 @@ pub(super) fn set_values(
         let at = SecretRef { account, store, secret: new.secret };
         let record = find_secret(view, at)?;
         if !seen.insert(new.secret) {
-            return refuse(Reason::SecretNamedTwice { secret: record.name.clone() });
+            return reject(Reason::SecretNamedTwice { secret: record.name.clone() });
         }
         let edits = SecretEdit::from_fields(new.scopes, new.comment.as_ref());
         let version = if let Some(same) = new.same_as.filter(|same| *same == record.current || repeated.is_some()) {
@@ -357,7 +357,7 @@ pub(super) fn move_pointer(view: &mut View<'_>, at: SecretRef, to: PointerMove, 
     match to {
         PointerMove::Rollback { to } => {
             if record.version(to).is_none() {
-                return refuse(Reason::NoVersion { secret: record.name.clone(), version: to });
+                return reject(Reason::NoVersion { secret: record.name.clone(), version: to });
             }
             view.delete(key::Dropped { secret: at.secret, version: to });
             if to != record.current {
@@ -369,17 +369,17 @@ pub(super) fn move_pointer(view: &mut View<'_>, at: SecretRef, to: PointerMove, 
         }
         PointerMove::Promote => match record.candidate.take() {
             Some(candidate) => set_current(&mut record, candidate),
-            None => return refuse(Reason::NothingToPromote { secret: record.name.clone() }),
+            None => return reject(Reason::NothingToPromote { secret: record.name.clone() }),
         },
         // The last write is undone already. One more step would give all edges a value that was replaced before it.
         PointerMove::Revert if had_rollout => {}
         PointerMove::Revert => match record.previous {
             Some(previous) => set_current(&mut record, previous),
-            None => return refuse(Reason::NothingToRevertTo { secret: record.name.clone() }),
+            None => return reject(Reason::NothingToRevertTo { secret: record.name.clone() }),
         },
         PointerMove::DropCandidate => {
             if record.candidate.is_none() {
-                return refuse(Reason::NothingToDrop { secret: record.name.clone() });
+                return reject(Reason::NothingToDrop { secret: record.name.clone() });
             }
             drop_candidate(view, at, &mut record)?;
         }
@@ -397,7 +397,7 @@ pub(super) fn move_pointer(view: &mut View<'_>, at: SecretRef, to: PointerMove, 
 pub(super) fn reseal(view: &mut View<'_>, at: SecretRef, version: Version, replaces: ValueId, value: &SealedInput) -> Verdict<ReplyBody> {
     let mut record = find_secret(view, at)?;
     let Some(entry) = record.versions.iter_mut().find(|entry| entry.version == version && entry.value_id == replaces) else {
-        return refuse(Reason::ResealedVersionGone { version, secret: record.name });
+        return reject(Reason::ResealedVersionGone { version, secret: record.name });
     };
     entry.value_id = value.value_id;
     store_value(view, at, value)?;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use types::{TokenId, UnixMillis};
 
-use super::{Halt, Identity, Verdict, View, refuse};
+use super::{Halt, Identity, Verdict, View, reject};
 use crate::{
     Keyspace, Prefix, Reason, RecordError, ReplyBody, State, key,
     limits::{SESSION_AGE, SESSIONS_PER_TOKEN_MAX, SESSIONS_SWEPT_MAX, SIGN_IN_CODE_AGE},
@@ -26,7 +26,7 @@ pub(super) fn start(view: &mut View<'_>, identity: &Identity, code: [u8; 32], se
     let token = require_token(identity)?;
     let is_valid = |found: SessionRecord| found.stage == SessionStage::Code && found.token == token.token_id && view.time < found.expires;
     if !view.read(key::Session { hash: code })?.is_some_and(is_valid) {
-        return refuse(Reason::SignInCodeInvalid);
+        return reject(Reason::SignInCodeInvalid);
     }
     remove(view, code)?;
     Ok(ReplyBody::SessionStarted { expires: insert(view, token, SessionStage::SignedIn, session, SESSION_AGE)? })
@@ -55,7 +55,7 @@ pub(super) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
 fn require_token(identity: &Identity) -> Verdict<&OperatorTokenRecord> {
     match identity {
         Identity::Operator(operator) => Ok(&operator.token),
-        Identity::Node(_) | Identity::System => refuse(Reason::SessionNeedsToken),
+        Identity::Node(_) | Identity::System => reject(Reason::SessionNeedsToken),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use types::{AccountId, AccountName, ScopeSet, StoreId, StoreName, VALUE_BYTES_MAX};
 
-use super::{Verdict, View, domains, refuse};
+use super::{Verdict, View, domains, reject};
 use crate::{
     LimitsEdit, Prefix, Reason, ReplyBody, key,
     limits::{ACCOUNTS_MAX, Quota},
@@ -12,11 +12,11 @@ use crate::{
 pub(super) fn create_account(view: &mut View<'_>, account: AccountId, name: &AccountName) -> Verdict<ReplyBody> {
     view.settings()?;
     if view.has(key::Account { account }) {
-        return refuse(Reason::AccountExists { account });
+        return reject(Reason::AccountExists { account });
     }
     let mut totals = view.totals()?;
     if totals.accounts >= ACCOUNTS_MAX {
-        return refuse(Reason::TooManyAccounts { max: ACCOUNTS_MAX });
+        return reject(Reason::TooManyAccounts { max: ACCOUNTS_MAX });
     }
     totals.accounts += 1;
     view.put(key::Totals, &totals);
@@ -29,10 +29,10 @@ pub(super) fn create_store(view: &mut View<'_>, account: AccountId, store: Store
     view.account(account)?;
     // Deleted secrets that can be undeleted are stored under the id of their store.
     if view.has(key::Store { store }) || view.any(&Prefix::deleted(store)) {
-        return refuse(Reason::StoreIdTaken { store });
+        return reject(Reason::StoreIdTaken { store });
     }
     if view.has(key::StoreName { account, name: name.clone() }) {
-        return refuse(Reason::StoreExists { store: name.clone() });
+        return reject(Reason::StoreExists { store: name.clone() });
     }
     let record = StoreRecord { account, name: name.clone(), created: view.time, modified: view.time, deleting: false };
     insert(view, store, &record)?;
@@ -65,7 +65,7 @@ pub(super) fn insert(view: &mut View<'_>, store: StoreId, record: &StoreRecord) 
     let account = record.account;
     let (mut usage, quota) = (view.usage(account)?, view.state.quota(account)?);
     if usage.stores >= quota.stores {
-        return refuse(Reason::StoreQuotaReached { count: usage.stores, max: quota.stores });
+        return reject(Reason::StoreQuotaReached { count: usage.stores, max: quota.stores });
     }
     usage.stores += 1;
     view.put(key::Usage { account }, &usage);
@@ -80,7 +80,7 @@ pub(super) fn set_quota(view: &mut View<'_>, account: AccountId, quota: Option<Q
         None => view.delete(key::Quota { account }),
         Some(quota) if quota.value_bytes as usize <= VALUE_BYTES_MAX => view.put(key::Quota { account }, &quota),
         Some(quota) => {
-            return refuse(Reason::ValueQuotaTooLarge { bytes: quota.value_bytes, max: VALUE_BYTES_MAX });
+            return reject(Reason::ValueQuotaTooLarge { bytes: quota.value_bytes, max: VALUE_BYTES_MAX });
         }
     }
     Ok(ReplyBody::QuotaSet)
@@ -91,7 +91,7 @@ pub(super) fn edit_quota(view: &mut View<'_>, account: AccountId, edit: &LimitsE
     let LimitsEdit { stores, secrets, value_bytes, .. } = *edit;
     view.account(account)?;
     if stores.or(secrets).or(value_bytes).is_none() {
-        return refuse(Reason::NoQuotaNamed);
+        return reject(Reason::NoQuotaNamed);
     }
     let now = view.state.quota(account)?;
     let quota = Quota {

@@ -9,7 +9,7 @@
 
 use types::{Generation, Position, Revision, TokenId, UnixMillis};
 
-use super::{Halt, Identity, Verdict, View, deks, logins, refuse, sessions};
+use super::{Halt, Identity, Verdict, View, deks, logins, reject, sessions};
 use crate::{
     Keyspace, Prefix, Propagated, Reason, RecordError, ReplyBody, State,
     format::Stored,
@@ -54,7 +54,7 @@ pub(super) fn reset(view: &mut View<'_>, caller: &Identity) -> Verdict<ReplyBody
         && view.has(key::TokenRolled { token: operator.token.token_id })
         && operator.token.expires <= Some(from)
     {
-        return refuse(Reason::TokenExpired { token: operator.token.token_id });
+        return reject(Reason::TokenExpired { token: operator.token.token_id });
     }
     for session in state.keys_of::<key::Session>(&Prefix::keyspace(Keyspace::Session)) {
         sessions::remove(view, session.hash)?;

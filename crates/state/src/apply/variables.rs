@@ -6,7 +6,7 @@
 
 use types::{SecretId, SecretName};
 
-use super::{Verdict, View, refuse};
+use super::{Verdict, View, reject};
 use crate::{Modifier, NewSecret, Reason, State, TypedKey, key};
 
 fn is_declared_plain(view: &View<'_>, name: &SecretName) -> bool {
@@ -21,8 +21,8 @@ pub(super) fn mark_if_declared(view: &mut View<'_>, new: &NewSecret) {
 
 pub(super) fn check_declaration(view: &View<'_>, secret: SecretId, name: &SecretName) -> Verdict<()> {
     match (view.has(key::Plain { secret }), is_declared_plain(view, name)) {
-        (true, false) => refuse(Reason::VariableNeedsPlain { secret: name.clone() }),
-        (false, true) => refuse(Reason::SecretNotPlain { secret: name.clone() }),
+        (true, false) => reject(Reason::VariableNeedsPlain { secret: name.clone() }),
+        (false, true) => reject(Reason::SecretNotPlain { secret: name.clone() }),
         _ => Ok(()),
     }
 }

@@ -1,8 +1,8 @@
-//! The ways in which a handler ends: with a result, with a refusal for the caller, or with a halt of this node.
+//! The ways in which a handler ends: with a result, with a rejection for the caller, or with a halt of this node.
 
 use types::{FeatureLevel, LogIndex};
 
-use crate::{RecordError, Refusal};
+use crate::{RecordError, Rejection};
 
 /// The reason why this node cannot continue. It must stop before it applies the command, and must neither answer callers nor
 /// serve its state as the newest one.
@@ -24,15 +24,15 @@ pub enum Halt {
 }
 
 pub(super) enum Stop {
-    Refused(Refusal),
+    Rejected(Rejection),
     Halt(Halt),
 }
 
 pub(super) type Verdict<T> = Result<T, Stop>;
 
-impl From<Refusal> for Stop {
-    fn from(refusal: Refusal) -> Self {
-        Self::Refused(refusal)
+impl From<Rejection> for Stop {
+    fn from(rejection: Rejection) -> Self {
+        Self::Rejected(rejection)
     }
 }
 
@@ -42,16 +42,16 @@ impl<T: Into<Halt>> From<T> for Stop {
     }
 }
 
-/// Ends a handler with a refusal, which is usually just a [`Reason`](crate::Reason).
-pub(super) fn refuse<T>(refusal: impl Into<Refusal>) -> Verdict<T> {
-    Err(Stop::Refused(refusal.into()))
+/// Ends a handler with a rejection, which is usually just a [`Reason`](crate::Reason).
+pub(super) fn reject<T>(rejection: impl Into<Rejection>) -> Verdict<T> {
+    Err(Stop::Rejected(rejection.into()))
 }
 
-/// Separates refusals, which are outcomes for the caller, from halts, which stop the node.
-pub(super) fn split_refusal<T>(result: Verdict<T>) -> Result<Result<T, Refusal>, Halt> {
+/// Separates rejections, which are outcomes for the caller, from halts, which stop the node.
+pub(super) fn split_rejection<T>(result: Verdict<T>) -> Result<Result<T, Rejection>, Halt> {
     match result {
         Ok(value) => Ok(Ok(value)),
-        Err(Stop::Refused(refusal)) => Ok(Err(refusal)),
+        Err(Stop::Rejected(rejection)) => Ok(Err(rejection)),
         Err(Stop::Halt(halt)) => Err(halt),
     }
 }

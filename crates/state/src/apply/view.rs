@@ -8,7 +8,7 @@ use types::{
     mutation::Mutation,
 };
 
-use super::{Halt, Verdict, refuse};
+use super::{Halt, Verdict, reject};
 use crate::{
     Change, ChangeSet, CommandKind, Key, Modifier, Prefix, Reason, State, TypedKey,
     change_set::record_bytes,
@@ -46,11 +46,11 @@ impl<'a> View<'a> {
         Ok(self.stored(&key).map(|bytes| decode(&key, bytes)).transpose()?)
     }
 
-    /// Like [`View::read`], but refuses the command if there is no such record.
+    /// Like [`View::read`], but rejects the command if there is no such record.
     pub(super) fn require<K: RecordKey>(&self, key: K, missing: impl FnOnce() -> Reason) -> Verdict<K::Record> {
         match self.read(key)? {
             Some(record) => Ok(record),
-            None => refuse(missing()),
+            None => reject(missing()),
         }
     }
 
@@ -99,7 +99,7 @@ impl<'a> View<'a> {
     pub(super) fn settings(&self) -> Verdict<SettingsRecord> {
         match self.read(key::Settings)? {
             Some(settings) => Ok(settings),
-            None => refuse(Reason::ClusterNotFounded),
+            None => reject(Reason::ClusterNotFounded),
         }
     }
 
@@ -117,7 +117,7 @@ impl<'a> View<'a> {
     pub(super) fn store(&self, account: AccountId, store: StoreId) -> Verdict<StoreRecord> {
         match self.read(key::Store { store })? {
             Some(record) if record.account == account && !record.deleting => Ok(record),
-            _ => refuse(Reason::NoStore { store }),
+            _ => reject(Reason::NoStore { store }),
         }
     }
 
@@ -181,7 +181,7 @@ impl<'a> View<'a> {
         for (key, value) in &self.overlay {
             let size = record_bytes(key, value.as_deref());
             if size > RECORD_BYTES_MAX {
-                return refuse(Reason::RecordTooLarge { bytes: size, max: RECORD_BYTES_MAX });
+                return reject(Reason::RecordTooLarge { bytes: size, max: RECORD_BYTES_MAX });
             }
             if key.is_propagated() && self.state.stored(key) != value.as_deref() {
                 changes.push(Change { key: key.clone(), value: value.clone() });
@@ -191,7 +191,7 @@ impl<'a> View<'a> {
             return Ok(None);
         }
         if changes.len() > CHANGES_MAX {
-            return refuse(Reason::TooManyChanges { count: changes.len(), max: CHANGES_MAX });
+            return reject(Reason::TooManyChanges { count: changes.len(), max: CHANGES_MAX });
         }
         let head = self.state.head();
         let position = self.next_position()?;
@@ -199,7 +199,7 @@ impl<'a> View<'a> {
             if mutation::is_on(Mutation::RevisionReused) && position.revision.get().is_multiple_of(16) { head.position } else { position };
         let set = ChangeSet::new(head.chain, position, self.time, head.hash, changes);
         if set.encoded().len() > CHANGE_SET_BYTES_MAX {
-            return refuse(Reason::ChangesTooLarge { bytes: set.encoded().len(), max: CHANGE_SET_BYTES_MAX });
+            return reject(Reason::ChangesTooLarge { bytes: set.encoded().len(), max: CHANGE_SET_BYTES_MAX });
         }
         Ok(Some(Arc::new(set)))
     }

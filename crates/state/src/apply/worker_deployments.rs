@@ -12,8 +12,8 @@ use std::collections::BTreeSet;
 use types::{ConsumerRef, WorkerVersionId};
 
 use super::{
-    Identity, Verdict, View, consumers, refuse,
-    worker_uploads::{binding_name, check_secrets_exist, name_binding_in_refusal},
+    Identity, Verdict, View, consumers, reject,
+    worker_uploads::{binding_name, check_secrets_exist, name_binding_in_rejection},
     workers::{LEVEL, WorkerRef, author},
 };
 use crate::{
@@ -86,7 +86,7 @@ pub(super) fn deploy_keeping_secrets(
             }
         }
         if !changed.is_empty() {
-            return refuse(Reason::SecretsChanged { secrets: List::new(changed) });
+            return reject(Reason::SecretsChanged { secrets: List::new(changed) });
         }
     }
     deploy(view, identity, at, new)
@@ -95,13 +95,13 @@ pub(super) fn deploy_keeping_secrets(
 fn check_shares(new: &NewDeployment) -> Verdict<()> {
     let sum: u32 = new.shares.iter().map(|share| u32::from(share.basis_points)).sum();
     if new.shares.is_empty() || new.shares.len() > WORKER_SHARES_MAX {
-        return refuse(Reason::ShareCount { max: WORKER_SHARES_MAX });
+        return reject(Reason::ShareCount { max: WORKER_SHARES_MAX });
     }
     if sum != 10_000 {
-        return refuse(Reason::SharesNotWhole);
+        return reject(Reason::SharesNotWhole);
     }
     if new.shares.iter().enumerate().any(|(place, share)| new.shares[..place].iter().any(|before| before.version == share.version)) {
-        return refuse(Reason::VersionNamedTwice);
+        return reject(Reason::VersionNamedTwice);
     }
     Ok(())
 }
@@ -176,7 +176,7 @@ fn give_identity(view: &mut View<'_>, identity: &Identity, at: WorkerRef<'_>, ve
         let Some((store, secret)) = binding.target.secret() else { continue };
         let name = binding_name(&binding.name)?;
         consumers::bind(view, identity, &consumer, &name, (store, BoundTo::Secret(secret)), false)
-            .map_err(|stop| name_binding_in_refusal(&binding.name, stop))?;
+            .map_err(|stop| name_binding_in_rejection(&binding.name, stop))?;
     }
     Ok(())
 }

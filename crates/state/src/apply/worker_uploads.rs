@@ -1,12 +1,12 @@
 //! Adds versions of workers. Since feature level 8, one command stores the values of own secrets, adds the version and deploys it. So a
-//! refusal at any of these steps leaves nothing behind.
+//! rejection at any of these steps leaves nothing behind.
 
 use std::collections::BTreeSet;
 
 use types::{BindingName, ConsumerRef, NameError, WorkerVersionId};
 
 use super::{
-    Halt, Identity, Stop, Verdict, View, consumers, own_secrets, refuse, worker_deployments,
+    Halt, Identity, Stop, Verdict, View, consumers, own_secrets, reject, worker_deployments,
     workers::{LEVEL, Versions, WorkerRef, author},
 };
 use crate::{
@@ -82,7 +82,7 @@ fn add_version(view: &mut View<'_>, identity: &Identity, at: WorkerRef<'_>, id: 
 
 fn new_record(view: &View<'_>, at: WorkerRef<'_>) -> Verdict<WorkerRecord> {
     if view.state.scan(&Prefix::workers(at.account)).count() >= WORKERS_PER_ACCOUNT_MAX {
-        return refuse(Reason::TooManyWorkers { max: WORKERS_PER_ACCOUNT_MAX });
+        return reject(Reason::TooManyWorkers { max: WORKERS_PER_ACCOUNT_MAX });
     }
     Ok(WorkerRecord { created: view.time, newest: 0, tags: Vec::new(), routes: Vec::new(), deployments: Vec::new() })
 }
@@ -90,16 +90,16 @@ fn new_record(view: &View<'_>, at: WorkerRef<'_>) -> Verdict<WorkerRecord> {
 fn check_content(content: &WorkerContent, limits: &WorkerLimitsRecord) -> Verdict<()> {
     let bytes: u64 = content.modules.iter().map(|module| module.bytes).sum();
     if bytes > limits.version_bytes {
-        return refuse(Reason::ScriptTooLarge { bytes, max: limits.version_bytes });
+        return reject(Reason::ScriptTooLarge { bytes, max: limits.version_bytes });
     }
     if content.modules.len() > WORKER_MODULES_MAX {
-        return refuse(Reason::TooManyModules { count: content.modules.len(), max: WORKER_MODULES_MAX });
+        return reject(Reason::TooManyModules { count: content.modules.len(), max: WORKER_MODULES_MAX });
     }
     if content.bindings.len() > WORKER_BINDINGS_MAX {
-        return refuse(Reason::TooManyWorkerBindings { count: content.bindings.len(), max: WORKER_BINDINGS_MAX });
+        return reject(Reason::TooManyWorkerBindings { count: content.bindings.len(), max: WORKER_BINDINGS_MAX });
     }
     if !content.modules.iter().any(|module| module.name == content.main_module) {
-        return refuse(Reason::MainModuleMissing);
+        return reject(Reason::MainModuleMissing);
     }
     Ok(())
 }
@@ -115,7 +115,7 @@ fn check_secrets(view: &View<'_>, at: WorkerRef<'_>, content: &WorkerContent) ->
         let Some((store, secret)) = binding.target.secret() else { continue };
         binding_name(&binding.name)?;
         consumers::resolve_target(view, &consumer, store, BoundTo::Secret(secret))
-            .map_err(|stop| name_binding_in_refusal(&binding.name, stop))?;
+            .map_err(|stop| name_binding_in_rejection(&binding.name, stop))?;
     }
     Ok(())
 }
@@ -123,7 +123,7 @@ fn check_secrets(view: &View<'_>, at: WorkerRef<'_>, content: &WorkerContent) ->
 pub(super) fn binding_name(name: &str) -> Verdict<BindingName> {
     BindingName::new(name).or_else(|error| {
         let binding = name.to_owned();
-        refuse(match error {
+        reject(match error {
             NameError::Empty { .. } => Reason::BindingNameEmpty,
             NameError::TooLong { got, max, .. } => Reason::BindingNameTooLong { binding, bytes: got, max },
             NameError::Character { found, place, .. } => Reason::BindingNameInvalid { binding, character: format!("{found:?}"), place },
@@ -131,10 +131,10 @@ pub(super) fn binding_name(name: &str) -> Verdict<BindingName> {
     })
 }
 
-/// Says in a refusal which binding it is about.
-pub(super) fn name_binding_in_refusal(name: &str, stop: Stop) -> Stop {
+/// Says in a rejection which binding it is about.
+pub(super) fn name_binding_in_rejection(name: &str, stop: Stop) -> Stop {
     match stop {
-        Stop::Refused(refusal) => refusal.in_worker_binding(name).into(),
+        Stop::Rejected(rejection) => rejection.in_worker_binding(name).into(),
         halt @ Stop::Halt(_) => halt,
     }
 }
@@ -146,12 +146,12 @@ pub(super) fn check_secrets_exist(view: &View<'_>, content: &WorkerContent) -> V
         let shown = || binding.name.escape_debug().to_string();
         match (&binding.target, view.live_secret(store, secret)?) {
             (WorkerTarget::Secret { name, .. }, None) => {
-                return refuse(Reason::BoundSecretDeleted { binding: shown(), secret: name.clone() });
+                return reject(Reason::BoundSecretDeleted { binding: shown(), secret: name.clone() });
             }
             (WorkerTarget::OwnSecret { version, .. }, record)
                 if record.as_ref().is_none_or(|record| record.version(*version).is_none()) =>
             {
-                return refuse(Reason::OwnValueDeleted { binding: shown() });
+                return reject(Reason::OwnValueDeleted { binding: shown() });
             }
             _ => {}
         }
@@ -181,10 +181,10 @@ fn reserve_bytes(view: &mut View<'_>, at: WorkerRef<'_>, kept: &Versions) -> Ver
     let exceeds = |all: u64, before, after, max| Some(all.saturating_sub(before) + after).filter(|total| after > before && *total > max);
     let max = view.state.script_quota(at.account)?;
     if let Some(bytes) = exceeds(account.script_bytes, before.script_bytes, after.script_bytes, max) {
-        return refuse(Reason::ScriptQuotaReached { bytes, max });
+        return reject(Reason::ScriptQuotaReached { bytes, max });
     }
     if let Some(bytes) = exceeds(account.secret_bytes, before.secret_bytes, after.secret_bytes, OWN_SECRET_BYTES_MAX) {
-        return refuse(Reason::OwnSecretQuotaReached { bytes, max: OWN_SECRET_BYTES_MAX });
+        return reject(Reason::OwnSecretQuotaReached { bytes, max: OWN_SECRET_BYTES_MAX });
     }
     view.put(at.usage_key(), &after);
     Ok(())
@@ -198,7 +198,7 @@ fn measure_usage(view: &View<'_>, kept: &Versions) -> Result<WorkerUsageRecord, 
     Ok(WorkerUsageRecord { script_bytes, secret_bytes: own_secrets::measure_values(view, kept)?, returned_to: None })
 }
 
-/// Brings the workers of older levels up to level 8: they get their own secrets, and their bytes are counted. No limit refuses anything
+/// Brings the workers of older levels up to level 8: they get their own secrets, and their bytes are counted. No limit rejects anything
 /// here, and edges see no change.
 pub(super) fn migrate_workers(view: &mut View<'_>) -> Result<(), Halt> {
     for key in view.state.keys(&Prefix::keyspace(Keyspace::Worker)) {

@@ -3,7 +3,7 @@
 
 use types::{AccountId, FeatureLevel, PrincipalName, RoutePattern, WorkerName, WorkerVersionId};
 
-use super::{Halt, Identity, Verdict, View, own_secrets, refuse, worker_deployments::take_identity};
+use super::{Halt, Identity, Verdict, View, own_secrets, reject, worker_deployments::take_identity};
 use crate::{
     CommandKind, Reason, ReplyBody, WorkerEdit, key,
     limits::WORKER_LABELS_MAX,
@@ -51,7 +51,7 @@ impl WorkerRef<'_> {
 pub(super) fn author(identity: &Identity) -> Verdict<PrincipalName> {
     match identity {
         Identity::Operator(operator) => Ok(operator.token.name.clone()),
-        Identity::Node(_) | Identity::System => refuse(Reason::DeployNeedsOperator),
+        Identity::Node(_) | Identity::System => reject(Reason::DeployNeedsOperator),
     }
 }
 
@@ -89,10 +89,10 @@ pub(super) fn edit(view: &mut View<'_>, at: WorkerRef<'_>, tags: Option<&Vec<Str
     let mut record = at.find(view)?;
     let is_too_long = |list: Option<&Vec<String>>| list.is_some_and(|list| list.len() > WORKER_LABELS_MAX);
     if is_too_long(tags) {
-        return refuse(Reason::TooManyTags { max: WORKER_LABELS_MAX });
+        return reject(Reason::TooManyTags { max: WORKER_LABELS_MAX });
     }
     if is_too_long(routes) {
-        return refuse(Reason::TooManyRoutes { max: WORKER_LABELS_MAX });
+        return reject(Reason::TooManyRoutes { max: WORKER_LABELS_MAX });
     }
     if let Some(tags) = tags {
         record.tags.clone_from(tags);
@@ -105,7 +105,7 @@ pub(super) fn edit(view: &mut View<'_>, at: WorkerRef<'_>, tags: Option<&Vec<Str
         for (other, known) in view.state.workers(at.account)?.into_iter().filter(|(other, _)| other != at.worker) {
             let known: Vec<_> = known.routes.iter().map(parse).collect();
             if let Some((taken, _)) = wanted.iter().find(|(_, pattern)| known.contains(pattern)) {
-                return refuse(Reason::RouteTaken { route: (*taken).clone(), worker: other });
+                return reject(Reason::RouteTaken { route: (*taken).clone(), worker: other });
             }
         }
         record.routes.clone_from(routes);

@@ -41,7 +41,7 @@ pub struct NewDek {
     pub id: DekId,
     /// The wrap under the domain's active epoch. Since feature level 8 there must be exactly one.
     pub wraps: Vec<WrappedDek>,
-    /// The data key that this one replaces. `apply` refuses the command if another key is current by now, so that two sealers do not
+    /// The data key that this one replaces. `apply` rejects the command if another key is current by now, so that two sealers do not
     /// replace each other's keys.
     pub replaces: Option<DekId>,
 }
@@ -72,7 +72,7 @@ pub struct NewValue {
     /// The proposer found the same plaintext in this version. If it is still the current one, the secret gets no new version.
     /// The same holds for the candidate of a rollout, if the command only repeats the write that started it.
     pub same_as: Option<Version>,
-    /// The command is refused if this is not the current version.
+    /// The command is rejected if this is not the current version.
     pub expect: Option<Version>,
     /// `None` leaves the scopes as they are, and likewise the comment.
     pub scopes: Option<SecretScopes>,
@@ -139,7 +139,7 @@ pub struct NewJoinToken {
     pub labels: BTreeMap<String, String>,
     /// The number of nodes that may join with it.
     pub uses: u32,
-    /// The token is refused from this moment of log time on.
+    /// The token is rejected from this moment of log time on.
     pub expires: UnixMillis,
 }
 
@@ -244,7 +244,7 @@ pub enum KekStep {
     Activate,
     /// Retires an epoch that was announced but never activated.
     Retire,
-    /// Makes every node delete the key. This is refused while the epoch wraps a data key.
+    /// Makes every node delete the key. This is rejected while the epoch wraps a data key.
     Destroy,
 }
 
@@ -402,7 +402,7 @@ pub enum CommandBody {
     DeleteStore { account: AccountId, store: StoreId, force: bool },
     /// Creates all these secrets or none.
     CreateSecrets { account: AccountId, store: StoreId, items: Vec<NewSecret>, new_dek: Option<NewDek> },
-    /// Adds a value, and can change scopes and comment in the same step. The command is refused if `expect` is not the current version.
+    /// Adds a value, and can change scopes and comment in the same step. The command is rejected if `expect` is not the current version.
     SetValue {
         account: AccountId,
         store: StoreId,
@@ -427,7 +427,7 @@ pub enum CommandBody {
         item: NewSecret,
         new_dek: Option<NewDek>,
     },
-    /// Changes which version is current, previous or candidate. The command is refused if `expect` is not the current version.
+    /// Changes which version is current, previous or candidate. The command is rejected if `expect` is not the current version.
     MovePointer { account: AccountId, store: StoreId, secret: SecretId, to: PointerMove, expect: Option<Version> },
     /// Replaces the sealed value of a version with the same plaintext, sealed under the current data key.
     ResealValue { account: AccountId, store: StoreId, secret: SecretId, version: Version, replaces: ValueId, value: SealedInput },
@@ -568,7 +568,7 @@ pub enum CommandBody {
     SetValues { account: AccountId, store: StoreId, values: Vec<NewValue>, create: Vec<NewSecret>, new_dek: Option<NewDek> },
     /// Adds a version of a worker that builds on its newest one. It may set own secrets, and deploy the version.
     ChangeWorker { account: AccountId, worker: WorkerName, upload: Box<WorkerUpload> },
-    /// Does the same as `DeployWorker`, but is refused if it would undo a change of own secrets.
+    /// Does the same as `DeployWorker`, but is rejected if it would undo a change of own secrets.
     DeployKeepingSecrets { account: AccountId, worker: WorkerName, deployment: NewDeployment },
     /// Changes how a worker is labelled and reached.
     ConfigureWorker { account: AccountId, worker: WorkerName, edit: WorkerEdit },

@@ -13,7 +13,7 @@ pub enum SecretEdit {
     SetScopes(SecretScopes),
     /// Adds to the scopes that the secret has when the edit is applied. If one is new, the secret stops following its store.
     AddScopes(ScopeSet),
-    /// Removes scopes in the same way. The command is refused if the secret lacks one of them.
+    /// Removes scopes in the same way. The command is rejected if the secret lacks one of them.
     RemoveScopes(ScopeSet),
     SetComment(Comment),
     /// `None` removes the reminder, here and in the next variant.

@@ -10,7 +10,7 @@ use types::{DeploymentId, SecretId, SecretName, StoreId, Version, WorkerVersionI
 
 use super::{NewDek, SealedInput};
 use crate::{
-    List, Reason, Refusal,
+    List, Reason, Rejection,
     record::{BindingKind, WorkerBinding, WorkerContent, WorkerModule, WorkerTarget},
 };
 
@@ -30,7 +30,7 @@ pub struct WorkerUpload {
     pub keep: Vec<BindingKind>,
     /// These bindings do not stay, whatever their kind.
     pub removed: Vec<String>,
-    /// These own secrets do not stay. Any other name here is refused.
+    /// These own secrets do not stay. Any other name here is rejected.
     pub removed_secrets: Vec<String>,
     /// If this is set, the version answers all requests at once.
     pub deploy: Option<DeploymentId>,
@@ -103,7 +103,7 @@ impl WorkerUpload {
     }
 
     /// Returns the content of the new version. An own secret that gets a new value has the version 0 in it, until that value is stored.
-    pub fn build_on(&self, newest: Option<&WorkerContent>) -> Result<WorkerContent, Refusal> {
+    pub fn build_on(&self, newest: Option<&WorkerContent>) -> Result<WorkerContent, Rejection> {
         let known = newest.map_or(&[][..], |newest| &newest.bindings);
         let mut bindings = self.resolve_bindings(known)?;
         let kept = self.keep_bindings(known, &bindings)?;
@@ -123,7 +123,7 @@ impl WorkerUpload {
     }
 
     /// Returns the bindings that the upload names.
-    fn resolve_bindings(&self, known: &[WorkerBinding]) -> Result<Vec<WorkerBinding>, Refusal> {
+    fn resolve_bindings(&self, known: &[WorkerBinding]) -> Result<Vec<WorkerBinding>, Rejection> {
         let (mut bindings, mut names, mut missing) = (Vec::new(), BTreeSet::new(), Vec::new());
         for NewBinding { name, source } in &self.bindings {
             if !names.insert(name) {
@@ -145,7 +145,7 @@ impl WorkerUpload {
     }
 
     /// Returns the bindings of the newest version that stay beside the `named` ones.
-    fn keep_bindings(&self, known: &[WorkerBinding], named: &[WorkerBinding]) -> Result<Vec<WorkerBinding>, Refusal> {
+    fn keep_bindings(&self, known: &[WorkerBinding], named: &[WorkerBinding]) -> Result<Vec<WorkerBinding>, Rejection> {
         let is_own_secret = |name: &String| known.iter().any(|binding| binding.name == *name && binding.target.own_value().is_some());
         if let Some(name) = self.removed_secrets.iter().find(|name| !is_own_secret(name)) {
             return Err(Reason::NoOwnSecret { binding: name.escape_debug().to_string() }.into());
@@ -184,7 +184,7 @@ fn find_visible<'a>(bindings: &'a [WorkerBinding], name: &str) -> Option<&'a Wor
     bindings.iter().find(|binding| binding.name == name && !binding.target.is_hidden())
 }
 
-fn check_date(content: &WorkerContent) -> Result<(), Refusal> {
+fn check_date(content: &WorkerContent) -> Result<(), Rejection> {
     let calls = content.compatibility_date.as_str() >= CALLS_SINCE || content.compatibility_flags.iter().any(|flag| flag == "rpc");
     if calls || content.bindings.iter().all(|binding| binding.target.kind() != BindingKind::Secret) {
         return Ok(());

@@ -14,7 +14,7 @@ use crate::{
     record::SettingsRecord,
 };
 
-/// The reason why a change set was refused. No part of it has taken effect.
+/// The reason why a change set was rejected. No part of it has taken effect.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChainError {
     #[error("change set {got} belongs to chain {chain}, but this replica follows chain {own}")]

@@ -22,7 +22,7 @@ pub struct ConsumerTokenRecord {
     pub token_id: TokenId,
     /// When it was made, in log time.
     pub created: UnixMillis,
-    /// The token is refused from this moment on; `None` means never.
+    /// The token is rejected from this moment on; `None` means never.
     pub expires: Option<UnixMillis>,
 }
 stored!(ConsumerTokenRecord, "a consumer token record");

@@ -7,7 +7,7 @@ use types::{
 };
 
 use super::RequestOwner;
-use crate::{Grant, Refusal, Reply, format::stored};
+use crate::{Grant, Rejection, Reply, format::stored};
 
 /// The head of the state, one record. It is built when the state is saved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +39,7 @@ pub struct OperatorTokenRecord {
     pub grants: Vec<Grant>,
     /// When it was made, in log time.
     pub created: UnixMillis,
-    /// The token is refused from this moment of log time on; `None` means never.
+    /// The token is rejected from this moment of log time on; `None` means never.
     pub expires: Option<UnixMillis>,
 }
 stored!(OperatorTokenRecord, "an operator token record");
@@ -67,7 +67,7 @@ pub struct RequestRecord {
     pub fingerprint: [u8; 32],
     /// The request is forgotten from this moment of log time on.
     pub expires: UnixMillis,
-    pub result: Result<Reply, Refusal>,
+    pub result: Result<Reply, Rejection>,
 }
 stored!(RequestRecord, "a request record");
 

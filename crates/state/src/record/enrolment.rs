@@ -144,7 +144,7 @@ pub struct JoinTokenRecord {
     pub created_by: PrincipalName,
     /// When it was made, in log time.
     pub created: UnixMillis,
-    /// The token is refused from this moment of log time on.
+    /// The token is rejected from this moment of log time on.
     pub expires: UnixMillis,
     /// The number of nodes that may still join with it.
     pub uses_left: u32,

@@ -25,7 +25,7 @@ pub struct SettingsRecord {
     pub quota: Quota,
     /// The age at which sealers replace a data key. Since feature level 8, it is [`DEK_AGE`](crate::limits::DEK_AGE) at most.
     pub dek_age_max_ms: u64,
-    /// The most values that a data key may seal. `apply` refuses more with [`Reseal`](crate::RefusalKind::Reseal).
+    /// The most values that a data key may seal. `apply` rejects more with [`Reseal`](crate::RejectionKind::Reseal).
     pub dek_uses_max: u64,
     /// The current era of data keys. See [`DekRecord::era`](super::DekRecord::era).
     pub dek_era: u32,

@@ -44,7 +44,7 @@ impl KekRotationRecord {
 /// The record of a store's job stays only if a value could not be opened.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResealRecord {
-    /// The index of the command that started the job. Steps name it, so that a step of an earlier job is refused.
+    /// The index of the command that started the job. Steps name it, so that a step of an earlier job is rejected.
     pub id: LogIndex,
     /// The job replaces values whose data key is of an earlier era. It also replaces those that are sealed for another domain than their
     /// store's.

@@ -26,7 +26,7 @@ stored!(AccountRecord, "an account record");
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PreviousDek {
     pub dek: DekId,
-    /// The key is refused from this moment of log time on.
+    /// The key is rejected from this moment of log time on.
     pub until: UnixMillis,
 }
 

@@ -20,7 +20,7 @@ pub struct SessionRecord {
     pub token: TokenId,
     /// The index of the command that made it.
     pub made: LogIndex,
-    /// It is refused from this moment of log time on.
+    /// It is rejected from this moment of log time on.
     pub expires: UnixMillis,
 }
 stored!(SessionRecord, "a session record");

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use types::{DeploymentId, Hash, PrincipalName, SecretId, SecretName, StoreId, UnixMillis, Version, WorkerName, WorkerVersionId};
 
 use crate::{
-    Reason, Refusal,
+    Reason, Rejection,
     format::stored,
     limits::{WORKER_DRAIN, WORKER_VERSION_BYTES_MAX},
 };
@@ -340,7 +340,7 @@ impl WorkerRecord {
     }
 
     /// Refuses to deploy a change of bindings if that would deploy other changes, too. A worker that was never deployed passes.
-    pub fn check_deployed_alone(&self, newest: WorkerVersionId) -> Result<(), Refusal> {
+    pub fn check_deployed_alone(&self, newest: WorkerVersionId) -> Result<(), Rejection> {
         if self.deployed().all(|version| version == newest) {
             return Ok(());
         }

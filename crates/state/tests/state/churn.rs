@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use state::{
     Command, CommandBody, EnrolNode, FEATURE_LEVEL_MAX, KekStep, Keyspace, NewJoinToken, NewNode, NodeEnvelope, Origin, Prefix, Principal,
-    Refusal, State,
+    Rejection, State,
     limits::{DESTROYED_EPOCHS_KEPT, ENVELOPES_MAX, JOIN_TOKEN_NODES_LISTED},
     read_all_pages,
     record::NodeRole,
@@ -29,7 +29,7 @@ impl Cluster {
         cluster
     }
 
-    fn apply(&mut self, principal: Principal, body: CommandBody) -> Result<(), Refusal> {
+    fn apply(&mut self, principal: Principal, body: CommandBody) -> Result<(), Rejection> {
         let level = self.state.feature_level().unwrap();
         let command = Command { level, principal, stamp: self.now, request: None, origin: Origin::default(), modifiers: Vec::new(), body };
         self.state.apply(LogIndex::new(self.state.applied_index().get() + 1), &command).unwrap().result.map(drop)
@@ -97,8 +97,8 @@ fn join_and_leave(a_day: u32) {
     assert!(cluster.state.has_joined_with(first.id, &first.public_key, &fleet).unwrap(), "its revocation would end the token");
     assert_eq!(cluster.state.domains_held_until(first.id).unwrap()[&KeyDomain::global()], Some(UnixMillis::new(1000)));
     let with_old_key = NewNode { id: NodeId::new(numbers.start), ..first };
-    let refusal = cluster.apply(LEADER, enrol(with_old_key, DAYS + 1)).unwrap_err();
-    assert_eq!(refusal.reason().unwrap().0, "node_key_taken");
+    let rejection = cluster.apply(LEADER, enrol(with_old_key, DAYS + 1)).unwrap_err();
+    assert_eq!(rejection.reason().unwrap().0, "node_key_taken");
 }
 
 #[test]

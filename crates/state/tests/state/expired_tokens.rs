@@ -1,11 +1,11 @@
 //! Expired tokens make room for new ones.
 
-use state::{CommandBody, GrantScope, MemberRef, Permission, RefusalKind, TokenHolder, limits::TOKENS_PER_MEMBER_MAX};
+use state::{CommandBody, GrantScope, MemberRef, Permission, RejectionKind, TokenHolder, limits::TOKENS_PER_MEMBER_MAX};
 use types::{FeatureLevel, TokenId, UnixMillis};
 
 use crate::world::{World, hash, id, init};
 
-fn create(world: &mut World, member: &MemberRef, number: usize) -> Result<(), RefusalKind> {
+fn create(world: &mut World, member: &MemberRef, number: usize) -> Result<(), RejectionKind> {
     let name = format!("t{number}");
     let body = CommandBody::CreateToken {
         token: TokenId::from_bytes(id(&name)),
@@ -15,11 +15,11 @@ fn create(world: &mut World, member: &MemberRef, number: usize) -> Result<(), Re
         reach: vec![GrantScope::Cluster],
         expires: Some(UnixMillis::new(world.clock + 60_000)),
     };
-    world.root(body).result.map(drop).map_err(|refusal| refusal.kind)
+    world.root(body).result.map(drop).map_err(|rejection| rejection.kind)
 }
 
 /// Gives a member as many tokens as it may have, and one more after they have expired.
-fn one_more(level: u32) -> Result<(), RefusalKind> {
+fn one_more(level: u32) -> Result<(), RejectionKind> {
     let (mut world, mut init) = (World::empty(), init());
     init.settings.feature_level = FeatureLevel::new(level);
     world.apply(state::Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
@@ -28,13 +28,13 @@ fn one_more(level: u32) -> Result<(), RefusalKind> {
     for number in 0..TOKENS_PER_MEMBER_MAX {
         create(&mut world, &member, number).unwrap();
     }
-    assert_eq!(create(&mut world, &member, 1000), Err(RefusalKind::QuotaExceeded));
+    assert_eq!(create(&mut world, &member, 1000), Err(RejectionKind::QuotaExceeded));
     world.clock += 120_000;
     create(&mut world, &member, 1001)
 }
 
 #[test]
 fn expired_tokens_of_a_member_make_room_since_level_7() {
-    assert_eq!(one_more(6), Err(RefusalKind::QuotaExceeded));
+    assert_eq!(one_more(6), Err(RejectionKind::QuotaExceeded));
     assert_eq!(one_more(7), Ok(()));
 }

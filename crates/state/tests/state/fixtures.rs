@@ -47,8 +47,8 @@ fn outcome(log: &[Command]) -> String {
         let result = match &applied.result {
             Ok(reply) => format!("{} at {}", reply.position, reply.time.get()),
             // The wording of a reason may change, so it is left out.
-            Err(refusal) if let Some((reason, arguments)) = refusal.reason() => format!("{}: {reason} {arguments:?}", refusal.kind),
-            Err(refusal) => format!("{}: {refusal}", refusal.kind),
+            Err(rejection) if let Some((reason, arguments)) = rejection.reason() => format!("{}: {reason} {arguments:?}", rejection.kind),
+            Err(rejection) => format!("{}: {rejection}", rejection.kind),
         };
         writeln!(text, "{index} {} {result}", command.body.kind()).unwrap();
     }

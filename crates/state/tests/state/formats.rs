@@ -234,7 +234,7 @@ proptest! {
 }
 
 #[test]
-fn command_cut_off_or_with_more_is_refused() {
+fn command_cut_off_or_with_more_is_rejected() {
     let world = World::new();
     let bytes = world.log[0].encode();
     assert_eq!(Command::decode(&bytes).unwrap(), world.log[0]);
@@ -269,7 +269,7 @@ fn command_of_a_newer_level_kind_or_format_is_told_apart() {
 }
 
 #[test]
-fn command_longer_than_allowed_is_refused() {
+fn command_longer_than_allowed_is_rejected() {
     let bytes = vec![1; state::limits::CHANGE_SET_BYTES_MAX + 1];
     assert!(matches!(Command::decode(&bytes), Err(CommandError::TooLarge { .. })));
 }

@@ -70,7 +70,7 @@ impl World {
         if let Some(entry) = applied.audit {
             assert_eq!(AuditEntry::decode(&entry.encode()), Ok(entry));
         }
-        applied.result.map_or_else(|refusal| refusal.reason().unwrap().0, |_| "done".to_owned())
+        applied.result.map_or_else(|rejection| rejection.reason().unwrap().0, |_| "done".to_owned())
     }
 
     fn add_rule(&mut self, preset: Preset, claim: &str, result: RuleResult) -> String {
@@ -89,7 +89,7 @@ impl World {
 }
 
 #[test]
-fn rule_on_names_or_addresses_alone_is_refused() {
+fn rule_on_names_or_addresses_alone_is_rejected() {
     let mut world = World::with_issuers();
     for (preset, claim) in [
         (Preset::Github, "/ref"),

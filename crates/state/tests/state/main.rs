@@ -10,7 +10,7 @@ mod issuers;
 mod mutations;
 mod node_keys;
 mod properties;
-mod refused;
+mod rejected;
 mod rollouts;
 mod scripts;
 mod time_reset;

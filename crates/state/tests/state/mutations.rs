@@ -6,7 +6,7 @@ use state::CommandBody;
 use types::mutation::{Mutation, with};
 
 use super::{
-    refused::{accept_refuses_each_kind_of_forgery_by_name_and_whole, apply_out_of_order_halts},
+    rejected::{accept_rejects_each_kind_of_forgery_by_name_and_whole, apply_out_of_order_halts},
     scripts::{data_keys, requests, roles, secrets_and_versions},
     world::{World, account},
 };
@@ -36,7 +36,7 @@ fn mutation_of_the_judge_is_caught_by_the_test_of_what_it_breaks() {
         (Mutation::RequestForgotten, requests),
         (Mutation::ExpectationIgnored, secrets_and_versions),
         (Mutation::GraceEndless, data_keys),
-        (Mutation::ChainUnchecked, accept_refuses_each_kind_of_forgery_by_name_and_whole),
+        (Mutation::ChainUnchecked, accept_rejects_each_kind_of_forgery_by_name_and_whole),
     ];
     let survives = |(mutation, test): &(Mutation, fn())| catch_unwind(|| with(*mutation, *test)).is_ok();
     let survivors: Vec<Mutation> = table.iter().filter(|row| survives(row)).map(|(mutation, _)| *mutation).collect();

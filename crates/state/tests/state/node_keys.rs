@@ -1,7 +1,7 @@
 //! A node replaces its registered keys.
 
 use state::{
-    CommandBody, NewSignerSet, RefusalKind,
+    CommandBody, NewSignerSet, RejectionKind,
     record::{MemberKey, SetSignature},
 };
 use types::{KekEpoch, KeyDomain, NodeId};
@@ -11,10 +11,10 @@ use crate::world::World;
 const CONTROL: NodeId = NodeId::new(1);
 const EDGE: NodeId = NodeId::new(2);
 
-fn replace(world: &mut World, node: NodeId, (old, new): (u8, u8), signer_set: Option<NewSignerSet>) -> Result<(), RefusalKind> {
+fn replace(world: &mut World, node: NodeId, (old, new): (u8, u8), signer_set: Option<NewSignerSet>) -> Result<(), RejectionKind> {
     let body =
         CommandBody::ReplaceNodeKeys { node, replaces: vec![old; 44], public_key: vec![new; 44], envelope_key: vec![new; 32], signer_set };
-    world.own(body).result.map(drop).map_err(|refusal| refusal.kind)
+    world.own(body).result.map(drop).map_err(|rejection| rejection.kind)
 }
 
 fn replace_both() -> World {
@@ -41,14 +41,14 @@ fn replacement_rotates_past_an_epoch_in_flight_and_leaves_the_ca_to_the_operator
 #[test]
 fn replacement_needs_the_current_key_and_an_unused_one_and_keeps_the_alert() {
     let mut world = replace_both();
-    assert_eq!(replace(&mut world, EDGE, (2, 21), None), Err(RefusalKind::Precondition));
+    assert_eq!(replace(&mut world, EDGE, (2, 21), None), Err(RejectionKind::Precondition));
     for used in [2, 10] {
-        assert_eq!(replace(&mut world, EDGE, (20, used), None), Err(RefusalKind::AlreadyExists));
+        assert_eq!(replace(&mut world, EDGE, (20, used), None), Err(RejectionKind::AlreadyExists));
     }
-    assert_eq!(replace(&mut world, CONTROL, (10, 11), None), Err(RefusalKind::InvalidArgument));
+    assert_eq!(replace(&mut world, CONTROL, (10, 11), None), Err(RejectionKind::InvalidArgument));
     replace(&mut world, EDGE, (20, 21), None).unwrap();
     assert!(world.state.replaced_keys(EDGE).unwrap().unwrap().old_key_seen.is_some());
     world.root(CommandBody::RemoveNode { node: EDGE }).result.unwrap();
-    assert_eq!(replace(&mut world, EDGE, (21, 22), None), Err(RefusalKind::Precondition));
+    assert_eq!(replace(&mut world, EDGE, (21, 22), None), Err(RejectionKind::Precondition));
     assert!(replace(&mut World::founded_at(8), EDGE, (2, 20), None).is_err());
 }

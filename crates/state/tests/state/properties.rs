@@ -393,7 +393,7 @@ proptest! {
     }
 
     #[test]
-    fn set_with_a_changed_byte_is_refused_and_leaves_no_trace(steps in steps(), at in any::<prop::sample::Index>(), bit in 0..8_u8) {
+    fn set_with_a_changed_byte_is_rejected_and_leaves_no_trace(steps in steps(), at in any::<prop::sample::Index>(), bit in 0..8_u8) {
         let world = run(&steps);
         let last = world.sets.last().unwrap();
         let mut follower = Propagated::empty();

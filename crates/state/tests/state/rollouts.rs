@@ -249,18 +249,18 @@ fn conditional_write_replaces_a_rollout_only_if_it_expects_its_version() {
         let (account, store) = (account("acme"), store("main"));
         let applied = world.root(CommandBody::SetValuesByPlan { account, store, values, create: Vec::new(), new_dek: None, plan });
         let staged = world.follower.staged(secret("CERT")).unwrap().map(|staged| staged.version.get());
-        (applied.result.err().map(|refusal| refusal.reason().unwrap().0), staged)
+        (applied.result.err().map(|rejection| rejection.reason().unwrap().0), staged)
     };
     let (in_stages, at_once) = (|| plan(&[canary()]), RolloutPlan::default);
-    let refused = (Some("staged_version_not_expected".to_owned()), Some(2));
+    let rejected = (Some("staged_version_not_expected".to_owned()), Some(2));
     assert_eq!(write(None, 1, in_stages()), (None, Some(2)));
-    assert_eq!(write(None, 1, in_stages()), refused);
-    assert_eq!(write(None, 1, at_once()), refused);
-    assert_eq!(write(Some(1), 1, at_once()), refused, "the old value would replace the candidate, too");
+    assert_eq!(write(None, 1, in_stages()), rejected);
+    assert_eq!(write(None, 1, at_once()), rejected);
+    assert_eq!(write(Some(1), 1, at_once()), rejected, "the old value would replace the candidate, too");
     for expect in [1, 2] {
         assert_eq!(write(Some(2), expect, in_stages()), (None, Some(2)), "a repeated write replaces nothing");
     }
-    assert_eq!(write(Some(2), 7, in_stages()), refused);
+    assert_eq!(write(Some(2), 7, in_stages()), rejected);
     assert_eq!(write(None, 2, in_stages()), (None, Some(3)));
     assert_eq!(write(Some(1), 3, at_once()), (None, None));
 }
@@ -338,7 +338,7 @@ fn deleted_secret_is_kept_without_the_candidate_of_its_rollout() {
 }
 
 #[test]
-fn bad_plan_is_refused() {
+fn bad_plan_is_rejected() {
     let mut world = found();
     let unknown = PlanStage::Label { key: "canary".into(), value: "yes".into() };
     for (bad, reason) in [

@@ -1,7 +1,7 @@
 //! Golden scripts: commands and their results. To write the expected output anew, set `UPDATE_GOLDENFILES=1` and review the difference.
 //!
 //! A prefix names the principal (`alice:`, `node1:`, `system:`). Without a prefix it is `root`. `wait 5m` moves the clock.
-//! `request=ID/CONTENT` gives a command a request id. The output is the reply or the refusal. The tag `[changes]` adds the change set, and
+//! `request=ID/CONTENT` gives a command a request id. The output is the reply or the rejection. The tag `[changes]` adds the change set, and
 //! `[audit]` adds the audit entry. Ids are shown as the names that they were made from. Each command also goes to a follower, which must
 //! then hold the same records.
 
@@ -517,7 +517,7 @@ impl Script {
         let mut text = String::new();
         match &applied.result {
             Ok(reply) => writeln!(text, "{} {:?}", reply.position, reply.body)?,
-            Err(refusal) => writeln!(text, "{}: {refusal}", refusal.kind)?,
+            Err(rejection) => writeln!(text, "{}: {rejection}", rejection.kind)?,
         }
         if line.tags.contains("changes") {
             for change in applied.change_set.iter().flat_map(|set| &set.changes) {

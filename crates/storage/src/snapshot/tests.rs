@@ -63,7 +63,7 @@ fn snapshot_with_any_flipped_byte_is_passed_over_for_an_older_one() {
 }
 
 #[test]
-fn snapshot_cut_at_any_length_is_refused() {
+fn snapshot_cut_at_any_length_is_rejected() {
     let disk = SimDisk::new();
     let folder = folder(&disk);
     let info = write(&folder, 2, 5).unwrap();

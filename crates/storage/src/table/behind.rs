@@ -348,7 +348,7 @@ impl WriteBehind {
         self.shared.write_merged()
     }
 
-    /// Writes the waiting batches, ends the thread and drops the table. This blocks. Later batches are refused.
+    /// Writes the waiting batches, ends the thread and drops the table. This blocks. Later batches are rejected.
     pub fn close(&self) -> Result<(), WriteBehindError> {
         self.shared.lock().closing = true;
         self.shared.wake.notify_all();

@@ -66,7 +66,7 @@ fn contract(mut table: Box<dyn Table>, reopen: &dyn Fn(Box<dyn Table>) -> Box<dy
     table.flush().unwrap();
     assert_eq!(records(&*table), expected[1..]);
 
-    // A record that is too large is refused together with its batch. A record of the maximum size is taken.
+    // A record that is too large is rejected together with its batch. A record of the maximum size is taken.
     for (key, value) in [(vec![1; KEY_BYTES_MAX + 1], vec![]), (vec![1], vec![1; VALUE_BYTES_MAX + 1])] {
         let mut bad = batch(&[("a", Some("lost"))]);
         bad.put(key, value);
@@ -159,7 +159,7 @@ fn table_in_memory_crashed_keeps_whole_batches_in_order() {
 }
 
 #[test]
-fn table_opened_twice_refuses_and_moves_nothing() {
+fn table_opened_twice_rejects_and_moves_nothing() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("table");
     let table = sled(&path);
@@ -265,7 +265,7 @@ fn table_whose_record_is_swapped_for_another_is_set_aside() {
 }
 
 #[test]
-fn table_that_its_reader_refuses_is_set_aside() {
+fn table_that_its_reader_rejects_is_set_aside() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("table");
     fill(&path);

@@ -82,7 +82,7 @@ fn split_table_removes_a_value_with_the_flush_after_its_deletion_unless_it_is_pu
 }
 
 #[test]
-fn split_table_refuses_what_it_could_not_find_again() {
+fn split_table_rejects_what_it_could_not_find_again() {
     let (_, mut table) = scene();
     for key in [vec![FIRST], vec![FIRST; NAME_BYTES_MAX + 2], vec![FIRST + 1]] {
         let mut batch = TableBatch::default();

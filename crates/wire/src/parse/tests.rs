@@ -47,7 +47,7 @@ fn consumer_kind_has_a_number_for_every_kind() {
 }
 
 #[test]
-fn scopes_are_named_or_none_or_the_store_s_and_unknown_ones_refused_by_place() {
+fn scopes_are_named_or_none_or_the_store_s_and_unknown_ones_rejected_by_place() {
     let parse = |names: &[&str]| scopes("scopes", &names.iter().map(|&name| name.into()).collect::<Vec<_>>());
     assert_eq!(parse(&["workers", "ai-gateway"]).map(crate::v1::ScopeList::from).unwrap().scopes, ["ai_gateway", "workers"]);
     assert!(parse(&["workers", "nowhere"]).unwrap_err().to_string().starts_with("field `scopes[1]`: unknown scope: use one of"));
@@ -117,7 +117,7 @@ fn get_many_fails_an_entry_alone_and_too_many_together() {
 }
 
 #[test]
-fn hello_with_lengths_that_are_wrong_is_refused() {
+fn hello_with_lengths_that_are_wrong_is_rejected() {
     let good = || internal::Hello {
         cluster: vec![1; 16].into(),
         position: Some(Position::default().into()),

@@ -92,7 +92,7 @@ async fn ask(pages: &Pages, route: &Route, account: &str) -> Answer {
     }
 }
 
-fn is_refusal(answer: &Answer) -> bool {
+fn is_rejection(answer: &Answer) -> bool {
     answer.status == 403 && answer.text().contains("Not allowed")
 }
 
@@ -137,7 +137,7 @@ async fn try_every_route(fleet: &Fleet, visitor: Visitor) -> Vec<String> {
             ("POST", "copy", Role::Admin) | ("POST", "new-app", Role::Deployer) | ("GET", "copy-selected", Role::Deployer)
         );
         let is_right =
-            if visitor.may(route) && !lacks_second_right { works && !is_refusal(&answer) } else { is_refusal(&answer) || is_hidden };
+            if visitor.may(route) && !lacks_second_right { works && !is_rejection(&answer) } else { is_rejection(&answer) || is_hidden };
         if !is_right {
             let said = answer.text().split_once("role=\"alert\"").map(|(_, rest)| rest.to_owned()).unwrap_or_default();
             wrong.push(format!("{visitor:?} gets {} for {} {}: {said}", answer.status, route.method, route.path));

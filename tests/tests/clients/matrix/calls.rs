@@ -122,13 +122,13 @@ fn accounts() -> Vec<Call> {
             v1::EditStoreRequest { store: tenant.store(), scopes: vec!["workers".into()], ..Default::default() }.encode_to_vec()
         }),
         call("Stores.PreviewEdit", |tenant, _| v1::PreviewStoreEditRequest { store: tenant.store(), scopes: Vec::new() }.encode_to_vec()),
-        // Refused, because the store holds secrets.
+        // Rejected, because the store holds secrets.
         call("Stores.Delete", |tenant, _| v1::DeleteStoreRequest { store: tenant.store(), ..Default::default() }.encode_to_vec()),
         call("Stores.PreviewDelete", |tenant, _| v1::PreviewDeleteRequest { store: tenant.store(), secrets: Vec::new() }.encode_to_vec()),
         call("Stores.ListDeleted", |tenant, _| {
             v1::ListDeletedStoresRequest { account: tenant.account.clone(), page: None }.encode_to_vec()
         }),
-        // Refused, because the name `store` is taken.
+        // Rejected, because the name `store` is taken.
         call("Stores.Undelete", |tenant, _| {
             let store = tenant.store().map(|store| v1::StoreRef { store: GONE.into(), ..store });
             v1::UndeleteStoreRequest { store, name: "store".into(), ..Default::default() }.encode_to_vec()
@@ -168,7 +168,7 @@ fn secrets() -> Vec<Call> {
         call("Secrets.Show", |tenant, _| v1::ShowSecretRequest { secret: tenant.secret() }.encode_to_vec()),
         call("Secrets.Versions", |tenant, _| v1::ListVersionsRequest { secret: tenant.secret() }.encode_to_vec()),
         call("Secrets.Readers", |tenant, _| v1::ListReadersRequest { secret: tenant.secret() }.encode_to_vec()),
-        // Refused, because the secret is bound.
+        // Rejected, because the secret is bound.
         call("Secrets.Delete", |tenant, _| {
             v1::DeleteSecretsRequest { store: tenant.store(), secrets: vec![tenant.secret.clone()], ..Default::default() }.encode_to_vec()
         }),
@@ -185,13 +185,13 @@ fn secrets() -> Vec<Call> {
         call("Secrets.Duplicate", |tenant, _| {
             v1::DuplicateSecretRequest { source: tenant.secret(), name: TAKEN.into(), ..Default::default() }.encode_to_vec()
         }),
-        // Refused, because there is no candidate.
+        // Rejected, because there is no candidate.
         call("Secrets.MovePointer", |tenant, _| {
             let promote = v1::PointerMove::Promote.into();
             v1::MovePointerRequest { secret: tenant.secret(), r#move: promote, ..Default::default() }.encode_to_vec()
         }),
         call("Rollouts.List", |tenant, _| v1::ListRolloutsRequest { account: tenant.account.clone(), only_running: false }.encode_to_vec()),
-        // These three are refused, because the secret has no rollout.
+        // These three are rejected, because the secret has no rollout.
         call("Rollouts.Retry", |tenant, _| v1::RetryRolloutRequest { secret: tenant.secret(), ..Default::default() }.encode_to_vec()),
         call("Rollouts.Show", |tenant, _| v1::ShowRolloutRequest { secret: tenant.secret(), id: None }.encode_to_vec()),
         call("Rollouts.Steer", |tenant, _| {
@@ -306,7 +306,7 @@ fn workers() -> Vec<Call> {
             let (worker, script) = (tenant.worker(tenant.worker), Some(super::script()));
             v1::UploadWorkerRequest { worker, script, ..Default::default() }.encode_to_vec()
         }),
-        // Refused, because there is no such version.
+        // Rejected, because there is no such version.
         call("Workers.Deploy", |tenant, _| {
             let shares = vec![v1::WorkerShare { version_id: "0".repeat(32), basis_points: 10_000 }];
             v1::DeployWorkerRequest { worker: tenant.worker(tenant.worker), shares, ..Default::default() }.encode_to_vec()
@@ -380,7 +380,7 @@ fn cluster() -> Vec<Call> {
         call("Doctor.Diagnose", |_, _| v1::DiagnoseRequest::default().encode_to_vec()),
         call("Fleet.List", |_, _| v1::ListFleetRequest::default().encode_to_vec()),
         call("Keys.Status", |_, _| v1::KeyStatusRequest::default().encode_to_vec()),
-        // Refused, because the domain exists.
+        // Rejected, because the domain exists.
         call("Keys.CreateDomain", |_, _| v1::CreateDomainRequest { name: "global".into(), ..Default::default() }.encode_to_vec()),
         call("Keys.ListDomains", |_, _| v1::ListDomainsRequest {}.encode_to_vec()),
         call("Keys.RotateNodeKeys", |_, _| v1::RotateNodeKeysRequest { node: NONE.into(), ..Default::default() }.encode_to_vec()),
@@ -403,7 +403,7 @@ fn cluster() -> Vec<Call> {
         call("Nodes.Remove", |_, _| v1::RemoveNodeRequest { node: NONE.into(), ..Default::default() }.encode_to_vec()),
         call("Nodes.RemoveUnseen", |_, _| v1::RemoveUnseenNodesRequest { unseen_for_ms: 3_600_000, dry_run: true }.encode_to_vec()),
         call("Nodes.Exposure", |_, _| v1::ExposureRequest { node: NONE.into(), page: None }.encode_to_vec()),
-        // Refused after the check of rights, because the text holds no keys.
+        // Rejected after the check of rights, because the text holds no keys.
         call("Issuers.Create", |_, _| {
             let (name, preset) = (NONE.into(), "github".into());
             v1::CreateIssuerRequest { name, preset, keys_json: "{}".into(), ..Default::default() }.encode_to_vec()

@@ -90,12 +90,12 @@ pub(super) fn all() -> Vec<Route> {
         route("GET", "/accounts/{account_id}/secrets_store/stores", "Stores.List"),
         route("POST", "/accounts/{account_id}/secrets_store/stores", "Stores.Create").body(|_| json!({ "name": "store" })),
         route("GET", "/accounts/{account_id}/secrets_store/stores/{store_id}", "Stores.Show"),
-        // Refused, because the store holds secrets.
+        // Rejected, because the store holds secrets.
         route("DELETE", "/accounts/{account_id}/secrets_store/stores/{store_id}", "Stores.Delete"),
         route("GET", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets", "Secrets.List"),
         route("POST", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets", "Secrets.Create")
             .body(|_| json!([{ "name": TAKEN, "value": "v", "scopes": ["workers"] }])),
-        // Refused, because the secret is bound.
+        // Rejected, because the secret is bound.
         route("DELETE", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets", "Secrets.Delete")
             .body(|tenant| json!({ "ids": [tenant.secret] })),
         route("GET", "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}", "Secrets.Show"),
@@ -209,16 +209,16 @@ pub(super) fn verdict(answer: &Answer) -> Verdict {
         }
         return Verdict::Allowed;
     }
-    // Clients know only one error code for a refused binding, whatever the reason. The real reason stands in the error chain.
+    // Clients know only one error code for a rejected binding, whatever the reason. The real reason stands in the error chain.
     let why = answer.envelope()["errors"][0]["error_chain"][0]["message"].as_str().unwrap_or_default().to_owned();
-    match answer.refusal() {
+    match answer.rejection() {
         (401, ..) => Verdict::Stranger,
-        (403, 9109, _) => Verdict::Refused,
+        (403, 9109, _) => Verdict::Rejected,
         (403, 10000, _) => Verdict::Hidden,
         (400, 10021, said)
             if why.contains("may not bind") || said.starts_with("this token ") || said.contains("may not deploy workers") =>
         {
-            Verdict::Refused
+            Verdict::Rejected
         }
         (400 | 404 | 409, ..) => Verdict::Allowed,
         _ => panic!("{answer:?}"),

@@ -45,7 +45,7 @@ pub(super) fn worker(name: &str, versions: &[&Value]) -> Value {
     json!({ "name": name, "routes": [], "shares": [{ "version": versions[0]["id"], "basis_points": 10_000 }], "versions": versions })
 }
 
-/// The own secret `KEY`. The edge refuses it if it has no value.
+/// The own secret `KEY`. The edge rejects it if it has no value.
 pub(super) fn own_secret(value: Option<&str>, withdrawn: bool) -> Value {
     let path = value.map_or("/absent".to_owned(), |value| format!("/values/{}", BASE64.encode(value)));
     json!({ "type": "own_secret", "name": "KEY", "path": path, "withdrawn": withdrawn })
@@ -75,7 +75,7 @@ impl Stage {
         self.answer_with(json!({ "accounts": [{ "id": "a", "workers": workers }] }));
     }
 
-    pub(super) fn refuse(&self, kind: &str) {
+    pub(super) fn reject(&self, kind: &str) {
         self.answer_with(json!({ "error": { "kind": kind, "message": format!("the edge is {kind}") } }));
     }
 

@@ -237,13 +237,13 @@ pub(super) async fn make_revoked_edge_a_new_node(site: &mut Site) {
 }
 
 pub(super) async fn replace_used_join_token(site: &mut Site) {
-    const REFUSAL: &str = "the join token is not valid";
+    const REJECTION: &str = "the join token is not valid";
     let fleet = &mut site.fleet;
     remove_edge(fleet).await;
     fleet.stop("edge-3").await;
     fleet.lose_disk("edge-3");
     fleet.launch("edge-3");
-    until(REFUSAL, async || log(fleet, "edge-3").contains(REFUSAL).then_some(()).ok_or_else(|| log(fleet, "edge-3"))).await;
+    until(REJECTION, async || log(fleet, "edge-3").contains(REJECTION).then_some(()).ok_or_else(|| log(fleet, "edge-3"))).await;
     fleet.kill("edge-3");
     fleet.token("edge-3", Role::Edge).await;
     fleet.start_node("edge-3").await;

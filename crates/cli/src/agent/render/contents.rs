@@ -105,7 +105,7 @@ pub(super) async fn make_all(
 }
 
 /// Fails if a template is wrong whatever the values are.
-pub(super) fn refuse_mistakes(contents: &[Content]) -> Result<(), Failure> {
+pub(super) fn reject_mistakes(contents: &[Content]) -> Result<(), Failure> {
     contents.iter().try_for_each(|content| match content {
         Err(Unfilled::Mistake(failure)) => Err(failure.clone()),
         _ => Ok(()),

@@ -352,13 +352,13 @@ mod tests {
     }
 
     #[test]
-    fn link_is_refused_and_errors_name_the_users_path() {
+    fn link_is_rejected_and_errors_name_the_users_path() {
         let folder = tempfile::tempdir().unwrap();
         let folder = folder.path();
         std::os::unix::fs::symlink("real", folder.join("link")).unwrap();
-        let refuse = |name| write(&make_target(folder, name, ""), "one", &folder.join("out")).unwrap_err().to_string();
-        assert!(refuse("link").contains("is a symlink to real") && folder.join("link").is_symlink());
-        assert_eq!(refuse("none/key"), format!("cannot write {}/none/key: No such file or directory (os error 2)", folder.display()));
+        let reject = |name| write(&make_target(folder, name, ""), "one", &folder.join("out")).unwrap_err().to_string();
+        assert!(reject("link").contains("is a symlink to real") && folder.join("link").is_symlink());
+        assert_eq!(reject("none/key"), format!("cannot write {}/none/key: No such file or directory (os error 2)", folder.display()));
     }
 
     #[test]

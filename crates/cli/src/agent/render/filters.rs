@@ -1,4 +1,4 @@
-//! The filters that put a value into a format. After each, the format's reader gets exactly the value, or the filter refuses it.
+//! The filters that put a value into a format. After each, the format's reader gets exactly the value, or the filter rejects it.
 
 use std::fmt::Write;
 
@@ -11,7 +11,7 @@ use minijinja::{Environment, Error, ErrorKind, Value, filters, value::Kwargs};
 use zeroize::Zeroizing;
 
 /// Errors of this kind are our own. They hold no value, so they are shown in full.
-pub(super) const REFUSED: ErrorKind = ErrorKind::BadSerialization;
+pub(super) const REJECTED: ErrorKind = ErrorKind::BadSerialization;
 
 pub(super) fn add_all(environment: &mut Environment<'_>) {
     environment.add_filter("urlencode", encode_for_url);
@@ -25,13 +25,13 @@ pub(super) fn add_all(environment: &mut Environment<'_>) {
 
 /// Jinja's filter is made for paths, and keeps `/`. In a password, that ends the host of the address.
 fn encode_for_url(value: &Value) -> Result<String, Error> {
-    refuse_undefined(value)?;
+    reject_undefined(value)?;
     Ok(filters::urlencode(value)?.replace('/', "%2F"))
 }
 
-/// Also escapes the characters that JSON allows in a string, but that TOML or YAML refuse or take for a line break.
+/// Also escapes the characters that JSON allows in a string, but that TOML or YAML reject or take for a line break.
 fn quote_for_json(value: &Value, indent: Option<Value>, options: Kwargs) -> Result<String, Error> {
-    refuse_undefined(value)?;
+    reject_undefined(value)?;
     let mut quoted = String::new();
     for character in filters::tojson(value, indent, options)?.to_string().chars() {
         match character {
@@ -45,19 +45,19 @@ fn quote_for_json(value: &Value, indent: Option<Value>, options: Kwargs) -> Resu
 }
 
 /// Jinja's filters turn a missing field into `null` or nothing, and a service would take that for its password.
-fn refuse_undefined(value: &Value) -> Result<(), Error> {
+fn reject_undefined(value: &Value) -> Result<(), Error> {
     if value.is_undefined() { Err(ErrorKind::UndefinedError.into()) } else { Ok(()) }
 }
 
 fn parse_json(text: &str) -> Result<Value, Error> {
     // The parser's own message could quote the value.
-    let parsed: serde_json::Value = serde_json::from_str(text).map_err(|_| Error::new(REFUSED, "the value is not JSON"))?;
+    let parsed: serde_json::Value = serde_json::from_str(text).map_err(|_| Error::new(REJECTED, "the value is not JSON"))?;
     Ok(Value::from_serialize(parsed))
 }
 
 fn quote_for_shell(text: String) -> Result<String, Error> {
     if text.contains('\0') {
-        return Err(Error::new(REFUSED, "the value contains a NUL byte and cannot be quoted for a shell"));
+        return Err(Error::new(REJECTED, "the value contains a NUL byte and cannot be quoted for a shell"));
     }
     Ok(format!("'{}'", text.replace('\'', r"'\''")))
 }
@@ -73,14 +73,14 @@ fn quote_for_dotenv(text: String) -> Result<String, Error> {
     } else {
         let advice = "the value cannot be quoted safely for .env files: write it to a separate file, pass it with `cinnabar exec`, or use \
          `quote` if a shell reads the file";
-        Err(Error::new(REFUSED, advice))
+        Err(Error::new(REJECTED, advice))
     }
 }
 
 fn decode_to_text(text: String) -> Result<String, Error> {
-    let bytes = decode_base64(text.as_bytes()).ok_or_else(|| Error::new(REFUSED, "the value is not base64"))?;
+    let bytes = decode_base64(text.as_bytes()).ok_or_else(|| Error::new(REJECTED, "the value is not base64"))?;
     let advice = "the decoded value is not text: write it to a separate file with `secret = …` and `decode = \"base64\"`";
-    std::str::from_utf8(&bytes).map(str::to_owned).map_err(|_| Error::new(REFUSED, advice))
+    std::str::from_utf8(&bytes).map(str::to_owned).map_err(|_| Error::new(REJECTED, advice))
 }
 
 /// Accepts line breaks, which the `base64` command writes, and missing padding.

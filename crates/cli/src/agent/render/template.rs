@@ -16,7 +16,7 @@ use minijinja::{AutoEscape, Environment, ErrorKind, UndefinedBehavior};
 use parking_lot::Mutex;
 use zeroize::Zeroizing;
 
-use super::filters::{self, REFUSED};
+use super::filters::{self, REJECTED};
 use crate::Failure;
 
 /// A secret as a template names it: `DB`, or `STORE/NAME`.
@@ -81,7 +81,7 @@ pub(super) fn fill(
 fn look_up(values: &Values, secret: &TemplateSecret) -> Result<String, minijinja::Error> {
     let Some(Ok(value)) = values.get(secret) else { return Ok(String::new()) };
     let advice = "the value is not text: write it to a separate file with `secret = …`";
-    std::str::from_utf8(value).map(str::to_owned).map_err(|_| minijinja::Error::new(REFUSED, advice))
+    std::str::from_utf8(value).map(str::to_owned).map_err(|_| minijinja::Error::new(REJECTED, advice))
 }
 
 fn explain_error(path: &Path, error: &minijinja::Error) -> Unfilled {
@@ -95,7 +95,7 @@ fn explain_error(path: &Path, error: &minijinja::Error) -> Unfilled {
         | ErrorKind::UnknownTest
         | ErrorKind::UnknownMethod => Unfilled::Mistake(explain(format!("{kind}: {detail}"))),
         ErrorKind::MissingArgument | ErrorKind::TooManyArguments => Unfilled::Mistake(explain(kind.to_string())),
-        REFUSED => Unfilled::Value(explain(detail.to_owned())),
+        REJECTED => Unfilled::Value(explain(detail.to_owned())),
         _ => Unfilled::Value(explain(kind.to_string())),
     }
 }
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn template_takes_fields_of_a_json_secret_and_refuses_one_that_is_missing() {
+    fn template_takes_fields_of_a_json_secret_and_rejects_one_that_is_missing() {
         let source =
             "{% set db = secret('DB') | fromjson %}{{ db.user }}:{{ db.password | urlencode }}@{{ db.hosts[0] }}:{{ db['the-port'] }}";
         assert_eq!(fill_with(source, &Values::new()).1, ["DB"]);

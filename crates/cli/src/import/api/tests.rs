@@ -110,8 +110,8 @@ async fn texts_of_the_server_cannot_control_the_terminal() {
     let found = Recorder::start(vec![secret("A"), ("200 OK", page(&[]))]).await.secrets().await.unwrap();
     let (scopes, comment) = (Some(vec!["workers[2J".to_owned()]), Some("for]0;x\nthe web".to_owned()));
     assert_eq!(found, [RemoteSecret { name: "A".to_owned(), scopes, comment }]);
-    let refused = Recorder::start(vec![secret("A\u{1b}[2J")]).await.secrets().await.unwrap_err().to_string();
-    assert!(refused.contains("cannot be used here") && !refused.contains('\u{1b}'), "{refused}");
+    let rejected = Recorder::start(vec![secret("A\u{1b}[2J")]).await.secrets().await.unwrap_err().to_string();
+    assert!(rejected.contains("cannot be used here") && !rejected.contains('\u{1b}'), "{rejected}");
 }
 
 #[tokio::test]
@@ -122,13 +122,13 @@ async fn server_that_repeats_its_page_is_asked_no_further() {
 }
 
 #[tokio::test]
-async fn refusal_is_told_with_its_exit_code_and_without_the_token() {
-    let refused = r#"{"success":false,"errors":[{"code":10000,"message":"Authentication error\u001b[2J"}],"messages":[],"result":null}"#;
+async fn rejection_is_told_with_its_exit_code_and_without_the_token() {
+    let rejected = r#"{"success":false,"errors":[{"code":10000,"message":"Authentication error\u001b[2J"}],"messages":[],"result":null}"#;
     for (status, body, code, words) in [
-        ("401 Unauthorized", refused, 4, "Authentication error[2J [code 10000]"),
-        ("403 Forbidden", refused, 4, "code 10000"),
+        ("401 Unauthorized", rejected, 4, "Authentication error[2J [code 10000]"),
+        ("403 Forbidden", rejected, 4, "code 10000"),
         ("404 Not Found", r#"{"success":false,"errors":[{"code":1001,"message":"store_not_found"}]}"#, 3, "store_not_found"),
-        ("429 Too Many Requests", refused, 6, "429"),
+        ("429 Too Many Requests", rejected, 6, "429"),
         ("503 Service Unavailable", "<html>", 6, "503"),
         ("200 OK", "<html>", 1, "https://HOST/client/v4"),
         ("200 OK", r#"{"success":false,"errors":[]}"#, 1, "200"),
@@ -160,13 +160,13 @@ async fn authority_that_is_not_believed_sees_no_token() {
 }
 
 #[test]
-fn refused_address_is_not_repeated() {
+fn rejected_address_is_not_repeated() {
     let failure = Api::new("https://user:s3cret@localhost/client/v4", None, Zeroizing::default()).err().unwrap().to_string();
     assert!(failure.contains("--from-api") && !failure.contains("s3cret"), "{failure}");
 }
 
 #[test]
-fn address_or_id_that_is_none_is_refused() {
+fn address_or_id_that_is_none_is_rejected() {
     let api = |url: &str| Api::new(url, None, Zeroizing::default()).map(|_| ());
     for url in ["http://h/client/v4", "h/client/v4", "https://u@h/client/v4", "https://h/client/v4?a=b", "https:///x", "ftp://h"] {
         assert_eq!(api(url).err().map(|failure| failure.code()), Some(2), "{url}");
@@ -174,7 +174,7 @@ fn address_or_id_that_is_none_is_refused() {
 }
 
 #[tokio::test]
-async fn id_that_would_lead_elsewhere_is_refused() {
+async fn id_that_would_lead_elsewhere_is_rejected() {
     let server = Recorder::start(Vec::new()).await;
     for (account, store) in [("", "s"), ("a", ""), ("a/../b", "s"), ("a", "s?x"), ("a", "two words")] {
         let failure = server.api().secrets(account, store, Duration::from_secs(1)).await.unwrap_err();

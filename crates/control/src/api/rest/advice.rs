@@ -45,7 +45,7 @@ mod tests {
     use state::{List, Reason};
 
     use super::*;
-    use crate::{api::rest::codes::WORKER_CODES, error::from_refusal};
+    use crate::{api::rest::codes::WORKER_CODES, error::from_rejection};
 
     #[test]
     fn tables_name_only_reasons_that_exist() {
@@ -56,9 +56,9 @@ mod tests {
 
     #[test]
     fn wrangler_gets_the_words_that_it_reads_names_from() {
-        let inherited = explain(&from_refusal(Reason::NothingToInherit { bindings: List::new(["A", "B"]) }.into()));
+        let inherited = explain(&from_rejection(Reason::NothingToInherit { bindings: List::new(["A", "B"]) }.into()));
         assert!(matches!(&inherited[..], [a, b] if a.starts_with("inherit binding 'A' is invalid") && b.contains("'B'")), "{inherited:?}");
-        let changed = explain(&from_refusal(Reason::SecretsChanged { secrets: List::new(["A", "B"]) }.into()));
+        let changed = explain(&from_rejection(Reason::SecretsChanged { secrets: List::new(["A", "B"]) }.into()));
         assert!(changed[0].ends_with("The following secrets have changed: A, B"), "{changed:?}");
     }
 }

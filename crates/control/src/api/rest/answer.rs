@@ -188,7 +188,7 @@ impl IntoResponse for Failure {
         if let Some(seconds) = retry_after {
             headers.insert(header::RETRY_AFTER, seconds.into());
         }
-        // By themselves, the SDKs would send a refused request twice more, even one that must not be sent again.
+        // By themselves, the SDKs would send a rejected request twice more, even one that must not be sent again.
         if !self.error.kind.retryable() {
             headers.insert("x-should-retry", HeaderValue::from_static("false"));
         }

@@ -141,9 +141,9 @@ impl FromRequest<Arc<Core>> for LargeAsk {
         };
         match admit.await {
             Ok(turn) => ask.read_body(sent, scripts::MESSAGE_BYTES_MAX).await.map(|()| Self { ask, _turn: turn }),
-            Err(refusal) => {
+            Err(rejection) => {
                 body::discard_large(core, sent).await;
-                Err(refusal)
+                Err(rejection)
             }
         }
     }
@@ -157,7 +157,7 @@ impl Ask {
         let label = call.origin.request.clone();
         let operation = if parts.uri.path().ends_with("/user/tokens/verify") { identity::VERIFY_TOKEN.name() } else { "" };
         let labelled = |error: PublicError| Failure::for_operation(operation, error.with_request_id(label.clone()));
-        // Refuse strangers before anything of the request is read.
+        // Reject strangers before anything of the request is read.
         admission::check_caller(core, &call, &parts.extensions).map_err(labelled)?;
         if let Some(peer) = parts.extensions.get::<Peer>() {
             let token = parts.headers.get("authorization").or_else(|| parts.headers.get("x-auth-key"));

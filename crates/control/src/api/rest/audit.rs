@@ -190,9 +190,9 @@ fn classify_action(name: &str) -> &'static str {
     }
 }
 
-/// Returns the kind of a call in a note. A change is there only if it was refused, because otherwise it has an entry of its own.
+/// Returns the kind of a call in a note. A change is there only if it was rejected, because otherwise it has an entry of its own.
 fn classify_call(row: &CallRow) -> &'static str {
-    let changes = row.refused.is_some() && find_operation(&row.call).is_some_and(|operation| operation.declaration().changes);
+    let changes = row.rejected.is_some() && find_operation(&row.call).is_some_and(|operation| operation.declaration().changes);
     if changes { classify_action(&row.call) } else { "view" }
 }
 
@@ -213,7 +213,7 @@ impl AccountEvents {
                 };
                 places.iter().zip(&notes.rows).map(row).collect()
             }
-            AuditOutcome::Done { .. } | AuditOutcome::Refused(_) => vec![show(command_event(&entry))],
+            AuditOutcome::Done { .. } | AuditOutcome::Rejected(_) => vec![show(command_event(&entry))],
         }
     }
 
@@ -324,10 +324,10 @@ fn command_event(entry: &AuditEntry) -> Event<'_> {
     }
     let done = match &entry.outcome {
         AuditOutcome::Done { .. } | AuditOutcome::Noted { .. } => true,
-        AuditOutcome::Refused(refusal) => {
-            say("refused", json!(refusal.kind.name()));
-            say("message", json!(refusal.to_string()));
-            if let Some((reason, arguments)) = refusal.reason() {
+        AuditOutcome::Rejected(rejection) => {
+            say("refused", json!(rejection.kind.name()));
+            say("message", json!(rejection.to_string()));
+            if let Some((reason, arguments)) = rejection.reason() {
                 say("reason", json!(reason));
                 say("arguments", json!(arguments));
             }
@@ -364,8 +364,8 @@ fn call_event<'a>(sequence: u64, place: usize, row: &'a CallRow, principal: &'a 
     details.insert("call".to_owned(), json!(row.call));
     details.insert("count".to_owned(), json!(row.count));
     details.insert("first".to_owned(), json!(time(row.times.0.get())));
-    if let Some(refused) = row.refused {
-        details.insert("refused".to_owned(), json!(refused.name()));
+    if let Some(rejected) = row.rejected {
+        details.insert("refused".to_owned(), json!(rejected.name()));
     }
     let resource = match (row.store, row.account) {
         (Some(store), _) => (store.to_string(), "store"),
@@ -377,7 +377,7 @@ fn call_event<'a>(sequence: u64, place: usize, row: &'a CallRow, principal: &'a 
         when: row.times.1,
         kind: classify_call(row),
         description: row.call.replace(['.', '_'], " "),
-        done: row.refused.is_none(),
+        done: row.rejected.is_none(),
         principal,
         peer: &row.peer,
         label: &row.request,

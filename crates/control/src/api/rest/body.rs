@@ -49,7 +49,7 @@ pub(super) async fn discard(core: &Core, mut body: Body) {
     timeout(&*core.clock, DROPPED_WITHIN, drop_rest(&mut body, PASSED_MAX)).await;
 }
 
-/// Discards the body of an upload that is refused. Its sender is known.
+/// Discards the body of an upload that is rejected. Its sender is known.
 pub(super) async fn discard_large(core: &Core, mut body: Body) {
     timeout(&*core.clock, DROPPED_WITHIN, drop_rest(&mut body, DROPPED_MAX)).await;
 }

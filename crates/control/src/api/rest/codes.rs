@@ -93,7 +93,7 @@ fn denied() -> RestCode {
     RestCode::new(403, 9109, "Unauthorized to access requested resource")
 }
 
-/// Clients know only this code for a refused binding, whatever the reason. Our own message gives the reason.
+/// Clients know only this code for a rejected binding, whatever the reason. Our own message gives the reason.
 fn not_bound() -> RestCode {
     RestCode::new(400, 10021, "secrets store binding authorization failed, check permissions and secret scopes")
 }

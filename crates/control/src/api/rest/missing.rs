@@ -1,4 +1,4 @@
-//! Refuses what Cloudflare's platform has and Cinnabar lacks. Each refusal names the feature and the way out.
+//! Rejects what Cloudflare's platform has and Cinnabar lacks. Each rejection names the feature and the way out.
 
 use serde_json::Value;
 use wire::{ErrorKind, PublicError};
@@ -28,21 +28,21 @@ pub(super) fn unsupported(message: String) -> Failure {
     Failure::for_operation(crate::operations::workers::UPLOAD.name(), PublicError::new(ErrorKind::Unsupported, message))
 }
 
-pub(super) fn refuse_feature(feature: &str) -> Failure {
+pub(super) fn reject_feature(feature: &str) -> Failure {
     unsupported(format!(
         "Cinnabar does not support {feature}. Remove it from the configuration. For KV and D1, you can instead use Miniflare \
          (docs/reference/workers.md#kv-and-d1); for other features, {WAY_OUT}"
     ))
 }
 
-/// Returns the refusal for a path that belongs to a missing feature.
-pub(super) fn refuse_path(path: &str) -> Option<Failure> {
+/// Returns the rejection for a path that belongs to a missing feature.
+pub(super) fn reject_path(path: &str) -> Option<Failure> {
     let below_account = path.split_once("/accounts/")?.1.split('/').skip(1);
     let begins_with = |start: &str| {
         let mut parts = below_account.clone();
         start.split('/').all(|wanted| parts.next().is_some_and(|part| wanted == "*" || part == wanted))
     };
-    PATHS.into_iter().find(|(start, _)| begins_with(start)).map(|(_, feature)| refuse_feature(feature))
+    PATHS.into_iter().find(|(start, _)| begins_with(start)).map(|(_, feature)| reject_feature(feature))
 }
 
 /// Returns whether a field asks for anything. Clients send many fields empty.

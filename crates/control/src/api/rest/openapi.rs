@@ -45,8 +45,8 @@ pub(super) fn describe_api() -> OpenApi {
         .build()
 }
 
-/// Every request may be refused with one of these. A change may also be refused with `CHANGE_REFUSED`.
-const REFUSED: [(&str, &str); 8] = [
+/// Every request may be rejected with one of these. A change may also be rejected with `CHANGE_REJECTED`.
+const REJECTED: [(&str, &str); 8] = [
     ("400", "The request is not valid, or exceeds a quota"),
     ("401", "The token is missing or not valid"),
     ("403", "The token lacks permission for this operation, or to see whether the object exists"),
@@ -56,9 +56,9 @@ const REFUSED: [(&str, &str); 8] = [
     ("500", "Internal error; see the node's log"),
     ("503", "The node is temporarily unavailable; retry after the delay in `retry-after`"),
 ];
-const CHANGE_REFUSED: (&str, &str) = ("409", "The request conflicts with the current state; retrying does not help");
-/// A refusal has this schema: an envelope without a result.
-const REFUSAL: &str = "Envelope_Nothing";
+const CHANGE_REJECTED: (&str, &str) = ("409", "The request conflicts with the current state; retrying does not help");
+/// A rejection has this schema: an envelope without a result.
+const REJECTION: &str = "Envelope_Nothing";
 
 /// These bodies may be lists, with at most so many entries. None of the lists may be empty.
 const LISTS: [(&str, usize); 3] = [("InKind_NewStore", 1), ("InKind_NewSecret", ITEMS_MAX), ("IdsInAnyForm", ITEMS_MAX)];
@@ -138,15 +138,15 @@ fn idempotency_key() -> Parameter {
         .build()
 }
 
-/// Adds the refusals, and whatever else is the same for several operations.
+/// Adds the rejections, and whatever else is the same for several operations.
 pub(super) fn complete_description(mut api: OpenApi) -> OpenApi {
     bound_lists(&mut api);
-    let mut names = REFUSED.to_vec();
-    names.push(CHANGE_REFUSED);
+    let mut names = REJECTED.to_vec();
+    names.push(CHANGE_REJECTED);
     let components = api.components.get_or_insert_default();
     for (status, text) in names {
         let mut response = Response::new(text);
-        let content = Content::new(Some(Ref::from_schema_name(REFUSAL)));
+        let content = Content::new(Some(Ref::from_schema_name(REJECTION)));
         response.content.insert("application/json".to_owned(), RefOr::T(content));
         components.responses.insert(format!("Refused{status}"), RefOr::T(response));
     }
@@ -158,15 +158,15 @@ pub(super) fn complete_description(mut api: OpenApi) -> OpenApi {
             describe_path_parameters(path, operation);
             describe_success(operation);
         }
-        let refuse = |operation: &mut Operation, changes: bool| {
-            for refusal in REFUSED.into_iter().chain(changes.then_some(CHANGE_REFUSED)) {
-                let (status, response) = name(refusal);
+        let reject = |operation: &mut Operation, changes: bool| {
+            for rejection in REJECTED.into_iter().chain(changes.then_some(CHANGE_REJECTED)) {
+                let (status, response) = name(rejection);
                 operation.responses.responses.entry(status).or_insert(response);
             }
         };
-        get.iter_mut().for_each(|operation| refuse(operation, false));
+        get.iter_mut().for_each(|operation| reject(operation, false));
         for operation in [post, put, patch, delete].into_iter().flatten() {
-            refuse(operation, true);
+            reject(operation, true);
             operation.parameters.get_or_insert_default().push(idempotency_key().into());
         }
     }

@@ -226,7 +226,7 @@ pub(super) async fn show(ask: Ask) -> Result<Answer<Secret>, Failure> {
 )]
 pub(super) async fn edit(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
     let Edits { value, expect_version, now, expires, rotate_every_ms, scopes, comment, name, store_id } = body::json(&ask.body)?;
-    refuse_moves(&ask, name, store_id).await?;
+    reject_moves(&ask, name, store_id).await?;
     let expires_ms = expires.as_deref().map(parse_expiry).transpose()?;
     let (secret, scopes) = (Some(ask.secret()), scopes.map(|scopes| v1::ScopeList { scopes }));
     let (changed, receipt) = match value {
@@ -256,9 +256,9 @@ pub(super) async fn edit(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
     Ok(Answer::new(changed.unwrap_or_default().into()).with_receipt(receipt))
 }
 
-/// Refuses a request that would give a secret another name or store. Some
+/// Rejects a request that would give a secret another name or store. Some
 /// clients send the whole object back, so the present ones may be sent.
-async fn refuse_moves(ask: &Ask, name: Option<String>, store_id: Option<String>) -> Result<(), Failure> {
+async fn reject_moves(ask: &Ask, name: Option<String>, store_id: Option<String>) -> Result<(), Failure> {
     // A retry has passed this check before, and the secret may be gone by now.
     if name.is_none() && store_id.is_none() || ask.is_remembered().await? {
         return Ok(());

@@ -68,7 +68,7 @@ fn query_takes_both_forms_of_a_list_and_bounds_a_page() {
 }
 
 #[test]
-fn body_that_is_wrong_is_refused_with_the_name_of_its_field_and_nothing_of_its_text() {
+fn body_that_is_wrong_is_rejected_with_the_name_of_its_field_and_nothing_of_its_text() {
     for (text, words) in [
         (r#"[{"name":"A","value":"s3cret","scopes":"workers"}]"#, "`[0].scopes` has the wrong type"),
         (r#"[{"name":"A","name":"s3cret"}]"#, "`name` appears twice in `[0]`"),

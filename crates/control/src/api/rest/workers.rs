@@ -1,7 +1,7 @@
 //! Deploys: the routes of Cloudflare's API that `wrangler deploy` and its relatives use.
 //!
 //! They follow what wrangler 4 sends and reads. Each of them calls an operation of `operations::workers`; what Cinnabar does not have is answered as
-//! empty, or refused with a text that wrangler prints.
+//! empty, or rejected with a text that wrangler prints.
 
 mod bindings;
 mod parts;

@@ -54,7 +54,7 @@ async fn serve_connection(core: Arc<Core>, connection: TlsConnection) {
                 ErrorKind::Denied => RefusedKind::NotRegistered,
                 _ => RefusedKind::Unavailable,
             };
-            server.refuse(kind, error.message).await;
+            server.reject(kind, error.message).await;
         }
     }
 }

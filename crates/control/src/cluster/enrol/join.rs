@@ -138,7 +138,7 @@ impl Visitor {
     }
 }
 
-/// Refuses a token for another role than this server has. Otherwise the token would be used up for a node that cannot start.
+/// Rejects a token for another role than this server has. Otherwise the token would be used up for a node that cannot start.
 fn check_role(terms: &Terms, visitor: &Visitor) -> Result<(), PublicError> {
     match visitor.role {
         Some(role) if role != terms.role => Err(PublicError::new(

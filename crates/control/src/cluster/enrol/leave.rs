@@ -39,7 +39,7 @@ pub(crate) async fn leave(core: &Core, call: &Call, peer: Option<&Peer>) -> Resu
 }
 
 /// Frees the name for a new edge. A token can displace only an edge like those that it admits, and never one that runs. If the name stays
-/// taken, `apply` refuses the new edge.
+/// taken, `apply` rejects the new edge.
 pub(super) async fn remove_predecessor(
     core: &Core,
     call: &Call,

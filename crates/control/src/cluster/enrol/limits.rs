@@ -133,8 +133,8 @@ mod tests {
         for _ in 0..FROM_ONE_MAX {
             drop(visitors.enter(address(1), at(100)).unwrap());
         }
-        let refused = visitors.enter(address(1), at(109)).err().unwrap();
-        assert_eq!(refused.kind, ErrorKind::Busy);
+        let rejected = visitors.enter(address(1), at(109)).err().unwrap();
+        assert_eq!(rejected.kind, ErrorKind::Busy);
         assert!(visitors.enter(address(2), at(109)).is_ok());
         assert!((0..1000).all(|_| visitors.enter_with_token([7; 32], at(109)).is_ok()), "edges behind a relay share its address");
         assert!(visitors.enter(address(1), at(110)).is_ok());
@@ -183,8 +183,8 @@ mod tests {
         let renewals = Renewals::default();
         let (node, now) = (NodeId::new(1), Duration::from_secs(5));
         (0..RENEWALS_MAX).for_each(|_| renewals.enter(Some(node), now).unwrap());
-        let refused = renewals.enter(Some(node), now + Duration::from_secs(20)).unwrap_err();
-        assert_eq!((refused.kind, refused.retry_after), (ErrorKind::Busy, Some(Duration::from_secs(40))));
+        let rejected = renewals.enter(Some(node), now + Duration::from_secs(20)).unwrap_err();
+        assert_eq!((rejected.kind, rejected.retry_after), (ErrorKind::Busy, Some(Duration::from_secs(40))));
         renewals.enter(Some(NodeId::new(2)), now).unwrap();
         renewals.enter(Some(node), now + RENEWALS_WINDOW).unwrap();
     }

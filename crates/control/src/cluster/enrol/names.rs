@@ -30,7 +30,7 @@ pub(super) fn select_allowed(core: &Core, state: &State, role: NodeRole, asked: 
     Ok(given)
 }
 
-/// Separates the names that a node may have from those that it may not. Refused are reserved names in any spelling, and wildcards, because
+/// Separates the names that a node may have from those that it may not. Rejected are reserved names in any spelling, and wildcards, because
 /// they would match other names, too.
 fn partition_names(reserved: &[String], asked: &[String]) -> (Vec<String>, Vec<String>) {
     let reserved: BTreeSet<String> = reserved.iter().map(|name| normalize_name(name)).collect();

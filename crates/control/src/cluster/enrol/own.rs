@@ -132,7 +132,7 @@ impl Source for CertificateSource {
     fn register_keys(&self, envelope_key: Vec<u8>) -> BoxFuture<'_, Result<(), EnrolError>> {
         Box::pin(async move {
             let registered = node_keys::register_own(&self.core, self.layout.certificate()?, envelope_key).await;
-            registered.map_err(|error| EnrolError::Refused { endpoint: self.core.advertised.clone(), message: error.message })
+            registered.map_err(|error| EnrolError::Rejected { endpoint: self.core.advertised.clone(), message: error.message })
         })
     }
 

@@ -27,16 +27,16 @@ pub(crate) async fn recover(core: &Core, call: &Call, message: RecoverRequest) -
         signed: UnixMillis::new(message.signed_ms),
     };
     let state = core.newest_state().await?;
-    let refuse = |kind, message: &str| Err(PublicError::new(kind, message));
+    let reject = |kind, message: &str| Err(PublicError::new(kind, message));
     let Some(recovery) = state.recovery().map_err(damaged)? else {
-        return refuse(ErrorKind::Precondition, "this cluster was bootstrapped without a recovery key");
+        return reject(ErrorKind::Precondition, "this cluster was bootstrapped without a recovery key");
     };
     if !feed::is_valid_signature(&recovery.signing_key, &statement.signing_bytes(), &message.signature) {
-        return refuse(ErrorKind::Unauthenticated, "this is not the recovery key of this cluster");
+        return reject(ErrorKind::Unauthenticated, "this is not the recovery key of this cluster");
     }
     let now = core.now();
     if now.since(statement.signed).max(statement.signed.since(now)) > SIGNED_WITHIN {
-        return refuse(
+        return reject(
             ErrorKind::Unauthenticated,
             "your machine's clock and the cluster's differ by more than five minutes: correct whichever is wrong",
         );

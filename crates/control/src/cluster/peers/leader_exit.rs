@@ -1,6 +1,6 @@
 //! Starts a failover as soon as the leader's process has exited, instead of waiting for its heartbeats to time out.
 //!
-//! The kernel closes a dead process's connections, and refuses new ones. Only that refusal counts: a busy leader or a lossy network causes
+//! The kernel closes a dead process's connections, and rejects new ones. Only that rejection counts: a busy leader or a lossy network causes
 //! timeouts, and those are left to Raft. So is a machine that has lost power.
 
 use std::{sync::Arc, time::Duration};

@@ -102,7 +102,7 @@ impl Registry {
     }
 
     /// Checks that the holder of `certificate` is a control node in good standing. The CA has signed the certificate, but it may have
-    /// expired. The reason for a refusal goes to the log and to the refused node.
+    /// expired. The reason for a rejection goes to the log and to the rejected node.
     pub(super) fn may_call(&self, certificate: &PeerCertificate) -> Result<(NodeId, Standing), String> {
         let node = certificate.identity.node().filter(|_| certificate.identity.cluster() == self.cluster);
         let node = node.ok_or_else(|| format!("{} is not a node of this cluster", certificate.identity))?;

@@ -27,14 +27,14 @@ use crate::{cluster::enrol::node_keys, core::Core};
 pub(crate) struct RaftService {
     core: Arc<Core>,
     registry: Arc<Registry>,
-    /// The last refusal of each caller. Raft repeats its calls without end, and the log shows each reason only once.
-    refused: Arc<Mutex<BTreeMap<PeerIdentity, String>>>,
+    /// The last rejection of each caller. Raft repeats its calls without end, and the log shows each reason only once.
+    rejected: Arc<Mutex<BTreeMap<PeerIdentity, String>>>,
     stream_closed: Arc<Notify>,
 }
 
 impl RaftService {
     pub(crate) fn start(core: Arc<Core>, registry: Arc<Registry>) -> Self {
-        let service = Self { core, registry, refused: Arc::default(), stream_closed: Arc::default() };
+        let service = Self { core, registry, rejected: Arc::default(), stream_closed: Arc::default() };
         let Self { core, stream_closed, .. } = service.clone();
         service.core.spawn("watch for the leader's exit", async move {
             core.tasks.token().run_until_cancelled(leader_exit::watch(&core, &stream_closed)).await;
@@ -42,7 +42,7 @@ impl RaftService {
         service
     }
 
-    /// Refuses callers that are no control nodes before the body of a call is read, because Raft's messages may be long. The service checks
+    /// Rejects callers that are no control nodes before the body of a call is read, because Raft's messages may be long. The service checks
     /// again, because only the body says which kind of call it is, and because a node may be revoked while it sends the body.
     pub(crate) fn into_server(self) -> InterceptedService<RaftServer<Self>, impl Interceptor + Clone> {
         let server = RaftServer::new(self.clone());
@@ -75,8 +75,8 @@ impl RaftService {
         checked.map_err(|reason| {
             metrics::counter!("cinnabar_peer_calls_refused_total").increment(1);
 
-            let mut refused = self.refused.lock();
-            if refused.insert(certificate.identity.clone(), reason.clone()).as_ref() != Some(&reason) {
+            let mut rejected = self.rejected.lock();
+            if rejected.insert(certificate.identity.clone(), reason.clone()).as_ref() != Some(&reason) {
                 tracing::warn!(peer = %certificate.identity, reason, "rejecting Raft requests from this peer");
             }
             Status::permission_denied(reason)

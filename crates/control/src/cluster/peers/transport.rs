@@ -183,10 +183,10 @@ impl Transport {
     /// Makes the cheapest call that a control node responds to.
     pub(super) async fn probe(&self, to: NodeId, address: &str) -> Probe {
         let Ok(mut client) = self.client(to, address, PeerRpc::Clock) else { return Probe::Unclear };
-        let is_refusal = |cause: &(dyn Error + 'static)| matches!(cause.downcast_ref(), Some(ConnectError::Tcp { source, .. }) if source.kind() == io::ErrorKind::ConnectionRefused);
+        let is_rejection = |cause: &(dyn Error + 'static)| matches!(cause.downcast_ref(), Some(ConnectError::Tcp { source, .. }) if source.kind() == io::ErrorKind::ConnectionRefused);
         match timeout(&*self.0.clock, PROBE_WITHIN, client.call(self.request(to, PeerRpc::Clock, Bytes::new()))).await {
             Some(Ok(_)) => Probe::Responded,
-            Some(Err(status)) if types::list_causes(&status).any(is_refusal) => Probe::Refused,
+            Some(Err(status)) if types::list_causes(&status).any(is_rejection) => Probe::Refused,
             _ => Probe::Unclear,
         }
     }
@@ -285,7 +285,7 @@ impl PeerTransport for Transport {
 }
 
 /// Decides whether a failed call may have arrived. Nothing was done for certain in two cases only: there was no connection, or the peer
-/// refused the caller.
+/// rejected the caller.
 pub(crate) fn classify_failure(to: NodeId, status: &Status) -> PeerError {
     if let Some(error) = types::list_causes(status).find(|cause| cause.is::<ConnectError>()) {
         return PeerError::Unreachable { to, reason: types::with_causes(error) };

@@ -47,7 +47,7 @@ impl Peers for PeersService {
             // Check this for every message, at least once a second, so that a revocation ends the stream.
             match service.admit(node, &key) {
                 Ok(()) => Some((Ok(reply), Some((service, reporter, node, key)))),
-                Err(refusal) => Some((Err(refusal.into()), None)),
+                Err(rejection) => Some((Err(rejection.into()), None)),
             }
         }))))
     }
@@ -86,7 +86,7 @@ impl Peers for PeersService {
 }
 
 impl PeersService {
-    /// Refuses callers that are no control nodes before the body of a call is read, because the body may be long. The service checks again.
+    /// Rejects callers that are no control nodes before the body of a call is read, because the body may be long. The service checks again.
     pub(crate) fn into_server(self) -> InterceptedService<PeersServer<Self>, impl Interceptor + Clone> {
         let server = PeersServer::new(self.clone()).max_decoding_message_size(hand_over::MESSAGE_BYTES_MAX);
         InterceptedService::new(server, move |request: Request<()>| self.identify_caller(&request).map(|_| request).map_err(Status::from))

@@ -37,12 +37,12 @@ pub(crate) type Parts = ReceiverStream<Result<v1::ExportAuditReply, Status>>;
 enum ExportError {
     /// The receiver has gone, or the node stops.
     Gone,
-    Refused(PublicError),
+    Rejected(PublicError),
 }
 
 impl From<PublicError> for ExportError {
     fn from(error: PublicError) -> Self {
-        Self::Refused(error)
+        Self::Rejected(error)
     }
 }
 
@@ -84,7 +84,7 @@ async fn export(core: Arc<Core>, call: Call, message: v1::ExportAuditRequest) ->
         };
         match send_all(&core, &call, &asked, |part| put(Ok(part))) {
             Ok(()) | Err(ExportError::Gone) => {}
-            Err(ExportError::Refused(error)) => {
+            Err(ExportError::Rejected(error)) => {
                 let _ = put(Err(error.with_request_id(label).into()));
             }
         }
@@ -121,7 +121,7 @@ fn send_all(
         tracing::error!(%error, "cannot write this node's audit log");
         PublicError::new(ErrorKind::Unavailable, "this node can no longer write its audit log: use another control node")
     })?;
-    let unread = |error: Arc<storage::LogError>| ExportError::Refused(unread(&error));
+    let unread = |error: Arc<storage::LogError>| ExportError::Rejected(unread(&error));
     let head = state.audit_head().map_err(damaged)?;
     let end = head.sequence + 1;
     // After a reset of cluster time, the entries before a time need not be consecutive.

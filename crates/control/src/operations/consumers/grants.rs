@@ -19,7 +19,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{damaged, from_refusal, unexpected},
+    error::{damaged, from_rejection, unexpected},
     keys,
     operations::{compute_end, members::show_named_ref, resolve::parse_required, write},
 };
@@ -68,7 +68,7 @@ async fn list_grants(core: Arc<Core>, call: Call, message: v1::ListReadGrantsReq
     let target = parse_required("consumer", message.consumer)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let consumer = find_managed(state, caller, &target)?;
-    state.consumer(&consumer).map_err(damaged)?.ok_or_else(|| from_refusal(Reason::NoConsumer { consumer: consumer.clone() }.into()))?;
+    state.consumer(&consumer).map_err(damaged)?.ok_or_else(|| from_rejection(Reason::NoConsumer { consumer: consumer.clone() }.into()))?;
     let show = |(consumer, member)| {
         let grant = state.read_grant(&consumer, &member).map_err(damaged)?.ok_or_else(unexpected)?;
         let (created_ms, expires_ms) = (grant.created.get(), grant.expires.map_or(0, UnixMillis::get));
@@ -101,7 +101,7 @@ async fn create_read_token(core: Arc<Core>, call: Call, message: v1::CreateReadT
 
 /// Searches the member's grants, because it may have no role that shows the account. The error does not reveal what exists.
 fn find_granted(state: &State, caller: &Caller, target: &ConsumerTarget) -> Result<ConsumerRef, PublicError> {
-    let needs_login = || from_refusal(Reason::ReadNeedsLogin.into());
+    let needs_login = || from_rejection(Reason::ReadNeedsLogin.into());
     let Principal::Operator { token } = caller.principal() else { return Err(needs_login()) };
     let operator = state.operator(token).map_err(damaged)?.ok_or_else(needs_login)?;
     let member = operator.member().cloned().ok_or_else(needs_login)?;
@@ -114,7 +114,7 @@ fn find_granted(state: &State, caller: &Caller, target: &ConsumerTarget) -> Resu
         }
     }
     let consumer = format!("{}/{}", target.kind, target.name);
-    found.ok_or_else(|| from_refusal(Reason::ReadNotGranted { consumer, member: member.name }.into()))
+    found.ok_or_else(|| from_rejection(Reason::ReadNotGranted { consumer, member: member.name }.into()))
 }
 
 /// Nodes do not share their lookup ports, but `init` and `join` put each at the same distance from the node's API port.

@@ -23,7 +23,7 @@ use crate::{
     },
     cluster::issuers::verify_with_newest_keys,
     core::Core,
-    error::{damaged, from_refusal},
+    error::{damaged, from_rejection},
     operations::{members, members::MemberTarget, page_token, parse_page, resolve, show, tokens::show_reach, write},
 };
 
@@ -78,7 +78,7 @@ fn resolve_result(state: &State, caller: &Caller, issuer: &IssuerName, gives: Gi
 }
 
 fn report_absent(issuer: &IssuerName) -> PublicError {
-    from_refusal(Reason::NoIssuer { issuer: issuer.clone() }.into())
+    from_rejection(Reason::NoIssuer { issuer: issuer.clone() }.into())
 }
 
 fn show_claims(claims: Claims) -> Vec<v1::Claim> {
@@ -162,13 +162,13 @@ async fn test_token(core: Arc<Core>, call: Call, message: v1::TestTokenRequest) 
         (Err(error), _) => return Ok(v1::TestTokenReply { refusal: error.to_string(), ..Default::default() }),
     };
     let purpose = token.purpose(core.cluster);
-    let refusal = token.check(purpose.unwrap_or(Purpose::Login), core.cluster, core.now()).err();
+    let rejection = token.check(purpose.unwrap_or(Purpose::Login), core.cluster, core.now()).err();
     let judge = |(rule, record): (RuleRef, RuleRecord)| {
         let mismatch = token.find_mismatch(purpose, &record).map(|mismatch| mismatch.to_string()).unwrap_or_default();
         Ok(v1::RuleVerdict { rule: Some(show_rule(&state, &rule, record)?), mismatch })
     };
     Ok(v1::TestTokenReply {
-        refusal: refusal.map(|error| error.to_string()).unwrap_or_default(),
+        refusal: rejection.map(|error| error.to_string()).unwrap_or_default(),
         issuer: token.issuer.to_string(),
         purpose: purpose.map(Purpose::name).unwrap_or_default().to_owned(),
         claims: show_claims(token.audited_claims()),

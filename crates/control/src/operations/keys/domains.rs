@@ -23,7 +23,7 @@ pub(crate) static CREATE_DOMAIN: Operation<v1::CreateDomainRequest, v1::CreateDo
 async fn create(core: Arc<Core>, call: Call, message: v1::CreateDomainRequest) -> Result<v1::CreateDomainReply, PublicError> {
     let domain: KeyDomain = parse::name("name", message.name)?;
     let (_, state) = core.require_everywhere(&call).await?;
-    // No edge holds a new domain. If the name is taken, `apply` refuses the command or repeats its first answer, so it needs no envelopes.
+    // No edge holds a new domain. If the name is taken, `apply` rejects the command or repeats its first answer, so it needs no envelopes.
     let recipients =
         if state.has_domain(&domain) { Vec::new() } else { keys::recipients::list_first(&state, &domain, 0).map_err(damaged)? };
     let (epoch, _) = keys::make_next_epoch(&core, &state, &domain, recipients).await?;

@@ -165,7 +165,7 @@ fn check_revocable(core: &Core, node: NodeId, record: &NodeRecord) -> Result<(),
 async fn make_epochs(core: &Core, state: &State, node: NodeId) -> Result<(Vec<NewEpoch>, Vec<PendingKek>), PublicError> {
     let domains = state.domains_still_held(node).map_err(damaged)?;
     let open = keys::all_epochs(state).map_err(damaged)?.iter().filter(|epoch| epoch.state != KekState::Destroyed).count();
-    // The leader destroys old epochs within seconds. `apply` would refuse for good, but clients try again when a node is busy.
+    // The leader destroys old epochs within seconds. `apply` would reject for good, but clients try again when a node is busy.
     if open + domains.len() > OPEN_EPOCHS_MAX {
         let message = "too many key epochs are in use, and the leader is removing old ones: try again";
         return Err(PublicError::new(ErrorKind::Busy, message).with_retry_after(std::time::Duration::from_secs(5)));
@@ -190,7 +190,7 @@ fn signer_set_without(core: &Core, state: &State, node: NodeId) -> Result<Option
     signers::sign_next_set(core, state, |keys| keys.retain(|member| member.node != node)).map(Some)
 }
 
-/// Returns true if the refusal may be due to a change in the meantime, so that another attempt may succeed.
+/// Returns true if the rejection may be due to a change in the meantime, so that another attempt may succeed.
 fn has_state_moved_on(now: &State, before: &State, node: NodeId) -> Result<bool, PublicError> {
     let epochs = |state: &State| keys::all_epochs(state).map_err(damaged);
     let signers = |state: &State| state.settings().map_err(damaged).map(|settings| settings.map(|settings| settings.signer_set));

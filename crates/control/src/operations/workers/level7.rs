@@ -21,7 +21,7 @@ use super::{
 use crate::{
     api::{call::Call, caller::Caller},
     core::Core,
-    error::{damaged, from_refusal, unexpected},
+    error::{damaged, from_rejection, unexpected},
     operations::{resolve, secrets, stores, write},
 };
 
@@ -61,12 +61,12 @@ pub(super) async fn upload(
 fn plan_version(core: &Core, state: &State, caller: &Caller, upload: &Upload) -> Result<CommandBody, PublicError> {
     let ((account, planned), worker) = (upload.plan(core, state, caller)?, upload.target.name.clone());
     let newest = state.newest_worker_version(account, &worker).map_err(damaged)?;
-    let mut content = planned.build_on(newest.as_ref().map(|(_, newest)| &newest.content)).map_err(from_refusal)?;
+    let mut content = planned.build_on(newest.as_ref().map(|(_, newest)| &newest.content)).map_err(from_rejection)?;
     if let (Some((newest, _)), Some(record)) = (&newest, state.worker(account, &worker).map_err(damaged)?)
         && planned.code.is_none()
         && planned.deploy.is_some()
     {
-        record.check_deployed_alone(*newest).map_err(from_refusal)?;
+        record.check_deployed_alone(*newest).map_err(from_rejection)?;
     }
     if content.bindings.iter().any(|binding| matches!(binding.target, WorkerTarget::WorkerWithProps { .. })) {
         return Err(needs_level_8("a service binding with props"));

@@ -73,7 +73,7 @@ async fn upload(core: Arc<Core>, call: Call, message: v1::UploadWorkerRequest) -
         Ok(CommandBody::ChangeWorker { account, worker: upload.target.name.clone(), upload: Box::new(planned) })
     };
     if !contents.is_empty() && core.first_answer(&call).await?.is_none() {
-        // No file is written for an upload that will be refused.
+        // No file is written for an upload that will be rejected.
         core.find(&call, |state, caller| write::rehearse_command(&core, state, caller, &plan(state, caller)?)).await?;
         core.replicate_scripts(contents).await?;
     }

@@ -11,7 +11,7 @@ use wire::{
 };
 
 use super::{comment, create_secret};
-use crate::harness::{Cluster, Node, files, leader, refused, until, with_store};
+use crate::harness::{Cluster, Node, files, leader, rejected, until, with_store};
 
 /// Half of the time that a call waits for a leader.
 const AT_ONCE: Duration = Duration::from_secs(15);
@@ -54,7 +54,7 @@ async fn until_noted(cluster: &Cluster, node: u64, principal: &str) {
     until("the refusal is on the disk", async || files(&folder).iter().any(holds).then_some(())).await;
 }
 
-/// Waits until the audit log counts exactly one refused call by a token's holder.
+/// Waits until the audit log counts exactly one rejected call by a token's holder.
 async fn until_audited(operator: &Client, principal: &str, call: &str) {
     let filter = v1::AuditFilter { principal: principal.into(), outcome: "noted".into(), ..Default::default() };
     until("the audit log has the refusals", async || {
@@ -107,7 +107,7 @@ async fn node_without_a_majority_names_no_leader_and_answers_from_its_own_view_u
         })
         .await;
 
-        refused(cluster.once_with(left, &nosy).cluster_members(v1::ClusterMembersRequest {}).await, ErrorKind::Denied);
+        rejected(cluster.once_with(left, &nosy).cluster_members(v1::ClusterMembersRequest {}).await, ErrorKind::Denied);
 
         cluster.let_pass(left, A_WHILE);
         until_reported(&node, "[-] majority not ready: no leader with a quorum for ").await;
@@ -130,7 +130,7 @@ async fn node_without_a_majority_names_no_leader_and_answers_from_its_own_view_u
         let missing = (1..=3).filter(|other| *other != left).map(|other| format!("control-{other}")).collect::<Vec<_>>().join(", ");
         until_reported(&node, &format!("; unreachable from this node: {missing}")).await;
 
-        // The refusals must survive a kill.
+        // The rejections must survive a kill.
         until_noted(&cluster, left, name).await;
         node.kill();
         for node in 1..=3 {

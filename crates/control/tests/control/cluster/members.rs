@@ -14,7 +14,7 @@ use wire::{
     v1,
 };
 
-use crate::harness::{CLUSTER, Cluster, leader, refused, until};
+use crate::harness::{CLUSTER, Cluster, leader, rejected, until};
 
 fn removal(node: u64) -> v1::ClusterRemoveRequest {
     v1::ClusterRemoveRequest { node: format!("control-{node}"), force: false }
@@ -79,18 +79,18 @@ async fn signers_are_the_members_whoever_is_asked_for_a_removal_and_whoever_hang
     until_removed(&operator, before).await;
 
     let revoke = |node: &str| v1::RevokeNodeRequest { node: node.into(), ..Default::default() };
-    let message = refused(operator.revoke_node(revoke("control-2")).await, ErrorKind::Precondition);
+    let message = rejected(operator.revoke_node(revoke("control-2")).await, ErrorKind::Precondition);
     assert!(message.contains("control-2 is still a member"), "{message}");
 
     // The leader is asked for its own removal. The last voter cannot be removed.
     let removed = cluster.client(&[2]).cluster_remove(removal(2)).await.unwrap().member.unwrap();
     assert_eq!((removed.node_id, removed.role()), (2, v1::MemberRole::Unspecified));
     let last = cluster.client(&[1]);
-    let message = refused(last.cluster_remove(removal(1)).await, ErrorKind::Precondition);
+    let message = rejected(last.cluster_remove(removal(1)).await, ErrorKind::Precondition);
     assert!(message.contains("is the last voter"), "{message}");
     last.revoke_node(revoke("control-3")).await.unwrap();
     let add = v1::ClusterAddRequest { node: "control-3".into(), address: String::new() };
-    refused(last.cluster_add(add).await, ErrorKind::Precondition);
+    rejected(last.cluster_add(add).await, ErrorKind::Precondition);
     while let Some(node) = nodes.pop() {
         node.stop().await;
     }
@@ -114,7 +114,7 @@ async fn changes_of_the_membership_are_audited_before_and_after_with_who_asked_a
     // A node that was not added says so, and serves nobody.
     let text = "cinnabar cluster add control-2 --address";
     until(text, async || second.control.readiness().report().contains(text).then_some(())).await;
-    refused(cluster.client(&[2]).cluster_members(v1::ClusterMembersRequest {}).await, ErrorKind::Unavailable);
+    rejected(cluster.client(&[2]).cluster_members(v1::ClusterMembersRequest {}).await, ErrorKind::Unavailable);
     let mut health = HealthClient::new(cluster.channel(1, 2));
     let mut serves = async || health.check(HealthCheckRequest::default()).await.unwrap().into_inner().status() == ServingStatus::Serving;
     assert!(!serves().await);
@@ -149,7 +149,7 @@ async fn changes_of_the_membership_are_audited_before_and_after_with_who_asked_a
     let left = cluster.start(1).await;
     left.ready().await;
     operator.cluster_remove(removal(2)).await.unwrap();
-    let message = refused(operator.cluster_remove(removal(2)).await, ErrorKind::Precondition);
+    let message = rejected(operator.cluster_remove(removal(2)).await, ErrorKind::Precondition);
     assert!(message.contains("is not a member"), "{message}");
     left.stop().await;
     assert_eq!(cluster.signers().await, [1, 3]);

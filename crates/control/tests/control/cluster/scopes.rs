@@ -8,7 +8,7 @@ use wire::{
 };
 
 use super::create_secret;
-use crate::harness::{Cluster, change, refused, scope_list, show, with_store};
+use crate::harness::{Cluster, change, rejected, scope_list, show, with_store};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn scopes_that_are_edited_at_the_same_time_all_last() {
@@ -37,16 +37,16 @@ async fn edit_at_the_same_time(level: FeatureLevel) {
         assert_eq!(show(&one, "A").await.unwrap().scopes, ["access", "dex", "workers"]);
     }
 
-    // A retry gets the first answer, although the scope is gone by then. A new request is refused.
+    // A retry gets the first answer, although the scope is gone by then. A new request is rejected.
     let remove = change("A", Edit::RemoveScopes(scope_list(&["dex"])));
     for client in [&two, &three, &one] {
         client.change_secret(v1::ChangeSecretRequest { request_id: "1".repeat(32), ..remove.clone() }).await.unwrap();
     }
-    refused(two.change_secret(remove).await, ErrorKind::InvalidArgument);
+    rejected(two.change_secret(remove).await, ErrorKind::InvalidArgument);
 
     // An edit from a newer client arrives empty. The edits beside it must not be made.
     let mut newer = change("A", Edit::Comment("half".into()));
     newer.edits.push(v1::SecretEdit::default());
-    refused(two.change_secret(newer).await, ErrorKind::InvalidArgument);
+    rejected(two.change_secret(newer).await, ErrorKind::InvalidArgument);
     assert_eq!(show(&one, "A").await.unwrap().comment, "");
 }

@@ -7,7 +7,7 @@ use wire::{
     v1::{self, secrets_client::SecretsClient, sessions_client::SessionsClient, status_client::StatusClient},
 };
 
-use crate::harness::{Cluster, create, item, refused, with_store};
+use crate::harness::{Cluster, create, item, rejected, with_store};
 
 fn with_bearer<M>(credential: &str, message: M) -> Request<M> {
     let mut request = Request::new(message);
@@ -43,7 +43,7 @@ async fn session_works_at_every_dashboard_and_nowhere_else_until_it_or_its_token
 
     let code = api.create_sign_in_code(v1::CreateSignInCodeRequest {}).await.unwrap();
     assert_eq!(code.url, format!("https://secrets.example/sign-in#{}", code.code));
-    refused(api.start_session(v1::StartSessionRequest { code: code.code.clone() }).await, ErrorKind::Precondition);
+    rejected(api.start_session(v1::StartSessionRequest { code: code.code.clone() }).await, ErrorKind::Precondition);
     let session = sign_in(&routes[2], &code.code).await.unwrap();
     for at in &routes {
         assert_eq!(ask_name(at, &session).await.as_deref(), Ok("ann"));
@@ -52,7 +52,7 @@ async fn session_works_at_every_dashboard_and_nowhere_else_until_it_or_its_token
     let write = |name: &str| with_bearer(&session, create(vec![item(name, "value")]));
     SecretsClient::new(routes[1].clone()).create(write("A")).await.unwrap();
     assert_eq!(ask_code(&routes[0], &session).await.unwrap_err(), Code::PermissionDenied);
-    refused(cluster.once_with(1, &session).who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
+    rejected(cluster.once_with(1, &session).who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
 
     SessionsClient::new(routes[0].clone()).end(with_bearer(&session, v1::EndSessionRequest {})).await.unwrap();
     for at in &routes {

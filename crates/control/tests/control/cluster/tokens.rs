@@ -11,7 +11,7 @@ use wire::{ErrorKind, v1};
 use super::{create_secret, majority::own_view};
 use crate::harness::{Cluster, leader, show, with_store};
 
-/// Longer than a node takes to refuse an unknown token.
+/// Longer than a node takes to reject an unknown token.
 const A_MOMENT: Duration = Duration::from_millis(500);
 
 fn new_token() -> v1::CreateTokenRequest {
@@ -51,12 +51,12 @@ async fn token_is_good_everywhere_once_made_and_nowhere_once_revoked_also_where_
         }
         cluster.client(&[there]).revoke_token(v1::RevokeTokenRequest { token_id: made.token_id, ..Default::default() }).await.unwrap();
         for node in 1..=3 {
-            let refused = kinds(&holder(node), &before).await;
-            assert_eq!(refused, [Some(ErrorKind::Unauthenticated); 6], "revoked at {there}, shown at {node}");
+            let rejected = kinds(&holder(node), &before).await;
+            assert_eq!(rejected, [Some(ErrorKind::Unauthenticated); 6], "revoked at {there}, shown at {node}");
         }
     }
 
-    // This node hears its leader but lags far behind, so it does not know the new token. It must get the newest state before it refuses.
+    // This node hears its leader but lags far behind, so it does not know the new token. It must get the newest state before it rejects.
     let leads = leader(&operator).await;
     let (operator, lagging) = (cluster.client(&[leads]), leads % 3 + 1);
     cluster.hold_back(lagging, true);

@@ -11,7 +11,7 @@ use wire::{
 
 use super::{comment, create_secret, holds};
 use crate::{
-    harness::{ACCOUNT, CLUSTER, Cluster, create, item, leader, refused, secret, set, until, with_store},
+    harness::{ACCOUNT, CLUSTER, Cluster, create, item, leader, rejected, secret, set, until, with_store},
     http::Rest,
 };
 
@@ -99,19 +99,19 @@ async fn values_written_at_a_locked_node_are_sealed_by_one_that_has_the_keys() {
         let again = cluster.once(node).set_value(change("second")).await.unwrap();
         assert_eq!(again.version, 2, "at node {node}");
     }
-    refused(cluster.once(3).set_value(change("another")).await, ErrorKind::RequestReused);
+    rejected(cluster.once(3).set_value(change("another")).await, ErrorKind::RequestReused);
     let copy = v1::DuplicateSecretRequest { source: secret("A"), name: "COPY".into(), ..Default::default() };
     assert_eq!(cluster.once(3).duplicate_secret(copy).await.unwrap().secret.unwrap().name, "COPY");
     // The other node's error is passed on unchanged. An unknown token gets no further than this node.
-    refused(there.create_secrets(create(vec![item("A", "again")])).await, ErrorKind::AlreadyExists);
+    rejected(there.create_secrets(create(vec![item("A", "again")])).await, ErrorKind::AlreadyExists);
     let unknown = seal::OperatorToken::generate(&runtime::OsEntropy);
     let stranger = cluster.client_with(&[2], unknown.text().expose());
-    refused(stranger.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Unauthenticated);
+    rejected(stranger.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Unauthenticated);
     let reader = v1::TokenGrant { role: "reporter".into(), ..Default::default() };
     let token = v1::CreateTokenRequest { name: "reader".into(), grants: vec![reader], ..Default::default() };
     let token = cluster.client(&[1]).create_token(token).await.unwrap().token;
-    refused(cluster.client_with(&[2], &token).create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Denied);
-    // The node that refuses a request notes that for the audit log.
+    rejected(cluster.client_with(&[2], &token).create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Denied);
+    // The node that rejects a request notes that for the audit log.
     let filter = v1::AuditFilter { principal: "reader".into(), outcome: "denied".into(), ..Default::default() };
     let noted = until("the refusal is noted", async || {
         let request = v1::ListAuditRequest { filter: Some(filter.clone()), ..Default::default() };
@@ -120,7 +120,7 @@ async fn values_written_at_a_locked_node_are_sealed_by_one_that_has_the_keys() {
     .await;
     assert_eq!((noted.call.as_str(), noted.count), ("secrets.create", 1));
     assert!(noted.peer.ends_with(" via node:2"), "{}", noted.peer);
-    // If two equal requests arrive for the first time, one of them is refused, however close they are.
+    // If two equal requests arrive for the first time, one of them is rejected, however close they are.
     let rest = Rest::operator(cluster.ground(1), &nodes[1]);
     let secrets = format!("/accounts/{ACCOUNT}/secrets_store/stores/default/secrets");
     for round in 0..8 {
@@ -137,7 +137,7 @@ async fn values_written_at_a_locked_node_are_sealed_by_one_that_has_the_keys() {
     // The node with the keys is gone. The other two are a majority, and say what is missing.
     nodes.remove(0).stop().await;
     leader(&cluster.client(&[2, 3])).await;
-    let message = refused(there.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Locked);
+    let message = rejected(there.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Locked);
     assert!(message.contains("cannot reach an unlocked control node"), "{message}");
     there.edit_secret(comment("A", "needs no key")).await.unwrap();
     for node in nodes {

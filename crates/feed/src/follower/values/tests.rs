@@ -209,7 +209,7 @@ proptest! {
             let fill = |len: &usize| vec![at as u8; *len];
             let changes = lengths.iter().map(|(number, len)| (*number, len.as_ref().map(fill))).collect();
             let set = set(&inline, &changes);
-            // A change set may be refused later, because its signed statement does not verify. It must leave no trace.
+            // A change set may be rejected later, because its signed statement does not verify. It must leave no trace.
             elsewhere.clone().accept(&set).unwrap();
             inline.accept(&set).unwrap();
             elsewhere.accept(&set).unwrap();

@@ -93,7 +93,7 @@ struct TestTableInner {
     /// The records after each batch since the last flush.
     between: Vec<Records>,
     pub resets: usize,
-    /// While this is true, the disk refuses each write.
+    /// While this is true, the disk rejects each write.
     fails: bool,
     /// Not even an empty table can be opened.
     gone: bool,
@@ -349,7 +349,7 @@ impl Edge {
     }
 }
 
-/// The name of the fault for which `handle` refused.
+/// The name of the fault for which `handle` rejected.
 pub fn fault_of(result: Result<HandleOutcome, FeedError>) -> &'static str {
     match result {
         Err(FeedError::Fault(fault)) => fault.name(),

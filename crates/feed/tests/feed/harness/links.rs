@@ -57,7 +57,7 @@ pub fn served(
     (link, serving)
 }
 
-/// Hands out the links that a test has added, and refuses when there are none.
+/// Hands out the links that a test has added, and rejects when there are none.
 #[derive(Clone, Default)]
 pub struct Dialer(Arc<Mutex<VecDeque<Link<SubscribeUp, SubscribeDown>>>>);
 
@@ -70,7 +70,7 @@ impl Dialer {
 impl Dial<SubscribeUp, SubscribeDown> for Dialer {
     fn dial(&self, _peer: usize) -> BoxFuture<'_, Result<Link<SubscribeUp, SubscribeDown>, DialError>> {
         let next = self.0.lock().unwrap().pop_front();
-        let refused = || DialError { peer: "nobody".into(), source: Box::new(io::Error::from(io::ErrorKind::ConnectionRefused)) };
-        Box::pin(async move { next.ok_or_else(refused) })
+        let rejected = || DialError { peer: "nobody".into(), source: Box::new(io::Error::from(io::ErrorKind::ConnectionRefused)) };
+        Box::pin(async move { next.ok_or_else(rejected) })
     }
 }

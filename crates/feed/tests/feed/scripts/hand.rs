@@ -21,8 +21,8 @@ pub(super) fn make(plane: &Plane, held: u64, what: &str, args: &mut Args<'_>) ->
         "snapshot" => snapshot_of(plane, held, args),
         "generation" => read_generation_start(plane, args),
         "refusal" => {
-            let refused = wire::internal::Refused { message: "because".into(), ..Default::default() };
-            Ok(vec![down(Message::Refused(refused))])
+            let rejected = wire::internal::Refused { message: "because".into(), ..Default::default() };
+            Ok(vec![down(Message::Refused(rejected))])
         }
         _ => batch_of(plane, held as usize, what).map(|message| vec![message]),
     }

@@ -83,10 +83,10 @@ pub(super) fn down(message: &SubscribeDown) -> String {
             Ok(signed) => format!("generation begins at {}, restored at {}", signed.statement.begins, signed.statement.restored),
             Err(_) => "a generation that is none".into(),
         },
-        Some(Message::Refused(refused)) => {
+        Some(Message::Refused(rejected)) => {
             let wait =
-                if refused.retry_after_ms > 0 { format!(", stay away for {}s", refused.retry_after_ms / 1000) } else { String::new() };
-            format!("refused, {}: {}{wait}", refused.kind().as_str_name(), refused.message)
+                if rejected.retry_after_ms > 0 { format!(", stay away for {}s", rejected.retry_after_ms / 1000) } else { String::new() };
+            format!("refused, {}: {}{wait}", rejected.kind().as_str_name(), rejected.message)
         }
         None => "nothing".into(),
     }

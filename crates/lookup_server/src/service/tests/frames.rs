@@ -177,7 +177,7 @@ async fn frames_are_answered_by_tag_also_when_they_come_byte_by_byte() {
 }
 
 #[tokio::test]
-async fn frames_of_nobody_are_refused_before_any_lookup() {
+async fn frames_of_nobody_are_rejected_before_any_lookup() {
     let framed = Framed::new();
     for (hello, kind) in [(&b""[..], ErrorKind::Unauthenticated), (b"Bearer cbc_nonsense", ErrorKind::Unauthenticated)] {
         let mut caller = framed.connect();
@@ -193,17 +193,17 @@ async fn frames_of_nobody_are_refused_before_any_lookup() {
 #[tokio::test]
 async fn frames_that_are_none_end_the_connection_with_a_reason_after_what_was_good() {
     let framed = Framed::new();
-    let refused = Some((frames::TAG_OF_CONNECTION, Err(ErrorKind::InvalidArgument)));
+    let rejected = Some((frames::TAG_OF_CONNECTION, Err(ErrorKind::InvalidArgument)));
     for bad in [vec![0xff; 4], vec![0, 0, 0, 1, 0xff], ask(frames::TAG_OF_CONNECTION, get("API_KEY")), vec![0, 0, 0x20, 1]] {
         let mut caller = framed.greeted().await;
         caller.send(&[ask(1, get("API_KEY")), bad.clone()].concat()).await;
         assert_eq!(caller.reply().await, Some((1, Ok(b"first".to_vec()))), "{bad:?}");
-        assert_eq!(caller.reply().await, refused, "{bad:?}");
+        assert_eq!(caller.reply().await, rejected, "{bad:?}");
         assert_eq!(caller.reply().await, None, "{bad:?}");
     }
     let mut caller = framed.connect();
     caller.send(&[0, 1, 0, 0]).await;
-    assert_eq!(caller.reply().await, refused, "a first frame without end");
+    assert_eq!(caller.reply().await, rejected, "a first frame without end");
 }
 
 #[tokio::test]

@@ -96,8 +96,8 @@ async fn grpc_without_a_credential_answers_nothing() {
     let mut request = Request::new(get("API_KEY"));
     request.metadata_mut().insert("authorization", "Bearer cbc_nonsense".parse().unwrap());
     request.metadata_mut().insert(wire::REQUEST_ID_METADATA, "from-the-caller".parse().unwrap());
-    let refused = PublicError::from_status(&grpc.client.get(request).await.unwrap_err());
-    assert_eq!((refused.kind, refused.request_id.as_str()), (ErrorKind::Unauthenticated, "from-the-caller"));
+    let rejected = PublicError::from_status(&grpc.client.get(request).await.unwrap_err());
+    assert_eq!((rejected.kind, rejected.request_id.as_str()), (ErrorKind::Unauthenticated, "from-the-caller"));
     let many = v1::GetManyRequest { wanted: vec![want("API_KEY")], ..Default::default() };
     assert_eq!(kind(grpc.client.get_many(many).await.unwrap_err()), ErrorKind::Denied);
     assert_eq!(kind(grpc.client.watch(get("API_KEY")).await.unwrap_err()), ErrorKind::Denied);
@@ -319,7 +319,7 @@ impl http_body::Body for Whole {
 }
 
 #[tokio::test]
-async fn grpc_request_larger_than_any_is_refused_before_it_is_read() {
+async fn grpc_request_larger_than_any_is_rejected_before_it_is_read() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     let request = grpc.with_token(get(&"A".repeat(1 << 20)));
     let status = grpc.client.get(request).await.unwrap_err();

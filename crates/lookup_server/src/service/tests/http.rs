@@ -182,7 +182,7 @@ async fn waiting_caller_gets_an_error_before_its_grpc_timeout_would_bring_an_emp
 }
 
 #[tokio::test]
-async fn waiting_caller_is_refused_when_its_rule_goes_and_answered_when_the_node_stops() {
+async fn waiting_caller_is_rejected_when_its_rule_goes_and_answered_when_the_node_stops() {
     let rule = || vec![LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any }];
     let http = Http::new(rule()).await;
     let begin_wait = || {

@@ -217,7 +217,7 @@ fn user_of_another_group_cannot_be_retired_as_unmanaged() {
     }
     for (name, user) in [("CERT", "user-0"), ("KEY", "owner")] {
         let change = RotatorChange::Retire { user: user.into() };
-        let refusal = model.world.root(CommandBody::ChangeRotator { account, store, secret: secret(name), change }).result.unwrap_err();
-        assert!(refusal.to_string().contains("belongs to another rotation"), "{refusal}");
+        let rejection = model.world.root(CommandBody::ChangeRotator { account, store, secret: secret(name), change }).result.unwrap_err();
+        assert!(rejection.to_string().contains("belongs to another rotation"), "{rejection}");
     }
 }

@@ -32,7 +32,7 @@ pub(super) fn shown_entry(entry: &AuditEntry) -> String {
     let outcome = match &entry.outcome {
         AuditOutcome::Done { position } => format!("done at {position}"),
         AuditOutcome::Noted { position, .. } => format!("noted at {position}"),
-        AuditOutcome::Refused(refusal) => format!("refused, {}", refusal.kind),
+        AuditOutcome::Rejected(rejection) => format!("refused, {}", rejection.kind),
     };
     format!("{text}: {outcome}, from {}", entry.origin.peer)
 }

@@ -45,7 +45,7 @@ fn log_read_keeps_to_range_and_bytes() {
 }
 
 #[test]
-fn log_append_with_a_gap_is_refused_and_changes_nothing() {
+fn log_append_with_a_gap_is_rejected_and_changes_nothing() {
     let disk = SimDisk::new();
     let (log, reader) = open(&disk, Drive::Inline).unwrap();
     append(&log, 0, entries(0, 3, 10)).unwrap();
@@ -179,7 +179,7 @@ fn log_entry_larger_than_queue_group_and_segment_goes_through() {
 }
 
 #[test]
-fn log_closed_refuses_and_reports() {
+fn log_closed_rejects_and_reports() {
     let disk = SimDisk::new();
     let (log, reader) = open(&disk, Drive::Thread).unwrap();
     now(log.append(0, entries(0, 5, 10), ignore())).unwrap();

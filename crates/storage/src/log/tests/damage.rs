@@ -28,17 +28,17 @@ fn flips(disk: &SimDisk) -> impl Iterator<Item = (std::path::PathBuf, u64, u8)> 
 }
 
 #[test]
-fn log_with_any_flipped_byte_refuses_to_open_or_is_whole() {
+fn log_with_any_flipped_byte_rejects_to_open_or_is_whole() {
     let whole = SimDisk::new();
     let expected = build(&whole);
-    let mut refused = 0;
+    let mut rejected = 0;
     for (path, offset, mask) in flips(&whole) {
         let disk = copy(&whole);
         disk.damage(&path, offset, mask).unwrap();
         match open(&disk, Drive::Inline) {
             Err(LogError::Damaged { file, detail, .. }) => {
                 assert_eq!(file, path, "{offset}: {detail}");
-                refused += 1;
+                rejected += 1;
             }
             Err(error) => panic!("{}:{offset}: {error:?}", path.display()),
             Ok((_, reader)) => {
@@ -48,7 +48,7 @@ fn log_with_any_flipped_byte_refuses_to_open_or_is_whole() {
             }
         }
     }
-    assert!(refused > 2000, "{refused}");
+    assert!(rejected > 2000, "{rejected}");
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn log_damaged_before_its_last_block_is_never_cut_even_without_a_mark() {
 }
 
 #[test]
-fn log_with_a_missing_file_refuses_to_open() {
+fn log_with_a_missing_file_rejects_to_open() {
     let whole = SimDisk::new();
     build(&whole);
     for path in whole.files() {
@@ -95,7 +95,7 @@ fn log_with_a_missing_file_refuses_to_open() {
 }
 
 #[test]
-fn log_with_a_segment_missing_between_refuses_to_open() {
+fn log_with_a_segment_missing_between_rejects_to_open() {
     let disk = SimDisk::new();
     let (log, _) = open(&disk, Drive::Inline).unwrap();
     for index in 0..60 {

@@ -101,7 +101,7 @@ fn log_on_a_read_only_disk_does_not_open() {
 }
 
 #[test]
-fn log_options_out_of_range_are_refused() {
+fn log_options_out_of_range_are_rejected() {
     let options = LogOptions { segment_bytes: 100, ..options() };
     let Err(error) = LogWriter::open(Arc::new(SimDisk::new()), options, Drive::Inline) else { panic!("opened") };
     assert!(error.to_string().contains("segment_bytes must be 4 KiB to 2 GiB"));

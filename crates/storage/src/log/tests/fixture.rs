@@ -71,7 +71,7 @@ fn log_reads_format_1() {
 }
 
 #[test]
-fn log_of_a_newer_format_refuses_to_open_and_says_so() {
+fn log_of_a_newer_format_rejects_to_open_and_says_so() {
     // For each file: the offset of the format number, the start value of the checksum, and the offset of the checksum.
     for (name, at, seed, end) in [("0000000000000001.seg", 8, None, 508), ("marks", 4, Some(0u64), 4092), ("marks", 4100, Some(1), 8188)] {
         let disk = load(FORMAT_1);

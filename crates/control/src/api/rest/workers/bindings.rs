@@ -8,7 +8,7 @@ use wire::v1::{self, worker_binding::Target};
 
 use crate::api::rest::{
     answer::Failure,
-    missing::{is_requested, refuse_feature, unsupported},
+    missing::{is_requested, reject_feature, unsupported},
 };
 
 /// A binding, whatever its type.
@@ -35,7 +35,7 @@ impl Binding {
         Some(self.into_message(account))
     }
 
-    /// Converts the binding. A type or a field that Cinnabar cannot honour is refused, because the script would miss it later.
+    /// Converts the binding. A type or a field that Cinnabar cannot honour is rejected, because the script would miss it later.
     pub(super) fn into_message(mut self, account: &str) -> Result<v1::WorkerBinding, Failure> {
         let target = match self.kind.clone().as_str() {
             "plain_text" => Target::Text(self.take_text("text")?.unwrap_or_default()),
@@ -61,10 +61,10 @@ impl Binding {
                 self.skip_if("version_id", "latest");
                 Target::Inherited(true)
             }
-            other => return Err(refuse_feature(&format!("the type {} of the binding {}", other.escape_debug(), self.name.escape_debug()))),
+            other => return Err(reject_feature(&format!("the type {} of the binding {}", other.escape_debug(), self.name.escape_debug()))),
         };
         if let Some((field, _)) = self.fields.iter().find(|(_, value)| is_requested(value)) {
-            return Err(self.refuse_field(field, "is not supported by Cinnabar: remove it"));
+            return Err(self.reject_field(field, "is not supported by Cinnabar: remove it"));
         }
         Ok(v1::WorkerBinding { name: self.name, target: Some(target) })
     }
@@ -73,7 +73,7 @@ impl Binding {
         match self.fields.remove(field) {
             None | Some(Value::Null) => Ok(None),
             Some(Value::String(text)) => Ok(Some(text)),
-            Some(_) => Err(self.refuse_field(field, "must be a string")),
+            Some(_) => Err(self.reject_field(field, "must be a string")),
         }
     }
 
@@ -82,7 +82,7 @@ impl Binding {
         self.fields.retain(|name, value| name != field || value != usual);
     }
 
-    fn refuse_field(&self, field: &str, reason: &str) -> Failure {
+    fn reject_field(&self, field: &str, reason: &str) -> Failure {
         unsupported(format!("the field `{}` of the binding {} {reason}", field.escape_debug(), self.name.escape_debug()))
     }
 }

@@ -72,8 +72,8 @@ pub(super) async fn show_secret(ask: Ask) -> JsonResult {
     if read_secret_names(&ask).await?.contains(&name) {
         return Ok(answer(render_own_secret(&name)));
     }
-    let refusal = Reason::NoOwnSecret { binding: name.escape_debug().to_string() };
-    Err(Failure::for_operation(crate::operations::workers::VERSIONS.name(), crate::error::from_refusal(refusal.into())))
+    let rejection = Reason::NoOwnSecret { binding: name.escape_debug().to_string() };
+    Err(Failure::for_operation(crate::operations::workers::VERSIONS.name(), crate::error::from_rejection(rejection.into())))
 }
 
 /// Returns the names of the newest version's own secrets, including those that another binding hides.

@@ -18,7 +18,7 @@ use crate::{
     api::rest::{
         answer::{Envelope, Failure},
         ask::{Ask, LargeAsk},
-        missing::{is_requested, refuse_feature, unsupported},
+        missing::{is_requested, reject_feature, unsupported},
         objects::time,
     },
     operations::workers,
@@ -42,7 +42,7 @@ struct Metadata {
 }
 
 impl Metadata {
-    /// Refuses a script that asks for something that Cinnabar lacks, because it would fail later.
+    /// Rejects a script that asks for something that Cinnabar lacks, because it would fail later.
     fn check_features(&self) -> Result<(), Failure> {
         let features = [
             (&self.assets, "static assets (`assets`)"),
@@ -51,7 +51,7 @@ impl Metadata {
             (&self.tail_consumers, "Tail Workers (`tail_consumers`)"),
             (&self.streaming_tail_consumers, "Tail Workers (`streaming_tail_consumers`)"),
         ];
-        features.into_iter().find(|(value, _)| is_requested(value)).map_or(Ok(()), |(_, feature)| Err(refuse_feature(feature)))
+        features.into_iter().find(|(value, _)| is_requested(value)).map_or(Ok(()), |(_, feature)| Err(reject_feature(feature)))
     }
 }
 

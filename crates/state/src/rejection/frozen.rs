@@ -1,13 +1,13 @@
-//! The sentences in which feature levels 1 to 7 store refusals.
+//! The sentences in which feature levels 1 to 7 store rejections.
 //!
 //! At those levels the audit chain hashes a sentence, and nodes remember it and send it to each other. Every build must write the same
 //! bytes for the same log. So these sentences are a stored format: [`write()`] encodes a reason as one, and [`read`] decodes it.
 //!
-//! **Never change this table, and add nothing to it.** A new reason cannot occur below level 8. To reword a refusal, edit `reasons.rs`.
+//! **Never change this table, and add nothing to it.** A new reason cannot occur below level 8. To reword a rejection, edit `reasons.rs`.
 
 use super::{Arguments, template};
 
-/// Stands before the sentence of a refusal that is about one binding of a worker.
+/// Stands before the sentence of a rejection that is about one binding of a worker.
 const PREFIX: &str = "[the binding {worker_binding}: ]";
 
 /// Returns the sentence of a reason, or `None` if the reason is newer than level 7.

@@ -17,7 +17,7 @@ use wire::PublicError;
 use crate::key::KEY_BYTES_MIN;
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Refusal {
+pub(crate) enum RequestError {
     #[error("HTTP/1.0 clients cannot detect a truncated response: use HTTP/1.1 (in nginx: proxy_http_version 1.1)")]
     OldProtocol,
     #[error("the gateway does not support WebSockets: use plain requests or streams")]
@@ -59,11 +59,11 @@ pub(crate) enum Refusal {
     #[error("the gateway may not read its store: `cinnabar bind gateway/{gateway} --store {store}`")]
     StoreNotBound { gateway: String, store: String },
     #[error("the edge denied the gateway's request: {message}")]
-    EdgeRefuses { message: String },
+    EdgeRejects { message: String },
     #[error("the gateway's edge is unavailable: {message}")]
     EdgeAway { message: String },
     #[error("{}. The rest of the response is withheld because it may contain part of the key", describe_denial(*status, code.as_deref()))]
-    KeyRefused { status: StatusCode, code: Option<String> },
+    KeyRejected { status: StatusCode, code: Option<String> },
     #[error(
         "the upstream returned {status}, which the gateway does not follow or forward: check the request path and the configured `url`"
     )]
@@ -82,10 +82,10 @@ pub(crate) enum Refusal {
     Idle,
 }
 
-impl Refusal {
+impl RequestError {
     pub(crate) fn from_edge(error: PublicError) -> Self {
         let message = error.message;
-        if error.kind.retryable() { Self::EdgeAway { message } } else { Self::EdgeRefuses { message } }
+        if error.kind.retryable() { Self::EdgeAway { message } } else { Self::EdgeRejects { message } }
     }
 
     /// Returns the status, and the code that programs, logs and metrics see.
@@ -106,9 +106,9 @@ impl Refusal {
             Self::TooFast { .. } => (StatusCode::TOO_MANY_REQUESTS, "too_fast"),
             Self::KeyMissing { .. } | Self::StoreNotBound { .. } => (StatusCode::FAILED_DEPENDENCY, "key_missing"),
             Self::KeyUnusable { .. } => (StatusCode::FAILED_DEPENDENCY, "key_unusable"),
-            Self::EdgeRefuses { .. } => (StatusCode::FAILED_DEPENDENCY, "edge_refuses"),
+            Self::EdgeRejects { .. } => (StatusCode::FAILED_DEPENDENCY, "edge_refuses"),
             Self::EdgeAway { .. } => (StatusCode::SERVICE_UNAVAILABLE, "edge_away"),
-            Self::KeyRefused { status, .. } => (*status, "key_refused"),
+            Self::KeyRejected { status, .. } => (*status, "key_refused"),
             Self::Redirected { .. } => (StatusCode::BAD_GATEWAY, "redirected"),
             Self::Encoded => (StatusCode::BAD_GATEWAY, "encoded"),
             Self::Unreachable => (StatusCode::BAD_GATEWAY, "unreachable"),
@@ -121,7 +121,7 @@ impl Refusal {
     pub(crate) fn into_response(self) -> Response<Full<Bytes>> {
         let (status, code) = self.classify();
         let mut error = serde_json::json!({ "type": name_type(status), "code": code, "message": self.to_string() });
-        if let Self::KeyRefused { code: Some(code), .. } = &self {
+        if let Self::KeyRejected { code: Some(code), .. } = &self {
             error["upstream_code"] = code.as_str().into();
         }
         let mut response = Response::new(Full::from(format!("{}\n", serde_json::json!({ "type": "error", "error": error }))));

@@ -1,13 +1,13 @@
-//! The few kinds into which all refusals fall.
+//! The few kinds into which all rejections fall.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// How the caller can react to a refusal. Kinds are stored by their place, so new ones come last. The table of public errors maps
+/// How the caller can react to a rejection. Kinds are stored by their place, so new ones come last. The table of public errors maps
 /// each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub enum RefusalKind {
+pub enum RejectionKind {
     /// The named thing does not exist, or belongs to another account.
     NotFound,
     AlreadyExists,
@@ -26,7 +26,7 @@ pub enum RefusalKind {
     Level,
 }
 
-impl RefusalKind {
+impl RejectionKind {
     pub const ALL: [Self; 11] = [
         Self::NotFound,
         Self::AlreadyExists,
@@ -58,7 +58,7 @@ impl RefusalKind {
     }
 }
 
-impl fmt::Display for RefusalKind {
+impl fmt::Display for RejectionKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.name().fmt(f)
     }

@@ -25,11 +25,11 @@ fn every_frozen_sentence_gives_its_reason_back() {
         assert!(all.keys().all(|name| declared.arguments.contains(&name.as_str())), "{sentence}");
         let mut fewest = all.clone();
         fewest.remove("more");
-        for refusal in [all, fewest].map(|arguments| Refusal::new(declared.kind, *number, arguments)) {
-            for refusal in [refusal.clone(), refusal.in_worker_binding("DB")] {
-                let stored = refusal.clone().for_level(OLD);
+        for rejection in [all, fewest].map(|arguments| Rejection::new(declared.kind, *number, arguments)) {
+            for rejection in [rejection.clone(), rejection.in_worker_binding("DB")] {
+                let stored = rejection.clone().for_level(OLD);
                 assert_eq!(stored.reason(), None);
-                assert_eq!(stored.with_reason(), refusal);
+                assert_eq!(stored.with_reason(), rejection);
             }
         }
     }
@@ -47,20 +47,20 @@ fn frozen_sentences_never_change() {
 
 #[test]
 fn stored_bytes_have_the_sentence_below_level_8_and_no_wording_since() {
-    let refusal = Refusal::from(Reason::NoWorker { worker: "api".parse().unwrap() });
+    let rejection = Rejection::from(Reason::NoWorker { worker: "api".parse().unwrap() });
     for (level, bytes) in [(OLD, &b"\x00\x0dno worker api"[..]), (LEVEL, b"\x40\xa0\x06\x01\x06worker\x03api")] {
-        let stored = refusal.clone().for_level(level);
+        let stored = rejection.clone().for_level(level);
         assert_eq!(format::encode_behind(&[], &stored), bytes);
         assert_eq!(format::decode_body("a refusal", 0, bytes), Ok(stored));
     }
-    assert!(format::decode_body::<Refusal>("a refusal", 0, b"\x3f\x00").is_err());
+    assert!(format::decode_body::<Rejection>("a refusal", 0, b"\x3f\x00").is_err());
 }
 
 #[test]
 fn unknown_reason_or_sentence_is_still_shown() {
-    let newer = Refusal::new(RefusalKind::Denied, 60_000, Arguments::new());
+    let newer = Rejection::new(RejectionKind::Denied, 60_000, Arguments::new());
     assert_eq!(newer.reason().unwrap().0, "60000");
     assert!(newer.to_string().contains("reason 60000"));
-    let odd = Refusal { kind: RefusalKind::Denied, form: Form::Sentence("never said".to_owned()) };
+    let odd = Rejection { kind: RejectionKind::Denied, form: Form::Sentence("never said".to_owned()) };
     assert_eq!(odd.with_reason().to_string(), "never said");
 }

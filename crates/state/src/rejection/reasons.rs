@@ -1,4 +1,4 @@
-//! The table of all reasons for which `apply` refuses a command.
+//! The table of all reasons for which `apply` rejects a command.
 //!
 //! A row has the number, the name with the arguments, the kind, and the wording. To add a reason, take the next free number of its group,
 //! and pass the variant to `refuse`. Callers see the name in snake case.
@@ -16,12 +16,12 @@ use types::{
     Scope, SecretId, SecretName, StoreId, StoreName, TokenId, ValueId, Version, WorkerName, WorkerVersionId,
 };
 
-use super::{Arguments, Declaration, List, Optional, Refusal, RefusalKind};
+use super::{Arguments, Declaration, List, Optional, Rejection, RejectionKind};
 use crate::{JobId, MemberRef, RuleRef};
 
 macro_rules! reasons {
     ($($number:literal $reason:ident $({ $($argument:ident: $type:ty),* })?: $kind:ident, $wording:literal;)*) => {
-        /// The reason why a command is refused. It converts to a [`Refusal`].
+        /// The reason why a command is rejected. It converts to a [`Rejection`].
         #[derive(Clone, Debug)]
         #[repr(u16)]
         pub enum Reason {
@@ -33,17 +33,17 @@ macro_rules! reasons {
             pub const ALL: &[Declaration] = &[$(Declaration {
                 number: $number,
                 variant: stringify!($reason),
-                kind: RefusalKind::$kind,
+                kind: RejectionKind::$kind,
                 arguments: &[$($(stringify!($argument)),*)?],
                 wording: $wording,
             },)*];
         }
 
-        impl From<Reason> for Refusal {
+        impl From<Reason> for Rejection {
             fn from(reason: Reason) -> Self {
                 match reason {
                     $(Reason::$reason $({ $($argument),* })? => {
-                        Self::new(RefusalKind::$kind, $number, collect(&[$($((stringify!($argument), &$argument)),*)?]))
+                        Self::new(RejectionKind::$kind, $number, collect(&[$($((stringify!($argument), &$argument)),*)?]))
                     })*
                 }
             }

@@ -1,13 +1,13 @@
-//! A refusal says why a command was not carried out. It is data: a kind, the number of a [`Reason`], and arguments.
+//! A rejection says why a command was not carried out. It is data: a kind, the number of a [`Reason`], and arguments.
 //!
 //! | kind | reason | arguments | today's wording |
 //! |---|---|---|---|
 //! | `precondition` | 106, `store_not_empty` | `store` = `web` | the store web is not empty; delete its secrets first, or use force |
 //!
-//! A refusal is part of the replicated result. The audit chain hashes it, nodes remember it for retries, and the leader sends it to the
+//! A rejection is part of the replicated result. The audit chain hashes it, nodes remember it for retries, and the leader sends it to the
 //! node that took the request. Since feature level 8 the wording is in none of these, so it can change with any build.
 //!
-//! Below level 8, nodes store and send a sentence instead. Those sentences are frozen, and [`Refusal::with_reason`] turns one back into
+//! Below level 8, nodes store and send a sentence instead. Those sentences are frozen, and [`Rejection::with_reason`] turns one back into
 //! its reason. So callers get the same answer at every level, even if the leader runs an older build.
 //!
 //! | form | bytes, as postcard |
@@ -25,14 +25,14 @@ use std::{collections::BTreeMap, fmt};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use types::FeatureLevel;
 
-pub use kind::RefusalKind;
+pub use kind::RejectionKind;
 pub use reasons::Reason;
 
-/// The level since which refusals are stored as reasons.
+/// The level since which rejections are stored as reasons.
 const LEVEL: FeatureLevel = FeatureLevel::new(8);
 /// The first byte of a stored reason is at least this.
 const REASON_TAG: u8 = 64;
-/// Any refusal has this argument if it is about one binding of a worker.
+/// Any rejection has this argument if it is about one binding of a worker.
 const WORKER_BINDING: &str = "worker_binding";
 
 /// The arguments of a reason, by name. They hold names, ids and numbers, but never values.
@@ -40,8 +40,8 @@ pub type Arguments = BTreeMap<String, String>;
 
 /// The answer to a command that was not carried out. No part of the command has taken effect. `Display` words it for people.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
-    pub kind: RefusalKind,
+pub struct Rejection {
+    pub kind: RejectionKind,
     form: Form,
 }
 
@@ -51,12 +51,12 @@ enum Form {
     Sentence(String),
 }
 
-impl Refusal {
-    const fn new(kind: RefusalKind, number: u16, arguments: Arguments) -> Self {
+impl Rejection {
+    const fn new(kind: RejectionKind, number: u16, arguments: Arguments) -> Self {
         Self { kind, form: Form::Reason(number, arguments) }
     }
 
-    /// Returns the stable name of the reason, and its arguments. A refusal that is stored as a sentence has neither. A reason of a newer
+    /// Returns the stable name of the reason, and its arguments. A rejection that is stored as a sentence has neither. A reason of a newer
     /// build has its number for a name.
     pub fn reason(&self) -> Option<(String, &Arguments)> {
         let Form::Reason(number, arguments) = &self.form else { return None };
@@ -71,7 +71,7 @@ impl Refusal {
         frozen::read(sentence).map_or(self, |(number, arguments)| Self::new(kind, number, arguments))
     }
 
-    /// Returns the form in which nodes store and send this refusal while `level` is in force.
+    /// Returns the form in which nodes store and send this rejection while `level` is in force.
     pub(crate) fn for_level(self, level: FeatureLevel) -> Self {
         match &self.form {
             Form::Reason(number, arguments)
@@ -85,11 +85,11 @@ impl Refusal {
     }
 
     /// Replaces the kind, for a reason that asks different callers for different reactions.
-    pub(crate) fn with_kind(self, kind: RefusalKind) -> Self {
+    pub(crate) fn with_kind(self, kind: RejectionKind) -> Self {
         Self { kind, ..self }
     }
 
-    /// Says which binding of a worker the refusal is about.
+    /// Says which binding of a worker the rejection is about.
     pub(crate) fn in_worker_binding(mut self, binding: &str) -> Self {
         if let Form::Reason(_, arguments) = &mut self.form {
             arguments.insert(WORKER_BINDING.to_owned(), binding.to_owned());
@@ -98,7 +98,7 @@ impl Refusal {
     }
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for Rejection {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (number, arguments) = match &self.form {
             Form::Reason(number, arguments) => (*number, arguments),
@@ -114,9 +114,9 @@ impl fmt::Display for Refusal {
     }
 }
 
-impl std::error::Error for Refusal {}
+impl std::error::Error for Rejection {}
 
-impl Serialize for Refusal {
+impl Serialize for Rejection {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match &self.form {
             Form::Sentence(sentence) => (self.kind as u8, sentence).serialize(serializer),
@@ -125,29 +125,29 @@ impl Serialize for Refusal {
     }
 }
 
-impl<'de> Deserialize<'de> for Refusal {
+impl<'de> Deserialize<'de> for Rejection {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_tuple(2, RefusalVisitor)
+        deserializer.deserialize_tuple(2, RejectionVisitor)
     }
 }
 
-struct RefusalVisitor;
+struct RejectionVisitor;
 
-impl<'de> de::Visitor<'de> for RefusalVisitor {
-    type Value = Refusal;
+impl<'de> de::Visitor<'de> for RejectionVisitor {
+    type Value = Rejection;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("a refusal")
     }
 
-    fn visit_seq<A: de::SeqAccess<'de>>(self, mut fields: A) -> Result<Refusal, A::Error> {
+    fn visit_seq<A: de::SeqAccess<'de>>(self, mut fields: A) -> Result<Rejection, A::Error> {
         let malformed = || de::Error::custom("a refusal is malformed");
         let tag: u8 = fields.next_element()?.ok_or_else(malformed)?;
         let (place, form) = match tag.checked_sub(REASON_TAG) {
             Some(place) => (place, fields.next_element()?.map(|(number, arguments)| Form::Reason(number, arguments))),
             None => (tag, fields.next_element()?.map(Form::Sentence)),
         };
-        RefusalKind::ALL.get(usize::from(place)).zip(form).map(|(&kind, form)| Refusal { kind, form }).ok_or_else(malformed)
+        RejectionKind::ALL.get(usize::from(place)).zip(form).map(|(&kind, form)| Rejection { kind, form }).ok_or_else(malformed)
     }
 }
 
@@ -155,7 +155,7 @@ impl<'de> de::Visitor<'de> for RefusalVisitor {
 pub struct Declaration {
     pub number: u16,
     variant: &'static str,
-    pub kind: RefusalKind,
+    pub kind: RejectionKind,
     pub arguments: &'static [&'static str],
     pub wording: &'static str,
 }

@@ -1,8 +1,8 @@
-//! Tests what the state refuses: forged change sets, logs that this build cannot apply, and damaged copies.
+//! Tests what the state rejects: forged change sets, logs that this build cannot apply, and damaged copies.
 
 use bytes::Bytes;
 use state::{
-    ChainError, Change, ChangeSet, CommandBody, FEATURE_LEVEL_MAX, Halt, Key, LoadError, Principal, Propagated, RefusalKind, SealingDek,
+    ChainError, Change, ChangeSet, CommandBody, FEATURE_LEVEL_MAX, Halt, Key, LoadError, Principal, Propagated, RejectionKind, SealingDek,
     State, TypedKey,
     limits::{BINDINGS_PER_CONSUMER_MAX, REQUESTS_MAX},
     record::{BoundTo, HeadRecord, SettingsRecord, StoreRecord, TotalsRecord},
@@ -45,7 +45,7 @@ fn next(follower: &Propagated, changes: Vec<Change>) -> ChangeSet {
 type Case = (&'static str, ChangeSet, fn(&ChainError) -> bool);
 
 #[test]
-pub(crate) fn accept_refuses_each_kind_of_forgery_by_name_and_whole() {
+pub(crate) fn accept_rejects_each_kind_of_forgery_by_name_and_whole() {
     let (world, follower) = chain();
     let good = world.sets.last().unwrap().as_ref().clone();
     let claims = |change: &dyn Fn(&mut ChangeSet)| {
@@ -111,7 +111,7 @@ pub(crate) fn accept_refuses_each_kind_of_forgery_by_name_and_whole() {
 }
 
 #[test]
-fn accept_of_too_many_changes_or_bytes_is_refused() {
+fn accept_of_too_many_changes_or_bytes_is_rejected() {
     let follower = chain().1;
     let many = |count: u32, bytes: usize| {
         let change = |n: u32| put(TypedKey::SignerSet { version: n }, vec![1; bytes].into());
@@ -146,7 +146,7 @@ fn apply_of_a_newer_level_halts_and_changes_nothing() {
     let (level, known) = (FEATURE_LEVEL_MAX.next().unwrap(), FEATURE_LEVEL_MAX);
     newer.level = level;
     assert_eq!(world.state.apply(index, &newer).unwrap_err(), Halt::Level { index, level, known });
-    // A level that is not the next one is refused. That takes no knowledge of the level.
+    // A level that is not the next one is rejected. That takes no knowledge of the level.
     let raise = |to| world.command(operator("root"), None, CommandBody::RaiseFeatureLevel { to });
     assert_eq!(world.state.check_level(index, &raise(level), known), Ok(()));
     // A node that is held at a lower level stops at the same command as an older build.
@@ -186,7 +186,7 @@ fn apply_on_a_damaged_record_halts() {
 }
 
 #[test]
-fn apply_of_more_than_a_change_set_holds_is_refused_whole() {
+fn apply_of_more_than_a_change_set_holds_is_rejected_whole() {
     let mut world = chain().0;
     world.root(CommandBody::MintDek { account: account("acme"), dek: new_dek(dek("k"), KekEpoch::new(1), None), grace: true });
     let quota = state::limits::Quota { secrets: 10_000, ..Default::default() };
@@ -197,14 +197,14 @@ fn apply_of_more_than_a_change_set_holds_is_refused_whole() {
     let create = CommandBody::CreateSecrets { account: account("acme"), store: store("main"), items, new_dek: None };
     let command = world.command(operator("root"), None, create);
     let applied = world.state.apply(LogIndex::new(100), &command).unwrap();
-    let refusal = applied.result.unwrap_err();
-    assert_eq!(refusal.kind, RefusalKind::TooLarge, "{refusal}");
+    let rejection = applied.result.unwrap_err();
+    assert_eq!(rejection.kind, RejectionKind::TooLarge, "{rejection}");
     assert_eq!((world.state.position(), world.state.state_root()), (before, root));
     assert_eq!(world.state.usage(account("acme")).unwrap().secrets, 0);
 }
 
 #[test]
-fn load_of_records_that_are_no_state_is_refused() {
+fn load_of_records_that_are_no_state_is_rejected() {
     let (world, _) = chain();
     let head = TypedKey::Head.encode();
     let without = |left_out: &Key| State::from_records(world.state.records().filter(|(key, _)| key != left_out));
@@ -232,7 +232,7 @@ fn load_of_records_that_are_no_state_is_refused() {
 fn request_beyond_the_bound_makes_the_oldest_forgotten_first() {
     let mut world = chain().0;
     let name = |n: u64, content: &str| request(&format!("r{n}"), content);
-    // Each of these is refused, and the refusal is remembered.
+    // Each of these is rejected, and the rejection is remembered.
     let taken = || CommandBody::CreateAccount { account: account("acme"), name: "x".parse().unwrap() };
     for n in 0..3 {
         world.apply(operator("root"), Some(name(n, "a")), taken());
@@ -246,8 +246,8 @@ fn request_beyond_the_bound_makes_the_oldest_forgotten_first() {
     assert_eq!(world.state.totals().unwrap().requests, REQUESTS_MAX);
     // The first request is forgotten, so its id can be used again. The third one is still remembered.
     let again = |world: &mut World, n| world.apply(operator("root"), Some(name(n, "b")), taken()).result.unwrap_err().kind;
-    assert_eq!(again(&mut world, 0), RefusalKind::AlreadyExists);
-    assert_eq!(again(&mut world, 2), RefusalKind::RequestReused);
+    assert_eq!(again(&mut world, 0), RejectionKind::AlreadyExists);
+    assert_eq!(again(&mut world, 2), RejectionKind::RequestReused);
 }
 
 #[test]
@@ -255,8 +255,8 @@ fn request_for_what_is_missing_is_judged_anew_under_the_same_id() {
     let mut world = chain().0;
     let missing = CommandBody::RevokeOperatorToken { token: token("none") };
     let before = world.state.totals().unwrap().requests;
-    let refused = world.apply(operator("root"), Some(request("r", "old state")), missing).result.unwrap_err();
-    assert_eq!((refused.kind, world.state.totals().unwrap().requests), (RefusalKind::NotFound, before));
+    let rejected = world.apply(operator("root"), Some(request("r", "old state")), missing).result.unwrap_err();
+    assert_eq!((rejected.kind, world.state.totals().unwrap().requests), (RejectionKind::NotFound, before));
     // The same request is repeated, but the name was looked up again. So its command is another one.
     let body = CommandBody::CreateAccount { account: account("new"), name: "new".parse().unwrap() };
     world.apply(operator("root"), Some(request("r", "newest state")), body).result.unwrap();
@@ -274,12 +274,12 @@ fn value_beyond_the_use_limit_of_its_data_key_is_to_be_resealed() {
     world.root(CommandBody::MintDek { account: acme, dek: new_dek(dek("k"), KekEpoch::new(1), None), grace: true });
     let create = |world: &mut World, names: &[&str]| {
         let items = names.iter().map(|name| new_secret(name, "workers", sealed(world.value_id(), dek("k"), 8))).collect();
-        world.root(CommandBody::CreateSecrets { account: acme, store: main, items, new_dek: None }).result.map_err(|refusal| refusal.kind)
+        world.root(CommandBody::CreateSecrets { account: acme, store: main, items, new_dek: None }).result.map_err(|rejection| rejection.kind)
     };
-    assert_eq!(create(&mut world, &["A", "B", "C"]), Err(RefusalKind::Reseal));
+    assert_eq!(create(&mut world, &["A", "B", "C"]), Err(RejectionKind::Reseal));
     assert!(create(&mut world, &["A", "B"]).is_ok());
-    assert_eq!(create(&mut world, &["C"]), Err(RefusalKind::Reseal));
-    // The refused command has used nothing of the data key. The next caller is told to make a new one.
+    assert_eq!(create(&mut world, &["C"]), Err(RejectionKind::Reseal));
+    // The rejected command has used nothing of the data key. The next caller is told to make a new one.
     assert_eq!(world.state.dek_uses(acme, dek("k")).unwrap(), 2);
     let now = world.state.last_time();
     assert_eq!(world.state.sealing_dek(acme, &types::KeyDomain::global(), now).unwrap(), SealingDek::Mint { replaces: Some(dek("k")) });
@@ -301,7 +301,7 @@ fn consumer_with_all_it_may_have_is_deleted_in_one_change_set() {
         let name = format!("{}{n}", "B".repeat(250)).parse().unwrap();
         let bind = CommandBody::Bind { consumer: web.clone(), name, store: main, target: BoundTo::Store(main), replace: false };
         let result = apply(&mut world, bind).result;
-        assert_eq!(result.is_err_and(|refusal| refusal.kind == RefusalKind::QuotaExceeded), n == BINDINGS_PER_CONSUMER_MAX, "{n}");
+        assert_eq!(result.is_err_and(|rejection| rejection.kind == RejectionKind::QuotaExceeded), n == BINDINGS_PER_CONSUMER_MAX, "{n}");
     }
     let applied = apply(&mut world, CommandBody::DeleteConsumer { consumer: web.clone() });
     assert_eq!(applied.change_set.unwrap().changes.len(), BINDINGS_PER_CONSUMER_MAX as usize + 1);
@@ -317,7 +317,7 @@ fn state_crosses_threads() {
 }
 
 #[test]
-fn epoch_more_than_a_node_can_hold_is_refused_before_any_node_meets_it() {
+fn epoch_more_than_a_node_can_hold_is_rejected_before_any_node_meets_it() {
     let mut world = World::new();
     let domain = types::KeyDomain::global;
     let mut step = |epoch: u32, step| world.root(CommandBody::KekEpoch { domain: domain(), epoch: KekEpoch::new(epoch), step }).result;
@@ -327,8 +327,8 @@ fn epoch_more_than_a_node_can_hold_is_refused_before_any_node_meets_it() {
         step(epoch, announce(epoch)).unwrap();
         step(epoch, state::KekStep::Activate).unwrap();
     }
-    let refusal = step(most + 1, announce(most + 1)).unwrap_err();
-    assert!(refusal.kind == RefusalKind::Precondition && refusal.to_string().contains("try again in a minute"), "{refusal}");
+    let rejection = step(most + 1, announce(most + 1)).unwrap_err();
+    assert!(rejection.kind == RejectionKind::Precondition && rejection.to_string().contains("try again in a minute"), "{rejection}");
     step(1, state::KekStep::Destroy).unwrap();
     step(most + 1, announce(most + 1)).unwrap();
 }
