@@ -6,7 +6,7 @@
 //! A [`Needle`] has all forms in which a careless line of code could leave a secret: as it is, escaped, in hex, in base64 at any alignment,
 //! and as a list of numbers. Its beginning and its end have these forms as well, so that a part of the secret is found too.
 //!
-//! A [`Search`] looks for all needles at once: in texts, in every file of a folder, and in the memory of a process ([`Memory`]), which is
+//! A [`Search`] looks for all needles at once: in texts, in every file of a directory, and in the memory of a process ([`Memory`]), which is
 //! more than a core dump would hold.
 #![allow(clippy::expect_used, clippy::panic, reason = "this is a test: it fails where it stands, and says so")]
 
@@ -212,20 +212,20 @@ impl Search {
         }
     }
 
-    /// Searches the names and contents of all files below a folder. Of the files in `except` it searches only the names. Returns the number
+    /// Searches the names and contents of all files below a directory. Of the files in `except` it searches only the names. Returns the number
     /// of files, and all sightings. Files that vanish meanwhile are skipped, but a file that cannot be read fails the test.
-    pub fn folder(&self, folder: &Path, except: &[PathBuf]) -> (usize, BTreeSet<Sighting>) {
+    pub fn dir(&self, dir: &Path, except: &[PathBuf]) -> (usize, BTreeSet<Sighting>) {
         let (mut files, mut found) = (0, BTreeSet::new());
-        let mut folders = vec![folder.to_owned()];
-        while let Some(folder) = folders.pop() {
-            for entry in there(fs::read_dir(&folder), &folder).into_iter().flatten() {
-                let Some(entry) = there(entry, &folder) else { continue };
+        let mut dirs = vec![dir.to_owned()];
+        while let Some(dir) = dirs.pop() {
+            for entry in there(fs::read_dir(&dir), &dir).into_iter().flatten() {
+                let Some(entry) = there(entry, &dir) else { continue };
                 let path = entry.path();
                 let Some(kind) = there(entry.file_type(), &path) else { continue };
                 let place = path.display().to_string();
                 found.extend(self.bytes("a file's name", place.as_bytes()));
                 if kind.is_dir() {
-                    folders.push(path);
+                    dirs.push(path);
                 } else if kind.is_file() && !except.contains(&path) {
                     let Some(mut file) = there(File::open(&path), &path) else { continue };
                     found.extend(self.stream(&place, &mut file).expect("a file can be read").1);

@@ -40,14 +40,14 @@ struct Module {
 }
 
 impl Sources {
-    /// Reads the crate whose `lib.rs` or `main.rs` is in `folder`. Test modules are left out.
-    pub fn read(folder: &Path) -> Self {
-        let root = ["lib.rs", "main.rs"].map(|name| folder.join(name)).into_iter().find(|path| path.exists());
+    /// Reads the crate whose `lib.rs` or `main.rs` is in `dir`. Test modules are left out.
+    pub fn read(dir: &Path) -> Self {
+        let root = ["lib.rs", "main.rs"].map(|name| dir.join(name)).into_iter().find(|path| path.exists());
         let mut sources = Self { modules: BTreeMap::new() };
         if let Some(root) = root {
-            sources.add(Vec::new(), &root, folder);
+            sources.add(Vec::new(), &root, dir);
         } else {
-            assert!(folder.join("bin").is_dir(), "{} has no crate root", folder.display());
+            assert!(dir.join("bin").is_dir(), "{} has no crate root", dir.display());
         }
         sources
     }
@@ -211,13 +211,13 @@ mod tests {
     use super::*;
 
     fn circles(files: &[(&str, &str)]) -> Vec<Vec<String>> {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         for (name, text) in files {
-            let path = folder.path().join(name);
+            let path = dir.path().join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             fs::write(path, text).unwrap();
         }
-        Sources::read(folder.path()).circles()
+        Sources::read(dir.path()).circles()
     }
 
     #[test]

@@ -1,6 +1,6 @@
-//! Tests of whole processes: the real binary runs on real sockets and disks, in temporary folders, and is used as its users use it.
+//! Tests of whole processes: the real binary runs on real sockets and disks, in temporary directories, and is used as its users use it.
 //!
-//! - [`Cluster`] starts a control node and edges from a folder that `cinnabar dev --prepare` has written. Each is a [`Server`], which can
+//! - [`Cluster`] starts a control node and edges from a directory that `cinnabar dev --prepare` has written. Each is a [`Server`], which can
 //!   be killed, stopped and started again.
 //! - [`Fleet`] grows a cluster as an operator does: a command founds it, and further nodes join with tokens. Its connections can be cut
 //!   ([`Net`]) or lose packets ([`Wires`]), and its disks can forget what was not synced ([`Disks`]).

@@ -39,14 +39,14 @@ fn check_generated(path: &str, content: &str) {
 
 /// The production code of all crates except the simulation. Each file is cut where its tests begin.
 fn sources() -> Vec<(PathBuf, String)> {
-    let mut folders: Vec<PathBuf> = fs::read_dir(root().join("crates")).unwrap().map(|entry| entry.unwrap().path().join("src")).collect();
-    folders.retain(|folder| !folder.ends_with("simulation/src"));
+    let mut dirs: Vec<PathBuf> = fs::read_dir(root().join("crates")).unwrap().map(|entry| entry.unwrap().path().join("src")).collect();
+    dirs.retain(|dir| !dir.ends_with("simulation/src"));
     let mut files = Vec::new();
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).unwrap() {
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(&dir).unwrap() {
             let path = entry.unwrap().path();
             if path.is_dir() {
-                folders.push(path);
+                dirs.push(path);
             } else if path.extension().is_some_and(|extension| extension == "rs") && !path.ends_with("tests.rs") {
                 let text = fs::read_to_string(&path).unwrap();
                 let production = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default().to_owned();

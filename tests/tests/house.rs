@@ -198,17 +198,17 @@ fn plan_has_no_circle_and_names_only_its_own_rows() {
 }
 
 #[test]
-fn workspace_is_flat_and_virtual_and_folders_are_named_for_crates() {
+fn workspace_is_flat_and_virtual_and_directories_are_named_for_crates() {
     let manifest = fs::read_to_string(root().join("Cargo.toml")).expect("the root manifest is there");
     assert!(!manifest.lines().any(|line| line.trim() == "[package]"), "the root manifest is virtual");
     for package in members() {
-        let folder = package.manifest_path.parent().expect("a manifest lies in a folder").as_std_path();
+        let dir = package.manifest_path.parent().expect("a manifest lies in a folder").as_std_path();
         let parent = match package.name.as_str() {
             "tests" => "",
             "bench_compare" | "cluster_tools" => "tools",
             _ => "crates",
         };
-        assert_eq!(folder, root().join(parent).join(package.name.as_str()));
+        assert_eq!(dir, root().join(parent).join(package.name.as_str()));
         let own = fs::read_to_string(&package.manifest_path).expect("a manifest can be read");
         assert!(own.contains("[lints]\nworkspace = true"), "{} takes the lints of the workspace", package.name);
         assert_eq!(package.license.as_deref(), Some("Apache-2.0"), "{}", package.name);
@@ -348,17 +348,17 @@ fn checkout_top_level_holds_what_the_plan_says() {
 }
 
 #[test]
-fn checkout_files_name_no_folder_of_one_machine() {
+fn checkout_files_name_no_directory_of_one_machine() {
     // Each name is split in two, so that this file does not find itself.
-    let folders = [concat!("/ro", "ot"), concat!("/wo", "rk"), concat!("/ho", "me"), concat!("/Us", "ers")];
+    let dirs = [concat!("/ro", "ot"), concat!("/wo", "rk"), concat!("/ho", "me"), concat!("/Us", "ers")];
     let part_of_word = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '/');
     let mut found = Vec::new();
     for path in tracked() {
         let Ok(text) = fs::read_to_string(root().join(&path)) else { continue };
         for (number, line) in text.lines().enumerate() {
-            let names_one = folders.iter().any(|folder| {
-                line.match_indices(folder).any(|(at, _)| {
-                    let (before, after) = (line[..at].chars().next_back(), line[at + folder.len()..].chars().next());
+            let names_one = dirs.iter().any(|dir| {
+                line.match_indices(dir).any(|(at, _)| {
+                    let (before, after) = (line[..at].chars().next_back(), line[at + dir.len()..].chars().next());
                     !before.is_some_and(part_of_word) && after == Some('/')
                 })
             });
@@ -439,17 +439,17 @@ fn sources_begin_with_their_header_and_fit_on_a_few_screens() {
 fn files_import_each_other_in_small_circles_only() {
     const FILES_MAX: usize = 5;
     for package in members() {
-        let folder = package.manifest_path.parent().expect("a manifest lies in a folder").join("src");
-        let large: Vec<_> = Sources::read(folder.as_std_path()).circles().into_iter().filter(|circle| circle.len() > FILES_MAX).collect();
+        let dir = package.manifest_path.parent().expect("a manifest lies in a folder").join("src");
+        let large: Vec<_> = Sources::read(dir.as_std_path()).circles().into_iter().filter(|circle| circle.len() > FILES_MAX).collect();
         assert!(large.is_empty(), "{}: these files import each other: {large:?}", package.name);
     }
 }
 
-/// The folders of a large crate are rooms that a stranger can name. No further file may lie beside them.
+/// The directories of a large crate are rooms that a stranger can name. No further file may lie beside them.
 #[test]
 fn control_has_its_rooms_and_no_file_beside_them() {
-    let folder = root().join("crates/control/src");
-    let entries = fs::read_dir(folder).expect("a folder can be listed").map(|entry| entry.expect("an entry can be read").file_name());
+    let dir = root().join("crates/control/src");
+    let entries = fs::read_dir(dir).expect("a folder can be listed").map(|entry| entry.expect("an entry can be read").file_name());
     let names: BTreeSet<String> = entries.map(|name| name.to_string_lossy().trim_end_matches(".rs").to_owned()).collect();
     let rooms = ["api", "audit", "cluster", "core", "error", "keys", "lib", "node", "operations"];
     assert_eq!(names, rooms.map(str::to_owned).into(), "a new file belongs into a room");

@@ -47,19 +47,19 @@ pub(crate) struct BareVoter {
 impl BareVoter {
     /// Starts the voter and creates `secrets` secrets.
     pub(crate) async fn start(ground: &Ground, secrets: u32, value_bytes: u32) -> Result<Arc<Self>> {
-        let (disk, folder) = (Arc::new(ground.disk.clone()), ground.folder().join("bare"));
-        disk.create_dir_all(&folder)?;
-        let audit = AuditLog::open(disk.clone(), AuditOptions::new(folder.join("audit"))).context("cannot open the audit log")?;
+        let (disk, dir) = (Arc::new(ground.disk.clone()), ground.dir().join("bare"));
+        disk.create_dir_all(&dir)?;
+        let audit = AuditLog::open(disk.clone(), AuditOptions::new(dir.join("audit"))).context("cannot open the audit log")?;
         let consensus = Consensus::start(Options {
             node: NODE,
             disk,
-            folder: folder.join("raft"),
+            dir: dir.join("raft"),
             drive: Drive::Thread,
             clock: Arc::new(ground.clock),
             transport: Arc::new(Unconnected),
             applied: Arc::new(()),
             audit: Arc::new(audit),
-            integrity: consensus::IntegrityOptions::new(folder.join("voter")),
+            integrity: consensus::IntegrityOptions::new(dir.join("voter")),
             bootstrap: Some(Bootstrap::alone(NODE, "nowhere")),
             timing: Timing::default(),
             limits: Limits::default(),

@@ -1,6 +1,6 @@
 //! Wraps the machine's disk, to count and time the fdatasyncs of the nodes in this process.
 //!
-//! The folder of a file shows what the file is for: the Raft log, the audit log, an edge's log, or something else. sled opens its own
+//! The directory of a file shows what the file is for: the Raft log, the audit log, an edge's log, or something else. sled opens its own
 //! files, so the syncs of its tables are not counted, although they use the same disk.
 
 use std::{io, path::Path, sync::Arc, time::Duration};
@@ -36,10 +36,10 @@ impl FilePurpose {
         }
     }
 
-    /// Returns the purpose of a file, according to the names of its folders. A new segment ends in `.new` until it is renamed.
+    /// Returns the purpose of a file, according to the names of its directories. A new segment ends in `.new` until it is renamed.
     fn from_path(path: &Path) -> Self {
         let segment = path.extension().is_some_and(|extension| extension == "seg" || extension == "new");
-        let below = |folder: &str| path.components().any(|part| part.as_os_str() == folder);
+        let below = |dir: &str| path.components().any(|part| part.as_os_str() == dir);
         match () {
             () if segment && below("audit") => Self::AuditLog,
             () if segment && below("raft") => Self::RaftLog,
@@ -78,11 +78,11 @@ pub(crate) fn rows(syncs: &[(FilePurpose, Latencies)], elapsed: Duration) -> Vec
     there.map(|(what, latencies)| Measurement::new(what.name(), 1, latencies, Some(elapsed))).collect()
 }
 
-/// Measures how long a small write takes to become durable on the disk of `folder` while nothing else happens. Each write puts 4 KiB into a
+/// Measures how long a small write takes to become durable on the disk of `dir` while nothing else happens. Each write puts 4 KiB into a
 /// file that already has its length, and is followed by an fdatasync.
-pub(crate) fn probe(folder: &Path, clock: &RealClock) -> Result<Measurement> {
+pub(crate) fn probe(dir: &Path, clock: &RealClock) -> Result<Measurement> {
     const WRITES: u32 = 300;
-    let path = folder.join("probe");
+    let path = dir.join("probe");
     let file = RealDisk.open(&path, OpenMode::CreateNew).context("cannot create the disk probe file")?;
     let block = [7; 4096];
     for at in 0..256 {
@@ -107,12 +107,12 @@ impl Disk for CountingDisk {
         Ok(Box::new(CountingFile { file: RealDisk.open(path, mode)?, what: FilePurpose::from_path(path), disk: self.clone() }))
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<String>> {
-        RealDisk.list(folder)
+    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+        RealDisk.list(dir)
     }
 
-    fn create_dir_all(&self, folder: &Path) -> io::Result<()> {
-        RealDisk.create_dir_all(folder)
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        RealDisk.create_dir_all(dir)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -123,12 +123,12 @@ impl Disk for CountingDisk {
         RealDisk.remove_file(path)
     }
 
-    fn remove_dir(&self, folder: &Path) -> io::Result<()> {
-        RealDisk.remove_dir(folder)
+    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        RealDisk.remove_dir(dir)
     }
 
-    fn sync_dir(&self, folder: &Path) -> io::Result<()> {
-        RealDisk.sync_dir(folder)
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        RealDisk.sync_dir(dir)
     }
 }
 
@@ -173,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn use_of_a_file_is_told_by_its_folders() {
+    fn use_of_a_file_is_told_by_its_directories() {
         for (path, what) in [
             ("/d/control-1/raft/log/0000000000000001.seg", FilePurpose::RaftLog),
             ("/d/control-1/raft/log/0000000000000002.new", FilePurpose::RaftLog),
@@ -188,9 +188,9 @@ mod tests {
 
     #[test]
     fn disk_counts_each_sync_under_its_use_once() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let disk = CountingDisk::new(RealClock::new()).unwrap();
-        let log = folder.path().join("feed");
+        let log = dir.path().join("feed");
         disk.create_dir_all(&log).unwrap();
         let file = disk.open(&log.join("1.new"), OpenMode::CreateNew).unwrap();
         file.write_all_at(b"x", 0).unwrap();

@@ -1,10 +1,10 @@
 //! A cluster of separate processes, built as an operator builds one: `cluster init` founds it, and the other nodes join with tokens. Each
-//! node has its own data folder below the fleet's. All of them share this machine and one disk. The nodes may be of another version than this
+//! node has its own data directory below the fleet's. All of them share this machine and one disk. The nodes may be of another version than this
 //! program.
 //!
 //! **Invariants**
 //! 1. No node outlives the fleet. When the fleet is dropped, it kills every process, also after an interruption.
-//! 2. The user's own files stay untouched. Even the context file and the recovery key are in the fleet's folder.
+//! 2. The user's own files stay untouched. Even the context file and the recovery key are in the fleet's directory.
 
 use std::{
     collections::BTreeMap,
@@ -58,9 +58,9 @@ struct Node {
 }
 
 pub struct Fleet {
-    /// The nodes come first, so that they are killed before their folder is removed.
+    /// The nodes come first, so that they are killed before their directory is removed.
     nodes: BTreeMap<String, Node>,
-    folder: TempDir,
+    dir: TempDir,
     program: PathBuf,
     ports: Ports,
     wires: Arc<Wires>,
@@ -71,7 +71,7 @@ pub struct Fleet {
 }
 
 impl Fleet {
-    /// Starts this many voters of `program` in a temporary folder below `within`, and waits until they are ready.
+    /// Starts this many voters of `program` in a temporary directory below `within`, and waits until they are ready.
     pub async fn start(program: &Path, within: &Path, voters: u8) -> Result<Self> {
         Self::start_on(Arc::default(), program, within, voters).await
     }
@@ -81,7 +81,7 @@ impl Fleet {
         let mut fleet = Self {
             nodes: BTreeMap::new(),
             // The name is short, because the path of a UNIX socket has room for only 107 bytes.
-            folder: tempfile::Builder::new().prefix("").rand_bytes(5).tempdir_in(within)?,
+            dir: tempfile::Builder::new().prefix("").rand_bytes(5).tempdir_in(within)?,
             program: program.to_owned(),
             ports: Ports::default(),
             wires,
@@ -104,7 +104,7 @@ impl Fleet {
     async fn found_cluster(&mut self) -> Result<()> {
         let name = self.assign_ports("control-1".to_owned(), Role::Control)?;
         self.configure_voter(&name, None)?;
-        let (config, recovery) = (self.path(&name, "toml"), self.folder.path().join("recovery.key"));
+        let (config, recovery) = (self.path(&name, "toml"), self.dir.path().join("recovery.key"));
         let (config, recovery) = (config.display().to_string(), recovery.display().to_string());
         let init = ["--context", CONTEXT, "cluster", "init", "--config", &config, "--recovery-key-file", &recovery];
         self.run_command(&name, &init).await?;
@@ -233,9 +233,9 @@ impl Fleet {
         self.path(name, "sock")
     }
 
-    /// Returns a node's data folder.
+    /// Returns a node's data directory.
     pub fn data(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     /// Starts a node. Returns how long it took to be ready.
@@ -306,7 +306,7 @@ impl Fleet {
     }
 
     fn path(&self, name: &str, extension: &str) -> PathBuf {
-        self.folder.path().join(format!("{name}.{extension}"))
+        self.dir.path().join(format!("{name}.{extension}"))
     }
 
     fn launch(&self, name: &str) -> Result<Process> {
@@ -348,7 +348,7 @@ impl Fleet {
 
     fn describe_node<'a>(&'a self, name: &'a str, join: Option<(&'a Path, &'a [SocketAddr])>) -> Result<NodeConfig<'a>> {
         let &Node { grpc, health, .. } = self.nodes.get(name).with_context(|| format!("there is no {name}"))?;
-        Ok(NodeConfig { directory: self.folder.path(), name, grpc, health, join })
+        Ok(NodeConfig { directory: self.dir.path(), name, grpc, health, join })
     }
 
     fn write_configuration(&self, name: &str, text: String) -> Result<PathBuf> {

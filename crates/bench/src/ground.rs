@@ -1,4 +1,4 @@
-//! The base of every bench: a temporary folder on a real disk, and whole nodes with real sockets and TLS. Callers have threads of their
+//! The base of every bench: a temporary directory on a real disk, and whole nodes with real sockets and TLS. Callers have threads of their
 //! own, so that a call goes from thread to thread as it would go from process to process.
 
 use std::{path::Path, sync::Arc, time::Duration};
@@ -22,61 +22,61 @@ use crate::{
     report::{Latencies, Report},
 };
 
-/// Try this often to remove the folder of an interrupted bench, with this pause between attempts.
+/// Try this often to remove the directory of an interrupted bench, with this pause between attempts.
 const ABANDON_TRIES: u32 = 20;
 const ABANDON_PAUSE: Duration = Duration::from_millis(50);
 
-/// The folder, the disk, the clock and the callers of a bench.
+/// The directory, the disk, the clock and the callers of a bench.
 pub(crate) struct Ground {
     pub(crate) clock: RealClock,
     pub(crate) disk: CountingDisk,
     pub(crate) rounds: u32,
-    folder: TempDir,
+    dir: TempDir,
     metrics: Metrics,
     quiet: bool,
     callers: Callers,
 }
 
 impl Ground {
-    /// Creates the temporary folder. The process must have its logs and metrics already.
+    /// Creates the temporary directory. The process must have its logs and metrics already.
     pub(crate) fn new(global: &Global, common: &BenchCommon, metrics: Metrics) -> Result<Self> {
         let within =
             common.data.canonicalize().with_context(|| format!("cannot find {}: create the directory first", common.data.display()))?;
-        let folder = tempfile::Builder::new().prefix(".cinnabar-bench-").tempdir_in(&within);
-        let folder =
-            folder.with_context(|| format!("cannot create a temporary directory in {}: choose another with --data", within.display()))?;
+        let dir = tempfile::Builder::new().prefix(".cinnabar-bench-").tempdir_in(&within);
+        let dir =
+            dir.with_context(|| format!("cannot create a temporary directory in {}: choose another with --data", within.display()))?;
         let clock = RealClock::new();
         Ok(Self {
             disk: CountingDisk::new(clock)?,
             clock,
             rounds: common.rounds,
-            folder,
+            dir,
             metrics,
             quiet: global.quiet,
             callers: Callers::new()?,
         })
     }
 
-    pub(crate) fn folder(&self) -> &Path {
-        self.folder.path()
+    pub(crate) fn dir(&self) -> &Path {
+        self.dir.path()
     }
 
     /// Starts a report with the facts that all benches share, and with the speed of the bare disk.
     pub(crate) fn report(&self, setup: impl IntoIterator<Item = (&'static str, String)>) -> Result<Report> {
         let mut report = Report::new([
-            ("disk", format!("{}, one disk shared by all nodes", machine::file_system(self.folder.path()))),
+            ("disk", format!("{}, one disk shared by all nodes", machine::file_system(self.dir.path()))),
             ("durability", "on: fdatasync before every acknowledgement, and before an edge serves a value".to_owned()),
         ]);
         setup.into_iter().for_each(|(name, fact)| report.fact(name, fact));
         report.fact("rounds", format!("{}; each figure is the median over the rounds, counts are their sum", self.rounds));
-        report.rows.push(disk::probe(self.folder.path(), &self.clock)?);
+        report.rows.push(disk::probe(self.dir.path(), &self.clock)?);
         Ok(report)
     }
 
-    /// Starts a control node and edges in a folder of their own.
+    /// Starts a control node and edges in a directory of their own.
     pub(crate) async fn cluster(&self, edges: u16, watchers: Watchers) -> Result<Cluster> {
         let bar = self.bar("starting edges", u64::from(edges));
-        let prepared = prepare::prepare(&self.folder.path().join(format!("e{edges}")), edges, Ports::EachStart, Admission::Registered)?;
+        let prepared = prepare::prepare(&self.dir.path().join(format!("e{edges}")), edges, Ports::EachStart, Admission::Registered)?;
         let watchers = Watchers { disk: Some(Arc::new(self.disk.clone())), ..watchers };
         let cluster = Cluster::start_watched(prepared, self.metrics.clone(), watchers, |running| bar.set_position(running as u64)).await;
         bar.finish_and_clear();
@@ -86,25 +86,25 @@ impl Ground {
     /// Starts voters of this binary as processes.
     pub(crate) async fn fleet(&self, voters: u8) -> Result<Fleet> {
         let bar = self.bar("starting voters", u64::from(voters));
-        let fleet = Fleet::start(&machine::own_program()?, self.folder.path(), voters).await;
+        let fleet = Fleet::start(&machine::own_program()?, self.dir.path(), voters).await;
         bar.finish_and_clear();
         fleet
     }
 
     /// Ends a cluster and removes its files.
     pub(crate) async fn end(&self, cluster: Cluster) -> Result<()> {
-        let folder = cluster.prepared().control.parent().map(Path::to_owned);
+        let dir = cluster.prepared().control.parent().map(Path::to_owned);
         cluster.stop().await;
-        match folder {
-            Some(folder) => std::fs::remove_dir_all(&folder).with_context(|| format!("cannot remove {}", folder.display())),
+        match dir {
+            Some(dir) => std::fs::remove_dir_all(&dir).with_context(|| format!("cannot remove {}", dir.display())),
             None => Ok(()),
         }
     }
 
-    /// Removes the folder while nodes still run in it. They may go on writing, so this can take several attempts.
+    /// Removes the directory while nodes still run in it. They may go on writing, so this can take several attempts.
     pub(crate) async fn abandon(self) {
         for _ in 0..ABANDON_TRIES {
-            if !self.folder.path().exists() || std::fs::remove_dir_all(self.folder.path()).is_ok() {
+            if !self.dir.path().exists() || std::fs::remove_dir_all(self.dir.path()).is_ok() {
                 return;
             }
             self.clock.sleep(ABANDON_PAUSE).await;

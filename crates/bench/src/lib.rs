@@ -76,7 +76,7 @@ pub async fn run(global: &Global, command: BenchCommand) -> Result<(), Failure> 
         report = measured => Some(report),
     };
     match measured {
-        // This drops `ground`, which removes its folder.
+        // This drops `ground`, which removes its directory.
         Some(report) => report.map_err(anyhow)?.print(Output::new(global)),
         None => {
             ground.abandon().await;

@@ -19,15 +19,15 @@ pub(crate) fn processor() -> String {
     name.map_or_else(|| "unknown processor".to_owned(), |(_, name)| name.trim().to_owned())
 }
 
-/// Returns the type of the file system that holds a folder, and its device.
-pub fn file_system(folder: &Path) -> String {
+/// Returns the type of the file system that holds a directory, and its device.
+pub fn file_system(dir: &Path) -> String {
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     let mount = |line: &str| {
         let mut parts = line.split(' ');
         let (device, at, kind) = (parts.next()?, parts.next()?, parts.next()?);
-        folder.starts_with(at).then(|| (at.len(), format!("{kind} on {device}")))
+        dir.starts_with(at).then(|| (at.len(), format!("{kind} on {device}")))
     };
-    // The longest mount point that matches holds the folder. If several are equal, the last one mounted lies on top.
+    // The longest mount point that matches holds the directory. If several are equal, the last one mounted lies on top.
     mounts.lines().filter_map(mount).max_by_key(|(length, _)| *length).map_or_else(|| "unknown".to_owned(), |(_, text)| text)
 }
 

@@ -122,11 +122,11 @@ pub(crate) async fn run(mut command: Command, arguments: &[&str], contexts: &Pat
     Ok(())
 }
 
-/// Returns how many bytes are allocated for a folder on its disk. Files that vanish meanwhile do not count.
-pub fn disk_bytes(folder: &Path) -> u64 {
+/// Returns how many bytes are allocated for a directory on its disk. Files that vanish meanwhile do not count.
+pub fn disk_bytes(dir: &Path) -> u64 {
     /// `st_blocks` has this unit on every file system.
     const BLOCK: u64 = 512;
-    let Ok(entries) = fs::read_dir(folder) else { return 0 };
+    let Ok(entries) = fs::read_dir(dir) else { return 0 };
     let sizes = entries.flatten().filter_map(|entry| {
         let metadata = entry.metadata().ok()?;
         Some(if metadata.is_dir() { disk_bytes(&entry.path()) } else { metadata.blocks() * BLOCK })
@@ -148,13 +148,13 @@ mod tests {
     }
 
     #[test]
-    fn disk_bytes_counts_what_is_allocated_in_all_folders_below() {
-        let folder = tempfile::tempdir().unwrap();
-        fs::create_dir(folder.path().join("below")).unwrap();
-        let before = disk_bytes(folder.path());
-        fs::write(folder.path().join("below/file"), vec![7; 10_000]).unwrap();
-        fs::File::open(folder.path().join("below/file")).unwrap().sync_all().unwrap();
-        assert!(disk_bytes(folder.path()) >= before + 10_000);
-        assert_eq!(disk_bytes(&folder.path().join("absent")), 0);
+    fn disk_bytes_counts_what_is_allocated_in_all_directories_below() {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("below")).unwrap();
+        let before = disk_bytes(dir.path());
+        fs::write(dir.path().join("below/file"), vec![7; 10_000]).unwrap();
+        fs::File::open(dir.path().join("below/file")).unwrap().sync_all().unwrap();
+        assert!(disk_bytes(dir.path()) >= before + 10_000);
+        assert_eq!(disk_bytes(&dir.path().join("absent")), 0);
     }
 }

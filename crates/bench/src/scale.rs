@@ -80,7 +80,7 @@ pub(crate) async fn run(ground: &Ground, arguments: &BenchScale) -> Result<Repor
     bar.finish_and_clear();
     report.rounds(&measured);
     for (what, name) in [("control node's disk", control.as_str()), ("edge's disk", EDGE)] {
-        report.fact(what, describe_folders(&fleet.data(name))?);
+        report.fact(what, describe_dirs(&fleet.data(name))?);
     }
     Ok(report)
 }
@@ -168,8 +168,8 @@ impl Footprint {
     }
 }
 
-/// Describes how much each folder of a node's data takes.
-fn describe_folders(data: &Path) -> Result<String> {
+/// Describes how much each directory of a node's data takes.
+fn describe_dirs(data: &Path) -> Result<String> {
     let mut sizes = BTreeMap::new();
     for entry in fs::read_dir(data)? {
         let entry = entry?;

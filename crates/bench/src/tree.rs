@@ -33,7 +33,7 @@ pub(crate) async fn run(ground: &Ground, arguments: &BenchPropagate) -> Result<R
     ])?;
     if let Some(program) = beside {
         ensure!(program.is_file(), "{} is not a file: set --beside to the path of another `cinnabar` binary", program.display());
-        node::run(std::process::Command::new(program), &["--version"], &ground.folder().join("contexts.toml")).await?;
+        node::run(std::process::Command::new(program), &["--version"], &ground.dir().join("contexts.toml")).await?;
         report.fact("beside", format!("{}; ratios are this binary's result divided by that binary's", program.display()));
     }
     let sizes = if arguments.tiny { Sizes::TINY } else { Sizes::FULL };

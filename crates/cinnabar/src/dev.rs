@@ -250,14 +250,14 @@ mod tests {
     #[test]
     fn prepare_twice_keeps_identity_keys_and_ports() {
         runtime::tls::install_provider();
-        let folder = tempfile::tempdir().unwrap();
-        let first = prepare::prepare(folder.path(), 2, Ports::Usual, Admission::Registered).unwrap();
-        assert!(folder.path().join("control.toml").exists());
+        let dir = tempfile::tempdir().unwrap();
+        let first = prepare::prepare(dir.path(), 2, Ports::Usual, Admission::Registered).unwrap();
+        assert!(dir.path().join("control.toml").exists());
         let control = std::fs::read(&first.control).unwrap();
-        let root = std::fs::read(folder.path().join("keys/root.key")).unwrap();
-        let second = prepare::prepare(folder.path(), 2, Ports::Usual, Admission::Registered).unwrap();
+        let root = std::fs::read(dir.path().join("keys/root.key")).unwrap();
+        let second = prepare::prepare(dir.path(), 2, Ports::Usual, Admission::Registered).unwrap();
         assert_eq!(first.account, second.account);
         assert_eq!(control, std::fs::read(&second.control).unwrap());
-        assert_eq!(root, std::fs::read(folder.path().join("keys/root.key")).unwrap());
+        assert_eq!(root, std::fs::read(dir.path().join("keys/root.key")).unwrap());
     }
 }

@@ -7,9 +7,9 @@ use std::{
     process::{Command, Output},
 };
 
-fn cinnabar(folder: &Path, arguments: &[&str]) -> Output {
+fn cinnabar(dir: &Path, arguments: &[&str]) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_cinnabar"));
-    command.args(arguments).current_dir(folder).env("CINNABAR_CONFIG", folder.join("contexts.toml")).env_remove("CINNABAR_CONTEXT");
+    command.args(arguments).current_dir(dir).env("CINNABAR_CONFIG", dir.join("contexts.toml")).env_remove("CINNABAR_CONTEXT");
     command.output().unwrap()
 }
 
@@ -19,14 +19,14 @@ fn text(bytes: &[u8]) -> String {
 
 #[test]
 fn help_names_the_way_in_and_the_exit_codes() {
-    let folder = tempfile::tempdir().unwrap();
-    let output = cinnabar(folder.path(), &["--help"]);
+    let dir = tempfile::tempdir().unwrap();
+    let output = cinnabar(dir.path(), &["--help"]);
     assert_eq!(output.status.code(), Some(0));
     let help = text(&output.stdout);
     for word in ["cinnabar dev", "Exit codes", "secret", "status", "bench", "backup", "restore", "RBAC", "SSO", "auto-unseal"] {
         assert!(help.contains(word), "{word} is missing in\n{help}");
     }
-    let create = text(&cinnabar(folder.path(), &["secret", "create", "--help"]).stdout);
+    let create = text(&cinnabar(dir.path(), &["secret", "create", "--help"]).stdout);
     for scope in types::Scope::all() {
         assert!(create.contains(scope.name()), "{} is missing in\n{create}", scope.name());
     }
@@ -34,7 +34,7 @@ fn help_names_the_way_in_and_the_exit_codes() {
 
 #[test]
 fn usage_errors_exit_2_on_stderr() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for arguments in [
         &["no-such-noun"][..],
         &["secret", "create"],
@@ -42,7 +42,7 @@ fn usage_errors_exit_2_on_stderr() {
         &["config", "check", "absent.toml", "--role", "edge"],
         &["secret", "edit", "default/A"],
     ] {
-        let output = cinnabar(folder.path(), arguments);
+        let output = cinnabar(dir.path(), arguments);
         assert_eq!(output.status.code(), Some(2), "{arguments:?}: {}", text(&output.stderr));
         assert!(output.stdout.is_empty() && !output.stderr.is_empty(), "{arguments:?}");
     }
@@ -50,8 +50,8 @@ fn usage_errors_exit_2_on_stderr() {
 
 #[test]
 fn command_without_a_context_says_how_to_get_one() {
-    let folder = tempfile::tempdir().unwrap();
-    let output = cinnabar(folder.path(), &["status"]);
+    let dir = tempfile::tempdir().unwrap();
+    let output = cinnabar(dir.path(), &["status"]);
     assert_eq!(output.status.code(), Some(2));
     let said = text(&output.stderr);
     assert!(said.contains("(set by CINNABAR_CONFIG)") && said.contains("`cinnabar dev` or `cinnabar context add`"), "{said}");
@@ -59,14 +59,14 @@ fn command_without_a_context_says_how_to_get_one() {
 
 #[test]
 fn variable_that_is_empty_counts_as_not_set() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let run = |arguments: &[&str], variables: &[(&str, &str)]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_cinnabar"));
-        command.args(arguments).current_dir(folder.path()).env("HOME", folder.path()).env_remove("XDG_CONFIG_HOME");
+        command.args(arguments).current_dir(dir.path()).env("HOME", dir.path()).env_remove("XDG_CONFIG_HOME");
         let output = command.envs(variables.iter().copied()).stdin(std::process::Stdio::null()).output().unwrap();
         (output.status.code(), text(&output.stdout) + &text(&output.stderr))
     };
-    let contexts = folder.path().join(".config/cinnabar/contexts.toml");
+    let contexts = dir.path().join(".config/cinnabar/contexts.toml");
     fs::create_dir_all(contexts.parent().unwrap()).unwrap();
     fs::write(&contexts, "current = \"mine\"\n[contexts.mine]\ncontrol = \"127.0.0.1:1\"\nca = \"\"\ntoken = \"t\"\n").unwrap();
     fs::set_permissions(&contexts, std::os::unix::fs::PermissionsExt::from_mode(0o600)).unwrap();
@@ -84,17 +84,17 @@ fn variable_that_is_empty_counts_as_not_set() {
 
 #[test]
 fn reader_that_has_enough_ends_a_command_without_a_word() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for arguments in [&["completion", "bash"][..], &["context", "list", "--format", "json"]] {
         let (reader, writer) = std::io::pipe().unwrap();
         drop(reader);
         let mut command = Command::new(env!("CARGO_BIN_EXE_cinnabar"));
-        command.args(arguments).env("CINNABAR_CONFIG", folder.path().join("contexts.toml")).stdout(writer);
+        command.args(arguments).env("CINNABAR_CONFIG", dir.path().join("contexts.toml")).stdout(writer);
         let output = command.stderr(std::process::Stdio::piped()).spawn().unwrap().wait_with_output().unwrap();
         assert_eq!((output.status.code(), text(&output.stderr).as_str()), (Some(141), ""), "{arguments:?}");
     }
     // The command is not undone when nobody reads its output: the cluster is founded all the same.
-    let at = |name: &str| folder.path().join(name);
+    let at = |name: &str| dir.path().join(name);
     fs::write(at("control.toml"), format!("[node]\nname = \"control-1\"\ndata_dir = {:?}\n", at("data"))).unwrap();
     let (reader, writer) = std::io::pipe().unwrap();
     drop(reader);
@@ -108,20 +108,20 @@ fn reader_that_has_enough_ends_a_command_without_a_word() {
 
 #[test]
 fn completion_is_printed_for_every_shell() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for shell in ["bash", "zsh", "fish", "elvish", "powershell"] {
-        let output = cinnabar(folder.path(), &["completion", shell]);
+        let output = cinnabar(dir.path(), &["completion", shell]);
         assert!(output.status.success() && text(&output.stdout).contains("cinnabar"), "{shell}");
     }
 }
 
 #[test]
 fn config_check_names_file_line_and_what_is_wrong() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("edge.toml");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("edge.toml");
     let check = |content: &str| {
         fs::write(&file, content).unwrap();
-        let output = cinnabar(folder.path(), &["config", "check", "edge.toml", "--role", "edge"]);
+        let output = cinnabar(dir.path(), &["config", "check", "edge.toml", "--role", "edge"]);
         (output.status.code(), text(&output.stdout) + &text(&output.stderr))
     };
     assert_eq!(check("[node]\nname = \"e\"\ndata_dir = \"data\"\n").0, Some(0));
@@ -137,8 +137,8 @@ fn config_check_names_file_line_and_what_is_wrong() {
 
 #[test]
 fn config_check_warns_of_each_unusable_file_and_exits_0() {
-    let folder = tempfile::tempdir().unwrap();
-    runtime::write_secret_file(&folder.path().join("junk"), b"junk").unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    runtime::write_secret_file(&dir.path().join("junk"), b"junk").unwrap();
     for (role, key, lines) in [
         ("control", "dashboard.cert", "[dashboard]\nlisten = '127.0.0.1:1'\nurl = 'https://a.example'\ncert = '~/junk'\nkey = '~/junk'"),
         ("control", "snapshots.folder", "[snapshots]\nevery = '1h'\nfolder = '~/junk/below'"),
@@ -152,8 +152,8 @@ fn config_check_warns_of_each_unusable_file_and_exits_0() {
         ("gateway", "ca_file", "account = '0123456789abcdef0123456789abcdef'\nname = 'g'\nstore = 's'\nca_file = '~/junk'"),
     ] {
         let node = if matches!(role, "control" | "edge") { "[node]\nname = 'n'\ndata_dir = '~/data'\n" } else { "" };
-        fs::write(folder.path().join("a.toml"), format!("{node}{lines}").replace('~', folder.path().to_str().unwrap())).unwrap();
-        let output = cinnabar(folder.path(), &["config", "check", "a.toml", "--role", role]);
+        fs::write(dir.path().join("a.toml"), format!("{node}{lines}").replace('~', dir.path().to_str().unwrap())).unwrap();
+        let output = cinnabar(dir.path(), &["config", "check", "a.toml", "--role", role]);
         assert!(
             output.status.success() && text(&output.stderr).contains(key) && !text(&output.stdout).contains("valid"),
             "{key}: {output:?}"
@@ -163,39 +163,39 @@ fn config_check_warns_of_each_unusable_file_and_exits_0() {
 
 #[test]
 fn config_check_warns_of_a_joined_node_without_its_keeper_or_certificate() {
-    let folder = tempfile::tempdir().unwrap();
-    let data = folder.path().join("data");
+    let dir = tempfile::tempdir().unwrap();
+    let data = dir.path().join("data");
     fs::create_dir_all(data.join("identity")).unwrap();
     for file in ["identity/keys.locked", "identity/peers"] {
         fs::write(data.join(file), "").unwrap();
     }
-    fs::write(folder.path().join("a.toml"), format!("[node]\nname = 'n'\ndata_dir = {data:?}")).unwrap();
-    let output = cinnabar(folder.path(), &["config", "check", "a.toml", "--role", "edge"]);
+    fs::write(dir.path().join("a.toml"), format!("[node]\nname = 'n'\ndata_dir = {data:?}")).unwrap();
+    let output = cinnabar(dir.path(), &["config", "check", "a.toml", "--role", "edge"]);
     assert!(["has no [[keeper]]", "has joined before"].iter().all(|warning| text(&output.stderr).contains(warning)), "{output:?}");
 }
 
 #[test]
 fn config_show_prints_what_check_accepts() {
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("control.toml");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("control.toml");
     fs::write(&file, "[node]\nid = 9\nname = \"control-9\"\ndata_dir = \"data\"\n").unwrap();
-    let shown = cinnabar(folder.path(), &["config", "show", "control.toml", "--role", "control"]);
+    let shown = cinnabar(dir.path(), &["config", "show", "control.toml", "--role", "control"]);
     assert!(shown.status.success());
     assert!(text(&shown.stdout).contains("name = \"control-9\""));
     fs::write(&file, &shown.stdout).unwrap();
-    assert!(cinnabar(folder.path(), &["config", "check", "control.toml", "--role", "control"]).status.success());
+    assert!(cinnabar(dir.path(), &["config", "check", "control.toml", "--role", "control"]).status.success());
 }
 
 #[test]
 fn context_is_checked_before_it_is_kept_and_each_change_is_told() {
-    let folder = tempfile::tempdir().unwrap();
-    let prepared = cinnabar(folder.path(), &["dev", "--prepare", "--data", "dev"]);
+    let dir = tempfile::tempdir().unwrap();
+    let prepared = cinnabar(dir.path(), &["dev", "--prepare", "--data", "dev"]);
     assert!(prepared.status.success(), "{}", text(&prepared.stderr));
-    fs::write(folder.path().join("no.pem"), "nothing\n").unwrap();
+    fs::write(dir.path().join("no.pem"), "nothing\n").unwrap();
     let add = |control: &str, ca: &str, token: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_cinnabar"));
-        command.args(["context", "add", "prod", "--control", control, "--ca", ca]).current_dir(folder.path());
-        command.env("CINNABAR_CONFIG", folder.path().join("contexts.toml")).stdin(std::process::Stdio::piped());
+        command.args(["context", "add", "prod", "--control", control, "--ca", ca]).current_dir(dir.path());
+        command.env("CINNABAR_CONFIG", dir.path().join("contexts.toml")).stdin(std::process::Stdio::piped());
         let mut child = command.stdout(std::process::Stdio::piped()).stderr(std::process::Stdio::piped()).spawn().unwrap();
         std::io::Write::write_all(&mut child.stdin.take().unwrap(), token.as_bytes()).unwrap();
         let output = child.wait_with_output().unwrap();
@@ -212,10 +212,10 @@ fn context_is_checked_before_it_is_kept_and_each_change_is_told() {
     ] {
         let (code, stderr) = add(control, ca, token);
         assert!(code == Some(2) && stderr.contains(said) && !stderr.contains("two words"), "{control} {ca}: {stderr}");
-        assert!(!folder.path().join("contexts.toml").exists());
+        assert!(!dir.path().join("contexts.toml").exists());
     }
     let (code, stderr) = add(good.0, good.1, good.2);
     assert!(code == Some(0) && stderr.contains("added prod, now current") && !stderr.contains("cbo_"), "{stderr}");
-    let removed = cinnabar(folder.path(), &["context", "remove", "prod"]);
+    let removed = cinnabar(dir.path(), &["context", "remove", "prod"]);
     assert!(text(&removed.stderr).contains("no context is selected now"), "{}", text(&removed.stderr));
 }

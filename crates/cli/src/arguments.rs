@@ -206,11 +206,11 @@ pub(crate) fn reject_value(name: &str) -> Result<(), Failure> {
 /// Names that end like this are those of files.
 const FILE_ENDINGS: [&str; 11] = ["cbsnap", "cer", "crt", "env", "json", "key", "pem", "toml", "token", "txt", "vars"];
 
-/// Reports that a file cannot be read. If neither the file nor a folder for it exists, the text may be a value in the wrong place, so the
+/// Reports that a file cannot be read. If neither the file nor a directory for it exists, the text may be a value in the wrong place, so the
 /// error leaves it out.
 pub fn explain_unreadable(what: &str, path: &Path, error: &io::Error) -> Failure {
-    let has_folder = path.parent().is_some_and(|folder| !folder.as_os_str().is_empty() && folder.is_dir());
-    let is_file_name = has_folder || path.extension().is_some_and(|ending| FILE_ENDINGS.iter().any(|known| ending == *known));
+    let has_dir = path.parent().is_some_and(|dir| !dir.as_os_str().is_empty() && dir.is_dir());
+    let is_file_name = has_dir || path.extension().is_some_and(|ending| FILE_ENDINGS.iter().any(|known| ending == *known));
     match error.kind() {
         io::ErrorKind::NotFound | io::ErrorKind::InvalidFilename | io::ErrorKind::NotADirectory if !is_file_name => {
             Failure::usage(format!("cannot read {what}: no such file (the name is hidden in case it is a secret)"))

@@ -122,11 +122,11 @@ impl Contexts {
             return Ok(file.into());
         }
         // The rules for XDG variables say that a relative path does not count.
-        let folder = runtime::variable("XDG_CONFIG_HOME")
+        let dir = runtime::variable("XDG_CONFIG_HOME")
             .map(PathBuf::from)
-            .filter(|folder| folder.is_absolute())
+            .filter(|dir| dir.is_absolute())
             .or_else(|| runtime::variable("HOME").map(|home| Path::new(&home).join(".config")));
-        Ok(folder.ok_or(ContextError::NoPlace)?.join("cinnabar").join("contexts.toml"))
+        Ok(dir.ok_or(ContextError::NoPlace)?.join("cinnabar").join("contexts.toml"))
     }
 
     /// Reads the file. Without a file there are no contexts.
@@ -168,10 +168,10 @@ impl Contexts {
         if fs::metadata(&file).is_ok_and(|found| !found.is_file()) {
             return Err(disk(io::Error::other("it is not a regular file")));
         }
-        let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        fs::create_dir_all(folder).map_err(disk)?;
+        let dir = file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        fs::create_dir_all(dir).map_err(disk)?;
         // Two commands at once must not undo each other's change. Some network disks have no locks, and there this is left to chance.
-        let lock = fs::File::open(folder).map_err(disk)?;
+        let lock = fs::File::open(dir).map_err(disk)?;
         let _ = lock.lock();
         let (text, read) = match fs::read_to_string(&file) {
             Ok(text) => (text, self.read.as_str()),
@@ -265,14 +265,14 @@ mod tests {
     use super::*;
 
     fn place() -> (tempfile::TempDir, PathBuf) {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("a/contexts.toml");
-        (folder, path)
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a/contexts.toml");
+        (dir, path)
     }
 
     #[test]
     fn contexts_round_trip_in_a_file_that_only_the_owner_reads() {
-        let (_folder, path) = place();
+        let (_dir, path) = place();
         let mut contexts = Contexts { current: Some("dev".into()), ..Contexts::default() };
         contexts.contexts.insert("dev".into(), Context { control: "127.0.0.1:1".into(), token: "t".into(), ..Context::default() });
         contexts.save(&path).unwrap();
@@ -284,7 +284,7 @@ mod tests {
 
     #[test]
     fn contexts_changed_at_the_same_time_are_all_kept() {
-        let (_folder, path) = place();
+        let (_dir, path) = place();
         let path = path.as_path();
         let add = |name: &str| {
             Contexts::change(path, |contexts| {
@@ -308,9 +308,9 @@ mod tests {
 
     #[test]
     fn contexts_are_written_into_no_file_that_was_there_before() {
-        let (folder, path) = place();
+        let (dir, path) = place();
         Contexts::default().save(&path).unwrap();
-        let trap = folder.path().join("readable by others");
+        let trap = dir.path().join("readable by others");
         fs::write(&trap, "").unwrap();
         std::os::unix::fs::symlink(&trap, path.with_extension(format!("toml.{}", std::process::id()))).unwrap();
         let context = Context { token: "cbo_topsecret".into(), ..Context::default() };
@@ -322,8 +322,8 @@ mod tests {
 
     #[test]
     fn contexts_saved_keep_links_comments_and_what_others_wrote() {
-        let folder = tempfile::tempdir().unwrap();
-        let (file, link) = (folder.path().join("dots.toml"), folder.path().join("contexts.toml"));
+        let dir = tempfile::tempdir().unwrap();
+        let (file, link) = (dir.path().join("dots.toml"), dir.path().join("contexts.toml"));
         let text = "# mine\ncurrent = \"a\"\n\n# the old cluster\n[contexts.a]\ncontrol = \"h:1\" # by cable\nca = \"\"\ntoken = \"t\"\n";
         fs::write(&file, text).unwrap();
         fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
@@ -347,7 +347,7 @@ mod tests {
 
     #[test]
     fn contexts_saved_keep_the_comments_of_removed_values_and_windows_lines() {
-        let (_folder, path) = place();
+        let (_dir, path) = place();
         Contexts::default().save(&path).unwrap();
         let text = "# mine\r\ncurrent = \"a\"\r\n\r\n# by cable\r\n[contexts.a]\r\ncontrol = \"h:1\"\r\nca = \"\"\r\ntoken = \"t\"\r\n# of the shop\r\naccount = \"x\"\r\n";
         fs::write(&path, text).unwrap();
@@ -361,7 +361,7 @@ mod tests {
 
     #[test]
     fn contexts_open_to_others_are_rejected() {
-        let (_folder, path) = place();
+        let (_dir, path) = place();
         Contexts::default().save(&path).unwrap();
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).unwrap();
         let rejected = Contexts::load(&path).err().unwrap().to_string();
@@ -370,7 +370,7 @@ mod tests {
 
     #[test]
     fn contexts_damaged_are_rejected_without_showing_the_line() {
-        let (_folder, path) = place();
+        let (_dir, path) = place();
         Contexts::default().save(&path).unwrap();
         fs::write(&path, "[contexts.dev]\ntoken = cbo_topsecret\n").unwrap();
         let error = Contexts::load(&path).err().unwrap().to_string();
@@ -379,8 +379,8 @@ mod tests {
 
     #[test]
     fn context_is_added_to_a_file_whose_last_context_was_removed() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("contexts.toml");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("contexts.toml");
         runtime::write_secret_file(&path, b"# no contexts\n").unwrap();
         Contexts::change(&path, |contexts| Ok::<_, ContextError>(contexts.contexts.insert("new".into(), Context::default()))).unwrap();
         assert!(Contexts::load(&path).unwrap().contexts.contains_key("new"));

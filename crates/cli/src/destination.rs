@@ -43,7 +43,7 @@ impl Destination {
     /// Looks at what `path` is. `force` is the command's `--force`, or `None` if it has no such option.
     ///
     /// # Errors
-    /// [`Failure`] with exit code 2 for a folder, and without `--force` for an existing file or a device.
+    /// [`Failure`] with exit code 2 for a directory, and without `--force` for an existing file or a device.
     pub fn choose(path: &Path, force: Option<bool>) -> Result<Self, Failure> {
         let reject = |what: &str| Err(Failure::usage(format!("{} {what}", path.display())));
         let kind = match (fs::metadata(path), force) {
@@ -150,7 +150,7 @@ fn is_stdout(found: &Metadata) -> bool {
 fn is_descriptor(path: &Path) -> bool {
     let follow = |link: &PathBuf| Some(link.parent()?.join(fs::read_link(link).ok()?));
     let mut steps = std::iter::successors(std::path::absolute(path).ok(), follow).take(LINKS_MAX);
-    steps.any(|step| step.parent().and_then(|folder| folder.canonicalize().ok()).is_some_and(|folder| folder.starts_with("/proc")))
+    steps.any(|step| step.parent().and_then(|dir| dir.canonicalize().ok()).is_some_and(|dir| dir.starts_with("/proc")))
 }
 
 #[cfg(test)]
@@ -168,8 +168,8 @@ mod tests {
 
     #[test]
     fn pipe_and_descriptor_behind_a_link_are_written_into_and_stay() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = |name: &str| folder.path().join(name);
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name);
         rustix::fs::mkfifoat(rustix::fs::CWD, path("pipe"), rustix::fs::Mode::RWXU).unwrap();
         symlink("pipe", path("to-pipe")).unwrap();
         for (name, force) in [("pipe", None), ("to-pipe", Some(false)), ("to-pipe", Some(true))] {
@@ -190,8 +190,8 @@ mod tests {
 
     #[test]
     fn file_and_device_need_force_and_only_the_file_is_replaced() {
-        let folder = tempfile::tempdir().unwrap();
-        let (file, device) = (folder.path().join("file"), folder.path().join("device"));
+        let dir = tempfile::tempdir().unwrap();
+        let (file, device) = (dir.path().join("file"), dir.path().join("device"));
         fs::write(&file, "an older one").unwrap();
         symlink("/dev/null", &device).unwrap();
         for path in [&file, &device] {
@@ -199,6 +199,6 @@ mod tests {
             write_to(path, Some(true)).unwrap();
         }
         assert_eq!((fs::read(&file).unwrap(), device.is_symlink()), (b"new".to_vec(), true));
-        assert_eq!(write_to(folder.path(), Some(true)).unwrap_err().code(), 2);
+        assert_eq!(write_to(dir.path(), Some(true)).unwrap_err().code(), 2);
     }
 }

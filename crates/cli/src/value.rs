@@ -276,8 +276,8 @@ mod tests {
 
     #[test]
     fn value_that_does_not_come_is_awaited_for_a_limited_time() {
-        let folder = tempfile::tempdir().unwrap();
-        let pipe = folder.path().join("pipe");
+        let dir = tempfile::tempdir().unwrap();
+        let pipe = dir.path().join("pipe");
         assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
         let failure = read(Some(&pipe), "value", Duration::from_millis(50)).unwrap_err();
         assert!(failure.code() == 7 && failure.to_string().contains("still open after 50ms"), "{failure}");
@@ -306,8 +306,8 @@ mod tests {
 
     #[test]
     fn value_from_a_file_is_taken_byte_for_byte() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("v");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("v");
         for content in [&b"s3cret\n"[..], b"\n", b"\r\n", b"\x01\x02\xff\n", b"\0", b"a\r\nb\r\n"] {
             fs::write(&path, content).unwrap();
             for raw in [false, true] {
@@ -337,8 +337,8 @@ mod tests {
 
     #[test]
     fn value_empty_or_too_long_is_rejected() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("v");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("v");
         fs::write(&path, "").unwrap();
         assert!(read(Some(&path), "value", LONG).unwrap_err().to_string().contains("empty"));
         fs::write(&path, vec![b'x'; types::VALUE_BYTES_MAX]).unwrap();

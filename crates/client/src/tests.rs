@@ -122,8 +122,8 @@ async fn call_with_hardly_any_time_left_is_not_repeated_and_keeps_its_error() {
 
 #[tokio::test]
 async fn server_that_is_absent_is_unavailable_and_named_with_the_cause() {
-    let folder = tempfile::tempdir().unwrap();
-    let error = client(&folder.path().join("none.sock")).show_store(v1::ShowStoreRequest::default()).await.unwrap_err();
+    let dir = tempfile::tempdir().unwrap();
+    let error = client(&dir.path().join("none.sock")).show_store(v1::ShowStoreRequest::default()).await.unwrap_err();
     assert_eq!((error.kind(), error.attempts), (ErrorKind::Unavailable, 3));
     assert!(error.server.ends_with("none.sock"));
     assert!(error.error.message.contains("No such file or directory"), "{}", error.error.message);
@@ -134,7 +134,7 @@ async fn server_that_restarts_is_found_again() {
     let server = Server::unix(Script::default()).await;
     let client = client(&server.socket);
     client.create_store(create("")).await.unwrap();
-    let (socket, _folder) = server.stop().await;
+    let (socket, _dir) = server.stop().await;
     let error = client.create_store(create("")).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{}", error.error.message);
     let _server = Server::unix_at(socket, Script::default()).await;
@@ -144,7 +144,7 @@ async fn server_that_restarts_is_found_again() {
 #[tokio::test]
 async fn call_of_a_patient_client_waits_for_its_server_and_ends_when_patience_does() {
     let server = Server::unix(Script::default()).await;
-    let (socket, _folder) = server.stop().await;
+    let (socket, _dir) = server.stop().await;
     let (asked, seen) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicBool::new(false)));
     let patient = |most: u32| {
         let asked = asked.clone();
@@ -280,8 +280,8 @@ async fn until_held(client: &Client, version: u32) {
 async fn client_follows_its_cluster_from_authority_to_authority_and_keeps_the_list() {
     let [first, second, third] = [Authority::new(), Authority::new(), Authority::new()];
     let server = Server::tls(&first, Script::default()).await;
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("ca.pem");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("ca.pem");
     let config = || {
         let tls = Tls { ca_pem: first.ca_pem(), ..Default::default() };
         Config::tls([&server.address], tls).token(token()).retries(QUICK).connections(2).trust_file(&file)
@@ -311,8 +311,8 @@ async fn client_follows_its_cluster_from_authority_to_authority_and_keeps_the_li
 async fn list_that_no_server_is_verified_by_is_not_taken_over_and_calls_go_on() {
     let (authority, other) = (Authority::new(), Authority::new());
     let server = Server::tls(&authority, Script::default()).await;
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("ca.pem");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("ca.pem");
     let tls = Tls { ca_pem: authority.ca_pem(), ..Default::default() };
     let client = Client::new(Config::tls([&server.address], tls).retries(QUICK).trust_file(&file)).unwrap();
     server.script.trusts(7, &[&other]);
@@ -355,15 +355,15 @@ async fn list_that_somebody_put_into_the_file_is_taken_over_while_the_client_liv
     let (first, second) = (Authority::new(), Authority::new());
     // This server behaves like an edge: it does not report any list.
     let server = Server::tls(&first, Script::default()).await;
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("ca.pem");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("ca.pem");
     let tls = Tls { ca_pem: first.ca_pem(), ..Default::default() };
     let config = Config::tls([&server.address], tls).retries(QUICK).trust_file(&file).trust_asked_every(Duration::ZERO);
     let client = Client::new(config).unwrap();
     client.create_store(create("")).await.unwrap();
 
     let put = |version: u32, list: &str| {
-        let beside = folder.path().join("new.pem");
+        let beside = dir.path().join("new.pem");
         std::fs::write(&beside, format!("cinnabar-trust-version: {version}\n{list}")).unwrap();
         std::fs::rename(&beside, &file).unwrap();
     };

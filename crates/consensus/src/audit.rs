@@ -56,11 +56,11 @@ pub trait AuditSink: Send + Sync + 'static {
     fn close(&self) -> io::Result<()>;
 }
 
-/// The folder of the audit log, and how much of the log is kept.
+/// The directory of the audit log, and how much of the log is kept.
 #[derive(Clone, Debug)]
 pub struct AuditOptions {
-    /// The folder, which is created if it is missing. It belongs to the audit log alone.
-    pub folder: PathBuf,
+    /// The directory, which is created if it is missing. It belongs to the audit log alone.
+    pub dir: PathBuf,
     /// The largest size on disk, in bytes. Above it, the oldest part is removed, about a sixteenth.
     pub bytes_max: u64,
     /// The largest age of an entry, in log time. With none, only the size bounds the log. An entry that is too old is removed within a
@@ -74,9 +74,9 @@ const BYTES_MAX: u64 = 1 << 30;
 const AGE_MAX: Duration = Duration::from_secs(90 * 86_400);
 
 impl AuditOptions {
-    /// Returns the defaults for `folder`, which are 1 GiB and 90 days.
-    pub fn new(folder: impl Into<PathBuf>) -> Self {
-        Self { folder: folder.into(), bytes_max: BYTES_MAX, age_max: Some(AGE_MAX) }
+    /// Returns the defaults for `dir`, which are 1 GiB and 90 days.
+    pub fn new(dir: impl Into<PathBuf>) -> Self {
+        Self { dir: dir.into(), bytes_max: BYTES_MAX, age_max: Some(AGE_MAX) }
     }
 }
 
@@ -130,7 +130,7 @@ fn weight(entry: &AuditEntry) -> usize {
 }
 
 impl AuditLog {
-    /// Opens the log in its folder, or creates it. Reads the newest part, and therefore blocks.
+    /// Opens the log in its directory, or creates it. Reads the newest part, and therefore blocks.
     ///
     /// # Errors
     /// [`LogError`] of the disk, or because of damage.

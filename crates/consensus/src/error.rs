@@ -42,9 +42,9 @@ pub enum ReadError {
 /// The reason why a voter did not start. A retry alone does not help.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
-    #[error("cannot open the Raft log in {folder}")]
+    #[error("cannot open the Raft log in {dir}")]
     Log {
-        folder: String,
+        dir: String,
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },
@@ -62,10 +62,10 @@ pub enum StartError {
     /// The marker file cannot be used, or the runtime is shutting down.
     #[error(transparent)]
     Io(#[from] std::io::Error),
-    /// The snapshot folder cannot be used.
-    #[error("cannot use the snapshot directory {folder}")]
+    /// The snapshot directory cannot be used.
+    #[error("cannot use the snapshot directory {dir}")]
     Snapshot {
-        folder: String,
+        dir: String,
         #[source]
         source: Box<dyn std::error::Error + Send + Sync>,
     },

@@ -52,7 +52,7 @@ struct Reach {
 }
 
 impl SnapshotReach {
-    /// Creates it for a folder in which no file was found yet.
+    /// Creates it for a directory in which no file was found yet.
     pub(crate) fn new() -> Self {
         Self(Some(Arc::default()))
     }

@@ -124,9 +124,9 @@ impl Default for Limits {
 /// What a voter needs to notice that it has lost data, and to repair itself.
 #[derive(Clone, Debug)]
 pub struct IntegrityOptions {
-    /// Records that the node has a log. It must outlive [`Options::folder`], so it belongs with the node's keys.
+    /// Records that the node has a log. It must outlive [`Options::dir`], so it belongs with the node's keys.
     pub marker_file: PathBuf,
-    /// The addresses of the other members, from a source outside [`Options::folder`]. Without any, a loss is fatal.
+    /// The addresses of the other members, from a source outside [`Options::dir`]. Without any, a loss is fatal.
     pub peers: BTreeMap<NodeId, String>,
     /// True if other files show that the node has had a log. Releases up to 0.2.0 write no marker file.
     pub expects_log: bool,
@@ -146,7 +146,7 @@ pub struct Options {
     /// The disk for the log, the votes and the snapshot files.
     pub disk: Arc<dyn Disk>,
     /// The directory of the log and the snapshot files. It is created if it is missing.
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     /// Decides where disk work runs. Production uses separate threads. A simulation works in the calling task, or with [`Drive::Manual`] in
     /// a task that waits for a random time first, so that a crash can fall between visible and durable.
     pub drive: Drive,

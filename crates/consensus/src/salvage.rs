@@ -1,4 +1,4 @@
-//! Reads the state out of the folder of a voter that does not run, when its majority is lost for good.
+//! Reads the state out of the directory of a voter that does not run, when its majority is lost for good.
 //!
 //! A start applies the log only up to the committed hint, and waits for a leader to say more. But the hint lags: the leader may have
 //! acknowledged an entry that this voter holds and has never heard to be committed. So all entries are applied here. Some of the last ones
@@ -34,17 +34,17 @@ pub struct Salvaged {
     pub end: (u64, u64),
 }
 
-/// Loads the newest snapshot file in `folder`, and applies the whole log to it. Blocks.
+/// Loads the newest snapshot file in `dir`, and applies the whole log to it. Blocks.
 ///
-/// Opening a log repairs it. To leave the folder as it is, give a `disk` that keeps writes away from it.
+/// Opening a log repairs it. To leave the directory as it is, give a `disk` that keeps writes away from it.
 ///
 /// # Errors
 /// An error of the disk, corruption above the snapshot file, or a command that this build cannot apply.
-pub fn salvage(disk: Arc<dyn Disk>, folder: &Path) -> io::Result<Salvaged> {
-    let snapshots = Snapshots::open(disk.clone(), &folder.join("snapshots"), folder.join("incoming"), SnapshotReach::new())?;
+pub fn salvage(disk: Arc<dyn Disk>, dir: &Path) -> io::Result<Salvaged> {
+    let snapshots = Snapshots::open(disk.clone(), &dir.join("snapshots"), dir.join("incoming"), SnapshotReach::new())?;
     let (snapshot, mut state) = snapshots.load_newest()?.unwrap_or_default();
 
-    let (tail, corruption) = read_log_above(disk, &folder.join("log"), &snapshots, &snapshot)?;
+    let (tail, corruption) = read_log_above(disk, &dir.join("log"), &snapshots, &snapshot)?;
     let committed = tail.committed.filter(|bytes| !bytes.is_empty()).map(format::decode_log_id).transpose().map_err(io::Error::other)?;
 
     let mut audit = Vec::new();

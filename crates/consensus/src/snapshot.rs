@@ -3,7 +3,7 @@
 //!
 //! A file is a snapshot of `storage`. Its header carries a [`LogPosition`], and its records are those of the state. `storage` writes the
 //! file under a temporary name, makes it durable and renames it. Only then may the log be purged ([`SnapshotReach`]). A file from the
-//! leader arrives in the folder `incoming`. There it is made durable and verified, and a new name then makes it this voter's own.
+//! leader arrives in the directory `incoming`. There it is made durable and verified, and a new name then makes it this voter's own.
 
 use std::{
     collections::BTreeSet,
@@ -19,7 +19,7 @@ use bytes::{BufMut, Bytes};
 use parking_lot::Mutex;
 use seams::{Disk, DiskFile, OpenMode};
 use state::{Key, State};
-use storage::{SnapshotError, SnapshotFolder, SnapshotReader};
+use storage::{SnapshotError, SnapshotDir, SnapshotReader};
 
 use crate::{
     format::{self, FormatError, Reader},
@@ -111,7 +111,7 @@ pub(crate) struct Incoming {
 /// The voter's snapshot files.
 pub(crate) struct Snapshots {
     disk: Arc<dyn Disk>,
-    folder: SnapshotFolder,
+    dir: SnapshotDir,
     incoming: PathBuf,
     transfers: AtomicU64,
     snapshot_reach: SnapshotReach,
@@ -139,16 +139,16 @@ fn order_of(standing: &LogPosition) -> u128 {
 
 impl Snapshots {
     /// Creates the handle, and calls [`Snapshots::prepare`].
-    pub(crate) fn open(disk: Arc<dyn Disk>, folder: &Path, incoming: PathBuf, snapshot_reach: SnapshotReach) -> io::Result<Self> {
-        let snapshots = Self::new(disk, folder, incoming, snapshot_reach);
+    pub(crate) fn open(disk: Arc<dyn Disk>, dir: &Path, incoming: PathBuf, snapshot_reach: SnapshotReach) -> io::Result<Self> {
+        let snapshots = Self::new(disk, dir, incoming, snapshot_reach);
         snapshots.prepare()?;
         Ok(snapshots)
     }
 
     /// Creates the handle without touching the disk.
-    pub(crate) fn new(disk: Arc<dyn Disk>, folder: &Path, incoming: PathBuf, snapshot_reach: SnapshotReach) -> Self {
+    pub(crate) fn new(disk: Arc<dyn Disk>, dir: &Path, incoming: PathBuf, snapshot_reach: SnapshotReach) -> Self {
         Self {
-            folder: SnapshotFolder::new(disk.clone(), folder.to_owned()),
+            dir: SnapshotDir::new(disk.clone(), dir.to_owned()),
             disk,
             incoming,
             transfers: AtomicU64::new(0),
@@ -162,7 +162,7 @@ impl Snapshots {
 
     /// Creates the directories, and removes what an interrupted write or transfer left.
     pub(crate) fn prepare(&self) -> io::Result<()> {
-        self.folder.prepare().map_err(failed)?;
+        self.dir.prepare().map_err(failed)?;
         self.disk.create_dir_all(&self.incoming)?;
         for name in self.disk.list(&self.incoming)? {
             self.disk.remove_file(&self.incoming.join(name))?;
@@ -185,13 +185,13 @@ impl Snapshots {
 
     /// Returns the index at which the newest file ends, going by its name alone.
     pub(crate) fn find_newest_end(&self) -> io::Result<u64> {
-        let orders = self.folder.orders().map_err(failed)?;
+        let orders = self.dir.orders().map_err(failed)?;
         Ok(orders.first().map_or(0, |order| u64::try_from(*order).unwrap_or(u64::MAX)))
     }
 
     /// Lists the files, including the newest one even if somebody has deleted it.
     pub(crate) fn list_files(&self) -> io::Result<BTreeSet<PathBuf>> {
-        let listed = self.folder.orders().map_err(failed)?.into_iter().map(|order| self.folder.path(order));
+        let listed = self.dir.orders().map_err(failed)?.into_iter().map(|order| self.dir.path(order));
         Ok(listed.chain(self.newest().map(|(_, file)| file.path)).collect())
     }
 
@@ -214,7 +214,7 @@ impl Snapshots {
 
     /// Loads the newest file that is not corrupt.
     pub(crate) fn load_newest(&self) -> io::Result<Option<(LogPosition, State)>> {
-        let (newest, skipped) = self.folder.read_newest(Contents::read).map_err(failed)?;
+        let (newest, skipped) = self.dir.read_newest(Contents::read).map_err(failed)?;
         for error in skipped {
             // A file that cannot even be opened may be fine, and must not be taken for a loss.
             let (SnapshotError::Damaged { file, .. } | SnapshotError::Io { operation: "read", file, .. }) = &error else {
@@ -245,13 +245,13 @@ impl Snapshots {
             return Ok((meta, file));
         }
         let order = order_of(standing);
-        let mut writer = self.folder.create(order, &Label::new(standing, state).encode()).map_err(failed)?;
+        let mut writer = self.dir.create(order, &Label::new(standing, state).encode()).map_err(failed)?;
         for (key, value) in state.records() {
             writer.put(key.as_bytes(), &value).map_err(failed)?;
         }
         let info = writer.finish().map_err(failed)?;
         let newest = self.remember(standing, &info.path)?;
-        self.folder.keep_newest(2).map_err(failed)?;
+        self.dir.keep_newest(2).map_err(failed)?;
         metrics::gauge!("cinnabar_consensus_snapshot_bytes").set(info.bytes as f64);
         tracing::info!(index = standing.applied.map(|id| id.index), records = info.records, bytes = info.bytes, "wrote a snapshot file");
         Ok(newest)
@@ -286,7 +286,7 @@ impl Snapshots {
             // openraft ends if this fails, so write nothing here that may not fit on the disk. The file has been durable since it was
             // received.
             true if is_newer => {
-                let path = self.folder.adopt(order_of(&standing), &file.path).map_err(failed)?;
+                let path = self.dir.adopt(order_of(&standing), &file.path).map_err(failed)?;
                 self.remember(&standing, &path)?;
                 metrics::gauge!("cinnabar_consensus_snapshot_bytes").set(file.bytes as f64);
             }
@@ -294,7 +294,7 @@ impl Snapshots {
             false => drop(self.write_alone(&standing, &state)?),
         }
         // Remove the older files, because they belong to a log that may have taken another course.
-        self.folder.keep_newest(1).map_err(failed)?;
+        self.dir.keep_newest(1).map_err(failed)?;
         Ok((standing, state))
     }
 

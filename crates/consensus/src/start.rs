@@ -162,7 +162,7 @@ struct Opened {
 
 async fn open_files<R: Runtime>(options: &Options, offload: Offload<R>) -> Result<Opened, StartError> {
     let disk = options.disk.clone();
-    let dir = options.folder.clone();
+    let dir = options.dir.clone();
     let segment_bytes = options.limits.segment_bytes;
     let drive = options.drive;
     let integrity = options.integrity.clone();

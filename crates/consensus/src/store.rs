@@ -84,7 +84,7 @@ impl Store {
 
     /// Opens the files, and returns the state on which the log must be replayed. After an error, the store must not be used.
     pub(crate) fn open(&self, expects_log: bool) -> Result<(LogPosition, State), OpenError> {
-        let log_dir = &self.log_options.folder;
+        let log_dir = &self.log_options.dir;
         let log_missing = || OpenError::Lost(format!("the Raft log in {} is missing", log_dir.display()));
 
         self.finish_rebuild().map_err(|error| self.log_error(error))?;
@@ -159,7 +159,7 @@ impl Store {
         let Some(corruption) = describe_corruption(&error) else { return Err(self.log_error(error)) };
 
         let tail =
-            storage::read_tail(&*self.disk, &self.log_options.folder, snapshot.next_index()).map_err(|error| self.log_error(error))?;
+            storage::read_tail(&*self.disk, &self.log_options.dir, snapshot.next_index()).map_err(|error| self.log_error(error))?;
         let Some(tail) = tail else { return Err(OpenError::Lost(corruption)) };
 
         tracing::warn!(corruption, "dropping a corrupt part of the Raft log, which a snapshot covers. No data is lost");
@@ -179,11 +179,11 @@ impl Store {
     }
 
     fn log_error(&self, error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> OpenError {
-        OpenError::Failed(StartError::Log { folder: self.log_options.folder.display().to_string(), source: error.into() })
+        OpenError::Failed(StartError::Log { dir: self.log_options.dir.display().to_string(), source: error.into() })
     }
 
     fn snapshot_error(&self, error: io::Error) -> OpenError {
-        OpenError::Failed(StartError::Snapshot { folder: self.dir.join(SNAPSHOT_DIR).display().to_string(), source: error.into() })
+        OpenError::Failed(StartError::Snapshot { dir: self.dir.join(SNAPSHOT_DIR).display().to_string(), source: error.into() })
     }
 }
 

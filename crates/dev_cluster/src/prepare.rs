@@ -1,4 +1,4 @@
-//! The folder of a development cluster, with its keys, certificates and configuration files. They are made once and kept.
+//! The directory of a development cluster, with its keys, certificates and configuration files. They are made once and kept.
 //!
 //! `dev` runs the cluster from the same files that `cinnabar control --config` and `cinnabar edge --config` read. So a cluster that was
 //! tried in one process can be split into several. It is founded like any other cluster, and its nodes renew their own certificates.
@@ -93,42 +93,42 @@ pub enum Admission {
     Registered,
 }
 
-/// Creates everything that is missing in `folder`. All paths are written anew, because the folder may have moved.
-pub fn prepare(folder: &Path, edges: u16, ports: Ports, admission: Admission) -> Result<Prepared> {
-    prepare_tree(folder, 0, edges, ports, admission)
+/// Creates everything that is missing in `dir`. All paths are written anew, because the directory may have moved.
+pub fn prepare(dir: &Path, edges: u16, ports: Ports, admission: Admission) -> Result<Prepared> {
+    prepare_tree(dir, 0, edges, ports, admission)
 }
 
 /// Like [`prepare`], with nodes of the role `relay` between the control node and the edges. The edges are spread evenly over the relays.
 /// Each falls back on the next relay, and knows no control node.
-pub fn prepare_tree(folder: &Path, relays: u16, edges: u16, ports: Ports, admission: Admission) -> Result<Prepared> {
+pub fn prepare_tree(dir: &Path, relays: u16, edges: u16, ports: Ports, admission: Admission) -> Result<Prepared> {
     ensure!(relays <= RELAYS_MAX, "a development cluster supports at most {RELAYS_MAX} relays");
-    RealDisk.create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
-    // Configuration files contain absolute paths, because a server may be started from any folder.
-    let path = folder.canonicalize().with_context(|| format!("cannot find {}", folder.display()))?;
+    RealDisk.create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
+    // Configuration files contain absolute paths, because a server may be started from any directory.
+    let path = dir.canonicalize().with_context(|| format!("cannot find {}", dir.display()))?;
     let cluster = read_or_make_id(&path.join("cluster"), || ClusterId::from_bytes(OsEntropy.id()))?;
     let account = read_or_make_id(&path.join("account"), || AccountId::from_bytes(OsEntropy.id()))?;
-    let folder = Folder { path: &path, cluster, account, chooser: PortChooser { ports, held: RefCell::default() } };
+    let dir = Dir { path: &path, cluster, account, chooser: PortChooser { ports, held: RefCell::default() } };
 
     let control_file = path.join("control.toml");
-    let mut control = folder.configure_control(&control_file)?;
-    folder.found_once(&control)?;
-    folder.prolong_old_authority()?;
+    let mut control = dir.configure_control(&control_file)?;
+    dir.found_once(&control)?;
+    dir.prolong_old_authority()?;
     control.register.clear();
-    let relays = (0..relays).map(|number| folder.prepare_relay(&mut control, number, admission)).collect::<Result<Vec<_>>>()?;
+    let relays = (0..relays).map(|number| dir.prepare_relay(&mut control, number, admission)).collect::<Result<Vec<_>>>()?;
     let (relays, addresses): (Vec<_>, Vec<_>) = relays.into_iter().unzip();
-    let edges = (0..edges).map(|number| folder.prepare_edge(&mut control, number, &addresses, admission)).collect::<Result<_>>()?;
+    let edges = (0..edges).map(|number| dir.prepare_edge(&mut control, number, &addresses, admission)).collect::<Result<_>>()?;
     write_config(&control_file, &control)?;
     Ok(Prepared { account, control: control_file, relays, edges, ca: path.join(CA), operator_token: path.join(OPERATOR_TOKEN) })
 }
 
-struct Folder<'a> {
+struct Dir<'a> {
     path: &'a Path,
     cluster: ClusterId,
     account: AccountId,
     chooser: PortChooser,
 }
 
-impl Folder<'_> {
+impl Dir<'_> {
     fn configure_control(&self, file: &Path) -> Result<ControlConfig> {
         let mut control = ControlConfig { log: quiet_log(), ..ControlConfig::default() };
         if file.exists() {

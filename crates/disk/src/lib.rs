@@ -14,14 +14,14 @@ use seams::{Disk, DiskFile, OpenMode};
 
 pub use seams::FileAccess;
 
-/// The mode of new folders. Only the owner has access.
-pub const FOLDER_MODE: u32 = 0o700;
+/// The mode of new directories. Only the owner has access.
+pub const DIR_MODE: u32 = 0o700;
 
 /// The mode of new files. Only the owner has access.
 const FILE_MODE: u32 = 0o600;
 
-/// The files and folders of the machine. New folders get mode 0700, and new files 0600. The name of a new folder is durable at once.
-/// Symbolic links are followed, because a data folder may be one.
+/// The files and directories of the machine. New directories get mode 0700, and new files 0600. The name of a new directory is durable at once.
+/// Symbolic links are followed, because a data directory may be one.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
@@ -33,21 +33,21 @@ impl Disk for RealDisk {
         Ok(Box::new(RealFile(file)))
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<String>> {
-        let entries = fs::read_dir(folder).map_err(|error| name_operation("list", folder, &error))?;
+    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+        let entries = fs::read_dir(dir).map_err(|error| name_operation("list", dir, &error))?;
         let mut names = entries.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect::<io::Result<Vec<_>>>()?;
         names.sort();
         Ok(names)
     }
 
-    fn create_dir_all(&self, folder: &Path) -> io::Result<()> {
-        let fresh: Vec<_> = folder.ancestors().take_while(|part| !part.as_os_str().is_empty() && !part.exists()).collect();
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        let fresh: Vec<_> = dir.ancestors().take_while(|part| !part.as_os_str().is_empty() && !part.exists()).collect();
         DirBuilder::new()
             .recursive(true)
-            .mode(FOLDER_MODE)
-            .create(folder)
-            .map_err(|error| name_operation("create directory", folder, &error))?;
-        // Sync the parent of each new folder. Without that, a power loss could remove the folder together with files in it that were
+            .mode(DIR_MODE)
+            .create(dir)
+            .map_err(|error| name_operation("create directory", dir, &error))?;
+        // Sync the parent of each new directory. Without that, a power loss could remove the directory together with files in it that were
         // synced.
         let mut parents = fresh.iter().filter_map(|made| made.parent());
         parents.try_for_each(|parent| self.sync_dir(if parent.as_os_str().is_empty() { Path::new(".") } else { parent }))
@@ -61,12 +61,12 @@ impl Disk for RealDisk {
         fs::remove_file(path).map_err(|error| name_operation("remove", path, &error))
     }
 
-    fn remove_dir(&self, folder: &Path) -> io::Result<()> {
-        fs::remove_dir(folder).map_err(|error| name_operation("remove directory", folder, &error))
+    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        fs::remove_dir(dir).map_err(|error| name_operation("remove directory", dir, &error))
     }
 
-    fn sync_dir(&self, folder: &Path) -> io::Result<()> {
-        File::open(folder).and_then(|folder| folder.sync_all()).map_err(|error| name_operation("sync directory", folder, &error))
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        File::open(dir).and_then(|dir| dir.sync_all()).map_err(|error| name_operation("sync directory", dir, &error))
     }
 }
 
@@ -85,7 +85,7 @@ pub fn replace_file(path: &Path, bytes: &[u8], access: Option<FileAccess>) -> io
     let mut file = PendingFile::create_as(&RealDisk, path, beside.into())?;
     file.write(bytes)?;
     access.map_or(Ok(()), |access| file.set_access(access))?;
-    file.finish_in_any_folder()
+    file.finish_in_any_dir()
 }
 
 /// Adds the path to the system's error, because "No such file or directory" alone does not say which one.
@@ -142,19 +142,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn disk_new_files_and_folders_belong_to_the_owner_alone() {
+    fn disk_new_files_and_directories_belong_to_the_owner_alone() {
         let temporary = tempfile::tempdir().unwrap();
-        let folder = temporary.path().join("a/b");
-        RealDisk.create_dir_all(&folder).unwrap();
-        RealDisk.create_dir_all(&folder).unwrap();
-        let path = folder.join("file");
+        let dir = temporary.path().join("a/b");
+        RealDisk.create_dir_all(&dir).unwrap();
+        RealDisk.create_dir_all(&dir).unwrap();
+        let path = dir.join("file");
         let file = RealDisk.open(&path, OpenMode::CreateNew).unwrap();
         file.write_all_at(b"hello", 3).unwrap();
         file.sync_data().unwrap();
-        RealDisk.sync_dir(&folder).unwrap();
+        RealDisk.sync_dir(&dir).unwrap();
         assert_eq!(file.len().unwrap(), 8);
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
-        assert_eq!((mode(&folder), mode(&folder.join("..")), mode(&path)), (0o700, 0o700, 0o600));
+        assert_eq!((mode(&dir), mode(&dir.join("..")), mode(&path)), (0o700, 0o700, 0o600));
         let mut bytes = [1; 8];
         file.read_exact_at(&mut bytes, 0).unwrap();
         assert_eq!(&bytes, b"\0\0\0hello");
@@ -187,8 +187,8 @@ mod tests {
 
     #[test]
     fn file_given_up_leaves_the_older_one_and_nothing_beside() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("a.cbsnap");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a.cbsnap");
         let write = |content: &[u8], finish: bool| {
             let mut file = start_file(&path).unwrap();
             file.write(&content[..1]).unwrap();
@@ -199,27 +199,27 @@ mod tests {
             }
         };
         write(b"one", false);
-        assert!(fs::read_dir(folder.path()).unwrap().next().is_none());
+        assert!(fs::read_dir(dir.path()).unwrap().next().is_none());
         write(b"one", true);
         write(b"two", false);
         assert_eq!(fs::read(&path).unwrap(), b"one");
         write(b"two", true);
         assert_eq!(fs::read(&path).unwrap(), b"two");
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 1);
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }
 
     #[test]
     fn replaced_file_has_its_mode_and_follows_no_link_that_was_left_beside_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let (path, other) = (folder.path().join("app.env"), folder.path().join("other"));
+        let dir = tempfile::tempdir().unwrap();
+        let (path, other) = (dir.path().join("app.env"), dir.path().join("other"));
         fs::write(&other, "theirs").unwrap();
         for (access, mode) in [(None, 0o600), (Some(FileAccess { mode: 0o640, owner: None, group: None }), 0o640)] {
-            std::os::unix::fs::symlink(&other, folder.path().join(format!("app.env.{}", std::process::id()))).unwrap();
+            std::os::unix::fs::symlink(&other, dir.path().join(format!("app.env.{}", std::process::id()))).unwrap();
             replace_file(&path, b"ours", access).unwrap();
             assert_eq!((fs::read(&path).unwrap(), fs::read(&other).unwrap()), (b"ours".to_vec(), b"theirs".to_vec()));
             assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, mode);
-            assert_eq!(RealDisk.list(folder.path()).unwrap(), ["app.env", "other"]);
+            assert_eq!(RealDisk.list(dir.path()).unwrap(), ["app.env", "other"]);
         }
     }
 }

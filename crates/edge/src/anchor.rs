@@ -46,8 +46,8 @@ mod tests {
 
     #[test]
     fn anchor_is_the_same_from_the_record_and_from_its_hash() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("signers");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("signers");
         let cluster = ClusterId::from_bytes([1; 16]);
         let keys = vec![MemberKey { node: NodeId::new(1), key: [2; 32] }];
         let set = SignerSetRecord { version: 1, threshold: 1, keys, signatures: Vec::new() };
@@ -63,8 +63,8 @@ mod tests {
 
     #[test]
     fn anchor_of_no_set_is_rejected_by_the_file_name() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("signers");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("signers");
         let cluster = ClusterId::from_bytes([1; 16]);
         let half = format!("{} {}", Hash::from_bytes([7; 32]), "77".repeat(31));
         for bytes in [&b""[..], b"nonsense", half.as_bytes()] {
@@ -72,6 +72,6 @@ mod tests {
             let error = load_anchor(&path, cluster).unwrap_err().to_string();
             assert!(error.contains("keys.signers") && error.contains(path.to_str().unwrap()), "{error}");
         }
-        assert!(load_anchor(&folder.path().join("absent"), cluster).is_err());
+        assert!(load_anchor(&dir.path().join("absent"), cluster).is_err());
     }
 }

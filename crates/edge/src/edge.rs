@@ -74,7 +74,7 @@ impl Edge {
     /// returns, the edge serves that state, with or without a control plane. Call it on a tokio runtime; the edge runs its tasks there.
     ///
     /// # Errors
-    /// [`EdgeError`] if a key, a certificate, an address or the data folder cannot be used.
+    /// [`EdgeError`] if a key, a certificate, an address or the data directory cannot be used.
     pub fn start(options: EdgeOptions) -> BoxFuture<'static, Result<Self, EdgeError>> {
         // Boxing makes the compiler build the server in this crate. An `async fn` is compiled again in every crate that awaits it.
         Box::pin(Self::open(options))
@@ -427,7 +427,7 @@ fn check_role(config: &EdgeConfig, tls: &ServerTls) -> Result<(), EdgeError> {
     }
 }
 
-fn core_options(config: &EdgeConfig, cluster: ClusterId, anchor: feed::Anchor, folder: PathBuf) -> CoreOptions {
+fn core_options(config: &EdgeConfig, cluster: ClusterId, anchor: feed::Anchor, dir: PathBuf) -> CoreOptions {
     let limits = &config.limits;
     CoreOptions {
         segment_bytes: limits.log_segment_bytes.bytes(),
@@ -435,7 +435,7 @@ fn core_options(config: &EdgeConfig, cluster: ClusterId, anchor: feed::Anchor, f
         snapshot_every_bytes: (limits.log_bytes_max.bytes() / 2).max(limits.log_segment_bytes.bytes()),
         index_bytes_max: limits.index_bytes_max.bytes(),
         unsigned_bytes_max: usize::try_from(limits.received_bytes_max.bytes()).unwrap_or(usize::MAX),
-        ..CoreOptions::new(cluster, anchor, folder)
+        ..CoreOptions::new(cluster, anchor, dir)
     }
 }
 

@@ -56,7 +56,7 @@ pub enum EdgeError {
     /// The follower could not open its log and snapshot files.
     #[error("edge: cannot open the local replica")]
     Feed(#[from] FeedError),
-    /// Another process uses the data folder.
+    /// Another process uses the data directory.
     #[error(transparent)]
     Lock(#[from] runtime::DataLockError),
 }

@@ -39,7 +39,7 @@ pub(crate) struct FollowerTask {
     /// Gets everything that the follower has verified, if this node relays.
     pub(crate) relay: Option<Arc<feed::Relay>>,
     pub(crate) publisher: Arc<StatePublisher>,
-    /// The folder that contains the table.
+    /// The directory that contains the table.
     pub(crate) data: std::path::PathBuf,
     pub(crate) table_cache_bytes: u64,
     pub(crate) keepers: watch::Receiver<KeeperReport>,
@@ -54,7 +54,7 @@ impl FollowerTask {
     /// Recovers from disk. The state that the disk can prove is published before this returns.
     ///
     /// # Errors
-    /// [`FeedError`] if the disk fails, or if a newer Cinnabar wrote the folder.
+    /// [`FeedError`] if the disk fails, or if a newer Cinnabar wrote the directory.
     pub(crate) async fn open(&self) -> Result<Follower, FeedError> {
         let options = self.core.clone();
         let parts = self.build_core_parts(Arc::clone(&self.publisher.keys) as _);

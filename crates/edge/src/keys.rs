@@ -52,7 +52,7 @@ pub(crate) struct EdgeKeys {
     pub(crate) pair: Mutex<NodeKeyPair>,
     ring: Arc<KeyRing>,
     disk: Arc<dyn Disk>,
-    folder: PathBuf,
+    dir: PathBuf,
     /// Held during disk writes.
     inner: Mutex<Inner>,
     /// The last result of [`EdgeKeys::peek_missing`].
@@ -83,26 +83,26 @@ impl EdgeKeys {
     /// Reads the envelopes from disk. They are opened when the first state says which keys they must contain.
     ///
     /// # Errors
-    /// [`EdgeError::Disk`] if the folder cannot be made or listed. An envelope that cannot be read is logged and left out.
+    /// [`EdgeError::Disk`] if the directory cannot be made or listed. An envelope that cannot be read is logged and left out.
     pub(crate) fn open(
         node: NodeId,
         pair: NodeKeyPair,
         ring: Arc<KeyRing>,
         disk: Arc<dyn Disk>,
-        folder: PathBuf,
+        dir: PathBuf,
     ) -> Result<Self, EdgeError> {
-        disk.create_dir_all(&folder).map_err(EdgeError::disk("create the directory", &folder))?;
+        disk.create_dir_all(&dir).map_err(EdgeError::disk("create the directory", &dir))?;
         let mut inner = Inner::default();
-        for name in disk.list(&folder).map_err(EdgeError::disk("list", &folder))? {
+        for name in disk.list(&dir).map_err(EdgeError::disk("list", &dir))? {
             if name.ends_with(".new") {
                 // A crash came before the file got its name. The control plane sends the envelope again.
-                if let Err(error) = remove(&*disk, &folder.join(&name)) {
+                if let Err(error) = remove(&*disk, &dir.join(&name)) {
                     tracing::warn!(file = name, %error, "cannot remove a partially written wrapped KEK left by a crash");
                 }
                 continue;
             }
             let Some(epoch) = parse_name(&name) else { continue };
-            match read_envelope(&*disk, &folder.join(&name)) {
+            match read_envelope(&*disk, &dir.join(&name)) {
                 Ok(bytes) => {
                     inner.waiting.insert(epoch.clone(), bytes);
                     inner.filed.insert(epoch);
@@ -112,7 +112,7 @@ impl EdgeKeys {
                 }
             }
         }
-        Ok(Self { node, pair: Mutex::new(pair), ring, disk, folder, inner: Mutex::new(inner), last_missing: Mutex::default() })
+        Ok(Self { node, pair: Mutex::new(pair), ring, disk, dir, inner: Mutex::new(inner), last_missing: Mutex::default() })
     }
 
     /// Takes the epochs of a new state, and opens the envelopes that match them. Keys of destroyed epochs stay until
@@ -169,10 +169,10 @@ impl EdgeKeys {
     /// Removes all envelopes from the disk. Returns true if none is left.
     pub(crate) fn erase(&self) -> bool {
         let _inner = self.lock();
-        let removed = self.disk.list(&self.folder).and_then(|names| {
+        let removed = self.disk.list(&self.dir).and_then(|names| {
             let mut ours = names.iter().filter(|name| name.ends_with(".envelope") || name.ends_with(".new"));
-            ours.try_for_each(|name| remove(&*self.disk, &self.folder.join(name)))?;
-            self.disk.sync_dir(&self.folder)
+            ours.try_for_each(|name| remove(&*self.disk, &self.dir.join(name)))?;
+            self.disk.sync_dir(&self.dir)
         });
         if let Err(error) = &removed {
             tracing::error!(%error, "cannot remove this revoked node's wrapped KEKs; retrying");
@@ -230,7 +230,7 @@ impl EdgeKeys {
                 inner.unremoved.insert(epoch);
             }
         }
-        if let Err(error) = self.disk.sync_dir(&self.folder) {
+        if let Err(error) = self.disk.sync_dir(&self.dir) {
             tracing::warn!(%error, "removed the files of destroyed KEK epochs, but they may reappear after a power failure; the next start removes them again");
         }
     }
@@ -274,7 +274,7 @@ impl EdgeKeys {
     }
 
     fn path(&self, (domain, epoch): &EpochName) -> PathBuf {
-        self.folder.join(format!("{domain}-{epoch}.envelope"))
+        self.dir.join(format!("{domain}-{epoch}.envelope"))
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {

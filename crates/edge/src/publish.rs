@@ -22,7 +22,7 @@ pub(crate) struct StatePublisher {
 }
 
 impl StatePublisher {
-    /// Stops serving for ever: drops the keys, removes their envelopes, and marks the data folder, so that a restart changes nothing.
+    /// Stops serving for ever: drops the keys, removes their envelopes, and marks the data directory, so that a restart changes nothing.
     /// Returns false if the disk has not recorded all of that; the caller should then try again.
     pub(crate) fn revoke_node(&self, by: &'static str) -> bool {
         if !self.serving.is_revoked() {

@@ -28,15 +28,15 @@ const REVOCATION_LOOK_EVERY: Duration = Duration::from_millis(500);
 /// When the port closes, its streams and tunnels end at once, and a handshake within a second.
 const CLOSED_WITHIN: Duration = Duration::from_secs(2);
 
-/// Makes the part that keeps the feed for subscribers. `folder` is the follower's.
+/// Makes the part that keeps the feed for subscribers. `dir` is the follower's.
 pub(crate) fn open(
     config: &RelayConfig,
     (cluster, node): (ClusterId, NodeId),
-    folder: PathBuf,
+    dir: PathBuf,
     clock: &Arc<dyn Clock>,
     disk: &Arc<dyn Disk>,
 ) -> Arc<Relay> {
-    let mut options = RelayOptions::new(cluster, node, folder);
+    let mut options = RelayOptions::new(cluster, node, dir);
     options.stream.subscribers_max = config.subscribers_max;
     options.stream.window.bytes_max = usize::try_from(config.window_bytes.bytes()).unwrap_or(usize::MAX);
     let relay = Relay::open(options, RelayParts { clock: Arc::clone(clock), offload: Arc::new(Handle::current()), disk: Arc::clone(disk) });

@@ -2,7 +2,7 @@
 //! reach the control plane.
 //!
 //! ```text
-//! revoked   in the data folder; only its existence matters, and its text is for people
+//! revoked   in the data directory; only its existence matters, and its text is for people
 //! ```
 
 use std::{
@@ -19,7 +19,7 @@ const FILE: &str = "revoked";
 const TEXT: &[u8] =
     b"The control plane has revoked this edge, with a signature that this edge verified. It serves nothing while this file is here.\n";
 
-/// Tells if an entry of the data folder belongs to the edge's copy of the state, its envelopes or its flag. An edge that joins again begins
+/// Tells if an entry of the data directory belongs to the edge's copy of the state, its envelopes or its flag. An edge that joins again begins
 /// without these.
 pub fn is_part_of_copy(name: &str) -> bool {
     // A table that was found damaged is set aside under a longer name.
@@ -28,23 +28,23 @@ pub fn is_part_of_copy(name: &str) -> bool {
 
 pub(crate) struct RevocationFlag {
     disk: Arc<dyn Disk>,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl RevocationFlag {
     pub(crate) fn new(disk: Arc<dyn Disk>, data: &Path) -> Self {
-        Self { disk, folder: data.to_owned() }
+        Self { disk, dir: data.to_owned() }
     }
 
     fn path(&self) -> PathBuf {
-        self.folder.join(FILE)
+        self.dir.join(FILE)
     }
 
     pub(crate) fn is_set(&self) -> Result<bool, EdgeError> {
         match self.disk.open(&self.path(), OpenMode::Read) {
             Ok(_) => {
                 // The process that set the flag may have died before the flag was durable. It counts even if this sync fails.
-                let _ = self.disk.sync_dir(&self.folder);
+                let _ = self.disk.sync_dir(&self.dir);
                 Ok(true)
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -62,7 +62,7 @@ impl RevocationFlag {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             Err(error) => return Err(error),
         }
-        self.disk.sync_dir(&self.folder)
+        self.disk.sync_dir(&self.dir)
     }
 
     /// Tells an operator how to get a working node again.
@@ -96,7 +96,7 @@ mod tests {
     fn flag_that_is_found_is_durable() {
         let disk = SimDisk::new();
         let flag = RevocationFlag::new(Arc::new(disk.clone()), Path::new("data"));
-        // This is the flag of a process that died before it synced the folder.
+        // This is the flag of a process that died before it synced the directory.
         disk.open(Path::new("data/revoked"), OpenMode::CreateNew).unwrap();
         assert!(flag.is_set().unwrap());
         disk.crash_losing(&SimEntropy::new(1), Loss::Suffix);

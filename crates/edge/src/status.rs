@@ -83,7 +83,7 @@ pub(crate) struct StatusSource {
     pub(crate) cluster: ClusterId,
     pub(crate) node: NodeId,
     pub(crate) name: NodeName,
-    /// The user who owns the data folder. This user can read its files anyway, and so may also see the status.
+    /// The user who owns the data directory. This user can read its files anyway, and so may also see the status.
     pub(crate) owner: u32,
     pub(crate) lookup: Arc<Lookup>,
     pub(crate) keys: Arc<EdgeKeys>,

@@ -1,4 +1,4 @@
-//! The place of the follower's table on disk: a folder for sled, and a folder with one file per large value. It is never the only copy of
+//! The place of the follower's table on disk: a directory for sled, and a directory with one file per large value. It is never the only copy of
 //! the data.
 
 use std::{
@@ -13,7 +13,7 @@ use storage::{SledOptions, SplitTable, ValueFiles, open_anew, open_or_set_aside,
 /// Opens the table in `data/table` and `data/values`. If the table is damaged, or the process died twice while opening it, the files move
 /// to `data/table.damaged-N` for a person to look at. An empty table takes their place.
 pub(crate) struct SledTables {
-    folder: PathBuf,
+    dir: PathBuf,
     options: SledOptions,
     values: ValueFiles,
 }
@@ -21,7 +21,7 @@ pub(crate) struct SledTables {
 impl SledTables {
     pub(crate) fn new(disk: Arc<dyn Disk>, data: &Path, cache_bytes: u64) -> Self {
         Self {
-            folder: data.join("table"),
+            dir: data.join("table"),
             options: SledOptions { cache_bytes, ..SledOptions::default() },
             values: ValueFiles::new(disk, data.join("values"), feed::LARGE_VALUE_KEY),
         }
@@ -30,14 +30,14 @@ impl SledTables {
 
 impl feed::Tables for SledTables {
     fn open(&mut self, visit: &mut Visit<'_>) -> Result<OpenTable, TableError> {
-        // This reads the whole table. It finds damage, and it counts the live bytes, which decide if the folder is copied to save space.
-        let opened = open_or_set_aside(&self.folder, self.options.clone(), Some(&self.values), visit)?;
+        // This reads the whole table. It finds damage, and it counts the live bytes, which decide if the directory is copied to save space.
+        let opened = open_or_set_aside(&self.dir, self.options.clone(), Some(&self.values), visit)?;
         let table = Box::new(SplitTable::new(Box::new(opened.table), self.values.clone()));
         Ok(OpenTable { table, damage: opened.set_aside.map(|aside| aside.cause) })
     }
 
     fn reset(&mut self) -> Result<Box<dyn Table>, TableError> {
-        let records = open_anew(&self.folder, self.options.clone(), Some(&self.values))?;
+        let records = open_anew(&self.dir, self.options.clone(), Some(&self.values))?;
         Ok(Box::new(SplitTable::new(Box::new(records), self.values.clone())))
     }
 }
@@ -55,9 +55,9 @@ mod tests {
 
     #[test]
     fn table_of_little_in_a_large_file_is_copied_to_save_space() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("table");
-        let mut tables = SledTables::new(Arc::new(runtime::RealDisk), folder.path(), 1 << 20);
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("table");
+        let mut tables = SledTables::new(Arc::new(runtime::RealDisk), dir.path(), 1 << 20);
         tables.options.compact_bytes_min = 1;
         let inode = || std::os::unix::fs::MetadataExt::ino(&std::fs::metadata(&path).unwrap());
         let mut table = open(&mut tables);
@@ -72,21 +72,21 @@ mod tests {
 
     #[test]
     fn table_with_a_large_value_among_its_records_is_set_aside() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let mut batch = TableBatch::default();
         batch.put([feed::LARGE_VALUE_KEY, 0xab, 0xcd], *b"large");
-        let mut sled = storage::SledTable::open(&folder.path().join("table"), SledOptions::default()).unwrap();
+        let mut sled = storage::SledTable::open(&dir.path().join("table"), SledOptions::default()).unwrap();
         sled.write(&batch).unwrap();
         sled.flush().unwrap();
         drop(sled);
-        let opened = SledTables::new(Arc::new(runtime::RealDisk), folder.path(), 1 << 20).open(&mut |_, _| Ok(())).unwrap();
+        let opened = SledTables::new(Arc::new(runtime::RealDisk), dir.path(), 1 << 20).open(&mut |_, _| Ok(())).unwrap();
         assert!(opened.damage.is_some_and(|damage| damage.to_string().contains("open")));
     }
 
     #[test]
     fn table_in_whose_opening_the_process_died_twice_is_set_aside() {
-        let folder = tempfile::tempdir().unwrap();
-        let mut tables = SledTables::new(Arc::new(runtime::RealDisk), folder.path(), 1 << 20);
+        let dir = tempfile::tempdir().unwrap();
+        let mut tables = SledTables::new(Arc::new(runtime::RealDisk), dir.path(), 1 << 20);
         let value_key = [feed::LARGE_VALUE_KEY, 0xab, 0xcd];
         let mut batch = TableBatch::default();
         batch.put([1], *b"value");
@@ -95,11 +95,11 @@ mod tests {
         table.write(&batch).unwrap();
         table.flush().unwrap();
         drop(table);
-        assert!(folder.path().join("values/ab/abcd").exists());
-        std::fs::write(folder.path().join("table.opening"), b"xx").unwrap();
+        assert!(dir.path().join("values/ab/abcd").exists());
+        std::fs::write(dir.path().join("table.opening"), b"xx").unwrap();
         let table = open(&mut tables);
         assert_eq!((table.get(&[1]).unwrap(), table.get(&value_key).unwrap()), (None, None));
-        assert!(folder.path().join("table.damaged-1/values/ab/abcd").exists());
+        assert!(dir.path().join("table.damaged-1/values/ab/abcd").exists());
         // The follower calls `reset` when a table has failed in use.
         drop(table);
         let mut table = tables.reset().unwrap();

@@ -1,7 +1,7 @@
 //! The file that `cluster init` leaves for the first start of the first control node.
 //!
 //! ```text
-//! founding   in the data folder, mode 0600; with a keeper, inside the locked file
+//! founding   in the data directory, mode 0600; with a keeper, inside the locked file
 //! offset  bytes  content
 //! 0       8      magic "CBN-FND\0"
 //! 8       1      format: 1

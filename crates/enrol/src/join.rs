@@ -97,7 +97,7 @@ pub fn envelope_key(path: &std::path::Path, entropy: &dyn Entropy) -> Result<Nod
 /// than the token, and [`EnrolError::Reply`] if an answer does not fit. Reading or writing files can fail, too.
 pub async fn join(options: &JoinOptions<'_>) -> Result<Joined, EnrolError> {
     let layout = options.layout;
-    layout.make_folders(options.disk)?;
+    layout.make_dirs(options.disk)?;
     let request = JoinRequest {
         certificate_request: options.key.request(options.names)?,
         name: options.name.to_string(),
@@ -316,8 +316,8 @@ mod tests {
 
     #[test]
     fn joining_keeps_only_what_fits_the_token_and_the_own_key() {
-        let folder = tempfile::tempdir().unwrap();
-        let at = |name: &str| folder.path().join("identity").join(name);
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join("identity").join(name);
         let layout = Layout {
             tls: TlsFiles { cert: at("node.pem"), key: at("node.key"), ca: at("ca.pem") },
             envelope_key: at("envelope.key"),
@@ -367,7 +367,7 @@ mod tests {
             assert!(error.to_string().contains(expected), "{what}: {error}");
         }
         let came = CheckedReply::check(&options, &endpoint, &good).unwrap();
-        layout.make_folders(&RealDisk).unwrap();
+        layout.make_dirs(&RealDisk).unwrap();
         assert!(!layout.is_enrolled());
         came.write_files(&layout).unwrap();
         assert!(layout.is_enrolled());

@@ -123,8 +123,8 @@ mod tests {
 
     #[test]
     fn node_key_is_kept_and_a_damaged_one_is_not_replaced() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("node.key");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("node.key");
         let first = NodeKey::read_or_create(&path).unwrap().public_key();
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         assert_eq!(NodeKey::read_or_create(&path).unwrap().public_key(), first);

@@ -17,7 +17,7 @@
 use std::path::{Path, PathBuf};
 
 use runtime::{
-    config::{ControlConfig, EdgeConfig, IDENTITY_FOLDER, TlsFiles},
+    config::{ControlConfig, EdgeConfig, IDENTITY_DIR, TlsFiles},
     tls::PeerCertificate,
 };
 
@@ -38,13 +38,13 @@ pub struct Layout {
 
 impl Layout {
     pub fn control(config: &ControlConfig) -> Self {
-        let folder = config.node.data_dir.join(IDENTITY_FOLDER);
+        let dir = config.node.data_dir.join(IDENTITY_DIR);
         Self {
             tls: config.tls.clone(),
             envelope_key: config.keys.node.clone(),
             signing_key: Some(config.keys.signing.clone()),
-            signers: folder.join("signers"),
-            peers: folder.join("peers"),
+            signers: dir.join("signers"),
+            peers: dir.join("peers"),
         }
     }
 
@@ -54,7 +54,7 @@ impl Layout {
             envelope_key: config.keys.node.clone(),
             signing_key: None,
             signers: config.keys.signers.clone(),
-            peers: config.node.data_dir.join(IDENTITY_FOLDER).join("peers"),
+            peers: config.node.data_dir.join(IDENTITY_DIR).join("peers"),
         }
     }
 
@@ -74,19 +74,19 @@ impl Layout {
         PeerCertificate::read_pem(path).map_err(|source| EnrolError::Io { operation: "read the certificate", path: path.clone(), source })
     }
 
-    /// Lists the folders that hold these files, each once.
-    pub fn folders(&self) -> Vec<&Path> {
+    /// Lists the directories that hold these files, each once.
+    pub fn dirs(&self) -> Vec<&Path> {
         let files = [&self.tls.cert, &self.tls.key, &self.tls.ca, &self.envelope_key, &self.signers, &self.peers];
-        let mut folders: Vec<&Path> = files.into_iter().chain(&self.signing_key).filter_map(|file| file.parent()).collect();
-        folders.sort_unstable();
-        folders.dedup();
-        folders
+        let mut dirs: Vec<&Path> = files.into_iter().chain(&self.signing_key).filter_map(|file| file.parent()).collect();
+        dirs.sort_unstable();
+        dirs.dedup();
+        dirs
     }
 
-    /// Makes the missing folders. Only the owner may open them.
-    pub fn make_folders(&self, disk: &dyn seams::Disk) -> Result<(), EnrolError> {
-        for folder in self.folders() {
-            disk.create_dir_all(folder).map_err(|source| EnrolError::Io { operation: "create", path: folder.to_owned(), source })?;
+    /// Makes the missing directories. Only the owner may open them.
+    pub fn make_dirs(&self, disk: &dyn seams::Disk) -> Result<(), EnrolError> {
+        for dir in self.dirs() {
+            disk.create_dir_all(dir).map_err(|source| EnrolError::Io { operation: "create", path: dir.to_owned(), source })?;
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! The control nodes that a node was told of when it joined or last renewed its certificate.
 //!
 //! ```text
-//! peers   in the identity folder
+//! peers   in the identity directory
 //! a line with the check of what follows (`runtime::write_checked_file`)
 //! offset  bytes  content
 //! 0       1      format: 1
@@ -85,8 +85,8 @@ mod tests {
 
     #[test]
     fn peers_round_trip_and_damage_is_told() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("peers");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("peers");
         assert_eq!(Peers::read(&path).unwrap(), Peers::default());
         let peers = Peers(vec![Peer { node: NodeId::new(2), address: "control-2.example:7400".into(), public_key: vec![1, 2, 3] }]);
         peers.write(&path).unwrap();

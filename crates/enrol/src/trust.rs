@@ -94,8 +94,8 @@ mod tests {
 
     #[test]
     fn trust_in_a_file_goes_forward_only_and_a_file_without_a_version_is_the_oldest() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("ca.pem");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("ca.pem");
         let validity = Validity::lease(UnixMillis::new(1_800_000_000_000), Duration::from_secs(3600));
         let authority = |name: &str| Issuer::create(name, validity).unwrap().0.certificate().to_vec();
         let (old, new) = (authority("1"), authority("2"));

@@ -69,7 +69,7 @@ impl Authority {
 }
 
 struct World {
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
     clock: Arc<ManualClock>,
     layout: Layout,
     authority: Arc<Authority>,
@@ -81,8 +81,8 @@ struct World {
 
 impl World {
     fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let at = |name: &str| folder.path().join(name);
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name);
         let layout = Layout {
             tls: TlsFiles { cert: at("node.pem"), key: at("node.key"), ca: at("ca.pem") },
             envelope_key: at("envelope.key"),
@@ -95,7 +95,7 @@ impl World {
         let authority = Arc::new(Authority { issuer, clock: clock.clone(), away: AtomicBool::new(false), asked: AtomicUsize::new(0) });
         let key = NodeKey::read_or_create(&layout.tls.key).unwrap();
         keep(&layout.tls.cert, &authority.issue(&key.public_key()));
-        Self { _folder: folder, clock, layout, authority, taken: Arc::default(), names: Vec::new(), readiness: Readiness::new() }
+        Self { _dir: dir, clock, layout, authority, taken: Arc::default(), names: Vec::new(), readiness: Readiness::new() }
     }
 
     fn end(&self) -> UnixMillis {

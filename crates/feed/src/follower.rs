@@ -57,8 +57,8 @@ pub struct CoreOptions {
     pub cluster: ClusterId,
     /// The edge believes signatures from this signer set on.
     pub anchor: Anchor,
-    /// The folder for the log, the snapshot files and the mark.
-    pub folder: PathBuf,
+    /// The directory for the log, the snapshot files and the mark.
+    pub dir: PathBuf,
     /// Decides which threads write the log and the table.
     pub drive: Drive,
     pub segment_bytes: u64,
@@ -78,11 +78,11 @@ pub struct CoreOptions {
 }
 
 impl CoreOptions {
-    pub fn new(cluster: ClusterId, anchor: Anchor, folder: impl Into<PathBuf>) -> Self {
+    pub fn new(cluster: ClusterId, anchor: Anchor, dir: impl Into<PathBuf>) -> Self {
         Self {
             cluster,
             anchor,
-            folder: folder.into(),
+            dir: dir.into(),
             drive: Drive::Thread,
             segment_bytes: 16 << 20,
             snapshot_every_bytes: 64 << 20,

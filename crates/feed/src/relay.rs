@@ -54,13 +54,13 @@ const PATH_NODES_MAX: usize = 256;
 pub struct RelayOptions {
     /// The limits for the streams that this relay serves.
     pub stream: PublisherOptions,
-    /// The folder for the key envelopes of the nodes below.
-    pub folder: PathBuf,
+    /// The directory for the key envelopes of the nodes below.
+    pub dir: PathBuf,
 }
 
 impl RelayOptions {
-    pub fn new(cluster: ClusterId, node: NodeId, folder: impl Into<PathBuf>) -> Self {
-        Self { stream: PublisherOptions::new(cluster, node), folder: folder.into() }
+    pub fn new(cluster: ClusterId, node: NodeId, dir: impl Into<PathBuf>) -> Self {
+        Self { stream: PublisherOptions::new(cluster, node), dir: dir.into() }
     }
 }
 
@@ -92,7 +92,7 @@ impl Relay {
     /// Reads the envelopes from before a restart. The relay serves nothing before [`feed_relay`](crate::FollowerCore::feed_relay).
     pub fn open(options: RelayOptions, parts: RelayParts) -> Arc<Self> {
         let RelayParts { clock, offload, disk } = parts;
-        let below = KeysBelow::open(disk, &options.folder, clock.monotonic());
+        let below = KeysBelow::open(disk, &options.dir, clock.monotonic());
         let acks = Acks::new(AcksOptions::default(), clock.clone());
         let fanout = Fanout::new(options.stream, None, clock, offload, acks);
         Arc::new(Self { fanout, neighbours: Mutex::default(), below, is_shut: AtomicBool::new(false) })

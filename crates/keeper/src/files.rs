@@ -10,7 +10,7 @@ use std::{
 
 use runtime::{
     RealDisk,
-    config::{ControlConfig, EdgeConfig, IDENTITY_FOLDER},
+    config::{ControlConfig, EdgeConfig, IDENTITY_DIR},
 };
 use seal::Plaintext;
 use seams::{Disk, OpenMode};
@@ -49,7 +49,7 @@ impl KeyFiles {
     }
 
     fn new(data: &Path, clear: BTreeMap<KeyName, PathBuf>) -> Self {
-        Self { disk: Arc::new(RealDisk), locked: data.join(IDENTITY_FOLDER).join(LOCKED_FILE), clear }
+        Self { disk: Arc::new(RealDisk), locked: data.join(IDENTITY_DIR).join(LOCKED_FILE), clear }
     }
 
     /// The path of the locked file, which need not exist.
@@ -85,7 +85,7 @@ impl KeyFiles {
 
     /// Makes the name of the locked file durable. A process that was killed may have renamed the file without doing that.
     pub(crate) fn sync_locked(&self) -> Result<(), KeeperError> {
-        self.sync_folder_of(&self.locked)
+        self.sync_dir_of(&self.locked)
     }
 
     pub(crate) fn remove_locked(&self) -> Result<(), KeeperError> {
@@ -114,7 +114,7 @@ impl KeyFiles {
         for (name, bytes) in &keys.0 {
             let path =
                 self.clear.get(name).ok_or(KeeperError::Damaged { path: self.locked.clone(), detail: "it belongs to a control node" })?;
-            if there.get(*name) == Some(bytes) { self.sync_folder_of(path)? } else { self.replace(path, bytes.expose())? }
+            if there.get(*name) == Some(bytes) { self.sync_dir_of(path)? } else { self.replace(path, bytes.expose())? }
         }
         Ok(())
     }
@@ -149,12 +149,12 @@ impl KeyFiles {
             if path != aside {
                 self.disk.rename(path, &aside).map_err(failed("remove", path))?;
             }
-            self.sync_folder_of(path)?;
+            self.sync_dir_of(path)?;
             if let Err(error) = self.overwrite(&aside) {
                 tracing::warn!(file = %path.display(), %error, "cannot overwrite a key file before removing it");
             }
             self.disk.remove_file(&aside).map_err(failed("remove", path))?;
-            self.sync_folder_of(path)?;
+            self.sync_dir_of(path)?;
         }
         Ok(())
     }
@@ -170,13 +170,13 @@ impl KeyFiles {
     }
 
     fn replace(&self, path: &Path, bytes: &[u8]) -> Result<(), KeeperError> {
-        let folder = folder_of(path);
-        self.disk.create_dir_all(folder).map_err(failed("create", folder))?;
+        let dir = dir_of(path);
+        self.disk.create_dir_all(dir).map_err(failed("create", dir))?;
         self.disk.replace(path, bytes).map_err(failed("write", path))
     }
 
-    fn sync_folder_of(&self, path: &Path) -> Result<(), KeeperError> {
-        match self.disk.sync_dir(folder_of(path)) {
+    fn sync_dir_of(&self, path: &Path) -> Result<(), KeeperError> {
+        match self.disk.sync_dir(dir_of(path)) {
             // A read-only file system has nothing to sync, and some say so in this way.
             Err(error) if matches!(error.kind(), io::ErrorKind::InvalidInput | io::ErrorKind::ReadOnlyFilesystem) => Ok(()),
             synced => synced.map_err(failed("sync the directory of", path)),
@@ -184,7 +184,7 @@ impl KeyFiles {
     }
 }
 
-fn folder_of(path: &Path) -> &Path {
+fn dir_of(path: &Path) -> &Path {
     path.parent().unwrap_or(Path::new("/"))
 }
 

@@ -33,8 +33,8 @@ pub async fn run(global: &Global, command: AuditCommand) -> Result<(), Failure> 
     let global = global.clone();
     match command {
         AuditCommand::Verify(arguments) => off_the_async_threads(move || verify(&global, &arguments)).await,
-        AuditCommand::Export(arguments) if let Some(folder) = arguments.data.from_data.clone() => {
-            off_the_async_threads(move || from_data::export(&global, &folder, &arguments)).await
+        AuditCommand::Export(arguments) if let Some(dir) = arguments.data.from_data.clone() => {
+            off_the_async_threads(move || from_data::export(&global, &dir, &arguments)).await
         }
         command => cli::run(&global, Command::Audit(command)).await,
     }

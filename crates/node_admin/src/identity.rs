@@ -34,7 +34,7 @@ pub fn found_cluster(config: &ControlConfig) -> Result<NewCluster> {
     let node = config.node.id.unwrap_or(FIRST_NODE);
     let layout = Layout::control(config);
     RealDisk.create_dir_all(&config.node.data_dir)?;
-    layout.make_folders(&RealDisk)?;
+    layout.make_dirs(&RealDisk)?;
     open_or_create_root_key(config)?;
 
     let own = OwnKeys::generate()?;
@@ -107,8 +107,8 @@ pub(crate) fn open_or_create_root_key(config: &ControlConfig) -> Result<Option<F
     if !config.keeper.is_empty() {
         return Ok(None);
     }
-    if let Some(folder) = path.parent() {
-        RealDisk.create_dir_all(folder).with_context(|| format!("cannot create {}", folder.display()))?;
+    if let Some(dir) = path.parent() {
+        RealDisk.create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
     }
     Ok(Some(FileRoot::create(&RealDisk, &OsEntropy, path)?))
 }

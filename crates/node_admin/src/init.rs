@@ -1,7 +1,7 @@
 //! Runs `cluster init`, which makes the keys and the identity of a new cluster's first control node before anything runs.
 //!
 //! The node's keys and the founding ([`enrol::Founding`]) are written last, when the operator has the recovery key and the context. So
-//! no cluster can begin whose keys nobody has. After an interruption, empty the data folder and start over.
+//! no cluster can begin whose keys nobody has. After an interruption, empty the data directory and start over.
 
 use std::io::{self, IsTerminal};
 

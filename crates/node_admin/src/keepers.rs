@@ -109,7 +109,7 @@ pub(crate) async fn unless_interrupted<T>(work: impl Future<Output = Result<T, K
     signals.run_until_cancelled(Box::pin(work)).await.ok_or_else(|| Failure::failed("stopped by a signal"))?.map_err(failed)
 }
 
-/// Returns the keys of a control node or an edge, and its data folder. A short file is valid for both roles. An edge's keys are then a part
+/// Returns the keys of a control node or an edge, and its data directory. A short file is valid for both roles. An edge's keys are then a part
 /// of a control node's, in the same places.
 fn load_store(path: &Path) -> Result<(KeyStore, PathBuf), Failure> {
     if !path.is_file() {

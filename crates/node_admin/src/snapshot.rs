@@ -32,8 +32,8 @@ use crate::{
 pub async fn run(global: &Global, command: SnapshotCommand) -> Result<(), Failure> {
     let global = global.clone();
     match command {
-        SnapshotCommand::Save(arguments) if let Some(folder) = arguments.data.from_data.clone() => {
-            off_the_async_threads(move || from_data::save(&global, &folder, &arguments)).await
+        SnapshotCommand::Save(arguments) if let Some(dir) = arguments.data.from_data.clone() => {
+            off_the_async_threads(move || from_data::save(&global, &dir, &arguments)).await
         }
         SnapshotCommand::Save(_) => cli::run(&global, Command::Snapshot(command)).await,
         SnapshotCommand::Verify(arguments) => off_the_async_threads(move || verify(&global, &arguments)).await,

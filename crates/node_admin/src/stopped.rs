@@ -1,9 +1,9 @@
-//! Reads the data folder of a control node that does not run. When the majority is lost for good, that folder may be the last copy of the
+//! Reads the data directory of a control node that does not run. When the majority is lost for good, that directory may be the last copy of the
 //! cluster, and is newer than any archive.
 //!
 //! **Invariants**
-//! 1. Nothing in the folder is written, created or removed.
-//! 2. A node that runs is rejected, and none can start while its folder is read.
+//! 1. Nothing in the directory is written, created or removed.
+//! 2. A node that runs is rejected, and none can start while its directory is read.
 
 mod shadow;
 
@@ -35,14 +35,14 @@ pub(crate) struct StoppedNode {
     pub(crate) key: SigningKey,
     /// The public halves of the signing keys that the node has replaced.
     pub(crate) previous_keys: Vec<[u8; 32]>,
-    folder: PathBuf,
+    dir: PathBuf,
     _lock: Option<File>,
 }
 
 impl StoppedNode {
     /// Opens the node's signing key, and applies its whole log. Blocks.
-    pub(crate) fn read(global: &Global, folder: &Path, arguments: &FromData) -> Result<Self, Failure> {
-        let (shown, raft) = (folder.display(), folder.join("raft"));
+    pub(crate) fn read(global: &Global, dir: &Path, arguments: &FromData) -> Result<Self, Failure> {
+        let (shown, raft) = (dir.display(), dir.join("raft"));
         match raft.join("log").metadata() {
             Ok(_) => {}
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
@@ -52,8 +52,8 @@ impl StoppedNode {
             }
             Err(error) => return Err(Failure::failed(format!("cannot read {shown}: {error}"))),
         }
-        let lock = share_lock(folder)?;
-        let (newest, previous) = open_signing_keys(global, folder, arguments)?;
+        let lock = share_lock(dir)?;
+        let (newest, previous) = open_signing_keys(global, dir, arguments)?;
         let salvaged = consensus::salvage(Arc::new(ShadowDisk::default()), &raft).map_err(|error| {
             Failure::failed(format!(
                 "cannot read the state in {shown}: {}. Use another surviving node, or restore the latest backup with --audit and your \
@@ -85,13 +85,13 @@ impl StoppedNode {
             signers,
             key,
             previous_keys,
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             _lock: lock,
         })
     }
 
     pub(crate) fn open_audit_log(&self) -> Result<AuditLog, Failure> {
-        AuditLog::open(Arc::new(ShadowDisk::default()), AuditOptions::new(self.folder.join("audit"))).map_err(failed)
+        AuditLog::open(Arc::new(ShadowDisk::default()), AuditOptions::new(self.dir.join("audit"))).map_err(failed)
     }
 
     /// Says how far the node's copy reaches.
@@ -112,9 +112,9 @@ impl StoppedNode {
 }
 
 /// Takes the node's lock without creating its file. Readers share it.
-fn share_lock(folder: &Path) -> Result<Option<File>, Failure> {
-    let cannot = |error: io::Error| Failure::failed(format!("cannot lock {}: {error}", folder.display()));
-    let file = match File::open(folder.join("lock")) {
+fn share_lock(dir: &Path) -> Result<Option<File>, Failure> {
+    let cannot = |error: io::Error| Failure::failed(format!("cannot lock {}: {error}", dir.display()));
+    let file = match File::open(dir.join("lock")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => opened.map_err(cannot)?,
     };
@@ -122,19 +122,19 @@ fn share_lock(folder: &Path) -> Result<Option<File>, Failure> {
         Ok(()) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => Err(Failure::usage(format!(
             "{} is in use by a running node: stop it first. If the cluster still has a quorum, omit --from-data instead",
-            folder.display()
+            dir.display()
         ))),
         Err(TryLockError::Error(error)) => Err(cannot(error)),
     }
 }
 
-fn open_signing_keys(global: &Global, folder: &Path, arguments: &FromData) -> Result<(SigningKey, Vec<SigningKey>), Failure> {
+fn open_signing_keys(global: &Global, dir: &Path, arguments: &FromData) -> Result<(SigningKey, Vec<SigningKey>), Failure> {
     let mut config: ControlConfig = arguments.config.as_deref().map(config::load).transpose().map_err(misused)?.unwrap_or_default();
-    // The folder may be a copy, or the disk of another machine.
-    let configured = std::mem::replace(&mut config.node.data_dir, folder.to_owned());
+    // The directory may be a copy, or the disk of another machine.
+    let configured = std::mem::replace(&mut config.node.data_dir, dir.to_owned());
     for path in [&mut config.tls.key, &mut config.keys.node, &mut config.keys.signing] {
         if let Ok(within) = path.strip_prefix(&configured) {
-            *path = folder.join(within);
+            *path = dir.join(within);
         }
     }
     let recovery = arguments.recovery_key_file.as_deref().map(|file| read_recovery_key(Some(file), global)).transpose()?;

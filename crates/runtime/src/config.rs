@@ -48,7 +48,7 @@ pub use rates::Rates;
 pub use relay::RelayConfig;
 pub use reload::{has_reload_failed, reload};
 pub use sections::{
-    CERTIFICATE_NAMES_MAX, ConnectionLimits, IDENTITY_FOLDER, Join, LogConfig, LogFormat, Node, Shutdown, TlsFiles, UnixListen,
+    CERTIFICATE_NAMES_MAX, ConnectionLimits, IDENTITY_DIR, Join, LogConfig, LogFormat, Node, Shutdown, TlsFiles, UnixListen,
 };
 pub use snapshots::SnapshotsConfig;
 pub use units::{ByteSize, DurationOrNever, FileMode, HostPort, UnitError, duration};

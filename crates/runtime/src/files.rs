@@ -27,9 +27,9 @@ use crate::RealDisk;
 /// The largest key or certificate file that is read. No real chain comes near it, and reading it does no harm.
 const SECRET_FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Returns any entry of a folder, or none if the folder is empty or absent. `lost+found` does not count.
-pub fn first_entry(folder: &Path) -> io::Result<Option<PathBuf>> {
-    let entries = match fs::read_dir(folder) {
+/// Returns any entry of a directory, or none if the directory is empty or absent. `lost+found` does not count.
+pub fn first_entry(dir: &Path) -> io::Result<Option<PathBuf>> {
+    let entries = match fs::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         entries => entries?,
     };
@@ -126,10 +126,10 @@ fn check_mode(path: &Path, mode: u32, group: u32, can_change: impl FnOnce() -> b
     Ok(())
 }
 
-/// Lists `path`, and the other keys in a node's folder that others can read. One `chmod -R` opens them all, so one command should mend all.
+/// Lists `path`, and the other keys in a node's directory that others can read. One `chmod -R` opens them all, so one command should mend all.
 fn list_open_keys(path: &Path) -> Vec<PathBuf> {
-    let folder = path.parent().filter(|folder| folder.ends_with(crate::config::IDENTITY_FOLDER));
-    let files = folder.and_then(|folder| fs::read_dir(folder).ok()).into_iter().flatten().flatten().map(|entry| entry.path());
+    let dir = path.parent().filter(|dir| dir.ends_with(crate::config::IDENTITY_DIR));
+    let files = dir.and_then(|dir| fs::read_dir(dir).ok()).into_iter().flatten().flatten().map(|entry| entry.path());
     let is_key = |file: &Path| file.extension().is_some_and(|extension| extension == "key" || extension == "locked");
     let mut open: Vec<_> =
         files.filter(|file| file == path || is_key(file) && file.metadata().is_ok_and(|found| found.mode() & 0o077 != 0)).collect();
@@ -205,9 +205,9 @@ mod tests {
     }
 
     #[test]
-    fn folder_of_a_new_volume_is_empty() {
-        let folder = tempfile::tempdir().unwrap();
-        let (volume, file) = (folder.path().join("volume"), folder.path().join("volume/chain"));
+    fn directory_of_a_new_volume_is_empty() {
+        let dir = tempfile::tempdir().unwrap();
+        let (volume, file) = (dir.path().join("volume"), dir.path().join("volume/chain"));
         assert_eq!(first_entry(&volume).unwrap(), None);
         fs::create_dir_all(volume.join("lost+found")).unwrap();
         assert_eq!(first_entry(&volume).unwrap(), None);

@@ -1,4 +1,4 @@
-//! A lock that allows only one process for each data folder.
+//! A lock that allows only one process for each data directory.
 
 use std::{
     fs::{File, OpenOptions, TryLockError},
@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// A node holds this lock while it uses its data folder. The kernel releases it when the process ends for any reason.
+/// A node holds this lock while it uses its data directory. The kernel releases it when the process ends for any reason.
 #[derive(Debug)]
 pub struct DataLock {
     _file: File,
@@ -15,20 +15,20 @@ pub struct DataLock {
 
 #[derive(Debug, thiserror::Error)]
 pub enum DataLockError {
-    #[error("{} is in use by another process: stop that process, or use a separate data directory for this node", folder.display())]
-    InUse { folder: PathBuf },
-    #[error("cannot lock {}", folder.display())]
-    Io { folder: PathBuf, source: io::Error },
+    #[error("{} is in use by another process: stop that process, or use a separate data directory for this node", dir.display())]
+    InUse { dir: PathBuf },
+    #[error("cannot lock {}", dir.display())]
+    Io { dir: PathBuf, source: io::Error },
 }
 
 impl DataLock {
-    /// Locks `folder` with the file `lock` in it. The folder must exist.
-    pub fn acquire(folder: &Path) -> Result<Self, DataLockError> {
-        let failed = |source| DataLockError::Io { folder: folder.to_owned(), source };
-        let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(folder.join("lock")).map_err(failed)?;
+    /// Locks `dir` with the file `lock` in it. The directory must exist.
+    pub fn acquire(dir: &Path) -> Result<Self, DataLockError> {
+        let failed = |source| DataLockError::Io { dir: dir.to_owned(), source };
+        let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(dir.join("lock")).map_err(failed)?;
         match file.try_lock() {
             Ok(()) => Ok(Self { _file: file }),
-            Err(TryLockError::WouldBlock) => Err(DataLockError::InUse { folder: folder.to_owned() }),
+            Err(TryLockError::WouldBlock) => Err(DataLockError::InUse { dir: dir.to_owned() }),
             Err(TryLockError::Error(source)) => Err(failed(source)),
         }
     }
@@ -40,10 +40,10 @@ mod tests {
 
     #[test]
     fn data_lock_held_is_rejected_and_released_on_drop() {
-        let folder = tempfile::tempdir().unwrap();
-        let held = DataLock::acquire(folder.path()).unwrap();
-        assert!(DataLock::acquire(folder.path()).unwrap_err().to_string().contains("in use by another process"));
+        let dir = tempfile::tempdir().unwrap();
+        let held = DataLock::acquire(dir.path()).unwrap();
+        assert!(DataLock::acquire(dir.path()).unwrap_err().to_string().contains("in use by another process"));
         drop(held);
-        DataLock::acquire(folder.path()).unwrap();
+        DataLock::acquire(dir.path()).unwrap();
     }
 }

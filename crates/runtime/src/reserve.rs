@@ -9,7 +9,7 @@ use rustix::fs::{FallocateFlags, StatVfsMountFlags, fallocate, statvfs};
 
 /// The size of the file. An index of a million records takes less.
 const BYTES: u64 = 16 << 20;
-/// The name of the file, in the data folder.
+/// The name of the file, in the data directory.
 const NAME: &str = "reserve";
 
 /// The space of a file system.
@@ -21,9 +21,9 @@ pub struct Room {
     pub is_read_only: bool,
 }
 
-/// Measures the file system that holds `folder`.
-pub fn measure_room(folder: &Path) -> io::Result<Room> {
-    let found = statvfs(folder)?;
+/// Measures the file system that holds `dir`.
+pub fn measure_room(dir: &Path) -> io::Result<Room> {
+    let found = statvfs(dir)?;
     Ok(Room {
         free_bytes: found.f_bavail.saturating_mul(found.f_frsize),
         bytes: found.f_blocks.saturating_mul(found.f_frsize),
@@ -33,15 +33,15 @@ pub fn measure_room(folder: &Path) -> io::Result<Room> {
 
 /// Gives up the reserved room if the disk is full, and reserves it again when there is plenty. Failures are only logged, because the node
 /// may be able to start all the same.
-pub fn prepare_room(folder: &Path) {
-    let file = folder.join(NAME);
-    let free = match measure_room(folder) {
+pub fn prepare_room(dir: &Path) {
+    let file = dir.join(NAME);
+    let free = match measure_room(dir) {
         Ok(room) => room.free_bytes,
         Err(error) => return tracing::debug!(%error, "cannot determine free disk space"),
     };
     if free < BYTES {
         if fs::remove_file(&file).is_ok() {
-            tracing::error!(folder = %folder.display(), free, "the disk is full: released the reserved space in order to start; free up space before the next restart");
+            tracing::error!(folder = %dir.display(), free, "the disk is full: released the reserved space in order to start; free up space before the next restart");
         }
     } else if free / 4 > BYTES
         && let Err(error) = reserve(&file)
@@ -66,10 +66,10 @@ mod tests {
 
     #[test]
     fn room_is_reserved_with_real_blocks() {
-        let folder = tempfile::tempdir().unwrap();
-        prepare_room(folder.path());
-        prepare_room(folder.path());
-        let found = fs::metadata(folder.path().join(NAME)).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        prepare_room(dir.path());
+        prepare_room(dir.path());
+        let found = fs::metadata(dir.path().join(NAME)).unwrap();
         assert!(found.blocks() * 512 >= BYTES, "{} blocks", found.blocks());
     }
 }

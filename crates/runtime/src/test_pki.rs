@@ -1,10 +1,10 @@
-//! Certificates for tests: one CA, and a certificate for each node, all in one folder.
+//! Certificates for tests: one CA, and a certificate for each node, all in one directory.
 //!
-//! The CA's key is in the same folder. So anyone who can read the folder can act as any node. The product is built without this
-//! module. It also opens the CA of a folder of `cinnabar dev`.
+//! The CA's key is in the same directory. So anyone who can read the directory can act as any node. The product is built without this
+//! module. It also opens the CA of a directory of `cinnabar dev`.
 //!
 //! **Invariants**
-//! 1. Every file has mode 0600, and the folder has mode 0700.
+//! 1. Every file has mode 0600, and the directory has mode 0700.
 //! 2. The certificates from [`TestPki::ensure`] are valid for at least another day.
 //! 3. Renewing a certificate keeps its key, for nodes and for the CA, because the node registry accepts a node only with its registered
 //!    key.
@@ -58,21 +58,21 @@ pub enum TestPkiError {
 
 #[derive(Clone, Debug)]
 pub struct TestPki {
-    folder: PathBuf,
+    dir: PathBuf,
     cluster: ClusterId,
     now: UnixMillis,
 }
 
 impl TestPki {
-    /// Opens the folder. Creates a CA if there is none, or if the existing one belongs to another cluster, is damaged or expires soon.
+    /// Opens the directory. Creates a CA if there is none, or if the existing one belongs to another cluster, is damaged or expires soon.
     ///
     /// A renewed CA keeps its key, so older certificates stay valid. After any other change they are invalid, and [`TestPki::node`] and
     /// [`TestPki::consumer`] create new ones.
-    pub fn ensure(folder: &Path, cluster: ClusterId, now: UnixMillis) -> Result<Self, TestPkiError> {
+    pub fn ensure(dir: &Path, cluster: ClusterId, now: UnixMillis) -> Result<Self, TestPkiError> {
         use std::os::unix::fs::DirBuilderExt;
-        let made = fs::DirBuilder::new().recursive(true).mode(disk::FOLDER_MODE).create(folder);
-        made.map_err(|source| TestPkiError::Io { operation: "create", path: folder.to_owned(), source })?;
-        let pki = Self { folder: folder.to_owned(), cluster, now };
+        let made = fs::DirBuilder::new().recursive(true).mode(disk::DIR_MODE).create(dir);
+        made.map_err(|source| TestPkiError::Io { operation: "create", path: dir.to_owned(), source })?;
+        let pki = Self { dir: dir.to_owned(), cluster, now };
         if !pki.ca_is_usable() {
             pki.make_ca()?;
         }
@@ -81,7 +81,7 @@ impl TestPki {
 
     /// The file with the CA's certificate. Clients without their own certificate need it to verify servers.
     pub fn ca(&self) -> PathBuf {
-        self.folder.join("ca.pem")
+        self.dir.join("ca.pem")
     }
 
     /// The CA's certificate (DER) and private key (PKCS#8 DER). The caller must wipe the key.
@@ -109,7 +109,7 @@ impl TestPki {
     }
 
     fn issue(&self, stem: &str, identity: &PeerIdentity) -> Result<TlsFiles, TestPkiError> {
-        let at = |ending: &str| self.folder.join(format!("{stem}.{ending}"));
+        let at = |ending: &str| self.dir.join(format!("{stem}.{ending}"));
         let files = TlsFiles { cert: at("pem"), key: at("key"), ca: self.ca() };
         if !self.is_usable(&files, identity) {
             self.make(&files, identity)?;
@@ -145,7 +145,7 @@ impl TestPki {
     }
 
     fn ca_key(&self) -> PathBuf {
-        self.folder.join("ca.key")
+        self.dir.join("ca.key")
     }
 
     /// Checks the CA's files. The CA belongs to this cluster if its subject says so.
@@ -200,9 +200,9 @@ mod tests {
     #[test]
     fn test_pki_keeps_what_is_good_and_renews_what_is_not() {
         let temporary = tempfile::tempdir().unwrap();
-        let folder = temporary.path().join("pki");
+        let dir = temporary.path().join("pki");
         let make = |cluster, now| {
-            let pki = TestPki::ensure(&folder, cluster, now).unwrap();
+            let pki = TestPki::ensure(&dir, cluster, now).unwrap();
             let files = pki.node(NodeId::new(7)).unwrap();
             (fs::read(pki.ca()).unwrap(), fs::read(&files.cert).unwrap())
         };
@@ -212,16 +212,16 @@ mod tests {
         assert!(later.0 != first.0 && later.1 != first.1, "about to expire");
         let other = make(ClusterId::from_bytes([2; 16]), NOW.plus(LIFETIME));
         assert!(other.0 != later.0 && other.1 != later.1, "another cluster");
-        fs::write(folder.join("node-7.pem"), b"damaged").unwrap();
+        fs::write(dir.join("node-7.pem"), b"damaged").unwrap();
         assert_eq!(make(ClusterId::from_bytes([2; 16]), NOW.plus(LIFETIME)).0, other.0, "a damaged certificate leaves the CA alone");
     }
 
     #[test]
     fn test_pki_renewal_keeps_the_keys_and_the_old_certificate_good() {
         let temporary = tempfile::tempdir().unwrap();
-        let folder = temporary.path().join("pki");
+        let dir = temporary.path().join("pki");
         let make = |now| {
-            let pki = TestPki::ensure(&folder, CLUSTER, now).unwrap();
+            let pki = TestPki::ensure(&dir, CLUSTER, now).unwrap();
             let files = pki.node(NodeId::new(7)).unwrap();
             (CertificateDer::from_pem_file(&files.cert).unwrap(), CertificateDer::from_pem_file(&files.ca).unwrap())
         };

@@ -47,7 +47,7 @@ impl FileRoot {
     pub fn create(disk: &dyn Disk, entropy: &dyn Entropy, path: &Path) -> Result<Self, SealError> {
         let root = Self { id: RootKeyId::from_bytes(entropy.id()), key: RootKey::generate(entropy) };
         let file = disk.open(path, OpenMode::CreateNew).map_err(|source| file_error("create", path, source))?;
-        let written = file.write_all_at(&root.encode()[..], 0).and_then(|()| file.sync_data()).and_then(|()| disk.sync_dir(folder(path)));
+        let written = file.write_all_at(&root.encode()[..], 0).and_then(|()| file.sync_data()).and_then(|()| disk.sync_dir(dir(path)));
         if let Err(source) = written {
             // If the file cannot be removed either, it is incomplete, and will be rejected.
             let _ = disk.remove_file(path);
@@ -130,10 +130,10 @@ fn file_error(operation: &'static str, path: &Path, source: io::Error) -> SealEr
     SealError::RootFile { operation, path: PathBuf::from(path), source }
 }
 
-/// The folder that contains the file.
-fn folder(path: &Path) -> &Path {
+/// The directory that contains the file.
+fn dir(path: &Path) -> &Path {
     match path.parent() {
-        Some(folder) if !folder.as_os_str().is_empty() => folder,
+        Some(dir) if !dir.as_os_str().is_empty() => dir,
         _ => Path::new("."),
     }
 }

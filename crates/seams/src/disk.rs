@@ -24,31 +24,31 @@ pub enum OpenMode {
     CreateNew,
 }
 
-/// Folders and files. All calls block, so keep them off the async threads.
+/// Directories and files. All calls block, so keep them off the async threads.
 ///
 /// The contract is the weakest that POSIX allows. The bytes of a file survive a crash only after [`DiskFile::sync_data`] has returned. A
-/// change of names (a file created, renamed or removed) survives only after [`Disk::sync_dir`] of its folder has returned.
+/// change of names (a file created, renamed or removed) survives only after [`Disk::sync_dir`] of its directory has returned.
 pub trait Disk: Send + Sync + 'static {
     /// # Errors
     /// Those of the operating system: `NotFound`, `AlreadyExists`, `PermissionDenied`, `StorageFull` and others.
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>>;
 
-    /// Lists the names (not the paths) in a folder, sorted.
+    /// Lists the names (not the paths) in a directory, sorted.
     ///
     /// # Errors
-    /// `NotFound` if there is no such folder.
-    fn list(&self, folder: &Path) -> io::Result<Vec<String>>;
+    /// `NotFound` if there is no such directory.
+    fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
 
-    /// Creates a folder and its parents. It may exist already. On a real disk it gets mode 0700.
-    fn create_dir_all(&self, folder: &Path) -> io::Result<()>;
+    /// Creates a directory and its parents. It may exist already. On a real disk it gets mode 0700.
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
 
-    /// Renames a file or folder. A file that has the new name already is replaced.
+    /// Renames a file or directory. A file that has the new name already is replaced.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     /// Writes a file durably, and replaces an older one. After a crash there is either the complete old file or the complete new one.
     ///
     /// # Errors
-    /// Those of the operating system. The old file is then unchanged. Only if the last sync of the folder failed may either of the two be
+    /// Those of the operating system. The old file is then unchanged. Only if the last sync of the directory failed may either of the two be
     /// there.
     fn replace(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let mut beside = path.as_os_str().to_owned();
@@ -60,14 +60,14 @@ pub trait Disk: Send + Sync + 'static {
 
     fn remove_file(&self, path: &Path) -> io::Result<()>;
 
-    /// Removes an empty folder. A disk that does not store folders does nothing.
-    fn remove_dir(&self, folder: &Path) -> io::Result<()> {
-        let _ = folder;
+    /// Removes an empty directory. A disk that does not store directories does nothing.
+    fn remove_dir(&self, dir: &Path) -> io::Result<()> {
+        let _ = dir;
         Ok(())
     }
 
-    /// Makes the names in a folder durable.
-    fn sync_dir(&self, folder: &Path) -> io::Result<()>;
+    /// Makes the names in a directory durable.
+    fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
     /// A simulated disk cannot block, so it asks its callers to hold their writes back. A real disk simply blocks.
     fn is_hung(&self) -> bool {

@@ -20,7 +20,7 @@ use keeper::KeyStore;
 use node_admin::identity::{found_cluster, require_working_keepers};
 use runtime::{
     DataLock, RealDisk,
-    config::{ControlConfig, DurationOrNever, EdgeConfig, IDENTITY_FOLDER},
+    config::{ControlConfig, DurationOrNever, EdgeConfig, IDENTITY_DIR},
     telemetry::{self, Metrics},
 };
 use seams::Disk;
@@ -114,7 +114,7 @@ impl<'a> Init<'a> {
 
     fn check_new(&self, is_repeat: bool) -> Result<(), Failure> {
         let data = &self.control.node.data_dir;
-        let is_harmless = |name: &String| [IDENTITY_FOLDER, "lost+found", "lock"].contains(&name.as_str());
+        let is_harmless = |name: &String| [IDENTITY_DIR, "lost+found", "lock"].contains(&name.as_str());
         let has_started = data.exists() && !RealDisk.list(data).map_err(failed)?.iter().all(is_harmless);
         if has_started || Layout::control(&self.control).peers.exists() || Layout::edge(&self.edge).is_enrolled() {
             return Err(Failure::usage("a node on this machine already belongs to a cluster, so nothing was changed"));
@@ -150,7 +150,7 @@ impl<'a> Init<'a> {
 
     /// The identity goes last, because it shows which context is from the interrupted run.
     fn discard_unused_keys(&self) -> Result<(), Failure> {
-        let identity = self.control.node.data_dir.join(IDENTITY_FOLDER);
+        let identity = self.control.node.data_dir.join(IDENTITY_DIR);
         Contexts::change(&Contexts::path()?, |contexts| {
             contexts.contexts.retain(|_, context| !self.owns(context));
             Ok::<_, Failure>(())

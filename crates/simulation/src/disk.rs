@@ -86,10 +86,10 @@ impl NodeDisk {
         state.full || state.left.is_some()
     }
 
-    /// Removes all files below folders of this name, as if somebody had deleted them.
-    pub(super) fn lose(&self, folder: &str) {
+    /// Removes all files below directories of this name, as if somebody had deleted them.
+    pub(super) fn lose(&self, dir: &str) {
         for path in self.disk.files() {
-            if path.components().any(|part| part.as_os_str() == folder) {
+            if path.components().any(|part| part.as_os_str() == dir) {
                 self.disk.remove_file(&path).expect("a file that is there");
             }
         }
@@ -166,12 +166,12 @@ impl Disk for NodeDisk {
         Ok(Box::new(NodeFile { file: self.disk.open(path, mode)?, disk: self.clone(), log }))
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<String>> {
-        self.disk.list(folder)
+    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+        self.disk.list(dir)
     }
 
-    fn create_dir_all(&self, folder: &Path) -> io::Result<()> {
-        self.disk.create_dir_all(folder)
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        self.disk.create_dir_all(dir)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -184,9 +184,9 @@ impl Disk for NodeDisk {
         self.disk.remove_file(path)
     }
 
-    fn sync_dir(&self, folder: &Path) -> io::Result<()> {
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         self.spend()?;
-        self.disk.sync_dir(folder)
+        self.disk.sync_dir(dir)
     }
 
     fn is_hung(&self) -> bool {

@@ -358,7 +358,7 @@ impl Edge {
     }
 
     fn open_relay(&self, clock: Arc<SimClock>) -> Arc<Relay> {
-        let options = RelayOptions { stream: self.sizes.serving.stream_options(self.node), folder: "edge".into() };
+        let options = RelayOptions { stream: self.sizes.serving.stream_options(self.node), dir: "edge".into() };
         let relay = Relay::open(options, RelayParts { clock, offload: Arc::new(Inline), disk: Arc::new(self.disk()) });
         relay.acks().pass_reports(feed::is_signed_by_ed25519);
         relay
@@ -447,7 +447,7 @@ impl Edge {
         }
     }
 
-    /// Loses the table, as if somebody had deleted its folder. The edge must not be running.
+    /// Loses the table, as if somebody had deleted its directory. The edge must not be running.
     pub(super) fn lose_table(&self) {
         *lock(&self.table) = EdgeTable::default();
     }

@@ -245,7 +245,7 @@ impl Voter {
         let options = Options {
             node: self.node,
             disk,
-            folder: "voter".into(),
+            dir: "voter".into(),
             drive: Drive::Manual,
             clock,
             transport: Arc::new(port),

@@ -153,21 +153,21 @@ fn deliberate_bugs_are_each_caught_by_a_run_or_a_test() {
             (1, 1),
             "{mutation:?}: rows in docs/internals/testing.md, and places in the lists of simulation::mutants"
         );
-        for (_, folder, test) in elsewhere {
-            let found = sources(&root.join("crates").join(folder)).iter().any(|source| {
+        for (_, dir, test) in elsewhere {
+            let found = sources(&root.join("crates").join(dir)).iter().any(|source| {
                 let text = fs::read_to_string(source).expect("a source can be read");
                 text.contains(&format!("fn {test}("))
             });
-            assert!(found, "crate {folder} has no test {test}, which is to catch {mutation:?}");
+            assert!(found, "crate {dir} has no test {test}, which is to catch {mutation:?}");
             assert!(rows[0].contains(test), "docs/internals/testing.md names another test than {test} for {mutation:?}");
         }
     }
 }
 
-/// All source files below a folder.
-fn sources(folder: &Path) -> Vec<PathBuf> {
+/// All source files below a directory.
+fn sources(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(folder).expect("a folder of sources").flatten() {
+    for entry in fs::read_dir(dir).expect("a folder of sources").flatten() {
         let path = entry.path();
         if path.is_dir() {
             found.extend(sources(&path));

@@ -193,7 +193,7 @@ async fn wait_for_token(file: &Path) -> Result<JoinToken, Failure> {
         return Err(Failure::usage(message));
     }
     if file.is_dir() {
-        // Docker makes a folder where the file to mount is missing.
+        // Docker makes a directory where the file to mount is missing.
         return Err(Failure::usage(format!("{} is a directory, but must be a file containing a join token", file.display())));
     }
     let (clock, mut backoff, mut was_wrong) = (RealClock::new(), Backoff::new(PAUSE_MIN, PAUSE_MAX), false);
@@ -219,7 +219,7 @@ async fn wait_for_token(file: &Path) -> Result<JoinToken, Failure> {
     }
 }
 
-/// Locks the data folder. Otherwise two processes could lock its keys or join from it at the same time.
+/// Locks the data directory. Otherwise two processes could lock its keys or join from it at the same time.
 fn lock(data: &Path) -> Result<DataLock, Failure> {
     RealDisk.create_dir_all(data).map_err(|error| Failure::failed(format!("cannot create {}: {error}", data.display())))?;
     DataLock::acquire(data).map_err(failed)
@@ -243,9 +243,9 @@ mod tests {
 
     #[test]
     fn certificate_that_cannot_be_looked_at_is_not_taken_for_absent() {
-        let folder = tempfile::tempdir().unwrap();
-        check_visible(&folder.path().join("node.pem")).unwrap();
-        let file = folder.path().join("file");
+        let dir = tempfile::tempdir().unwrap();
+        check_visible(&dir.path().join("node.pem")).unwrap();
+        let file = dir.path().join("file");
         std::fs::write(&file, "").unwrap();
         let failure = check_visible(&file.join("node.pem")).unwrap_err();
         assert!(failure.to_string().contains("chown"), "{failure}");

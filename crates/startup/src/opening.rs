@@ -20,7 +20,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(15);
 /// systemd hears this often that the start is not stuck.
 const NOTIFY_EVERY: Duration = Duration::from_secs(20);
 
-/// Opens the keys, and waits for as long as a keeper is at fault. The caller holds the lock of the data folder.
+/// Opens the keys, and waits for as long as a keeper is at fault. The caller holds the lock of the data directory.
 pub(crate) async fn open_keys(store: &KeyStore, health: SocketAddr, metrics: &Metrics) -> Result<NodeKeys, Failure> {
     if !store.has_keepers() {
         return Box::pin(store.open()).await.map_err(failed);

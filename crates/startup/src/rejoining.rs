@@ -29,7 +29,7 @@ fn locate_pod_mark(config: &EdgeConfig) -> PathBuf {
     config.node.data_dir.join(JOINS_BY_POD)
 }
 
-/// Records how the edge is about to join. The caller holds the lock of the data folder.
+/// Records how the edge is about to join. The caller holds the lock of the data directory.
 pub(crate) fn record_proof(config: &EdgeConfig, proof: Proof<'_>) -> Result<(), Failure> {
     let mark = locate_pod_mark(config);
     match proof {
@@ -52,7 +52,7 @@ pub(crate) fn is_ordered(config: &EdgeConfig) -> bool {
     config.node.data_dir.join(STARTING_OVER).exists()
 }
 
-/// Deletes the identity and the copy. Other files stay. The caller holds the lock of the data folder.
+/// Deletes the identity and the copy. Other files stay. The caller holds the lock of the data directory.
 pub(crate) fn erase_former_node(config: &EdgeConfig) -> Result<(), Failure> {
     let data = &config.node.data_dir;
     let order = data.join(STARTING_OVER);
@@ -80,7 +80,7 @@ pub(crate) fn erase_former_node(config: &EdgeConfig) -> Result<(), Failure> {
 fn erase_durably(path: &Path) -> io::Result<()> {
     match if path.is_dir() { fs::remove_dir_all(path) } else { fs::remove_file(path) } {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        erased => erased.and_then(|()| path.parent().map_or(Ok(()), |folder| RealDisk.sync_dir(folder))),
+        erased => erased.and_then(|()| path.parent().map_or(Ok(()), |dir| RealDisk.sync_dir(dir))),
     }
 }
 

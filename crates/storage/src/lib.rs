@@ -22,7 +22,7 @@ mod timer;
 pub mod values;
 
 pub use log::{Done, Drive, LogError, LogOptions, LogReader, LogTail, LogWriter, Slot, TornEnd, completion, read_tail};
-pub use snapshot::{SnapshotError, SnapshotFolder, SnapshotInfo, SnapshotReader, SnapshotWriter};
+pub use snapshot::{SnapshotError, SnapshotDir, SnapshotInfo, SnapshotReader, SnapshotWriter};
 #[cfg(any(test, feature = "sim"))]
 pub use table::MemTable;
 pub use table::{

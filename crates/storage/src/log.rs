@@ -5,7 +5,7 @@
 //! group of operations from the queue and hands it to `SegmentLog`, which writes the group as one block with one fdatasync. Then the
 //! driver calls [`Done`] for each operation. [`LogReader`] reads every visible entry, from memory or from disk.
 //!
-//! # The files of a log's folder
+//! # The files of a log's directory
 //! All numbers are little-endian; CRC means CRC32C.
 //!
 //! `%016x.seg` is a segment. Its number is its name. The file is preallocated with zeros, and no number is used twice. Only the last
@@ -78,7 +78,7 @@
 //! **Failure**: the first failed write or sync stops the log, and so does a full disk. Nobody can know then what reached the disk, so every
 //! later operation and read fails with [`LogError::Stopped`]. The node must be restarted.
 //!
-//! The log does not lock its folder against a second process, because the data folder has a lock.
+//! The log does not lock its directory against a second process, because the data directory has a lock.
 
 mod error;
 mod format;
@@ -142,8 +142,8 @@ pub enum Drive {
 
 #[derive(Clone, Debug)]
 pub struct LogOptions {
-    /// The folder. It is created if it is missing, and must belong to this log alone.
-    pub folder: PathBuf,
+    /// The directory. It is created if it is missing, and must belong to this log alone.
+    pub dir: PathBuf,
     /// The value of the label `log` in metrics.
     pub name: &'static str,
     /// The size of a segment file, from 4 KiB to 2 GiB. A block that is larger gets a larger segment.
@@ -157,9 +157,9 @@ pub struct LogOptions {
 }
 
 impl LogOptions {
-    pub fn new(folder: impl Into<PathBuf>) -> Self {
+    pub fn new(dir: impl Into<PathBuf>) -> Self {
         Self {
-            folder: folder.into(),
+            dir: dir.into(),
             name: "other",
             segment_bytes: 32 << 20,
             cache_bytes_max: 4 << 20,

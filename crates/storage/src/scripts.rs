@@ -13,11 +13,11 @@ use std::{
 use seams::{Disk, OpenMode};
 use types::Hash;
 
-/// A folder of scripts. Clones share it. All methods block; [`ScriptFiles::run`] is for callers that may not.
+/// A directory of scripts. Clones share it. All methods block; [`ScriptFiles::run`] is for callers that may not.
 #[derive(Clone)]
 pub struct ScriptFiles {
     disk: Arc<dyn Disk>,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 /// Returns the name of a script's file.
@@ -28,9 +28,9 @@ pub fn hash_of_script(bytes: &[u8]) -> Hash {
 }
 
 impl ScriptFiles {
-    /// Uses a folder, and creates it with the first file.
-    pub fn new(disk: Arc<dyn Disk>, folder: PathBuf) -> Self {
-        Self { disk, folder }
+    /// Uses a directory, and creates it with the first file.
+    pub fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> Self {
+        Self { disk, dir }
     }
 
     /// Runs disk work on a thread that may block. An error is logged here.
@@ -44,7 +44,7 @@ impl ScriptFiles {
     pub fn put(&self, bytes: &[u8]) -> io::Result<Hash> {
         let hash = hash_of_script(bytes);
         if self.get(hash)?.is_none() {
-            self.disk.create_dir_all(&self.folder)?;
+            self.disk.create_dir_all(&self.dir)?;
             self.disk.replace(&self.path(hash), bytes)?;
         }
         Ok(hash)
@@ -68,7 +68,7 @@ impl ScriptFiles {
     }
 
     pub fn list(&self) -> io::Result<Vec<Hash>> {
-        match self.disk.list(&self.folder) {
+        match self.disk.list(&self.dir) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
             names => Ok(names?.iter().filter_map(|name| name.parse().ok()).collect()),
         }
@@ -88,7 +88,7 @@ impl ScriptFiles {
     }
 
     fn path(&self, hash: Hash) -> PathBuf {
-        self.folder.join(hash.to_string())
+        self.dir.join(hash.to_string())
     }
 }
 

@@ -1,7 +1,7 @@
 //! Snapshot files: all records of a state at one moment, in a plain file that can be checked without a cluster.
 //!
 //! [`SnapshotWriter`] writes records to a temporary file. At the end it makes the file durable and gives it its final name. So a file with
-//! a final name is complete, unless the disk damaged it. [`SnapshotReader`] reads the records back. [`SnapshotFolder`] holds several
+//! a final name is complete, unless the disk damaged it. [`SnapshotReader`] reads the records back. [`SnapshotDir`] holds several
 //! snapshots, and finds the newest one that is complete.
 //!
 //! # The file
@@ -41,7 +41,7 @@
 //!
 //! A snapshot file knows nothing of what its records mean or who signed them. Callers keep that in `meta`.
 
-mod folder;
+mod dir;
 mod format;
 mod read;
 mod write;
@@ -52,7 +52,7 @@ mod tests;
 use std::{io, path::PathBuf};
 
 use bytes::Bytes;
-pub use folder::SnapshotFolder;
+pub use dir::SnapshotDir;
 pub use format::{KEY_BYTES_MAX, META_BYTES_MAX, VALUE_BYTES_MAX};
 pub use read::SnapshotReader;
 pub use write::SnapshotWriter;

@@ -1,8 +1,8 @@
 //! Tables: a node's ordered local copy of a state, kept in sled or in memory, and updated in the background.
 //!
 //! [`SledTable`] and `MemTable` pass the same contract test. [`WriteBehind`] queues batches, applies them on its own thread, and reports
-//! which of them are durable. A node starts with [`open_or_set_aside`], which scans the whole table. If anything is wrong with the folder,
-//! it moves the folder aside and returns an empty table, which the caller fills again.
+//! which of them are durable. A node starts with [`open_or_set_aside`], which scans the whole table. If anything is wrong with the directory,
+//! it moves the directory aside and returns an empty table, which the caller fills again.
 //!
 //! # The value of a record in sled
 //! ```text
@@ -18,7 +18,7 @@
 //! 3. A read returns the value that was written under that key, or an error.
 //!
 //! **Failure**: sled's errors and panics are caught and returned. After one, the table must not be used again: it is rebuilt in a new
-//! folder. In a binary built with `panic = "abort"`, a panic in sled ends the process. So a folder is also moved aside when the process
+//! directory. In a binary built with `panic = "abort"`, a panic in sled ends the process. So a directory is also moved aside when the process
 //! died twice in a row while opening it.
 //!
 //! Tables have no transactions across each other, and keep no old versions of records.

@@ -1,13 +1,13 @@
 //! Stores the large values of a table in separate files. That way only the page cache of the system holds them in memory, not the cache of
 //! sled.
 //!
-//! [`ValueFiles`] is a folder with one file for each value, named by the value's key. [`SplitTable`] combines it with a table for the small
+//! [`ValueFiles`] is a directory with one file for each value, named by the value's key. [`SplitTable`] combines it with a table for the small
 //! records. The caller decides which values are large, by giving their keys a first byte that no other key has. Keys are hashes of their
 //! content, so the value under a key never changes.
 //!
 //! ```text
-//! FOLDER/ab/abcd...        the key without its first byte, in hex; ab are its first two digits
-//! FOLDER/ab/abcd....new    a file that is being written, or was left by a crash
+//! Directory/ab/abcd...        the key without its first byte, in hex; ab are its first two digits
+//! Directory/ab/abcd....new    a file that is being written, or was left by a crash
 //!
 //! 0   1   format, 1
 //! 1   4   length of the value, little-endian
@@ -47,21 +47,21 @@ const PREFIX_BYTES: usize = 9;
 /// The longest key without its first byte. In hex, it is a file name.
 const NAME_BYTES_MAX: usize = 100;
 
-/// A folder of values. Clones share it. One thread may write while others read.
+/// A directory of values. Clones share it. One thread may write while others read.
 #[derive(Clone)]
 pub struct ValueFiles {
     disk: Arc<dyn Disk>,
-    folder: PathBuf,
+    dir: PathBuf,
     first: u8,
 }
 
 impl ValueFiles {
-    /// The values whose keys begin with `first`. The folder is created with the first value.
-    pub fn new(disk: Arc<dyn Disk>, folder: impl Into<PathBuf>, first: u8) -> Self {
-        Self { disk, folder: folder.into(), first }
+    /// The values whose keys begin with `first`. The directory is created with the first value.
+    pub fn new(disk: Arc<dyn Disk>, dir: impl Into<PathBuf>, first: u8) -> Self {
+        Self { disk, dir: dir.into(), first }
     }
 
-    /// True if the value under `key` belongs in this folder.
+    /// True if the value under `key` belongs in this directory.
     pub(crate) fn owns(&self, key: &[u8]) -> bool {
         key.first() == Some(&self.first)
     }
@@ -70,7 +70,7 @@ impl ValueFiles {
         match key {
             [_, rest @ ..] if (1..=NAME_BYTES_MAX).contains(&rest.len()) => {
                 let name = to_hex(rest);
-                Ok(self.folder.join(&name[..2]).join(name))
+                Ok(self.dir.join(&name[..2]).join(name))
             }
             _ => Err(failed(operation, format!("a value's key has {} bytes, but must have 2 to {}", key.len(), NAME_BYTES_MAX + 1))),
         }
@@ -98,7 +98,7 @@ impl ValueFiles {
 
     fn create(&self, fresh: &Path) -> io::Result<Box<dyn DiskFile>> {
         match self.disk.open(fresh, OpenMode::CreateNew) {
-            Err(error) if error.kind() == ErrorKind::NotFound => self.disk.create_dir_all(fresh.parent().unwrap_or(&self.folder))?,
+            Err(error) if error.kind() == ErrorKind::NotFound => self.disk.create_dir_all(fresh.parent().unwrap_or(&self.dir))?,
             // An earlier write failed and left this file.
             Err(error) if error.kind() == ErrorKind::AlreadyExists => self.disk.remove_file(fresh)?,
             opened => return opened,
@@ -119,10 +119,10 @@ impl ValueFiles {
 
     /// Visits every value in the order of keys, with one value in memory at a time. Removes incomplete files.
     pub(crate) fn scan(&self, visit: &mut Visit<'_>) -> Result<(), TableError> {
-        for part in self.list(&self.folder)?.into_iter().filter(|part| part.len() == 2 && unhex(part).is_some()) {
-            let folder = self.folder.join(&part);
-            for name in self.list(&folder)? {
-                let path = folder.join(&name);
+        for part in self.list(&self.dir)?.into_iter().filter(|part| part.len() == 2 && unhex(part).is_some()) {
+            let dir = self.dir.join(&part);
+            for name in self.list(&dir)? {
+                let path = dir.join(&name);
                 let Some(rest) = unhex(&name).filter(|_| name.starts_with(&part)) else {
                     if name.ends_with(".new") {
                         self.remove_file(&path)?;
@@ -144,20 +144,20 @@ impl ValueFiles {
         Ok(())
     }
 
-    fn list(&self, folder: &Path) -> Result<Vec<String>, TableError> {
-        match self.disk.list(folder) {
+    fn list(&self, dir: &Path) -> Result<Vec<String>, TableError> {
+        match self.disk.list(dir) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
             listed => listed.map_err(io_failed("scan")),
         }
     }
 
-    /// Moves all values into the folder of a table that was moved aside. If a crash prevents this, the values stay behind. No record names
+    /// Moves all values into the directory of a table that was moved aside. If a crash prevents this, the values stay behind. No record names
     /// them then, and the next scan finds them.
     pub(crate) fn set_aside(&self, aside: &Path) -> Result<(), TableError> {
-        if self.list(&self.folder)?.is_empty() {
+        if self.list(&self.dir)?.is_empty() {
             return Ok(());
         }
-        let moved = self.disk.create_dir_all(aside).and_then(|()| self.disk.rename(&self.folder, &aside.join("values")));
+        let moved = self.disk.create_dir_all(aside).and_then(|()| self.disk.rename(&self.dir, &aside.join("values")));
         moved.map_err(io_failed("move aside"))
     }
 }

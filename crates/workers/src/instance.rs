@@ -115,7 +115,7 @@ impl Life {
 
     async fn watch(&self, mut process: Process) {
         let (worker, version) = (&self.program.main.worker, &self.program.main.version);
-        let (target, traffic) = Target::connect(version, process.folder());
+        let (target, traffic) = Target::connect(version, process.dir());
         self.send(Event::Listens(target)).await;
         let drained = async {
             traffic.wait_until_unused().await;

@@ -15,7 +15,7 @@ use tokio::process::{Child, ChildStderr, ChildStdout, Command};
 
 use crate::logs::{LogLine, Logs, Pipe};
 
-/// The sockets in the folder of a process. One leads to its main version, and the other to a service of ours.
+/// The sockets in the directory of a process. One leads to its main version, and the other to a service of ours.
 pub(crate) const WORKER_SOCKET: &str = "worker";
 pub(crate) const PROBE_SOCKET: &str = "probe";
 const SOCKETS: usize = 2;
@@ -41,16 +41,16 @@ pub(crate) enum StartError {
 /// A `workerd` that listens. It is killed on drop.
 pub(crate) struct Process {
     child: Child,
-    /// The folder of its sockets, which is removed on drop.
-    folder: TempDir,
+    /// The directory of its sockets, which is removed on drop.
+    dir: TempDir,
 }
 
 impl Process {
-    /// Starts `workerd` with a configuration that has this many versions, and waits until it listens in `folder`.
+    /// Starts `workerd` with a configuration that has this many versions, and waits until it listens in `dir`.
     pub(crate) async fn start(
         program: &Path,
         config: File,
-        folder: TempDir,
+        dir: TempDir,
         versions: usize,
         logs: Logs,
         clock: &dyn Clock,
@@ -78,11 +78,11 @@ impl Process {
             let (out, err) = (logs.follow(out), logs.follow(err));
             futures::join!(out, err);
         });
-        Ok(Self { child, folder })
+        Ok(Self { child, dir })
     }
 
-    pub(crate) fn folder(&self) -> &Path {
-        self.folder.path()
+    pub(crate) fn dir(&self) -> &Path {
+        self.dir.path()
     }
 
     /// Completes when it has ended by itself.
@@ -104,10 +104,10 @@ pub(crate) async fn read_release_date(program: &Path, clock: &dyn Clock) -> Opti
 
 /// Finds a program as a shell does.
 fn find_program(program: &Path) -> io::Result<PathBuf> {
-    let folders = std::env::var_os("PATH").unwrap_or_default();
+    let dirs = std::env::var_os("PATH").unwrap_or_default();
     let found = match program.components().count() {
         // A path without a slash.
-        1 => std::env::split_paths(&folders).map(|folder| folder.join(program)).find(|path| path.is_file()),
+        1 => std::env::split_paths(&dirs).map(|dir| dir.join(program)).find(|path| path.is_file()),
         _ => Some(program.to_owned()).filter(|path| path.is_file()),
     };
     found.ok_or_else(|| io::ErrorKind::NotFound.into())

@@ -33,8 +33,8 @@ pub enum RunError {
     #[error(transparent)]
     Listen(#[from] runtime::listen::BindError),
     /// There is no place for the sockets of `workerd`.
-    #[error("cannot create a socket directory in {}", folder.display())]
-    Folder { folder: PathBuf, source: io::Error },
+    #[error("cannot create a socket directory in {}", dir.display())]
+    Dir { dir: PathBuf, source: io::Error },
 }
 
 /// A handle to the front and to the processes behind it.
@@ -45,15 +45,15 @@ pub struct Running {
     pub health: SocketAddr,
     tasks: TaskTracker,
     cancel: CancellationToken,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 /// Begins to run the workers that the edge names.
 pub async fn run(config: WorkersConfig, clock: Arc<dyn Clock>, metrics: Metrics) -> Result<Running, RunError> {
-    // systemd gives a unit a folder in memory.
+    // systemd gives a unit a directory in memory.
     let place = runtime::variable("RUNTIME_DIRECTORY").map_or_else(std::env::temp_dir, PathBuf::from);
-    let folder = tempfile::Builder::new().prefix("cinnabar-workers-").tempdir_in(&place);
-    let folder = folder.map_err(|source| RunError::Folder { folder: place, source })?;
+    let dir = tempfile::Builder::new().prefix("cinnabar-workers-").tempdir_in(&place);
+    let dir = dir.map_err(|source| RunError::Dir { dir: place, source })?;
     let (http, http_address) = bind_tcp("listen.http", config.listen.http).await?;
     let (health, health_address) = bind_tcp("listen.health", config.listen.health).await?;
     let (tasks, cancel, readiness) = (TaskTracker::new(), CancellationToken::new(), Readiness::new());
@@ -68,9 +68,9 @@ pub async fn run(config: WorkersConfig, clock: Arc<dyn Clock>, metrics: Metrics)
     let following = follow_plans(edge.clone(), clock.clone(), plan, readiness.check("edge"));
     tasks.spawn(drained.clone().run_until_cancelled_owned(following));
     tasks.spawn(drained.clone().run_until_cancelled_owned(send_reports(edge.clone(), clock.clone(), reports)));
-    let starter = Starter::new(Arc::new(config), edge, clock, folder.path().to_owned());
+    let starter = Starter::new(Arc::new(config), edge, clock, dir.path().to_owned());
     tasks.spawn(supervise(starter, plans, Outlets { table, report, check: readiness.check("workers") }, drained));
-    Ok(Running { http: http_address, health: health_address, tasks, cancel, _folder: folder })
+    Ok(Running { http: http_address, health: health_address, tasks, cancel, _dir: dir })
 }
 
 impl Running {

@@ -31,14 +31,14 @@ pub(crate) struct Starter {
     pub(crate) config: Arc<WorkersConfig>,
     pub(crate) clock: Arc<dyn Clock>,
     edge: EdgeSocket,
-    /// Each process gets a folder for its sockets in here.
-    folder: PathBuf,
+    /// Each process gets a directory for its sockets in here.
+    dir: PathBuf,
     turns: Semaphore,
 }
 
 impl Starter {
-    pub(crate) fn new(config: Arc<WorkersConfig>, edge: EdgeSocket, clock: Arc<dyn Clock>, folder: PathBuf) -> Self {
-        Self { config, clock, edge, folder, turns: Semaphore::new(STARTS_AT_ONCE) }
+    pub(crate) fn new(config: Arc<WorkersConfig>, edge: EdgeSocket, clock: Arc<dyn Clock>, dir: PathBuf) -> Self {
+        Self { config, clock, edge, dir, turns: Semaphore::new(STARTS_AT_ONCE) }
     }
 
     pub(crate) async fn start(&self, program: &Arc<Program>) -> Result<Process, Fault> {
@@ -91,18 +91,18 @@ impl Starter {
     }
 
     async fn start_process(&self, program: &Arc<Program>, of_main: &Arc<Contents>) -> Result<Process, StartError> {
-        let folder = tempfile::Builder::new().prefix("w").tempdir_in(&self.folder).map_err(StartError::Prepare)?;
+        let dir = tempfile::Builder::new().prefix("w").tempdir_in(&self.dir).map_err(StartError::Prepare)?;
         let log_prefix = types::to_hex(&OsEntropy.id());
         let logs =
             Logs { log_prefix: log_prefix.clone(), worker: program.main.worker.clone(), network: self.config.workerd.network.join(",") };
         let members = program.members.iter();
         let contents: BTreeMap<_, _> =
             members.map(|(service, member)| (service.clone(), member.contents.get().unwrap_or(of_main).clone())).collect();
-        let parts = Parts { config: self.config.clone(), program: program.clone(), contents, folder: folder.path().to_owned(), log_prefix };
+        let parts = Parts { config: self.config.clone(), program: program.clone(), contents, dir: dir.path().to_owned(), log_prefix };
         // Modules can have many megabytes, and requests must not wait for them.
         let file = tokio::task::spawn_blocking(move || process::create_memory_file(&render_config(&parts))).await;
         let file = file.map_err(std::io::Error::from).flatten().map_err(StartError::Prepare)?;
-        Process::start(&self.config.workerd.program, file, folder, program.members.len(), logs, &*self.clock).await
+        Process::start(&self.config.workerd.program, file, dir, program.members.len(), logs, &*self.clock).await
     }
 }
 

@@ -33,8 +33,8 @@ pub(crate) struct Parts {
     pub(crate) program: Arc<Program>,
     /// This has an entry for each member of the program.
     pub(crate) contents: BTreeMap<Service, Arc<Contents>>,
-    /// The folder of the sockets.
-    pub(crate) folder: PathBuf,
+    /// The directory of the sockets.
+    pub(crate) dir: PathBuf,
     /// The prefix of the lines that our log worker writes.
     pub(crate) log_prefix: String,
 }
@@ -67,7 +67,7 @@ fn write_program(out: &mut String, parts: &Parts) -> fmt::Result {
     let module = format!("(name = \"cinnabar:secret\", internal = true, esModule = {})", Text(SECRET_BINDING));
     writeln!(out, "  ],\n  extensions = [(modules = [{module}])],\n  sockets = [")?;
     for (socket, service) in [(WORKER_SOCKET, parts.program.main.to_string()), (PROBE_SOCKET, "helpers".to_owned())] {
-        let address = format!("unix:{}", parts.folder.join(socket).display());
+        let address = format!("unix:{}", parts.dir.join(socket).display());
         let http = format!("http = (forwardedProtoHeader = \"X-Forwarded-Proto\", cfBlobHeader = {})", Text(CF_HEADER));
         writeln!(out, "    (name = {}, address = {}, {http}, service = {}),", Text(socket), Text(&address), Text(&service))?;
     }

@@ -108,16 +108,16 @@ impl Canary {
     }
 
     /// Searches for the value as [`finds`](Self::finds) does. The test fails if it is found.
-    pub fn ends(&self, nodes: impl IntoIterator<Item = Server>, folder: &Path) {
-        let found = self.finds(nodes.into_iter().collect(), folder, FREED_WITHIN);
+    pub fn ends(&self, nodes: impl IntoIterator<Item = Server>, dir: &Path) {
+        let found = self.finds(nodes.into_iter().collect(), dir, FREED_WITHIN);
         assert!(found.is_empty(), "P2: a secret's value was left behind:{}", places(&found));
     }
 
-    /// Searches for the value at these nodes, in all that clients were told, and in every file below `folder`. The nodes get the time
+    /// Searches for the value at these nodes, in all that clients were told, and in every file below `dir`. The nodes get the time
     /// `freed_within` to free the memory that their callers used. Then they are killed.
     ///
     /// If the value was never written, the test fails, because there was nothing to find.
-    pub fn finds(&self, nodes: Vec<Server>, folder: &Path, freed_within: Duration) -> BTreeSet<Sighting> {
+    pub fn finds(&self, nodes: Vec<Server>, dir: &Path, freed_within: Duration) -> BTreeSet<Sighting> {
         assert!(self.is_written(), "the canary was never written: this test would find nothing, whatever is left behind");
         let mut found = BTreeSet::new();
         for node in &nodes {
@@ -133,7 +133,7 @@ impl Canary {
         for told in HEARD.lock().unwrap_or_else(PoisonError::into_inner).iter() {
             found.extend(self.search.bytes("what a client was told", told.as_bytes()));
         }
-        let (files, sightings) = self.search.folder(folder, &[]);
+        let (files, sightings) = self.search.dir(dir, &[]);
         assert!(files > 0, "no file was searched");
         found.extend(sightings);
         found

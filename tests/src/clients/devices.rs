@@ -19,17 +19,17 @@ fn module() -> PathBuf {
     installed("keepers").join("files/usr/lib/softhsm/libsofthsm2.so")
 }
 
-/// An HSM with one token. All its files are in one folder, and so is the file `pin`.
+/// An HSM with one token. All its files are in one directory, and so is the file `pin`.
 pub struct SoftHsm {
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl SoftHsm {
     /// Makes the token, and the key `root-1` in it.
-    pub fn new(folder: &Path) -> Self {
-        let hsm = Self { folder: folder.to_owned() };
-        fs::create_dir_all(folder.join("tokens")).expect("a folder");
-        fs::write(folder.join("conf"), format!("directories.tokendir = {}/tokens\n", folder.display())).expect("a file");
+    pub fn new(dir: &Path) -> Self {
+        let hsm = Self { dir: dir.to_owned() };
+        fs::create_dir_all(dir.join("tokens")).expect("a folder");
+        fs::write(dir.join("conf"), format!("directories.tokendir = {}/tokens\n", dir.display())).expect("a file");
         hsm.write_pin(None);
         let made = hsm.run("softhsm2-util", &["--init-token", "--free", "--label", "cinnabar", "--pin", PIN, "--so-pin", "271828"]);
         assert!(made.status.success(), "{made:?}");
@@ -37,18 +37,18 @@ impl SoftHsm {
         hsm
     }
 
-    /// Returns the `[[keeper]]` for a key of the HSM in `folder`.
-    pub fn section(folder: &Path, key: &str) -> String {
-        let (folder, module) = (folder.display(), module());
+    /// Returns the `[[keeper]]` for a key of the HSM in `dir`.
+    pub fn section(dir: &Path, key: &str) -> String {
+        let (dir, module) = (dir.display(), module());
         format!(
-            "\n[[keeper]]\nname = 'hsm'\nkind = 'pkcs11'\nmodule = '{}'\ntoken = 'cinnabar'\nkey = '{key}'\npin_file = '{folder}/pin'\nenv = {{ SOFTHSM2_CONF = '{folder}/conf' }}\n",
+            "\n[[keeper]]\nname = 'hsm'\nkind = 'pkcs11'\nmodule = '{}'\ntoken = 'cinnabar'\nkey = '{key}'\npin_file = '{dir}/pin'\nenv = {{ SOFTHSM2_CONF = '{dir}/conf' }}\n",
             module.display()
         )
     }
 
     /// Puts the right PIN into the file, or a wrong one.
     pub fn write_pin(&self, wrong: Option<&str>) {
-        runtime::write_secret_file(&self.folder.join("pin"), format!("{}\n", wrong.unwrap_or(PIN)).as_bytes()).expect("a file");
+        runtime::write_secret_file(&self.dir.join("pin"), format!("{}\n", wrong.unwrap_or(PIN)).as_bytes()).expect("a file");
     }
 
     /// `protection` is `--sensitive` or `--extractable`.
@@ -74,7 +74,7 @@ impl SoftHsm {
 
     fn run(&self, name: &str, arguments: &[&str]) -> Output {
         program(name)
-            .env("SOFTHSM2_CONF", self.folder.join("conf"))
+            .env("SOFTHSM2_CONF", self.dir.join("conf"))
             .arg("--module")
             .arg(module())
             .args(arguments)
@@ -83,16 +83,16 @@ impl SoftHsm {
     }
 }
 
-/// A TPM on a UNIX socket. Dropping it cuts its power. Its state stays in the folder.
+/// A TPM on a UNIX socket. Dropping it cuts its power. Its state stays in the directory.
 pub struct SoftTpm(Child);
 
 impl SoftTpm {
-    pub async fn start(folder: &Path) -> Self {
-        fs::create_dir_all(folder).expect("a folder");
-        let sockets = [folder.join("s"), folder.join("s.ctrl")];
+    pub async fn start(dir: &Path) -> Self {
+        fs::create_dir_all(dir).expect("a folder");
+        let sockets = [dir.join("s"), dir.join("s.ctrl")];
         sockets.iter().for_each(|socket| drop(fs::remove_file(socket)));
         let mut command = program("swtpm");
-        command.args(["socket", "--tpm2", "--flags", "not-need-init,startup-clear", "--tpmstate", &format!("dir={}", folder.display())]);
+        command.args(["socket", "--tpm2", "--flags", "not-need-init,startup-clear", "--tpmstate", &format!("dir={}", dir.display())]);
         for (option, socket) in ["--server", "--ctrl"].into_iter().zip(&sockets) {
             command.args([option, &format!("type=unixio,path={}", socket.display())]);
         }
@@ -101,12 +101,12 @@ impl SoftTpm {
         tpm
     }
 
-    /// Returns the `[[keeper]]` that uses the TPM in `folder`, through the recipe in `deploy/keepers`.
-    pub fn section(folder: &Path) -> String {
+    /// Returns the `[[keeper]]` that uses the TPM in `dir`, through the recipe in `deploy/keepers`.
+    pub fn section(dir: &Path) -> String {
         let (recipe, bin) = (concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/keepers/tpm"), installed("keepers").join("bin"));
         format!(
             "\n[[keeper]]\nname = 'tpm'\nkind = 'command'\ncommand = ['{recipe}']\nenv = {{ TPM2TOOLS_TCTI = 'swtpm:path={}/s', PATH = '{}:/usr/bin:/bin' }}\n",
-            folder.display(),
+            dir.display(),
             bin.display()
         )
     }

@@ -39,8 +39,8 @@ impl Provider {
 
     /// Returns an environment that is no CI job's, and in which [`Provider::PROGRAM`] runs.
     pub fn prepare_person(home: &Path) -> Programs {
-        let folder = installed("node-oidc");
-        Programs::new(home, "").without("CI").with(&[("CINNABAR_CLIENTS", folder.parent().unwrap().to_str().unwrap())])
+        let dir = installed("node-oidc");
+        Programs::new(home, "").without("CI").with(&[("CINNABAR_CLIENTS", dir.parent().unwrap().to_str().unwrap())])
     }
 }
 

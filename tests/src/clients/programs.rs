@@ -27,7 +27,7 @@ impl Wrangler {
         (PathBuf::from("node"), vec![wrangler(self).display().to_string()])
     }
 
-    const fn folder(self) -> &'static str {
+    const fn dir(self) -> &'static str {
         match self {
             Self::Old => "wrangler-4.86.0",
             Self::New => "wrangler-4.173.1",
@@ -35,14 +35,14 @@ impl Wrangler {
     }
 }
 
-/// Runs programs for a user who has only one folder. The programs get no variables of this process except `PATH`.
+/// Runs programs for a user who has only one directory. The programs get no variables of this process except `PATH`.
 pub struct Programs {
     home: PathBuf,
     environment: Vec<(String, String)>,
 }
 
 impl Programs {
-    /// Creates the folder `home`. Programs run there and trust the authority `ca_pem`.
+    /// Creates the directory `home`. Programs run there and trust the authority `ca_pem`.
     pub fn new(home: &Path, ca_pem: &str) -> Self {
         fs::create_dir_all(home).expect("a folder");
         let ca = home.join("ca.pem");
@@ -122,13 +122,13 @@ impl Programs {
 
     /// Runs a script in Node. `library` is the version of Cloudflare's library that it can import, `dotenv` or `ai`.
     pub async fn node_with(&self, library: &str, script: &str) -> Run {
-        let folder = installed(&format!("node-{library}"));
+        let dir = installed(&format!("node-{library}"));
         let file = self.home.join("script.mjs");
         fs::write(&file, script).expect("a script");
         // Node looks for a module beside the script that imports it.
         let modules = self.home.join("node_modules");
         if !modules.exists() {
-            std::os::unix::fs::symlink(folder.join("node_modules"), &modules).expect("a link");
+            std::os::unix::fs::symlink(dir.join("node_modules"), &modules).expect("a link");
         }
         run_within(SLOW_START_PATIENCE, self.command(Path::new("node")).arg(&file), "node", b"", &self.home).await
     }
@@ -143,14 +143,14 @@ impl Programs {
 
     /// Runs a script in Python. `library` is the version of Cloudflare's library that it can import, `grpc`, `parsers` or `ai`.
     pub async fn python(&self, library: &str, script: &str) -> Run {
-        let folder = installed(&format!("python-{library}"));
+        let dir = installed(&format!("python-{library}"));
         let file = self.home.join(format!("script-{library}.py"));
         fs::write(&file, script).expect("a script");
         let mut command = self.command(Path::new("python3"));
-        run_within(SLOW_START_PATIENCE, command.env("PYTHONPATH", folder).arg(&file), "python3", b"", &self.home).await
+        run_within(SLOW_START_PATIENCE, command.env("PYTHONPATH", dir).arg(&file), "python3", b"", &self.home).await
     }
 
-    /// Prepares a program with the user's folder and environment, for tests that keep it running.
+    /// Prepares a program with the user's directory and environment, for tests that keep it running.
     pub fn command(&self, program: &Path) -> Command {
         let mut command = Command::new(program);
         let environment = self.environment.iter().map(|(name, value)| (name, value));
@@ -160,12 +160,12 @@ impl Programs {
 }
 
 fn wrangler(which: Wrangler) -> PathBuf {
-    installed(which.folder()).join("node_modules/wrangler/bin/wrangler.js")
+    installed(which.dir()).join("node_modules/wrangler/bin/wrangler.js")
 }
 
 /// Returns the `workerd` that comes with the newest wrangler. It panics if that is not installed.
 pub fn workerd() -> PathBuf {
-    let packages = installed(Wrangler::New.folder()).join("node_modules/@cloudflare");
+    let packages = installed(Wrangler::New.dir()).join("node_modules/@cloudflare");
     let packages = fs::read_dir(&packages).expect("a folder").map(|entry| entry.expect("an entry").path().join("bin/workerd"));
     packages.into_iter().find(|program| program.is_file()).expect("wrangler brings workerd for this machine")
 }
@@ -180,11 +180,11 @@ pub fn promtool() -> PathBuf {
     installed("prometheus").join("bin/promtool")
 }
 
-/// Returns the folder `target/clients/NAME`, which `scripts/clients` fills. It panics if that has not happened.
+/// Returns the directory `target/clients/NAME`, which `scripts/clients` fills. It panics if that has not happened.
 pub fn installed(name: &str) -> PathBuf {
-    let folder = clients().join(name);
-    assert!(folder.join("installed").is_file(), "{} is missing: run scripts/clients, then run the test again", folder.display());
-    folder
+    let dir = clients().join(name);
+    assert!(dir.join("installed").is_file(), "{} is missing: run scripts/clients, then run the test again", dir.display());
+    dir
 }
 
 /// Returns `target/clients`. This test runs from `target/PROFILE/deps`.

@@ -128,7 +128,7 @@ impl<'a> Pipeline<'a> {
         Self { operator, reading, ca: ca.to_owned(), settings }
     }
 
-    /// Runs the recipe for GitHub once for each round, in the folder `home`. The first round creates the secrets, and later ones set them
+    /// Runs the recipe for GitHub once for each round, in the directory `home`. The first round creates the secrets, and later ones set them
     /// again. It panics if a step fails, or if the new values do not arrive.
     pub async fn github(&self, home: &Path, rounds: &[&str]) {
         let text = recipe("github-actions.yml");

@@ -64,12 +64,12 @@ fn material() -> &'static Material {
         use rustls::pki_types::{CertificateDer, pem::PemObject};
         use seams::Clock;
         use types::{ClusterId, NodeId};
-        let folder = tempfile::tempdir().expect("a folder");
-        let pki = TestPki::ensure(&folder.path().join("pki"), ClusterId::from_bytes([1; 16]), RealClock::new().wall()).expect("a CA");
+        let dir = tempfile::tempdir().expect("a folder");
+        let pki = TestPki::ensure(&dir.path().join("pki"), ClusterId::from_bytes([1; 16]), RealClock::new().wall()).expect("a CA");
         let files = pki.node(NodeId::new(7)).expect("a certificate");
         let key = enrol::NodeKey::generate().expect("a key");
         let peers = enrol::Peers(vec![enrol::Peer { node: NodeId::new(2), address: "control-2:7400".into(), public_key: vec![1; 40] }]);
-        let path = folder.path().join("file");
+        let path = dir.path().join("file");
         peers.write(&path).expect("written");
         let peers = runtime::read_checked_file(&path).expect("the file");
         Material {

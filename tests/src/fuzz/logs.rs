@@ -1,7 +1,7 @@
 //! Feeds the decoders of the files that `storage` writes: segments and marks of the log, snapshot files, files of large values, and records
 //! of the table.
 //!
-//! An input of `segment_log` is a whole folder. Each file has the length of its name (1 byte), its name, the length of its content (4
+//! An input of `segment_log` is a whole directory. Each file has the length of its name (1 byte), its name, the length of its content (4
 //! bytes), and its content.
 //!
 //! After a change, the `repair` functions correct the checksums, so that the change reaches the code behind them. The modules of these
@@ -17,7 +17,7 @@ use std::{
 use bytes::Bytes;
 use seams::{Disk, OpenMode, sim::SimDisk};
 use sha2::{Digest, Sha256};
-use storage::{Drive, LogOptions, LogWriter, Slot, SnapshotFolder, SnapshotReader, SplitTable, ValueFiles, completion};
+use storage::{Drive, LogOptions, LogWriter, Slot, SnapshotDir, SnapshotReader, SplitTable, ValueFiles, completion};
 
 use super::{Seen, Target, reread};
 
@@ -37,10 +37,10 @@ pub(super) const TARGETS: &[Target] = &[
 ];
 
 const LENGTH_MAX: usize = 8 << 10;
-const FOLDER: &str = "data/log";
+const DIR: &str = "data/log";
 
 fn options() -> LogOptions {
-    LogOptions { segment_bytes: 4096, cache_bytes_max: 300, queue_bytes_max: 1 << 20, group_bytes_max: 2048, ..LogOptions::new(FOLDER) }
+    LogOptions { segment_bytes: 4096, cache_bytes_max: 300, queue_bytes_max: 1 << 20, group_bytes_max: 2048, ..LogOptions::new(DIR) }
 }
 
 /// Returns the result of a future that is ready at once. The log does its work inside the call here, so nothing has to wait.
@@ -102,13 +102,13 @@ fn parts(input: &[u8]) -> Vec<(std::ops::Range<usize>, std::ops::Range<usize>)> 
     parts
 }
 
-/// Makes a disk with one folder that holds the files of the input.
-fn unpack(input: &[u8], folder: &str) -> SimDisk {
+/// Makes a disk with one directory that holds the files of the input.
+fn unpack(input: &[u8], dir: &str) -> SimDisk {
     let disk = SimDisk::new();
-    disk.create_dir_all(Path::new(folder)).expect("a folder");
+    disk.create_dir_all(Path::new(dir)).expect("a folder");
     for (name, content) in parts(input) {
         let name = String::from_utf8_lossy(&input[name]).replace(['/', '\0'], "_");
-        if let Ok(file) = disk.open(&Path::new(folder).join(name), OpenMode::CreateNew) {
+        if let Ok(file) = disk.open(&Path::new(dir).join(name), OpenMode::CreateNew) {
             file.write_all_at(&input[content], 0).expect("written");
         }
     }
@@ -116,7 +116,7 @@ fn unpack(input: &[u8], folder: &str) -> SimDisk {
 }
 
 fn log(input: &[u8]) -> Seen {
-    let disk = unpack(input, FOLDER);
+    let disk = unpack(input, DIR);
     let open = || LogWriter::open(Arc::new(disk.clone()), options(), Drive::Inline);
     let (writer, reader) = match open() {
         Ok(opened) => opened,
@@ -188,8 +188,8 @@ const SNAPSHOT: &str = "snapshots";
 fn snapshots() -> Vec<Vec<u8>> {
     let file = |records: usize, length: usize| {
         let disk = SimDisk::new();
-        let folder = SnapshotFolder::open(Arc::new(disk.clone()), SNAPSHOT).expect("a folder");
-        let mut writer = folder.create(7, b"meta").expect("a writer");
+        let dir = SnapshotDir::open(Arc::new(disk.clone()), SNAPSHOT).expect("a folder");
+        let mut writer = dir.create(7, b"meta").expect("a writer");
         for number in 0..records {
             writer.put(format!("key {number}").as_bytes(), &vec![number as u8; length]).expect("put");
         }

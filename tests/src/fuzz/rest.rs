@@ -225,7 +225,7 @@ fn request(bytes: &[u8], token: &str) -> Option<Request<Bytes>> {
 
 static NODE: Mutex<Option<Arc<Node>>> = Mutex::new(None);
 
-/// Stops the node, if one was started, and removes its folder.
+/// Stops the node, if one was started, and removes its directory.
 pub fn end_node() {
     drop(NODE.lock().unwrap_or_else(PoisonError::into_inner).take());
 }
@@ -237,13 +237,13 @@ struct Answer {
 
 type Answering = dyn Fn(Request<Bytes>) -> futures::future::BoxFuture<'static, tonic::codegen::http::Response<Bytes>> + Send + Sync;
 
-/// A control node with the account `acme` and its store `default`. When it is dropped, its tasks end before its folder goes.
+/// A control node with the account `acme` and its store `default`. When it is dropped, its tasks end before its directory goes.
 struct Node {
     runtime: tokio::runtime::Runtime,
     answering: Arc<Answering>,
     token: String,
     control: Control,
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Node {
@@ -259,8 +259,8 @@ impl Node {
 
     fn start() -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
-        let folder = tempfile::tempdir().expect("a folder");
-        let at = |name: &str| folder.path().join(name);
+        let dir = tempfile::tempdir().expect("a folder");
+        let at = |name: &str| dir.path().join(name);
         let (cluster, id) = (ClusterId::from_bytes([0xc1; 16]), NodeId::new(1));
         let pki = TestPki::ensure(&at("pki"), cluster, RealClock::new().wall()).expect("a CA");
         FileRoot::create(&RealDisk, &OsEntropy, &at("root.key")).expect("a root key");
@@ -286,7 +286,7 @@ impl Node {
         let metrics = runtime::telemetry::init_metrics().expect("one recorder for this process");
         let control = runtime.block_on(Control::start(ControlOptions::new(config, metrics))).expect("a control node");
         let answering: Arc<Answering> = Arc::new(control.rest());
-        Self { runtime, answering, token: token.text().expose().to_owned(), control, folder }
+        Self { runtime, answering, token: token.text().expose().to_owned(), control, dir }
     }
 
     fn answer(&self, request: Request<Bytes>) -> Answer {
@@ -340,7 +340,7 @@ impl Node {
     }
 
     fn client(&self) -> client::Client {
-        let ca_pem = std::fs::read_to_string(self.folder.path().join("pki/ca.pem")).expect("the CA");
+        let ca_pem = std::fs::read_to_string(self.dir.path().join("pki/ca.pem")).expect("the CA");
         let tls = client::Tls { ca_pem, ..Default::default() };
         let config = client::Config::tls([self.control.address().to_string()], tls);
         let token = client::Token::new(self.token.clone()).expect("a token");

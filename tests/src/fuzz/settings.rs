@@ -94,9 +94,9 @@ const IMPORT_WORDS: &[&str] = &[
 
 /// Reads the sample configurations in `deploy` for one kind of server.
 fn samples(of: &str) -> Vec<Vec<u8>> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy");
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy");
     let mut texts = Vec::new();
-    for entry in fs::read_dir(folder).expect("the samples") {
+    for entry in fs::read_dir(dir).expect("the samples") {
         let path = entry.expect("a sample").path();
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
         if name.contains(of) && name.ends_with(".toml") {

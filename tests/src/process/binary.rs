@@ -12,8 +12,8 @@ pub fn binary() -> PathBuf {
     }
     let own = std::env::current_exe().expect("the system knows this test's executable");
     // Tests are in `target/PROFILE/deps`, and other programs in `target/PROFILE`.
-    let folder = own.parent().expect("an executable lies in a folder");
-    let profile = if folder.ends_with("deps") { folder.parent().expect("the profile's folder") } else { folder };
+    let dir = own.parent().expect("an executable lies in a folder");
+    let profile = if dir.ends_with("deps") { dir.parent().expect("the profile's folder") } else { dir };
     let binary = profile.join("cinnabar");
     assert!(binary.is_file(), "{} is missing: build it with `cargo build -p cinnabar`, then run the test again", binary.display());
     binary

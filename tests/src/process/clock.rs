@@ -21,10 +21,10 @@ pub struct WallClock {
 }
 
 impl WallClock {
-    /// Makes a clock that is right. Its setting is in the file `NAME.clock` in `folder`. This needs a C compiler.
-    pub fn new(folder: &Path, name: &str) -> Self {
-        let library = preload::library(folder, "clock", SOURCE);
-        let path = folder.join(format!("{name}.clock"));
+    /// Makes a clock that is right. Its setting is in the file `NAME.clock` in `dir`. This needs a C compiler.
+    pub fn new(dir: &Path, name: &str) -> Self {
+        let library = preload::library(dir, "clock", SOURCE);
+        let path = dir.join(format!("{name}.clock"));
         fs::write(&path, 0_i64.to_ne_bytes()).expect("the clock can be written");
         let ahead = OpenOptions::new().write(true).open(&path).expect("the clock can be set");
         Self { library, path, ahead }
@@ -55,8 +55,8 @@ mod tests {
 
     #[test]
     fn clock_that_is_set_is_what_a_process_sees() {
-        let folder = tempfile::TempDir::new().unwrap();
-        let clock = WallClock::new(folder.path(), "date");
+        let dir = tempfile::TempDir::new().unwrap();
+        let clock = WallClock::new(dir.path(), "date");
         let now = seen(&clock);
         clock.set_ahead(3600);
         assert!((now + 3600..now + 3660).contains(&seen(&clock)));

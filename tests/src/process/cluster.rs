@@ -1,5 +1,5 @@
 //! A cluster of one control node and some edges, each a process of its own. `cinnabar dev --prepare` writes its keys, certificates and
-//! configurations into a temporary folder, where a test can change them.
+//! configurations into a temporary directory, where a test can change them.
 
 use std::{
     fs,
@@ -14,25 +14,25 @@ use tempfile::TempDir;
 use super::{Cli, Operator, Ports, Reader, Server, clients::CONTEXT, server::command};
 use crate::canary::Canary;
 
-/// The folder and the processes of a cluster. When dropped, it searches for the [`Canary`], kills the processes and removes the folder.
+/// The directory and the processes of a cluster. When dropped, it searches for the [`Canary`], kills the processes and removes the directory.
 pub struct Cluster {
     canary: Canary,
     control: Option<Server>,
     edges: Vec<Option<Server>>,
     account: String,
     ports: Ports,
-    // Fields are dropped in this order. The folder is last, because all processes must have ended before it is removed.
-    folder: TempDir,
+    // Fields are dropped in this order. The directory is last, because all processes must have ended before it is removed.
+    dir: TempDir,
 }
 
 impl Cluster {
     /// Writes the keys, certificates and configurations of a control node and `edges` edges, but starts nothing.
     pub fn prepare(edges: usize) -> Self {
-        let folder = TempDir::with_prefix("cinnabar-").expect("a temporary folder");
+        let dir = TempDir::with_prefix("cinnabar-").expect("a temporary folder");
         for name in ["logs", "cli"] {
-            fs::create_dir(folder.path().join(name)).expect("a folder");
+            fs::create_dir(dir.path().join(name)).expect("a folder");
         }
-        let data = folder.path().join("data");
+        let data = dir.path().join("data");
         let (data_text, count) = (data.display().to_string(), edges.max(1).to_string());
         let prepared = command(&["dev", "--prepare", "--data", &data_text, "--edges", &count], &[]).output().expect("the binary starts");
         assert!(prepared.status.success(), "{}", String::from_utf8_lossy(&prepared.stderr));
@@ -43,7 +43,7 @@ impl Cluster {
             edges: (0..edges).map(|_| None).collect(),
             account,
             ports: Ports::default(),
-            folder,
+            dir,
         };
         cluster.move_ports();
         cluster
@@ -79,22 +79,22 @@ impl Cluster {
         &self.canary
     }
 
-    /// The folder with everything that the servers keep: data, keys, certificates, configurations and sockets.
+    /// The directory with everything that the servers keep: data, keys, certificates, configurations and sockets.
     pub fn data(&self) -> PathBuf {
-        self.folder.path().join("data")
+        self.dir.path().join("data")
     }
 
-    /// The folder with everything that the servers have printed.
+    /// The directory with everything that the servers have printed.
     pub fn logs(&self) -> PathBuf {
-        self.folder.path().join("logs")
+        self.dir.path().join("logs")
     }
 
-    /// The folder in which the command line keeps its context file.
-    pub fn cli_folder(&self) -> PathBuf {
-        self.folder.path().join("cli")
+    /// The directory in which the command line keeps its context file.
+    pub fn cli_dir(&self) -> PathBuf {
+        self.dir.path().join("cli")
     }
 
-    /// The data folder of an edge. Edges are numbered from 1.
+    /// The data directory of an edge. Edges are numbered from 1.
     pub fn edge_data(&self, number: usize) -> PathBuf {
         self.edge_config(number).node.data_dir
     }
@@ -234,7 +234,7 @@ impl Cluster {
 
     /// Returns the command line with a context of the first operator. The control node must have been started once.
     pub async fn cli(&self) -> Cli {
-        let cli = Cli::new(&self.cli_folder(), &self.cli_folder().join("contexts.toml"));
+        let cli = Cli::new(&self.cli_dir(), &self.cli_dir().join("contexts.toml"));
         self.add_context(&cli).await;
         cli
     }
@@ -253,7 +253,7 @@ impl Drop for Cluster {
         // control node that has run, the canary was never written.
         if !std::thread::panicking() && self.canary.is_written() {
             let nodes: Vec<_> = self.control.take().into_iter().chain(self.edges.drain(..).flatten()).collect();
-            self.canary.ends(nodes, self.folder.path());
+            self.canary.ends(nodes, self.dir.path());
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::canary::hear;
 
 /// Runs `cinnabar` with a context file of its own.
 pub struct Cli {
-    folder: PathBuf,
+    dir: PathBuf,
     config: PathBuf,
     pub(super) program: Option<PathBuf>,
     shown: bool,
@@ -40,9 +40,9 @@ impl Run {
 }
 
 impl Cli {
-    /// Prepares commands that use `config` as their context file. While they run, their output is kept in files below `folder`.
-    pub fn new(folder: &Path, config: &Path) -> Self {
-        Self { folder: folder.to_owned(), config: config.to_owned(), program: None, shown: false, environment: Vec::new() }
+    /// Prepares commands that use `config` as their context file. While they run, their output is kept in files below `dir`.
+    pub fn new(dir: &Path, config: &Path) -> Self {
+        Self { dir: dir.to_owned(), config: config.to_owned(), program: None, shown: false, environment: Vec::new() }
     }
 
     /// Replaces the additional environment variables of later commands.
@@ -94,20 +94,20 @@ impl Cli {
         let what = format!("cinnabar {}", arguments.join(" "));
         let program = self.program.clone().unwrap_or_else(super::binary).display().to_string();
         let mut command = bare(&[&[program.as_str()], arguments].concat(), &environment);
-        run(&mut command, &what, stdin, &self.folder).await
+        run(&mut command, &what, stdin, &self.dir).await
     }
 }
 
 /// Runs a program with `stdin` as its input, and waits until it ends. Messages call it `what`.
 ///
-/// Its output goes to files below `folder` first. It is then kept in memory, so that the canary is searched for in it when the test ends.
-pub async fn run(program: &mut Command, what: &str, stdin: &[u8], folder: &Path) -> Run {
-    run_within(PATIENCE, program, what, stdin, folder).await
+/// Its output goes to files below `dir` first. It is then kept in memory, so that the canary is searched for in it when the test ends.
+pub async fn run(program: &mut Command, what: &str, stdin: &[u8], dir: &Path) -> Run {
+    run_within(PATIENCE, program, what, stdin, dir).await
 }
 
 /// Like [`run`], for a program that may take longer.
-pub async fn run_within(patience: Duration, program: &mut Command, what: &str, stdin: &[u8], folder: &Path) -> Run {
-    let outputs = tempfile::tempdir_in(folder).expect("a folder for the output");
+pub async fn run_within(patience: Duration, program: &mut Command, what: &str, stdin: &[u8], dir: &Path) -> Run {
+    let outputs = tempfile::tempdir_in(dir).expect("a folder for the output");
     let path = |name: &str| outputs.path().join(name);
     let output = |name: &str| File::create(path(name)).expect("a file for the output");
     program.stdin(Stdio::piped()).stdout(output("stdout")).stderr(output("stderr"));

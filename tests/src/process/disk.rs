@@ -1,4 +1,4 @@
-//! A small disk for the data folder of one node. A test can fill it, or break it.
+//! A small disk for the data directory of one node. A test can fill it, or break it.
 //!
 //! It is a file system that only this node sees, because it is mounted over the directory in a mount namespace.
 
@@ -24,18 +24,18 @@ chmod 700 "$1.disk""#;
 #[derive(Debug)]
 pub(super) struct SmallDisk {
     namespace: Namespace,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl SmallDisk {
-    /// Mounts a disk of `bytes` bytes over a folder, and copies the folder's content to it. A `fragile` disk can [break](Self::breaks), but
+    /// Mounts a disk of `bytes` bytes over a directory, and copies the directory's content to it. A `fragile` disk can [break](Self::breaks), but
     /// needs a loop device.
-    pub(super) fn below(folder: &Path, bytes: u64, fragile: bool) -> Self {
+    pub(super) fn below(dir: &Path, bytes: u64, fragile: bool) -> Self {
         let mount = if fragile { IN_A_FILE } else { IN_MEMORY };
         let script = format!("mkdir \"$1.disk\"\n{mount}\ncp -a \"$1/.\" \"$1.disk\"\nmount --move \"$1.disk\" \"$1\"\nrmdir \"$1.disk\"");
         let namespace =
-            Namespace::with_mounts(&script, &[&folder.display().to_string(), &bytes.to_string()]).expect("the disk can be mounted");
-        Self { namespace, folder: folder.to_owned() }
+            Namespace::with_mounts(&script, &[&dir.display().to_string(), &bytes.to_string()]).expect("the disk can be mounted");
+        Self { namespace, dir: dir.to_owned() }
     }
 
     /// Returns the words that must stand before a node's command, so that the node finds this disk.
@@ -43,14 +43,14 @@ impl SmallDisk {
         self.namespace.enter_command()
     }
 
-    /// Returns the path under which other processes find the folder on this disk.
-    pub(super) fn folder(&self) -> PathBuf {
-        let within = self.folder.strip_prefix("/").expect("a whole path");
+    /// Returns the path under which other processes find the directory on this disk.
+    pub(super) fn dir(&self) -> PathBuf {
+        let within = self.dir.strip_prefix("/").expect("a whole path");
         Path::new("/proc").join(self.namespace.pid().to_string()).join("root").join(within)
     }
 
     fn ballast(&self) -> PathBuf {
-        self.folder().join("ballast")
+        self.dir().join("ballast")
     }
 
     /// Takes all the space that is left.
@@ -74,6 +74,6 @@ impl SmallDisk {
 
     /// Makes the disk read-only, even for files that are open. A kernel does the same when a disk fails.
     pub(super) fn breaks(&self) {
-        self.namespace.run(&["mount", "-o", "remount,abort", &self.folder.display().to_string()]).expect("the disk can be remounted");
+        self.namespace.run(&["mount", "-o", "remount,abort", &self.dir.display().to_string()]).expect("the disk can be remounted");
     }
 }

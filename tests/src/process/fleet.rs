@@ -62,13 +62,13 @@ struct Node {
     dashboard: Option<SocketAddr>,
     server: Option<Server>,
     frozen: bool,
-    /// Set if the data folder lies on a small disk that only this node sees.
+    /// Set if the data directory lies on a small disk that only this node sees.
     disk: Option<SmallDisk>,
     /// An edge has these from its first start on, with [`Extra::held_sockets`].
     sockets: Option<[OwnedFd; 2]>,
 }
 
-/// A cluster and its folder. When it is dropped, it searches for the [`Canary`], kills the nodes and removes the folder.
+/// A cluster and its directory. When it is dropped, it searches for the [`Canary`], kills the nodes and removes the directory.
 pub struct Fleet {
     canary: Canary,
     nodes: BTreeMap<String, Node>,
@@ -84,8 +84,8 @@ pub struct Fleet {
     environment: Vec<(String, String)>,
     /// Undoes writes that were not synced. It is none if the disks are [`Disks::Plain`].
     power: Option<Power>,
-    // Fields are dropped in this order. The folder is last, because all processes must have ended before it is removed.
-    folder: TempDir,
+    // Fields are dropped in this order. The directory is last, because all processes must have ended before it is removed.
+    dir: TempDir,
 }
 
 /// Settings for a cluster that is to differ from the usual one.
@@ -163,7 +163,7 @@ impl Fleet {
 
     /// Writes the addresses of all control nodes into the operator's context. `cinnabar cluster status` does the same.
     fn tell_members(&self) {
-        let file = self.folder.path().join("cli/contexts.toml");
+        let file = self.dir.path().join("cli/contexts.toml");
         let mut contexts = cli::Contexts::load(&file).expect("the context");
         contexts.contexts.values_mut().for_each(|context| context.members = self.endpoints());
         contexts.save(&file).expect("the context can be written");
@@ -172,17 +172,17 @@ impl Fleet {
     /// Founds a cluster of one voter, and waits until it is ready. It holds nothing but the [`Canary`]. All servers get the variables in
     /// `environment`. With `shown`, operator commands and their results are printed.
     pub async fn founded(extra: Extra, environment: &[(&str, &str)], shown: bool) -> Self {
-        let folder = TempDir::with_prefix("cinnabar-").expect("a temporary folder");
+        let dir = TempDir::with_prefix("cinnabar-").expect("a temporary folder");
         for name in ["logs", "cli"] {
-            fs::create_dir(folder.path().join(name)).expect("a folder");
+            fs::create_dir(dir.path().join(name)).expect("a folder");
         }
-        let contexts = folder.path().join("cli/contexts.toml");
-        let cli = Cli::new(&folder.path().join("cli"), &contexts).shown(shown).with_program(extra.release.clone());
-        let power = matches!(extra.disks, Disks::Forgetful | Disks::Lying).then(|| Power::new(folder.path(), extra.disks == Disks::Lying));
+        let contexts = dir.path().join("cli/contexts.toml");
+        let cli = Cli::new(&dir.path().join("cli"), &contexts).shown(shown).with_program(extra.release.clone());
+        let power = matches!(extra.disks, Disks::Forgetful | Disks::Lying).then(|| Power::new(dir.path(), extra.disks == Disks::Lying));
         let environment = environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
         let environment = environment.chain(power.iter().flat_map(Power::environment)).collect();
         let (nodes, net, wires, ports) = (BTreeMap::new(), Net::default(), Wires::default(), Ports::default());
-        let mut fleet = Self { canary: Canary::random(), nodes, net, wires, cli, ports, extra, environment, power, folder };
+        let mut fleet = Self { canary: Canary::random(), nodes, net, wires, cli, ports, extra, environment, power, dir };
         let first = "control-1";
         fleet.place(first, Role::Control).await;
         fleet.configure(first, None);
@@ -201,26 +201,26 @@ impl Fleet {
         &self.canary
     }
 
-    /// The folder with the data, configurations, sockets and logs of the whole cluster.
-    pub fn folder(&self) -> &Path {
-        self.folder.path()
+    /// The directory with the data, configurations, sockets and logs of the whole cluster.
+    pub fn dir(&self) -> &Path {
+        self.dir.path()
     }
 
     pub fn recovery_key(&self) -> PathBuf {
-        self.folder.path().join("cli/recovery.key")
+        self.dir.path().join("cli/recovery.key")
     }
 
-    /// The folder with everything that the servers have printed.
+    /// The directory with everything that the servers have printed.
     pub fn logs(&self) -> PathBuf {
-        self.folder.path().join("logs")
+        self.dir.path().join("logs")
     }
 
     pub fn data(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     pub fn config(&self, name: &str) -> PathBuf {
-        self.folder.path().join(format!("{name}.toml"))
+        self.dir.path().join(format!("{name}.toml"))
     }
 
     fn config_text(&self, name: &str) -> String {
@@ -266,7 +266,7 @@ impl Fleet {
     }
 
     fn describe_node<'a>(&'a self, name: &'a str, join: Option<(&'a Path, &'a [SocketAddr])>) -> NodeConfig<'a> {
-        NodeConfig { directory: self.folder(), name, grpc: self.nodes[name].grpc, health: self.nodes[name].health, join }
+        NodeConfig { directory: self.dir(), name, grpc: self.nodes[name].grpc, health: self.nodes[name].health, join }
     }
 
     fn list_controls_except(&self, name: &str) -> Vec<SocketAddr> {
@@ -274,12 +274,12 @@ impl Fleet {
     }
 
     pub fn socket(&self, name: &str) -> PathBuf {
-        self.folder.path().join(format!("{name}.sock"))
+        self.dir.path().join(format!("{name}.sock"))
     }
 
     /// Creates a join token for a new node, and returns the file that holds it.
     pub async fn token(&self, name: &str, role: Role) -> PathBuf {
-        let file = self.folder.path().join(format!("{name}.token"));
+        let file = self.dir.path().join(format!("{name}.token"));
         if self.cli.is_shown() {
             self.cli.ok(&["node", "token", "create", role.word(), "--name", name, "--out", &file.display().to_string()]).await;
             return file;
@@ -313,7 +313,7 @@ impl Fleet {
     /// Adds a new edge that holds these key domains, given between commas, and waits until it is ready.
     pub async fn add_edge_for_domains(&mut self, name: &str, domains: &str) {
         self.place(name, Role::Edge).await;
-        let token = self.folder.path().join(format!("{name}.token"));
+        let token = self.dir.path().join(format!("{name}.token"));
         self.cli.ok(&["node", "token", "create", "edge", "--name", name, "--domain", domains, "--out", &token.display().to_string()]).await;
         self.configure(name, Some(&token));
         self.start_node(name).await;
@@ -366,7 +366,7 @@ impl Fleet {
         }
         let log = self.logs().join(format!("{name}.log"));
         let (file, node) = (self.config_text(name), &self.nodes[name]);
-        let as_caller = (node.relay != node.grpc).then(|| self.net.environment(self.folder(), name));
+        let as_caller = (node.relay != node.grpc).then(|| self.net.environment(self.dir(), name));
         let environment =
             preload::merge(self.environment.iter().cloned().chain(as_caller.into_iter().flatten()).chain(self.list_sync_variables(name)));
         let environment: Vec<_> = environment.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
@@ -527,7 +527,7 @@ impl Fleet {
 
     /// Returns the certificate of the authority, which a client must trust, and the first operator's token.
     pub fn credentials(&self) -> (String, String) {
-        let contexts = cli::Contexts::load(&self.folder.path().join("cli/contexts.toml")).expect("the context");
+        let contexts = cli::Contexts::load(&self.dir.path().join("cli/contexts.toml")).expect("the context");
         let context = &contexts.contexts[CONTEXT];
         (context.ca.clone(), context.token.clone())
     }
@@ -584,8 +584,8 @@ impl Drop for Fleet {
         // A test that has failed already has its own reason, and shows what its servers printed. So nothing is searched then.
         if !std::thread::panicking() {
             let nodes: Vec<_> = self.nodes.values_mut().filter_map(|node| node.server.take()).collect();
-            self.canary.ends(nodes, self.folder.path());
-            self.nodes.values().filter_map(|node| node.disk.as_ref()).for_each(|disk| self.canary.ends([], &disk.folder()));
+            self.canary.ends(nodes, self.dir.path());
+            self.nodes.values().filter_map(|node| node.disk.as_ref()).for_each(|disk| self.canary.ends([], &disk.dir()));
         }
     }
 }

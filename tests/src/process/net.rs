@@ -104,9 +104,9 @@ impl Net {
         *callers.entry(name.to_owned()).or_insert(next.into())
     }
 
-    /// Returns the environment variables that make a process known here as `name`. They load a library, which is built in `folder`.
-    pub(super) fn environment(&self, folder: &Path, name: &str) -> [(String, String); 2] {
-        let library = preload::library(folder, "net", SOURCE).display().to_string();
+    /// Returns the environment variables that make a process known here as `name`. They load a library, which is built in `dir`.
+    pub(super) fn environment(&self, dir: &Path, name: &str) -> [(String, String); 2] {
+        let library = preload::library(dir, "net", SOURCE).display().to_string();
         [("LD_PRELOAD".to_owned(), library), ("TEST_CALLER".to_owned(), self.assign_address(name).to_string())]
     }
 

@@ -2,11 +2,11 @@
 //!
 //! `kill -9` cannot show this, because the page cache outlives the process, with all that was written. So a small library (`power.c`) is
 //! loaded into each process. It notes how to undo each change, and what was synced. When all processes are dead, [`Power::cut`] reads the
-//! notes backwards, and undoes everything that is not durable: bytes, lengths, and names of files and folders.
+//! notes backwards, and undoes everything that is not durable: bytes, lengths, and names of files and directories.
 //!
 //! **Invariants**
 //! 1. A cut keeps what a sync covered, and nothing else. A real disk may keep more, in any order. The simulation covers that.
-//! 2. A sync of a file makes its content durable, and a sync of a folder makes the names in it durable. Neither replaces the other.
+//! 2. A sync of a file makes its content durable, and a sync of a directory makes the names in it durable. Neither replaces the other.
 
 use std::{
     collections::BTreeMap,
@@ -35,7 +35,7 @@ pub struct Power {
 pub struct Lost {
     /// Changes to the bytes and lengths of files.
     pub writes: usize,
-    /// Changes to names in folders.
+    /// Changes to names in directories.
     pub names: usize,
 }
 
@@ -51,7 +51,7 @@ struct Note {
 }
 
 impl Power {
-    /// Prepares the disks below a folder, which needs a C compiler. With `lies`, they only pretend to sync.
+    /// Prepares the disks below a directory, which needs a C compiler. With `lies`, they only pretend to sync.
     pub fn new(below: &Path, lies: bool) -> Self {
         let notes = below.join("power");
         fs::create_dir(&notes).expect("a folder for the notes");
@@ -119,9 +119,9 @@ impl Power {
     }
 
     fn restore_name(&self, note: &Note) {
-        // If a test has removed the whole disk, this folder is gone too.
-        let Some(folder) = folder_of(&self.below, note.inode) else { return };
-        let path = folder.join(std::str::from_utf8(&note.bytes).expect("names are text"));
+        // If a test has removed the whole disk, this directory is gone too.
+        let Some(dir) = dir_of(&self.below, note.inode) else { return };
+        let path = dir.join(std::str::from_utf8(&note.bytes).expect("names are text"));
         let now = fs::symlink_metadata(&path).ok();
         if now.as_ref().map_or(0, MetadataExt::ino) == note.at {
             return;
@@ -140,13 +140,13 @@ impl Power {
     }
 }
 
-/// Finds the folder with this inode, at or below `within`.
-fn folder_of(within: &Path, inode: u64) -> Option<PathBuf> {
+/// Finds the directory with this inode, at or below `within`.
+fn dir_of(within: &Path, inode: u64) -> Option<PathBuf> {
     if fs::metadata(within).ok()?.ino() == inode {
         return Some(within.to_owned());
     }
     let entries = fs::read_dir(within).ok()?.flatten();
-    entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).find_map(|entry| folder_of(&entry.path(), inode))
+    entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir())).find_map(|entry| dir_of(&entry.path(), inode))
 }
 
 #[cfg(test)]
@@ -169,16 +169,16 @@ def sync(name):
     os.close(file)
 "#;
 
-    fn run(power: &Power, folder: &Path, program: &str) {
+    fn run(power: &Power, dir: &Path, program: &str) {
         let run =
-            Command::new("python3").args(["-c", &format!("{WORDS}{program}")]).arg(folder).envs(power.environment()).output().unwrap();
+            Command::new("python3").args(["-c", &format!("{WORDS}{program}")]).arg(dir).envs(power.environment()).output().unwrap();
         assert!(run.status.success(), "{}", String::from_utf8_lossy(&run.stderr));
     }
 
-    /// Returns the content of each file below a folder.
-    fn content(folder: &Path) -> BTreeMap<String, String> {
+    /// Returns the content of each file below a directory.
+    fn content(dir: &Path) -> BTreeMap<String, String> {
         let mut found = BTreeMap::new();
-        for entry in fs::read_dir(folder).unwrap().flatten() {
+        for entry in fs::read_dir(dir).unwrap().flatten() {
             let name = entry.file_name().into_string().unwrap();
             match entry.file_type().unwrap().is_dir() {
                 true => found.extend(content(&entry.path()).into_iter().map(|(file, text)| (format!("{name}/{file}"), text))),
@@ -189,15 +189,15 @@ def sync(name):
     }
 
     fn ground(lies: bool) -> (tempfile::TempDir, Power, PathBuf) {
-        let folder = tempfile::TempDir::new().unwrap();
-        let (power, data) = (Power::new(folder.path(), lies), folder.path().join("data"));
+        let dir = tempfile::TempDir::new().unwrap();
+        let (power, data) = (Power::new(dir.path(), lies), dir.path().join("data"));
         fs::create_dir(&data).unwrap();
         for name in ["a", "b", "c", "d"] {
             fs::write(data.join(name), format!("{name} before")).unwrap();
         }
         fs::create_dir(data.join("old")).unwrap();
         fs::write(data.join("old/file"), "old before").unwrap();
-        (folder, power, data)
+        (dir, power, data)
     }
 
     /// All kinds of changes to files and names.
@@ -218,7 +218,7 @@ os.rename('folder', 'old')
 
     #[test]
     fn power_cut_takes_back_all_that_was_not_synced() {
-        let (_folder, power, data) = ground(false);
+        let (_dir, power, data) = ground(false);
         let before = content(&data);
         run(&power, &data, CHANGES);
         assert_ne!(content(&data), before);
@@ -230,7 +230,7 @@ os.rename('folder', 'old')
 
     #[test]
     fn power_cut_leaves_what_was_synced_by_whichever_process() {
-        let (_folder, power, data) = ground(false);
+        let (_dir, power, data) = ground(false);
         run(&power, &data, CHANGES);
         let after = content(&data);
         run(&power, &data, "for name in ['a', 'new', 'old/file', 'old', '.']: sync(name)");
@@ -240,8 +240,8 @@ os.rename('folder', 'old')
     }
 
     #[test]
-    fn power_cut_keeps_names_by_the_folder_and_bytes_by_the_file() {
-        let (_folder, power, data) = ground(false);
+    fn power_cut_keeps_names_by_the_directory_and_bytes_by_the_file() {
+        let (_dir, power, data) = ground(false);
         run(&power, &data, "write('bytes', 'bytes'); sync('bytes'); write('a', 'A')");
         power.cut();
         assert!(!data.join("bytes").exists() && fs::read_to_string(data.join("a")).unwrap() == "a before");
@@ -253,7 +253,7 @@ os.rename('folder', 'old')
     #[test]
     fn power_cut_puts_a_removed_socket_back_and_no_file_in_its_place() {
         use std::os::unix::{fs::FileTypeExt, net::UnixListener};
-        let (_folder, power, data) = ground(false);
+        let (_dir, power, data) = ground(false);
         drop(UnixListener::bind(data.join("socket")).unwrap());
         run(&power, &data, "os.unlink('socket'); write('new', 'may get the inode of the socket')");
         power.cut();
@@ -262,7 +262,7 @@ os.rename('folder', 'old')
 
     #[test]
     fn disk_that_lies_loses_what_it_said_to_have_synced() {
-        let (_folder, power, data) = ground(true);
+        let (_dir, power, data) = ground(true);
         let before = content(&data);
         run(&power, &data, "write('a', 'synced'); sync('a'); write('new', 'new'); sync('new'); sync('.')");
         power.cut();

@@ -24,22 +24,22 @@ impl Runner {
     /// Starts the process, and waits until all deployed workers run. Its configuration has the lines in `more` in the table `[workerd]`.
     pub async fn start(fleet: &Fleet, edge: &str, workerd: &Path, more: &str) -> Self {
         let name = format!("workers-{edge}");
-        Self::start_at(&fleet.socket(edge), fleet.folder(), &fleet.logs().join(format!("{name}.log")), &name, workerd, more).await
+        Self::start_at(&fleet.socket(edge), fleet.dir(), &fleet.logs().join(format!("{name}.log")), &name, workerd, more).await
     }
 
-    /// Like [`start`](Self::start), beside whatever answers at `socket`. Its files lie in `folder`.
-    pub async fn start_at(socket: &Path, folder: &Path, log: &Path, name: &str, workerd: &Path, more: &str) -> Self {
+    /// Like [`start`](Self::start), beside whatever answers at `socket`. Its files lie in `dir`.
+    pub async fn start_at(socket: &Path, dir: &Path, log: &Path, name: &str, workerd: &Path, more: &str) -> Self {
         let mut ports = Ports::default();
         let (http, health) = (ports.claim().expect("a free port"), ports.claim().expect("a free port"));
-        let file = folder.join(format!("{name}.toml"));
+        let file = dir.join(format!("{name}.toml"));
         let text = format!(
             "[edge]\nsocket = {:?}\n[listen]\nhttp = \"{http}\"\nhealth = \"{health}\"\n[workerd]\nprogram = {:?}\n{more}",
             socket.display().to_string(),
             workerd.display().to_string()
         );
         fs::write(&file, text).expect("the configuration can be written");
-        // The process keeps its sockets in the test's folder, so that nothing is left behind when it is killed.
-        let (file, place) = (file.display().to_string(), folder.display().to_string());
+        // The process keeps its sockets in the test's directory, so that nothing is left behind when it is killed.
+        let (file, place) = (file.display().to_string(), dir.display().to_string());
         let environment = [("RUNTIME_DIRECTORY", place.as_str())];
         let mut server = Server::start(name, &["worker", "run", "--config", &file], &environment, log, Some(health));
         server.becomes_ready().await;

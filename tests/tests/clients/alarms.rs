@@ -119,9 +119,9 @@ fn each_alarm_is_quiet_before_its_first_event_and_fires_after_it() {
     let tests = EVENTS.iter().flat_map(|(alarm, series, event, minutes)| {
         list_samples(*event).into_iter().map(|samples| make_test(alarm, series, &samples, *minutes))
     });
-    let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("alarms.yml");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("alarms.yml");
     fs::write(&file, json!({"rule_files": [rules], "evaluation_interval": "1m", "tests": tests.collect::<Vec<_>>()}).to_string()).unwrap();
-    let run = Command::new(promtool()).args(["test", "rules"]).arg(file).env("TMPDIR", folder.path()).output().unwrap();
+    let run = Command::new(promtool()).args(["test", "rules"]).arg(file).env("TMPDIR", dir.path()).output().unwrap();
     assert!(run.status.success(), "{}{}", String::from_utf8_lossy(&run.stdout), String::from_utf8_lossy(&run.stderr));
 }

@@ -50,7 +50,7 @@ impl Scene {
         fleet.cli.ok(&["bind", "gateway/main", "--store", "default"]).await;
         let token = create_application(fleet, "container/shop").await;
 
-        let (file, socket) = (fleet.folder().join("gateway.toml"), fleet.socket("edge-1"));
+        let (file, socket) = (fleet.dir().join("gateway.toml"), fleet.socket("edge-1"));
         fs::write(&file, config).unwrap();
         let arguments = ["gateway", "run", "--config", file.to_str().unwrap(), "--edge", socket.to_str().unwrap()];
         let gateway = Server::start("gateway", &arguments, &[], &fleet.logs().join("gateway.log"), Some(health));
@@ -110,7 +110,7 @@ fn check_report(report: &str) {
 async fn heavy_libraries_get_answers_and_streams_print_the_gateways_errors_and_notice_a_cut() {
     let scene = Scene::new().await;
     let fleet = &scene.ground.fleet;
-    let user = Programs::new(&fleet.folder().join("application"), "").without("SSL_CERT_FILE").with(&[
+    let user = Programs::new(&fleet.dir().join("application"), "").without("SSL_CERT_FILE").with(&[
         ("OPENAI_BASE_URL", &format!("{}/openai", scene.base)),
         ("OPENAI_API_KEY", &scene.token),
         ("ANTHROPIC_BASE_URL", &format!("{}/anthropic", scene.base)),

@@ -21,7 +21,7 @@ use crate::first_minutes::Dev;
 /// A bash session that exits on the first failed command. Dropping it kills the shell and its background jobs.
 pub(super) struct Shell {
     child: Child,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl Shell {
@@ -29,12 +29,12 @@ impl Shell {
         let errors = File::create(user.home().join("stderr")).unwrap();
         let mut command = user.command(Path::new("bash"));
         let child = command.arg("-eu").stdin(Stdio::piped()).stdout(Stdio::null()).stderr(errors).process_group(0).spawn().unwrap();
-        Self { child, folder: user.home().to_owned() }
+        Self { child, dir: user.home().to_owned() }
     }
 
     /// Runs commands, and returns their standard output.
     pub(super) async fn run(&mut self, commands: &str) -> String {
-        let [output, done, errors] = ["stdout", "done", "stderr"].map(|name| self.folder.join(name));
+        let [output, done, errors] = ["stdout", "done", "stderr"].map(|name| self.dir.join(name));
         writeln!(self.child.stdin.as_ref().unwrap(), "{{\n{commands}\n}} >{output:?} </dev/null\n: >{done:?}").unwrap();
         // Importing the library takes seconds of processor time, which the other tests compete for.
         until_within(4 * PATIENCE, commands, async || {
@@ -57,13 +57,13 @@ impl Drop for Shell {
 }
 
 /// Lays out the files of a checkout that the page uses.
-fn create_checkout(folder: &Path, dev: &Dev) {
+fn create_checkout(dir: &Path, dev: &Dev) {
     for name in ["scripts", "tests/gateway", ".cinnabar"] {
-        fs::create_dir_all(folder.join(name)).unwrap();
+        fs::create_dir_all(dir.join(name)).unwrap();
     }
-    symlink(binary(), folder.join("scripts/cinnabar")).unwrap();
-    symlink(dev.path("data"), folder.join(".cinnabar/dev")).unwrap();
-    fs::write(folder.join("tests/gateway/provider.py"), PROVIDER).unwrap();
+    symlink(binary(), dir.join("scripts/cinnabar")).unwrap();
+    symlink(dev.path("data"), dir.join(".cinnabar/dev")).unwrap();
+    fs::write(dir.join("tests/gateway/provider.py"), PROVIDER).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -50,12 +50,12 @@ impl Ground {
         format!("https://{}/client/v4", self.fleet.address(node))
     }
 
-    /// A user of wrangler with a token, and perhaps an account. The user's folder is searched for the canary too.
+    /// A user of wrangler with a token, and perhaps an account. The user's directory is searched for the canary too.
     pub(crate) fn user(&self, name: &str, token: &str, account: Option<&str>) -> Programs {
         let (ca, _) = self.fleet.credentials();
         // Any node takes any request, so this does not look for the leader.
         let node = self.fleet.names(Role::Control).pop().unwrap();
-        let programs = Programs::new(&self.fleet.folder().join(format!("user-{name}")), &ca);
+        let programs = Programs::new(&self.fleet.dir().join(format!("user-{name}")), &ca);
         let programs = programs.with(&[("CLOUDFLARE_API_BASE_URL", &self.base(&node)), ("CLOUDFLARE_API_TOKEN", token)]);
         match account {
             Some(account) => programs.with(&[("CLOUDFLARE_ACCOUNT_ID", account)]),

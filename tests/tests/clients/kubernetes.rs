@@ -26,9 +26,9 @@ print(json.dumps(files))
 
 #[tokio::test(flavor = "multi_thread")]
 async fn manifests_for_kubernetes_are_valid_and_so_are_the_configurations_in_them() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let manifests = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/kubernetes");
-    let run = Programs::new(folder.path(), "").with(&[("MANIFESTS", manifests)]).python("kubernetes", CHECK).await;
+    let run = Programs::new(dir.path(), "").with(&[("MANIFESTS", manifests)]).python("kubernetes", CHECK).await;
     assert_eq!(run.code, 0, "{}", run.stderr);
     let files: BTreeMap<String, String> = serde_json::from_str(&run.stdout).unwrap();
     let text = |name: &str| files[name].replace("@POD@", "cinnabar-control-0").replace("@NODE@", "machine-1");

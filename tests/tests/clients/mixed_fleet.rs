@@ -62,7 +62,7 @@ impl Scene {
             fleet.add_to_tree(&format!("edge-{number}"), Tier::Edge, if number % 2 == 0 { &["relay"] } else { &[] }).await;
         }
         fleet.cli.ok(&["node", "label", "edge-1", "canary=true"]).await;
-        let seen = fleet.folder().join("seen");
+        let seen = fleet.dir().join("seen");
         let mut scene = Self { servers: Vec::new(), runners: Vec::new(), ports: Ports::default(), seen, ground: Ground { fleet } };
         for (name, kind, edges) in services {
             let token = scene.register(name, *kind).await;
@@ -96,7 +96,7 @@ impl Scene {
 
     async fn start_instance(&mut self, name: &str, kind: Kind, edge: &str, token: &str) {
         let fleet = &self.ground.fleet;
-        let [config, file, log] = ["toml", "value", "log"].map(|end| format!("{}/{name}-{edge}.{end}", fleet.folder().display()));
+        let [config, file, log] = ["toml", "value", "log"].map(|end| format!("{}/{name}-{edge}.{end}", fleet.dir().display()));
         let (consumer, socket) = (format!("worker/{name}"), fleet.socket(edge).display().to_string());
         let check = format!("echo {edge} $V >>{}; case $V in good*) ;; *) exit 1;; esac", self.seen.display());
         let service = format!("{check}; exec /bin/sleep 999");

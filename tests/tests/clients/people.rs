@@ -14,7 +14,7 @@ const DASHBOARD: &str = "https://secrets.example";
 async fn person_signs_in_on_the_command_line_and_across_two_dashboards_and_gets_the_roles_of_her_group() {
     let extra = Extra { dashboard: true, dashboard_url: Some(DASHBOARD.to_owned()), direct: true, ..Default::default() };
     let fleet = Fleet::start_with(2, 0, extra).await;
-    let provider = Provider::start(&fleet.folder().join("provider")).await;
+    let provider = Provider::start(&fleet.dir().join("provider")).await;
     fleet.cli.ok(&["issuer", "create", "company", "--url", &provider.url, "--client-id", "cinnabar", "--scope", "groups"]).await;
     fleet.cli.ok(&["role", "grant", "operations", "reporter"]).await;
     fleet.cli.ok(&["issuer", "rule", "create", "company/ops", "--claim", "groups=ops", "--member", "operations"]).await;
@@ -24,7 +24,7 @@ async fn person_signs_in_on_the_command_line_and_across_two_dashboards_and_gets_
 
     let (cinnabar, control) = (binary().display().to_string(), fleet.address("control-2").to_string());
     let variables = [("CINNABAR", cinnabar.as_str()), ("CONTROL", &control), ("PROGRAM", Provider::PROGRAM), ("BROWSER", "./browser")];
-    let person = Provider::prepare_person(&fleet.folder().join("person")).with(&variables);
+    let person = Provider::prepare_person(&fleet.dir().join("person")).with(&variables);
     fs::write(person.home().join("cluster.pem"), fleet.credentials().0).unwrap();
     let shell = async |script: &str| person.shell(&Wrangler::Old.call(), b"", script).await;
     let script = r#"
@@ -135,6 +135,6 @@ async fn confidential_client_signs_in_through_a_proxy_after_a_key_rotation_and_l
         let failed = fleet.cli.expect(5, &["issuer", "create", "other", "--url", &provider.url.replace("localhost", host)]).await.stderr;
         assert!(failed.contains("through the proxy") == is_proxied && !failed.contains("letmein"), "{failed}");
     }
-    let (_, found) = Search::new(&[&Needle::of("the client secret", secret.as_bytes())]).folder(fleet.folder(), &[]);
+    let (_, found) = Search::new(&[&Needle::of("the client secret", secret.as_bytes())]).dir(fleet.dir(), &[]);
     assert!(found.is_empty(), "{}", places(&found));
 }

@@ -25,7 +25,7 @@ async fn edge_joins_by_its_pod_and_programs_beside_it_follow_their_token_files()
     let (fleet, mut ports) = (Fleet::start(1, 0).await, Ports::default());
     let (cli, kubernetes) = (&fleet.cli, Signer::register(&fleet.cli, "kubernetes").await);
     let audiences = cli.ok(&["--format", "json", "issuer", "audiences"]).await.json();
-    let place = |name: &str| fleet.folder().join(name).display().to_string();
+    let place = |name: &str| fleet.dir().join(name).display().to_string();
     let project = |file: &str, purpose: &str, account: &str| {
         let pod = json!({ "namespace": "shop", "node": { "name": "machine-1", "uid": "1" }, "pod": { "name": account, "uid": "2" } });
         let claims = json!({ "sub": format!("system:serviceaccount:shop:{account}"), "kubernetes.io": pod });
@@ -78,10 +78,10 @@ async fn edge_joins_by_its_pod_and_programs_beside_it_follow_their_token_files()
     until_readiness(&gateway, 200).await;
 }
 
-/// Starts an edge with a fresh token of its pod. Edges with the same name and `disk` share their data folder.
+/// Starts an edge with a fresh token of its pod. Edges with the same name and `disk` share their data directory.
 async fn start_edge(fleet: &Fleet, kubernetes: &Signer, ports: &mut Ports, (name, uid): (&str, &str), disk: &str) -> Server {
     let [data, socket, config, token, pin] =
-        ["data", "sock", "toml", "jwt", "pin"].map(|kind| fleet.folder().join(format!("{name}-{disk}.{kind}")));
+        ["data", "sock", "toml", "jwt", "pin"].map(|kind| fleet.dir().join(format!("{name}-{disk}.{kind}")));
     let audiences = fleet.cli.ok(&["--format", "json", "issuer", "audiences"]).await.json();
     let claims = json!({ "sub": "system:serviceaccount:shop:edge", "kubernetes.io": { "node": { "name": name, "uid": uid } } });
     runtime::write_secret_file(&token, kubernetes.sign(&text(&audiences, "admission"), &claims).as_bytes()).unwrap();
@@ -113,7 +113,7 @@ async fn edge_of_a_pod_joins_again_from_its_old_disk_unless_its_machine_is_barre
     until_readiness(&edge, 200).await;
     edge.kill();
     fleet.cli.ok(&["node", "remove", "machine", "--yes"]).await;
-    let certificate = PeerCertificate::read_pem(&fleet.folder().join("machine-kept.data/identity/node.pem")).unwrap();
+    let certificate = PeerCertificate::read_pem(&fleet.dir().join("machine-kept.data/identity/node.pem")).unwrap();
     until("the certificate to expire", async || {
         certificate.is_expired(RealClock::new().wall()).then_some(()).ok_or_else(|| "it is valid".to_owned())
     })
@@ -144,7 +144,7 @@ async fn restore_bars_the_machine_of_a_revoked_edge_and_not_that_of_a_removed_on
     let (mut fleet, mut ports) = (Fleet::start(1, 0).await, Ports::default());
     let kubernetes = Signer::register(&fleet.cli, "kubernetes").await;
     fleet.cli.ok(&["issuer", "rule", "create", "kubernetes/edges", "--service-account", "shop/edge", "--edge"]).await;
-    let folder = fleet.folder().to_owned();
+    let dir = fleet.dir().to_owned();
     let mut start_edge =
         async |fleet: &Fleet, machine: &str, disk: &str| start_edge(fleet, &kubernetes, &mut ports, (machine, machine), disk).await;
     for machine in ["removed", "revoked"] {
@@ -152,7 +152,7 @@ async fn restore_bars_the_machine_of_a_revoked_edge_and_not_that_of_a_removed_on
     }
 
     let [archive, export, config, recovery] =
-        [folder.join("saved.cbsnap"), folder.join("audit.jsonl"), fleet.config("control-1"), fleet.recovery_key()]
+        [dir.join("saved.cbsnap"), dir.join("audit.jsonl"), fleet.config("control-1"), fleet.recovery_key()]
             .map(|path| path.display().to_string());
     fleet.cli.ok(&["snapshot", "save", &archive]).await;
     until_readiness(&start_edge(&fleet, "late", "first").await, 200).await;

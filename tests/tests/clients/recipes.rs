@@ -12,8 +12,8 @@ async fn heavy_recipes_for_ci_systems_write_secrets_and_write_them_again() {
     let (control, socket) = (fleet.address("control-1").to_string(), fleet.socket("edge-1").display().to_string());
     let reading = ["--edge", socket.as_str(), "-a", Fleet::ACCOUNT];
     let pipeline = Pipeline::new(&fleet.cli, (&control, &ca), Fleet::ACCOUNT, &reading).await;
-    pipeline.github(&fleet.folder().join("github"), &["1", "2"]).await;
-    pipeline.gitlab(&fleet.folder().join("gitlab"), &["3"]).await;
+    pipeline.github(&fleet.dir().join("github"), &["1", "2"]).await;
+    pipeline.gitlab(&fleet.dir().join("gitlab"), &["3"]).await;
     let log = fleet.cli.ok(&["--format", "json", "audit", "list"]).await.stdout;
     assert!(log.contains("acme/shop@main#4712"), "the audit log names repository, ref and run: {log}");
 }

@@ -31,11 +31,11 @@ impl Scene {
     }
 
     fn expand(&self, line: &str) -> String {
-        line.replace('~', self.fleet.folder().to_str().unwrap())
+        line.replace('~', self.fleet.dir().to_str().unwrap())
     }
 
     fn write(&self, name: &str, content: &str) {
-        runtime::write_secret_file(&self.fleet.folder().join(name), self.expand(content).as_bytes()).unwrap();
+        runtime::write_secret_file(&self.fleet.dir().join(name), self.expand(content).as_bytes()).unwrap();
     }
 
     async fn pipe(&self, stdin: &str, line: &str) -> Value {
@@ -63,7 +63,7 @@ impl Scene {
     /// Runs a script on a machine that has none of the operator's files.
     async fn run(&self, code: i32, environment: &[(&str, &str)], script: &str) -> Run {
         let prelude = format!("export CINNABAR_CONFIG=~/own.toml PATH=~:{}:$PATH\n", binary().parent().unwrap().display());
-        let programs = Programs::new(&self.fleet.folder().join("machine"), "").without("CI").with(environment);
+        let programs = Programs::new(&self.fleet.dir().join("machine"), "").without("CI").with(environment);
         let run = programs.shell(&Wrangler::Old.call(), b"", &self.expand(&format!("{prelude}{script}\nexit"))).await;
         assert_eq!(run.code, code, "{script}: {run:?}");
         run
@@ -74,7 +74,7 @@ impl Scene {
         let environment =
             [("CINNABAR_CONFIG", &*config), ("CINNABAR_EDGE", edges), ("CINNABAR_CA_FILE", &ca), ("CINNABAR_CONSUMER_TOKEN_FILE", &token)];
         let (words, count) = (line.split(' ').collect::<Vec<_>>(), if edges.is_empty() { 1 } else { environment.len() });
-        Server::start(words[0], &words, &environment[..count], &self.fleet.folder().join(format!("{}.out", words[0])), None)
+        Server::start(words[0], &words, &environment[..count], &self.fleet.dir().join(format!("{}.out", words[0])), None)
     }
 
     fn spawn_service(&self, edges: &str) -> Server {

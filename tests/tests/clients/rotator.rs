@@ -63,7 +63,7 @@ impl Scene {
     async fn start(kind: &str, controls: usize, edges: usize) -> Self {
         let (fleet, mut ports) = (Fleet::start_with(controls, edges, Extra { direct: true, ..Default::default() }).await, Ports::default());
         let ([port, second], home, postgres) =
-            ([(); 2].map(|()| ports.claim().unwrap().port().to_string()), fleet.folder().join("db"), installed("postgres"));
+            ([(); 2].map(|()| ports.claim().unwrap().port().to_string()), fleet.dir().join("db"), installed("postgres"));
         let path = format!(
             "{}/bin:{}:{}:{}/bin",
             home.display(),

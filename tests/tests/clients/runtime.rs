@@ -80,13 +80,13 @@ async fn workerd_of_ones_own_reads_what_is_bound_to_its_consumer() {
     let socket = ground.fleet.socket("edge-1").display().to_string();
     let printed = ground.fleet.cli.ok(&["worker", "config", "worker/web", "--edge", &socket]).await.stdout;
 
-    let (folder, mut ports) = (ground.fleet.folder().join("own"), Ports::default());
+    let (dir, mut ports) = (ground.fleet.dir().join("own"), Ports::default());
     let address = ports.claim().unwrap();
-    fs::create_dir(&folder).unwrap();
-    fs::write(folder.join("web.capnp"), printed.replace("127.0.0.1:8080", &address.to_string())).unwrap();
-    fs::write(folder.join("worker.js"), "export default { fetch: async (_, env) => new Response(await env.DB.get()) };").unwrap();
+    fs::create_dir(&dir).unwrap();
+    fs::write(dir.join("web.capnp"), printed.replace("127.0.0.1:8080", &address.to_string())).unwrap();
+    fs::write(dir.join("worker.js"), "export default { fetch: async (_, env) => new Response(await env.DB.get()) };").unwrap();
     let mut own = tokio::process::Command::new(workerd());
-    let _own = own.args(["serve", "web.capnp"]).current_dir(&folder).kill_on_drop(true).spawn().unwrap();
+    let _own = own.args(["serve", "web.capnp"]).current_dir(&dir).kill_on_drop(true).spawn().unwrap();
     until("workerd to answer with the secret", async || match http(address, "/") {
         Ok((200, body)) if body.contains("hunter2") => Ok(()),
         other => Err(format!("{other:?}")),

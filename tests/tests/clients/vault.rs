@@ -32,7 +32,7 @@ impl Scene {
             fleet.start_node(name).await;
             urls.push(format!("https://{address}"));
         }
-        let programs = Programs::new(&fleet.folder().join("client"), &fleet.credentials().0).with(&[
+        let programs = Programs::new(&fleet.dir().join("client"), &fleet.credentials().0).with(&[
             ("VAULT_ADDR", &urls[0]),
             ("OTHER_EDGE", &urls[1]),
             ("VAULT_CACERT", "ca.pem"),

@@ -24,7 +24,7 @@ export default {
 const PLAIN: &str = "name = \"shop\"\nmain = \"index.js\"\ncompatibility_date = \"2025-09-01\"\n";
 const HOST: &str = "shop.example.com";
 
-/// Writes a wrangler project into a user's folder.
+/// Writes a wrangler project into a user's directory.
 pub(super) fn project(user: &Programs, config: &str, files: &[(&str, &str)]) {
     fs::write(user.home().join("wrangler.toml"), config).unwrap();
     for (name, content) in files {

@@ -38,7 +38,7 @@ async fn run_script(programs: &Programs, code: i32, script: &str) -> Run {
 async fn prepare_project(fleet: &Fleet) -> Programs {
     let (leader, mut nodes) = (fleet.leader().await, fleet.names(Role::Control));
     nodes.sort_by_key(|name| *name != leader);
-    let programs = Programs::new(&fleet.folder().join("src/writer"), &fleet.credentials().0).with(&[
+    let programs = Programs::new(&fleet.dir().join("src/writer"), &fleet.credentials().0).with(&[
         ("CONTROL", &nodes.iter().map(|name| fleet.address(name).to_string()).collect::<Vec<_>>().join(",")),
         ("CA_FILE", "ca.pem"),
         ("TOKEN_FILE", "token"),

@@ -25,14 +25,14 @@ struct Thief {
     cluster: ClusterId,
     account: String,
     ca_pem: String,
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Thief {
     /// Opens the CA's key with the files of a node. This reads the sealed record from an archive. A real thief would read it from the
     /// node's own log.
     async fn rob(fleet: &Fleet, node: &str) -> Self {
-        let file = fleet.folder().join("look.cbsnap");
+        let file = fleet.dir().join("look.cbsnap");
         fleet.cli.ok(&["snapshot", "save", &text(&file), "--force"]).await;
         let recovery = RecoveryKey::parse(fs::read_to_string(fleet.recovery_key()).unwrap().trim()).unwrap();
         let origin = archive::Origin::RecoveryKey(recovery.public().signing);
@@ -45,12 +45,12 @@ impl Thief {
         let issuer = Issuer::open(&authority.certificate, key.expose()).unwrap();
         let ca_pem = certificates_pem([authority.certificate.as_slice()]);
         let account = context(fleet).account.unwrap();
-        Self { issuer, cluster, account, ca_pem, folder: tempfile::tempdir().unwrap() }
+        Self { issuer, cluster, account, ca_pem, dir: tempfile::tempdir().unwrap() }
     }
 
     /// Makes a certificate that is signed with the stolen key.
     fn forge(&self, name: &str, identity: &PeerIdentity, role: Option<CertifiedRole>) -> TlsFiles {
-        let at = |ending: &str| self.folder.path().join(format!("{name}.{ending}"));
+        let at = |ending: &str| self.dir.path().join(format!("{name}.{ending}"));
         let files = TlsFiles { cert: at("pem"), key: at("key"), ca: at("ca") };
         let key = NodeKey::read_or_create(&files.key).unwrap();
         let validity = Validity::lease(RealClock::new().wall(), Duration::from_secs(86_400));
@@ -131,7 +131,7 @@ pub(crate) async fn control_node_is_stolen(fleet: &mut Fleet) {
         assert!(believed(fleet, node, server).await, "{node} would believe its server");
     }
     // The context of another operator, who hears of nothing, and an edge that is down all the time.
-    let elsewhere = fleet.folder().join("cli/elsewhere.toml");
+    let elsewhere = fleet.dir().join("cli/elsewhere.toml");
     fs::copy(contexts(fleet), &elsewhere).unwrap();
     fleet.stop("edge-2").await;
     let voided = fleet.token("edge-4", Role::Edge).await;
@@ -155,7 +155,7 @@ pub(crate) async fn control_node_is_stolen(fleet: &mut Fleet) {
     // While both CAs are trusted, everything works, also for clients that know only the old one. They learn the new one with the next
     // request that they make.
     until_read(fleet, "edge-3", "B", operator.create_bound("B", b"2").await).await;
-    let other = Cli::new(&fleet.folder().join("cli"), &elsewhere);
+    let other = Cli::new(&fleet.dir().join("cli"), &elsewhere);
     assert_eq!(ca_text(&elsewhere), first);
     other.ok(&["whoami"]).await;
     assert_ne!(ca_text(&elsewhere), first);

@@ -13,8 +13,8 @@ const DAY: i64 = 86_400;
 
 /// Starts control nodes, a relay and an edge behind it. They and the commands share one clock.
 async fn start(voters: &[String]) -> (TempDir, WallClock, Fleet) {
-    let folder = TempDir::new().unwrap();
-    let clock = WallClock::new(folder.path(), "all");
+    let dir = TempDir::new().unwrap();
+    let clock = WallClock::new(dir.path(), "all");
     let variables = clock.environment();
     let environment = variables.each_ref().map(|(name, value)| (*name, value.as_str()));
     let mut fleet = Fleet::founded(Extra { direct: true, ..Extra::default() }, &environment, false).await;
@@ -24,7 +24,7 @@ async fn start(voters: &[String]) -> (TempDir, WallClock, Fleet) {
     fleet.operator().create_bound("DB", b"one").await;
     fleet.add_to_tree("relay-1", Tier::Relay, &[]).await;
     fleet.add_to_tree("edge-1", Tier::Edge, &["relay-1"]).await;
-    (folder, clock, fleet)
+    (dir, clock, fleet)
 }
 
 async fn until_ok(fleet: &Fleet, stdin: &[u8], arguments: &[&str]) {
@@ -37,10 +37,10 @@ async fn until_ok(fleet: &Fleet, stdin: &[u8], arguments: &[&str]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clocks_that_were_a_year_ahead_need_one_command_and_lose_no_write() {
-    let (_folder, clock, mut fleet) = start(&["control-2".into(), "control-3".into()]).await;
+    let (_dir, clock, mut fleet) = start(&["control-2".into(), "control-3".into()]).await;
     let ana =
         fleet.cli.ok(&["--format", "json", "token", "create", "ana", "--grant", "super-administrator", "--expires-in", "90d"]).await.json();
-    let contexts = fleet.folder().join("cli/contexts.toml");
+    let contexts = fleet.dir().join("cli/contexts.toml");
     let as_ana = fs::read_to_string(&contexts).unwrap().replace(&fleet.credentials().1, ana["token"].as_str().unwrap());
 
     clock.set_ahead(365 * DAY);
@@ -77,7 +77,7 @@ async fn clocks_that_were_a_year_ahead_need_one_command_and_lose_no_write() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn six_days_without_the_control_plane_https_and_the_relay_still_serve() {
-    let (_folder, clock, mut fleet) = start(&[]).await;
+    let (_dir, clock, mut fleet) = start(&[]).await;
     let made = fleet.cli.ok(&["--format", "json", "consumer", "token", "create", "worker/web", "--wait"]).await.json();
     let (header, identity) = (format!("Authorization: Bearer {}", made["token"].as_str().unwrap()), fleet.data("edge-1").join("identity"));
 
@@ -112,9 +112,9 @@ async fn six_days_without_the_control_plane_https_and_the_relay_still_serve() {
         &text(&files.ca),
         &format!("https://{}/v1/secrets/DB", fleet.address("edge-1")),
     ]);
-    let read = run(curl.envs(clock.environment()), "curl", header.as_bytes(), fleet.folder()).await;
+    let read = run(curl.envs(clock.environment()), "curl", header.as_bytes(), fleet.dir()).await;
     assert_eq!(read.stdout, "one", "{read:?}");
 
     clock.set_ahead(9 * DAY);
-    assert!(run(&mut curl, "curl", header.as_bytes(), fleet.folder()).await.stderr.contains("expired"));
+    assert!(run(&mut curl, "curl", header.as_bytes(), fleet.dir()).await.stderr.contains("expired"));
 }

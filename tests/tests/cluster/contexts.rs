@@ -12,7 +12,7 @@ async fn context_that_was_made_with_one_address_gives_out_another_when_that_node
     let names = fleet.names(Role::Control);
     let (one, address) = names.iter().zip(fleet.endpoints()).find(|(name, _)| **name != leader).unwrap();
     let (ca, token) = fleet.credentials();
-    let file = fleet.folder().join("ca.pem").display().to_string();
+    let file = fleet.dir().join("ca.pem").display().to_string();
     fs::write(&file, ca).unwrap();
     let add = ["-a", Fleet::ACCOUNT, "context", "add", "ci", "--control", &address, "--ca", &file];
     assert_eq!(fleet.cli.pipe(token.as_bytes(), &add).await.code, 0);

@@ -38,9 +38,9 @@ enum Damage {
     End,
 }
 
-/// All files below a folder, sorted.
-fn files(folder: &Path) -> Vec<PathBuf> {
-    let mut found: Vec<_> = fs::read_dir(folder)
+/// All files below a directory, sorted.
+fn files(dir: &Path) -> Vec<PathBuf> {
+    let mut found: Vec<_> = fs::read_dir(dir)
         .unwrap()
         .flat_map(|entry| {
             let path = entry.unwrap().path();
@@ -69,8 +69,8 @@ fn damage(file: &Path, damage: Damage, entropy: &dyn Entropy) -> Option<usize> {
 /// A node whose files are damaged, one after the other.
 struct Patient {
     node: &'static str,
-    folder: PathBuf,
-    /// Files that are still to be damaged, relative to `folder`.
+    dir: PathBuf,
+    /// Files that are still to be damaged, relative to `dir`.
     names: Vec<PathBuf>,
     /// The file that is damaged now, its good content, and a description of the damage.
     damaged: Option<(PathBuf, Vec<u8>, String)>,
@@ -82,12 +82,12 @@ struct Patient {
 
 impl Patient {
     fn new(fleet: &Fleet, node: &'static str) -> Self {
-        let folder = fleet.data(node);
-        Self { node, folder, names: Vec::new(), damaged: None, logged: 0, healed: Vec::new(), rejected: Vec::new() }
+        let dir = fleet.data(node);
+        Self { node, dir, names: Vec::new(), damaged: None, logged: 0, healed: Vec::new(), rejected: Vec::new() }
     }
 
     fn list_files(&mut self) {
-        self.names = files(&self.folder).into_iter().map(|file| file.strip_prefix(&self.folder).unwrap().to_owned()).collect();
+        self.names = files(&self.dir).into_iter().map(|file| file.strip_prefix(&self.dir).unwrap().to_owned()).collect();
         assert!(self.names.len() > 10, "{:?}", self.names);
     }
 
@@ -95,7 +95,7 @@ impl Patient {
     fn is_damaged_and_started(&mut self, fleet: &mut Fleet, number: u64, entropy: &dyn Entropy) -> bool {
         let how = if number.is_multiple_of(2) { Damage::Bit } else { Damage::End };
         while let Some(name) = self.names.pop() {
-            let file = self.folder.join(&name);
+            let file = self.dir.join(&name);
             // Files of the log and the table come and go, so a listed file may be gone.
             let Ok(right) = fs::read(&file) else { continue };
             let Some(place) = damage(&file, how, entropy) else { continue };
@@ -160,9 +160,9 @@ impl Patient {
         assert!(!said.contains("panicked"), "{what}: a panic:\n{said}");
         let last = said.lines().last().unwrap_or_default();
         let names = [text(file), text(file.parent().unwrap())];
-        let named = file.parent() != Some(&self.folder) && last.contains(&names[1]) || last.contains(&names[0]);
+        let named = file.parent() != Some(&self.dir) && last.contains(&names[1]) || last.contains(&names[0]);
         assert!(named, "{what}: the last words do not name it: {last}");
-        let of_identity = file.starts_with(self.folder.join("identity"));
+        let of_identity = file.starts_with(self.dir.join("identity"));
         let remedy = if of_identity { "restore the file" } else { "replace this voter with a new node" };
         assert!(last.to_lowercase().contains(remedy), "{what}: the last words do not say what to do: {last}");
         assert!(fleet.role(self.node) == Role::Control || of_identity, "an edge heals all else: {what}: {last}");

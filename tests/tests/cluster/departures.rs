@@ -39,7 +39,7 @@ async fn edge_leaves_with_its_own_identity_frees_its_name_and_can_still_be_revok
 
     fleet.kill("edge-1");
     fleet.lose_disk("edge-1");
-    fs::remove_file(fleet.folder().join("edge-1.token")).unwrap();
+    fs::remove_file(fleet.dir().join("edge-1.token")).unwrap();
     fleet.token("edge-1", Role::Edge).await;
     fleet.start_node("edge-1").await;
     let (_, after) = operator.set("A", b"after").await;

@@ -27,7 +27,7 @@ async fn start_from_older_disk(fleet: &mut Fleet, node: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn doctor_names_each_failing_node_until_no_control_node_is_left() {
     let mut fleet = Fleet::start(3, 1).await;
-    fleet.cli.ok(&["snapshot", "save", &text(&fleet.folder().join("first.cbsnap"))]).await;
+    fleet.cli.ok(&["snapshot", "save", &text(&fleet.dir().join("first.cbsnap"))]).await;
     let healthy = until("a diagnosis without faults", async || {
         let run = fleet.cli.quiet(&["--format", "json", "doctor"]).await;
         if run.code != 0 {

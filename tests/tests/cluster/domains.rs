@@ -180,7 +180,7 @@ async fn store_is_moved(fleet: &Fleet) {
 
 /// Loses the control node, and restores it from an archive. That makes a new epoch in each domain.
 async fn restore(fleet: &mut Fleet) {
-    let (archive, config) = (text(&fleet.folder().join("domains.cbsnap")), text(&fleet.config("control-1")));
+    let (archive, config) = (text(&fleet.dir().join("domains.cbsnap")), text(&fleet.config("control-1")));
     fleet.cli.ok(&["snapshot", "save", &archive]).await;
     fleet.kill("control-1");
     fleet.lose_disk("control-1");

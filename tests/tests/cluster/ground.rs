@@ -36,7 +36,7 @@ pub(crate) fn context(fleet: &Fleet) -> cli::Context {
 }
 
 pub(crate) fn contexts(fleet: &Fleet) -> PathBuf {
-    fleet.folder().join("cli/contexts.toml")
+    fleet.dir().join("cli/contexts.toml")
 }
 
 /// A client that reaches one control node directly, without its relay, and sends every request once. It uses the first operator's token
@@ -199,7 +199,7 @@ pub(crate) async fn read_term(fleet: &Fleet) -> u64 {
 }
 
 pub(crate) fn write_import_file(fleet: &Fleet, secrets: usize, value_bytes: usize) -> PathBuf {
-    let file = fleet.folder().join("import.env");
+    let file = fleet.dir().join("import.env");
     let lines: Vec<_> = (0..secrets).map(|number| format!("IMPORTED_{number}={}\n", "v".repeat(value_bytes))).collect();
     fs::write(&file, lines.concat()).unwrap();
     file

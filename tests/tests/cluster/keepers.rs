@@ -18,8 +18,8 @@ use super::ground::{configured, log, text, until_all_unreachable};
 const CONTROLS: [&str; 3] = ["control-1", "control-2", "control-3"];
 const KEY_FILES: [&str; 5] = ["node.key", "envelope.key", "signing.key", "root.key", "founding"];
 
-fn files_below(folder: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+fn files_below(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     entries.flat_map(|path| if path.is_dir() { files_below(&path) } else { vec![path] }).collect()
 }
 
@@ -74,7 +74,7 @@ async fn fails_to_start(fleet: &mut Fleet, node: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn stolen_folders_open_nothing_and_a_lost_root_leaves_the_recovery_key() {
+async fn stolen_directories_open_nothing_and_a_lost_root_leaves_the_recovery_key() {
     let devices = tempfile::tempdir().unwrap();
     let at = |name: &str| devices.path().join(name);
     let hsms = CONTROLS.map(|node| SoftHsm::new(&at(node)));
@@ -98,12 +98,12 @@ async fn stolen_folders_open_nothing_and_a_lost_root_leaves_the_recovery_key() {
     }
 
     // A keeper opens an archive.
-    let archive = text(&fleet.folder().join("all.cbsnap"));
+    let archive = text(&fleet.dir().join("all.cbsnap"));
     fleet.cli.ok(&["snapshot", "save", &archive]).await;
     let verified = fleet.cli.ok(&["--format", "json", "snapshot", "verify", &archive, "--config", &text(&fleet.config("control-2"))]).await;
     assert_eq!(verified.json()["contents"]["key_epochs_opened"], 1);
 
-    // A thief has each folder as a power cut left it, and devices of the same kind with the same labels and PIN.
+    // A thief has each directory as a power cut left it, and devices of the same kind with the same labels and PIN.
     let nodes = [&CONTROLS[..], &["edge-1"]].concat();
     nodes.iter().for_each(|node| fleet.kill(node));
     let (_thiefs_hsm, _thiefs_tpm) = (SoftHsm::new(&at("thief")), SoftTpm::start(&at("tpm2")).await);
@@ -157,13 +157,13 @@ async fn heavy_cluster_takes_keepers_through_kills_and_is_restored_and_unlocked(
 
     // An edge that has joined makes no new key in place of a lost one.
     fleet.kill("edge-1");
-    let (key, aside) = (fleet.data("edge-1").join("identity/envelope.key"), fleet.folder().join("aside"));
+    let (key, aside) = (fleet.data("edge-1").join("identity/envelope.key"), fleet.dir().join("aside"));
     fs::rename(&key, &aside).unwrap();
     assert!(fails_to_start(&mut fleet, "edge-1").await.contains("envelope.key is missing") && !key.exists());
     fs::rename(&aside, &key).unwrap();
 
     // This keeper hides nothing. It kills its node at the call that a file names.
-    let (script, deadly) = (fleet.folder().join("keeper.sh"), fleet.folder().join("deadly"));
+    let (script, deadly) = (fleet.dir().join("keeper.sh"), fleet.dir().join("deadly"));
     let lines = format!("[ $1 != \"$(cat {})\" ] || kill -9 $PPID\nif [ $1 = wrap ]; then base64; else base64 -d; fi\n", text(&deadly));
     fs::write(&script, lines).unwrap();
     let keeper = format!("\n[[keeper]]\nname = 'script'\nkind = 'command'\ncommand = ['/bin/sh', '{}']\n", text(&script));
@@ -184,7 +184,7 @@ async fn heavy_cluster_takes_keepers_through_kills_and_is_restored_and_unlocked(
     assert!(log(&fleet, "control-1").contains("the root key file can decrypt values"));
 
     // A restore writes only locked keys. It replaces the CA, so both nodes renew their certificates with keys from memory.
-    let (archive, config) = (text(&fleet.folder().join("all.cbsnap")), text(&fleet.config("control-1")));
+    let (archive, config) = (text(&fleet.dir().join("all.cbsnap")), text(&fleet.config("control-1")));
     fleet.cli.ok(&["snapshot", "save", &archive]).await;
     fleet.kill("control-1");
     fleet.lose_disk("control-1");

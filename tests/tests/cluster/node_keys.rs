@@ -14,7 +14,7 @@ async fn add_keeper(fleet: &mut Fleet, node: &str) -> Files {
     fleet.stop(node).await;
     let files = fs::read_dir(fleet.data(node).join("identity")).unwrap().map(|entry| entry.unwrap().path());
     let stolen = files.chain([fleet.config(node)]).map(|path| (path.clone(), fs::read(path).unwrap())).collect();
-    let key = fleet.folder().join("keeper.key");
+    let key = fleet.dir().join("keeper.key");
     runtime::write_secret_file(&key, &(0..32).collect::<Vec<u8>>()).unwrap();
     let config = fs::read_to_string(fleet.config(node)).unwrap();
     fs::write(fleet.config(node), format!("{config}\n[[keeper]]\nname = 'file'\nkind = 'file'\npath = {key:?}\n")).unwrap();
@@ -53,7 +53,7 @@ async fn keys_from_before_the_first_keeper_decrypt_no_new_value_and_raise_an_ale
     let report = until_diagnosed(&fleet, &[("old_keys_hold_ca", "control-3")]).await;
     assert_eq!(["edge-1", "control-3"].map(|node| find_seen(&report, "old_key_used", node)), [None, None]);
 
-    let (archive, old_key) = (text(&fleet.folder().join("all.cbsnap")), text(&fleet.data("control-3").join("identity/envelope.key")));
+    let (archive, old_key) = (text(&fleet.dir().join("all.cbsnap")), text(&fleet.data("control-3").join("identity/envelope.key")));
     fleet.cli.ok(&["snapshot", "save", &archive]).await;
     fleet.cli.ok(&["snapshot", "verify", &archive, "--config", &text(&fleet.config("control-3"))]).await;
     launch_thief(&mut fleet, "edge-1", &edge);
@@ -97,7 +97,7 @@ async fn heavy_replacement_survives_a_kill_after_each_step_and_a_restore_from_be
     fleet.operator().create_bound("DB", b"before").await;
     fleet.add_to_tree("relay-1", Tier::Relay, &[]).await;
     fleet.add_to_tree("edge-1", Tier::Edge, &["relay-1"]).await;
-    let (archive, config) = (text(&fleet.folder().join("all.cbsnap")), text(&fleet.config("control-1")));
+    let (archive, config) = (text(&fleet.dir().join("all.cbsnap")), text(&fleet.config("control-1")));
     fleet.cli.ok(&["snapshot", "save", &archive]).await;
     for node in ["edge-1", "relay-1", "control-1"] {
         let request = wire::v1::RotateNodeKeysRequest { node: node.into(), ..Default::default() };
@@ -155,7 +155,7 @@ async fn root_key_file_beside_the_old_keys_opens_no_new_kek() {
 async fn restore_with_an_audit_export_keeps_replaced_keys_invalid() {
     let mut fleet = Fleet::start(1, 1).await;
     fleet.operator().live(fleet.operator().create_bound("DB", b"before").await).await;
-    let [backup, export] = ["all.cbsnap", "audit.jsonl"].map(|name| text(&fleet.folder().join(name)));
+    let [backup, export] = ["all.cbsnap", "audit.jsonl"].map(|name| text(&fleet.dir().join(name)));
     fleet.cli.ok(&["snapshot", "save", &backup]).await;
     let stolen = add_keeper(&mut fleet, "edge-1").await;
     fleet.cli.ok(&["key", "rotate", "node", "control-1", "--timeout", "50s"]).await;

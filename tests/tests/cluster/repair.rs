@@ -78,7 +78,7 @@ async fn stop_and_corrupt_log(fleet: &mut Fleet, node: &str, percent: usize) {
 
 /// Saves a backup from a stopped node's directory, and returns its path.
 async fn save_from_data(fleet: &Fleet, node: &str) -> String {
-    let backup = text(&fleet.folder().join(format!("{node}.cbsnap")));
+    let backup = text(&fleet.dir().join(format!("{node}.cbsnap")));
     fleet.cli.ok(&["snapshot", "save", &backup, "--from-data", &text(&fleet.data(node)), "--config", &text(&fleet.config(node))]).await;
     backup
 }
@@ -210,7 +210,7 @@ async fn running_voter_rewrites_its_deleted_files_from_memory() {
     for (deleted, version) in [("raft", 2), ("raft/log/marks", 3)] {
         let raft = fleet.data(node).join("raft");
         let segment = list_files(&fleet, node, "log").pop().unwrap();
-        fs::rename(fleet.data(node).join(deleted), fleet.folder().join(format!("deleted-{version}"))).unwrap();
+        fs::rename(fleet.data(node).join(deleted), fleet.dir().join(format!("deleted-{version}"))).unwrap();
 
         let is_replaced = || raft.join("log/marks").exists() && !segment.exists();
         until("new files", async || if is_replaced() { Ok(()) } else { Err(log(&fleet, node)) }).await;

@@ -13,9 +13,9 @@ use super::ground::{configured, context, contexts, once, others, text};
 /// Number of archives that the schedule keeps.
 const KEPT: usize = 2;
 
-/// The archives that the schedule has left in a folder, oldest first.
-fn archives(folder: &Path) -> Vec<String> {
-    let names = fs::read_dir(folder).into_iter().flatten().flatten().map(|file| file.file_name().into_string().unwrap());
+/// The archives that the schedule has left in a directory, oldest first.
+fn archives(dir: &Path) -> Vec<String> {
+    let names = fs::read_dir(dir).into_iter().flatten().flatten().map(|file| file.file_name().into_string().unwrap());
     let mut names: Vec<_> = names.filter(|name| name.ends_with(".cbsnap") && !name.starts_with('.')).collect();
     names.sort();
     names
@@ -29,18 +29,18 @@ async fn verified(fleet: &Fleet, file: &Path) -> Option<serde_json::Value> {
 }
 
 /// Waits until the leader has saved an archive by schedule that is newer than `before`, and returns its name.
-async fn saved_by_leader(fleet: &Fleet, folder: &Path, before: &str) -> String {
+async fn saved_by_leader(fleet: &Fleet, dir: &Path, before: &str) -> String {
     let leader = fleet.leader().await;
     let nodes = fleet.cli.ok(&["--format", "json", "fleet"]).await.json();
     let number = nodes.as_array().unwrap().iter().find(|node| node["node"] == leader.as_str()).unwrap()["node_id"].clone();
     until(&format!("{leader} to save by schedule"), async || {
-        for name in archives(folder).into_iter().rev().take_while(|name| name.as_str() > before) {
-            let Some(report) = verified(fleet, &folder.join(&name)).await else { continue };
+        for name in archives(dir).into_iter().rev().take_while(|name| name.as_str() > before) {
+            let Some(report) = verified(fleet, &dir.join(&name)).await else { continue };
             if report["saved_by"] == number {
                 return Ok(name);
             }
         }
-        Err(format!("{:?}", archives(folder)))
+        Err(format!("{:?}", archives(dir)))
     })
     .await
 }
@@ -58,8 +58,8 @@ async fn join_tokens(fleet: &Fleet) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_running_edges() {
     let scheduled = tempfile::tempdir().unwrap();
-    let folder = scheduled.path().join("archives");
-    let control = format!("\n[snapshots]\nfolder = \"{}\"\nevery = \"1s\"\nkeep = {KEPT}\n", folder.display());
+    let dir = scheduled.path().join("archives");
+    let control = format!("\n[snapshots]\nfolder = \"{}\"\nevery = \"1s\"\nkeep = {KEPT}\n", dir.display());
     let mut fleet = Fleet::start_with(3, 2, Extra { control, ..Extra::default() }).await;
     let operator = fleet.operator();
     operator.create_bound("KEPT", b"as it was saved").await;
@@ -67,12 +67,12 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
     operator.live(saved_at).await;
 
     // The schedule saves at the current leader, and deletes the oldest archives.
-    let first = saved_by_leader(&fleet, &folder, "").await;
+    let first = saved_by_leader(&fleet, &dir, "").await;
     let follower = others(&fleet, &fleet.leader().await).remove(0);
     fleet.cli.ok(&["cluster", "transfer", &follower]).await;
-    saved_by_leader(&fleet, &folder, &first).await;
+    saved_by_leader(&fleet, &dir, &first).await;
     until("the oldest archives to go", async || {
-        let left = archives(&folder);
+        let left = archives(&dir);
         if left.len() <= KEPT && !left.contains(&first) { Ok(()) } else { Err(format!("{left:?}")) }
     })
     .await;
@@ -83,14 +83,14 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
     let at = cli::Context { control: configured(&fleet, &follower, "grpc"), members: Vec::new(), ..context(&fleet) };
     known.contexts.insert("follower".to_owned(), at);
     known.save(&contexts(&fleet)).unwrap();
-    let there = fleet.folder().join("follower.cbsnap");
+    let there = fleet.dir().join("follower.cbsnap");
     let (_, acknowledged) = operator.set("KEPT", b"as it was saved").await;
     fleet.cli.ok(&["-c", "follower", "snapshot", "save", &text(&there)]).await;
     let report = verified(&fleet, &there).await.unwrap();
     assert!(report["position"].as_str().unwrap().parse::<Position>().unwrap() >= acknowledged, "{acknowledged} was acknowledged: {report}");
 
     // An archive can be verified without a cluster: with no key, with the recovery key, or with a node's own key.
-    let archive = fleet.folder().join("yesterday.cbsnap");
+    let archive = fleet.dir().join("yesterday.cbsnap");
     let (file, recovery) = (text(&archive), text(&fleet.recovery_key()));
     assert_eq!(join_tokens(&fleet).await, 4);
     fleet.cli.ok(&["snapshot", "save", &file]).await;
@@ -116,7 +116,7 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
     let other = "0".repeat(64);
     let rejected = fleet.cli.expect(1, &["snapshot", "verify", &file, "--key-file", &node_key, "--signers", &other]).await;
     assert!(rejected.stderr.contains("not signed by the cluster's control nodes"), "{rejected:?}");
-    let damaged = fleet.folder().join("damaged.cbsnap");
+    let damaged = fleet.dir().join("damaged.cbsnap");
     let mut bytes = fs::read(&archive).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
@@ -141,7 +141,7 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
         fleet.lose_disk(&control);
     }
 
-    let other = fleet.folder().join("other.key");
+    let other = fleet.dir().join("other.key");
     runtime::write_secret_file(&other, RecoveryKey::generate(&runtime::OsEntropy).unwrap().text().expose().as_bytes()).unwrap();
     let wrong = ["snapshot", "restore", &file, "--config", &config, "--recovery-key-file", &text(&other)];
     let rejected = fleet.cli.expect(1, &wrong).await;
@@ -178,7 +178,7 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
     .await;
 
     // The old control node could open the key epoch too, so new values are sealed under another one.
-    let later = text(&fleet.folder().join("begun.cbsnap"));
+    let later = text(&fleet.dir().join("begun.cbsnap"));
     fleet.cli.ok(&["snapshot", "save", &later]).await;
     let report = fleet.cli.ok(&["--format", "json", "snapshot", "verify", &later, "--recovery-key-file", &recovery]).await.json();
     assert_eq!((&report["contents"]["key_epochs"], &report["contents"]["key_epochs_opened"]), (&2.into(), &2.into()), "{report}");
@@ -201,7 +201,7 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
         }
     }
     // An archive of the new generation can be verified like any other.
-    let later = text(&fleet.folder().join("later.cbsnap"));
+    let later = text(&fleet.dir().join("later.cbsnap"));
     let saved = fleet.cli.ok(&["--format", "json", "snapshot", "save", &later]).await.json();
     fleet.cli.ok(&["snapshot", "verify", &later, "--recovery-key-file", &recovery]).await;
     // The origin of an archive can also be proven by its signers. Those of the old generation must be rejected.
@@ -217,12 +217,12 @@ async fn control_plane_of_before_and_one_restored_apart_are_followed_by_no_edge(
     let operator = fleet.operator();
     let position = operator.create_bound("KEPT", b"as it was saved").await;
     operator.live(position).await;
-    let (file, recovery) = (text(&fleet.folder().join("a.cbsnap")), text(&fleet.recovery_key()));
+    let (file, recovery) = (text(&fleet.dir().join("a.cbsnap")), text(&fleet.recovery_key()));
     let token = fleet.cli.ok(&["--format", "json", "node", "token", "list"]).await.json()[0]["token_id"].as_str().unwrap().to_owned();
     fleet.cli.ok(&["snapshot", "save", &file]).await;
     // The control node is thought lost, and the archive is restored onto an empty disk.
     fleet.kill("control-1");
-    let (data, before) = (fleet.data("control-1"), fleet.folder().join("before"));
+    let (data, before) = (fleet.data("control-1"), fleet.dir().join("before"));
     fs::rename(&data, &before).unwrap();
     let config = text(&fleet.config("control-1"));
     fleet.cli.ok(&["snapshot", "restore", &file, "--config", &config, "--recovery-key-file", &recovery]).await;
@@ -232,7 +232,7 @@ async fn control_plane_of_before_and_one_restored_apart_are_followed_by_no_edge(
 
     // The old control node comes back at the same address and takes writes. It means no harm, but it is outdated.
     fleet.kill("control-1");
-    fs::rename(&data, fleet.folder().join("after")).unwrap();
+    fs::rename(&data, fleet.dir().join("after")).unwrap();
     fs::rename(&before, &data).unwrap();
     fleet.start_node("control-1").await;
     let (_, old) = fleet.operator().set("KEPT", b"of the old generation").await;
@@ -251,7 +251,7 @@ async fn control_plane_of_before_and_one_restored_apart_are_followed_by_no_edge(
     // The old control node goes away again, and the edge continues with the restored one.
     fleet.kill("control-1");
     fs::rename(&data, &before).unwrap();
-    fs::rename(fleet.folder().join("after"), &data).unwrap();
+    fs::rename(fleet.dir().join("after"), &data).unwrap();
     fleet.start_node("control-1").await;
     let next = fleet.operator().create_bound("NEXT", b"and on").await;
     fleet.operator().live(next).await;
@@ -294,7 +294,7 @@ async fn control_plane_of_before_and_one_restored_apart_are_followed_by_no_edge(
 async fn second_restore_that_supersedes_the_first_is_followed_and_keeps_its_revocations() {
     let mut fleet = Fleet::start(1, 2).await;
     fleet.operator().create_bound("DB", b"saved").await;
-    let [file, first] = ["a.cbsnap", "first.cbsnap"].map(|name| text(&fleet.folder().join(name)));
+    let [file, first] = ["a.cbsnap", "first.cbsnap"].map(|name| text(&fleet.dir().join(name)));
     let (config, recovery) = (text(&fleet.config("control-1")), text(&fleet.recovery_key()));
     let restore = ["snapshot", "restore", &file, "--config", &config, "--recovery-key-file", &recovery];
     fleet.cli.ok(&["snapshot", "save", &file]).await;

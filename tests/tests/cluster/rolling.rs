@@ -108,7 +108,7 @@ async fn heavy_every_node_is_updated_in_turn_under_load_and_the_level_is_raised_
     .await;
 
     let drill = Drill::begin_reconnecting("Upgrade", &fleet, &writers);
-    fleet.cli.ok(&["snapshot", "save", &text(&fleet.folder().join("before.cbsnap"))]).await;
+    fleet.cli.ok(&["snapshot", "save", &text(&fleet.dir().join("before.cbsnap"))]).await;
     // The voters come first, with the leader as the last of them, and then the edges.
     fleet.set_environment(&[]);
     fleet.use_current_build();

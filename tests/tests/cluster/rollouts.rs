@@ -67,7 +67,7 @@ async fn heavy_rollout_survives_a_new_leader_an_outage_a_restore_and_an_edge_tha
     until_rollout(&fleet, RolloutState::Waiting, 2, "edge-2").await;
 
     let (archive, config, recovery) =
-        (text(&fleet.folder().join("saved.cbsnap")), text(&fleet.config("control-1")), text(&fleet.recovery_key()));
+        (text(&fleet.dir().join("saved.cbsnap")), text(&fleet.config("control-1")), text(&fleet.recovery_key()));
     fleet.cli.ok(&["snapshot", "save", &archive]).await;
     for control in fleet.names(Role::Control) {
         fleet.kill(&control);
@@ -116,8 +116,8 @@ async fn failures_of_exec_render_and_other_programs_take_the_value_back() {
 
     roll_out(&fleet, "second", "canary=true", "1h").await;
     until_read(&fleet, "edge-1", "second").await;
-    let plan = fleet.folder().join("render.toml");
-    let file = format!("[[file]]\npath = {:?}\nsecret = 'DB'\non_change = ['/bin/false']\n", fleet.folder().join("db"));
+    let plan = fleet.dir().join("render.toml");
+    let file = format!("[[file]]\npath = {:?}\nsecret = 'DB'\non_change = ['/bin/false']\n", fleet.dir().join("db"));
     fs::write(&plan, format!("consumer = 'worker/web'\nedge = {socket:?}\n{file}")).unwrap();
     fleet.cli.expect(1, &["render", &text(&plan)]).await;
     until_rollout(&fleet, RolloutState::Failed, 1, "/bin/false failed").await;
@@ -131,7 +131,7 @@ async fn failures_of_exec_render_and_other_programs_take_the_value_back() {
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_repeats_the_abort_and_the_pause_that_came_after_its_archive() {
     let mut fleet = Fleet::start(1, 1).await;
-    let [archive, export] = ["saved.cbsnap", "audit.jsonl"].map(|name| text(&fleet.folder().join(name)));
+    let [archive, export] = ["saved.cbsnap", "audit.jsonl"].map(|name| text(&fleet.dir().join(name)));
     let (config, recovery) = (text(&fleet.config("control-1")), text(&fleet.recovery_key()));
     for name in ["DB", "API"] {
         fleet.operator().create_bound(name, b"old").await;
@@ -159,7 +159,7 @@ async fn render_still_counts_as_a_reader_after_its_edge_has_restarted() {
     // The second stage adds no edge, but the canary must report its health once more.
     roll_out(&fleet, "new", "canary=true,100%", "100ms").await;
     fleet.cli.ok(&["rollout", "pause", "default/DB"]).await;
-    let [plan, file] = ["render.toml", "db"].map(|name| fleet.folder().join(name));
+    let [plan, file] = ["render.toml", "db"].map(|name| fleet.dir().join(name));
     let socket = fleet.socket("edge-1");
     fs::write(&plan, format!("consumer = 'worker/web'\nedge = {socket:?}\n[[file]]\npath = {file:?}\nsecret = 'DB'\n")).unwrap();
     let _render = Server::start("render", &["render", &text(&plan), "--watch"], &[], &fleet.logs().join("render.log"), None);
@@ -197,9 +197,9 @@ async fn candidate_that_never_reaches_a_program_is_no_healthy_one() {
     // Two files with one command are replaced together, or not at all.
     roll_out(&fleet, "cannot update", "canary=true", "1h").await;
     until_read(&fleet, "edge-1", "cannot update").await;
-    let plan = fleet.folder().join("render.toml");
+    let plan = fleet.dir().join("render.toml");
     let files = ["DB", "UNBOUND"]
-        .map(|name| format!("[[file]]\npath = {:?}\nsecret = '{name}'\non_change = ['/bin/true']\n", fleet.folder().join(name)));
+        .map(|name| format!("[[file]]\npath = {:?}\nsecret = '{name}'\non_change = ['/bin/true']\n", fleet.dir().join(name)));
     fs::write(&plan, format!("consumer = 'worker/web'\nedge = {socket:?}\n{}", files.concat())).unwrap();
     assert_ne!(fleet.cli.pipe(b"", &["render", &text(&plan)]).await.code, 0);
     until_rollout(&fleet, RolloutState::Failed, 1, "cannot write the files").await;
@@ -210,7 +210,7 @@ async fn crash_is_no_evidence_while_a_process_of_the_command_lingers() {
     let fleet = start(1).await;
     roll_out(&fleet, "wrong", "canary=true", "2s").await;
     until_inspected(&fleet, "wrong").await;
-    let (socket, gate) = (text(&fleet.socket("edge-1")), text(&fleet.folder().join("gate")));
+    let (socket, gate) = (text(&fleet.socket("edge-1")), text(&fleet.dir().join("gate")));
     let script = r#"[ "$DB" != old ] || exit 0; trap '' TERM; (until [ -e "$0" ]; do sleep 0.1; done; echo lingered) & exit 3"#;
     let command = ["exec", "worker/web", "--edge", &socket, "--on-change", "restart", "--", "/bin/sh", "-c", script, &gate];
     let open_gate = async {
@@ -226,7 +226,7 @@ async fn exec_ends_if_its_command_dies_of_a_candidate_and_has_no_value_to_go_bac
     let fleet = start(1).await;
     roll_out(&fleet, "wrong", "canary=true", "1h").await;
     until_read(&fleet, "edge-1", "wrong").await;
-    let (socket, running) = (text(&fleet.socket("edge-1")), fleet.folder().join("running"));
+    let (socket, running) = (text(&fleet.socket("edge-1")), fleet.dir().join("running"));
     let (script, file) = (r#": >"$0"; while [ -e "$0" ]; do sleep 0.1; done; exit 3"#, text(&running));
     let command = ["exec", "worker/web", "--edge", &socket, "--on-change", "restart", "--", "/bin/sh", "-c", script, &file];
     let unbind = async {
@@ -253,7 +253,7 @@ async fn import_succeeds_after_the_promotion_if_its_plan_allows_the_dead_edge() 
 async fn failure_with_both_values_neither_promotes_nor_rolls_back() {
     let fleet = start(1).await;
     let [socket, plan, file, outage, runs] = [fleet.socket("edge-1"), "render.toml".into(), "db".into(), "outage".into(), "runs".into()]
-        .map(|path| text(&fleet.folder().join(path)));
+        .map(|path| text(&fleet.dir().join(path)));
     roll_out(&fleet, "new", "canary=true", "2s").await;
     until_inspected(&fleet, "new").await;
     let exec = ["exec", "worker/web", "--edge", &socket, "--on-change", "restart", "--", "/bin/sh", "-c", "echo $DB; exit 3"];
@@ -300,7 +300,7 @@ async fn cancelled_candidate_is_visible_unreadable_resealed_and_can_be_retried()
 #[tokio::test(flavor = "multi_thread")]
 async fn immediate_retry_makes_the_supervisor_try_the_value_again() {
     let fleet = start(1).await;
-    let (socket, fixed) = (text(&fleet.socket("edge-1")), text(&fleet.folder().join("fixed")));
+    let (socket, fixed) = (text(&fleet.socket("edge-1")), text(&fleet.dir().join("fixed")));
     let script = r#"[ $DB = old ] || [ -e "$0" ] || exit 1; exec /bin/sleep 600"#;
     let exec = ["exec", "worker/web", "--edge", &socket, "--on-change", "restart", "--spread", "0s", "--", "/bin/sh", "-c", script, &fixed];
     let _service = Server::start("service", &exec, &[], &fleet.logs().join("service.log"), None);

@@ -1,4 +1,4 @@
-//! The majority is lost for good. One node's folder gives an archive and the audit log, and the restore revives no revoked access.
+//! The majority is lost for good. One node's directory gives an archive and the audit log, and the restore revives no revoked access.
 
 use std::{
     fs,
@@ -59,7 +59,7 @@ async fn survivor_of_three_gives_every_acknowledged_write_and_edges_follow_witho
     fleet.lose_disk(&lost);
     fleet.lose_disk(&leader);
     let (data, config, recovery) = (text(&fleet.data(&survivor)), text(&fleet.config(&survivor)), text(&fleet.recovery_key()));
-    let (archive, export) = (text(&fleet.folder().join("survivor.cbsnap")), text(&fleet.folder().join("survivor.jsonl")));
+    let (archive, export) = (text(&fleet.dir().join("survivor.cbsnap")), text(&fleet.dir().join("survivor.jsonl")));
     let save = ["snapshot", "save", &archive, "--from-data", &data];
     assert!(fleet.cli.expect(2, &save).await.stderr.contains("in use by a running node"));
     fleet.kill(&survivor);
@@ -81,7 +81,7 @@ async fn survivor_of_three_gives_every_acknowledged_write_and_edges_follow_witho
     let last = lines.lines().rev().find_map(|line| serde_json::from_str::<Value>(line).unwrap().get("position").cloned());
     assert_eq!(last.as_ref(), Some(&saved["position"]), "the export reaches as far as the archive");
 
-    fs::rename(&data, fleet.folder().join("old")).unwrap();
+    fs::rename(&data, fleet.dir().join("old")).unwrap();
     fleet.cli.ok(&["snapshot", "restore", &archive, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export]).await;
     fleet.start_node(&survivor).await;
     until_new_authority(&fleet).await;
@@ -118,7 +118,7 @@ async fn restore_keeps_what_was_withdrawn_and_a_revocation_brings_an_archive() {
     let mut parts = nightly.save_snapshot().await.unwrap();
     while parts.next().await.unwrap().is_some() {}
     assert_eq!(nightly.list_fleet(Default::default()).await.unwrap_err().kind(), wire::ErrorKind::Denied);
-    let path = |name: &str| text(&fleet.folder().join(name));
+    let path = |name: &str| text(&fleet.dir().join(name));
     let (archive, export, altered, restored) = (path("a.cbsnap"), path("audit.jsonl"), path("altered.jsonl"), path("b.cbsnap"));
     fleet.cli.ok(&["snapshot", "save", &archive]).await;
 
@@ -219,7 +219,7 @@ async fn restore_repeats_the_withdrawals_of_two_histories_and_names_a_gap() {
         fleet.cli.ok(&["role", "grant", "ann", role]).await;
     }
     let [archive, early, late, whole, second] =
-        ["a.cbsnap", "early", "late", "whole", "second"].map(|name| text(&fleet.folder().join(name)));
+        ["a.cbsnap", "early", "late", "whole", "second"].map(|name| text(&fleet.dir().join(name)));
     fleet.cli.ok(&["snapshot", "save", &archive]).await;
 
     // The first history has a revocation and a roll. Two of its exports miss what lies between these.

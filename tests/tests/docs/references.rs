@@ -101,15 +101,15 @@ fn table_of_contents_lists_every_page() {
     assert_eq!(BTreeSet::from_iter(read_page("docs/SUMMARY.md").links), BTreeSet::from_iter(list_manual_pages()));
 }
 
-/// A path counts if it begins with a folder of the top level or names a source file. It may leave out its beginning, as `api/run.rs` does.
+/// A path counts if it begins with a directory of the top level or names a source file. It may leave out its beginning, as `api/run.rs` does.
 #[test]
 fn paths_in_pages_exist() {
     let files = list_files();
-    let folders: BTreeSet<&str> = files.iter().filter_map(|path| Some(path.split_once('/')?.0)).collect();
+    let dirs: BTreeSet<&str> = files.iter().filter_map(|path| Some(path.split_once('/')?.0)).collect();
     let is_path = |word: &&str| {
         let is_plain = word.chars().all(|c| c.is_ascii_alphanumeric() || "/._-".contains(c));
         is_plain
-            && (word.ends_with(".rs") || word.ends_with(".proto") || word.split_once('/').is_some_and(|(top, _)| folders.contains(top)))
+            && (word.ends_with(".rs") || word.ends_with(".proto") || word.split_once('/').is_some_and(|(top, _)| dirs.contains(top)))
     };
     let exists = |path: &str| files.iter().flat_map(|file| Path::new(file).ancestors()).any(|known| known.ends_with(path));
     check_pages(|page| {
@@ -142,7 +142,7 @@ fn pages_that_other_files_name_exist() {
         root().join(path).exists() && (anchor.is_empty() || read_page(path).anchors.iter().any(|known| known == anchor))
     };
     let mut wrong = Vec::new();
-    // The folders of past releases never change.
+    // The directories of past releases never change.
     for path in list_files().iter().filter(|path| !path.starts_with("tests/released/")) {
         let Ok(text) = fs::read_to_string(root().join(path)) else { continue };
         let named = words(&text, "docs/", |c| c.is_ascii_lowercase() || c.is_ascii_digit() || "/-.#".contains(c))

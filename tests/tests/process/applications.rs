@@ -46,22 +46,22 @@ async fn service_under_exec_waits_for_its_edge_and_goes_on_through_restarts_outa
     edge.terminate();
     edge.ended().await;
 
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     // The service writes down its value at each start. On SIGTERM it ends with an exit code of its own.
     let script = "trap 'exit 9' TERM; printf '%s ' \"$API_KEY\" >> seen; while :; do sleep 0.1; done";
     let mut command = cinnabar(&["exec", &format!("worker/{CONSUMER}"), "--edge"]);
     command.arg(socket).args(["-a", cluster.account(), "--timeout", "60s"]);
     command.args(["--on-change", "restart", "--spread", "0s", "--", "sh", "-c", script]);
-    let log = fs::File::create(folder.path().join("log")).unwrap();
-    let mut service = Service(command.current_dir(folder.path()).stdin(Stdio::null()).stderr(log).spawn().unwrap());
-    let seen = || fs::read_to_string(folder.path().join("seen")).unwrap_or_default();
+    let log = fs::File::create(dir.path().join("log")).unwrap();
+    let mut service = Service(command.current_dir(dir.path()).stdin(Stdio::null()).stderr(log).spawn().unwrap());
+    let seen = || fs::read_to_string(dir.path().join("seen")).unwrap_or_default();
     let sees = |wanted: &str| {
         let wanted = wanted.to_owned();
         let seen = seen();
         async move { if seen == wanted { Ok(()) } else { Err(format!("it has seen {seen:?}")) } }
     };
     let said = |part: &'static str| {
-        let log = fs::read_to_string(folder.path().join("log")).unwrap_or_default();
+        let log = fs::read_to_string(dir.path().join("log")).unwrap_or_default();
         async move { if log.contains(part) { Ok(()) } else { Err(log) } }
     };
     until("the service to wait for its edge", || said("waiting for the edge")).await;
@@ -162,8 +162,8 @@ async fn unit_of_systemd_gets_its_credentials_and_never_an_empty_one() {
     operator.found().await;
     let value = cluster.canary().value().to_owned();
     operator.live(operator.create_bound("DB", value.as_bytes()).await).await;
-    let folder = tempfile::tempdir().unwrap();
-    let socket = folder.path().join("socket");
+    let dir = tempfile::tempdir().unwrap();
+    let socket = dir.path().join("socket");
     let unit = UnitRule {
         name: "shop@.service".to_owned(),
         account: cluster.account().parse().unwrap(),
@@ -195,14 +195,14 @@ async fn secrets_in_files_are_replaced_whole_and_their_service_is_told() {
     let value = cluster.canary().value().to_owned();
     let conf_of = |value: &str| format!("password = {}\n", serde_json::to_string(value).unwrap());
     operator.live(operator.create_bound("DB", value.as_bytes()).await).await;
-    let folder = tempfile::tempdir().unwrap();
-    let (plan, socket) = (folder.path().join("render.toml"), cluster.edge_config(1).listen.unix.path);
-    fs::write(folder.path().join("shop.template"), "password = {{ secret(\"DB\") | tojson }}\n").unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let (plan, socket) = (dir.path().join("render.toml"), cluster.edge_config(1).listen.unix.path);
+    fs::write(dir.path().join("shop.template"), "password = {{ secret(\"DB\") | tojson }}\n").unwrap();
     let text = format!(
         "consumer = \"worker/{CONSUMER}\"\nedge = {socket:?}\nfolder = \"{out}\"\n\
          [[file]]\npath = \"password\"\nsecret = \"DB\"\n\
          [[file]]\npath = \"shop.conf\"\ntemplate = \"shop.template\"\nmode = \"0640\"\non_change = [\"touch\", \"{out}/told\"]\n",
-        out = folder.path().join("out").display()
+        out = dir.path().join("out").display()
     );
     fs::write(&plan, &text).unwrap();
     let render = |more: &[&str]| {
@@ -210,18 +210,18 @@ async fn secrets_in_files_are_replaced_whole_and_their_service_is_told() {
         command.arg(&plan).args(more).stdin(Stdio::null());
         command
     };
-    let read = |name: &str| fs::read_to_string(folder.path().join("out").join(name)).unwrap_or_default();
+    let read = |name: &str| fs::read_to_string(dir.path().join("out").join(name)).unwrap_or_default();
     let output = render(&[]).output().unwrap();
     assert!(output.status.success() && !String::from_utf8_lossy(&output.stderr).contains(&value), "{output:?}");
     assert_eq!((read("password"), read("shop.conf")), (value.clone(), conf_of(&value)));
-    let mode = |name: &str| fs::metadata(folder.path().join("out").join(name)).unwrap().permissions().mode() & 0o777;
+    let mode = |name: &str| fs::metadata(dir.path().join("out").join(name)).unwrap().permissions().mode() & 0o777;
     assert_eq!((mode("password"), mode("shop.conf")), (0o400, 0o640));
 
-    fs::remove_file(folder.path().join("out/told")).unwrap();
+    fs::remove_file(dir.path().join("out/told")).unwrap();
     let service = Service(render(&["--watch"]).spawn().unwrap());
     operator.set("DB", b"two").await;
     until("the files to have the new value", async || {
-        let (conf, told) = (read("shop.conf"), folder.path().join("out/told").exists());
+        let (conf, told) = (read("shop.conf"), dir.path().join("out/told").exists());
         if conf == conf_of("two") && told { Ok(()) } else { Err(format!("{conf:?}, told: {told}")) }
     })
     .await;

@@ -12,18 +12,18 @@ use tests::process::Cluster;
 const PUBLIC: &[&str] = &["account", "cluster", "edge-1.node.pub", "edge-2.node.pub"];
 
 /// Checks all files of a cluster that has two edges, and a command line with a context.
-pub(super) fn files_folders_and_sockets_belong_to_their_owner_alone(cluster: &Cluster) {
-    let mut folders = vec![cluster.data(), cluster.cli_folder()];
+pub(super) fn files_dirs_and_sockets_belong_to_their_owner_alone(cluster: &Cluster) {
+    let mut dirs = vec![cluster.data(), cluster.cli_dir()];
     let (mut files, mut sockets) = (Vec::new(), 0);
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(folder).unwrap() {
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(dir).unwrap() {
             let path: PathBuf = entry.unwrap().path();
             let metadata = fs::symlink_metadata(&path).unwrap();
             let (mode, kind) = (metadata.permissions().mode() & 0o7777, metadata.file_type());
             let name = path.file_name().unwrap().to_str().unwrap().to_owned();
             if kind.is_dir() {
                 assert_eq!(mode, 0o700, "{}", path.display());
-                folders.push(path);
+                dirs.push(path);
                 continue;
             }
             sockets += usize::from(kind.is_socket());

@@ -16,7 +16,7 @@ use tests::{
 use types::ConsumerRef;
 use wire::{ErrorKind, v1};
 
-use super::at_rest::files_folders_and_sockets_belong_to_their_owner_alone;
+use super::at_rest::files_dirs_and_sockets_belong_to_their_owner_alone;
 
 /// Entries between two snapshot files of the voter. This is the lowest number that the configuration allows.
 const SNAPSHOT_ENTRIES: u64 = 100;
@@ -91,11 +91,11 @@ async fn use_values_everywhere() -> Used {
     let (_, consumer_token) = operator.consumer_token().await;
     let operator_token = cluster.operator_token();
     let cli = cluster.cli().await;
-    let token_file = cluster.cli_folder().join("consumer.token");
+    let token_file = cluster.cli_dir().join("consumer.token");
     write_private(&token_file, &consumer_token);
 
     written(&cluster, &operator, &canaries).await;
-    files_folders_and_sockets_belong_to_their_owner_alone(&cluster);
+    files_dirs_and_sockets_belong_to_their_owner_alone(&cluster);
     rejected(&cluster, &operator, &canaries, &mut said).await;
     commands(&cli, &canaries, &token_file, &mut said).await;
     read(&cluster, &operator, &canaries, &consumer_token, &mut said).await;
@@ -120,7 +120,7 @@ async fn marked_values_and_tokens_are_in_no_file_output_or_argument() {
     let Used { cluster, operator, needles, said, shown, token_file } = use_values_everywhere().await;
     drop(operator);
     let search = Search::new(&needles.each_ref());
-    let meant: [PathBuf; 3] = [cluster.data().join("keys/operator.token"), cluster.cli_folder().join("contexts.toml"), token_file];
+    let meant: [PathBuf; 3] = [cluster.data().join("keys/operator.token"), cluster.cli_dir().join("contexts.toml"), token_file];
     for file in &meant {
         assert!(!search.bytes("", &fs::read(file).unwrap()).is_empty(), "{} holds a token, and the search finds it", file.display());
     }
@@ -128,9 +128,9 @@ async fn marked_values_and_tokens_are_in_no_file_output_or_argument() {
     for (what, text) in said.0.iter().map(|text| ("an error or output", text)).chain(shown.iter().map(|text| ("metrics or /proc", text))) {
         found.extend(search.bytes(what, text.as_bytes()));
     }
-    for folder in [cluster.data(), cluster.logs(), cluster.cli_folder()] {
-        let (files, sightings) = search.folder(&folder, &meant);
-        assert!(files > 0, "{} holds files", folder.display());
+    for dir in [cluster.data(), cluster.logs(), cluster.cli_dir()] {
+        let (files, sightings) = search.dir(&dir, &meant);
+        assert!(files > 0, "{} holds files", dir.display());
         found.extend(sightings);
     }
     assert_eq!(found, BTreeSet::new(), "found: {}", places(&found));
@@ -179,14 +179,14 @@ async fn remembered(cluster: &Cluster, values: &[Needle], name: &str) {
 /// Plants each form of each needle in a file of an edge, and expects the search to find it. A search that always finds nothing would
 /// otherwise pass as well.
 fn planted(cluster: &Cluster, search: &Search, needles: &[Needle], meant: &[PathBuf]) {
-    // The file gets a new folder, because everything else there was searched before.
-    let folder = cluster.edge_data(1).join("planted");
-    fs::create_dir(&folder).unwrap();
-    let plant = folder.join("file");
+    // The file gets a new directory, because everything else there was searched before.
+    let dir = cluster.edge_data(1).join("planted");
+    fs::create_dir(&dir).unwrap();
+    let plant = dir.join("file");
     for needle in needles {
         for (form, bytes) in needle.forms() {
             fs::write(&plant, [&[0; 5000][..], bytes, &[0; 5000]].concat()).unwrap();
-            let (_, found) = search.folder(&folder, meant);
+            let (_, found) = search.dir(&dir, meant);
             assert!(
                 found.iter().any(|sighting| sighting.form == form && sighting.place.starts_with(&plant.display().to_string())),
                 "{form} was not found"

@@ -20,34 +20,34 @@ use tests::{
 };
 use types::UnixMillis;
 
-/// The folder and context file of a `dev` cluster. Dropping it searches for the [`Canary`], as with every cluster.
+/// The directory and context file of a `dev` cluster. Dropping it searches for the [`Canary`], as with every cluster.
 pub(crate) struct Dev {
     canary: Canary,
     server: Option<Server>,
-    // Fields are dropped in order. This one is last, so that the folder still exists during the search.
-    folder: tempfile::TempDir,
+    // Fields are dropped in order. This one is last, so that the directory still exists during the search.
+    dir: tempfile::TempDir,
 }
 
 impl Drop for Dev {
     fn drop(&mut self) {
         if !std::thread::panicking() {
-            self.canary.ends(self.server.take(), self.folder.path());
+            self.canary.ends(self.server.take(), self.dir.path());
         }
     }
 }
 
 impl Dev {
     pub(crate) fn new() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        Self { canary: Canary::random(), server: None, folder }
+        let dir = tempfile::tempdir().unwrap();
+        Self { canary: Canary::random(), server: None, dir }
     }
 
     pub(crate) fn path(&self, name: &str) -> String {
-        self.folder.path().join(name).display().to_string()
+        self.dir.path().join(name).display().to_string()
     }
 
     pub(crate) fn cli(&self) -> Cli {
-        Cli::new(self.folder.path(), Path::new(&self.path("contexts.toml")))
+        Cli::new(self.dir.path(), Path::new(&self.path("contexts.toml")))
     }
 
     async fn once(&self) -> Run {

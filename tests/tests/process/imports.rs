@@ -63,12 +63,12 @@ async fn certificate_and_key_change_together_or_not_at_all() {
 
 #[tokio::test]
 async fn cluster_below_level_8_takes_the_values_one_by_one_and_the_import_says_so() {
-    let folder = tempfile::tempdir().unwrap();
-    let [data, context, log] = ["data", "contexts.toml", "dev.log"].map(|name| folder.path().join(name).display().to_string());
+    let dir = tempfile::tempdir().unwrap();
+    let [data, context, log] = ["data", "contexts.toml", "dev.log"].map(|name| dir.path().join(name).display().to_string());
     let environment = [("CINNABAR_CONFIG", context.as_str()), ("CINNABAR_LEVEL_MAX", "7")];
     let server = Server::start("dev", &["dev", "--serve", "--edges", "1", "--data", &data], &environment, Path::new(&log), None);
     until("`dev --serve` to invite", async || if server.log().contains("Your turn") { Ok(()) } else { Err(server.log()) }).await;
-    let cli = Cli::new(folder.path(), Path::new(&context));
+    let cli = Cli::new(dir.path(), Path::new(&context));
     cli.ok(&["bind", "worker/web", "--store", "default"]).await;
 
     let run = cli.pipe(b"GREETING=hello\nFRESH=new\n", &["--quiet", "secret", "import", "default", "-", "--update", "--wait"]).await;

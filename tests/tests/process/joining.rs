@@ -26,14 +26,14 @@ struct Ground {
     control: SocketAddr,
     health: SocketAddr,
     extra: &'static str,
-    // Fields are dropped in order. This one is last, so that the folder still exists during the search.
-    folder: TempDir,
+    // Fields are dropped in order. This one is last, so that the directory still exists during the search.
+    dir: TempDir,
 }
 
 impl Drop for Ground {
     fn drop(&mut self) {
         if !std::thread::panicking() {
-            self.canary.ends([], self.folder.path());
+            self.canary.ends([], self.dir.path());
         }
     }
 }
@@ -41,13 +41,13 @@ impl Drop for Ground {
 impl Ground {
     /// Writes the configuration of the control node and starts nothing. `extra` holds further lines for it.
     fn new(extra: &'static str) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        fs::create_dir(folder.path().join("cli")).unwrap();
-        let contexts = folder.path().join("cli/contexts.toml");
-        let cli = Cli::new(&folder.path().join("cli"), &contexts);
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("cli")).unwrap();
+        let contexts = dir.path().join("cli/contexts.toml");
+        let cli = Cli::new(&dir.path().join("cli"), &contexts);
         let mut ports = Ports::default();
         let (control, health) = (ports.claim().unwrap(), ports.claim().unwrap());
-        let ground = Self { canary: Canary::random(), ports, cli, control, health, extra, folder };
+        let ground = Self { canary: Canary::random(), ports, cli, control, health, extra, dir };
         let data = ground.at("control-1");
         fs::write(
             ground.at("control.toml"),
@@ -61,7 +61,7 @@ impl Ground {
     }
 
     fn at(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     fn text(&self, name: &str) -> String {
@@ -86,7 +86,7 @@ impl Ground {
     /// Ends a test: stops the nodes and searches them for the canary too.
     fn ends(&self, nodes: impl IntoIterator<Item = Server>) {
         assert!(self.canary.is_written());
-        self.canary.ends(nodes, self.folder.path());
+        self.canary.ends(nodes, self.dir.path());
     }
 
     async fn start(&self, name: &str, role: &str, health: SocketAddr) -> Server {

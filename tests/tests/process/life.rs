@@ -112,7 +112,7 @@ const WRONG: &[(&str, &str, &str, &[&str])] = &[
 #[tokio::test]
 async fn config_check_names_file_line_and_key_and_servers_reject_the_same() {
     let mut cluster = Cluster::prepare(1);
-    let cli = Cli::new(&cluster.cli_folder(), &cluster.cli_folder().join("contexts.toml"));
+    let cli = Cli::new(&cluster.cli_dir(), &cluster.cli_dir().join("contexts.toml"));
     for (file, from, to, says) in WRONG {
         let path = cluster.data().join(format!("{file}.toml"));
         let role = if *file == "control" { "control" } else { "edge" };
@@ -165,9 +165,9 @@ async fn server_rejects_a_newer_format_other_peoples_data_and_open_keys_by_name(
     // The format number follows the magic of 8 bytes. The header has 512 bytes and ends with its checksum.
     let log = cluster.control_config().node.data_dir.join("raft/log");
     let edge_log = cluster.edge_data(1).join("feed/log");
-    for (folder, role, file) in [(&log, "control", cluster.control_file()), (&edge_log, "edge", cluster.edge_file(1))] {
+    for (dir, role, file) in [(&log, "control", cluster.control_file()), (&edge_log, "edge", cluster.edge_file(1))] {
         let segment =
-            fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).find(|path| path.extension().is_some_and(|e| e == "seg"));
+            fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).find(|path| path.extension().is_some_and(|e| e == "seg"));
         let segment = segment.unwrap();
         let good = fs::read(&segment).unwrap();
         let mut newer = good.clone();
@@ -187,8 +187,8 @@ async fn server_rejects_a_newer_format_other_peoples_data_and_open_keys_by_name(
     set_mode(&root, 0o600);
 
     let other = Cluster::prepare(1);
-    let folder = cluster.control_config().node.data_dir;
-    other.configure_control(|config| config.node.data_dir = folder);
+    let dir = cluster.control_config().node.data_dir;
+    other.configure_control(|config| config.node.data_dir = dir);
     let said = fails_to_start(&other, "control", &other.control_file()).await;
     let id = cluster.control_config().node.cluster.unwrap().to_string();
     assert!(said.contains(&id), "the data's cluster is named: {said}");
@@ -218,7 +218,7 @@ async fn server_rejects_a_disk_that_takes_no_writes_by_name() {
     cluster.start_edge(1).await;
 }
 
-/// Starts a server in its own mount namespace, where its data folder is mounted read-only. Returns what the server said.
+/// Starts a server in its own mount namespace, where its data directory is mounted read-only. Returns what the server said.
 fn on_a_disk_that_takes_no_writes(role: &str, file: &Path, data: &Path) -> String {
     let script = "mount --bind \"$3\" \"$3\" && mount -o remount,bind,ro \"$3\" && exec \"$0\" \"$1\" --config \"$2\"";
     let command = ["--mount", "/bin/sh", "-c", script];

@@ -74,13 +74,13 @@ async fn doors_between_control_nodes_are_shut_to_others(cluster: &Cluster) {
 
 /// The same CA with the same keys, but with a clock that is years behind. The certificates that it issues have expired.
 fn slept_pki(cluster: &Cluster) -> TestPki {
-    let folder = cluster.data().join("slept");
-    fs::create_dir(&folder).unwrap();
+    let dir = cluster.data().join("slept");
+    fs::create_dir(&dir).unwrap();
     for name in ["ca.pem", "ca.key", "node-1.key", "node-101.key"] {
-        fs::copy(cluster.data().join("tls").join(name), folder.join(name)).unwrap();
+        fs::copy(cluster.data().join("tls").join(name), dir.join(name)).unwrap();
     }
     let long_ago = types::UnixMillis::new(1_600_000_000_000);
-    TestPki::ensure(&folder, cluster.control_config().node.cluster.unwrap(), long_ago).unwrap()
+    TestPki::ensure(&dir, cluster.control_config().node.cluster.unwrap(), long_ago).unwrap()
 }
 
 async fn expired_certificate_gets_a_fresh_one_and_nothing_else(cluster: &Cluster) {

@@ -17,19 +17,19 @@ fn checkout() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
 }
 
-/// Packs the binary of this build into `folder`.
-async fn pack(folder: &Path, umask: &str) {
+/// Packs the binary of this build into `dir`.
+async fn pack(dir: &Path, umask: &str) {
     let mut command = Command::new("sh");
     command.args(["-c", "umask $0; exec \"$@\"", umask]).arg(checkout().join("scripts/package"));
-    command.arg("--fast").arg("--binary").arg(binary()).arg("--to").arg(folder);
-    let run = run(&mut command, "scripts/package", b"", folder).await;
+    command.arg("--fast").arg("--binary").arg(binary()).arg("--to").arg(dir);
+    let run = run(&mut command, "scripts/package", b"", dir).await;
     assert_eq!(run.code, 0, "{run:?}");
     assert!(run.stdout.contains("sudo apt install") && run.stdout.contains("bin/cinnabar dev"), "it says what to type next: {run:?}");
 }
 
-/// The names and contents of the packages in `folder`.
-fn read_packages(folder: &Path) -> Vec<(String, Vec<u8>)> {
-    let files = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap());
+/// The names and contents of the packages in `dir`.
+fn read_packages(dir: &Path) -> Vec<(String, Vec<u8>)> {
+    let files = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap());
     let mut files: Vec<_> = files.map(|file| (file.file_name().into_string().unwrap(), fs::read(file.path()).unwrap())).collect();
     files.sort();
     files
@@ -38,10 +38,10 @@ fn read_packages(folder: &Path) -> Vec<(String, Vec<u8>)> {
 /// This machine, seen through an overlay that takes every change. It has its own network and no checkout. The packages lie in `/mnt`.
 struct Machine {
     keeper: Child,
-    folder: TempDir,
+    dir: TempDir,
 }
 
-/// Takes an empty folder, the folder of the packages, and the checkout. The overlay goes away when this process ends, and it ends when its
+/// Takes an empty directory, the directory of the packages, and the checkout. The overlay goes away when this process ends, and it ends when its
 /// input is closed.
 const MACHINE: &str = r#"set -e
 mount -t tmpfs none "$1"
@@ -58,10 +58,10 @@ exec cat"#;
 
 impl Machine {
     fn new(packages: &Path) -> Self {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let mut keeper = Command::new("unshare")
             .args(["--mount", "--net", "--", "sh", "-c", MACHINE, "sh"])
-            .args([folder.path(), packages, checkout()])
+            .args([dir.path(), packages, checkout()])
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
@@ -73,7 +73,7 @@ impl Machine {
             keeper.stderr.take().unwrap().read_to_string(&mut said).unwrap();
             panic!("{said}\nmounts take root, and in a container CAP_SYS_ADMIN (docker run --privileged)");
         }
-        Self { keeper, folder }
+        Self { keeper, dir }
     }
 
     /// Runs a script as the administrator, and returns its output.
@@ -87,12 +87,12 @@ impl Machine {
     }
 
     async fn shell(&self, user: &str, script: &str) -> String {
-        let (keeper, root) = (self.keeper.id().to_string(), self.folder.path().join("machine"));
+        let (keeper, root) = (self.keeper.id().to_string(), self.dir.path().join("machine"));
         let mut command = Command::new("nsenter");
         command.args(["--target", &keeper, "--mount", "--net", "--", "chroot", &format!("--userspec={user}")]).arg(root);
         command.args(["env", "--ignore-environment", "--chdir=/srv/ana", "HOME=/srv/ana"]);
         command.args(["PATH=/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin", "sh", "-ec", script]);
-        let run = run(&mut command, script, b"", self.folder.path()).await;
+        let run = run(&mut command, script, b"", self.dir.path()).await;
         assert_eq!(run.code, 0, "{script}: {run:?}");
         run.stdout
     }
@@ -119,21 +119,21 @@ dpkg --install later.deb";
 
 #[tokio::test]
 async fn heavy_packages_of_the_same_binary_and_checkout_have_the_same_bytes_and_the_files_that_their_docs_name() {
-    let folder = tempfile::tempdir().unwrap();
-    pack(folder.path(), "022").await;
-    let packages = read_packages(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    pack(dir.path(), "022").await;
+    let packages = read_packages(dir.path());
     let names: Vec<_> = packages.iter().map(|(name, _)| name).collect();
     assert!(names.len() == 2 && names.iter().all(|name| name.contains(env!("CARGO_PKG_VERSION"))), "{names:?}");
-    has_what_its_docs_name(folder.path()).await;
+    has_what_its_docs_name(dir.path()).await;
     assert!(packs_the_same_again(packages).await, "the same binary and checkout give the same bytes");
 }
 
 #[tokio::test]
 #[ignore = "needs root: it installs the package into an overlay of this machine"]
 async fn heavy_packages_run_without_a_checkout_and_leave_configuration_services_and_data_to_the_operator() {
-    let folder = tempfile::tempdir().unwrap();
-    pack(folder.path(), "022").await;
-    let machine = Machine::new(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    pack(dir.path(), "022").await;
+    let machine = Machine::new(dir.path());
     machine.as_root(SYSTEMD).await;
     machine.as_root("dpkg --install /mnt/*.deb").await;
     run_clusters(&machine).await;
@@ -157,19 +157,19 @@ for page in $(find tar deb -name '*.md'); do
 done";
 
 async fn has_what_its_docs_name(packages: &Path) {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let mut command = Command::new("sh");
-    command.args(["-ec", LIST_MISSING]).arg(packages).current_dir(folder.path());
-    let missing = run(&mut command, "unpacking", b"", folder.path()).await;
+    command.args(["-ec", LIST_MISSING]).arg(packages).current_dir(dir.path());
+    let missing = run(&mut command, "unpacking", b"", dir.path()).await;
     assert!(missing.code == 0 && missing.stdout.is_empty(), "{missing:?}");
 }
 
 /// Compares several times, because somebody may be editing the docs in the packages at the same time.
 async fn packs_the_same_again(mut before: Vec<(String, Vec<u8>)>) -> bool {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for _ in 0..3 {
-        pack(folder.path(), "077").await;
-        let now = read_packages(folder.path());
+        pack(dir.path(), "077").await;
+        let now = read_packages(dir.path());
         if now == before {
             return true;
         }

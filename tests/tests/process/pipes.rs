@@ -6,13 +6,13 @@ use tests::process::{Run, binary, run};
 
 use crate::first_minutes::Dev;
 
-/// Runs a line of bash in the folder of `dev`.
+/// Runs a line of bash in the directory of `dev`.
 async fn run_shell(dev: &Dev, line: &str) -> Run {
-    let folder = dev.path("");
+    let dir = dev.path("");
     let mut shell = Command::new("bash");
-    shell.args(["-e", "-o", "pipefail", "-c", &format!("cinnabar() {{ \"$BINARY\" \"$@\"; }}; {line}")]).current_dir(&folder);
+    shell.args(["-e", "-o", "pipefail", "-c", &format!("cinnabar() {{ \"$BINARY\" \"$@\"; }}; {line}")]).current_dir(&dir);
     shell.env("BINARY", binary()).env("CINNABAR_CONFIG", dev.path("contexts.toml"));
-    run(&mut shell, line, b"", Path::new(&folder)).await
+    run(&mut shell, line, b"", Path::new(&dir)).await
 }
 
 #[tokio::test]

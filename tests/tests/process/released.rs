@@ -1,7 +1,7 @@
 //! Everything that was released must go on working. This build opens the data of every release, and still has every name that programs may
 //! have learnt from it.
 //!
-//! `tests/released` has a folder for each release. The README there says what the files are, and how the next release adds its own.
+//! `tests/released` has a directory for each release. The README there says what the files are, and how the next release adds its own.
 
 mod answers;
 mod cluster;
@@ -26,45 +26,45 @@ use self::{
 };
 use crate::first_minutes::Dev;
 
-/// A folder of `tests/released`.
+/// A directory of `tests/released`.
 struct Release {
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 /// Its data passes through every migration.
 fn is_oldest(release: &Release) -> bool {
-    release.folder.ends_with("fc36c43")
+    release.dir.ends_with("fc36c43")
 }
 
-/// All releases, oldest names first. Each prints its folder when its turn comes, so a failed test shows which release it was about.
+/// All releases, oldest names first. Each prints its directory when its turn comes, so a failed test shows which release it was about.
 #[allow(clippy::print_stdout, reason = "it is shown when a test fails")]
 fn releases() -> impl Iterator<Item = Release> {
     let entries = fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("released")).unwrap();
-    let mut folders: Vec<_> = entries.map(|entry| entry.unwrap().path()).filter(|path| path.is_dir()).collect();
-    folders.sort();
-    assert!(!folders.is_empty(), "tests/released has no release");
-    folders.into_iter().map(|folder| Release { folder }).inspect(|release| {
+    let mut dirs: Vec<_> = entries.map(|entry| entry.unwrap().path()).filter(|path| path.is_dir()).collect();
+    dirs.sort();
+    assert!(!dirs.is_empty(), "tests/released has no release");
+    dirs.into_iter().map(|dir| Release { dir }).inspect(|release| {
         println!(
             "What was released in {} has to go on working.\n\
              If it does not, an upgrade breaks what users have (docs/operations/upgrade.md): fix the product, and leave that folder as it is.",
-            release.folder.display()
+            release.dir.display()
         );
     })
 }
 
 impl Release {
     fn read(&self, file: &str) -> String {
-        let path = self.folder.join(file);
+        let path = self.dir.join(file);
         fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}; `tests/released/make` writes it", path.display()))
     }
 
     /// The first release could not run workers.
     fn has_workers(&self) -> bool {
-        self.folder.join("workers.txt").exists()
+        self.dir.join("workers.txt").exists()
     }
 
     fn unpack_data(&self, to: &Path) {
-        let archive = self.folder.join("data.tar.gz");
+        let archive = self.dir.join("data.tar.gz");
         let output = Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(to).arg("--no-same-owner").output().unwrap();
         assert!(output.status.success(), "{}: {}", archive.display(), String::from_utf8_lossy(&output.stderr));
     }
@@ -205,7 +205,7 @@ async fn wait_for_old_values(release: &Release, cluster: &Cluster) {
 }
 
 #[tokio::test]
-async fn dev_folder_of_every_release_still_has_its_secret() {
+async fn dev_directory_of_every_release_still_has_its_secret() {
     for release in releases() {
         let mut dev = Dev::new();
         let unpacked = tempfile::tempdir().unwrap();
@@ -256,7 +256,7 @@ fn configuration_files_of_every_release_are_accepted() {
 
 /// Returns the error, if the release has this sample and it no longer parses.
 fn check_sample<C: config::Checks>(release: &Release, file: &str, set_optional_keys: bool) -> Option<String> {
-    let sample = release.folder.join(file).exists().then(|| release.read(file))?;
+    let sample = release.dir.join(file).exists().then(|| release.read(file))?;
     let text = if set_optional_keys { uncomment(&sample) } else { sample };
     if set_optional_keys && text.contains("[[keeper]]") {
         // The keys of different keepers exclude each other, so only their names and types can be checked together.
@@ -278,7 +278,7 @@ fn uncomment(sample: &str) -> String {
 fn commands_messages_and_routes_of_every_release_are_still_there() {
     let offered = surface::list_surface();
     for release in releases() {
-        let file = release.folder.join("surface.txt");
+        let file = release.dir.join("surface.txt");
         if !file.exists() && std::env::var_os("CINNABAR_REGENERATE").is_some() {
             fs::write(&file, offered.iter().map(|line| format!("{line}\n")).collect::<String>()).unwrap();
         }

@@ -73,7 +73,7 @@ async fn reload_changes_the_rules_for_open_connections_and_a_bad_file_changes_no
     reload(cluster.control(), "reloaded the rules").await;
     until("the control node to answer", async || at_control.get("DB").await.map_err(|error| format!("{error:?}"))).await;
 
-    // A folder in its place keeps the edge from making its socket again.
+    // A directory in its place keeps the edge from making its socket again.
     let lost = cluster.edge_config(1).listen.unix.path;
     let block = async || fs::remove_file(&lost).and_then(|()| fs::create_dir(&lost)).map_err(|error| error.to_string());
     until("the socket's place to be taken", block).await;

@@ -7,11 +7,11 @@ use tests::{
     process::{CONSUMER, Cluster, Operator, STORE, Server, until},
 };
 
-/// A cluster with bound secrets, and a folder for `render`.
+/// A cluster with bound secrets, and a directory for `render`.
 struct Machine {
     cluster: Cluster,
     operator: Operator,
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Machine {
@@ -22,11 +22,11 @@ impl Machine {
         for (name, value) in secrets {
             operator.live(operator.create_bound(name, value.as_bytes()).await).await;
         }
-        Self { cluster, operator, folder: tempfile::tempdir().unwrap() }
+        Self { cluster, operator, dir: tempfile::tempdir().unwrap() }
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     fn read(&self, name: &str) -> String {
@@ -42,10 +42,10 @@ impl Machine {
         self.cluster.edge_config(1).listen.unix.path.display().to_string()
     }
 
-    /// Writes the configuration. In `rest`, `HERE` stands for the folder.
+    /// Writes the configuration. In `rest`, `HERE` stands for the directory.
     fn plan(&self, rest: &str) {
         let text = format!("consumer = 'worker/{CONSUMER}'\nedge = '{}'\nfolder = 'HERE'\n{rest}", self.socket());
-        self.write("render.toml", &text.replace("HERE", self.folder.path().to_str().unwrap()));
+        self.write("render.toml", &text.replace("HERE", self.dir.path().to_str().unwrap()));
     }
 
     /// Starts `render`, with its messages in the file `log`.

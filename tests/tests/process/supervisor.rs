@@ -51,22 +51,22 @@ echo "$KEY" >>log
 wait
 "#;
 
-/// A cluster with the secret KEY, and a folder in which a command runs.
+/// A cluster with the secret KEY, and a directory in which a command runs.
 struct Bench {
     cluster: Cluster,
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
     running: Option<Child>,
 }
 
 impl Bench {
     async fn start() -> Self {
-        let (cluster, folder) = (Cluster::start(1).await, tempfile::tempdir().unwrap());
+        let (cluster, dir) = (Cluster::start(1).await, tempfile::tempdir().unwrap());
         let operator = cluster.operator();
         operator.found().await;
         operator.live(operator.create_bound("KEY", b"one").await).await;
-        fs::write(folder.path().join("program.py"), PROGRAM).unwrap();
-        fs::write(folder.path().join("tree.sh"), TREE).unwrap();
-        Self { cluster, folder, running: None }
+        fs::write(dir.path().join("program.py"), PROGRAM).unwrap();
+        fs::write(dir.path().join("tree.sh"), TREE).unwrap();
+        Self { cluster, dir, running: None }
     }
 
     /// Returns the line for a shell that supervises `command`.
@@ -77,10 +77,10 @@ impl Bench {
 
     /// Runs a script in a process group of its own, and returns its id.
     fn run(&mut self, script: &str) -> Pid {
-        fs::write(self.folder.path().join("log"), "").unwrap();
+        fs::write(self.dir.path().join("log"), "").unwrap();
         let mut shell = Command::new("sh");
         shell.args(["-c", script]).env_clear().env("PATH", std::env::var("PATH").unwrap()).env("CINNABAR", binary());
-        shell.current_dir(self.folder.path()).process_group(0).stdin(Stdio::piped());
+        shell.current_dir(self.dir.path()).process_group(0).stdin(Stdio::piped());
         Pid::from_child(self.running.insert(shell.spawn().unwrap()))
     }
 
@@ -89,7 +89,7 @@ impl Bench {
     }
 
     fn read(&self, name: &str) -> String {
-        fs::read_to_string(self.folder.path().join(name)).unwrap_or_default().split_whitespace().collect::<Vec<_>>().join(" ")
+        fs::read_to_string(self.dir.path().join(name)).unwrap_or_default().split_whitespace().collect::<Vec<_>>().join(" ")
     }
 
     async fn until_logged(&self, expected: &str) {
@@ -109,7 +109,7 @@ impl Bench {
     }
 
     fn is_tree_gone(&self) -> bool {
-        fs::File::open(self.folder.path().join("lock")).unwrap().try_lock().is_ok()
+        fs::File::open(self.dir.path().join("lock")).unwrap().try_lock().is_ok()
     }
 }
 
@@ -128,7 +128,7 @@ async fn supervisor_ends_every_process_of_the_command_at_a_restart_and_at_its_ow
     // The program is removed after its start, as by an upgrade.
     let front = bench.run(&format!("cp \"$CINNABAR\" copy; CINNABAR=./copy; exec {}", bench.supervise("sh tree.sh")));
     bench.until_logged("one").await;
-    fs::remove_file(bench.folder.path().join("copy")).unwrap();
+    fs::remove_file(bench.dir.path().join("copy")).unwrap();
     bench.cluster.operator().set("KEY", b"two").await;
     bench.until_logged("one two").await;
     kill_process(front, Signal::TERM).unwrap();
@@ -136,7 +136,7 @@ async fn supervisor_ends_every_process_of_the_command_at_a_restart_and_at_its_ow
     assert!(bench.is_tree_gone());
 
     for victim in 0..3 {
-        fs::remove_file(bench.folder.path().join("ids")).unwrap();
+        fs::remove_file(bench.dir.path().join("ids")).unwrap();
         let front = bench.run(&format!("exec {}", bench.supervise("sh tree.sh")));
         bench.until_logged("two").await;
         let (supervisor, command) = bench.read_ids().await;
@@ -149,7 +149,7 @@ async fn supervisor_ends_every_process_of_the_command_at_a_restart_and_at_its_ow
 #[tokio::test(flavor = "multi_thread")]
 async fn server_may_let_its_workers_finish_also_below_a_script() {
     let mut bench = Bench::start().await;
-    fs::write(bench.folder.path().join("server.sh"), SERVER).unwrap();
+    fs::write(bench.dir.path().join("server.sh"), SERVER).unwrap();
     let front = bench.run(&format!("exec {}", bench.supervise("sh -c 'sh server.sh; true'")));
     bench.until_logged("one").await;
     bench.cluster.operator().set("KEY", b"two").await;
@@ -211,13 +211,13 @@ async fn command_at_a_terminal_gets_keys_and_is_suspended_and_resumed() {
 async fn supervisor_waits_for_orphans_and_keeps_a_command_that_could_not_start_again() {
     let mut bench = Bench::start().await;
     let script = "#!/bin/sh\n(true & echo $! >orphan); echo $KEY >>log; exec sleep 1000\n";
-    fs::write(bench.folder.path().join("start"), script).unwrap();
+    fs::write(bench.dir.path().join("start"), script).unwrap();
     bench.run(&format!("chmod +x start; exec {} 2>said", bench.supervise("./start")));
     bench.until_logged("one").await;
     let status = format!("/proc/{}/status", bench.read("orphan"));
     until("the orphan to go", async || Some(bench.read(&status)).filter(|text| !text.is_empty()).map_or(Ok(()), Err)).await;
 
-    let (start, away) = (bench.folder.path().join("start"), bench.folder.path().join("away"));
+    let (start, away) = (bench.dir.path().join("start"), bench.dir.path().join("away"));
     fs::rename(&start, &away).unwrap();
     bench.cluster.operator().set("KEY", b"two").await;
     until("the reason", async || Some(bench.read("said")).filter(|said| !said.contains("cannot run ./start")).map_or(Ok(()), Err)).await;
@@ -247,8 +247,8 @@ assert os.environ["LISTEN_PID"] == str(os.getpid()) and os.environ["WATCHDOG_PID
 socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM).sendto(b"MAINPID=2\nREADY=1", os.environ["NOTIFY_SOCKET"])
 signal.pause()
 "#;
-    fs::write(bench.folder.path().join("program.py"), program).unwrap();
-    let systemd = tokio::net::UnixDatagram::bind(bench.folder.path().join("notify")).unwrap();
+    fs::write(bench.dir.path().join("program.py"), program).unwrap();
+    let systemd = tokio::net::UnixDatagram::bind(bench.dir.path().join("notify")).unwrap();
     let front = bench
         .run(&format!("export LISTEN_PID=$$ WATCHDOG_PID=1 NOTIFY_SOCKET=$PWD/notify; exec {}", bench.supervise("python3 program.py")));
     let mut message = [0; 64];

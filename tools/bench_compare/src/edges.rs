@@ -70,15 +70,15 @@ pub(crate) struct Edges {
     seen: Vec<Arc<Seen>>,
     moved: Arc<Notify>,
     clock: RealClock,
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Edges {
     /// Starts `count` edges with their data below `data`, and waits until all have the newest state of the cluster.
     pub(crate) async fn start(ours: &Ours, count: u32, data: &Path) -> Self {
-        let folder = tempfile::Builder::new().prefix(".edges-").tempdir_in(data).expect("a temporary folder");
+        let dir = tempfile::Builder::new().prefix(".edges-").tempdir_in(data).expect("a temporary folder");
         let entrance = ours.fleet.open_entrance(v1::NodeRole::Edge, count).await.expect("a join token");
-        let mut edges = Self { edges: Vec::new(), seen: Vec::new(), moved: Arc::default(), clock: RealClock::new(), folder };
+        let mut edges = Self { edges: Vec::new(), seen: Vec::new(), moved: Arc::default(), clock: RealClock::new(), dir };
         let numbers: Vec<u32> = (1..=count).collect();
         for numbers in numbers.chunks(AT_ONCE) {
             let starting = numbers.iter().map(|number| edges.start_edge(ours, *number, &entrance));
@@ -106,16 +106,16 @@ impl Edges {
     }
 
     fn config(&self, ours: &Ours, number: u32) -> EdgeConfig {
-        let folder: PathBuf = self.folder.path().join(number.to_string());
-        std::fs::create_dir(&folder).expect("a folder");
+        let dir: PathBuf = self.dir.path().join(number.to_string());
+        std::fs::create_dir(&dir).expect("a folder");
         let endpoints = ours.fleet.voter_addresses().iter().map(|address| format!("\"{address}\"")).collect::<Vec<_>>().join(", ");
         let text = format!(
             "[node]\nname = \"bench-{number}\"\ndata_dir = {:?}\n\n[listen]\ngrpc = \"127.0.0.1:1\"\nhealth = \"127.0.0.1:2\"\nunix = {{ path = {:?}, mode = \"0600\" }}\n\n\
              [control]\nendpoints = [{endpoints}]\n\n[limits]\nlog_segment_bytes = \"4MiB\"\n",
-            folder.join("data"),
-            folder.join("sock"),
+            dir.join("data"),
+            dir.join("sock"),
         );
-        let file = folder.join("edge.toml");
+        let file = dir.join("edge.toml");
         std::fs::write(&file, text).expect("a file");
         let mut config: EdgeConfig = runtime::config::load(&file).expect("a configuration");
         // Let the system choose the ports, because nobody calls these edges.

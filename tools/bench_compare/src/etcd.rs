@@ -44,25 +44,25 @@ pub(crate) struct Etcd {
 }
 
 impl Etcd {
-    /// Starts the members on loopback with their data below `folder`, and waits for a leader. With `tls`, clients and members speak TLS.
-    pub(crate) async fn start(programs: &Path, folder: &Path, tls: bool) -> Self {
-        Self::start_on(Arc::default(), programs, folder, tls).await
+    /// Starts the members on loopback with their data below `dir`, and waits for a leader. With `tls`, clients and members speak TLS.
+    pub(crate) async fn start(programs: &Path, dir: &Path, tls: bool) -> Self {
+        Self::start_on(Arc::default(), programs, dir, tls).await
     }
 
-    pub(crate) async fn start_on(wires: Arc<Wires>, programs: &Path, folder: &Path, tls: bool) -> Self {
+    pub(crate) async fn start_on(wires: Arc<Wires>, programs: &Path, dir: &Path, tls: bool) -> Self {
         let mut ports = Ports::default();
         let mut claim = |host| SocketAddr::from((wires.find_address(host), ports.claim().expect("a port").port()));
         let peers = HOSTS.map(&mut claim);
         let clients = HOSTS.map(&mut claim).to_vec();
         let scheme = if tls { "https" } else { "http" };
-        let (trust, files) = if tls { certificates(folder, &peers) } else { (None, Vec::new()) };
+        let (trust, files) = if tls { certificates(dir, &peers) } else { (None, Vec::new()) };
         let all = peers.iter().enumerate().map(|(number, peer)| format!("m{number}={scheme}://{peer}")).collect::<Vec<_>>().join(",");
         let starts = peers.iter().zip(&clients).enumerate().map(|(number, (peer, client))| {
             let (peer, client) = (format!("{scheme}://{peer}"), format!("{scheme}://{client}"));
             let name = format!("m{number}");
             let arguments = [
                 ("name", name.as_str()),
-                ("data-dir", &folder.join(&name).display().to_string()),
+                ("data-dir", &dir.join(&name).display().to_string()),
                 ("listen-peer-urls", &peer),
                 ("initial-advertise-peer-urls", &peer),
                 ("listen-client-urls", &client),
@@ -72,7 +72,7 @@ impl Etcd {
                 ("log-level", "error"),
             ]
             .map(|(name, value)| format!("--{name}={value}"));
-            Launch { host: HOSTS[number], arguments: [&arguments[..], &files[..]].concat(), log: folder.join(format!("{name}.log")) }
+            Launch { host: HOSTS[number], arguments: [&arguments[..], &files[..]].concat(), log: dir.join(format!("{name}.log")) }
         });
         let starts = starts.collect();
         let mut etcd = Self { members: Vec::new(), programs: programs.to_owned(), starts, wires, clients, trust, _ports: ports };
@@ -146,7 +146,7 @@ impl Etcd {
 }
 
 /// Writes a CA and one certificate for all members to files. Returns a client's side of TLS, and the arguments that name the files to etcd.
-fn certificates(folder: &Path, members: &[SocketAddr]) -> (Option<TlsConnector>, Vec<String>) {
+fn certificates(dir: &Path, members: &[SocketAddr]) -> (Option<TlsConnector>, Vec<String>) {
     let authority = rcgen::KeyPair::generate().expect("a key");
     // The CA needs its own name. By default it would have the same name as the members' certificate, which would then look self-signed.
     let mut parameters = rcgen::CertificateParams::new(Vec::new()).expect("parameters");
@@ -159,10 +159,10 @@ fn certificates(folder: &Path, members: &[SocketAddr]) -> (Option<TlsConnector>,
     let certificate = rcgen::CertificateParams::new(names).expect("names").signed_by(&key, &issuer).expect("a certificate");
     let files = [("ca.pem", authority_certificate.pem()), ("member.pem", certificate.pem()), ("member.key", key.serialize_pem())];
     for (name, text) in &files {
-        std::fs::write(folder.join(name), text).expect("a file");
+        std::fs::write(dir.join(name), text).expect("a file");
     }
     let member_key = key.serialize_der();
-    let [ca, member, key] = files.map(|(name, _)| folder.join(name).display().to_string());
+    let [ca, member, key] = files.map(|(name, _)| dir.join(name).display().to_string());
     let arguments = [
         ("cert-file", &member),
         ("key-file", &key),

@@ -75,7 +75,7 @@ async fn measure_all_systems(plan: &Plan, wires: &Arc<Wires>, fault: Fault) -> V
 }
 
 async fn measure_etcd(plan: &Plan, wires: &Arc<Wires>, programs: &Path, fault: Fault) -> Option<Duration> {
-    let scratch = plan.folder();
+    let scratch = plan.dir();
     let mut etcd = Etcd::start_on(wires.clone(), programs, scratch.path(), true).await;
     let target = Target { wires, hosts: etcd.list_hosts(), leader_pid: etcd.pids()[0], programs: &plan.programs, scratch: scratch.path() };
 
@@ -97,7 +97,7 @@ async fn measure_etcd(plan: &Plan, wires: &Arc<Wires>, programs: &Path, fault: F
 }
 
 async fn measure_cinnabar(plan: &Plan, wires: &Arc<Wires>, program: &Path, fault: Fault) -> Option<Duration> {
-    let scratch = plan.folder();
+    let scratch = plan.dir();
     let ours = Ours::start_empty_on(wires.clone(), plan, program, 1 + IMPORT_VALUES).await;
     ours.records.fill(1, &ProgressBar::hidden()).await.expect("a secret");
     let hosts = ours.fleet.leader_first().await.expect("a leader");

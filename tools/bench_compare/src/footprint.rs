@@ -113,8 +113,8 @@ fn summarise(plan: &Plan, stored: u32, all: &[Footprint]) -> [Section; 2] {
 }
 
 async fn etcd(plan: &Plan, stored: u32, system: &'static str, programs: &Path) -> Footprint {
-    let folder = plan.folder();
-    let mut etcd = Etcd::start(programs, folder.path(), false).await;
+    let dir = plan.dir();
+    let mut etcd = Etcd::start(programs, dir.path(), false).await;
     let client = etcd.client(4);
     let mut filling = tokio::task::JoinSet::new();
     for caller in 0..AT_ONCE {
@@ -127,7 +127,7 @@ async fn etcd(plan: &Plan, stored: u32, system: &'static str, programs: &Path) -
     }
     filling.join_all().await;
     let nodes = etcd.pids().len() as f64;
-    let (memory, disk) = (resident_bytes(&etcd.pids()) as f64 / nodes, disk_bytes(folder.path()) as f64 / nodes);
+    let (memory, disk) = (resident_bytes(&etcd.pids()) as f64 / nodes, disk_bytes(dir.path()) as f64 / nodes);
     let clock = RealClock::new();
     let began = clock.monotonic();
     etcd.restart().await;
@@ -137,8 +137,8 @@ async fn etcd(plan: &Plan, stored: u32, system: &'static str, programs: &Path) -
 }
 
 async fn redis(plan: &Plan, stored: u32) -> Footprint {
-    let folder = plan.folder();
-    let mut redis = Redis::start(&plan.programs, folder.path(), true).await;
+    let dir = plan.dir();
+    let mut redis = Redis::start(&plan.programs, dir.path(), true).await;
     let connection = redis.connection().await;
     let fill = |(caller, mut connection): (u32, Connection)| async move {
         for number in (caller..stored).step_by(AT_ONCE as usize) {
@@ -146,7 +146,7 @@ async fn redis(plan: &Plan, stored: u32) -> Footprint {
         }
     };
     futures::future::join_all((0..AT_ONCE).map(|caller| (caller, connection.clone())).map(fill)).await;
-    let (memory, disk) = (resident_bytes(&redis.pids()) as f64, disk_bytes(folder.path()) as f64);
+    let (memory, disk) = (resident_bytes(&redis.pids()) as f64, disk_bytes(dir.path()) as f64);
     let clock = RealClock::new();
     let began = clock.monotonic();
     redis.restart().await;

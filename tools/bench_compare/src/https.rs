@@ -81,8 +81,8 @@ impl Load {
 
     /// Returns the output of `wrk` if a request fails.
     async fn measure(&self, plan: &Plan, callers: u32, address: SocketAddr) -> Result<Row, String> {
-        let folder = plan.folder();
-        let script = folder.path().join("load.lua");
+        let dir = plan.dir();
+        let script = dir.path().join("load.lua");
         let (name, token) = self.header.split_once(": ").expect("a header");
         std::fs::write(&script, format!("wrk.headers['{name}'] = '{token}'\n{}{SUMMARY}", self.script)).expect("a file");
         let mut wrk = tokio::process::Command::from(command(&plan.programs.join("wrk")));
@@ -114,8 +114,8 @@ impl Load {
 
 pub(crate) async fn measure(plan: &Plan, program: &Path, said: &impl Fn(&str)) -> [Section; 2] {
     said("https: starting Vault");
-    let (folder, value) = (plan.folder(), "0".repeat(plan.value_bytes as usize));
-    let mut vault = Vault::start(program, folder.path(), &value).await;
+    let (dir, value) = (plan.dir(), "0".repeat(plan.value_bytes as usize));
+    let mut vault = Vault::start(program, dir.path(), &value).await;
     let (kv, header) = (format!("/v1/{MOUNT}/data/bench/"), format!("X-Vault-Token: {}", vault.token));
     let (first, any) = (kv.clone() + &key(0), key(0).replace('0', ""));
     let in_vault = |system, promise, path: &str| Load::read(system, promise, &vault.pids(), (vault.address, path), &header);

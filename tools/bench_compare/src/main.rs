@@ -44,10 +44,10 @@ const SECTIONS: [&str; 7] = ["failover", "https", "writes", "reads", "propagatio
 /// Runs Cinnabar, Vault, etcd and Redis in turn with the same callers, and writes a report.
 #[derive(Parser)]
 struct Arguments {
-    /// The folder with the programs `etcd`, `redis-server`, `strace` and `wrk`.
+    /// The directory with the programs `etcd`, `redis-server`, `strace` and `wrk`.
     #[arg(long)]
     programs: PathBuf,
-    /// The folder with another version of `etcd`. Its writes and its footprint are measured too.
+    /// The directory with another version of `etcd`. Its writes and its footprint are measured too.
     #[arg(long)]
     other_etcd: Option<PathBuf>,
     /// The program `cinnabar`.
@@ -59,7 +59,7 @@ struct Arguments {
     /// The program `vault`. Without it, the section `https` is left out.
     #[arg(long)]
     vault: Option<PathBuf>,
-    /// Writes peers.md and peers.json into this folder. Data lies in the system's temporary folder: `TMPDIR`.
+    /// Writes peers.md and peers.json into this directory. Data lies in the system's temporary directory: `TMPDIR`.
     #[arg(long, default_value = ".")]
     out: PathBuf,
     /// Seconds of one measurement.

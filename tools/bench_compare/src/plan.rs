@@ -19,9 +19,9 @@ pub(crate) const OTHER_CINNABAR: &str = "other cinnabar";
 
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
-    /// The folder with the unpacked programs of the other systems.
+    /// The directory with the unpacked programs of the other systems.
     pub(crate) programs: PathBuf,
-    /// The folder with another version of etcd.
+    /// The directory with another version of etcd.
     pub(crate) other_etcd: Option<PathBuf>,
     /// The footprints of the other systems are left out.
     pub(crate) alone: bool,
@@ -32,7 +32,7 @@ pub(crate) struct Plan {
     pub(crate) beside: Option<PathBuf>,
     /// The program `vault`.
     pub(crate) vault: Option<PathBuf>,
-    /// All systems keep their data below this folder.
+    /// All systems keep their data below this directory.
     pub(crate) data: PathBuf,
     /// The length of each measurement.
     pub(crate) duration: Duration,
@@ -77,7 +77,7 @@ impl Plan {
         value
     }
 
-    pub(crate) fn folder(&self) -> tempfile::TempDir {
+    pub(crate) fn dir(&self) -> tempfile::TempDir {
         tempfile::Builder::new().prefix(".peers-").tempdir_in(&self.data).expect("a temporary folder")
     }
 }

@@ -19,7 +19,7 @@ const POLL: Duration = Duration::from_millis(5);
 pub(crate) struct Peer(Process);
 
 impl Peer {
-    /// Starts a program from the folder `programs`. Its output goes to `log`.
+    /// Starts a program from the directory `programs`. Its output goes to `log`.
     pub(crate) fn start(programs: &Path, program: &str, arguments: &[String], log: &Path) -> Self {
         Self::run(command(&programs.join(program)).args(arguments), log)
     }

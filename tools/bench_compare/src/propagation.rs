@@ -25,7 +25,7 @@ use crate::{
     report::{By, Row, Section},
 };
 
-/// This folder is in memory. Real edges would each have a disk of their own, but here a hundred of them would have to share one.
+/// This directory is in memory. Real edges would each have a disk of their own, but here a hundred of them would have to share one.
 const MEMORY: &str = "/dev/shm";
 /// This many puts come before those that are timed.
 const WARM_UP: u32 = 10;
@@ -96,8 +96,8 @@ impl Spent {
 }
 
 async fn watched(plan: &Plan, watchers: u32) -> Row {
-    let folder = plan.folder();
-    let etcd = Etcd::start(&plan.programs, folder.path(), false).await;
+    let dir = plan.dir();
+    let etcd = Etcd::start(&plan.programs, dir.path(), false).await;
     let (writer, client) = (etcd.client(1), etcd.client(watchers));
     let (clock, sent) = (RealClock::new(), Arc::new(AtomicU64::new(0)));
     let (times, seen) = (Arc::new(Mutex::new(Times::new())), Arc::new(Semaphore::new(0)));

@@ -76,8 +76,8 @@ pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> [Section; 2] {
 }
 
 async fn redis_reads(plan: &Plan) -> (Vec<Row>, Vec<Row>) {
-    let folder = plan.folder();
-    let redis = Redis::start(&plan.programs, folder.path(), false).await;
+    let dir = plan.dir();
+    let redis = Redis::start(&plan.programs, dir.path(), false).await;
     let mut connection = redis.connection().await;
     for number in 0..plan.keys {
         connection.set(key(number), plan.value()).await;
@@ -116,8 +116,8 @@ async fn redis_reads(plan: &Plan) -> (Vec<Row>, Vec<Row>) {
 }
 
 async fn etcd_reads(plan: &Plan) -> (Vec<Row>, Vec<Row>) {
-    let folder = plan.folder();
-    let etcd = Etcd::start(&plan.programs, folder.path(), false).await;
+    let dir = plan.dir();
+    let etcd = Etcd::start(&plan.programs, dir.path(), false).await;
     let client = etcd.client(CONNECTIONS);
     for first in (0..plan.keys).step_by(DEPTH as usize) {
         let some = (first..plan.keys.min(first + DEPTH)).map(|number| client.put(number, key(number), plan.value()));

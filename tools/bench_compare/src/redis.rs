@@ -14,14 +14,14 @@ pub(crate) struct Redis {
 }
 
 impl Redis {
-    /// Starts Redis with its socket in `folder`. With `durable` it keeps a log and syncs it once a second, as is usual. Otherwise it keeps
+    /// Starts Redis with its socket in `dir`. With `durable` it keeps a log and syncs it once a second, as is usual. Otherwise it keeps
     /// nothing on disk.
-    pub(crate) async fn start(programs: &Path, folder: &Path, durable: bool) -> Self {
-        let socket = folder.join("redis.sock");
+    pub(crate) async fn start(programs: &Path, dir: &Path, durable: bool) -> Self {
+        let socket = dir.join("redis.sock");
         let arguments = [
             ("port", "0".to_owned()),
             ("unixsocket", socket.display().to_string()),
-            ("dir", folder.display().to_string()),
+            ("dir", dir.display().to_string()),
             ("save", String::new()),
             ("appendonly", if durable { "yes" } else { "no" }.to_owned()),
             ("appendfsync", "everysec".to_owned()),

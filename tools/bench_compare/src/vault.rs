@@ -23,7 +23,7 @@ pub(crate) const MOUNT: &str = "secret";
 pub(crate) struct Vault {
     nodes: Vec<Peer>,
     program: PathBuf,
-    folder: PathBuf,
+    dir: PathBuf,
     /// The API address of the active node, which serves all requests.
     pub(crate) address: SocketAddr,
     root_token: String,
@@ -33,18 +33,18 @@ pub(crate) struct Vault {
 }
 
 impl Vault {
-    /// Starts the nodes with their data below `folder`, waits until all vote, and stores `value` under the first key.
-    pub(crate) async fn start(program: &Path, folder: &Path, value: &str) -> Self {
+    /// Starts the nodes with their data below `dir`, waits until all vote, and stores `value` under the first key.
+    pub(crate) async fn start(program: &Path, dir: &Path, value: &str) -> Self {
         let mut ports = Ports::default();
         let addresses: Vec<_> = (0..NODES).map(|_| [(); 2].map(|()| ports.claim().expect("a port"))).collect();
         let identity = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).expect("a certificate");
         let write = |name: &str, text: String| {
-            std::fs::write(folder.join(name), text).expect("a file");
-            folder.join(name).display().to_string()
+            std::fs::write(dir.join(name), text).expect("a file");
+            dir.join(name).display().to_string()
         };
         let (certificate, private) = (write("vault.pem", identity.cert.pem()), write("vault.key", identity.signing_key.serialize_pem()));
         let nodes = addresses.iter().enumerate().map(|(number, [api, cluster])| {
-            let data = folder.join(number.to_string());
+            let data = dir.join(number.to_string());
             std::fs::create_dir(&data).expect("a folder");
             let configuration = json!({
                 "disable_mlock": true, "api_addr": format!("https://{api}"), "cluster_addr": format!("https://{cluster}"), "log_level": "warn",
@@ -52,13 +52,13 @@ impl Vault {
                 "listener": {"tcp": {"address": api, "cluster_address": cluster, "tls_cert_file": certificate, "tls_key_file": private}},
             });
             let arguments = ["server".to_owned(), format!("-config={}", write(&format!("{number}.json"), configuration.to_string()))];
-            Peer::run(command(program).current_dir(folder).env(NO_METADATA, "true").args(arguments), &folder.join(format!("{number}.log")))
+            Peer::run(command(program).current_dir(dir).env(NO_METADATA, "true").args(arguments), &dir.join(format!("{number}.log")))
         });
         let (nodes, address) = (nodes.collect(), addresses[0][0]);
         let mut vault = Self {
             nodes,
             program: program.to_owned(),
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             address,
             root_token: String::new(),
             token: String::new(),
@@ -103,7 +103,7 @@ impl Vault {
 
     /// Turns the audit device on or off. Its file is removed afterwards, because it grows by megabytes each second.
     pub(crate) async fn set_audit(&mut self, is_on: bool) {
-        let file = self.folder.join("audit.log");
+        let file = self.dir.join("audit.log");
         self.call(self.address, if is_on { "audit enable file file_path=audit.log" } else { "audit disable file" }).await;
         if !is_on {
             std::fs::remove_file(file).expect("the audit device has written");
@@ -121,7 +121,7 @@ impl Vault {
         let variables =
             [("VAULT_ADDR", url.as_str()), ("VAULT_TOKEN", &self.root_token), ("VAULT_CACERT", "vault.pem"), ("VAULT_FORMAT", "json")];
         let mut vault = command(&self.program);
-        vault.current_dir(&self.folder).env("HOME", &self.folder).env(NO_METADATA, "true").envs(variables).args(arguments.split(' '));
+        vault.current_dir(&self.dir).env("HOME", &self.dir).env(NO_METADATA, "true").envs(variables).args(arguments.split(' '));
         let output = vault.output().expect("vault starts");
         if !output.status.success() {
             return Err(String::from_utf8_lossy(&output.stderr).into_owned());

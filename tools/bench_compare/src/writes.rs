@@ -23,8 +23,8 @@ pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> Section {
         let mut rows = Vec::new();
         for &(system, programs, tls) in &versions {
             said(&format!("writes, round {round}: {system}"));
-            let folder = plan.folder();
-            let etcd = Etcd::start(programs, folder.path(), tls).await;
+            let dir = plan.dir();
+            let etcd = Etcd::start(programs, dir.path(), tls).await;
             rows.extend(measure_etcd(plan, &etcd, system, if tls { ETCD_TLS } else { ETCD_PLAIN }).await);
         }
         for (system, program) in plan.builds() {

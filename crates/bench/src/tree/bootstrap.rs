@@ -47,7 +47,7 @@ pub(super) async fn measure(run: &Run<'_>, report: &mut Report) -> Result<()> {
 
 async fn start_empty_edge(run: &Run<'_>, program: &Path) -> Result<Start> {
     let (edge, secrets) = (edge_name(0), run.sizes.bootstrap_secrets);
-    let mut fleet = Fleet::start(program, run.ground.folder(), 1).await?;
+    let mut fleet = Fleet::start(program, run.ground.dir(), 1).await?;
     fleet.grow_edges(1, &run.ground.bar("starting an edge", 1)).await?;
     fleet.stop_node(&edge).await?;
     fleet.wipe_data(&edge)?;

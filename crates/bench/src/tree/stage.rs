@@ -91,7 +91,7 @@ pub(super) struct Run<'a> {
 impl Run<'_> {
     /// Starts voters of `program`, and creates this many secrets.
     pub(super) async fn start_stage(&self, program: &Path, voters: u8, secrets: u32) -> Result<Stage> {
-        self.fill(Fleet::start(program, self.ground.folder(), voters).await?, secrets).await
+        self.fill(Fleet::start(program, self.ground.dir(), voters).await?, secrets).await
     }
 
     pub(super) async fn fill(&self, fleet: Fleet, secrets: u32) -> Result<Stage> {

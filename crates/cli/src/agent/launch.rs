@@ -196,9 +196,9 @@ impl Launch {
     fn check_program(&self, command: &[OsString]) -> Result<(), Failure> {
         let program = command.first().map_or(OsStr::new(""), OsString::as_os_str);
         let mapped = self.environment().find(|(name, _)| *name == "PATH").map(|(_, value)| value.to_owned());
-        // Without the variable, the C library looks in these folders.
-        let folders = mapped.or_else(|| std::env::var_os("PATH")).unwrap_or_else(|| "/bin:/usr/bin".into());
-        let found = find_program(program, &folders).map_err(|error| explain_failed_start(program, &error))?;
+        // Without the variable, the C library looks in these directories.
+        let dirs = mapped.or_else(|| std::env::var_os("PATH")).unwrap_or_else(|| "/bin:/usr/bin".into());
+        let found = find_program(program, &dirs).map_err(|error| explain_failed_start(program, &error))?;
         let Some(interpreter) = read_interpreter(&found) else { return Ok(()) };
         check_runnable(&interpreter).map_err(|error| explain_failed_start(interpreter.as_os_str(), &error))
     }
@@ -275,11 +275,11 @@ fn count_bytes(length: usize) -> usize {
     length + 1 + size_of::<usize>()
 }
 
-fn find_program(program: &OsStr, folders: &OsStr) -> io::Result<PathBuf> {
+fn find_program(program: &OsStr, dirs: &OsStr) -> io::Result<PathBuf> {
     if program.as_bytes().contains(&b'/') {
         return check_runnable(program.as_ref()).map(|()| program.into());
     }
-    let found = std::env::split_paths(folders).map(|folder| folder.join(program)).find(|path| check_runnable(path).is_ok());
+    let found = std::env::split_paths(dirs).map(|dir| dir.join(program)).find(|path| check_runnable(path).is_ok());
     found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "program not found in PATH"))
 }
 
@@ -356,11 +356,11 @@ mod tests {
 
     #[test]
     fn program_that_cannot_start_is_noticed_without_starting_it() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let check = |program: &OsStr| make_launch(&[]).check_program(&[program.into()]).map_err(|failure| failure.code());
         assert_eq!((check("sh".as_ref()), check("no-such-program".as_ref())), (Ok(()), Err(NOT_FOUND)));
-        assert_eq!(check(folder.path().as_ref()), Err(NOT_RUNNABLE));
-        let script = folder.path().join("script");
+        assert_eq!(check(dir.path().as_ref()), Err(NOT_RUNNABLE));
+        let script = dir.path().join("script");
         for (text, mode, expected) in [
             ("#! /bin/sh -e\n", 0o700, Ok(())),
             ("true\n", 0o700, Ok(())),

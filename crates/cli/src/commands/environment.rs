@@ -72,7 +72,7 @@ async fn build_variables(session: &Session) -> Result<Vec<(&'static str, String)
     // Another shell may trust other authorities, and use its file right now. So the file's name depends on its content, and the content
     // never changes.
     let file = |ending: &str, pem: &str| {
-        write_for_others(&list_folders()?, &format!("{}.{ending}-{:016x}.pem", make_file_name(name), checksum(pem)), pem)
+        write_for_others(&list_dirs()?, &format!("{}.{ending}-{:016x}.pem", make_file_name(name), checksum(pem)), pem)
     };
     // Node adds this file to its built-in authorities. Other programs trust only what is in their file, so that one also needs the system's
     // authorities.
@@ -180,32 +180,32 @@ fn make_file_name(name: &str) -> String {
     name.chars().map(|c| if c.is_ascii_alphanumeric() || matches!(c, '-' | '_') { c } else { '_' }).collect()
 }
 
-/// Returns the folders to try for files that other programs read. The first is beside the contexts. It may be read-only, so the user's
-/// runtime, cache and temporary folders follow.
-fn list_folders() -> Result<Vec<PathBuf>, Failure> {
+/// Returns the directories to try for files that other programs read. The first is beside the contexts. It may be read-only, so the user's
+/// runtime, cache and temporary directories follow.
+fn list_dirs() -> Result<Vec<PathBuf>, Failure> {
     let contexts = Contexts::path()?;
-    let folder = contexts.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let folder = folder.canonicalize().unwrap_or_else(|_| folder.to_owned());
-    Ok([Some(folder), read_path_variable("XDG_RUNTIME_DIR"), read_path_variable("XDG_CACHE_HOME"), make_private_folder()]
+    let dir = contexts.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let dir = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
+    Ok([Some(dir), read_path_variable("XDG_RUNTIME_DIR"), read_path_variable("XDG_CACHE_HOME"), make_private_dir()]
         .into_iter()
         .flatten()
         .collect())
 }
 
-/// Makes a folder for this user alone among the temporary files. Others could put their own authorities into a shared one.
-fn make_private_folder() -> Option<PathBuf> {
+/// Makes a directory for this user alone among the temporary files. Others could put their own authorities into a shared one.
+fn make_private_dir() -> Option<PathBuf> {
     let user = rustix::process::geteuid().as_raw();
-    let folder = env::temp_dir().join(format!("cinnabar-{user}"));
-    let _ = DirBuilder::new().mode(0o700).create(&folder);
-    let found = fs::symlink_metadata(&folder).ok()?;
-    (found.is_dir() && found.uid() == user && found.mode() & 0o077 == 0).then_some(folder)
+    let dir = env::temp_dir().join(format!("cinnabar-{user}"));
+    let _ = DirBuilder::new().mode(0o700).create(&dir);
+    let found = fs::symlink_metadata(&dir).ok()?;
+    (found.is_dir() && found.uid() == user && found.mode() & 0o077 == 0).then_some(dir)
 }
 
-/// Writes a text without secrets into the first folder that allows it.
-fn write_for_others(folders: &[PathBuf], name: &str, text: &str) -> Result<PathBuf, Failure> {
+/// Writes a text without secrets into the first directory that allows it.
+fn write_for_others(dirs: &[PathBuf], name: &str, text: &str) -> Result<PathBuf, Failure> {
     let mut rejected = Vec::new();
-    for folder in folders {
-        let path = folder.join(name);
+    for dir in dirs {
+        let path = dir.join(name);
         if fs::read_to_string(&path).is_ok_and(|before| before == text) {
             return Ok(path);
         }
@@ -230,23 +230,23 @@ mod tests {
     }
 
     #[test]
-    fn text_is_written_where_there_is_a_folder_that_takes_it_and_follows_its_source() {
-        let folder = tempfile::tempdir().unwrap();
-        let folders = [folder.path().join("missing"), folder.path().to_owned()];
-        let first = write_for_others(&folders, "a.ca.pem", "one").unwrap();
-        assert_eq!((first.parent().unwrap(), fs::read_to_string(&first).unwrap().as_str()), (folder.path(), "one"));
-        assert_eq!(write_for_others(&folders, "a.ca.pem", "two").unwrap(), first);
+    fn text_is_written_where_there_is_a_directory_that_takes_it_and_follows_its_source() {
+        let dir = tempfile::tempdir().unwrap();
+        let dirs = [dir.path().join("missing"), dir.path().to_owned()];
+        let first = write_for_others(&dirs, "a.ca.pem", "one").unwrap();
+        assert_eq!((first.parent().unwrap(), fs::read_to_string(&first).unwrap().as_str()), (dir.path(), "one"));
+        assert_eq!(write_for_others(&dirs, "a.ca.pem", "two").unwrap(), first);
         assert_eq!(fs::read_to_string(&first).unwrap(), "two");
-        assert!(write_for_others(&folders[..1], "a.ca.pem", "one").unwrap_err().to_string().contains("missing"));
+        assert!(write_for_others(&dirs[..1], "a.ca.pem", "one").unwrap_err().to_string().contains("missing"));
         assert_eq!(make_file_name("../up here"), "___up_here");
     }
 
     #[test]
     fn authorities_of_the_user_stay_beside_the_clusters_and_come_once() {
-        let folder = tempfile::tempdir().unwrap();
-        let (company, all) = (folder.path().join("company.pem"), folder.path().join("all.pem"));
+        let dir = tempfile::tempdir().unwrap();
+        let (company, all) = (dir.path().join("company.pem"), dir.path().join("all.pem"));
         fs::write(&company, "COMPANY\n").unwrap();
-        let both = join_authorities([company.clone(), folder.path().join("missing")], "OWN\n");
+        let both = join_authorities([company.clone(), dir.path().join("missing")], "OWN\n");
         assert_eq!(both, "COMPANY\nOWN\n");
         fs::write(&all, &both).unwrap();
         assert_eq!(join_authorities([all, company], "OWN\n"), both, "also under `context exec` in `context exec`");

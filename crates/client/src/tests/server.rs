@@ -133,7 +133,7 @@ pub(super) struct Server {
     pub(super) script: Script,
     pub(super) socket: PathBuf,
     pub(super) address: String,
-    folder: Option<tempfile::TempDir>,
+    dir: Option<tempfile::TempDir>,
     task: JoinHandle<()>,
     connections: mpsc::Receiver<UnixStream>,
     acceptor: Option<Arc<Mutex<TlsAcceptor>>>,
@@ -141,9 +141,9 @@ pub(super) struct Server {
 
 impl Server {
     pub(super) async fn unix(script: Script) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let mut server = Self::unix_at(folder.path().join("server.sock"), script).await;
-        server.folder = Some(folder);
+        let dir = tempfile::tempdir().unwrap();
+        let mut server = Self::unix_at(dir.path().join("server.sock"), script).await;
+        server.dir = Some(dir);
         server
     }
 
@@ -154,7 +154,7 @@ impl Server {
         // The test gets a second handle of each connection, so that it can cut the connection.
         let incoming = async_incoming(listener, pass);
         let task = tokio::spawn(serve(script.clone(), incoming));
-        Self { script, socket, address: String::new(), folder: None, task, connections, acceptor: None }
+        Self { script, socket, address: String::new(), dir: None, task, connections, acceptor: None }
     }
 
     pub(super) async fn tls(authority: &Authority, script: Script) -> Self {
@@ -174,7 +174,7 @@ impl Server {
             }
         });
         let task = tokio::spawn(serve(script.clone(), ReceiverStream::new(accepted)));
-        Self { script, socket: PathBuf::new(), address, folder: None, task, connections: mpsc::channel(1).1, acceptor: Some(present) }
+        Self { script, socket: PathBuf::new(), address, dir: None, task, connections: mpsc::channel(1).1, acceptor: Some(present) }
     }
 
     /// Presents another certificate on new connections.
@@ -182,13 +182,13 @@ impl Server {
         *self.acceptor.as_ref().unwrap().lock().unwrap() = authority.acceptor();
     }
 
-    /// Ends the server and its connections. Returns the path of the socket and the folder that holds it.
+    /// Ends the server and its connections. Returns the path of the socket and the directory that holds it.
     pub(super) async fn stop(mut self) -> (PathBuf, Option<tempfile::TempDir>) {
         self.cut();
         self.task.abort();
         let _ = (&mut self.task).await;
         std::fs::remove_file(&self.socket).unwrap();
-        (self.socket, self.folder)
+        (self.socket, self.dir)
     }
 
     pub(super) fn cut(&mut self) {

@@ -1,4 +1,4 @@
-//! Stores the audit log on disk as a row of parts. Each part is a segment log in a folder of its own, and only the newest part is open.
+//! Stores the audit log on disk as a row of parts. Each part is a segment log in a directory of its own, and only the newest part is open.
 //!
 //! A part is called `from-SEQUENCE-TIME`. SEQUENCE has 20 digits, and is that of the part's first entry, which has index 0 in the part's
 //! log. TIME has 16 hex digits, and is the log time at which the part was begun. No entry of an earlier part is later than that. So the
@@ -111,9 +111,9 @@ fn part_bytes(options: &AuditOptions) -> u64 {
 
 /// Returns the options for the log of a part. Its segments have an eighth of the part's size, so that little is preallocated ahead. It has
 /// no cache, because nobody reads a part while it is written.
-fn log_options(options: &AuditOptions, folder: PathBuf) -> LogOptions {
+fn log_options(options: &AuditOptions, dir: PathBuf) -> LogOptions {
     let segment_bytes = (part_bytes(options) / 8).max(4 << 10);
-    LogOptions { name: "audit", segment_bytes, cache_bytes_max: 0, queue_bytes_max: 4 * APPEND_BYTES_MAX, ..LogOptions::new(folder) }
+    LogOptions { name: "audit", segment_bytes, cache_bytes_max: 0, queue_bytes_max: 4 * APPEND_BYTES_MAX, ..LogOptions::new(dir) }
 }
 
 fn name_of(from: u64, begun: UnixMillis) -> String {
@@ -127,14 +127,14 @@ fn parse_name(name: &str) -> Option<(u64, UnixMillis)> {
 
 impl Parts {
     pub(super) fn open(disk: Arc<dyn Disk>, options: AuditOptions, signer: Option<Arc<dyn CutSigner>>) -> Result<Self, LogError> {
-        let folder = options.folder.clone();
-        disk.create_dir_all(&folder).map_err(failed("create", &folder))?;
-        let names = disk.list(&folder).map_err(failed("list", &folder))?;
+        let dir = options.dir.clone();
+        disk.create_dir_all(&dir).map_err(failed("create", &dir))?;
+        let names = disk.list(&dir).map_err(failed("list", &dir))?;
         let cut = match names.iter().any(|name| name == CUT) {
             true => {
                 // A process may have died before it synced the name of this file, and parts are removed below because of it.
-                disk.sync_dir(&folder).map_err(failed("sync", &folder))?;
-                Some(read_cut(&*disk, &folder.join(CUT))?)
+                disk.sync_dir(&dir).map_err(failed("sync", &dir))?;
+                Some(read_cut(&*disk, &dir.join(CUT))?)
             }
             false => None,
         };
@@ -168,7 +168,7 @@ impl Parts {
     }
 
     fn open_part(&self, name: String, from: u64, begun: UnixMillis) -> Result<OpenPart, LogError> {
-        let options = log_options(&self.options, self.options.folder.join(&name));
+        let options = log_options(&self.options, self.options.dir.join(&name));
         let (writer, reader) = LogWriter::open(self.disk.clone(), options, Drive::Inline)?;
         if let Some(cut) = writer.torn_end() {
             tracing::warn!(file = %cut.file.display(), bytes = cut.bytes, "truncated an incomplete write at the end of the audit log; \
@@ -240,10 +240,10 @@ impl Parts {
     fn close_part(&mut self, end: UnixMillis) -> Result<(), LogError> {
         let Some(open) = self.open.take() else { return Ok(()) };
         open.writer.close().map_err(unshared)?;
-        let folder = self.options.folder.join(&open.name);
-        for name in self.disk.list(&folder).map_err(failed("list", &folder))? {
+        let dir = self.options.dir.join(&open.name);
+        for name in self.disk.list(&dir).map_err(failed("list", &dir))? {
             if name.ends_with(".new") {
-                let spare = folder.join(name);
+                let spare = dir.join(name);
                 self.disk.remove_file(&spare).map_err(failed("remove", &spare))?;
             }
         }
@@ -268,7 +268,7 @@ impl Parts {
             };
             let cut = self.last_of(&oldest);
             let cut = self.signer.as_deref().map_or(cut, |signer| cut.signed(signer));
-            write_cut(&*self.disk, &self.options.folder, &cut)?;
+            write_cut(&*self.disk, &self.options.dir, &cut)?;
             self.cut = Some(cut);
             self.closed.pop_front();
             self.lent.retain(|(from, _)| *from != oldest.from);
@@ -315,14 +315,14 @@ impl Parts {
 
     pub(super) fn decode(&self, part: &str, stored: &[u8]) -> Result<AuditEntry, LogError> {
         AuditEntry::decode(stored).map_err(|error| LogError::Damaged {
-            file: self.options.folder.join(part),
+            file: self.options.dir.join(part),
             offset: 0,
             detail: error.to_string(),
         })
     }
 
     fn reader_of(&self, part: &ClosedPart) -> Result<LogReader, LogError> {
-        let options = log_options(&self.options, self.options.folder.join(&part.name));
+        let options = log_options(&self.options, self.options.dir.join(&part.name));
         LogWriter::open(self.disk.clone(), options, Drive::Inline).map(|(_, reader)| reader)
     }
 
@@ -383,23 +383,23 @@ impl Parts {
     }
 
     fn bytes_of(&self, name: &str) -> Result<u64, LogError> {
-        let folder = self.options.folder.join(name);
-        let names = self.disk.list(&folder).map_err(failed("list", &folder))?;
+        let dir = self.options.dir.join(name);
+        let names = self.disk.list(&dir).map_err(failed("list", &dir))?;
         let len = |name: String| {
-            let file = folder.join(name);
+            let file = dir.join(name);
             self.disk.open(&file, OpenMode::Read).and_then(|opened| opened.len()).map_err(failed("measure", &file))
         };
         names.into_iter().map(len).sum()
     }
 
     fn remove(&self, name: &str) -> Result<(), LogError> {
-        let folder = self.options.folder.join(name);
-        for file in self.disk.list(&folder).map_err(failed("list", &folder))? {
-            let file = folder.join(file);
+        let dir = self.options.dir.join(name);
+        for file in self.disk.list(&dir).map_err(failed("list", &dir))? {
+            let file = dir.join(file);
             self.disk.remove_file(&file).map_err(failed("remove", &file))?;
         }
-        self.disk.remove_dir(&folder).map_err(failed("remove", &folder))?;
-        self.disk.sync_dir(&self.options.folder).map_err(failed("sync", &self.options.folder))
+        self.disk.remove_dir(&dir).map_err(failed("remove", &dir))?;
+        self.disk.sync_dir(&self.options.dir).map_err(failed("sync", &self.options.dir))
     }
 
     pub(super) fn close(&mut self) -> Result<(), Arc<LogError>> {
@@ -448,8 +448,8 @@ fn read_cut(disk: &dyn Disk, path: &Path) -> Result<AuditCut, LogError> {
     })
 }
 
-fn write_cut(disk: &dyn Disk, folder: &Path, cut: &AuditCut) -> Result<(), LogError> {
-    let path = folder.join(CUT);
+fn write_cut(disk: &dyn Disk, dir: &Path, cut: &AuditCut) -> Result<(), LogError> {
+    let path = dir.join(CUT);
     let AuditCut { sequence, hash, index, time, signature } = cut;
     let signed =
         signature.map_or_else(String::new, |CutSignature { node, signature }| format!("node {node}\nsignature {}\n", to_hex(&signature)));

@@ -21,7 +21,7 @@ impl Store {
             self.disk.remove_file(&unfinished.join(name))?;
         }
 
-        let options = LogOptions { folder: unfinished.clone(), ..self.log_options.clone() };
+        let options = LogOptions { dir: unfinished.clone(), ..self.log_options.clone() };
         let (writer, _) = LogWriter::open(self.disk.clone(), options, Drive::Inline).map_err(io::Error::other)?;
         // An inline log writes within each call, so this never waits.
         let written = tokio::task::unconstrained(write_tail(&writer, snapshot, tail)).now_or_never();
@@ -39,7 +39,7 @@ impl Store {
             return Ok(());
         }
 
-        let log_dir = &self.log_options.folder;
+        let log_dir = &self.log_options.dir;
         if !list_or_empty(&*self.disk, log_dir)?.is_empty() {
             self.quarantine.move_in(log_dir)?;
         }

@@ -10,7 +10,7 @@ use futures::FutureExt;
 use seams::{Disk, sim::SimDisk};
 use sim_runtime::SimRuntime;
 use state::{Keyspace, Prefix, State};
-use storage::SnapshotFolder;
+use storage::SnapshotDir;
 
 use super::{
     cluster::{Cluster, LONG_AWAY},
@@ -36,7 +36,7 @@ fn copy_disk(disk: &SimDisk) -> SimDisk {
 
 impl Rig {
     fn files_in(&self, dir: &str) -> Vec<PathBuf> {
-        self.disk.files().into_iter().filter(|path| path.starts_with(self.folder().join(dir))).collect()
+        self.disk.files().into_iter().filter(|path| path.starts_with(self.dir().join(dir))).collect()
     }
 
     fn wipe(&self) {
@@ -51,12 +51,12 @@ impl Rig {
     }
 
     fn corrupt_files(&self) -> Vec<String> {
-        list_corrupt_files(&self.disk, &self.folder()).unwrap()
+        list_corrupt_files(&self.disk, &self.dir()).unwrap()
     }
 
     /// Removes a record that edges do not receive from the newest snapshot file, and keeps its checksums valid.
     fn remove_control_record(&self) {
-        let dir = self.folder().join("snapshots");
+        let dir = self.dir().join("snapshots");
         let disk = Arc::new(self.disk.clone());
         let snapshots = Snapshots::open(disk.clone(), &dir, "incoming".into(), SnapshotReach::new()).unwrap();
         let (position, intact) = snapshots.load_newest().unwrap().unwrap();
@@ -66,7 +66,7 @@ impl Rig {
         assert!(state.record_count() < intact.record_count());
 
         let label = Label::new(&position, &state).encode();
-        let mut writer = SnapshotFolder::new(disk, dir).create(position.next_index().into(), &label).unwrap();
+        let mut writer = SnapshotDir::new(disk, dir).create(position.next_index().into(), &label).unwrap();
         for (key, value) in state.records() {
             writer.put(key.as_bytes(), &value).unwrap();
         }
@@ -242,7 +242,7 @@ fn corrupt_files_stay_in_place_until_a_leader_can_replace_them() {
         let rig = cluster.rigs[corrupt].survivor();
         rig.corrupt_log();
         let read_log = |dir| rig.files_in(dir).iter().map(|path| rig.disk.read(path)).collect::<Vec<_>>();
-        rig.disk.remove_file(&rig.folder().join("log/marks")).unwrap();
+        rig.disk.remove_file(&rig.dir().join("log/marks")).unwrap();
         let before = read_log("log");
 
         cluster.start_node(corrupt).await;

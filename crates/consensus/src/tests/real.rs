@@ -27,20 +27,20 @@ impl Clock for Still {
     }
 }
 
-async fn start(folder: &Path) -> Consensus {
+async fn start(dir: &Path) -> Consensus {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let audit = AuditLog::open(disk.clone(), AuditOptions::new(folder.join("audit"))).unwrap();
+    let audit = AuditLog::open(disk.clone(), AuditOptions::new(dir.join("audit"))).unwrap();
     let voter = Consensus::start(Options {
         node: NodeId::new(1),
         disk,
-        folder: folder.to_owned(),
+        dir: dir.to_owned(),
         drive: Drive::Thread,
         clock: Arc::new(Still),
         transport: Arc::new(Unconnected),
         applied: Arc::new(()),
         audit: Arc::new(audit),
         bootstrap: Some(Bootstrap::alone(NodeId::new(1), "127.0.0.1:0")),
-        integrity: crate::IntegrityOptions::new(folder.join("voter")),
+        integrity: crate::IntegrityOptions::new(dir.join("voter")),
         timing: Timing::default(),
         limits: Limits { snapshot_entries: 100, keep_entries: 20, ..Limits::default() },
     });
@@ -49,8 +49,8 @@ async fn start(folder: &Path) -> Consensus {
     voter
 }
 
-fn damage_newest(folder: &Path) {
-    let file = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).max().unwrap();
+fn damage_newest(dir: &Path) {
+    let file = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).max().unwrap();
     let mut bytes = std::fs::read(&file).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
@@ -59,11 +59,11 @@ fn damage_newest(folder: &Path) {
 
 #[test]
 fn voter_on_real_files_keeps_its_state_through_restarts_and_a_damaged_snapshot_file() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for round in 0..4_u64 {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         runtime.block_on(async {
-            let voter = start(folder.path()).await;
+            let voter = start(dir.path()).await;
             if round == 0 {
                 voter.propose(init(&[1])).await.unwrap();
             }
@@ -78,14 +78,14 @@ fn voter_on_real_files_keeps_its_state_through_restarts_and_a_damaged_snapshot_f
             voter.shutdown().await;
         });
         if round > 0 {
-            damage_newest(&folder.path().join("snapshots"));
+            damage_newest(&dir.path().join("snapshots"));
         }
     }
 }
 
 #[test]
 fn voter_seeded_with_a_state_from_elsewhere_goes_on_from_it_alone() {
-    let (before, folder) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let (before, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(async {
         let voter = start(before.path()).await;
@@ -93,11 +93,11 @@ fn voter_seeded_with_a_state_from_elsewhere_goes_on_from_it_alone() {
         voter.propose(create_account(1)).await.unwrap();
         let state = voter.local_state();
         voter.shutdown().await;
-        let seed = || crate::seed(Arc::new(RealDisk), folder.path(), NodeId::new(1), "127.0.0.1:0", &state);
+        let seed = || crate::seed(Arc::new(RealDisk), dir.path(), NodeId::new(1), "127.0.0.1:0", &state);
         seed().unwrap();
         assert_eq!(seed().unwrap_err().kind(), std::io::ErrorKind::AlreadyExists);
         for account in 2..=3 {
-            let voter = start(folder.path()).await;
+            let voter = start(dir.path()).await;
             assert!(voter.local_state().applied_index() >= state.applied_index());
             for there in 1..account {
                 assert!(voter.local_state().account(account_id(there)).unwrap().is_some(), "account {there}");

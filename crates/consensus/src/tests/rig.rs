@@ -141,13 +141,13 @@ impl Rig {
         }
     }
 
-    pub(super) fn folder(&self) -> PathBuf {
+    pub(super) fn dir(&self) -> PathBuf {
         PathBuf::from(format!("voter-{}", self.node))
     }
 
     /// Returns the options for one of its logs.
     pub(super) fn log_options(&self, name: &str) -> LogOptions {
-        LogOptions { segment_bytes: SEGMENT_BYTES, ..LogOptions::new(self.folder().join(name)) }
+        LogOptions { segment_bytes: SEGMENT_BYTES, ..LogOptions::new(self.dir().join(name)) }
     }
 
     /// Opens its audit log, in small files that a simulated disk copies quickly.
@@ -156,7 +156,7 @@ impl Rig {
     }
 
     fn audit_options(&self) -> AuditOptions {
-        AuditOptions { bytes_max: self.audit_bytes_max, ..AuditOptions::new(self.folder().join("audit")) }
+        AuditOptions { bytes_max: self.audit_bytes_max, ..AuditOptions::new(self.dir().join("audit")) }
     }
 
     /// Reads the last cut and the audit entries from a copy of the disk, so that the voter may go on running.
@@ -184,7 +184,7 @@ impl Rig {
         Options {
             node: self.node,
             disk: Arc::new(self.disk.clone()),
-            folder: self.folder(),
+            dir: self.dir(),
             drive: self.drive,
             clock,
             transport,

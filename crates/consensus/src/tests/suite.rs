@@ -31,9 +31,9 @@ struct OnRealFiles;
 
 impl StoreBuilder<Raft, RaftLog<TokioRuntime>, Machine<TokioRuntime>, tempfile::TempDir> for OnRealFiles {
     async fn build(&self) -> Result<(tempfile::TempDir, RaftLog<TokioRuntime>, Machine<TokioRuntime>), StorageError<Raft>> {
-        let folder = tempfile::tempdir().unwrap();
-        let (log, machine) = storage(Arc::new(RealDisk), folder.path(), Drive::Thread);
-        Ok((folder, log, machine))
+        let dir = tempfile::tempdir().unwrap();
+        let (log, machine) = storage(Arc::new(RealDisk), dir.path(), Drive::Thread);
+        Ok((dir, log, machine))
     }
 }
 
@@ -46,15 +46,15 @@ struct OnSimDisk {
 
 impl StoreBuilder<Raft, RaftLog<TokioRuntime>, Machine<TokioRuntime>> for OnSimDisk {
     async fn build(&self) -> Result<((), RaftLog<TokioRuntime>, Machine<TokioRuntime>), StorageError<Raft>> {
-        let folder = format!("voter-{}", self.voters.fetch_add(1, Ordering::Relaxed));
-        let (log, machine) = storage(Arc::new(self.disk.clone()), folder.as_ref(), Drive::Inline);
+        let dir = format!("voter-{}", self.voters.fetch_add(1, Ordering::Relaxed));
+        let (log, machine) = storage(Arc::new(self.disk.clone()), dir.as_ref(), Drive::Inline);
         Ok(((), log, machine))
     }
 }
 
-fn storage(disk: Arc<dyn Disk>, folder: &std::path::Path, drive: Drive) -> (RaftLog<TokioRuntime>, Machine<TokioRuntime>) {
+fn storage(disk: Arc<dyn Disk>, dir: &std::path::Path, drive: Drive) -> (RaftLog<TokioRuntime>, Machine<TokioRuntime>) {
     // The suite purges the log without snapshots, so the marks hold nothing.
-    open_storage(disk, folder, drive, SnapshotReach::default())
+    open_storage(disk, dir, drive, SnapshotReach::default())
 }
 
 fn open_storage(

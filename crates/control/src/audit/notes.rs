@@ -3,7 +3,7 @@
 //!
 //! A call adds to a row of a bounded table in memory. The table becomes a note ([`CallNotes`]) once a second if a call was rejected, and
 //! once a minute if there were only reads. The notes of a node form a chain. A note is first appended to the spool, which is a log in the
-//! node's data folder. Then it is proposed as one command ([`CommandBody::NoteCalls`]), and then dropped from the spool.
+//! node's data directory. Then it is proposed as one command ([`CommandBody::NoteCalls`]), and then dropped from the spool.
 //!
 //! **Invariants**
 //! 1. An unknown caller costs nothing here: no row, no note, and no entry in the Raft log.
@@ -29,8 +29,8 @@ use crate::{
     core::Core,
 };
 
-/// The spool is this folder in the data folder.
-const FOLDER: &str = "notes";
+/// The spool is this directory in the data directory.
+const DIR: &str = "notes";
 /// The spool holds this many notes. For one more, the oldest is dropped. A note has a few hundred bytes, and 128 KiB at the very most.
 const SPOOL_MAX: u64 = 512;
 /// The spool's segments are small, so that dropped notes free their space.
@@ -119,9 +119,9 @@ pub(crate) struct Spool {
 }
 
 impl Spool {
-    /// Opens the spool in the node's data folder, or creates it. Blocks.
+    /// Opens the spool in the node's data directory, or creates it. Blocks.
     pub(crate) fn open(disk: Arc<dyn Disk>, data: &Path) -> Result<Self, LogError> {
-        let options = LogOptions { name: "notes", segment_bytes: SEGMENT_BYTES, cache_bytes_max: 0, ..LogOptions::new(data.join(FOLDER)) };
+        let options = LogOptions { name: "notes", segment_bytes: SEGMENT_BYTES, cache_bytes_max: 0, ..LogOptions::new(data.join(DIR)) };
         let (writer, reader) = LogWriter::open(disk, options, Drive::Thread)?;
         let (held, note) = reader.bounds();
         let last = held.end.checked_sub(1).filter(|last| held.contains(last));

@@ -70,8 +70,8 @@ pub(crate) fn list_configured_nodes(
     std::iter::once(Ok(own)).chain(config.register.iter().map(row)).collect()
 }
 
-/// The log is in this folder of the data folder.
-pub(crate) const LOG_FOLDER: &str = "raft";
+/// The log is in this directory of the data directory.
+pub(crate) const LOG_DIR: &str = "raft";
 pub(crate) const FIRST_OPERATOR: &str = "first-operator";
 
 /// The reason why a cluster was not founded, or a node was not registered.
@@ -99,7 +99,7 @@ pub enum BootstrapError {
         path.display()
     )]
     NotFounded {
-        /// The data folder, in which both the log and the file `founding` would be.
+        /// The data directory, in which both the log and the file `founding` would be.
         path: PathBuf,
     },
     #[error("{} is for cluster {founding}, but this node's certificate is for cluster {own}: run `cinnabar cluster init` again", path.display())]
@@ -133,13 +133,13 @@ pub(crate) struct FoundingOptions<'a> {
     pub(crate) root: Option<&'a dyn RootProvider>,
     /// This node comes first.
     pub(crate) nodes: &'a [NewNode],
-    /// The data folder, in which `cluster init` left its file.
+    /// The data directory, in which `cluster init` left its file.
     pub(crate) data: &'a Path,
 }
 
 /// Refuses to begin a new log. Only a node that founds or joins a cluster may do that.
 pub(crate) fn require_log(data: &Path) -> Result<(), BootstrapError> {
-    if data.join(LOG_FOLDER).exists() { Ok(()) } else { Err(BootstrapError::NotFounded { path: data.to_owned() }) }
+    if data.join(LOG_DIR).exists() { Ok(()) } else { Err(BootstrapError::NotFounded { path: data.to_owned() }) }
 }
 
 /// Proposes the command that founds the cluster. It contains the settings, the signer set, the nodes, the certificate authority, key epoch

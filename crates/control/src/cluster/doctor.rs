@@ -40,7 +40,7 @@ use wire::{
 use self::memory::{Progress, Stock};
 use crate::{
     cluster::{
-        bootstrap::{FIRST_OPERATOR, LOG_FOLDER},
+        bootstrap::{FIRST_OPERATOR, LOG_DIR},
         progress::is_disk_stalled,
     },
     core::Core,
@@ -150,7 +150,7 @@ impl Host {
     fn measure(&self, has_stopped: bool) -> ControlCondition {
         let data_dir = &self.config.node.data_dir;
         let has_write_failed = self.core.consensus.status().snapshot_trouble.is_some() || has_stopped && !is_writable(data_dir);
-        let corrupt_files = consensus::list_corrupt_files(&*self.core.enrolment.disk, &data_dir.join(LOG_FOLDER));
+        let corrupt_files = consensus::list_corrupt_files(&*self.core.enrolment.disk, &data_dir.join(LOG_DIR));
         ControlCondition {
             machine: Some(enrol::measure_condition(data_dir, &self.config.join, &self.tls, &self.entrance, has_write_failed)),
             // A directory that cannot be listed is reported too.
@@ -215,8 +215,8 @@ fn describe_failing_jobs(core: &Core, scrub_failure: Option<&str>) -> String {
 }
 
 /// Tries a write, because a file system that rejects writes after an error does not always call itself read-only.
-fn is_writable(folder: &Path) -> bool {
-    let probe = folder.join("probe");
+fn is_writable(dir: &Path) -> bool {
+    let probe = dir.join("probe");
     let written = fs::write(&probe, [1]);
     fs::remove_file(&probe).and(written).is_ok()
 }

@@ -7,7 +7,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use consensus::{AuditLog, DataFault, IntegrityOptions};
 use enrol::{Layout, Peer, Peers};
 use runtime::{
-    config::{ControlConfig, IDENTITY_FOLDER},
+    config::{ControlConfig, IDENTITY_DIR},
     jobs::{Job, JobResult, Outcome, step},
 };
 use state::RecordError;
@@ -29,7 +29,7 @@ pub(crate) fn build_options(config: &ControlConfig, node: NodeId, saved: &Peers,
     let (_, next_audit_entry) = audit.bounds();
 
     IntegrityOptions {
-        marker_file: config.node.data_dir.join(IDENTITY_FOLDER).join(MARKER_FILE),
+        marker_file: config.node.data_dir.join(IDENTITY_DIR).join(MARKER_FILE),
         // A restored node also has audit entries but no log. It has no peers yet.
         expects_log: next_audit_entry > 0 && others.clone().next().is_some(),
         peers: others.map(|peer| (peer.node, peer.address.clone())).collect(),

@@ -160,7 +160,7 @@ impl Core {
     }
 }
 
-/// Keeps the folder of scripts in step with the state until the node stops.
+/// Keeps the directory of scripts in step with the state until the node stops.
 pub(crate) fn start_job(core: &Arc<Core>) {
     let job = Job { hung_after: Duration::from_secs(600), writes_files: true, ..Job::new("sync_scripts", COMPARE_EVERY) };
     core.jobs.start(job, (core.clone(), BTreeSet::new()), |(core, reported)| step(core.compare_scripts(reported)));

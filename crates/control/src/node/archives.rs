@@ -17,7 +17,7 @@ impl Archives {
         Self { every, own: Mutex::default() }
     }
 
-    /// Returns the newest archive that this node has saved, or found in its folder.
+    /// Returns the newest archive that this node has saved, or found in its directory.
     pub(crate) fn last_own(&self) -> Option<LastArchiveRecord> {
         *self.own.lock()
     }

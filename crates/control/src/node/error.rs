@@ -60,7 +60,7 @@ pub enum ControlError {
     },
     #[error("cannot bootstrap the cluster")]
     Bootstrap(#[from] BootstrapError),
-    /// Another process uses the data folder.
+    /// Another process uses the data directory.
     #[error(transparent)]
     Lock(#[from] DataLockError),
     #[error("cannot read this node's state")]

@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use keeper::{KeyName, KeyStore, NodeKeys};
 use runtime::{
     DataLock, TokioSpawn,
-    config::{ControlConfig, IDENTITY_FOLDER},
+    config::{ControlConfig, IDENTITY_DIR},
     health::{self, Check, Readiness},
     jobs::Jobs,
     listen::{AcceptLimits, accept_tls},
@@ -145,7 +145,7 @@ impl Control {
         let lookups = config.lookups.enabled().then(|| Arc::new(Lookups::new(node, clock.clone(), ring.clone())));
         prepare_room(data);
         let kept = AuditOptions {
-            folder: data.join("audit"),
+            dir: data.join("audit"),
             bytes_max: config.audit.bytes_max.bytes(),
             age_max: config.audit.age_max.duration(),
         };
@@ -161,7 +161,7 @@ impl Control {
         let rules = lookup_server::Rules::new(&config.peer, &[]);
         let listeners = lookups::bind(&config, rules.clone()).await.map_err(unbound)?;
         let (address, listener) = listen(config.listen.grpc, "gRPC").await?;
-        let told = Peers::read(&data.join(IDENTITY_FOLDER).join("peers"))?;
+        let told = Peers::read(&data.join(IDENTITY_DIR).join("peers"))?;
         // A node that knows others waits to be added or repaired. Any other node needs a log, or must bootstrap the cluster.
         let founds = node_keys.get(KeyName::Founding).is_ok();
         let saved_peers = integrity::read_saved_peers(&config, &told);
@@ -177,7 +177,7 @@ impl Control {
         let consensus = Consensus::start(Options {
             node,
             disk,
-            folder: data.join(bootstrap::LOG_FOLDER),
+            dir: data.join(bootstrap::LOG_DIR),
             drive: Drive::Thread,
             clock: clock.clone(),
             transport: Arc::new(transport.clone()),
@@ -293,7 +293,7 @@ impl Control {
         let alone = founds || !voters.is_empty() && voters.iter().all(|(voter, _)| *voter == node);
         if alone && core.consensus.is_intact() {
             if let Err(error) = bring_up(&core, parts).await {
-                // All tasks must end before the lock on the data folder is released.
+                // All tasks must end before the lock on the data directory is released.
                 let _ = core.tasks.drain(deadline).await;
                 core.consensus.shutdown().await;
                 return Err(error);

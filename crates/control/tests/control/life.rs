@@ -77,7 +77,7 @@ async fn founding_leaves_nothing_of_the_authoritys_key_also_after_a_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn data_of_another_cluster_and_a_folder_in_use_are_rejected() {
+async fn data_of_another_cluster_and_a_directory_in_use_are_rejected() {
     let ground = Ground::new();
     let node = ground.start().await;
     assert!(ground.try_start(ground.config()).await.is_err(), "another process has the folder");

@@ -142,15 +142,15 @@ async fn snapshot_is_for_super_administrators_of_the_cluster() {
 async fn snapshots_by_schedule_are_whole_and_kept_to_their_number() {
     let ground = Ground::new();
     let mut config = ground.config();
-    let folder = ground.at("backups");
-    config.snapshots = SnapshotsConfig { folder: folder.clone(), every: DurationOrNever::after(Duration::from_secs(1)), keep: 2 };
+    let dir = ground.at("backups");
+    config.snapshots = SnapshotsConfig { folder: dir.clone(), every: DurationOrNever::after(Duration::from_secs(1)), keep: 2 };
     // An archive from a wrong clock must neither stop the schedule nor count for `keep`.
     let future = "cinnabar-21000101T000000Z-1.1.cbsnap";
-    std::fs::create_dir(&folder).unwrap();
-    std::fs::write(folder.join(future), b"").unwrap();
+    std::fs::create_dir(&dir).unwrap();
+    std::fs::write(dir.join(future), b"").unwrap();
     let node = ground.start_with(config).await;
     let names = || {
-        let entries = std::fs::read_dir(&folder).into_iter().flatten();
+        let entries = std::fs::read_dir(&dir).into_iter().flatten();
         let mut names: Vec<String> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
         names.retain(|name| !name.starts_with('.') && name != future);
         names.sort();
@@ -162,7 +162,7 @@ async fn snapshots_by_schedule_are_whole_and_kept_to_their_number() {
     let kept = names();
     assert!((2..=3).contains(&kept.len()), "{kept:?}");
     for name in kept {
-        let bytes = std::fs::read(folder.join(&name)).unwrap();
+        let bytes = std::fs::read(dir.join(&name)).unwrap();
         let header = open(&ground, &bytes).checked.header;
         assert!(name.ends_with(&format!("-{}.cbsnap", header.position)), "{name}");
     }

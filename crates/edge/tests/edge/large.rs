@@ -46,7 +46,7 @@ async fn serves_both(plane: &Plane, edge: &Edge) {
 }
 
 fn values(data: &Path) -> Vec<PathBuf> {
-    let list = |folder: PathBuf| fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+    let list = |dir: PathBuf| fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     list(data.join("values")).flat_map(list).collect()
 }
 

@@ -66,7 +66,7 @@ fn metrics() -> Metrics {
 }
 
 pub(crate) struct Plane {
-    pub(crate) folder: tempfile::TempDir,
+    pub(crate) dir: tempfile::TempDir,
     clock: Arc<dyn Clock>,
     state: State,
     index: u64,
@@ -100,8 +100,8 @@ impl Handover for Envelopes {
 impl Plane {
     /// Starts with one account, one store and the consumer `worker/web` with its token. One edge is registered.
     pub(crate) async fn start() -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        let at = |name: &str| folder.path().join(name);
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name);
         let clock: Arc<dyn Clock> = Arc::new(RealClock::new());
         let pki = TestPki::ensure(&at("pki"), CLUSTER, clock.wall()).unwrap();
         let tls = ServerTls::load(&pki.node(CONTROL).unwrap(), ClientCertificates::Required).unwrap();
@@ -151,7 +151,7 @@ impl Plane {
         drop(listener);
         let token = ConsumerToken::generate(&OsEntropy);
         let mut plane = Self {
-            folder,
+            dir,
             clock,
             state: State::empty(),
             index: 0,
@@ -169,7 +169,7 @@ impl Plane {
         };
         plane.commit(CommandBody::InitCluster(Box::new(init)));
         let first = plane.state.signer_set().unwrap().unwrap();
-        std::fs::write(plane.folder.path().join("signers"), Anchor::from_signer_set(CLUSTER, &first).first_signer_set.to_string()).unwrap();
+        std::fs::write(plane.dir.path().join("signers"), Anchor::from_signer_set(CLUSTER, &first).first_signer_set.to_string()).unwrap();
         plane.commit(CommandBody::CreateAccount { account: ACCOUNT, name: "Acme".parse().unwrap() });
         plane.commit(CommandBody::CreateStore { account: ACCOUNT, store: STORE, name: "default".parse().unwrap() });
         plane.commit(CommandBody::CreateConsumer { consumer: consumer() });
@@ -315,15 +315,15 @@ impl Plane {
     }
 
     pub(crate) fn data(&self) -> PathBuf {
-        self.folder.path().join("edge")
+        self.dir.path().join("edge")
     }
 
     pub(crate) fn pki(&self) -> TestPki {
-        TestPki::ensure(&self.folder.path().join("pki"), CLUSTER, self.clock.wall()).unwrap()
+        TestPki::ensure(&self.dir.path().join("pki"), CLUSTER, self.clock.wall()).unwrap()
     }
 
     pub(crate) fn config(&self, peer: Vec<PeerRule>) -> EdgeConfig {
-        let at = |name: &str| self.folder.path().join(name);
+        let at = |name: &str| self.dir.path().join(name);
         let mut config = EdgeConfig::default();
         config.node.id = Some(EDGE);
         config.node.name = "edge-1".parse().unwrap();

@@ -57,8 +57,8 @@ async fn edge_whose_table_was_damaged_sets_it_aside_and_serves_from_its_log() {
     serves_on(plane, position).await;
 }
 
-fn damage(folder: &Path) {
-    for entry in fs::read_dir(folder).unwrap() {
+fn damage(dir: &Path) {
+    for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
             damage(&path);
@@ -106,7 +106,7 @@ async fn edge_start_rejections_name_the_key_of_the_configuration() {
     config.node.cluster = Some(types::ClusterId::from_bytes([9; 16]));
     assert!(start(config).await.contains("node.cluster"));
     let mut config = plane.config(Vec::new());
-    config.keys.signers = plane.folder.path().join("absent");
+    config.keys.signers = plane.dir.path().join("absent");
     assert!(start(config).await.contains("keys.signers"));
     let mut config = plane.config(Vec::new());
     let taken = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

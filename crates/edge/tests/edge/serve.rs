@@ -137,7 +137,7 @@ async fn edge_answers_over_tls_to_tokens_and_to_consumers_certificates_only() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn edge_maps_the_uid_of_the_socket_as_its_configuration_says() {
     let mut plane = Plane::start().await;
-    let uid = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata(plane.folder.path()).unwrap());
+    let uid = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata(plane.dir.path()).unwrap());
     let edge = plane
         .edge_with(vec![PeerRule { user: None, uid: Some(uid), account: ACCOUNT, consumers: vec!["worker/web".parse().unwrap()] }])
         .await;
@@ -226,7 +226,7 @@ async fn edge_tells_a_client_of_http_1_which_answer_is_the_last() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn edge_answers_in_frames_on_the_same_socket_to_tokens_and_uids() {
     let mut plane = Plane::start().await;
-    let uid = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata(plane.folder.path()).unwrap());
+    let uid = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata(plane.dir.path()).unwrap());
     let rule = PeerRule { user: None, uid: Some(uid), account: ACCOUNT, consumers: vec!["worker/web".parse().unwrap()] };
     let config = plane.config(vec![rule]);
     let edge = greeting(&mut plane, config).await;

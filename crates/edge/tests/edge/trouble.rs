@@ -38,12 +38,12 @@ impl Disk for FullDisk {
         Ok(Box::new(FullFile(RealDisk.open(path, mode)?, self.0.clone())))
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<String>> {
-        RealDisk.list(folder)
+    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+        RealDisk.list(dir)
     }
 
-    fn create_dir_all(&self, folder: &Path) -> io::Result<()> {
-        RealDisk.create_dir_all(folder)
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        RealDisk.create_dir_all(dir)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -54,8 +54,8 @@ impl Disk for FullDisk {
         RealDisk.remove_file(path)
     }
 
-    fn sync_dir(&self, folder: &Path) -> io::Result<()> {
-        RealDisk.sync_dir(folder)
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        RealDisk.sync_dir(dir)
     }
 }
 

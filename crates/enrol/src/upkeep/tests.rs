@@ -19,19 +19,19 @@ use super::*;
 
 /// The keys of an edge whose keepers are files, and their upkeep on a clock that the test moves.
 struct Node {
-    folder: TempDir,
+    dir: TempDir,
     upkeep: KeyUpkeep,
     clock: Arc<ManualClock>,
     rotation: Arc<AtomicU64>,
     reports: Arc<Mutex<Vec<KeeperReport>>>,
 }
 
-fn write_key(folder: &TempDir, keeper: &str) {
-    runtime::write_secret_file(&folder.path().join(keeper), keeper.repeat(32).as_bytes()).unwrap();
+fn write_key(dir: &TempDir, keeper: &str) {
+    runtime::write_secret_file(&dir.path().join(keeper), keeper.repeat(32).as_bytes()).unwrap();
 }
 
-fn configure(folder: &TempDir, keeper: &str) -> PathBuf {
-    let (file, data, key) = (folder.path().join("edge.toml"), folder.path().join("data"), folder.path().join(keeper));
+fn configure(dir: &TempDir, keeper: &str) -> PathBuf {
+    let (file, data, key) = (dir.path().join("edge.toml"), dir.path().join("data"), dir.path().join(keeper));
     let text = format!("[node]\nname = 'e'\ndata_dir = {data:?}\n[[keeper]]\nname = '{keeper}'\nkind = 'file'\npath = {key:?}\n");
     fs::write(&file, text).unwrap();
     file
@@ -39,10 +39,10 @@ fn configure(folder: &TempDir, keeper: &str) -> PathBuf {
 
 impl Node {
     async fn start() -> Self {
-        let folder = TempDir::new().unwrap();
-        write_key(&folder, "old");
-        let file = configure(&folder, "old");
-        fs::create_dir_all(folder.path().join("data/identity")).unwrap();
+        let dir = TempDir::new().unwrap();
+        write_key(&dir, "old");
+        let file = configure(&dir, "old");
+        fs::create_dir_all(dir.path().join("data/identity")).unwrap();
         let config: EdgeConfig = config::load(&file).unwrap();
         let new_keys = PrivateKeys::default().with(KeyName::Identity, b"one").with(KeyName::Envelope, b"two");
         let keys = KeyStore::edge(&config).with_config_file(&file).with_new_keys(new_keys).open().await.unwrap();
@@ -59,7 +59,7 @@ impl Node {
             read_rotation: Box::new(move || Some(RootRotationRecord { began: UnixMillis::new(began.load(Ordering::Relaxed)) })),
             publish: Box::new(move |report| published.lock().unwrap().push(report)),
         });
-        Self { folder, upkeep, clock, rotation, reports }
+        Self { dir, upkeep, clock, rotation, reports }
     }
 
     /// Lets the time pass, and returns the last report.
@@ -70,20 +70,20 @@ impl Node {
     }
 
     fn read_locked_file(&self) -> Vec<u8> {
-        fs::read(self.folder.path().join("data/identity/keys.locked")).unwrap()
+        fs::read(self.dir.path().join("data/identity/keys.locked")).unwrap()
     }
 }
 
 #[tokio::test]
 async fn dead_keeper_is_noticed_within_an_hour_as_a_limit_and_is_tested_again_soon() {
     let mut node = Node::start().await;
-    fs::remove_file(node.folder.path().join("old")).unwrap();
+    fs::remove_file(node.dir.path().join("old")).unwrap();
     assert_eq!(node.pass(TEST_EVERY / 2).await.problem, "");
     let problem = node.pass(TEST_EVERY / 2).await.problem;
     assert!(problem.starts_with("keeper old: "), "{problem}");
     assert_eq!(node.upkeep.parts.readiness.report(), format!("[!] keepers ready, but {problem}\n"));
 
-    write_key(&node.folder, "old");
+    write_key(&node.dir, "old");
     assert_eq!(node.pass(RETRY_FIRST).await.problem, "");
     assert_eq!(node.upkeep.parts.readiness.report(), "[+] keepers ready\n");
     assert_eq!(node.reports.lock().unwrap().len(), 3, "only changes are published");
@@ -92,14 +92,14 @@ async fn dead_keeper_is_noticed_within_an_hour_as_a_limit_and_is_tested_again_so
 #[tokio::test]
 async fn rotation_is_tried_until_the_new_keeper_works_and_does_not_need_the_old_one() {
     let mut node = Node::start().await;
-    configure(&node.folder, "new");
+    configure(&node.dir, "new");
     assert_eq!(node.pass(LOOK_EVERY).await.keepers, ["old"]);
     node.rotation.store(7, Ordering::Relaxed);
     let report = node.pass(LOOK_EVERY).await;
     assert!(report.rotation_ms == 0 && report.keepers == ["old"] && report.problem.contains("keeper new"), "{report:?}");
 
-    fs::remove_file(node.folder.path().join("old")).unwrap();
-    write_key(&node.folder, "new");
+    fs::remove_file(node.dir.path().join("old")).unwrap();
+    write_key(&node.dir, "new");
     let report = node.pass(RETRY_FIRST).await;
     assert!(report.rotation_ms == 7 && report.keepers == ["new"] && report.problem.is_empty(), "{report:?}");
 }

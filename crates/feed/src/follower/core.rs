@@ -24,7 +24,7 @@ use seams::{
     mutation::{self, Mutation},
 };
 use state::{ChangeSet, CheckpointStatement, Propagated, ServedState, Signed};
-use storage::{Done, LogError, LogReader, LogWriter, SnapshotFolder};
+use storage::{Done, LogError, LogReader, LogWriter, SnapshotDir};
 use types::{Hash, Position, UnixMillis};
 use wire::internal::{self as proto, RefusedKind, SubscribeDown, subscribe_down::Message};
 
@@ -76,7 +76,7 @@ pub struct FollowerCore {
     pub(super) parts: CoreParts,
     pub(super) log: LogWriter,
     pub(super) reader: LogReader,
-    pub(super) snapshots: SnapshotFolder,
+    pub(super) snapshots: SnapshotDir,
     /// `None` in a standby, whose log, snapshot directory and table are not used either.
     pub(super) files: Option<MetadataFiles>,
     pub(super) mark: HighWaterMark,
@@ -555,7 +555,7 @@ impl FollowerCore {
         if self.mark_due() { self.write_mark() } else { Ok(()) }
     }
 
-    /// Makes the mark durable, writes what waits for the table, and closes all files. Afterwards the folder can be opened again with
+    /// Makes the mark durable, writes what waits for the table, and closes all files. Afterwards the directory can be opened again with
     /// [`FollowerCore::open`].
     pub fn close(mut self) -> Result<(), FeedError> {
         if self.held.signed.is_some() {

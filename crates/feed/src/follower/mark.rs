@@ -78,7 +78,7 @@ pub struct HighWaterMark {
 /// The mark that a start found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum StoredMark {
-    /// There is no mark, so nothing was ever published from this folder.
+    /// There is no mark, so nothing was ever published from this directory.
     Nothing,
     /// The newest valid mark.
     Mark(HighWaterMark),
@@ -92,8 +92,8 @@ pub(crate) struct MarkFile {
 }
 
 impl MarkFile {
-    pub(crate) fn open(disk: &Arc<dyn Disk>, folder: &Path) -> io::Result<(Self, StoredMark)> {
-        let path = folder.join(NAME);
+    pub(crate) fn open(disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<(Self, StoredMark)> {
+        let path = dir.join(NAME);
         let file = match disk.open(&path, OpenMode::Write) {
             Ok(file) => file,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -102,14 +102,14 @@ impl MarkFile {
                 // Allocate both blocks, so that the mark can be written on a full disk.
                 file.write_all_at(&[0; 2 * BLOCK], 0)?;
                 file.sync_data()?;
-                disk.sync_dir(folder)?;
+                disk.sync_dir(dir)?;
                 return Ok((Self { file, sequence: 0 }, StoredMark::Nothing));
             }
             Err(error) => return Err(error),
         };
         // The last process may have died before it synced the mark that is read here. Sync it now, because later decisions rely on it.
         file.sync_data()?;
-        disk.sync_dir(folder)?;
+        disk.sync_dir(dir)?;
         let blocks = [read_block(&*file, 0)?, read_block(&*file, 1)?];
         // A crash came after the file was created and before the first mark was written.
         let untouched = blocks.iter().all(|block| block.iter().all(|byte| *byte == 0));
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn mark_of_a_new_folder_is_nothing_and_then_the_last_written() {
+    fn mark_of_a_new_directory_is_nothing_and_then_the_last_written() {
         let disk = SimDisk::new();
         assert_eq!(open(&disk).1, StoredMark::Nothing);
         assert_eq!(open(&disk).1, StoredMark::Nothing);

@@ -1,4 +1,4 @@
-//! Facts about the chain that an edge keeps for as long as its folder exists, long after its log has dropped the entries.
+//! Facts about the chain that an edge keeps for as long as its directory exists, long after its log has dropped the entries.
 //!
 //! - **Chain points**: chain hashes at the newest multiples of 1,024 revisions, and at the beginning of the generation. The edge presents
 //!   them with every subscription. If the control node knows another hash there, it notices the fork, however old that is. An edge that got
@@ -166,17 +166,17 @@ impl Past {
 /// The two files, and their current content.
 pub(crate) struct PastFile {
     disk: Arc<dyn Disk>,
-    folder: PathBuf,
+    dir: PathBuf,
     written: Past,
 }
 
 impl PastFile {
-    /// Opens the files in a folder. A damaged file is logged and counts as missing.
-    pub(crate) fn open(disk: &Arc<dyn Disk>, folder: &Path) -> io::Result<(Self, Past)> {
+    /// Opens the files in a directory. A damaged file is logged and counts as missing.
+    pub(crate) fn open(disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<(Self, Past)> {
         let mut found = None;
         let mut whole = true;
         for name in NAMES {
-            let past = read(disk, &folder.join(name))?.map(|bytes| Past::decode(&bytes));
+            let past = read(disk, &dir.join(name))?.map(|bytes| Past::decode(&bytes));
             if past == Some(None) {
                 metrics::counter!("cinnabar_feed_damaged_total", "what" => "past").increment(1);
                 tracing::error!(
@@ -190,7 +190,7 @@ impl PastFile {
         let past = found.unwrap_or_default();
         // If a file is missing or damaged, both are written again at the end of recovery.
         let written = if whole { past.clone() } else { Past::default() };
-        Ok((Self { disk: disk.clone(), folder: folder.to_owned(), written }, past))
+        Ok((Self { disk: disk.clone(), dir: dir.to_owned(), written }, past))
     }
 
     /// Makes `past` durable if it differs from the files.
@@ -202,7 +202,7 @@ impl PastFile {
             return Ok(());
         }
         let bytes = past.encode();
-        NAMES.into_iter().try_for_each(|name| self.disk.replace(&self.folder.join(name), &bytes))?;
+        NAMES.into_iter().try_for_each(|name| self.disk.replace(&self.dir.join(name), &bytes))?;
         self.written = past.clone();
         Ok(())
     }
@@ -254,15 +254,15 @@ mod tests {
         for seed in 0..50 {
             let sim = SimDisk::new();
             let disk: Arc<dyn Disk> = Arc::new(sim.clone());
-            let folder = Path::new("edge");
-            disk.create_dir_all(folder).unwrap();
-            let (mut file, none) = PastFile::open(&disk, folder).unwrap();
+            let dir = Path::new("edge");
+            disk.create_dir_all(dir).unwrap();
+            let (mut file, none) = PastFile::open(&disk, dir).unwrap();
             assert_eq!(none, Past::default());
             file.save(&full).unwrap();
-            assert_eq!(PastFile::open(&disk, folder).unwrap().1, full);
+            assert_eq!(PastFile::open(&disk, dir).unwrap().1, full);
             file.save(&later).unwrap();
             sim.crash(&SimEntropy::new(seed));
-            assert_eq!(PastFile::open(&disk, folder).unwrap().1, later);
+            assert_eq!(PastFile::open(&disk, dir).unwrap().1, later);
         }
     }
 
@@ -273,15 +273,15 @@ mod tests {
         for name in NAMES {
             let sim = SimDisk::new();
             let disk: Arc<dyn Disk> = Arc::new(sim.clone());
-            let folder = Path::new("edge");
-            disk.create_dir_all(folder).unwrap();
-            PastFile::open(&disk, folder).unwrap().0.save(&past).unwrap();
-            sim.damage(&folder.join(name), 20, 1).unwrap();
-            let (mut file, found) = PastFile::open(&disk, folder).unwrap();
+            let dir = Path::new("edge");
+            disk.create_dir_all(dir).unwrap();
+            PastFile::open(&disk, dir).unwrap().0.save(&past).unwrap();
+            sim.damage(&dir.join(name), 20, 1).unwrap();
+            let (mut file, found) = PastFile::open(&disk, dir).unwrap();
             assert_eq!(found, past, "{name}");
             file.save(&found).unwrap();
             for other in NAMES {
-                assert_eq!(Past::decode(&sim.read(&folder.join(other)).unwrap()), Some(past.clone()), "{name} was damaged");
+                assert_eq!(Past::decode(&sim.read(&dir.join(other)).unwrap()), Some(past.clone()), "{name} was damaged");
             }
         }
     }

@@ -15,7 +15,7 @@ use seams::{
     mutation::{self, Mutation},
 };
 use state::Propagated;
-use storage::{LogError, LogOptions, LogReader, LogWriter, SnapshotFolder};
+use storage::{LogError, LogOptions, LogReader, LogWriter, SnapshotDir};
 use types::{Position, UnixMillis};
 
 use super::{
@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{Fault, FeedError, sign::Trust};
 
-const LOG_FOLDER: &str = "log";
+const LOG_DIR: &str = "log";
 /// This many damaged logs are kept for a person to look at.
 const ASIDE_KEPT: usize = 2;
 /// The replay reads this many bytes at once.
@@ -47,21 +47,21 @@ fn register_counters() {
 }
 
 impl FollowerCore {
-    /// Opens the folder, recovers, and publishes the state that can be proved. It reads everything once, and blocks until then.
+    /// Opens the directory, recovers, and publishes the state that can be proved. It reads everything once, and blocks until then.
     ///
     /// # Errors
     /// [`FeedError`] if the disk fails, or if a newer Cinnabar wrote the log or the snapshot file that is needed. Damage is no error: the
     /// damaged part is set aside, and the control plane sends the lost data again.
     pub fn open(mut options: CoreOptions, mut parts: CoreParts) -> Result<Self, FeedError> {
         register_counters();
-        let folder = &options.folder;
-        parts.disk.create_dir_all(folder).map_err(FeedError::disk("creating the directory"))?;
-        let (mark_file, found) = MarkFile::open(&parts.disk, folder).map_err(FeedError::disk("opening the high-water mark"))?;
-        let (past_file, past) = PastFile::open(&parts.disk, folder).map_err(FeedError::disk("opening the files `past` and `past.copy`"))?;
+        let dir = &options.dir;
+        parts.disk.create_dir_all(dir).map_err(FeedError::disk("creating the directory"))?;
+        let (mark_file, found) = MarkFile::open(&parts.disk, dir).map_err(FeedError::disk("opening the high-water mark"))?;
+        let (past_file, past) = PastFile::open(&parts.disk, dir).map_err(FeedError::disk("opening the files `past` and `past.copy`"))?;
         options.anchor.recovery = options.anchor.recovery.or(past.recovery);
         let (log, reader, log_whole) = open_log(&options, &parts.disk)?;
         let snapshots =
-            SnapshotFolder::open(parts.disk.clone(), folder.join("snapshots")).map_err(FeedError::snapshot("opening the directory"))?;
+            SnapshotDir::open(parts.disk.clone(), dir.join("snapshots")).map_err(FeedError::snapshot("opening the directory"))?;
         let values = Values::new(options.inline_bytes_max);
         let trust = Trust::new(options.cluster, options.anchor);
         let (table, in_table) = open_table(&mut parts, &values, &trust);
@@ -270,7 +270,7 @@ impl FollowerCore {
     fn set_log_aside(&mut self) -> Result<(), FeedError> {
         // This log is set aside anyway, so an error does not matter.
         let _ = self.log.close();
-        set_aside(&self.parts.disk, &self.options.folder)?;
+        set_aside(&self.parts.disk, &self.options.dir)?;
         (self.log, self.reader, _) = open_log(&self.options, &self.parts.disk)?;
         Ok(())
     }
@@ -315,7 +315,7 @@ fn report_damaged_table(why: &FeedError) {
 fn open_log(options: &CoreOptions, disk: &Arc<dyn Disk>) -> Result<(LogWriter, LogReader, bool), FeedError> {
     let failed = FeedError::log("was opened");
     let open = || {
-        let mut log = LogOptions::new(options.folder.join(LOG_FOLDER));
+        let mut log = LogOptions::new(options.dir.join(LOG_DIR));
         // Only a start reads this log, so a cache would never be used.
         (log.name, log.segment_bytes, log.cache_bytes_max) = ("feed", options.segment_bytes, 0);
         LogWriter::open(disk.clone(), log, options.drive)
@@ -325,7 +325,7 @@ fn open_log(options: &CoreOptions, disk: &Arc<dyn Disk>) -> Result<(LogWriter, L
         Err(error @ LogError::Damaged { .. }) => {
             metrics::counter!("cinnabar_feed_damaged_total", "what" => "log").increment(1);
             tracing::error!(error = &error as &dyn std::error::Error, "the edge log is damaged; moving it aside");
-            set_aside(disk, &options.folder)?;
+            set_aside(disk, &options.dir)?;
             let (log, reader) = open().map_err(failed)?;
             Ok((log, reader, false))
         }
@@ -333,20 +333,20 @@ fn open_log(options: &CoreOptions, disk: &Arc<dyn Disk>) -> Result<(LogWriter, L
     }
 }
 
-/// Moves the log's folder to the next free name. It empties the oldest of the folders that were moved before.
-fn set_aside(disk: &Arc<dyn Disk>, folder: &Path) -> Result<(), FeedError> {
+/// Moves the log's directory to the next free name. It empties the oldest of the directories that were moved before.
+fn set_aside(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), FeedError> {
     let failed = FeedError::disk("moving a corrupt log aside");
     let number = |name: &String| name.strip_prefix("log.damaged-").and_then(|number| number.parse::<u64>().ok());
-    let mut numbers: Vec<u64> = disk.list(folder).map_err(failed)?.iter().filter_map(number).collect();
+    let mut numbers: Vec<u64> = disk.list(dir).map_err(failed)?.iter().filter_map(number).collect();
     numbers.sort_unstable();
-    let name = |number: u64| folder.join(format!("log.damaged-{number}"));
+    let name = |number: u64| dir.join(format!("log.damaged-{number}"));
     let next = numbers.last().map_or(1, |last| last + 1);
-    disk.rename(&folder.join(LOG_FOLDER), &name(next)).map_err(failed)?;
+    disk.rename(&dir.join(LOG_DIR), &name(next)).map_err(failed)?;
     for old in numbers.iter().rev().skip(ASIDE_KEPT - 1) {
-        // The empty folder stays. It needs almost no space.
+        // The empty directory stays. It needs almost no space.
         for file in disk.list(&name(*old)).map_err(failed)? {
             disk.remove_file(&name(*old).join(file)).map_err(failed)?;
         }
     }
-    disk.sync_dir(folder).map_err(failed)
+    disk.sync_dir(dir).map_err(failed)
 }

@@ -172,7 +172,7 @@ impl Follower {
         };
         self.report_loss(&error);
         if let Some(running) = self.snapshot.take() {
-            // The owner opens the folder again now, and nobody else may write there then. The file is good, but it is too late to cut the
+            // The owner opens the directory again now, and nobody else may write there then. The file is good, but it is too late to cut the
             // log. After a stop, the process ends anyway, and should not wait for this.
             let _ = running.await;
         }

@@ -8,7 +8,7 @@ use seams::{
     mutation::{self, Mutation},
 };
 use state::{Key, Propagated};
-use storage::{SnapshotError, SnapshotFolder, SnapshotReader};
+use storage::{SnapshotError, SnapshotDir, SnapshotReader};
 use types::Position;
 use wire::internal as proto;
 
@@ -150,7 +150,7 @@ impl FollowerCore {
     /// Returns the work that writes a snapshot file of the held state. It may run while the core goes on. None if nothing is held.
     pub fn snapshot_job(&self) -> Option<SnapshotJob> {
         let signed = self.held.signed.as_ref()?.encode();
-        Some(SnapshotJob { disk: self.parts.disk.clone(), folder: self.snapshots.clone(), state: self.held.state.clone(), signed })
+        Some(SnapshotJob { disk: self.parts.disk.clone(), dir: self.snapshots.clone(), state: self.held.state.clone(), signed })
     }
 
     /// Like [`FollowerCore::snapshot_job`], for a snapshot that is due. The next one is due after as much new log again.
@@ -196,7 +196,7 @@ fn snapshot_order(position: Position) -> u128 {
 /// The work of writing one snapshot file and reading it back.
 pub struct SnapshotJob {
     disk: Arc<dyn Disk>,
-    folder: SnapshotFolder,
+    dir: SnapshotDir,
     state: Propagated,
     signed: Bytes,
 }
@@ -209,15 +209,15 @@ impl SnapshotJob {
     pub fn run(self) -> Result<Position, FeedError> {
         let position = self.state.position();
         let order = snapshot_order(position);
-        if self.folder.orders().map_err(FeedError::snapshot("listing"))?.contains(&order) {
+        if self.dir.orders().map_err(FeedError::snapshot("listing"))?.contains(&order) {
             if self.verify(order).is_ok() {
                 return Ok(position);
             }
             // The file of this position is damaged. It is useless, and the new one needs its name.
-            self.disk.remove_file(&self.folder.path(order)).map_err(FeedError::disk("removing a corrupt snapshot file"))?;
+            self.disk.remove_file(&self.dir.path(order)).map_err(FeedError::disk("removing a corrupt snapshot file"))?;
         }
         let meta = head::encode(&self.state.head(), [&self.signed[..]]);
-        let mut writer = self.folder.create(order, &meta).map_err(FeedError::snapshot("creating"))?;
+        let mut writer = self.dir.create(order, &meta).map_err(FeedError::snapshot("creating"))?;
         for (key, content) in self.state.records() {
             let unread = FeedError::snapshot("reading a large value");
             writer.put(key.as_bytes(), &content.bytes(key).map_err(unread)?).map_err(FeedError::snapshot("writing"))?;
@@ -228,6 +228,6 @@ impl SnapshotJob {
     }
 
     fn verify(&self, order: u128) -> Result<(), SnapshotError> {
-        self.folder.read(order).and_then(SnapshotReader::verify).map(drop)
+        self.dir.read(order).and_then(SnapshotReader::verify).map(drop)
     }
 }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use seams::Clock;
-use storage::{IoTimer, LogOptions, LogWriter, SnapshotFolder, TimedIo};
+use storage::{IoTimer, LogOptions, LogWriter, SnapshotDir, TimedIo};
 use types::UnixMillis;
 
 use super::{
@@ -59,12 +59,12 @@ impl FollowerCore {
         let NewestState { verified, values } = handoff.newest.lock().clone()?;
         parts.publish.restrict(&verified.state);
 
-        let (log, reader) = LogWriter::detached(LogOptions::new(&options.folder), options.drive);
+        let (log, reader) = LogWriter::detached(LogOptions::new(&options.dir), options.drive);
         let now = parts.clock.monotonic();
         Some(Self {
             log,
             reader,
-            snapshots: SnapshotFolder::new(parts.disk.clone(), options.folder.clone()),
+            snapshots: SnapshotDir::new(parts.disk.clone(), options.dir.clone()),
             files: None,
             mark: HighWaterMark::default(),
             past: Past::default(),

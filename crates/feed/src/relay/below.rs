@@ -42,7 +42,7 @@ const MAGIC: &[u8; 8] = b"CINBELO1";
 
 pub(super) struct KeysBelow {
     disk: Arc<dyn Disk>,
-    folder: PathBuf,
+    dir: PathBuf,
     list: Mutex<List>,
     /// This wakes the hook when the list has other nodes.
     changed: Notify,
@@ -81,14 +81,14 @@ impl List {
 }
 
 impl KeysBelow {
-    pub(super) fn open(disk: Arc<dyn Disk>, folder: &Path, now: Duration) -> Self {
-        let saved = read_file(&*disk, &folder.join(FILE)).unwrap_or_else(|error| {
+    pub(super) fn open(disk: Arc<dyn Disk>, dir: &Path, now: Duration) -> Self {
+        let saved = read_file(&*disk, &dir.join(FILE)).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot read the wrapped KEKs for downstream nodes; the upstream will resend them");
             Vec::new()
         });
         let list = |keys: proto::NodeKeys| (NodeId::new(keys.node), Listed { keys: Some(keys), streams: 0, idle_since: now });
         let list = List { nodes: saved.into_iter().map(list).collect(), ..List::default() };
-        Self { disk, folder: folder.to_owned(), list: Mutex::new(list), changed: Notify::new(), writing: Mutex::new(()) }
+        Self { disk, dir: dir.to_owned(), list: Mutex::new(list), changed: Notify::new(), writing: Mutex::new(()) }
     }
 
     /// Returns the request for a new upstream.
@@ -121,7 +121,7 @@ impl KeysBelow {
         let nodes = self.list.lock().nodes.values().filter_map(|listed| listed.keys.clone()).collect();
         let body = proto::KeysBelow { nodes }.encode_to_vec();
         let bytes = [&MAGIC[..], &crc32c::crc32c(&body).to_le_bytes()[..], &body[..]].concat();
-        if let Err(error) = self.disk.replace(&self.folder.join(FILE), &bytes) {
+        if let Err(error) = self.disk.replace(&self.dir.join(FILE), &bytes) {
             tracing::warn!(%error, "cannot write the wrapped KEKs for downstream nodes; retrying");
             self.list.lock().is_unsaved = true;
         }

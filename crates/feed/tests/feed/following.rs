@@ -235,7 +235,7 @@ impl Offload for Postponed {
 }
 
 #[tokio::test]
-async fn follower_whose_disk_fails_ends_only_when_nothing_writes_to_its_folder_any_more() {
+async fn follower_whose_disk_fails_ends_only_when_nothing_writes_to_its_directory_any_more() {
     let mut plane = Plane::new();
     let mut edge = Edge::new(&plane.clock);
     edge.snapshot_every_bytes = 1;

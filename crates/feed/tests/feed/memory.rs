@@ -64,17 +64,17 @@ impl Publish for Newest {
     fn checkpoint(&self, _seen: VerifiedCheckpoint) {}
 }
 
-fn open(folder: &Path, plane: &Plane) -> (FollowerCore, Arc<Newest>) {
+fn open(dir: &Path, plane: &Plane) -> (FollowerCore, Arc<Newest>) {
     let newest = Arc::new(Newest::default());
     let parts = CoreParts {
         clock: plane.clock.clone(),
         disk: Arc::new(RealDisk),
-        tables: Box::new(Sled(folder.to_owned())),
+        tables: Box::new(Sled(dir.to_owned())),
         publish: newest.clone(),
         keys: Arc::new(NoKeys),
     };
     // A start reads one log segment at a time into memory. The segments are small here, so that the values make the difference.
-    let options = CoreOptions { segment_bytes: 2 << 20, ..CoreOptions::new(CLUSTER, anchor(), folder.join("feed")) };
+    let options = CoreOptions { segment_bytes: 2 << 20, ..CoreOptions::new(CLUSTER, anchor(), dir.join("feed")) };
     (FollowerCore::open(options, parts).unwrap(), newest)
 }
 
@@ -99,9 +99,9 @@ impl Growth {
 
 #[test]
 fn large_values_take_no_memory_while_they_come_at_a_start_and_as_they_are_read() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let plane = Plane::new();
-    let (mut core, newest) = open(folder.path(), &plane);
+    let (mut core, newest) = open(dir.path(), &plane);
     take(&mut core, batch(&plane.sets, Some(&plane.sign())));
 
     let mut growth = Growth { before: resident_kib(), most: 0 };
@@ -126,7 +126,7 @@ fn large_values_take_no_memory_while_they_come_at_a_start_and_as_they_are_read()
     growth.look();
     let come = growth.most;
 
-    let (core, newest) = open(folder.path(), &plane);
+    let (core, newest) = open(dir.path(), &plane);
     assert!(matches!(core.base(), feed::Base::Table(_)), "{:?}", core.base());
     growth.look();
     let started = growth.most;

@@ -46,13 +46,13 @@ impl Disk for Fading {
         Ok(Box::new(FadingFile { file: self.disk.open(path, mode)?, disk: self.clone() }))
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<String>> {
-        self.disk.list(folder)
+    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+        self.disk.list(dir)
     }
 
-    fn create_dir_all(&self, folder: &Path) -> io::Result<()> {
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
         self.on()?;
-        self.disk.create_dir_all(folder)
+        self.disk.create_dir_all(dir)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -65,9 +65,9 @@ impl Disk for Fading {
         self.disk.remove_file(path)
     }
 
-    fn sync_dir(&self, folder: &Path) -> io::Result<()> {
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         self.spend()?;
-        self.disk.sync_dir(folder)
+        self.disk.sync_dir(dir)
     }
 }
 

@@ -58,7 +58,7 @@ struct Relaying {
 impl Relaying {
     /// Starts a relay with a stream from `upstream`, if there is one.
     async fn start(plane: &Plane, machine: &Edge, node: NodeId, upstream: Option<Source>) -> Self {
-        let options = RelayOptions { stream: PublisherOptions { node, ..options() }, folder: "edge".into() };
+        let options = RelayOptions { stream: PublisherOptions { node, ..options() }, dir: "edge".into() };
         let parts = RelayParts { clock: plane.clock.clone(), offload: Arc::new(Inline), disk: Arc::new(machine.disk.clone()) };
         let relay = Relay::open(options, parts);
         let running = start_relaying(plane, machine.open(), node, &relay);

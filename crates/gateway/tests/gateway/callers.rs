@@ -66,7 +66,7 @@ async fn header_rule_answers_at_its_socket_without_a_token_and_masks_each_secret
     let scene = Scene::start(&format!("{BILLING}socket = 'FOLDER/billing'\ngroup = '{group}'")).await;
     scene.store("ID", "first-value");
     scene.store("SECRET", KEY);
-    let socket = scene.folder.path().join("billing");
+    let socket = scene.dir.path().join("billing");
     let file = socket.metadata().unwrap();
     assert_eq!((file.mode() & 0o777, file.gid()), (0o660, group));
     let call = async |path: &str| {

@@ -29,32 +29,32 @@ type Secrets = Arc<Mutex<HashMap<String, String>>>;
 pub(crate) struct Scene {
     pub(crate) gateway: Running,
     pub(crate) upstream: TcpListener,
-    pub(crate) folder: TempDir,
+    pub(crate) dir: TempDir,
     secrets: Secrets,
     prefix: String,
 }
 
 impl Scene {
-    /// The preset `openai` leads to the test's upstream. In `more`, `PORT` stands for its port, and `FOLDER` for a temporary folder.
+    /// The preset `openai` leads to the test's upstream. In `more`, `PORT` stands for its port, and `DIR` for a temporary directory.
     pub(crate) async fn start(more: &str) -> Self {
         Self::start_with(None, more).await
     }
 
     pub(crate) async fn start_with(ca_file: Option<&Path>, more: &str) -> Self {
-        let (folder, upstream) = (TempDir::new().unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let (dir, upstream) = (TempDir::new().unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
         let text = format!(
             "listen = '127.0.0.1:0'\nhealth = '127.0.0.1:0'\nedge = 'FOLDER/edge'\n\
              [[upstream]]\nname = 'openai'\nurl = 'http://127.0.0.1:PORT/v1'\ncallers = ['container/*']\naliases = ['team']\n{more}"
         );
         let text =
-            text.replace("PORT", &upstream.local_addr().unwrap().port().to_string()).replace("FOLDER", folder.path().to_str().unwrap());
+            text.replace("PORT", &upstream.local_addr().unwrap().port().to_string()).replace("FOLDER", dir.path().to_str().unwrap());
         let mut config: GatewayConfig = runtime::config::parse("gateway.toml".as_ref(), &text).unwrap();
         config.ca_file = ca_file.map(Path::to_owned);
         let secrets = Secrets::new(Mutex::new([("main_openai_default".to_owned(), KEY.to_owned())].into()));
         tokio::spawn(play_edge(UnixListener::bind(&config.edge).unwrap(), secrets.clone()));
         let prefix = format!("/v1/{}/main", config.account);
         let gateway = gateway::run(config, runtime::telemetry::init_metrics().unwrap()).await.unwrap();
-        Self { gateway, upstream, folder, secrets, prefix }
+        Self { gateway, upstream, dir, secrets, prefix }
     }
 
     pub(crate) fn store(&self, name: &str, value: &str) {

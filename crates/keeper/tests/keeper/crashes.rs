@@ -37,12 +37,12 @@ impl Disk for Dying<SimDisk> {
         Ok(Box::new(Dying(self.0.open(path, mode)?, self.1.clone())))
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<String>> {
-        self.0.list(folder)
+    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+        self.0.list(dir)
     }
 
-    fn create_dir_all(&self, folder: &Path) -> io::Result<()> {
-        self.0.create_dir_all(folder)
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        self.0.create_dir_all(dir)
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -53,8 +53,8 @@ impl Disk for Dying<SimDisk> {
         self.1.step().and_then(|()| self.0.remove_file(path))
     }
 
-    fn sync_dir(&self, folder: &Path) -> io::Result<()> {
-        self.1.step().and_then(|()| self.0.sync_dir(folder))
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.1.step().and_then(|()| self.0.sync_dir(dir))
     }
 }
 

@@ -1,4 +1,4 @@
-//! A control node's key files on a simulated disk, with keepers in a real folder.
+//! A control node's key files on a simulated disk, with keepers in a real directory.
 
 use std::{
     fs,
@@ -39,13 +39,13 @@ pub(crate) fn recovery_key(seed: u64) -> RecoveryKey {
 
 pub(crate) struct Ground {
     pub(crate) disk: SimDisk,
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Ground {
     /// The node has its keys in the clear.
     pub(crate) fn new() -> Self {
-        let mut ground = Self { disk: SimDisk::new(), folder: tempfile::tempdir().unwrap() };
+        let mut ground = Self { disk: SimDisk::new(), dir: tempfile::tempdir().unwrap() };
         ground.reset_disk();
         ground
     }
@@ -58,7 +58,7 @@ impl Ground {
     }
 
     pub(crate) fn at(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     /// Makes a key, and returns the section of a `file` keeper for it.
@@ -67,12 +67,12 @@ impl Ground {
         format!("[[keeper]]\nname = '{name}'\nkind = 'file'\npath = '{}'\n", self.at(name).display())
     }
 
-    /// Returns the section of a `command` keeper. The script runs in the test's folder, and each call adds a line to the file `calls`.
+    /// Returns the section of a `command` keeper. The script runs in the test's directory, and each call adds a line to the file `calls`.
     pub(crate) fn script_keeper(&self, script: &str) -> String {
         fs::write(self.at("script"), format!("cd \"$FOLDER\"; echo \"$*\" >>calls\n{script}")).unwrap();
-        let (script, folder) = (self.at("script"), self.folder.path().display());
+        let (script, dir) = (self.at("script"), self.dir.path().display());
         format!(
-            "[[keeper]]\nname = 'script'\nkind = 'command'\ncommand = ['sh', '{}']\nenv = {{ FOLDER = '{folder}' }}\n",
+            "[[keeper]]\nname = 'script'\nkind = 'command'\ncommand = ['sh', '{}']\nenv = {{ FOLDER = '{dir}' }}\n",
             script.display()
         )
     }

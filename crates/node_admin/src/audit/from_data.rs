@@ -16,10 +16,10 @@ use crate::stopped::StoppedNode;
 /// The log is read this many bytes at a time.
 const STEP_BYTES: usize = 1 << 20;
 
-pub(super) fn export(global: &Global, folder: &Path, arguments: &AuditExport) -> Result<(), Failure> {
+pub(super) fn export(global: &Global, dir: &Path, arguments: &AuditExport) -> Result<(), Failure> {
     let (out, times) = (Output::new(global), arguments.filters.read_times()?);
     let destination = Destination::choose(arguments.file.as_deref().unwrap_or(Path::new("-")), Some(arguments.force))?;
-    let stopped = StoppedNode::read(global, folder, &arguments.data)?;
+    let stopped = StoppedNode::read(global, dir, &arguments.data)?;
     let log = stopped.open_audit_log()?;
     let run = find_last_run(out, &stopped, &log, &times)?;
 

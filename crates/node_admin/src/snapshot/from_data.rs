@@ -10,9 +10,9 @@ use seams::Clock;
 
 use crate::stopped::StoppedNode;
 
-pub(super) fn save(global: &Global, folder: &Path, arguments: &SnapshotSave) -> Result<(), Failure> {
+pub(super) fn save(global: &Global, dir: &Path, arguments: &SnapshotSave) -> Result<(), Failure> {
     let destination = choose_archive_destination(&arguments.file, arguments.force)?;
-    let stopped = StoppedNode::read(global, folder, &arguments.data)?;
+    let stopped = StoppedNode::read(global, dir, &arguments.data)?;
     let (state, node) = (&stopped.salvaged.state, stopped.node);
     let first_signers = state.first_signer_set().map_err(failed)?.ok_or(ArchiveError::Empty).map_err(failed)?;
     let sign = |statement| Some(stopped.key.sign(statement, node, stopped.signers.version));

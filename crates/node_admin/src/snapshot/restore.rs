@@ -1,4 +1,4 @@
-//! Runs `snapshot restore`, which makes the data folder of a new control node from an archive and the recovery key. That node then
+//! Runs `snapshot restore`, which makes the data directory of a new control node from an archive and the recovery key. That node then
 //! continues the cluster without the former ones.
 //!
 //! The restored state moves into the next generation, above any revision that an edge may hold. The recovery key signs a statement about
@@ -20,7 +20,7 @@
 //! nor trust the new control plane.
 //!
 //! **Order**: First, everything is opened and verified. Then the root key's file is made, unless it exists or the node has a keeper. Then
-//! follow the node's keys, the state, and last the certificate, without which the node does not start. After an interruption, remove the data folder and run
+//! follow the node's keys, the state, and last the certificate, without which the node does not start. After an interruption, remove the data directory and run
 //! the command again.
 
 use std::{
@@ -271,7 +271,7 @@ struct RestoredNode {
     way_in: WayIn,
 }
 
-/// Rejects a data folder that is not empty, because it may hold data that is newer than the archive. Also refuses to replace a node's keys
+/// Rejects a data directory that is not empty, because it may hold data that is newer than the archive. Also refuses to replace a node's keys
 /// and certificates elsewhere.
 fn check_nothing_is_overwritten(config: &ControlConfig, layout: &Layout) -> Result<(), Failure> {
     let data = &config.node.data_dir;
@@ -549,12 +549,12 @@ fn seal_epochs(plan: &Plan<'_>, (node, to): (NodeId, &NodePublicKey), root: Opti
     Ok(writes)
 }
 
-/// Writes everything, with the certificate last. Without it the node does not start, so it can never run from an incomplete folder.
+/// Writes everything, with the certificate last. Without it the node does not start, so it can never run from an incomplete directory.
 fn write_node(config: &ControlConfig, layout: &Layout, store: &KeyStore, made: &RestoredNode) -> Result<()> {
     let data = &config.node.data_dir;
     RealDisk.create_dir_all(data).context("cannot write to the data directory")?;
     let _lock = runtime::DataLock::acquire(data)?;
-    layout.make_folders(&RealDisk)?;
+    layout.make_dirs(&RealDisk)?;
     wait_for(store.open())?;
     made.way_in.write(data)?;
     write_checked_file(&layout.tls.ca, made.authority.as_bytes())?;
@@ -570,7 +570,7 @@ fn write_node(config: &ControlConfig, layout: &Layout, store: &KeyStore, made: &
 /// durable before the state that counts them. Older entries are in the logs of other nodes, and in exported files.
 fn begin_audit_log(config: &ControlConfig, made: &RestoredNode) -> Result<()> {
     let kept = AuditOptions {
-        folder: config.node.data_dir.join("audit"),
+        dir: config.node.data_dir.join("audit"),
         bytes_max: config.audit.bytes_max.bytes(),
         age_max: config.audit.age_max.duration(),
     };

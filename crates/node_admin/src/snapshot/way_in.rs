@@ -39,7 +39,7 @@ impl WayIn {
         self.token.hash()
     }
 
-    /// Writes the token into the data folder. Only this user can read the file.
+    /// Writes the token into the data directory. Only this user can read the file.
     pub(super) fn write(&self, data: &Path) -> Result<(), runtime::SecretFileError> {
         runtime::write_secret_file(&data.join(enrol::OPERATOR_TOKEN_FILE), format!("{}\n", self.token.text().expose()).as_bytes())
     }

@@ -18,7 +18,7 @@ use seams::{Disk, DiskFile, OpenMode};
 pub(super) struct ShadowDisk {
     /// The files that were opened for writing, created or renamed. `None` hides a real file.
     files: Mutex<BTreeMap<PathBuf, Option<ShadowFile>>>,
-    folders: Mutex<BTreeSet<PathBuf>>,
+    dirs: Mutex<BTreeSet<PathBuf>>,
 }
 
 /// Clones are handles of the same file.
@@ -59,20 +59,20 @@ impl Disk for ShadowDisk {
         Ok(Box::new(file))
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<String>> {
-        let mut names: BTreeSet<String> = match RealDisk.list(folder) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound && self.folders.lock().contains(folder) => BTreeSet::new(),
+    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+        let mut names: BTreeSet<String> = match RealDisk.list(dir) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && self.dirs.lock().contains(dir) => BTreeSet::new(),
             listed => listed?.into_iter().collect(),
         };
-        for (path, file) in self.files.lock().iter().filter(|(path, _)| path.parent() == Some(folder)) {
+        for (path, file) in self.files.lock().iter().filter(|(path, _)| path.parent() == Some(dir)) {
             let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
             let _ = if file.is_some() { names.insert(name) } else { names.remove(&name) };
         }
         Ok(names.into_iter().collect())
     }
 
-    fn create_dir_all(&self, folder: &Path) -> io::Result<()> {
-        self.folders.lock().insert(folder.to_owned());
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        self.dirs.lock().insert(dir.to_owned());
         Ok(())
     }
 
@@ -88,7 +88,7 @@ impl Disk for ShadowDisk {
         Ok(())
     }
 
-    fn sync_dir(&self, _folder: &Path) -> io::Result<()> {
+    fn sync_dir(&self, _dir: &Path) -> io::Result<()> {
         Ok(())
     }
 }
@@ -139,9 +139,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_are_read_back_and_never_reach_the_folder() {
-        let folder = tempfile::tempdir().unwrap();
-        let (disk, path) = (ShadowDisk::default(), |name: &str| folder.path().join(name));
+    fn changes_are_read_back_and_never_reach_the_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let (disk, path) = (ShadowDisk::default(), |name: &str| dir.path().join(name));
         fs::write(path("log"), "0123456789").unwrap();
         fs::write(path("old"), "left over").unwrap();
         let log = disk.open(&path("log"), OpenMode::Write).unwrap();
@@ -156,8 +156,8 @@ mod tests {
         moved.read_exact_at(&mut read, 2).unwrap();
         assert_eq!(&read, b"23ab\0\0z");
         assert_eq!(moved.read_exact_at(&mut read, 3).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
-        assert_eq!(disk.list(folder.path()).unwrap(), ["moved", "new"]);
-        assert_eq!(RealDisk.list(folder.path()).unwrap(), ["log", "old"]);
+        assert_eq!(disk.list(dir.path()).unwrap(), ["moved", "new"]);
+        assert_eq!(RealDisk.list(dir.path()).unwrap(), ["log", "old"]);
         assert_eq!(fs::read(path("log")).unwrap(), b"0123456789");
     }
 }

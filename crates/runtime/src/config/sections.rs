@@ -17,7 +17,7 @@ use super::{
 pub const CERTIFICATE_NAMES_MAX: usize = 32;
 
 /// The folder in `node.data_dir` for a node's keys and certificate, unless the configuration names other paths.
-pub const IDENTITY_FOLDER: &str = "identity";
+pub const IDENTITY_DIR: &str = "identity";
 
 /// This section is required, and must set `name` and `data_dir`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -102,7 +102,7 @@ impl TlsFiles {
 
 /// The relative path of a file in the identity folder.
 pub(super) fn identity_path(file: &str) -> PathBuf {
-    Path::new(IDENTITY_FOLDER).join(file)
+    Path::new(IDENTITY_DIR).join(file)
 }
 
 /// Makes relative paths absolute, starting at the data folder.

@@ -116,7 +116,7 @@ fn config_with_relays_has_only_the_control_nodes_that_it_names() {
 }
 
 #[test]
-fn config_paths_of_the_identity_are_below_the_data_folder_unless_they_are_absolute() {
+fn config_paths_of_the_identity_are_below_the_data_directory_unless_they_are_absolute() {
     let text = "[node]\nname = \"e\"\ndata_dir = \"/data\"\n[tls]\nkey = \"own/x.key\"\nca = \"/etc/ca.pem\"\n";
     let edge: EdgeConfig = parsed(text).unwrap();
     let paths = [&edge.tls.cert, &edge.tls.key, &edge.tls.ca, &edge.keys.node, &edge.keys.signers].map(|path| path.to_str().unwrap());
@@ -233,8 +233,8 @@ fn config_with_several_mistakes_names_all_in_the_words_of_the_samples() {
 
 #[test]
 fn config_file_without_its_node_is_rejected() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("edge.toml");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("edge.toml");
     for text in ["", "[log]\nfilter = \"info\"\n"] {
         std::fs::write(&path, text).unwrap();
         assert!(load::<EdgeConfig>(&path).unwrap_err().to_string().contains("node: is missing"));

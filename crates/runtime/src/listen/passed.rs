@@ -104,15 +104,15 @@ mod tests {
 
     #[test]
     fn passed_socket_is_taken_once_and_only_for_its_own_address() {
-        let folder = tempfile::tempdir().unwrap();
-        std::os::unix::fs::symlink(folder.path(), folder.path().join("link")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink(dir.path(), dir.path().join("link")).unwrap();
         let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = tcp.local_addr().unwrap();
-        let unix = UnixListener::bind(folder.path().join("edge.sock")).unwrap();
+        let unix = UnixListener::bind(dir.path().join("edge.sock")).unwrap();
         let mut passed = PassedSockets { unix: vec![Arc::new(unix)], tcp: vec![Arc::new(tcp)] };
 
-        assert!(passed.take_unix(&folder.path().join("other.sock")).unwrap().is_none());
-        assert!(passed.take_unix(&folder.path().join("link/edge.sock")).unwrap().is_some());
+        assert!(passed.take_unix(&dir.path().join("other.sock")).unwrap().is_none());
+        assert!(passed.take_unix(&dir.path().join("link/edge.sock")).unwrap().is_some());
         assert_eq!(passed.list_addresses(), [address.to_string()]);
         assert!(passed.take_tcp(SocketAddr::from(([0; 4], address.port()))).unwrap().is_none());
         assert!(passed.take_tcp(address).unwrap().is_some());

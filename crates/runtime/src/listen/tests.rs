@@ -25,8 +25,8 @@ fn limits(connections_max: usize) -> AcceptLimits {
     AcceptLimits { connections_max, handshakes_max: 2, handshake_timeout: Duration::from_secs(60), entrance: Entrance::default() }
 }
 
-fn unix_listen(folder: &tempfile::TempDir) -> UnixListen {
-    UnixListen { path: folder.path().join("edge.sock"), mode: FileMode::new(0o660) }
+fn unix_listen(dir: &tempfile::TempDir) -> UnixListen {
+    UnixListen { path: dir.path().join("edge.sock"), mode: FileMode::new(0o660) }
 }
 
 #[tokio::test]

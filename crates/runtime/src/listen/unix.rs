@@ -64,7 +64,7 @@ impl Drop for SocketFile {
 }
 
 impl UnixSocket {
-    /// Creates the socket again if something has removed its file, as programs that clean up folders do. Returns false if that failed.
+    /// Creates the socket again if something has removed its file, as programs that clean up directories do. Returns false if that failed.
     fn restore(&mut self) -> bool {
         if self.file.is_there() {
             self.is_lost = false;

@@ -86,11 +86,11 @@ impl Disk for Shared {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Box<dyn DiskFile>> {
         Ok(Box::new(SharedFile(self.0.open(path, mode)?)))
     }
-    fn list(&self, folder: &Path) -> io::Result<Vec<String>> {
-        self.0.list(folder)
+    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
+        self.0.list(dir)
     }
-    fn create_dir_all(&self, folder: &Path) -> io::Result<()> {
-        self.0.create_dir_all(folder)
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        self.0.create_dir_all(dir)
     }
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.0.rename(from, to)
@@ -98,8 +98,8 @@ impl Disk for Shared {
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         self.0.remove_file(path)
     }
-    fn sync_dir(&self, folder: &Path) -> io::Result<()> {
-        self.0.sync_dir(folder)
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        self.0.sync_dir(dir)
     }
 }
 

@@ -1,4 +1,4 @@
-//! Replaces a file durably: write beside it, sync, rename, and sync the folder. After a crash there is either the complete old file or the
+//! Replaces a file durably: write beside it, sync, rename, and sync the directory. After a crash there is either the complete old file or the
 //! complete new one.
 
 use std::{
@@ -30,7 +30,7 @@ impl<D: Deref<Target: Disk>> PendingFile<D> {
         Self::create_as(disk, path, path.with_file_name(hidden))
     }
 
-    /// Starts a file that is called `beside` until it is finished. Both paths must be in the same folder.
+    /// Starts a file that is called `beside` until it is finished. Both paths must be in the same directory.
     pub fn create_as(disk: D, path: &Path, beside: PathBuf) -> io::Result<Self> {
         // A crash may have left this file. It is not used again, because it could have another mode, or be a link to another file.
         match disk.remove_file(&beside) {
@@ -65,21 +65,21 @@ impl<D: Deref<Target: Disk>> PendingFile<D> {
     /// Makes the file durable and gives it its final name. It replaces an older file.
     ///
     /// # Errors
-    /// Those of the disk. The older file is then unchanged, unless only the sync of the folder failed.
+    /// Those of the disk. The older file is then unchanged, unless only the sync of the directory failed.
     pub fn finish(mut self) -> io::Result<()> {
         self.put_in_place()?;
-        self.sync_folder()
+        self.sync_dir()
     }
 
-    /// Like [`PendingFile::finish`], for a folder that a user has chosen. Some cannot be synced: the user may write but not read them, or
+    /// Like [`PendingFile::finish`], for a directory that a user has chosen. Some cannot be synced: the user may write but not read them, or
     /// their file system does not offer it. The file is complete there too, but a power loss may bring the old one back.
     ///
     /// # Errors
     /// Those of the disk. The older file is then always unchanged.
-    pub fn finish_in_any_folder(mut self) -> io::Result<()> {
+    pub fn finish_in_any_dir(mut self) -> io::Result<()> {
         self.put_in_place()?;
         // Do not report this error. Readers see the new file already, and the caller must act on that, such as by reloading a service.
-        let _ = self.sync_folder();
+        let _ = self.sync_dir();
         Ok(())
     }
 
@@ -90,8 +90,8 @@ impl<D: Deref<Target: Disk>> PendingFile<D> {
         Ok(())
     }
 
-    fn sync_folder(&self) -> io::Result<()> {
-        self.disk.sync_dir(self.path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new(".")))
+    fn sync_dir(&self) -> io::Result<()> {
+        self.disk.sync_dir(self.path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new(".")))
     }
 }
 

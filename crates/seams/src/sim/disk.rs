@@ -45,7 +45,7 @@ enum Unsynced {
     Len(u64),
 }
 
-/// A change of names that takes effect as a whole: a file was created or removed, or a file or folder was renamed.
+/// A change of names that takes effect as a whole: a file was created or removed, or a file or directory was renamed.
 struct Renamed {
     /// The paths that the caller asked to change.
     what: Vec<PathBuf>,
@@ -117,7 +117,7 @@ impl SimDisk {
         lock(&self.0).faults = faults;
     }
 
-    /// The number of syncs so far, of files and folders.
+    /// The number of syncs so far, of files and directories.
     pub fn syncs(&self) -> u64 {
         lock(&self.0).syncs
     }
@@ -169,12 +169,12 @@ impl Disk for SimDisk {
         Ok(Box::new(SimFile { disk: self.clone(), content, writable: mode != OpenMode::Read }))
     }
 
-    fn list(&self, folder: &Path) -> io::Result<Vec<String>> {
+    fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
         let inner = lock(&self.0);
         let mut names: Vec<String> = inner
             .now
             .keys()
-            .filter_map(|path| path.strip_prefix(folder).ok())
+            .filter_map(|path| path.strip_prefix(dir).ok())
             .filter_map(|rest| rest.components().next())
             .map(|first| first.as_os_str().to_string_lossy().into_owned())
             .collect();
@@ -182,7 +182,7 @@ impl Disk for SimDisk {
         Ok(names)
     }
 
-    fn create_dir_all(&self, _folder: &Path) -> io::Result<()> {
+    fn create_dir_all(&self, _dir: &Path) -> io::Result<()> {
         Ok(())
     }
 
@@ -215,17 +215,17 @@ impl Disk for SimDisk {
         Ok(())
     }
 
-    fn sync_dir(&self, folder: &Path) -> io::Result<()> {
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut inner = lock(&self.0);
         if inner.faults.sync_fails {
             return Err(io::Error::other("simulated: sync failed"));
         }
         inner.syncs += 1;
-        // Renaming a folder moves the files in it. So a sync of the folder counts for everything below it.
-        inner.durable.retain(|path, _| !path.starts_with(folder));
-        let below: Vec<_> = inner.now.iter().filter(|(path, _)| path.starts_with(folder)).map(|(p, c)| (p.clone(), c.clone())).collect();
+        // Renaming a directory moves the files in it. So a sync of the directory counts for everything below it.
+        inner.durable.retain(|path, _| !path.starts_with(dir));
+        let below: Vec<_> = inner.now.iter().filter(|(path, _)| path.starts_with(dir)).map(|(p, c)| (p.clone(), c.clone())).collect();
         inner.durable.extend(below);
-        inner.renamed.iter_mut().for_each(|renamed| renamed.names.retain(|(path, _)| !path.starts_with(folder)));
+        inner.renamed.iter_mut().for_each(|renamed| renamed.names.retain(|(path, _)| !path.starts_with(dir)));
         inner.renamed.retain(|renamed| !renamed.names.is_empty());
         Ok(())
     }

@@ -140,10 +140,10 @@ pub(super) struct MarkFile {
 
 impl MarkFile {
     /// Creates the file in a new log, or opens it, and returns the newest mark.
-    pub(super) fn open(disk: &dyn Disk, folder: &Path, exists: bool) -> Result<(Self, HighWaterMark), LogError> {
-        let path = folder.join(NAME);
+    pub(super) fn open(disk: &dyn Disk, dir: &Path, exists: bool) -> Result<(Self, HighWaterMark), LogError> {
+        let path = dir.join(NAME);
         if !exists {
-            Self::create(disk, folder, &HighWaterMark::default())?;
+            Self::create(disk, dir, &HighWaterMark::default())?;
         }
         let file = disk.open(&path, OpenMode::Write).map_err(LogError::io("open", &path))?;
         let StoredMarks { newest: mark, sequence, page, are_both_intact } = StoredMarks::read(&*file, &path)?;

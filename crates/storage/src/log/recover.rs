@@ -43,33 +43,33 @@ pub(super) fn open(disk: Arc<dyn Disk>, options: &LogOptions) -> Result<Recovere
     if !(4096..=1 << 31).contains(&options.segment_bytes) {
         return Err(LogError::Option { option: "segment_bytes", expected: "4 KiB to 2 GiB", got: options.segment_bytes });
     }
-    let folder = options.folder.as_path();
-    let (segments, has_marks) = list_files(&*disk, folder)?;
+    let dir = options.dir.as_path();
+    let (segments, has_marks) = list_files(&*disk, dir)?;
     if !has_marks && !segments.is_empty() {
-        return Err(LogError::damaged(folder.join("marks"), 0, "the file is missing, but there are segments"));
+        return Err(LogError::damaged(dir.join("marks"), 0, "the file is missing, but there are segments"));
     }
-    if !has_marks && let Some(parent) = folder.parent() {
+    if !has_marks && let Some(parent) = dir.parent() {
         disk.sync_dir(parent).map_err(LogError::io("sync", parent))?;
     }
-    let (marks, mark) = MarkFile::open(&*disk, folder, has_marks)?;
-    // The last process may have died before it synced the name of a segment. Sync the folder now, before anything is written to that
+    let (marks, mark) = MarkFile::open(&*disk, dir, has_marks)?;
+    // The last process may have died before it synced the name of a segment. Sync the directory now, before anything is written to that
     // segment.
-    disk.sync_dir(folder).map_err(LogError::io("sync", folder))?;
+    disk.sync_dir(dir).map_err(LogError::io("sync", dir))?;
     // Segments before the last gap in the numbers were purged, but a crash undid the removal of their names.
     let gap = segments.windows(2).rposition(|pair| pair[0] + 1 != pair[1]).map_or(0, |at| at + 1);
     let (leftover, numbers) = segments.split_at(gap);
     if mark.segment > numbers.last().copied().unwrap_or(0) {
-        return Err(LogError::damaged(folder.join(segment_name(mark.segment)), 0, "the file is missing, but the marks refer to it"));
+        return Err(LogError::damaged(dir.join(segment_name(mark.segment)), 0, "the file is missing, but the marks refer to it"));
     }
     let confirmed = (mark.segment, mark.offset);
-    let mut replay = Replay { folder: folder.to_owned(), mark, ..Replay::default() };
+    let mut replay = Replay { dir: dir.to_owned(), mark, ..Replay::default() };
     for (at, number) in numbers.iter().enumerate() {
         replay.read_segment(&*disk, *number, at + 1 == numbers.len())?;
     }
     replay.check_front()?;
     let mut log = SegmentLog {
         disk: disk.clone(),
-        folder: folder.to_owned(),
+        dir: dir.to_owned(),
         groups: metrics::counter!("cinnabar_log_groups_total", "log" => options.name),
         segment_bytes: options.segment_bytes,
         segments: replay.segments,
@@ -85,7 +85,7 @@ pub(super) fn open(disk: Arc<dyn Disk>, options: &LogOptions) -> Result<Recovere
     };
     log.adopt_hint(replay.mark)?;
     for &number in leftover {
-        let path = folder.join(segment_name(number));
+        let path = dir.join(segment_name(number));
         disk.remove_file(&path).map_err(LogError::io("remove", &path))?;
     }
     // The blocks may have been read from the page cache only. Write and sync them, because from here on they all count as durable.
@@ -126,7 +126,7 @@ impl SegmentLog {
     fn adopt_hint(&mut self, mark: HighWaterMark) -> Result<(), LogError> {
         let [vote, hint] = mark.slots;
         if vote.sequence > self.summary.slots[Slot::Vote as usize].sequence {
-            return Err(LogError::damaged(self.folder.join(segment_name(mark.segment)), self.offset, "the last vote is missing"));
+            return Err(LogError::damaged(self.dir.join(segment_name(mark.segment)), self.offset, "the last vote is missing"));
         }
         let slot = &mut self.summary.slots[Slot::Committed as usize];
         if hint.sequence > slot.sequence {
@@ -137,13 +137,13 @@ impl SegmentLog {
     }
 }
 
-/// Returns the numbers of the segments in order, and tells if the marks file exists. Creates the folder if it is missing, and removes
+/// Returns the numbers of the segments in order, and tells if the marks file exists. Creates the directory if it is missing, and removes
 /// unfinished files.
-fn list_files(disk: &dyn Disk, folder: &Path) -> Result<(Vec<u64>, bool), LogError> {
-    disk.create_dir_all(folder).map_err(LogError::io("create", folder))?;
+fn list_files(disk: &dyn Disk, dir: &Path) -> Result<(Vec<u64>, bool), LogError> {
+    disk.create_dir_all(dir).map_err(LogError::io("create", dir))?;
     let (mut segments, mut has_marks) = (Vec::new(), false);
-    for name in disk.list(folder).map_err(LogError::io("list", folder))? {
-        let path = folder.join(&name);
+    for name in disk.list(dir).map_err(LogError::io("list", dir))? {
+        let path = dir.join(&name);
         if name == "marks" {
             has_marks = true;
         } else if name.ends_with(".new") {
@@ -158,7 +158,7 @@ fn list_files(disk: &dyn Disk, folder: &Path) -> Result<(Vec<u64>, bool), LogErr
 
 #[derive(Default)]
 struct Replay {
-    folder: PathBuf,
+    dir: PathBuf,
     mark: HighWaterMark,
     mark_seen: bool,
     /// True after the first carry record, which holds the state before the first segment.
@@ -175,11 +175,11 @@ struct Replay {
 
 impl Replay {
     fn damaged(&self, offset: u64, detail: impl Into<String>) -> LogError {
-        LogError::damaged(self.segments.back().map_or(&self.folder, |segment| &segment.path), offset, detail)
+        LogError::damaged(self.segments.back().map_or(&self.dir, |segment| &segment.path), offset, detail)
     }
 
     fn read_segment(&mut self, disk: &dyn Disk, number: u64, last: bool) -> Result<(), LogError> {
-        let path = self.folder.join(segment_name(number));
+        let path = self.dir.join(segment_name(number));
         let file: Arc<dyn DiskFile> = disk.open(&path, OpenMode::Write).map_err(LogError::io("open", &path))?.into();
         let len = file.len().map_err(LogError::io("measure", &path))?;
         let previous = self.segments.back().map(|_| self.chain);

@@ -21,7 +21,7 @@ impl LogReader {
     /// Tells whether the marks or a segment seem to have been deleted. A purge in progress can cause a false positive. Blocks.
     pub fn has_missing_files(&self, disk: &dyn Disk) -> bool {
         let segments = self.segments();
-        let names = match disk.list(&self.shared.options.folder) {
+        let names = match disk.list(&self.shared.options.dir) {
             Ok(names) => names,
             Err(error) => return error.kind() == io::ErrorKind::NotFound,
         };
@@ -35,7 +35,7 @@ impl LogReader {
     pub fn verify_segment(&self, disk: &dyn Disk, number: u64) -> Result<u64, LogError> {
         let Some(segment) = self.shared.lock().view.files.get(&number).cloned() else { return Ok(0) };
 
-        let dir = &self.shared.options.folder;
+        let dir = &self.shared.options.dir;
         if self.segments().last() == Some(&number) && StoredMarks::read_if_intact(disk, dir)?.is_none() {
             return Err(LogError::damaged(dir.join(marks::NAME), 0, "the file is missing, or has no intact mark"));
         }

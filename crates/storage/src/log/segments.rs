@@ -79,7 +79,7 @@ pub(super) struct Segment {
 /// The files of a log, open for writing. After an error nobody knows what is durable, so the caller must drop it.
 pub(super) struct SegmentLog {
     pub(super) disk: Arc<dyn Disk>,
-    pub(super) folder: PathBuf,
+    pub(super) dir: PathBuf,
     pub(super) groups: metrics::Counter,
     pub(super) segment_bytes: u64,
     /// Oldest first. Only the last segment is written.
@@ -178,12 +178,12 @@ impl SegmentLog {
 
     /// The marks and the spare segment may have been deleted or corrupted along with the active segment.
     fn replace_open_files(&mut self) -> Result<(), LogError> {
-        MarkFile::create(&*self.disk, &self.folder, &self.mark())?;
-        (self.marks, _) = MarkFile::open(&*self.disk, &self.folder, true)?;
+        MarkFile::create(&*self.disk, &self.dir, &self.mark())?;
+        (self.marks, _) = MarkFile::open(&*self.disk, &self.dir, true)?;
 
         self.spare = None;
         let next = self.active().map_or(0, |segment| segment.number) + 1;
-        remove_if_present(&*self.disk, &self.folder.join(format!("{next:016x}.new")))
+        remove_if_present(&*self.disk, &self.dir.join(format!("{next:016x}.new")))
     }
 
     fn push_carry(&mut self) {
@@ -263,7 +263,7 @@ impl SegmentLog {
     fn start_segment(&mut self, block: u64) -> Result<(), LogError> {
         let number = self.active().map_or(0, |segment| segment.number) + 1;
         let len = self.segment_bytes.max(SEGMENT_HEADER_BYTES + block).next_multiple_of(ALIGN);
-        let new = self.folder.join(format!("{number:016x}.new"));
+        let new = self.dir.join(format!("{number:016x}.new"));
         let mut room = match self.spare.take() {
             Some(spare) if spare.len == len => spare,
             other => {
@@ -278,9 +278,9 @@ impl SegmentLog {
         let (header, chain) = SegmentHeader { chain: self.chain, number, len }.encode();
         file.write_all_at(&header, 0).map_err(LogError::io("write", &new))?;
         file.sync_data().map_err(LogError::io("sync", &new))?;
-        let path = self.folder.join(segment_name(number));
+        let path = self.dir.join(segment_name(number));
         self.disk.rename(&new, &path).map_err(LogError::io("rename", &new))?;
-        self.disk.sync_dir(&self.folder).map_err(LogError::io("sync", &self.folder))?;
+        self.disk.sync_dir(&self.dir).map_err(LogError::io("sync", &self.dir))?;
         self.segments.push_back(Segment { number, path, file, len, end: SEGMENT_HEADER_BYTES, last: None });
         self.offset = SEGMENT_HEADER_BYTES;
         self.chain = chain;
@@ -297,7 +297,7 @@ impl SegmentLog {
     /// full disk, the log continues: it fails only when it needs the segment.
     pub(super) fn prepare_spare(&mut self) {
         let Some(active) = self.active().map(|segment| segment.number) else { return };
-        let path = self.folder.join(format!("{:016x}.new", active + 1));
+        let path = self.dir.join(format!("{:016x}.new", active + 1));
         let len = self.segment_bytes.next_multiple_of(ALIGN);
         let begun = self.spare.take().map_or_else(|| Preallocated::create(&*self.disk, &path, len), Ok);
         let filled = begun.and_then(|mut spare| spare.fill(&path, spare.filled + PART_BYTES).map(|()| spare));
@@ -323,7 +323,7 @@ impl SegmentLog {
             removed = true;
         }
         if removed {
-            self.disk.sync_dir(&self.folder).map_err(LogError::io("sync", &self.folder))?;
+            self.disk.sync_dir(&self.dir).map_err(LogError::io("sync", &self.dir))?;
         }
         Ok(())
     }

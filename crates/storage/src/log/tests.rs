@@ -20,7 +20,7 @@ use seams::{Disk, sim::SimDisk};
 
 use super::{Done, Drive, LogError, LogOptions, LogReader, LogWriter, Slot, completion};
 
-const FOLDER: &str = "data/log";
+const DIR: &str = "data/log";
 
 /// The result of a future that completes at once.
 fn now<F: Future>(future: F) -> F::Output {
@@ -31,7 +31,7 @@ fn now<F: Future>(future: F) -> F::Output {
 }
 
 fn options() -> LogOptions {
-    LogOptions { segment_bytes: 4096, cache_bytes_max: 300, queue_bytes_max: 1 << 20, group_bytes_max: 2048, ..LogOptions::new(FOLDER) }
+    LogOptions { segment_bytes: 4096, cache_bytes_max: 300, queue_bytes_max: 1 << 20, group_bytes_max: 2048, ..LogOptions::new(DIR) }
 }
 
 fn open(disk: &SimDisk, drive: Drive) -> Result<(LogWriter, LogReader), LogError> {
@@ -74,7 +74,7 @@ fn all(reader: &LogReader) -> Vec<(u64, Bytes)> {
 }
 
 fn segments(disk: &SimDisk) -> Vec<String> {
-    disk.list(Path::new(FOLDER)).unwrap().into_iter().filter(|name| name.ends_with(".seg")).collect()
+    disk.list(Path::new(DIR)).unwrap().into_iter().filter(|name| name.ends_with(".seg")).collect()
 }
 
 /// A second disk with the same files.
@@ -85,6 +85,6 @@ fn copy(disk: &SimDisk) -> SimDisk {
         file.write_all_at(&disk.read(&path).unwrap(), 0).unwrap();
         file.sync_data().unwrap();
     }
-    other.sync_dir(Path::new(FOLDER)).unwrap();
+    other.sync_dir(Path::new(DIR)).unwrap();
     other
 }

@@ -285,7 +285,7 @@ impl LogWriter {
         if shared.drive == Drive::Thread {
             let runner = shared.clone();
             let spawned = std::thread::Builder::new().name("log".into()).spawn(move || runner.run());
-            let thread = spawned.map_err(LogError::io("start the thread for", &shared.options.folder))?;
+            let thread = spawned.map_err(LogError::io("start the thread for", &shared.options.dir))?;
             *shared.thread.lock() = Some(thread);
         }
         Ok(())

@@ -25,11 +25,11 @@ pub struct SnapshotWriter {
 }
 
 impl SnapshotWriter {
-    pub(super) fn create(disk: Arc<dyn Disk>, folder: &Path, order: u128, meta: &[u8]) -> Result<Self, SnapshotError> {
+    pub(super) fn create(disk: Arc<dyn Disk>, dir: &Path, order: u128, meta: &[u8]) -> Result<Self, SnapshotError> {
         check_size("meta", meta.len(), META_BYTES_MAX)?;
-        let path = folder.join(super::folder::name(order));
+        let path = dir.join(super::dir::name(order));
         let file =
-            PendingFile::create_new(disk, &path, folder.join(format!("{order:032x}.new"))).map_err(SnapshotError::io("create", &path))?;
+            PendingFile::create_new(disk, &path, dir.join(format!("{order:032x}.new"))).map_err(SnapshotError::io("create", &path))?;
         let meta_bytes = Bytes::copy_from_slice(meta);
         let mut writer =
             Self { path, file, order, meta: meta_bytes, chunk: ChunkBuilder::new(), chunks: 0, records: 0, hash: Sha256::new() };
@@ -52,7 +52,7 @@ impl SnapshotWriter {
     /// Writes the footer, makes the file durable and gives it its final name. It replaces an older file of the same order.
     ///
     /// # Errors
-    /// [`SnapshotError::Full`], [`SnapshotError::Io`]. The unfinished file is removed. Only if the last sync of the folder fails does the
+    /// [`SnapshotError::Full`], [`SnapshotError::Io`]. The unfinished file is removed. Only if the last sync of the directory fails does the
     /// finished file stay.
     pub fn finish(mut self) -> Result<SnapshotInfo, SnapshotError> {
         if !self.chunk.is_empty() {

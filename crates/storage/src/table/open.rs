@@ -10,14 +10,14 @@ use seams::{Table, TableError};
 
 use super::{
     SledOptions, SledTable, failed, io_failed,
-    sled::{is_held, live_bytes_of, remove_folder, sibling_path, sync_parent, wait_until_free},
+    sled::{is_held, live_bytes_of, remove_dir, sibling_path, sync_parent, wait_until_free},
 };
 use crate::values::ValueFiles;
 
-/// If the process died this many times in a row while opening the folder, the folder is moved aside.
+/// If the process died this many times in a row while opening the directory, the directory is moved aside.
 const UNENDED_OPENINGS_MAX: usize = 2;
 
-/// The number of damaged folders that are kept for examination.
+/// The number of damaged directories that are kept for examination.
 const DAMAGED_KEPT: usize = 2;
 
 /// Called with each record of a scan.
@@ -25,8 +25,8 @@ pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), TableError> + 'a;
 
 #[derive(Debug)]
 pub struct SetAside {
-    /// The folder's new path, `name.damaged-N`.
-    pub folder: PathBuf,
+    /// The directory's new path, `name.damaged-N`.
+    pub dir: PathBuf,
     pub cause: TableError,
 }
 
@@ -37,37 +37,37 @@ pub struct OpenedTable {
     pub set_aside: Option<SetAside>,
 }
 
-/// Opens a table and reads all of it. If anything fails, including `visit`, the folder is moved aside and an empty table takes its place.
-/// The newest two such folders are kept. Large `values` are read after the records, and moved aside together with them.
+/// Opens a table and reads all of it. If anything fails, including `visit`, the directory is moved aside and an empty table takes its place.
+/// The newest two such directories are kept. Large `values` are read after the records, and moved aside together with them.
 ///
 /// sled may take damage for a torn end, and go back to an earlier state without an error. So the opened table may be older than the last
 /// write. Therefore callers store their log position with each batch. They replay the log from there, or rebuild the table if the log no
 /// longer reaches back that far.
 ///
 /// # Errors
-/// [`TableError`] if not even an empty table can be opened, or if another process has the folder open. In the second case nothing was
+/// [`TableError`] if not even an empty table can be opened, or if another process has the directory open. In the second case nothing was
 /// moved.
 pub fn open_or_set_aside(
-    folder: &Path,
+    dir: &Path,
     options: SledOptions,
     values: Option<&ValueFiles>,
     visit: &mut Visit<'_>,
 ) -> Result<OpenedTable, TableError> {
-    let marker = sibling_path(folder, "opening");
+    let marker = sibling_path(dir, "opening");
     let unended = std::fs::read(&marker).map_or(0, |content| content.len());
     let cause = if unended >= UNENDED_OPENINGS_MAX {
         failed("open", format!("the process died {unended} times while opening the table"))
     } else {
         mark_opening(&marker, unended + 1)?;
         // This process may have dropped the table a moment ago, and sled may still be closing it.
-        let _ = wait_until_free(folder);
-        let held = is_held(folder);
+        let _ = wait_until_free(dir);
+        let held = is_held(dir);
         if matches!(held, Ok(true)) {
-            // The folder is not damaged, so this opening must not count against it.
+            // The directory is not damaged, so this opening must not count against it.
             unmark_opening(&marker)?;
-            return Err(failed("open", format!("another process holds {}", folder.display())));
+            return Err(failed("open", format!("another process holds {}", dir.display())));
         }
-        match held.and_then(|_| open_and_scan(folder, options.clone(), values, visit)) {
+        match held.and_then(|_| open_and_scan(dir, options.clone(), values, visit)) {
             Ok(table) => {
                 unmark_opening(&marker)?;
                 return Ok(OpenedTable { table, set_aside: None });
@@ -75,25 +75,25 @@ pub fn open_or_set_aside(
             Err(cause) => cause,
         }
     };
-    let aside = set_aside(folder, values)?;
+    let aside = set_aside(dir, values)?;
     tracing::error!(folder = %aside.display(), cause = &cause as &dyn std::error::Error, "moved a damaged table aside; it will be rebuilt automatically");
     unmark_opening(&marker)?;
-    let mut table = SledTable::open(folder, options)?;
+    let mut table = SledTable::open(dir, options)?;
     table.set_live_bytes(0);
-    Ok(OpenedTable { table, set_aside: Some(SetAside { folder: aside, cause }) })
+    Ok(OpenedTable { table, set_aside: Some(SetAside { dir: aside, cause }) })
 }
 
-/// Moves the folder aside, whatever it holds, and opens an empty table in its place. The caller must have dropped the old table.
-pub fn open_anew(folder: &Path, options: SledOptions, values: Option<&ValueFiles>) -> Result<SledTable, TableError> {
-    let aside = set_aside(folder, values)?;
+/// Moves the directory aside, whatever it holds, and opens an empty table in its place. The caller must have dropped the old table.
+pub fn open_anew(dir: &Path, options: SledOptions, values: Option<&ValueFiles>) -> Result<SledTable, TableError> {
+    let aside = set_aside(dir, values)?;
     tracing::error!(folder = %aside.display(), "moved the table aside; it will be rebuilt automatically");
-    let mut table = SledTable::open(folder, options)?;
+    let mut table = SledTable::open(dir, options)?;
     table.set_live_bytes(0);
     Ok(table)
 }
 
-fn open_and_scan(folder: &Path, options: SledOptions, values: Option<&ValueFiles>, visit: &mut Visit<'_>) -> Result<SledTable, TableError> {
-    let mut table = SledTable::open(folder, options)?;
+fn open_and_scan(dir: &Path, options: SledOptions, values: Option<&ValueFiles>, visit: &mut Visit<'_>) -> Result<SledTable, TableError> {
+    let mut table = SledTable::open(dir, options)?;
     let mut live = 0;
     table.scan(&mut |key, value| {
         live += live_bytes_of(key, value);
@@ -128,11 +128,11 @@ fn unmark_opening(marker: &Path) -> Result<(), TableError> {
     }
 }
 
-/// Moves the folder and its large values aside, and removes the oldest folders that were moved before.
-fn set_aside(folder: &Path, values: Option<&ValueFiles>) -> Result<PathBuf, TableError> {
+/// Moves the directory and its large values aside, and removes the oldest directories that were moved before.
+fn set_aside(dir: &Path, values: Option<&ValueFiles>) -> Result<PathBuf, TableError> {
     let failed_io = io_failed("move aside");
-    let prefix = sibling_path(folder, "damaged-").file_name().unwrap_or_default().to_string_lossy().into_owned();
-    let parent = folder.parent().unwrap_or(Path::new("."));
+    let prefix = sibling_path(dir, "damaged-").file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let parent = dir.parent().unwrap_or(Path::new("."));
     let mut numbers = Vec::new();
     for entry in std::fs::read_dir(parent).map_err(failed_io)? {
         let name = entry.map_err(failed_io)?.file_name().to_string_lossy().into_owned();
@@ -140,12 +140,12 @@ fn set_aside(folder: &Path, values: Option<&ValueFiles>) -> Result<PathBuf, Tabl
     }
     numbers.sort_unstable();
     for old in numbers.iter().rev().skip(DAMAGED_KEPT - 1) {
-        remove_folder(&sibling_path(folder, &format!("damaged-{old}")))?;
+        remove_dir(&sibling_path(dir, &format!("damaged-{old}")))?;
     }
-    let aside = sibling_path(folder, &format!("damaged-{}", numbers.last().copied().unwrap_or(0).saturating_add(1)));
-    if folder.exists() {
-        std::fs::rename(folder, &aside).map_err(failed_io)?;
-        sync_parent(folder)?;
+    let aside = sibling_path(dir, &format!("damaged-{}", numbers.last().copied().unwrap_or(0).saturating_add(1)));
+    if dir.exists() {
+        std::fs::rename(dir, &aside).map_err(failed_io)?;
+        sync_parent(dir)?;
     }
     if let Some(values) = values {
         values.set_aside(&aside)?;

@@ -17,7 +17,7 @@ use super::{check_sizes, failed, io_failed};
 const FORMAT: u8 = 1;
 const PREFIX_BYTES: usize = 5;
 
-/// When the folder is more than this many times larger than its live data, the table is copied into a new one. A factor of 3 to 4 is normal
+/// When the directory is more than this many times larger than its live data, the table is copied into a new one. A factor of 3 to 4 is normal
 /// for sled.
 const COMPACT_FACTOR: u64 = 4;
 
@@ -39,7 +39,7 @@ fn free_replaced(records: usize) {
 pub struct SledOptions {
     /// The size of sled's page cache. The state in memory is separate from it, and serves the reads on the hot path.
     pub cache_bytes: u64,
-    /// A folder that is smaller than this on disk is never copied to save space.
+    /// A directory that is smaller than this on disk is never copied to save space.
     pub compact_bytes_min: u64,
     /// While such a copy is being made, each flush copies at least this many bytes of records.
     pub copy_bytes: u64,
@@ -135,7 +135,7 @@ fn close_db(db: Option<sled::Db>) -> Result<(), TableError> {
 
 /// A table in sled. Only one process may open it, and only one thread writes.
 pub struct SledTable {
-    folder: PathBuf,
+    dir: PathBuf,
     options: SledOptions,
     db: Arc<Database>,
     /// sled's data file. We sync it ourselves, because sled's flush does not make the file's length durable or empty the disk's cache.
@@ -149,7 +149,7 @@ pub struct SledTable {
     copying: Option<Compaction>,
 }
 
-/// A copy of the table into a new folder, to save space.
+/// A copy of the table into a new directory, to save space.
 ///
 /// The copy is made in slices, one with each flush. If it were made at once, the table would fall behind, and the node would have to wait
 /// for it: copying half a gigabyte held up all voters for longer than a write may take.
@@ -192,17 +192,17 @@ impl SledTable {
     /// Opens or creates the table. If a compaction was interrupted, it is undone.
     ///
     /// # Errors
-    /// [`TableError`], also if another process has the folder open.
-    pub fn open(folder: &Path, options: SledOptions) -> Result<Self, TableError> {
-        recover_swap(folder)?;
-        if is_held(folder)? {
-            return Err(failed("open", format!("another process holds {}", folder.display())));
+    /// [`TableError`], also if another process has the directory open.
+    pub fn open(dir: &Path, options: SledOptions) -> Result<Self, TableError> {
+        recover_swap(dir)?;
+        if is_held(dir)? {
+            return Err(failed("open", format!("another process holds {}", dir.display())));
         }
-        let (db, file) = open_db(folder, &options)?;
+        let (db, file) = open_db(dir, &options)?;
         let compact_above = options.compact_bytes_min;
         let db = Arc::new(Database(RwLock::new(Some(db))));
         let highest_key = db.call("open", |db| db.last())?.map(|(key, _)| key.to_vec()).unwrap_or_default();
-        Ok(Self { folder: folder.to_owned(), options, db, file, live_bytes: None, highest_key, compact_above, copying: None })
+        Ok(Self { dir: dir.to_owned(), options, db, file, live_bytes: None, highest_key, compact_above, copying: None })
     }
 
     /// Sets how many bytes of records the table holds. From then on, the table limits its size on disk.
@@ -210,7 +210,7 @@ impl SledTable {
         self.live_bytes = Some(bytes);
     }
 
-    /// Begins to copy the records into a new folder if the folder is more than four times larger than the live data.
+    /// Begins to copy the records into a new directory if the directory is more than four times larger than the live data.
     ///
     /// The live bytes are counted by a scan, but only when the last count suggests that a copy is due. An exact running count would need a
     /// read for every write. As the data grows, scans become rarer.
@@ -232,11 +232,11 @@ impl SledTable {
     }
 
     fn begin_copy(&mut self) -> Result<(), TableError> {
-        let (before, fresh) = (self.disk_bytes(), sibling_path(&self.folder, "compact"));
+        let (before, fresh) = (self.disk_bytes(), sibling_path(&self.dir, "compact"));
         let slice = self.options.copy_bytes.max(self.live_bytes.unwrap_or(0) / COPY_SLICES);
         let options = SledOptions { compact_bytes_min: u64::MAX, ..self.options.clone() };
-        // The end of an earlier copy may have left these folders. The swap needs both names.
-        let cleared = remove_folder(&fresh).and_then(|()| remove_folder(&sibling_path(&self.folder, "old")));
+        // The end of an earlier copy may have left these directories. The swap needs both names.
+        let cleared = remove_dir(&fresh).and_then(|()| remove_dir(&sibling_path(&self.dir, "old")));
         match cleared.and_then(|()| Self::open(&fresh, options)) {
             Ok(copy) => self.continue_copy(Compaction { copy: Box::new(copy), after: None, slice, before })?,
             Err(error) => self.give_copy_up(before, None, &error),
@@ -256,14 +256,14 @@ impl SledTable {
 
     /// Gives up a copy that failed, for example on a full disk. The table stays as it was.
     fn give_copy_up(&mut self, before: u64, copying: Option<Compaction>, error: &TableError) {
-        // Close the copy before its folder is removed.
+        // Close the copy before its directory is removed.
         drop(copying);
         tracing::warn!(error = error as &dyn std::error::Error, "cannot compact the table");
         self.compact_above = before.saturating_mul(2);
-        remove_leftover(&sibling_path(&self.folder, "compact"));
+        remove_leftover(&sibling_path(&self.dir, "compact"));
     }
 
-    /// Copies all records into a new folder at once, which then replaces the old one.
+    /// Copies all records into a new directory at once, which then replaces the old one.
     #[cfg(test)]
     pub(super) fn compact(&mut self) -> Result<(), TableError> {
         if self.copying.is_none() {
@@ -280,19 +280,19 @@ impl SledTable {
     /// # Errors
     /// [`TableError`]. The table must not be used after that.
     fn swap(&mut self, copying: Compaction) -> Result<(), TableError> {
-        let fresh = copying.copy.folder.clone();
+        let fresh = copying.copy.dir.clone();
         let before = copying.before;
         drop(copying);
-        File::open(&fresh).and_then(|folder| folder.sync_all()).map_err(io_failed("sync"))?;
+        File::open(&fresh).and_then(|dir| dir.sync_all()).map_err(io_failed("sync"))?;
         let mut slot = self.db.0.write();
         close_db(slot.take())?;
-        wait_until_free(&self.folder)?;
+        wait_until_free(&self.dir)?;
         wait_until_free(&fresh)?;
-        let old = sibling_path(&self.folder, "old");
-        std::fs::rename(&self.folder, &old).map_err(io_failed("swap"))?;
-        std::fs::rename(&fresh, &self.folder).map_err(io_failed("swap"))?;
-        sync_parent(&self.folder)?;
-        let (db, file) = open_db(&self.folder, &self.options)?;
+        let old = sibling_path(&self.dir, "old");
+        std::fs::rename(&self.dir, &old).map_err(io_failed("swap"))?;
+        std::fs::rename(&fresh, &self.dir).map_err(io_failed("swap"))?;
+        sync_parent(&self.dir)?;
+        let (db, file) = open_db(&self.dir, &self.options)?;
         *slot = Some(db);
         drop(slot);
         self.file = file;
@@ -383,13 +383,13 @@ impl Drop for SledTable {
     }
 }
 
-fn open_db(folder: &Path, options: &SledOptions) -> Result<(sled::Db, File), TableError> {
-    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(io_failed("create"))?;
-    let config = sled::Config::new().path(folder).cache_capacity(options.cache_bytes).use_compression(false).flush_every_ms(None);
+fn open_db(dir: &Path, options: &SledOptions) -> Result<(sled::Db, File), TableError> {
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(dir).map_err(io_failed("create"))?;
+    let config = sled::Config::new().path(dir).cache_capacity(options.cache_bytes).use_compression(false).flush_every_ms(None);
     let db = open_on_new_thread(&config)?;
-    let file = File::open(folder.join("db")).map_err(io_failed("open"))?;
-    File::open(folder).and_then(|folder| folder.sync_all()).map_err(io_failed("sync"))?;
-    sync_parent(folder)?;
+    let file = File::open(dir.join("db")).map_err(io_failed("open"))?;
+    File::open(dir).and_then(|dir| dir.sync_all()).map_err(io_failed("sync"))?;
+    sync_parent(dir)?;
     Ok((db, file))
 }
 
@@ -404,48 +404,48 @@ fn open_on_new_thread(config: &sled::Config) -> Result<sled::Db, TableError> {
     })
 }
 
-/// Returns the path `name.suffix` in the same folder.
-pub(super) fn sibling_path(folder: &Path, suffix: &str) -> PathBuf {
-    let mut name = folder.file_name().unwrap_or_default().to_owned();
+/// Returns the path `name.suffix` in the same directory.
+pub(super) fn sibling_path(dir: &Path, suffix: &str) -> PathBuf {
+    let mut name = dir.file_name().unwrap_or_default().to_owned();
     name.push(".");
     name.push(suffix);
-    folder.with_file_name(name)
+    dir.with_file_name(name)
 }
 
-pub(super) fn sync_parent(folder: &Path) -> Result<(), TableError> {
-    let parent = folder.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
+pub(super) fn sync_parent(dir: &Path) -> Result<(), TableError> {
+    let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     File::open(parent).and_then(|parent| parent.sync_all()).map_err(io_failed("sync"))
 }
 
-pub(super) fn remove_folder(folder: &Path) -> Result<(), TableError> {
-    match std::fs::remove_dir_all(folder) {
+pub(super) fn remove_dir(dir: &Path) -> Result<(), TableError> {
+    match std::fs::remove_dir_all(dir) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(failed("remove", error)),
         _ => Ok(()),
     }
 }
 
 /// Removes a copy that is not needed any more. A failure does not concern the table, so it is only logged. The next copy or the next start
-/// removes the folder.
-fn remove_leftover(folder: &Path) {
-    if let Err(error) = wait_until_free(folder).and_then(|()| remove_folder(folder)) {
-        tracing::warn!(folder = %folder.display(), error = &error as &dyn std::error::Error, "cannot remove an old copy of the table yet");
+/// removes the directory.
+fn remove_leftover(dir: &Path) {
+    if let Err(error) = wait_until_free(dir).and_then(|()| remove_dir(dir)) {
+        tracing::warn!(folder = %dir.display(), error = &error as &dyn std::error::Error, "cannot remove an old copy of the table yet");
     }
 }
 
-/// Cleans up after a crash. If it came between the two renames of a swap, the old folder gets its name back. All other copies are removed.
-fn recover_swap(folder: &Path) -> Result<(), TableError> {
-    let old = sibling_path(folder, "old");
-    if !folder.exists() && old.exists() {
-        std::fs::rename(&old, folder).map_err(io_failed("undo a swap"))?;
-        sync_parent(folder)?;
+/// Cleans up after a crash. If it came between the two renames of a swap, the old directory gets its name back. All other copies are removed.
+fn recover_swap(dir: &Path) -> Result<(), TableError> {
+    let old = sibling_path(dir, "old");
+    if !dir.exists() && old.exists() {
+        std::fs::rename(&old, dir).map_err(io_failed("undo a swap"))?;
+        sync_parent(dir)?;
     }
-    remove_folder(&old)?;
-    remove_folder(&sibling_path(folder, "compact"))
+    remove_dir(&old)?;
+    remove_dir(&sibling_path(dir, "compact"))
 }
 
 /// True if any process has the database open, including this one. sled holds a lock on its file.
-pub(super) fn is_held(folder: &Path) -> Result<bool, TableError> {
-    match File::open(folder.join("db")) {
+pub(super) fn is_held(dir: &Path) -> Result<bool, TableError> {
+    match File::open(dir.join("db")) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(false),
         Err(error) => Err(failed("open", error)),
         Ok(file) => match file.try_lock() {
@@ -457,12 +457,12 @@ pub(super) fn is_held(folder: &Path) -> Result<bool, TableError> {
 }
 
 /// Waits until sled releases the lock on its file, which takes a moment after the last handle is dropped.
-pub(super) fn wait_until_free(folder: &Path) -> Result<(), TableError> {
+pub(super) fn wait_until_free(dir: &Path) -> Result<(), TableError> {
     for _ in 0..500 {
-        if !is_held(folder)? {
+        if !is_held(dir)? {
             return Ok(());
         }
         std::thread::sleep(Duration::from_millis(10));
     }
-    Err(failed("close", format!("sled still holds {}", folder.display())))
+    Err(failed("close", format!("sled still holds {}", dir.display())))
 }

@@ -35,11 +35,11 @@ fn options() -> SledOptions {
     SledOptions { cache_bytes: 1 << 20, ..SledOptions::default() }
 }
 
-fn sled(folder: &Path) -> SledTable {
-    // The table that was open before releases the folder a moment after it is dropped.
+fn sled(dir: &Path) -> SledTable {
+    // The table that was open before releases the directory a moment after it is dropped.
     (0..1000)
-        .find_map(|_| SledTable::open(folder, options()).inspect_err(|_| std::thread::yield_now()).ok())
-        .unwrap_or_else(|| SledTable::open(folder, options()).unwrap())
+        .find_map(|_| SledTable::open(dir, options()).inspect_err(|_| std::thread::yield_now()).ok())
+        .unwrap_or_else(|| SledTable::open(dir, options()).unwrap())
 }
 
 /// The contract of every table. `reopen` ends the process and starts another.
@@ -106,8 +106,8 @@ fn table_in_memory_keeps_the_contract() {
 
 #[test]
 fn table_over_sled_keeps_the_contract() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("table");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("table");
     contract(Box::new(sled(&path)), &|table| {
         drop(table);
         Box::new(sled(&path))
@@ -116,8 +116,8 @@ fn table_over_sled_keeps_the_contract() {
 
 #[test]
 fn tables_fed_the_same_batches_hold_the_same_records() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("table");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("table");
     let random = SimEntropy::new(5);
     let (mut one, mut other) = (sled(&path), MemTable::new());
     for _ in 0..300 {
@@ -160,8 +160,8 @@ fn table_in_memory_crashed_keeps_whole_batches_in_order() {
 
 #[test]
 fn table_opened_twice_rejects_and_moves_nothing() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("table");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("table");
     let table = sled(&path);
     let error = open_or_set_aside(&path, options(), None, &mut |_, _| Ok(())).err().unwrap();
     assert!(std::error::Error::source(&error).unwrap().to_string().contains("another process holds"));
@@ -195,19 +195,19 @@ fn reopen(path: &Path) -> (OpenedTable, usize) {
 
 #[test]
 fn table_opened_at_start_is_scanned_whole() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("table");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("table");
     let count = fill(&path);
     let (opened, seen) = reopen(&path);
     assert!(opened.set_aside.is_none());
     assert_eq!(seen, count);
-    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1, "no marker is left");
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "no marker is left");
 }
 
 #[test]
 fn table_damaged_anywhere_is_a_state_that_was_or_set_aside() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("table");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("table");
     fill(&path);
     super::sled::wait_until_free(&path).unwrap();
     let is_file = |entry: &std::fs::DirEntry| entry.file_type().unwrap().is_file();
@@ -230,7 +230,7 @@ fn table_damaged_anywhere_is_a_state_that_was_or_set_aside() {
         match opened.set_aside {
             Some(aside) => {
                 set_aside += 1;
-                assert!(aside.folder.exists() && aside.folder.to_string_lossy().contains("table.damaged-"));
+                assert!(aside.dir.exists() && aside.dir.to_string_lossy().contains("table.damaged-"));
                 assert_eq!(records(&opened.table).len(), 0, "empty, to be rebuilt");
             }
             // sled takes some damage for a torn end, and goes back to an earlier state without an error. Callers notice that by the
@@ -246,14 +246,14 @@ fn table_damaged_anywhere_is_a_state_that_was_or_set_aside() {
         super::sled::wait_until_free(&path).unwrap();
     }
     assert_eq!(set_aside + older, 60);
-    let left = std::fs::read_dir(folder.path()).unwrap().count();
+    let left = std::fs::read_dir(dir.path()).unwrap().count();
     assert!(left <= 3, "the table and two damaged ones, not {left}");
 }
 
 #[test]
 fn table_whose_record_is_swapped_for_another_is_set_aside() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("table");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("table");
     fill(&path);
     super::sled::wait_until_free(&path).unwrap();
     let db = ::sled::open(&path).unwrap();
@@ -266,8 +266,8 @@ fn table_whose_record_is_swapped_for_another_is_set_aside() {
 
 #[test]
 fn table_that_its_reader_rejects_is_set_aside() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("table");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("table");
     fill(&path);
     super::sled::wait_until_free(&path).unwrap();
     let opened = open_or_set_aside(&path, options(), None, &mut |_, _| Err(failed("read", "unknown kind"))).unwrap();
@@ -276,10 +276,10 @@ fn table_that_its_reader_rejects_is_set_aside() {
 
 #[test]
 fn table_whose_opening_kills_the_process_is_set_aside_at_the_third_start() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("table");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("table");
     fill(&path);
-    let marker = folder.path().join("table.opening");
+    let marker = dir.path().join("table.opening");
     std::fs::write(&marker, b"x").unwrap();
     assert!(reopen(&path).0.set_aside.is_none(), "one may have been a power loss");
     std::fs::write(&marker, b"xx").unwrap();
@@ -289,8 +289,8 @@ fn table_whose_opening_kills_the_process_is_set_aside_at_the_third_start() {
 
 #[test]
 fn table_overwritten_often_is_copied_and_stays_small() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("table");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("table");
     let options = SledOptions { compact_bytes_min: 2 << 20, ..options() };
     let mut table = open_or_set_aside(&path, options, None, &mut |_, _| Ok(())).unwrap().table;
     let reader = table.reader();
@@ -308,7 +308,7 @@ fn table_overwritten_often_is_copied_and_stays_small() {
     table.compact().unwrap();
     assert!(highest < 8 << 20, "{highest}");
     assert_eq!(records(&table).len(), 50);
-    assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1, "no copy is left");
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "no copy is left");
 }
 
 /// Writes one batch with `count` changes to random keys, and makes the same changes to `model`.
@@ -332,13 +332,13 @@ fn change(table: &mut dyn Table, model: &mut std::collections::BTreeMap<Vec<u8>,
 
 #[test]
 fn copy_is_made_a_slice_a_flush_and_misses_nothing_that_is_written_meanwhile() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("table");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("table");
     let entropy = SimEntropy::new(7);
     let options = SledOptions { compact_bytes_min: 1 << 20, copy_bytes: 48 << 10, ..options() };
     let opened = |options: &SledOptions| open_or_set_aside(&path, options.clone(), None, &mut |_, _| Ok(())).unwrap().table;
     let (mut table, mut model) = (opened(&options), std::collections::BTreeMap::new());
-    let copying = || folder.path().join("table.compact").exists();
+    let copying = || dir.path().join("table.compact").exists();
     let (mut begun, mut swapped, mut longest, mut flushes) = (0, 0, 0, 0);
     while swapped < 1 || !copying() {
         let before = copying();
@@ -363,34 +363,34 @@ fn copy_is_made_a_slice_a_flush_and_misses_nothing_that_is_written_meanwhile() {
 
 #[test]
 fn table_stays_in_use_if_a_copy_can_be_neither_made_nor_removed() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let options = SledOptions { compact_bytes_min: 1, ..options() };
-    let mut table = open_or_set_aside(&folder.path().join("table"), options, None, &mut |_, _| Ok(())).unwrap().table;
+    let mut table = open_or_set_aside(&dir.path().join("table"), options, None, &mut |_, _| Ok(())).unwrap().table;
     // A file has the name that the copy needs.
-    std::fs::write(folder.path().join("table.compact"), b"").unwrap();
+    std::fs::write(dir.path().join("table.compact"), b"").unwrap();
     table.write(&batch(&[("key", Some("value"))])).unwrap();
     table.flush().unwrap();
     assert_eq!(table.get(b"key").unwrap().unwrap(), b"value");
-    assert!(folder.path().join("table.compact").is_file());
+    assert!(dir.path().join("table.compact").is_file());
 }
 
 #[test]
 fn table_whose_swap_was_interrupted_is_found_again() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("table");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("table");
     let count = fill(&path);
     super::sled::wait_until_free(&path).unwrap();
-    std::fs::create_dir(folder.path().join("table.compact")).unwrap();
-    std::fs::rename(&path, folder.path().join("table.old")).unwrap();
+    std::fs::create_dir(dir.path().join("table.compact")).unwrap();
+    std::fs::rename(&path, dir.path().join("table.old")).unwrap();
     let (opened, seen) = reopen(&path);
     assert!(opened.set_aside.is_none());
-    assert_eq!((seen, std::fs::read_dir(folder.path()).unwrap().count()), (count, 1));
+    assert_eq!((seen, std::fs::read_dir(dir.path()).unwrap().count()), (count, 1));
 }
 
 #[test]
 fn sled_record_is_stored_as_format_1_says() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("table");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("table");
     let mut table = sled(&path);
     table.write(&batch(&[("key", Some("value"))])).unwrap();
     drop(table);

@@ -12,7 +12,7 @@ use super::*;
 use crate::MemTable;
 
 const FIRST: u8 = 2;
-const FOLDER: &str = "data/values";
+const DIR: &str = "data/values";
 
 fn key(number: u8) -> Vec<u8> {
     vec![FIRST, number, number ^ 0x5a]
@@ -23,7 +23,7 @@ fn value(number: u8) -> Vec<u8> {
 }
 
 fn files(disk: &SimDisk) -> ValueFiles {
-    ValueFiles::new(Arc::new(disk.clone()), FOLDER, FIRST)
+    ValueFiles::new(Arc::new(disk.clone()), DIR, FIRST)
 }
 
 fn scanned(table: &dyn Table) -> BTreeMap<Vec<u8>, Vec<u8>> {

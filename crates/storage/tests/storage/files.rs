@@ -12,12 +12,12 @@ use bytes::Bytes;
 use disk::RealDisk;
 use seams::{Table as _, TableBatch};
 use storage::{
-    Drive, LogOptions, LogReader, LogWriter, SledOptions, SledTable, Slot, SnapshotFolder, SnapshotReader, WriteBehind, WriteBehindOptions,
+    Drive, LogOptions, LogReader, LogWriter, SledOptions, SledTable, Slot, SnapshotDir, SnapshotReader, WriteBehind, WriteBehindOptions,
     completion, open_or_set_aside,
 };
 
-fn open(folder: &Path) -> (LogWriter, LogReader) {
-    let options = LogOptions { segment_bytes: 256 << 10, cache_bytes_max: 64 << 10, ..LogOptions::new(folder.join("log")) };
+fn open(dir: &Path) -> (LogWriter, LogReader) {
+    let options = LogOptions { segment_bytes: 256 << 10, cache_bytes_max: 64 << 10, ..LogOptions::new(dir.join("log")) };
     LogWriter::open(Arc::new(RealDisk), options, Drive::Thread).unwrap()
 }
 
@@ -29,8 +29,8 @@ fn entry(index: u64) -> Bytes {
 
 #[tokio::test]
 async fn log_on_real_files_takes_concurrent_reads_and_purges() {
-    let folder = tempfile::tempdir().unwrap();
-    let (log, reader) = open(folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let (log, reader) = open(dir.path());
     let follower = {
         let reader = reader.clone();
         tokio::task::spawn_blocking(move || {
@@ -59,25 +59,25 @@ async fn log_on_real_files_takes_concurrent_reads_and_purges() {
     follower.await.unwrap();
     log.close().unwrap();
     drop((log, reader));
-    let (log, reader) = open(folder.path());
+    let (log, reader) = open(dir.path());
     assert_eq!(reader.bounds(), (4499..5000, "4999".into()));
     assert_eq!(reader.slot(Slot::Vote).unwrap(), "4999");
     assert_eq!(log.torn_end(), None);
     let held = reader.read(0..5000, usize::MAX).unwrap();
     assert!(held.len() == 501 && held.iter().all(|(index, bytes)| *bytes == entry(*index)));
-    let files = std::fs::read_dir(folder.path().join("log")).unwrap().count();
+    let files = std::fs::read_dir(dir.path().join("log")).unwrap().count();
     assert!(files < 8, "purged segments are gone: {files}");
 }
 
 #[test]
 fn snapshot_on_real_files_is_found_again() {
-    let folder = tempfile::tempdir().unwrap();
-    let snapshots = SnapshotFolder::open(Arc::new(RealDisk), folder.path().join("snapshots")).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let snapshots = SnapshotDir::open(Arc::new(RealDisk), dir.path().join("snapshots")).unwrap();
     let mut writer = snapshots.create(3, b"meta").unwrap();
     (0..3000).for_each(|index| writer.put(&index.to_string().into_bytes(), &entry(index)).unwrap());
     let info = writer.finish().unwrap();
     assert_eq!(std::fs::metadata(&info.path).unwrap().len(), info.bytes);
-    let snapshots = SnapshotFolder::open(Arc::new(RealDisk), folder.path().join("snapshots")).unwrap();
+    let snapshots = SnapshotDir::open(Arc::new(RealDisk), dir.path().join("snapshots")).unwrap();
     assert_eq!(snapshots.read_newest(SnapshotReader::verify).unwrap().0.unwrap(), info);
 }
 
@@ -86,12 +86,12 @@ const CHILD: &str = "STORE_TEST_FOLDER";
 /// This is the process that gets killed. In an ordinary run of the suite it returns at once.
 #[test]
 fn child_that_writes_until_it_is_killed() {
-    let Some(folder) = std::env::var_os(CHILD) else { return };
-    let folder = Path::new(&folder);
+    let Some(dir) = std::env::var_os(CHILD) else { return };
+    let dir = Path::new(&dir);
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     runtime.block_on(async {
-        let (log, reader) = open(folder);
-        let table = open_or_set_aside(&folder.join("table"), SledOptions::default(), None, &mut |_, _| Ok(())).unwrap().table;
+        let (log, reader) = open(dir);
+        let table = open_or_set_aside(&dir.join("table"), SledOptions::default(), None, &mut |_, _| Ok(())).unwrap().table;
         let behind = WriteBehind::start(
             Box::new(table),
             WriteBehindOptions { linger: Duration::ZERO, ..WriteBehindOptions::default() },
@@ -124,11 +124,11 @@ fn child_that_writes_until_it_is_killed() {
 
 #[test]
 fn log_and_table_of_a_killed_process_keep_what_was_acknowledged() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for round in 0..3 {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "files::child_that_writes_until_it_is_killed", "--nocapture"])
-            .env(CHILD, folder.path())
+            .env(CHILD, dir.path())
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
@@ -146,13 +146,13 @@ fn log_and_table_of_a_killed_process_keep_what_was_acknowledged() {
         assert!(seen > 100, "the child ended early");
         child.kill().unwrap();
         child.wait().unwrap();
-        let (log, reader) = open(folder.path());
+        let (log, reader) = open(dir.path());
         assert!(reader.next_index() >= acknowledged);
         let held = reader.read(0..u64::MAX, usize::MAX).unwrap();
         assert!(held.iter().all(|(index, bytes)| *bytes == entry(*index)));
         log.close().unwrap();
 
-        let opened = open_or_set_aside(&folder.path().join("table"), SledOptions::default(), None, &mut |_, _| Ok(())).unwrap();
+        let opened = open_or_set_aside(&dir.path().join("table"), SledOptions::default(), None, &mut |_, _| Ok(())).unwrap();
         assert!(opened.set_aside.is_none(), "{:?}", opened.set_aside);
         let table: SledTable = opened.table;
         let number =

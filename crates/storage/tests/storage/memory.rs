@@ -18,8 +18,8 @@ fn read_mebibytes(field: &str) -> u64 {
 fn heavy_table_written_in_large_batches_frees_what_it_replaced() {
     const BATCHES: u64 = 30;
     const RECORDS: u64 = 5000;
-    let folder = tempfile::tempdir().unwrap();
-    let mut table = SledTable::open(&folder.path().join("table"), SledOptions::default()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let mut table = SledTable::open(&dir.path().join("table"), SledOptions::default()).unwrap();
     let before = resident();
     for number in 0..BATCHES {
         let mut batch = TableBatch::default();
@@ -38,8 +38,8 @@ fn heavy_table_written_in_large_batches_frees_what_it_replaced() {
 
 #[test]
 fn heavy_table_is_scanned_and_compacted_in_little_memory() {
-    let folder = tempfile::tempdir().unwrap();
-    let (path, options) = (folder.path().join("table"), SledOptions { cache_bytes: 1 << 20, compact_bytes_min: 1, copy_bytes: u64::MAX });
+    let dir = tempfile::tempdir().unwrap();
+    let (path, options) = (dir.path().join("table"), SledOptions { cache_bytes: 1 << 20, compact_bytes_min: 1, copy_bytes: u64::MAX });
     let open = || open_or_set_aside(&path, options.clone(), None, &mut |_, _| Ok(())).unwrap().table;
     let mut table = open();
     for first in (0..120_000_u32).step_by(100) {

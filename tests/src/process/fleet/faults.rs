@@ -52,19 +52,19 @@ impl Fleet {
         if self.extra.disks != Disks::Delayable {
             return Vec::new();
         }
-        let library = preload::library(self.folder(), "syncs", include_str!("../syncs.c"));
+        let library = preload::library(self.dir(), "syncs", include_str!("../syncs.c"));
         let variables = [("LD_PRELOAD", library), ("TEST_SYNC_DELAY", self.locate_sync_delay(name))];
         variables.map(|(variable, path)| (variable.to_owned(), path.display().to_string())).into()
     }
 
     fn locate_sync_delay(&self, name: &str) -> PathBuf {
-        self.folder().join(format!("{name}.sync-delay"))
+        self.dir().join(format!("{name}.sync-delay"))
     }
 
     /// Moves a node's data to a disk of `bytes` bytes that only this node sees. The node must be down. A `fragile` disk can
     /// [break](Self::break_disk), but needs a loop device.
     ///
-    /// A node can get such a disk only once. A second one would start with the content that the folder had before the first.
+    /// A node can get such a disk only once. A second one would start with the content that the directory had before the first.
     pub fn give_disk(&mut self, name: &str, bytes: u64, fragile: bool) {
         assert!(self.node(name).server.is_none(), "{name} must be down");
         assert!(self.node(name).disk.is_none(), "{name} has a disk of its own");

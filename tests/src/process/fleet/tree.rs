@@ -19,7 +19,7 @@ impl Fleet {
     /// are no relays. [`Fleet::role`] calls it an edge in any case.
     pub async fn add_to_tree(&mut self, name: &str, tier: Tier, relays: &[&str]) {
         self.place(name, Role::Edge).await;
-        let token = self.folder().join(format!("{name}.token")).display().to_string();
+        let token = self.dir().join(format!("{name}.token")).display().to_string();
         let role = if tier == Tier::Relay { "relay" } else { "edge" };
         self.cli.ok(&["node", "token", "create", role, "--name", name, "--out", &token]).await;
         let place = Place {

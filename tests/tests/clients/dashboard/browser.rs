@@ -15,7 +15,7 @@ const PEM: &[u8] = b"-----BEGIN CERTIFICATE-----\nTm90IGEgcmVhbCBvbmUs\nIGFuZCBz
 const CRLF: &[u8] = b"user=shop\r\npassword= blanks stay \r\n\r\n";
 
 fn prepare(fleet: &Fleet) -> Programs {
-    Programs::new(&fleet.folder().join("browser"), "")
+    Programs::new(&fleet.dir().join("browser"), "")
 }
 
 async fn walk(fleet: &Fleet, programs: &Programs, name: &str) {
@@ -67,16 +67,16 @@ async fn browser_sends_any_value_and_leaves_it_nowhere() {
         fleet.operator().bind(&format!("READ_{name}"), name).await;
         assert!(read(&fleet, CONSUMER, &format!("READ_{name}")).await == value, "{name}");
     }
-    // The folder has the logs and the data of the nodes, the browser's profile, and a record of all addresses and answers.
+    // The directory has the logs and the data of the nodes, the browser's profile, and a record of all addresses and answers.
     assert!(fs::read_to_string(programs.home().join("answers.txt")).unwrap().contains("MARKED"));
-    let (_, found) = Search::new(&[&Needle::of("the marker", marker.as_bytes())]).folder(fleet.folder(), &[]);
+    let (_, found) = Search::new(&[&Needle::of("the marker", marker.as_bytes())]).dir(fleet.dir(), &[]);
     assert!(found.is_empty(), "{}", places(&found));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_browser_adds_an_issuer_and_signs_in_there() {
     let fleet = start(1, 0, None).await;
-    let provider = Provider::start(&fleet.folder().join("provider")).await;
+    let provider = Provider::start(&fleet.dir().join("provider")).await;
     fleet.cli.ok(&["role", "grant", "operations", "reporter"]).await;
     walk(&fleet, &prepare(&fleet).with(&[("PROVIDER", &provider.url)]), "provider").await;
 }

@@ -18,7 +18,7 @@ use tokio::{net::UnixListener, sync::watch};
 pub(super) struct Stage {
     pub(super) runner: Runner,
     edge: Arc<Edge>,
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
 struct Edge {
@@ -54,8 +54,8 @@ pub(super) fn own_secret(value: Option<&str>, withdrawn: bool) -> Value {
 impl Stage {
     /// `more` is as for [`Runner::start`].
     pub(super) async fn new(more: &str) -> Self {
-        let folder = TempDir::new().unwrap();
-        let socket = folder.path().join("edge.sock");
+        let dir = TempDir::new().unwrap();
+        let socket = dir.path().join("edge.sock");
         let listener = UnixListener::bind(&socket).unwrap();
         let edge = Arc::new(Edge { plan: watch::Sender::new((0, json!({ "accounts": [] }))), report: watch::Sender::new(Value::Null) });
         let serving = edge.clone();
@@ -67,8 +67,8 @@ impl Stage {
                 );
             }
         });
-        let runner = Runner::start_at(&socket, folder.path(), &folder.path().join("log"), "workers", &workerd(), more).await;
-        Self { runner, edge, _folder: folder }
+        let runner = Runner::start_at(&socket, dir.path(), &dir.path().join("log"), "workers", &workerd(), more).await;
+        Self { runner, edge, _dir: dir }
     }
 
     pub(super) fn deploy(&self, workers: &[&Value]) {

@@ -73,7 +73,7 @@ async fn restart_nodes(site: &mut Site) {
 }
 
 async fn back_up(site: &mut Site) {
-    let (archive, recovery) = (text(&site.fleet.folder().join("monday.cbsnap")), text(&site.fleet.recovery_key()));
+    let (archive, recovery) = (text(&site.fleet.dir().join("monday.cbsnap")), text(&site.fleet.recovery_key()));
     site.fleet.cli.ok(&["snapshot", "save", &archive]).await;
     let verified = json(&site.fleet, &["snapshot", "verify", &archive, "--recovery-key-file", &recovery]).await;
     assert_eq!(verified["origin"], "proven by the recovery key");
@@ -119,6 +119,6 @@ async fn shut_thief_out(site: &mut Site) {
     fleet.cli.ok(&["node", "revoke", "edge-3", "--yes"]).await;
     fleet.until_health("edge-3", "/readyz", 503).await;
     fleet.cli.ok(&["audit", "list", "--principal", "first-operator", "--since", "2d"]).await;
-    fleet.cli.ok(&["snapshot", "save", &text(&fleet.folder().join("after.cbsnap"))]).await;
+    fleet.cli.ok(&["snapshot", "save", &text(&fleet.dir().join("after.cbsnap"))]).await;
     fleet.cli.ok(&["node", "exposure", "edge-3"]).await;
 }

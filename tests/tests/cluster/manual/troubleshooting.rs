@@ -14,7 +14,7 @@ async fn heavy_fixing_what_doctor_reports() {
     site.run("Verification failures: a voter with an older disk", start_voter_with_older_disk).await;
 
     let nodes = [others(&site.fleet, &site.fleet.leader().await).remove(0), "edge-2".to_owned()];
-    let clocks = nodes.each_ref().map(|node| WallClock::new(site.fleet.folder(), node));
+    let clocks = nodes.each_ref().map(|node| WallClock::new(site.fleet.dir(), node));
     for (node, clock) in nodes.iter().zip(&clocks) {
         site.fleet.set_environment(&clock.environment().each_ref().map(|(name, value)| (*name, value.as_str())));
         site.restart(node).await;
@@ -103,14 +103,14 @@ async fn heavy_restore_of_a_lost_control_plane() {
 }
 
 async fn save_archive_and_log(fleet: &Fleet, options: &[&str]) {
-    fleet.cli.ok(&[&["snapshot", "save", &text(&fleet.folder().join("last.cbsnap"))], options].concat()).await;
-    fleet.cli.ok(&[&["audit", "export", &text(&fleet.folder().join("audit.jsonl"))], options].concat()).await;
+    fleet.cli.ok(&[&["snapshot", "save", &text(&fleet.dir().join("last.cbsnap"))], options].concat()).await;
+    fleet.cli.ok(&[&["audit", "export", &text(&fleet.dir().join("audit.jsonl"))], options].concat()).await;
 }
 
 /// Restores the saved archive on the machine of `node`, and adds two control nodes.
 async fn restore(fleet: &mut Fleet, node: &str) {
-    fs::rename(fleet.data(node), fleet.folder().join("old")).unwrap();
-    let [archive, export] = ["last.cbsnap", "audit.jsonl"].map(|name| text(&fleet.folder().join(name)));
+    fs::rename(fleet.data(node), fleet.dir().join("old")).unwrap();
+    let [archive, export] = ["last.cbsnap", "audit.jsonl"].map(|name| text(&fleet.dir().join(name)));
     let (config, recovery) = (text(&fleet.config(node)), text(&fleet.recovery_key()));
     let restore = ["snapshot", "restore", &archive, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export];
     fleet.cli.ok(&[&restore[..], &["--dry-run"]].concat()).await;

@@ -1,4 +1,4 @@
-//! The control node and the edge of a release. Today's build runs them from the folders that the release left.
+//! The control node and the edge of a release. Today's build runs them from the directories that the release left.
 
 use std::{array, fs, net::SocketAddr, path::PathBuf};
 
@@ -23,7 +23,7 @@ struct Addresses {
     _ports: Ports,
 }
 
-/// The data folders of a release, with configuration files for this machine.
+/// The data directories of a release, with configuration files for this machine.
 ///
 /// All processes see the time at which the release stored the data. Otherwise the data would change with its age: a deleted secret is
 /// destroyed after a year.
@@ -32,24 +32,24 @@ pub(super) struct Cluster {
     pub(super) cli: Cli,
     addresses: Addresses,
     clock: WallClock,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Cluster {
     /// Unpacks the data and starts nothing.
     pub(super) fn unpack(release: &Release) -> Self {
-        let folder = tempfile::tempdir().unwrap();
-        release.unpack_data(folder.path());
-        let clock = WallClock::new(folder.path(), "released");
-        let stored = fs::metadata(folder.path().join("state.cbsnap")).unwrap().modified().unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        release.unpack_data(dir.path());
+        let clock = WallClock::new(dir.path(), "released");
+        let stored = fs::metadata(dir.path().join("state.cbsnap")).unwrap().modified().unwrap();
         clock.set_ahead(UPGRADED_AFTER_SECONDS - i64::try_from(stored.elapsed().unwrap().as_secs()).unwrap());
-        let mut cli = Cli::new(folder.path(), &folder.path().join("contexts.toml"));
+        let mut cli = Cli::new(dir.path(), &dir.path().join("contexts.toml"));
         cli.set_environment(&borrow(&clock.environment()));
 
         let mut ports = Ports::default();
         let [control, control_health, edge, edge_health] = array::from_fn(|_| ports.claim().unwrap());
         let addresses = Addresses { control, control_health, edge, edge_health, _ports: ports };
-        let cluster = Self { cli, addresses, clock, folder };
+        let cluster = Self { cli, addresses, clock, dir };
         cluster.configure();
         if cluster.has_released_keeper() {
             cluster.configure_keeper(RELEASED_KEEPER);
@@ -161,7 +161,7 @@ impl Cluster {
     }
 
     pub(super) fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
     fn text(&self, name: &str) -> String {

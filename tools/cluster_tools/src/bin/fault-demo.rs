@@ -48,7 +48,7 @@ async fn run(once: bool) {
     operator.create_bound(SECRET, b"0").await;
     fleet.cli.ok(&["fleet"]).await;
     let view = View::start(&fleet);
-    println!("\ndata and logs are in {}\n", fleet.folder().display());
+    println!("\ndata and logs are in {}\n", fleet.dir().display());
     let keyboard = if once { None } else { Keyboard::open() };
     match keyboard {
         Some(keyboard) => live(&mut fleet, &view, keyboard).await,

@@ -78,8 +78,8 @@ pub(super) struct Replaced<'a> {
     old: Option<OldFile>,
 }
 
-/// Prepares the file, unless it is as it should be. Missing folders are made only below `folder`.
-pub(super) fn prepare<'a>(target: &'a Target, content: &[u8], folder: &Path) -> Result<Option<Prepared<'a>>, Failure> {
+/// Prepares the file, unless it is as it should be. Missing directories are made only below `dir`.
+pub(super) fn prepare<'a>(target: &'a Target, content: &[u8], dir: &Path) -> Result<Option<Prepared<'a>>, Failure> {
     let path = &target.path;
     let old = read_old_file(path)?;
     let (owner, group) = find_owners(target)?;
@@ -89,8 +89,8 @@ pub(super) fn prepare<'a>(target: &'a Target, content: &[u8], folder: &Path) -> 
     if !is_new_content && inherited.is_some_and(|old| old.to_file_access() == access) {
         return Ok(None);
     }
-    if let Some(parent) = path.parent().filter(|parent| parent.starts_with(folder)) {
-        make_folder(parent).map_err(|error| Failure::failed(format!("cannot create directory {}: {error}", parent.display())))?;
+    if let Some(parent) = path.parent().filter(|parent| parent.starts_with(dir)) {
+        make_dir(parent).map_err(|error| Failure::failed(format!("cannot create directory {}: {error}", parent.display())))?;
     }
     let file = write_beside(path, content, access, inherited.is_some())?;
     Ok(Some(Prepared { target, file, is_new_content, old }))
@@ -104,7 +104,7 @@ pub(super) fn put_in_place(files: Vec<Prepared<'_>>) -> Result<Vec<Replaced<'_>>
     }
     let mut replaced = Vec::new();
     for Prepared { target, file, is_new_content, old } in files {
-        if let Err(error) = file.finish_in_any_folder() {
+        if let Err(error) = file.finish_in_any_dir() {
             let failure = explain_write(&target.path, &error);
             let stuck = replaced.iter().filter_map(|earlier: &Replaced<'_>| earlier.undo().err());
             return Err(stuck.fold(failure, |failure, stuck| Failure::failed(format!("{failure}. Could not roll back a file: {stuck}"))));
@@ -127,7 +127,7 @@ impl Replaced<'_> {
             None => fs::remove_file(path),
             Some(OldFile { content: None, .. }) => Err(io::Error::other("its old content could not be read")),
             Some(OldFile { content: Some(content), access }) => {
-                write_beside(path, content, access.to_file_access(), true)?.finish_in_any_folder()
+                write_beside(path, content, access.to_file_access(), true)?.finish_in_any_dir()
             }
         };
         undone.map_err(|error| explain_write(path, &error))
@@ -155,7 +155,7 @@ fn open_marker(target: &Target) -> Option<File> {
     rustix::fs::open(name_marker(target), flags, Mode::empty()).ok().map(File::from)
 }
 
-/// Names a file beside `path`. It is hidden, because services include whole folders with `*`.
+/// Names a file beside `path`. It is hidden, because services include whole directories with `*`.
 fn name_hidden(path: &Path, ending: &str) -> PathBuf {
     path.with_file_name(OsString::from_iter([".".as_ref(), path.file_name().unwrap_or_default(), ".".as_ref(), ending.as_ref()]))
 }
@@ -173,11 +173,11 @@ fn read_old_file(path: &Path) -> Result<Option<OldFile>, Failure> {
     Ok(Some(OldFile { content: fs::read(path).ok().map(Zeroizing::new), access: Access::from(&found) }))
 }
 
-/// In a folder such as `/tmp`, any user could make the file first, and would then own the secret. And a user from whom the plan takes the
+/// In a directory such as `/tmp`, any user could make the file first, and would then own the secret. And a user from whom the plan takes the
 /// file must not get back in through the group or the access list that they gave it.
 fn may_be_planted(path: &Path, old: Access, named_owner: Option<u32>) -> bool {
-    // The folder is sticky, or all users may write to it.
-    let is_shared = fs::metadata(path.with_file_name(".")).is_ok_and(|folder| folder.mode() & 0o1002 != 0);
+    // The directory is sticky, or all users may write to it.
+    let is_shared = fs::metadata(path.with_file_name(".")).is_ok_and(|dir| dir.mode() & 0o1002 != 0);
     (is_shared || named_owner.is_some_and(|named| named != old.owner)) && old.owner != 0 && old.owner != rustix::process::geteuid().as_raw()
 }
 
@@ -197,10 +197,10 @@ pub(super) fn find_owners(target: &Target) -> Result<(Option<u32>, Option<u32>),
     Ok((owner, find("group", &target.group, |name| Some(Group::from_name(name).ok()??.gid.as_raw()))?))
 }
 
-/// Creates folders that every user may enter. The mode of each file in them decides who may read that file.
-fn make_folder(folder: &Path) -> io::Result<()> {
-    let missing: Vec<_> = folder.ancestors().take_while(|part| !part.as_os_str().is_empty() && !part.exists()).collect();
-    fs::create_dir_all(folder)?;
+/// Creates directories that every user may enter. The mode of each file in them decides who may read that file.
+fn make_dir(dir: &Path) -> io::Result<()> {
+    let missing: Vec<_> = dir.ancestors().take_while(|part| !part.as_os_str().is_empty() && !part.exists()).collect();
+    fs::create_dir_all(dir)?;
     missing.into_iter().try_for_each(|made| fs::set_permissions(made, fs::Permissions::from_mode(0o755)))
 }
 
@@ -229,7 +229,7 @@ fn copy_access_attributes(from: &Path, to: &Path) -> io::Result<()> {
     }
     match read_attribute(from, ACCESS_LIST) {
         Some(list) => lsetxattr(to, ACCESS_LIST, &close_access_list(list), XattrFlags::empty())?,
-        // A new file gets the default list of its folder, which may name users who could not read the old file.
+        // A new file gets the default list of its directory, which may name users who could not read the old file.
         None if read_attribute(to, ACCESS_LIST).is_some() => lremovexattr(to, ACCESS_LIST)?,
         None => {}
     }
@@ -271,47 +271,47 @@ fn explain_write(path: &Path, error: &io::Error) -> Failure {
 mod tests {
     use super::*;
 
-    fn make_target(folder: &Path, name: &str, more: &str) -> Target {
-        toml::from_str(&format!("path = {:?}\n{more}", folder.join(name))).unwrap()
+    fn make_target(dir: &Path, name: &str, more: &str) -> Target {
+        toml::from_str(&format!("path = {:?}\n{more}", dir.join(name))).unwrap()
     }
 
-    fn write(target: &Target, content: &str, folder: &Path) -> Result<Option<String>, Failure> {
-        let prepared = prepare(target, content.as_bytes(), folder)?;
+    fn write(target: &Target, content: &str, dir: &Path) -> Result<Option<String>, Failure> {
+        let prepared = prepare(target, content.as_bytes(), dir)?;
         Ok(put_in_place(Vec::from_iter(prepared))?.first().and_then(Replaced::describe_new_access))
     }
 
     #[test]
     fn new_value_changes_only_the_content_unless_all_users_could_read_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let (folder, target) = (folder.path(), make_target(folder.path(), "tls/shop/key", ""));
+        let dir = tempfile::tempdir().unwrap();
+        let (dir, target) = (dir.path(), make_target(dir.path(), "tls/shop/key", ""));
         let (path, access) = (&target.path, || Access::read(&target.path).unwrap());
-        assert_eq!(write(&target, "one", folder).unwrap(), None);
-        assert_eq!((access().mode, Access::read(&folder.join("tls")).unwrap().mode), (0o400, 0o755));
+        assert_eq!(write(&target, "one", dir).unwrap(), None);
+        assert_eq!((access().mode, Access::read(&dir.join("tls")).unwrap().mode), (0o400, 0o755));
 
         fs::set_permissions(path, fs::Permissions::from_mode(0o640)).unwrap();
         let before = access();
-        assert_eq!(write(&target, "two", folder).unwrap(), None);
+        assert_eq!(write(&target, "two", dir).unwrap(), None);
         assert!(access() == before && fs::read(path).unwrap() == b"two");
 
         fs::set_permissions(path, fs::Permissions::from_mode(0o644)).unwrap();
-        assert!(write(&target, "two", folder).unwrap().unwrap().ends_with(" 0640"));
+        assert!(write(&target, "two", dir).unwrap().unwrap().ends_with(" 0640"));
         fs::set_permissions(path.parent().unwrap(), fs::Permissions::from_mode(0o1777)).unwrap();
-        assert_eq!(write(&target, "two", folder).unwrap(), None);
+        assert_eq!(write(&target, "two", dir).unwrap(), None);
     }
 
     #[test]
     #[ignore = "needs root: it gives a file to another user"]
-    fn new_value_keeps_another_owner_unless_the_folder_is_open_to_all() {
-        let folder = tempfile::tempdir().unwrap();
-        let (folder, target) = (folder.path(), make_target(folder.path(), "key", ""));
+    fn new_value_keeps_another_owner_unless_the_directory_is_open_to_all() {
+        let dir = tempfile::tempdir().unwrap();
+        let (dir, target) = (dir.path(), make_target(dir.path(), "key", ""));
         let access = || Access::read(&target.path).unwrap();
-        write(&target, "one", folder).unwrap();
+        write(&target, "one", dir).unwrap();
         std::os::unix::fs::chown(&target.path, Some(33), Some(34)).unwrap();
-        assert_eq!(write(&target, "two", folder).unwrap(), None);
+        assert_eq!(write(&target, "two", dir).unwrap(), None);
         assert_eq!((access().owner, access().group), (33, 34));
 
-        fs::set_permissions(folder, fs::Permissions::from_mode(0o1777)).unwrap();
-        assert!(write(&target, "two", folder).unwrap().is_some(), "a stranger's file in an open folder is taken from them");
+        fs::set_permissions(dir, fs::Permissions::from_mode(0o1777)).unwrap();
+        assert!(write(&target, "two", dir).unwrap().is_some(), "a stranger's file in an open folder is taken from them");
         assert_eq!(access().owner, 0);
     }
 
@@ -324,53 +324,53 @@ mod tests {
 
     #[test]
     fn new_value_keeps_the_access_list_and_never_opens_the_file_further() {
-        let folder = tempfile::tempdir().unwrap();
-        let (folder, target) = (folder.path(), make_target(folder.path(), "key", "mode = '0640'"));
-        let (path, beside) = (&target.path, folder.join("beside"));
-        write(&target, "one", folder).unwrap();
-        lsetxattr(folder, "system.posix_acl_default", &make_access_list(0), XattrFlags::empty()).unwrap();
-        write(&target, "two", folder).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let (dir, target) = (dir.path(), make_target(dir.path(), "key", "mode = '0640'"));
+        let (path, beside) = (&target.path, dir.join("beside"));
+        write(&target, "one", dir).unwrap();
+        lsetxattr(dir, "system.posix_acl_default", &make_access_list(0), XattrFlags::empty()).unwrap();
+        write(&target, "two", dir).unwrap();
         assert_eq!(read_attribute(path, ACCESS_LIST), None);
 
         lsetxattr(path, ACCESS_LIST, &make_access_list(4), XattrFlags::empty()).unwrap();
         fs::write(&beside, "").unwrap();
         copy_access_attributes(path, &beside).unwrap();
         assert_eq!(Access::read(&beside).unwrap().mode, 0o600);
-        write(&target, "three", folder).unwrap();
+        write(&target, "three", dir).unwrap();
         assert_eq!(read_attribute(path, ACCESS_LIST), Some(make_access_list(0)));
     }
 
     #[test]
-    fn strangers_file_passes_nothing_on_if_the_plan_names_another_owner_or_the_folder_is_sticky() {
-        let folder = tempfile::tempdir().unwrap();
-        let (path, stranger) = (folder.path().join("key"), rustix::process::geteuid().as_raw() + 1);
+    fn strangers_file_passes_nothing_on_if_the_plan_names_another_owner_or_the_directory_is_sticky() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, stranger) = (dir.path().join("key"), rustix::process::geteuid().as_raw() + 1);
         let is_planted = |owner, named| may_be_planted(&path, Access { owner, group: 34, mode: 0o640 }, named);
         assert!(is_planted(stranger, Some(0)));
         assert!(!is_planted(stranger, None) && !is_planted(stranger, Some(stranger)) && !is_planted(0, Some(stranger)));
-        fs::set_permissions(folder.path(), fs::Permissions::from_mode(0o1770)).unwrap();
+        fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o1770)).unwrap();
         assert!(is_planted(stranger, None));
     }
 
     #[test]
     fn link_is_rejected_and_errors_name_the_users_path() {
-        let folder = tempfile::tempdir().unwrap();
-        let folder = folder.path();
-        std::os::unix::fs::symlink("real", folder.join("link")).unwrap();
-        let reject = |name| write(&make_target(folder, name, ""), "one", &folder.join("out")).unwrap_err().to_string();
-        assert!(reject("link").contains("is a symlink to real") && folder.join("link").is_symlink());
-        assert_eq!(reject("none/key"), format!("cannot write {}/none/key: No such file or directory (os error 2)", folder.display()));
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        std::os::unix::fs::symlink("real", dir.join("link")).unwrap();
+        let reject = |name| write(&make_target(dir, name, ""), "one", &dir.join("out")).unwrap_err().to_string();
+        assert!(reject("link").contains("is a symlink to real") && dir.join("link").is_symlink());
+        assert_eq!(reject("none/key"), format!("cannot write {}/none/key: No such file or directory (os error 2)", dir.display()));
     }
 
     #[test]
     fn rename_that_fails_undoes_those_before_it() {
-        let folder = tempfile::tempdir().unwrap();
-        let folder = folder.path();
-        let targets = ["crt", "chain", "key"].map(|name| make_target(folder, name, ""));
-        write(&targets[0], "old", folder).unwrap();
-        let prepared = targets.iter().map(|target| prepare(target, b"new", folder).unwrap().unwrap()).collect();
-        fs::create_dir(folder.join("key")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        let targets = ["crt", "chain", "key"].map(|name| make_target(dir, name, ""));
+        write(&targets[0], "old", dir).unwrap();
+        let prepared = targets.iter().map(|target| prepare(target, b"new", dir).unwrap().unwrap()).collect();
+        fs::create_dir(dir.join("key")).unwrap();
         assert!(put_in_place(prepared).is_err());
-        assert_eq!(fs::read(folder.join("crt")).unwrap(), b"old");
-        assert_eq!(fs::read_dir(folder).unwrap().count(), 2, "there is no chain, and no unfinished file");
+        assert_eq!(fs::read(dir.join("crt")).unwrap(), b"old");
+        assert_eq!(fs::read_dir(dir).unwrap().count(), 2, "there is no chain, and no unfinished file");
     }
 }

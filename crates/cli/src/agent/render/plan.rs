@@ -9,7 +9,7 @@ use runtime::config::{Checks, DurationOrNever, Fault, FileMode};
 use serde::{Deserialize, Serialize};
 
 /// `render` writes into this folder if neither the file nor systemd's `RuntimeDirectory=` names one. `/run` is in memory.
-const USUAL_FOLDER: &str = "/run/cinnabar-render";
+const USUAL_DIR: &str = "/run/cinnabar-render";
 /// The time limit of a command, unless one of its files names another.
 const USUAL_TIME_LIMIT: Duration = Duration::from_secs(60);
 
@@ -87,22 +87,22 @@ impl Plan {
     /// Makes relative paths absolute. Templates are beside the configuration, and written files go into the folder.
     pub(super) fn resolve_paths(mut self, configuration: &Path) -> Self {
         let beside = configuration.parent().unwrap_or(Path::new("")).to_owned();
-        let folder = self.folder.clone().or_else(|| {
+        let dir = self.folder.clone().or_else(|| {
             // systemd separates several folders with `:`.
             let given = runtime::variable("RUNTIME_DIRECTORY")?;
             std::env::split_paths(&given).next()
         });
-        let folder = folder.unwrap_or_else(|| USUAL_FOLDER.into());
+        let dir = dir.unwrap_or_else(|| USUAL_DIR.into());
         for target in &mut self.file {
-            target.path = folder.join(&target.path);
+            target.path = dir.join(&target.path);
             target.template = target.template.take().map(|template| beside.join(template));
         }
-        self.folder = Some(folder);
+        self.folder = Some(dir);
         self
     }
 
-    pub(super) fn folder(&self) -> &Path {
-        self.folder.as_deref().unwrap_or(Path::new(USUAL_FOLDER))
+    pub(super) fn dir(&self) -> &Path {
+        self.folder.as_deref().unwrap_or(Path::new(USUAL_DIR))
     }
 
     /// Returns the sets of files that belong together, directly or through other files. Each file comes with its place in the plan.

@@ -259,7 +259,7 @@ impl<'a> Sets<'a> {
 
     fn prepare_set(&self, set: usize, contents: &[Content]) -> Result<Vec<Prepared<'a>>, Failure> {
         let prepare = |&(place, target): &(usize, &'a Target)| match &contents[place] {
-            Ok(content) => files::prepare(target, content, self.plan.folder()),
+            Ok(content) => files::prepare(target, content, self.plan.dir()),
             Err(Unfilled::Mistake(failure) | Unfilled::Value(failure)) => Err(failure.clone()),
         };
         self.sets[set].files.iter().map(prepare).filter_map(Result::transpose).collect()

@@ -179,8 +179,8 @@ fn is_in_own_group(id: Pid) -> bool {
 struct Process {
     /// The id in this process's PID namespace.
     id: Pid,
-    /// The name of its folder in `/proc`. It differs from the id if `/proc` was mounted in an outer namespace.
-    folder: String,
+    /// The name of its directory in `/proc`. It differs from the id if `/proc` was mounted in an outer namespace.
+    dir: String,
     /// This process started it, or has adopted it.
     is_child: bool,
     state: char,
@@ -193,19 +193,19 @@ fn list_descendants() -> Vec<Process> {
     let Ok(own) = Status::read("self") else { return Vec::new() };
     let depth = own.list_ids().count().saturating_sub(1);
     let mut by_parent: BTreeMap<String, Vec<Process>> = BTreeMap::new();
-    let folders = fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok());
-    for folder in folders.filter(|name| name.starts_with(|first: char| first.is_ascii_digit())) {
+    let dirs = fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok());
+    for dir in dirs.filter(|name| name.starts_with(|first: char| first.is_ascii_digit())) {
         // A process may end at any moment.
-        let Ok(status) = Status::read(&folder) else { continue };
+        let Ok(status) = Status::read(&dir) else { continue };
         let Some(id) = status.list_ids().nth(depth).and_then(|id| Pid::from_raw(id.parse().ok()?)) else { continue };
         let is_child = status.field("PPid") == own.field("Tgid");
-        let process = Process { id, folder, is_child, state: status.state(), has_threads: status.field("Threads") != "1" };
+        let process = Process { id, dir, is_child, state: status.state(), has_threads: status.field("Threads") != "1" };
         by_parent.entry(status.field("PPid").to_owned()).or_default().push(process);
     }
     let mut found = by_parent.remove(own.field("Tgid")).unwrap_or_default();
     let mut next = 0;
     while let Some(parent) = found.get(next) {
-        found.extend(by_parent.remove(&parent.folder).unwrap_or_default());
+        found.extend(by_parent.remove(&parent.dir).unwrap_or_default());
         next += 1;
     }
     found
@@ -224,9 +224,9 @@ pub(super) fn read_ignored_signals() -> io::Result<u64> {
 struct Status(String);
 
 impl Status {
-    fn read(folder: &str) -> io::Result<Self> {
+    fn read(dir: &str) -> io::Result<Self> {
         // The name of a process may be any bytes.
-        Ok(Self(String::from_utf8_lossy(&fs::read(Path::new("/proc").join(folder).join("status"))?).into_owned()))
+        Ok(Self(String::from_utf8_lossy(&fs::read(Path::new("/proc").join(dir).join("status"))?).into_owned()))
     }
 
     fn field(&self, name: &str) -> &str {

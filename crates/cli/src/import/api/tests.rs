@@ -21,15 +21,15 @@ struct Recorder {
     port: u16,
     asked: Arc<Mutex<Vec<String>>>,
     ca: std::path::PathBuf,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 impl Recorder {
     /// Answers the requests one after the other with these status lines and bodies.
     async fn start(answers: Vec<(&'static str, String)>) -> Self {
         let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
-        let folder = tempfile::tempdir().unwrap();
-        let ca = folder.path().join("ca.pem");
+        let dir = tempfile::tempdir().unwrap();
+        let ca = dir.path().join("ca.pem");
         fs::write(&ca, made.cert.pem()).unwrap();
         let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();
         let config = ServerConfig::builder_with_provider(runtime::tls::provider())
@@ -60,7 +60,7 @@ impl Recorder {
                 let _ = stream.shutdown().await;
             }
         });
-        Self { port, asked, ca, _folder: folder }
+        Self { port, asked, ca, _dir: dir }
     }
 
     fn api(&self) -> Api {

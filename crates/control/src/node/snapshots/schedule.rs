@@ -1,4 +1,4 @@
-//! Archives are also saved by a schedule. The leader saves one when the newest in its folder is old enough, reads it back, and removes the
+//! Archives are also saved by a schedule. The leader saves one when the newest in its directory is old enough, reads it back, and removes the
 //! oldest.
 //!
 //! After a change that [outdates archives](State::last_outdating), the leader saves an extra one at once. Extra archives do not count for
@@ -41,7 +41,7 @@ const REST_TIMES: u32 = 10;
 /// The time in a file's name may differ this much from the time of the log.
 const NAME_INEXACT: Duration = Duration::from_secs(5);
 
-/// An archive in the folder. They sort by age, the oldest first.
+/// An archive in the directory. They sort by age, the oldest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct ArchiveFile {
     saved: UnixMillis,
@@ -119,8 +119,8 @@ impl Schedule {
         let core = &self.core;
         let (now, began) = (core.clock.wall(), core.clock.monotonic());
         // A network mount can block for any length of time.
-        let (folder, mut warned) = (self.config.folder.clone(), self.warned.clone());
-        let (files, warned) = run_blocking(move || (list_past_archives(&folder, now, &mut warned), warned)).await?;
+        let (dir, mut warned) = (self.config.folder.clone(), self.warned.clone());
+        let (files, warned) = run_blocking(move || (list_past_archives(&dir, now, &mut warned), warned)).await?;
         self.warned = warned;
         if let Some(file) = files.last() {
             *self.newest.lock() = Some(file.saved);
@@ -151,27 +151,27 @@ fn find_outdating(core: &Core) -> Option<OutdatingRecord> {
 }
 
 /// Lists the archives that count, oldest first. Warns once of each file with a date in the future.
-fn list_past_archives(folder: &Path, now: UnixMillis, warned: &mut Vec<ArchiveFile>) -> Vec<ArchiveFile> {
-    let (future, past): (Vec<_>, Vec<_>) = list_archives(folder).unwrap_or_default().into_iter().partition(|file| file.is_future(now));
+fn list_past_archives(dir: &Path, now: UnixMillis, warned: &mut Vec<ArchiveFile>) -> Vec<ArchiveFile> {
+    let (future, past): (Vec<_>, Vec<_>) = list_archives(dir).unwrap_or_default().into_iter().partition(|file| file.is_future(now));
     for file in future.iter().filter(|file| !warned.contains(file)) {
-        let path = folder.join(file_name(*file));
+        let path = dir.join(file_name(*file));
         tracing::warn!(path = %path.display(), "ignoring a backup dated in the future: check the clocks, and move the file elsewhere");
     }
     *warned = future;
     past
 }
 
-/// Lists the archives in a folder by the time in their names, oldest first.
-fn list_archives(folder: &Path) -> io::Result<Vec<ArchiveFile>> {
-    let mut found: Vec<_> = RealDisk.list(folder)?.iter().filter_map(|name| parse(name)).collect();
+/// Lists the archives in a directory by the time in their names, oldest first.
+fn list_archives(dir: &Path) -> io::Result<Vec<ArchiveFile>> {
+    let mut found: Vec<_> = RealDisk.list(dir)?.iter().filter_map(|name| parse(name)).collect();
     found.sort_unstable();
     Ok(found)
 }
 
-/// Returns the newest archive of a schedule in `folder`, if it is newer than one that was `saved` at `position`. It goes by the names.
-pub fn find_newer_archive(folder: &Path, position: Position, saved: UnixMillis) -> Option<PathBuf> {
-    let newest = list_archives(folder).ok()?.into_iter().max_by_key(|file| (file.position, file.saved))?;
-    ((newest.position, newest.saved) > (position, saved)).then(|| folder.join(file_name(newest)))
+/// Returns the newest archive of a schedule in `dir`, if it is newer than one that was `saved` at `position`. It goes by the names.
+pub fn find_newer_archive(dir: &Path, position: Position, saved: UnixMillis) -> Option<PathBuf> {
+    let newest = list_archives(dir).ok()?.into_iter().max_by_key(|file| (file.position, file.saved))?;
+    ((newest.position, newest.saved) > (position, saved)).then(|| dir.join(file_name(newest)))
 }
 
 /// Chooses the archives that can go now that `new` is there: the extra ones that it continues, and the oldest regular ones.

@@ -49,9 +49,9 @@ async fn reporter(operator: &Client, name: &str) -> String {
 
 /// Waits until a call of this principal is on the node's disk. The node keeps it there for the audit log, because no majority can write now.
 async fn until_noted(cluster: &Cluster, node: u64, principal: &str) {
-    let folder = cluster.ground(node).data().join("notes");
+    let dir = cluster.ground(node).data().join("notes");
     let holds = |(_, content): &(_, Vec<u8>)| content.windows(principal.len()).any(|part| part == principal.as_bytes());
-    until("the refusal is on the disk", async || files(&folder).iter().any(holds).then_some(())).await;
+    until("the refusal is on the disk", async || files(&dir).iter().any(holds).then_some(())).await;
 }
 
 /// Waits until the audit log counts exactly one rejected call by a token's holder.

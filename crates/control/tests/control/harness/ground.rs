@@ -34,8 +34,8 @@ pub(crate) const CONTROL: NodeId = NodeId::new(1);
 pub(crate) const EDGE: NodeId = NodeId::new(101);
 
 pub(crate) struct Ground {
-    /// Several nodes may share this folder. It is removed with the last of them.
-    folder: Arc<TempDir>,
+    /// Several nodes may share this directory. It is removed with the last of them.
+    dir: Arc<TempDir>,
     own: PathBuf,
     pub(crate) pki: TestPki,
     node: NodeId,
@@ -44,10 +44,10 @@ pub(crate) struct Ground {
 impl Ground {
     /// Makes files with which node 1 founds a cluster when it starts.
     pub(crate) fn new() -> Self {
-        let folder = Arc::new(tempfile::tempdir().unwrap());
-        let pki = TestPki::ensure(&folder.path().join("pki"), CLUSTER, RealClock::new().wall()).unwrap();
-        let own = folder.path().to_owned();
-        let ground = Self { folder, own, pki, node: CONTROL };
+        let dir = Arc::new(tempfile::tempdir().unwrap());
+        let pki = TestPki::ensure(&dir.path().join("pki"), CLUSTER, RealClock::new().wall()).unwrap();
+        let own = dir.path().to_owned();
+        let ground = Self { dir, own, pki, node: CONTROL };
         FileRoot::create(&RealDisk, &OsEntropy, &ground.at("root.key")).unwrap();
         ground.make_keys();
         let token = OperatorToken::generate(&OsEntropy);
@@ -58,8 +58,8 @@ impl Ground {
 
     /// Makes the files of another node of this cluster. That node knows the address of this one, as after joining.
     pub(crate) fn beside(&self, node: NodeId, address: &str) -> Self {
-        let own = self.folder.path().join(format!("node-{node}"));
-        let ground = Self { folder: self.folder.clone(), own, pki: self.pki.clone(), node };
+        let own = self.dir.path().join(format!("node-{node}"));
+        let ground = Self { dir: self.dir.clone(), own, pki: self.pki.clone(), node };
         std::fs::create_dir_all(ground.data().join("identity")).unwrap();
         runtime::write_secret_file(&ground.at("root.key"), &runtime::read_secret_file(&self.at("root.key")).unwrap()).unwrap();
         ground.make_keys();
@@ -183,7 +183,7 @@ impl Ground {
         let options = Options {
             node: self.node,
             disk: Arc::new(RealDisk),
-            folder: data.join("raft"),
+            dir: data.join("raft"),
             drive: Drive::Thread,
             clock: clock.clone(),
             transport: Arc::new(Unconnected),
@@ -249,10 +249,10 @@ impl Ground {
     }
 }
 
-/// All files below a folder, with their contents.
-pub(crate) fn files(folder: &Path) -> Vec<(PathBuf, Vec<u8>)> {
+/// All files below a directory, with their contents.
+pub(crate) fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut found = Vec::new();
-    for entry in std::fs::read_dir(folder).unwrap() {
+    for entry in std::fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
             found.extend(files(&path));

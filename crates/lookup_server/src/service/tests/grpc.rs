@@ -24,15 +24,15 @@ pub(super) struct Grpc {
     pub(super) client: LookupClient<Channel>,
     stop: CancellationToken,
     token: String,
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 pub(super) async fn grpc(peers: Vec<LocalUserRule>, options: ServiceOptions) -> Grpc {
     let mut world = World::new();
     let token = world.token("worker/web", None).text().expose().to_owned();
     world.publish();
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("edge.sock");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("edge.sock");
     let listener = UnixListener::bind(&path).unwrap();
     let stop = CancellationToken::new();
     let node = "edge-1".parse().unwrap();
@@ -44,7 +44,7 @@ pub(super) async fn grpc(peers: Vec<LocalUserRule>, options: ServiceOptions) -> 
     };
     let routes = tonic::service::interceptor::InterceptedService::new(service.into_server(), with_peer);
     tokio::spawn(Server::builder().add_service(routes).serve_with_incoming(UnixListenerStream::new(listener)));
-    Grpc { world, client: LookupClient::new(connect(&path).await), stop, token, _folder: folder }
+    Grpc { world, client: LookupClient::new(connect(&path).await), stop, token, _dir: dir }
 }
 
 async fn connect(path: &Path) -> Channel {
@@ -117,8 +117,8 @@ async fn grpc_get_many_of_a_token_that_nobody_knows_is_no_good_answer() {
 
 #[tokio::test]
 async fn grpc_uid_acts_as_the_consumer_that_the_request_names() {
-    let folder = tempfile::tempdir().unwrap();
-    let uid = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata(folder.path()).unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let uid = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata(dir.path()).unwrap());
     let rule = LocalUserRule { uid, account: ACCOUNT, pattern: PeerPattern::Any };
     let mut grpc = grpc(vec![rule], ServiceOptions::default()).await;
     let named = v1::GetRequest { consumer: Some(consumer("worker/web").into()), ..get("API_KEY") };

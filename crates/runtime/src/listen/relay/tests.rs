@@ -17,8 +17,8 @@ fn name_server(stream: &ClientTlsStream) -> u64 {
 
 #[tokio::test]
 async fn relays_that_name_each_other_pass_a_call_on_once_and_end_tls_only_for_the_feed() {
-    let folder = tempfile::tempdir().unwrap();
-    let pki = TestPki::ensure(folder.path(), ClusterId::from_bytes([1; 16]), seams::Clock::wall(&RealClock::new())).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let pki = TestPki::ensure(dir.path(), ClusterId::from_bytes([1; 16]), seams::Clock::wall(&RealClock::new())).unwrap();
     let files = |node| pki.node(NodeId::new(node)).unwrap();
     let tls = |node| ServerTls::load(&files(node), ClientCertificates::Required).unwrap().with_feed();
     let (tasks, limits) = (TokioSpawn::new(Handle::current(), CancellationToken::new()), AcceptLimits::from(&ConnectionLimits::default()));
@@ -48,8 +48,8 @@ async fn relays_that_name_each_other_pass_a_call_on_once_and_end_tls_only_for_th
 
 #[tokio::test]
 async fn nodes_only_tunnel_opens_only_if_the_server_enforces_the_restriction() {
-    let folder = tempfile::tempdir().unwrap();
-    let pki = TestPki::ensure(folder.path(), ClusterId::from_bytes([1; 16]), seams::Clock::wall(&RealClock::new())).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    let pki = TestPki::ensure(dir.path(), ClusterId::from_bytes([1; 16]), seams::Clock::wall(&RealClock::new())).unwrap();
     let files = pki.node(NodeId::new(1)).unwrap();
     let (tasks, limits) = (TokioSpawn::new(Handle::current(), CancellationToken::new()), AcceptLimits::from(&ConnectionLimits::default()));
     let older = ServerTls::load(&files, ClientCertificates::Optional).unwrap();

@@ -29,7 +29,7 @@ pub enum Loss {
 pub struct Survived {
     /// Files that lost an unsynced write, or a page of one, but kept a later one.
     pub holes: u64,
-    /// Changes of names that survived although their folder was not synced.
+    /// Changes of names that survived although their directory was not synced.
     pub names: u64,
 }
 
@@ -92,7 +92,7 @@ impl Inner {
             let stays = match manner {
                 0 => false,
                 1 => at < first,
-                // A change depends on earlier changes to the same name, or to a folder above it.
+                // A change depends on earlier changes to the same name, or to a directory above it.
                 _ => own.number().is_multiple_of(2) && !change.what.iter().any(|path| lost.iter().any(|gone| path.starts_with(gone))),
             };
             if stays {

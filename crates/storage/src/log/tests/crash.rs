@@ -190,7 +190,7 @@ fn block_of(disk: &SimDisk, new: &Bytes) -> Vec<u8> {
 }
 
 fn first_segment() -> PathBuf {
-    Path::new(FOLDER).join("0000000000000001.seg")
+    Path::new(DIR).join("0000000000000001.seg")
 }
 
 /// The disk after a crash that kept only some pages of the block: those whose bit is set in `kept`.
@@ -240,9 +240,9 @@ fn log_goes_on_in_a_segment_only_when_its_name_is_durable() {
     drop(log);
     let names = segments(&disk);
     let [_, second] = &names[..] else { panic!("two segments: {names:?}") };
-    let (path, aside) = (Path::new(FOLDER).join(second), Path::new(FOLDER).join("aside"));
+    let (path, aside) = (Path::new(DIR).join(second), Path::new(DIR).join("aside"));
     disk.rename(&path, &aside).unwrap();
-    disk.sync_dir(Path::new(FOLDER)).unwrap();
+    disk.sync_dir(Path::new(DIR)).unwrap();
     disk.rename(&aside, &path).unwrap();
     let (log, reader) = open(&disk, Drive::Inline).unwrap();
     append(&log, 2, entries(2, 3, 10)).unwrap();
@@ -254,9 +254,9 @@ fn log_goes_on_in_a_segment_only_when_its_name_is_durable() {
 
 /// Leaves the files of a process that died between creating a segment and writing its first block: old marks, and a segment without blocks.
 fn without_its_first_block(disk: &SimDisk, segment: &str, marks: &[u8]) {
-    let marks_file = disk.open(&Path::new(FOLDER).join("marks"), OpenMode::Write).unwrap();
+    let marks_file = disk.open(&Path::new(DIR).join("marks"), OpenMode::Write).unwrap();
     marks_file.write_all_at(marks, 0).unwrap();
-    let file = disk.open(&Path::new(FOLDER).join(segment), OpenMode::Write).unwrap();
+    let file = disk.open(&Path::new(DIR).join(segment), OpenMode::Write).unwrap();
     let blocks = file.len().unwrap() - SEGMENT_HEADER_BYTES;
     file.write_all_at(&vec![0; blocks as usize], SEGMENT_HEADER_BYTES).unwrap();
 }
@@ -268,14 +268,14 @@ fn segment_without_a_block_keeps_what_came_before_it_when_that_was_purged() {
     vote(&log, b"mine").unwrap();
     append(&log, 0, vec![entry(0, 3000)]).unwrap();
     purge(&log, 1, b"note").unwrap();
-    let marks = disk.read(&Path::new(FOLDER).join("marks")).unwrap();
-    let (first, path) = (segments(&disk).remove(0), Path::new(FOLDER).join("first"));
-    let kept = disk.read(&Path::new(FOLDER).join(&first)).unwrap();
+    let marks = disk.read(&Path::new(DIR).join("marks")).unwrap();
+    let (first, path) = (segments(&disk).remove(0), Path::new(DIR).join("first"));
+    let kept = disk.read(&Path::new(DIR).join(&first)).unwrap();
     append(&log, 1, vec![entry(1, 3000)]).unwrap();
     drop(log);
     without_its_first_block(&disk, &segments(&disk)[0], &marks);
     disk.open(&path, OpenMode::CreateNew).unwrap().write_all_at(&kept, 0).unwrap();
-    disk.rename(&path, &Path::new(FOLDER).join(first)).unwrap();
+    disk.rename(&path, &Path::new(DIR).join(first)).unwrap();
     for _ in 0..3 {
         let (_, reader) = open(&disk, Drive::Inline).unwrap();
         assert_eq!((reader.next_index(), reader.slot(Slot::Vote)), (1, Some("mine".into())));
@@ -287,7 +287,7 @@ fn segment_without_a_block_keeps_what_came_before_it_when_that_was_purged() {
 fn segment_without_a_block_is_not_left_behind_by_a_group_that_it_has_no_room_for() {
     let disk = SimDisk::new();
     let (log, _) = open(&disk, Drive::Inline).unwrap();
-    let marks = disk.read(&Path::new(FOLDER).join("marks")).unwrap();
+    let marks = disk.read(&Path::new(DIR).join("marks")).unwrap();
     append(&log, 0, entries(0, 1, 10)).unwrap();
     drop(log);
     without_its_first_block(&disk, &segments(&disk)[0], &marks);
@@ -322,11 +322,11 @@ fn log_end_whose_first_sector_was_lost_is_cut_and_does_not_come_back() {
     let disk = SimDisk::new();
     let (log, _) = open(&disk, Drive::Inline).unwrap();
     append(&log, 0, entries(0, 1, 100)).unwrap();
-    let marks = disk.read(&Path::new(FOLDER).join("marks")).unwrap();
+    let marks = disk.read(&Path::new(DIR).join("marks")).unwrap();
     append(&log, 1, vec![entry(1, 1800)]).unwrap();
     // A disk may write the later sectors of a block first. Here the header is missing, and the mark is still the old one.
     let write = |name: &str, offset: u64, bytes: &[u8]| {
-        disk.open(&Path::new(FOLDER).join(name), seams::OpenMode::Write).unwrap().write_all_at(bytes, offset).unwrap();
+        disk.open(&Path::new(DIR).join(name), seams::OpenMode::Write).unwrap().write_all_at(bytes, offset).unwrap();
     };
     write("marks", 0, &marks);
     write("0000000000000001.seg", 1024, &[0; 512]);

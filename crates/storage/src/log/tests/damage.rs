@@ -56,15 +56,15 @@ fn log_damaged_before_its_last_block_is_never_cut_even_without_a_mark() {
     let whole = SimDisk::new();
     let (log, _) = open(&whole, Drive::Inline).unwrap();
     append(&log, 0, entries(0, 2, 60)).unwrap();
-    let old_marks = whole.read(&Path::new(FOLDER).join("marks")).unwrap();
+    let old_marks = whole.read(&Path::new(DIR).join("marks")).unwrap();
     append(&log, 2, entries(2, 4, 60)).unwrap();
     append(&log, 4, entries(4, 6, 60)).unwrap();
-    let segment = Path::new(FOLDER).join("0000000000000001.seg");
+    let segment = Path::new(DIR).join("0000000000000001.seg");
     drop(log);
     // The blocks are at 512, 1024 and 1536. The mark covers only the first.
     for offset in 0..2048 {
         let disk = copy(&whole);
-        disk.open(&Path::new(FOLDER).join("marks"), OpenMode::Write).unwrap().write_all_at(&old_marks, 0).unwrap();
+        disk.open(&Path::new(DIR).join("marks"), OpenMode::Write).unwrap().write_all_at(&old_marks, 0).unwrap();
         disk.damage(&segment, offset, 0x10).unwrap();
         match open(&disk, Drive::Inline) {
             Err(LogError::Damaged { .. }) => assert!(offset < 1536, "{offset}"),
@@ -102,7 +102,7 @@ fn log_with_a_segment_missing_between_rejects_to_open() {
         append(&log, index, vec![entry(index, 200)]).unwrap();
     }
     drop(log);
-    disk.remove_file(&Path::new(FOLDER).join("0000000000000003.seg")).unwrap();
+    disk.remove_file(&Path::new(DIR).join("0000000000000003.seg")).unwrap();
     let Err(error) = open(&disk, Drive::Inline) else { panic!("opened") };
     assert!(error.to_string().contains("are missing"), "{error}");
 }
@@ -114,7 +114,7 @@ fn log_with_purged_segments_brought_back_removes_them() {
     for index in 0..60 {
         append(&log, index, vec![entry(index, 200)]).unwrap();
     }
-    let oldest = Path::new(FOLDER).join("0000000000000001.seg");
+    let oldest = Path::new(DIR).join("0000000000000001.seg");
     let bytes = disk.read(&oldest).unwrap();
     purge(&log, 50, b"").unwrap();
     drop(log);
@@ -130,7 +130,7 @@ fn log_entry_that_rots_after_opening_fails_its_read() {
     let disk = SimDisk::new();
     let (log, reader) = open(&disk, Drive::Inline).unwrap();
     append(&log, 0, entries(0, 8, 200)).unwrap();
-    disk.damage(&Path::new(FOLDER).join("0000000000000001.seg"), 700, 1).unwrap();
+    disk.damage(&Path::new(DIR).join("0000000000000001.seg"), 700, 1).unwrap();
     assert!(matches!(*reader.read(0..8, usize::MAX).unwrap_err(), LogError::Damaged { .. }));
     assert_eq!(reader.read(7..8, usize::MAX).unwrap(), [(7, entry(7, 200))], "others are unharmed");
     drop(log);

@@ -122,15 +122,15 @@ fn log_spare_that_does_not_fit_is_no_failure_yet() {
 
 #[test]
 fn mark_whose_sync_failed_is_made_durable_by_the_next_start() {
-    let (disk, folder) = (SimDisk::new(), Path::new(FOLDER));
-    let (mut marks, _) = MarkFile::open(&disk, folder, false).unwrap();
+    let (disk, dir) = (SimDisk::new(), Path::new(DIR));
+    let (mut marks, _) = MarkFile::open(&disk, dir, false).unwrap();
     let newest = HighWaterMark { segment: 1, offset: 512, ..HighWaterMark::default() };
     marks.write(&newest).unwrap();
     disk.set_faults(DiskFaults { sync_fails: true, ..DiskFaults::default() });
     assert!(marks.sync().is_err());
     disk.set_faults(DiskFaults::default());
     // The mark is still in the page cache, where the next process finds it. From then on it counts as durable.
-    let found = || MarkFile::open(&disk, folder, true).unwrap().1;
+    let found = || MarkFile::open(&disk, dir, true).unwrap().1;
     assert_eq!(found(), newest);
     disk.crash_losing(&SimEntropy::new(1), seams::sim::Loss::Suffix);
     assert_eq!(found(), newest);

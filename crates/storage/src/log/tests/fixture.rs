@@ -42,7 +42,7 @@ fn load(text: &str) -> SimDisk {
             let Some(file): &Option<Box<dyn seams::DiskFile>> = &file else { panic!("a line before its file") };
             file.write_all_at(&bytes, u64::from_str_radix(head, 16).unwrap()).unwrap();
         } else {
-            let created = disk.open(&Path::new(FOLDER).join(head), OpenMode::CreateNew).unwrap();
+            let created = disk.open(&Path::new(DIR).join(head), OpenMode::CreateNew).unwrap();
             created.set_len(tail.parse().unwrap()).unwrap();
             file = Some(created);
         }
@@ -75,7 +75,7 @@ fn log_of_a_newer_format_rejects_to_open_and_says_so() {
     // For each file: the offset of the format number, the start value of the checksum, and the offset of the checksum.
     for (name, at, seed, end) in [("0000000000000001.seg", 8, None, 508), ("marks", 4, Some(0u64), 4092), ("marks", 4100, Some(1), 8188)] {
         let disk = load(FORMAT_1);
-        let path = Path::new(FOLDER).join(name);
+        let path = Path::new(DIR).join(name);
         let mut bytes = disk.read(&path).unwrap();
         bytes[at] = 9;
         let start = if at > 4096 { 4096 } else { 0 };

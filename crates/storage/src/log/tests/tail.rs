@@ -17,11 +17,11 @@ fn build(disk: &SimDisk) -> (LogWriter, LogReader) {
 }
 
 fn segment_path(disk: &SimDisk, nth: usize) -> PathBuf {
-    Path::new(FOLDER).join(&segments(disk)[nth])
+    Path::new(DIR).join(&segments(disk)[nth])
 }
 
 fn tail_from(disk: &SimDisk, first: u64) -> Option<LogTail> {
-    read_tail(disk, Path::new(FOLDER), first).unwrap()
+    read_tail(disk, Path::new(DIR), first).unwrap()
 }
 
 #[test]

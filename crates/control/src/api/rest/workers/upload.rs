@@ -114,7 +114,7 @@ async fn add_version(ask: &mut Ask, deploy: bool) -> Result<(v1::WorkerVersion, 
 }
 
 /// Names and types the modules. Cloudflare's libraries send all of them in fields named `files`, so the name of the file counts. If a field
-/// is named after the main module, the client names modules by their fields: curl, for one, cuts the folders off a file's name.
+/// is named after the main module, the client names modules by their fields: curl, for one, cuts the directories off a file's name.
 fn read_modules(parts: Vec<Part>, main_module: &str) -> Result<Vec<v1::WorkerModule>, Failure> {
     let by_field = parts.iter().any(|part| part.name == main_module);
     let read = |Part { name, file_name, content_type, content }| {

@@ -11,60 +11,60 @@ pub(super) fn name(order: u128) -> String {
     format!("{order:032x}.snap")
 }
 
-/// A folder of snapshot files. Clones share it. All calls block. Only one process may use it, with one writer for each order at a time.
+/// A directory of snapshot files. Clones share it. All calls block. Only one process may use it, with one writer for each order at a time.
 #[derive(Clone)]
-pub struct SnapshotFolder {
+pub struct SnapshotDir {
     disk: Arc<dyn Disk>,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
-impl SnapshotFolder {
-    /// Creates the handle, and calls [`SnapshotFolder::prepare`].
-    pub fn open(disk: Arc<dyn Disk>, folder: impl Into<PathBuf>) -> Result<Self, SnapshotError> {
-        let opened = Self::new(disk, folder.into());
+impl SnapshotDir {
+    /// Creates the handle, and calls [`SnapshotDir::prepare`].
+    pub fn open(disk: Arc<dyn Disk>, dir: impl Into<PathBuf>) -> Result<Self, SnapshotError> {
+        let opened = Self::new(disk, dir.into());
         opened.prepare()?;
         Ok(opened)
     }
 
     /// Creates the handle without touching the disk.
-    pub fn new(disk: Arc<dyn Disk>, folder: PathBuf) -> Self {
-        Self { disk, folder }
+    pub fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> Self {
+        Self { disk, dir }
     }
 
     /// Creates the directory if it is missing, and removes files that an interrupted writer left.
     pub fn prepare(&self) -> Result<(), SnapshotError> {
-        let Self { disk, folder } = self;
-        disk.create_dir_all(folder).map_err(SnapshotError::io("create", folder))?;
-        for name in disk.list(folder).map_err(SnapshotError::io("list", folder))? {
+        let Self { disk, dir } = self;
+        disk.create_dir_all(dir).map_err(SnapshotError::io("create", dir))?;
+        for name in disk.list(dir).map_err(SnapshotError::io("list", dir))? {
             if name.ends_with(".new") {
-                let path = folder.join(name);
+                let path = dir.join(name);
                 disk.remove_file(&path).map_err(SnapshotError::io("remove", &path))?;
             }
         }
-        if let Some(parent) = folder.parent() {
+        if let Some(parent) = dir.parent() {
             disk.sync_dir(parent).map_err(SnapshotError::io("sync", parent))?;
         }
-        // The last process may have died before it synced the name of a file. Sync the folder now, because callers cut their log once they
+        // The last process may have died before it synced the name of a file. Sync the directory now, because callers cut their log once they
         // see the file.
-        disk.sync_dir(folder).map_err(SnapshotError::io("sync", folder))
+        disk.sync_dir(dir).map_err(SnapshotError::io("sync", dir))
     }
 
     /// Starts a new file. `order` becomes its name, and `meta` (at most 1 MiB) is stored in its header.
     pub fn create(&self, order: u128, meta: &[u8]) -> Result<SnapshotWriter, SnapshotError> {
-        SnapshotWriter::create(self.disk.clone(), &self.folder, order, meta)
+        SnapshotWriter::create(self.disk.clone(), &self.dir, order, meta)
     }
 
-    /// Moves a complete, durable file here from another folder on the same disk. This needs no extra space.
+    /// Moves a complete, durable file here from another directory on the same disk. This needs no extra space.
     pub fn adopt(&self, order: u128, path: &Path) -> Result<PathBuf, SnapshotError> {
         let own = self.path(order);
         self.disk.rename(path, &own).map_err(SnapshotError::io("rename", path))?;
-        self.disk.sync_dir(&self.folder).map_err(SnapshotError::io("sync", &self.folder))?;
+        self.disk.sync_dir(&self.dir).map_err(SnapshotError::io("sync", &self.dir))?;
         Ok(own)
     }
 
     /// The orders of all files, newest first. The files are not checked.
     pub fn orders(&self) -> Result<Vec<u128>, SnapshotError> {
-        let names = self.disk.list(&self.folder).map_err(SnapshotError::io("list", &self.folder))?;
+        let names = self.disk.list(&self.dir).map_err(SnapshotError::io("list", &self.dir))?;
         let order = |found: &String| found.strip_suffix(".snap").and_then(|digits| u128::from_str_radix(digits, 16).ok());
         let mut orders: Vec<u128> = names.iter().filter_map(order).filter(|order| names.contains(&name(*order))).collect();
         orders.sort_unstable_by(|a, b| b.cmp(a));
@@ -73,7 +73,7 @@ impl SnapshotFolder {
     }
 
     pub fn path(&self, order: u128) -> PathBuf {
-        self.folder.join(name(order))
+        self.dir.join(name(order))
     }
 
     pub fn read(&self, order: u128) -> Result<SnapshotReader, SnapshotError> {
@@ -85,7 +85,7 @@ impl SnapshotFolder {
     ///
     /// # Errors
     /// [`SnapshotError::Newer`], so that an older version of Cinnabar does not silently go back to an older state. [`SnapshotError::Io`] if
-    /// the folder cannot be read.
+    /// the directory cannot be read.
     pub fn read_newest<T>(
         &self,
         mut read: impl FnMut(SnapshotReader) -> Result<T, SnapshotError>,
@@ -113,6 +113,6 @@ impl SnapshotFolder {
         if old.is_empty() {
             return Ok(());
         }
-        self.disk.sync_dir(&self.folder).map_err(SnapshotError::io("sync", &self.folder))
+        self.disk.sync_dir(&self.dir).map_err(SnapshotError::io("sync", &self.dir))
     }
 }
