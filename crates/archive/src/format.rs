@@ -17,7 +17,7 @@ pub(super) const CHUNK_HEADER_BYTES: usize = 5;
 pub(super) const CRC_BYTES: usize = 4;
 /// A chunk ends with the record that reaches this length. So the place of any damage is known to a quarter of a MiB.
 pub(super) const CHUNK_BYTES: usize = 256 << 10;
-/// This is far more than the largest record needs. It bounds the memory that a wrong length in a damaged file can ask for.
+/// This is far more than the largest record needs. It bounds the memory that a wrong length in a corrupt file can ask for.
 pub(super) const SEALED_BYTES_MAX: usize = 2 << 20;
 /// Each record begins with the lengths of its key and value.
 pub(super) const RECORD_HEADER_BYTES: usize = 8;

@@ -59,7 +59,7 @@
 //! 3. [`open`] returns only content signed by a control node. Unless the caller opts out, it also requires proof that the node belongs to
 //!    the expected cluster ([`Origin`]): the hash of the first signer set, or the recovery key's signature over that set or the generation.
 //!
-//! **Failure**: [`ArchiveError::Damaged`] identifies the corrupt section and its offset. A newer format is a separate error.
+//! **Failure**: [`ArchiveError::Corrupt`] identifies the corrupt section and its offset. A newer format is a separate error.
 
 mod format;
 mod read;
@@ -94,7 +94,7 @@ pub enum ArchiveError {
     #[error("the backup has format {got}, but this binary supports only up to {known}: use the newer Cinnabar version that wrote it")]
     Newer { got: u32, known: u32 },
     #[error("the backup is corrupt: {part}, at byte {offset}: {detail}; use another copy")]
-    Damaged { part: String, offset: u64, detail: &'static str },
+    Corrupt { part: String, offset: u64, detail: &'static str },
     #[error("this key matches none of the backup's {} recipients ({}): use the recovery key or a control \
         node's envelope key", recipients.len(), list(recipients))]
     NotForThisKey { recipients: Vec<Recipient> },

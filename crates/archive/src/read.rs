@@ -23,7 +23,7 @@ pub struct Chunk {
     pub sealed: Vec<u8>,
 }
 
-/// Reads an archive. When [`ArchiveReader::next_chunk`] has returned none, nothing is missing or damaged by accident. Only the seal and the
+/// Reads an archive. When [`ArchiveReader::next_chunk`] has returned none, nothing is missing or corrupt by accident. Only the seal and the
 /// signature show whether somebody changed the archive on purpose.
 pub struct ArchiveReader<R> {
     source: R,
@@ -37,14 +37,14 @@ pub struct ArchiveReader<R> {
     totals: Option<Totals>,
 }
 
-fn damaged(part: impl Into<String>, offset: u64, detail: &'static str) -> ArchiveError {
-    ArchiveError::Damaged { part: part.into(), offset, detail }
+fn corrupt(part: impl Into<String>, offset: u64, detail: &'static str) -> ArchiveError {
+    ArchiveError::Corrupt { part: part.into(), offset, detail }
 }
 
 /// Fills `bytes`. If the file ends too early, the error names `part`.
 fn read_part(source: &mut impl Read, bytes: &mut [u8], part: &str, offset: u64) -> Result<(), ArchiveError> {
     source.read_exact(bytes).map_err(|error| match error.kind() {
-        io::ErrorKind::UnexpectedEof => damaged(part, offset, "unexpected end of file"),
+        io::ErrorKind::UnexpectedEof => corrupt(part, offset, "unexpected end of file"),
         _ => ArchiveError::io("read")(error),
     })
 }
@@ -61,12 +61,12 @@ impl<R: Read> ArchiveReader<R> {
         read_part(&mut source, &mut prefix, BEGINNING, 0)?;
         let whole = ends_with_valid_crc(&prefix);
         if !prefix.starts_with(MAGIC) {
-            // If only one byte differs, this is a damaged archive. Otherwise it is a file of another kind.
+            // If only one byte differs, this is a corrupt archive. Otherwise it is a file of another kind.
             let near = prefix.iter().zip(MAGIC).filter(|(got, wanted)| got != wanted).count() <= 1;
-            return Err(if near { damaged(BEGINNING, 0, "invalid magic bytes") } else { ArchiveError::Other });
+            return Err(if near { corrupt(BEGINNING, 0, "invalid magic bytes") } else { ArchiveError::Other });
         }
         if !whole {
-            return Err(damaged(BEGINNING, 8, "checksum mismatch"));
+            return Err(corrupt(BEGINNING, 8, "checksum mismatch"));
         }
         let [.., f0, f1, f2, f3, l0, l1, l2, l3, _, _, _, _] = prefix;
         let (format, length) = (u32::from_be_bytes([f0, f1, f2, f3]), u32::from_be_bytes([l0, l1, l2, l3]) as usize);
@@ -74,16 +74,16 @@ impl<R: Read> ArchiveReader<R> {
             return Err(ArchiveError::Newer { got: format, known: FORMAT });
         }
         if format == 0 || length > HEADER_BYTES_MAX {
-            return Err(damaged(BEGINNING, 8, "invalid format or length"));
+            return Err(corrupt(BEGINNING, 8, "invalid format or length"));
         }
         const HEADER: &str = "header";
         let mut rest = vec![0; length + SIGNED_BYTES];
         read_part(&mut source, &mut rest, HEADER, PREFIX_BYTES as u64)?;
         if !ends_with_valid_crc(&rest) {
-            return Err(damaged(HEADER, PREFIX_BYTES as u64, "checksum mismatch"));
+            return Err(corrupt(HEADER, PREFIX_BYTES as u64, "checksum mismatch"));
         }
         let (encoded, signed) = rest.split_at(length);
-        let header = Header::decode(encoded).ok_or_else(|| damaged(HEADER, PREFIX_BYTES as u64, "cannot parse its fields"))?;
+        let header = Header::decode(encoded).ok_or_else(|| corrupt(HEADER, PREFIX_BYTES as u64, "cannot parse its fields"))?;
         let file = Sha256::new().chain_update(prefix).chain_update(encoded);
         let header_hash: [u8; 32] = file.clone().finalize().into();
         let mut signature = [0; 64];
@@ -129,7 +129,7 @@ impl<R: Read> ArchiveReader<R> {
     /// Returns the next chunk. It returns none after the last one, when the footer is correct and nothing follows it.
     ///
     /// # Errors
-    /// [`ArchiveError::Damaged`], which names the chunk, and [`ArchiveError::Io`].
+    /// [`ArchiveError::Corrupt`], which names the chunk, and [`ArchiveError::Io`].
     pub fn next_chunk(&mut self) -> Result<Option<Chunk>, ArchiveError> {
         if self.totals.is_some() {
             return Ok(None);
@@ -140,7 +140,7 @@ impl<R: Read> ArchiveReader<R> {
         match kind {
             [CHUNK | LAST_CHUNK] if !self.ended => self.read_chunk(kind[0] == LAST_CHUNK, &part).map(Some),
             [FOOTER] if self.ended => self.read_footer().map(|()| None),
-            _ => Err(damaged(part, at, "unexpected data")),
+            _ => Err(corrupt(part, at, "unexpected data")),
         }
     }
 
@@ -150,17 +150,17 @@ impl<R: Read> ArchiveReader<R> {
         read_part(&mut self.source, &mut bytes[1..], part, at)?;
         let length = u32::from_be_bytes([bytes[1], bytes[2], bytes[3], bytes[4]]) as usize;
         if length > SEALED_BYTES_MAX {
-            return Err(damaged(part, at, "invalid length"));
+            return Err(corrupt(part, at, "invalid length"));
         }
         bytes.resize(CHUNK_HEADER_BYTES + length + CRC_BYTES, 0);
         read_part(&mut self.source, &mut bytes[CHUNK_HEADER_BYTES..], part, at)?;
         if !ends_with_valid_crc(&bytes) {
-            return Err(damaged(part, at, "checksum mismatch"));
+            return Err(corrupt(part, at, "checksum mismatch"));
         }
         self.file.update(&bytes);
         self.offset += bytes.len() as u64;
         let number = self.chunks;
-        self.chunks = number.checked_add(1).ok_or_else(|| damaged(part, at, "too many chunks"))?;
+        self.chunks = number.checked_add(1).ok_or_else(|| corrupt(part, at, "too many chunks"))?;
         self.ended = last;
         bytes.truncate(CHUNK_HEADER_BYTES + length);
         bytes.drain(..CHUNK_HEADER_BYTES);
@@ -175,15 +175,15 @@ impl<R: Read> ArchiveReader<R> {
         let (encoded, hash) = bytes.split_at(TOTALS_BYTES);
         self.file.update(encoded);
         if self.file.clone().finalize().as_slice() != hash {
-            return Err(damaged(PART, at, "SHA-256 mismatch for the whole file"));
+            return Err(corrupt(PART, at, "SHA-256 mismatch for the whole file"));
         }
-        let totals = Totals::decode(encoded).ok_or_else(|| damaged(PART, at, "cannot parse its fields"))?;
+        let totals = Totals::decode(encoded).ok_or_else(|| corrupt(PART, at, "cannot parse its fields"))?;
         if totals != (Totals { chunks: self.chunks, records: self.header.records, length: at }) {
-            return Err(damaged(PART, at, "totals do not match the file"));
+            return Err(corrupt(PART, at, "totals do not match the file"));
         }
         match self.source.read(&mut [0]) {
             Ok(0) => {}
-            Ok(_) => return Err(damaged("after the footer", at + FOOTER_BYTES as u64, "trailing bytes")),
+            Ok(_) => return Err(corrupt("after the footer", at + FOOTER_BYTES as u64, "trailing bytes")),
             Err(error) => return Err(ArchiveError::io("read")(error)),
         }
         self.totals = Some(totals);

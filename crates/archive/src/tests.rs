@@ -94,18 +94,18 @@ fn archive_with_any_byte_changed_cut_or_added_is_rejected_without_a_key() {
         let mut changed = bytes.clone();
         changed[at] ^= 1 << (at % 8);
         match check(&changed[..]) {
-            Err(ArchiveError::Damaged { part, .. }) => *parts.entry(part).or_insert(0) += 1,
+            Err(ArchiveError::Corrupt { part, .. }) => *parts.entry(part).or_insert(0) += 1,
             other => panic!("byte {at}: {other:?}"),
         }
     }
     let named: Vec<&str> = parts.keys().map(String::as_str).collect();
     assert_eq!(named, ["chunk 0", "footer", "header", "preamble"]);
     for length in 0..bytes.len() {
-        assert!(matches!(check(&bytes[..length]), Err(ArchiveError::Damaged { .. })), "cut to {length}");
+        assert!(matches!(check(&bytes[..length]), Err(ArchiveError::Corrupt { .. })), "cut to {length}");
     }
     let mut longer = bytes.clone();
     longer.push(0);
-    assert!(matches!(check(&longer[..]), Err(ArchiveError::Damaged { part, .. }) if part == "after the footer"));
+    assert!(matches!(check(&longer[..]), Err(ArchiveError::Corrupt { part, .. }) if part == "after the footer"));
     assert!(matches!(check(&b"#!/bin/sh\nexit 0\n# something else"[..]), Err(ArchiveError::Other)));
 }
 

@@ -12,7 +12,7 @@ use super::{
     format::{self, Header, RecordsHash},
 };
 
-/// An archive whose bytes are undamaged. Nobody has opened it, so neither its header nor its signature is verified.
+/// An archive whose bytes are intact. Nobody has opened it, so neither its header nor its signature is verified.
 #[derive(Clone, Debug)]
 pub struct CheckedArchive {
     pub header: Header,
@@ -24,7 +24,7 @@ pub struct CheckedArchive {
 /// nothing about the sealed content, or about who made the archive.
 ///
 /// # Errors
-/// [`ArchiveError::Damaged`] with the place, and the errors of [`ArchiveReader::open`].
+/// [`ArchiveError::Corrupt`] with the place, and the errors of [`ArchiveReader::open`].
 pub fn check(source: impl Read) -> Result<CheckedArchive, ArchiveError> {
     let mut reader = ArchiveReader::open(source)?;
     let mut chunks = 0;

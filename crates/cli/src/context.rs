@@ -132,7 +132,7 @@ impl Contexts {
     /// Reads the file. Without a file there are no contexts.
     ///
     /// # Errors
-    /// [`ContextError`] when the file is open to others, damaged or unreadable.
+    /// [`ContextError`] when the file is open to others, corrupt or unreadable.
     pub fn load(path: &Path) -> Result<Self, ContextError> {
         let bytes = match runtime::read_secret_file(path) {
             Err(SecretFileError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn contexts_damaged_are_rejected_without_showing_the_line() {
+    fn contexts_corrupt_are_rejected_without_showing_the_line() {
         let (_dir, path) = place();
         Contexts::default().save(&path).unwrap();
         fs::write(&path, "[contexts.dev]\ntoken = cbo_topsecret\n").unwrap();

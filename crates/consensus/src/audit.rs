@@ -85,9 +85,9 @@ impl AuditOptions {
 pub struct AuditCut {
     /// The entry's sequence. All entries up to it are gone.
     pub sequence: u64,
-    /// The entry's hash, or zeros if its file was damaged.
+    /// The entry's hash, or zeros if its file was corrupt.
     pub hash: Hash,
-    /// The index of the entry's command in the Raft log, or 0 if its file was damaged.
+    /// The index of the entry's command in the Raft log, or 0 if its file was corrupt.
     pub index: LogIndex,
     /// The entry's log time.
     pub time: UnixMillis,

@@ -120,7 +120,7 @@ impl<R: Runtime> Voter<R> {
         self.next_stamp(&self.clocks.lock(), log_time).0
     }
 
-    /// Returns the number of resets with log time. If the record of resets is damaged, `apply` stops the node.
+    /// Returns the number of resets with log time. If the record of resets is corrupt, `apply` stops the node.
     fn read_log_time(&self) -> (u16, UnixMillis) {
         let state = self.core.shown.lock();
         (state.count_time_resets().unwrap_or_default(), state.last_time())

@@ -118,7 +118,7 @@ fn failed(error: Arc<LogError>) -> io::Error {
 
 fn is_unreadable(error: &io::Error) -> bool {
     let cause = error.get_ref().and_then(|cause| cause.downcast_ref::<Arc<LogError>>());
-    cause.is_some_and(|cause| matches!(**cause, LogError::Damaged { .. } | LogError::Io { operation: "read", .. }))
+    cause.is_some_and(|cause| matches!(**cause, LogError::Corrupt { .. } | LogError::Io { operation: "read", .. }))
 }
 
 fn malformed(error: format::FormatError) -> io::Error {

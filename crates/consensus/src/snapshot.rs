@@ -217,7 +217,7 @@ impl Snapshots {
         let (newest, skipped) = self.dir.read_newest(Contents::read).map_err(failed)?;
         for error in skipped {
             // A file that cannot even be opened may be fine, and must not be taken for a loss.
-            let (SnapshotError::Damaged { file, .. } | SnapshotError::Io { operation: "read", file, .. }) = &error else {
+            let (SnapshotError::Corrupt { file, .. } | SnapshotError::Io { operation: "read", file, .. }) = &error else {
                 return Err(failed(error));
             };
             tracing::error!(error = %types::with_causes(&error), "snapshot file is corrupt; trying the previous one");
@@ -382,7 +382,7 @@ impl Contents {
         let mut records = chunks.fuse().flatten().map(|(key, value)| (Key::from_bytes(&key), value));
         let built =
             label.map_err(|error| error.to_string()).and_then(|label| Ok((label.standing.clone(), label.build_state(&mut records)?)));
-        // Read on after a wrong record. If the file turns out to be damaged, the one before it is tried.
+        // Read on after a wrong record. If the file turns out to be corrupt, the one before it is tried.
         records.for_each(drop);
         failure.map_or(Ok(Self { path, built }), Err)
     }

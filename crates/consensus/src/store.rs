@@ -190,7 +190,7 @@ impl Store {
 /// Returns `None` for any other error. The text omits the log's own advice, which does not apply to a Raft log.
 pub(crate) fn describe_corruption(error: &LogError) -> Option<String> {
     match error {
-        LogError::Damaged { file, offset, detail } => Some(format!("log {} is corrupt at offset {offset}: {detail}", file.display())),
+        LogError::Corrupt { file, offset, detail } => Some(format!("log {} is corrupt at offset {offset}: {detail}", file.display())),
         _ => None,
     }
 }

@@ -78,9 +78,9 @@ pub(crate) fn not_sealed(error: SealError) -> PublicError {
     }
 }
 
-/// Converts the error of a read of this node's own state. The log names the damaged record, and the caller learns only that this node
+/// Converts the error of a read of this node's own state. The log names the corrupt record, and the caller learns only that this node
 /// cannot read it.
-pub(crate) fn damaged(error: state::RecordError) -> PublicError {
+pub(crate) fn corrupt(error: state::RecordError) -> PublicError {
     match &error {
         state::RecordError::Format { source, .. } => {
             tracing::error!(%error, cause = %source, "a record in this node's state is corrupt; replace the node (see \

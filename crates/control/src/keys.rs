@@ -26,7 +26,7 @@ use wire::{ErrorKind, PublicError, internal};
 use self::recipients::Addressee;
 use crate::{
     core::Core,
-    error::{damaged, not_sealed},
+    error::{corrupt, not_sealed},
 };
 
 /// Seals values of an account under its current data key in one key domain, or under a new one.
@@ -43,14 +43,14 @@ pub(crate) struct SealingKey {
 impl SealingKey {
     /// Chooses the key for the domain of a store that exists.
     pub(crate) fn for_store(core: &Core, state: &State, account: AccountId, store: StoreId, uses: usize) -> Result<Self, PublicError> {
-        Self::choose(core, state, account, &state.domain_of_store(store).map_err(damaged)?, uses)
+        Self::choose(core, state, account, &state.domain_of_store(store).map_err(corrupt)?, uses)
     }
 
     /// Chooses the account's current data key in this domain if it is young and has `uses` left. Otherwise makes a new one.
     pub(crate) fn choose(core: &Core, state: &State, account: AccountId, domain: &KeyDomain, uses: usize) -> Result<Self, PublicError> {
         // This also opens an epoch that has only just arrived.
         let epoch = active_epoch(core, state, domain)?;
-        match state.sealing_dek(account, domain, now(core, state)).map_err(damaged)? {
+        match state.sealing_dek(account, domain, now(core, state)).map_err(corrupt)? {
             SealingDek::Use(dek) if Self::has_uses_left(state, &dek, uses)? => Self::from_record(&dek, domain),
             SealingDek::Use(dek) => Self::mint(core, account, (domain, epoch), Some(dek.id)),
             SealingDek::Mint { replaces } => Self::mint(core, account, (domain, epoch), replaces),
@@ -58,8 +58,8 @@ impl SealingKey {
     }
 
     fn has_uses_left(state: &State, dek: &DekRecord, uses: usize) -> Result<bool, PublicError> {
-        let max = state.settings().map_err(damaged)?.map_or(0, |settings| settings.dek_uses_max);
-        Ok(state.dek_uses(dek.account, dek.id).map_err(damaged)?.saturating_add(uses as u64) <= max)
+        let max = state.settings().map_err(corrupt)?.map_or(0, |settings| settings.dek_uses_max);
+        Ok(state.dek_uses(dek.account, dek.id).map_err(corrupt)?.saturating_add(uses as u64) <= max)
     }
 
     fn from_record(dek: &DekRecord, domain: &KeyDomain) -> Result<Self, PublicError> {
@@ -111,7 +111,7 @@ impl SealingKey {
 
 /// Returns the epoch whose KEK wraps new data keys of a domain.
 pub(crate) fn active_epoch(core: &Core, state: &State, domain: &KeyDomain) -> Result<KekEpoch, PublicError> {
-    let active = state.active_kek_epoch(domain).map_err(damaged)?;
+    let active = state.active_kek_epoch(domain).map_err(corrupt)?;
     let active = active.ok_or_else(|| PublicError::new(ErrorKind::Unavailable, "the cluster has no active key epoch yet"))?;
     if !core.ring.has_epoch(domain, active.n) {
         // A new epoch comes together with its envelope for this node, so the ring may be able to take it now.
@@ -247,7 +247,7 @@ pub(crate) fn open_value(
     value_id: ValueId,
 ) -> Result<seal::Plaintext, PublicError> {
     let gone = || PublicError::new(ErrorKind::Precondition, "the source secret's value changed concurrently: try again");
-    open_sealed(core, state, record, value_id, &state.value(secret, value_id).map_err(damaged)?.ok_or_else(gone)?)
+    open_sealed(core, state, record, value_id, &state.value(secret, value_id).map_err(corrupt)?.ok_or_else(gone)?)
 }
 
 fn open_sealed(
@@ -257,7 +257,7 @@ fn open_sealed(
     value_id: ValueId,
     value: &state::record::ValueRecord,
 ) -> Result<seal::Plaintext, PublicError> {
-    let dek = state.dek(record.account, value.dek).map_err(damaged)?;
+    let dek = state.dek(record.account, value.dek).map_err(corrupt)?;
     let wrap = dek.as_ref().and_then(|dek| dek.wrap(&value.domain));
     let wrap = wrap.ok_or_else(|| PublicError::new(ErrorKind::Internal, "a value's data key is missing"))?;
     let context = ValueContext {
@@ -309,7 +309,7 @@ pub(crate) async fn make_next_epoch(
     domain: &KeyDomain,
     recipients: Vec<Addressee>,
 ) -> Result<(NewEpoch, Kek), PublicError> {
-    let newest = all_epochs(state).map_err(damaged)?.into_iter().filter(|epoch| epoch.domain == *domain).map(|epoch| epoch.n).max();
+    let newest = all_epochs(state).map_err(corrupt)?.into_iter().filter(|epoch| epoch.domain == *domain).map(|epoch| epoch.n).max();
     let full = || PublicError::new(ErrorKind::Precondition, "the cluster has run out of key epoch numbers");
     let epoch = newest.map_or(Some(KekEpoch::new(1)), KekEpoch::next).ok_or_else(full)?;
     let (cluster, entropy, root, domain) = (core.cluster, core.entropy.clone(), root_key::open_for_sealing(core, state), domain.clone());

@@ -284,7 +284,7 @@ fn quiet_log() -> LogConfig {
     LogConfig { format: LogFormat::Pretty, filter: "warn".to_owned() }
 }
 
-/// Reads an id from its file, or chooses one if there is no file. A damaged file is an error. A new id would make another cluster.
+/// Reads an id from its file, or chooses one if there is no file. A corrupt file is an error. A new id would make another cluster.
 fn read_or_make_id<T: FromStr<Err = ParseIdError> + Display>(path: &Path, make: impl FnOnce() -> T) -> Result<T> {
     match std::fs::read_to_string(path) {
         Ok(text) => text.trim().parse().with_context(|| format!("{} is corrupt: move the directory away to start over", path.display())),

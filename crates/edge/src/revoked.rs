@@ -22,7 +22,7 @@ const TEXT: &[u8] =
 /// Tells if an entry of the data directory belongs to the edge's copy of the state, its envelopes or its flag. An edge that joins again begins
 /// without these.
 pub fn is_part_of_copy(name: &str) -> bool {
-    // A table that was found damaged is set aside under a longer name.
+    // A table that was found corrupt is set aside under a longer name.
     matches!(name, "feed" | "keks" | "scripts" | "table" | "values" | FILE) || name.starts_with("table.")
 }
 

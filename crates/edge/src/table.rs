@@ -10,7 +10,7 @@ use feed::OpenTable;
 use seams::{Disk, Table, TableError};
 use storage::{SledOptions, SplitTable, ValueFiles, open_anew, open_or_set_aside, table::Visit};
 
-/// Opens the table in `data/table` and `data/values`. If the table is damaged, or the process died twice while opening it, the files move
+/// Opens the table in `data/table` and `data/values`. If the table is corrupt, or the process died twice while opening it, the files move
 /// to `data/table.damaged-N` for a person to look at. An empty table takes their place.
 pub(crate) struct SledTables {
     dir: PathBuf,
@@ -33,7 +33,7 @@ impl feed::Tables for SledTables {
         // This reads the whole table. It finds damage, and it counts the live bytes, which decide if the directory is copied to save space.
         let opened = open_or_set_aside(&self.dir, self.options.clone(), Some(&self.values), visit)?;
         let table = Box::new(SplitTable::new(Box::new(opened.table), self.values.clone()));
-        Ok(OpenTable { table, damage: opened.set_aside.map(|aside| aside.cause) })
+        Ok(OpenTable { table, corruption: opened.set_aside.map(|aside| aside.cause) })
     }
 
     fn reset(&mut self) -> Result<Box<dyn Table>, TableError> {
@@ -80,7 +80,7 @@ mod tests {
         sled.flush().unwrap();
         drop(sled);
         let opened = SledTables::new(Arc::new(runtime::RealDisk), dir.path(), 1 << 20).open(&mut |_, _| Ok(())).unwrap();
-        assert!(opened.damage.is_some_and(|damage| damage.to_string().contains("open")));
+        assert!(opened.corruption.is_some_and(|corruption| corruption.to_string().contains("open")));
     }
 
     #[test]

@@ -98,7 +98,7 @@ impl Workers {
         let unstored = self.serving.unstored_state();
         let newest = unstored.as_ref().unwrap_or(&served.state);
         let accounts =
-            accounts.iter().map(|account| account_plan(&served.state, newest, *account)).collect::<Result<_, _>>().map_err(damaged)?;
+            accounts.iter().map(|account| account_plan(&served.state, newest, *account)).collect::<Result<_, _>>().map_err(corrupt)?;
         Ok(Plan { accounts })
     }
 
@@ -112,7 +112,7 @@ impl Workers {
             match self.fetch(endpoint, hash).await {
                 Ok(content) => {
                     // A new file is the moment to remove those that no version names any more.
-                    let (kept, mut named) = (content.clone(), self.served()?.state.worker_scripts().map_err(damaged)?);
+                    let (kept, mut named) = (content.clone(), self.served()?.state.worker_scripts().map_err(corrupt)?);
                     named.insert(hash);
                     self.files.run(move |files| files.put(&kept).and_then(|_| files.keep_only(&named))).await.map_err(unusable)?;
                     return Ok(content);
@@ -140,7 +140,7 @@ fn unusable(_: io::Error) -> PublicError {
     PublicError::new(ErrorKind::Unavailable, "this edge cannot access its scripts directory: see its log")
 }
 
-fn damaged(error: RecordError) -> PublicError {
+fn corrupt(error: RecordError) -> PublicError {
     tracing::error!(error = &error as &dyn std::error::Error, "cannot read which Workers to run");
     PublicError::new(ErrorKind::Unavailable, "this edge cannot read which Workers to run: see its log")
 }

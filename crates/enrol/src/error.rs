@@ -19,7 +19,7 @@ pub enum EnrolError {
     #[error(transparent)]
     File(#[from] SecretFileError),
     #[error("{} is corrupt: {detail}. Restore the file, or revoke the node and rejoin it", path.display())]
-    Damaged {
+    Corrupt {
         path: PathBuf,
         /// The kind of damage, such as "it is empty".
         detail: String,

@@ -56,11 +56,11 @@ impl Founding {
 
     /// Decodes the bytes of a file. The caller must wipe them. The errors name `path`.
     pub fn decode(path: &Path, bytes: &[u8]) -> Result<Self, EnrolError> {
-        let damaged = |detail: String| EnrolError::Damaged { path: path.to_owned(), detail };
+        let corrupt = |detail: String| EnrolError::Corrupt { path: path.to_owned(), detail };
         match bytes.strip_prefix(MAGIC).and_then(<[u8]>::split_first) {
-            Some((&FORMAT, body)) => postcard::from_bytes(body).map_err(|error| damaged(error.to_string())),
-            Some((&got, _)) if got > FORMAT => Err(damaged(format!("its format is {got}; this version supports {FORMAT}"))),
-            _ => Err(damaged("it is not a bootstrap (`founding`) file".to_owned())),
+            Some((&FORMAT, body)) => postcard::from_bytes(body).map_err(|error| corrupt(error.to_string())),
+            Some((&got, _)) if got > FORMAT => Err(corrupt(format!("its format is {got}; this version supports {FORMAT}"))),
+            _ => Err(corrupt("it is not a bootstrap (`founding`) file".to_owned())),
         }
     }
 }
@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn founding_damaged_or_newer_is_rejected_by_the_file_name() {
+    fn founding_corrupt_or_newer_is_rejected_by_the_file_name() {
         for bytes in [&b""[..], b"nonsense", b"CBN-FND\0", b"CBN-FND\0\x01\x10\x01", b"CBN-FND\0\x02whatever"] {
             let error = Founding::decode(Path::new("founding"), bytes).err().unwrap().to_string();
             assert!(error.contains("founding is corrupt"), "{error}");

@@ -80,7 +80,7 @@ pub fn read_token(path: &std::path::Path) -> Result<JoinToken, EnrolError> {
 pub fn envelope_key(path: &std::path::Path, entropy: &dyn Entropy) -> Result<NodeKeyPair, EnrolError> {
     match read_secret_file(path) {
         Ok(bytes) => NodeKeyPair::from_file_bytes(&Zeroizing::new(bytes))
-            .map_err(|error| EnrolError::Damaged { path: path.to_owned(), detail: error.to_string() }),
+            .map_err(|error| EnrolError::Corrupt { path: path.to_owned(), detail: error.to_string() }),
         Err(SecretFileError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {
             let pair = NodeKeyPair::generate(entropy)?;
             write_secret_file(path, &pair.to_file_bytes())?;

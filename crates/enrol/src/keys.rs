@@ -18,7 +18,7 @@ impl NodeKey {
         KeyPair::generate().map(Self).map_err(EnrolError::Key)
     }
 
-    /// Reads the key from the file, or makes one if there is no file. A damaged or unreadable file is not replaced, because the registry
+    /// Reads the key from the file, or makes one if there is no file. A corrupt or unreadable file is not replaced, because the registry
     /// may know its key.
     pub fn read_or_create(path: &Path) -> Result<Self, EnrolError> {
         match read_secret_file(path) {
@@ -49,9 +49,9 @@ impl NodeKey {
 
     /// Parses the content of a key's file. `path` appears only in errors.
     pub fn parse(path: &Path, bytes: &[u8]) -> Result<Self, EnrolError> {
-        let damaged = |detail: &str| EnrolError::Damaged { path: path.to_owned(), detail: detail.to_owned() };
-        let pem = std::str::from_utf8(bytes).map_err(|_| damaged("it is not in PEM format"))?;
-        KeyPair::from_pem(pem).map(Self).map_err(|_| damaged("it contains no PEM private key"))
+        let corrupt = |detail: &str| EnrolError::Corrupt { path: path.to_owned(), detail: detail.to_owned() };
+        let pem = std::str::from_utf8(bytes).map_err(|_| corrupt("it is not in PEM format"))?;
+        KeyPair::from_pem(pem).map(Self).map_err(|_| corrupt("it contains no PEM private key"))
     }
 
     /// Returns the public key as DER `SubjectPublicKeyInfo`. It is the node's identity in the registry.
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn node_key_is_kept_and_a_damaged_one_is_not_replaced() {
+    fn node_key_is_kept_and_a_corrupt_one_is_not_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("node.key");
         let first = NodeKey::read_or_create(&path).unwrap().public_key();
@@ -130,7 +130,7 @@ mod tests {
         assert_eq!(NodeKey::read_or_create(&path).unwrap().public_key(), first);
         assert_eq!(NodeKey::read(&path).unwrap().public_key(), first);
         write_secret_file(&path, b"nonsense").unwrap();
-        assert!(matches!(NodeKey::read_or_create(&path), Err(EnrolError::Damaged { .. })));
+        assert!(matches!(NodeKey::read_or_create(&path), Err(EnrolError::Corrupt { .. })));
         assert_eq!(fs::read(&path).unwrap(), b"nonsense");
     }
 }

@@ -44,8 +44,8 @@ impl Peers {
 
     /// Writes the file. It is on the disk when this returns.
     pub fn write(&self, path: &Path) -> Result<(), EnrolError> {
-        let damaged = |error: postcard::Error| EnrolError::Damaged { path: path.to_owned(), detail: error.to_string() };
-        let bytes = postcard::to_extend(&self.0, vec![FORMAT]).map_err(damaged)?;
+        let corrupt = |error: postcard::Error| EnrolError::Corrupt { path: path.to_owned(), detail: error.to_string() };
+        let bytes = postcard::to_extend(&self.0, vec![FORMAT]).map_err(corrupt)?;
         Ok(runtime::write_checked_file(path, &bytes)?)
     }
 
@@ -68,11 +68,11 @@ impl Peers {
 
     /// Decodes the bytes of a file. The errors name `path`.
     pub fn decode(path: &Path, bytes: &[u8]) -> Result<Self, EnrolError> {
-        let damaged = |detail: String| EnrolError::Damaged { path: path.to_owned(), detail };
+        let corrupt = |detail: String| EnrolError::Corrupt { path: path.to_owned(), detail };
         match bytes.split_first() {
-            Some((&FORMAT, body)) => postcard::from_bytes(body).map(Self).map_err(|error| damaged(error.to_string())),
-            Some((&got, _)) => Err(damaged(format!("its format is {got}; this version supports {FORMAT}"))),
-            None => Err(damaged("it is empty".to_owned())),
+            Some((&FORMAT, body)) => postcard::from_bytes(body).map(Self).map_err(|error| corrupt(error.to_string())),
+            Some((&got, _)) => Err(corrupt(format!("its format is {got}; this version supports {FORMAT}"))),
+            None => Err(corrupt("it is empty".to_owned())),
         }
     }
 }
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn peers_round_trip_and_damage_is_told() {
+    fn peers_round_trip_and_corruption_is_told() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("peers");
         assert_eq!(Peers::read(&path).unwrap(), Peers::default());
@@ -94,7 +94,7 @@ mod tests {
         assert!(peers.find(NodeId::new(2)).is_some() && peers.find(NodeId::new(1)).is_none());
         for bytes in [&b""[..], b"\x02", b"\x01\x05"] {
             fs::write(&path, bytes).unwrap();
-            assert!(matches!(Peers::read(&path), Err(EnrolError::Damaged { .. })));
+            assert!(matches!(Peers::read(&path), Err(EnrolError::Corrupt { .. })));
         }
     }
 }

@@ -40,7 +40,7 @@ pub enum ChainPointsError {
     },
     /// The checksum or the order of the positions is wrong.
     #[error("the chain marks file is corrupt; it will be replaced within a minute")]
-    Damaged,
+    Corrupt,
 }
 
 /// Encodes chain points, whose positions must rise. If there are too many, it keeps the newest.
@@ -61,15 +61,15 @@ pub fn decode_chain_points(bytes: &[u8]) -> Result<Vec<(Position, Hash)>, ChainP
     let (count, rest) = rest.split_first_chunk::<4>().ok_or(ChainPointsError::Length { got, want: HEAD_BYTES + CRC_BYTES })?;
     let count = u32::from_le_bytes(*count) as usize;
     if count > CHAIN_POINTS_MAX {
-        return Err(ChainPointsError::Damaged);
+        return Err(ChainPointsError::Corrupt);
     }
     let want = HEAD_BYTES + CHAIN_POINT_BYTES * count + CRC_BYTES;
     let (chain_points, crc) = rest.split_last_chunk::<CRC_BYTES>().filter(|_| got == want).ok_or(ChainPointsError::Length { got, want })?;
     if u32::from_le_bytes(*crc) != crc32c::crc32c(&bytes[..want - CRC_BYTES]) {
-        return Err(ChainPointsError::Damaged);
+        return Err(ChainPointsError::Corrupt);
     }
     let chain_points = read_chain_points(chain_points);
-    if chain_points.is_sorted_by(|(one, _), (next, _)| one < next) { Ok(chain_points) } else { Err(ChainPointsError::Damaged) }
+    if chain_points.is_sorted_by(|(one, _), (next, _)| one < next) { Ok(chain_points) } else { Err(ChainPointsError::Corrupt) }
 }
 
 pub(crate) fn put_chain_points(bytes: &mut impl BufMut, chain_points: &[(Position, Hash)]) {
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn chain_points_damaged_anywhere_are_rejected() {
+    fn chain_points_corrupt_anywhere_are_rejected() {
         let good = encode_chain_points(&chain_points());
         for offset in 0..good.len() {
             let mut bad = good.to_vec();
@@ -112,6 +112,6 @@ mod tests {
             assert!(decode_chain_points(&good[..offset]).is_err(), "cut off at {offset}");
         }
         let turned: Vec<_> = chain_points().into_iter().rev().collect();
-        assert_eq!(decode_chain_points(&encode_chain_points(&turned)), Err(ChainPointsError::Damaged));
+        assert_eq!(decode_chain_points(&encode_chain_points(&turned)), Err(ChainPointsError::Corrupt));
     }
 }

@@ -165,12 +165,12 @@ pub struct OpenTable {
     pub table: Box<dyn Table>,
     /// The reason why the old table was set aside and this one is empty. The caller must then drop all that `visit` has seen. None if the
     /// table is intact.
-    pub damage: Option<TableError>,
+    pub corruption: Option<TableError>,
 }
 
 /// Opens the table on disk.
 pub trait Tables: Send + Sync + 'static {
-    /// Opens the table, or makes an empty one, and shows every entry to `visit` in the order of keys. If the table is damaged or `visit`
+    /// Opens the table, or makes an empty one, and shows every entry to `visit` in the order of keys. If the table is corrupt or `visit`
     /// rejects an entry, it is moved aside, and an empty one takes its place.
     ///
     /// # Errors

@@ -68,7 +68,7 @@ pub(crate) fn hash_from_bytes(bytes: &[u8]) -> Result<Hash, std::array::TryFromS
     bytes.try_into().map(Hash::from_bytes)
 }
 
-/// Returns the key epochs of all domains. It leaves out damaged records, which the node that needs the key reports.
+/// Returns the key epochs of all domains. It leaves out corrupt records, which the node that needs the key reports.
 pub(crate) fn read_epochs(state: &Propagated) -> Vec<KekEpochRecord> {
     let prefix = Prefix::keyspace(Keyspace::KekEpoch);
     state.scan(&prefix).filter_map(|(_, content)| KekEpochRecord::decode(content.inline()?).ok()).collect()

@@ -48,7 +48,7 @@ pub enum SigningKeyError {
     Length { got: usize },
     /// The public key does not belong to the secret seed.
     #[error("the signing key file is corrupt: restore the file")]
-    Damaged,
+    Corrupt,
 }
 
 const MAGIC: &[u8; 8] = b"CINSIGN1";
@@ -73,7 +73,7 @@ impl SigningKey {
             return Err(length);
         }
         let key = Self(ed25519_dalek::SigningKey::from_bytes(seed));
-        if key.public()[..4] == *check { Ok(key) } else { Err(SigningKeyError::Damaged) }
+        if key.public()[..4] == *check { Ok(key) } else { Err(SigningKeyError::Corrupt) }
     }
 
     /// Reads a file that may have several keys after a key replacement. Returns the newest one and the previous ones.
@@ -467,14 +467,14 @@ mod tests {
     }
 
     #[test]
-    fn signing_key_file_round_trips_and_damage_is_found() {
+    fn signing_key_file_round_trips_and_corruption_is_found() {
         let bytes = key(1).to_file_bytes();
         assert_eq!(SigningKey::from_file_bytes(&bytes).map(|key| key.public()), Ok(key(1).public()));
         assert_eq!(SigningKey::from_file_bytes(&bytes[..43]).err(), Some(SigningKeyError::Length { got: 43 }));
         assert_eq!(SigningKey::from_file_bytes(b"something").err(), Some(SigningKeyError::Format));
-        let mut damaged = bytes.to_vec();
-        damaged[20] ^= 1;
-        assert_eq!(SigningKey::from_file_bytes(&damaged).err(), Some(SigningKeyError::Damaged));
+        let mut corrupt = bytes.to_vec();
+        corrupt[20] ^= 1;
+        assert_eq!(SigningKey::from_file_bytes(&corrupt).err(), Some(SigningKeyError::Corrupt));
     }
 
     #[test]

@@ -39,7 +39,7 @@ pub enum KeeperError {
     #[error("{} contains a key that is not in {}: move aside the file that does not belong to this node", clear.display(), locked.display())]
     Conflict { clear: PathBuf, locked: PathBuf },
     #[error("{} is corrupt: {detail}. Restore the file, or revoke the node and rejoin", path.display())]
-    Damaged { path: PathBuf, detail: &'static str },
+    Corrupt { path: PathBuf, detail: &'static str },
     #[error("{} has format {got}, which this version cannot read. Run the newer Cinnabar version that wrote it", path.display())]
     NewerFormat { path: PathBuf, got: u8 },
     #[error(

@@ -78,7 +78,7 @@ impl KeyFiles {
     pub(crate) fn write_locked(&self, file: &LockedFile) -> Result<(), KeeperError> {
         self.replace(&self.locked, &file.encode()?)?;
         if self.read_locked()?.as_ref() != Some(file) {
-            return Err(KeeperError::Damaged { path: self.locked.clone(), detail: "it differs from what was just written" });
+            return Err(KeeperError::Corrupt { path: self.locked.clone(), detail: "it differs from what was just written" });
         }
         Ok(())
     }
@@ -113,7 +113,7 @@ impl KeyFiles {
         let there = self.read_clear()?;
         for (name, bytes) in &keys.0 {
             let path =
-                self.clear.get(name).ok_or(KeeperError::Damaged { path: self.locked.clone(), detail: "it belongs to a control node" })?;
+                self.clear.get(name).ok_or(KeeperError::Corrupt { path: self.locked.clone(), detail: "it belongs to a control node" })?;
             if there.get(*name) == Some(bytes) { self.sync_dir_of(path)? } else { self.replace(path, bytes.expose())? }
         }
         Ok(())

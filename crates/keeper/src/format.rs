@@ -10,8 +10,8 @@
 //!                then one byte, which older releases neither write nor read: 1 if the newest keys were never stored unencrypted
 //! ```
 //!
-//! The checksum is the SHA-256 of id and sealed content. It tells a damaged file from a keeper that returns a wrong key. Neither it nor the
-//! seal covers the slots, so that one damaged slot does not spoil the others.
+//! The checksum is the SHA-256 of id and sealed content. It tells a corrupt file from a keeper that returns a wrong key. Neither it nor the
+//! seal covers the slots, so that one corrupt slot does not spoil the others.
 
 use std::{fmt, path::Path, str::FromStr};
 
@@ -130,14 +130,14 @@ impl LockedFile {
 
     /// Decodes the bytes of a file. `path` appears only in errors.
     pub fn decode(path: &Path, bytes: &[u8]) -> Result<Self, KeeperError> {
-        let damaged = |detail| KeeperError::Damaged { path: path.to_owned(), detail };
+        let corrupt = |detail| KeeperError::Corrupt { path: path.to_owned(), detail };
         let file: Self = match bytes.strip_prefix(MAGIC).and_then(<[u8]>::split_first) {
-            Some((&FORMAT, body)) => postcard::from_bytes(body).map_err(|_| damaged("it is truncated or malformed"))?,
+            Some((&FORMAT, body)) => postcard::from_bytes(body).map_err(|_| corrupt("it is truncated or malformed"))?,
             Some((&got, _)) if got > FORMAT => return Err(KeeperError::NewerFormat { path: path.to_owned(), got }),
-            _ => return Err(damaged("it is not an encrypted key file")),
+            _ => return Err(corrupt("it is not an encrypted key file")),
         };
         if file.checksum != checksum(file.id, &file.sealed) {
-            return Err(damaged("its checksum does not match"));
+            return Err(corrupt("its checksum does not match"));
         }
         Ok(file)
     }

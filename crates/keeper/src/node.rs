@@ -140,7 +140,7 @@ impl NodeKeys {
     }
 
     /// Finds out whether the node could start again: each keeper opens its slot. The results are in the [report](NodeKeys::report), and
-    /// changes are logged. This also mends a file that was deleted or damaged, or that lacks the slot of a keeper.
+    /// changes are logged. This also mends a file that was deleted or corrupt, or that lacks the slot of a keeper.
     pub async fn test_slots(&self) {
         let mut current = self.0.turn.lock().await;
         if matches!(&current.held, Held::Locked(open) if !current.keepers.match_slots(&open.file)) {

@@ -133,9 +133,9 @@ pub enum LookupError {
     /// This edge never gets the keys of the value's domain. The message does not say which domains it holds.
     #[error("the value is encrypted in the key domain {domain}, which this edge does not hold")]
     ForeignDomain { domain: KeyDomain },
-    /// The record does not open with its own keys, so this copy or its keys are damaged.
+    /// The record does not open with its own keys, so this copy or its keys are corrupt.
     #[error("cannot decrypt the value because this node's replica or keys are corrupt: use another node")]
-    Damaged,
+    Corrupt,
     /// The value is on this node's disk and cannot be read now.
     #[error("this node cannot read the value from disk and is repairing its replica: retry shortly, or use another node")]
     Unreadable,
@@ -195,7 +195,7 @@ impl LookupError {
             | Self::ConnectionOld => ErrorKind::Unavailable,
             Self::ForeignDomain { .. } => ErrorKind::ForeignDomain,
             Self::Busy { .. } => ErrorKind::Busy,
-            Self::Damaged => ErrorKind::Internal,
+            Self::Corrupt => ErrorKind::Internal,
         }
     }
 
@@ -228,13 +228,13 @@ impl LookupError {
     }
 }
 
-/// A record that cannot be decoded means that this copy is damaged. The log gets the details.
+/// A record that cannot be decoded means that this copy is corrupt. The log gets the details.
 impl From<RecordError> for LookupError {
     fn from(error: RecordError) -> Self {
         match &error {
             RecordError::Format { source, .. } => {
                 tracing::error!(%error, cause = %source, "cannot read a record: the replica is corrupt");
-                Self::Damaged
+                Self::Corrupt
             }
             RecordError::Unreadable { source, .. } => {
                 tracing::warn!(%error, cause = %source, "a large value is temporarily unreadable");

@@ -127,7 +127,7 @@ fn list_readable(view: &View, consumer: &ConsumerRef, mut visit: impl FnMut(Secr
     let (state, scope) = (&view.state, Scope::of_kind(consumer.kind));
     let mut add = |binding: &BindingName, secret: Option<SecretName>, id: SecretId, record: &SecretRecord| -> Result<bool, LookupError> {
         let current = find_staged(view, id, record)?.map_or(record.current, |(candidate, _)| candidate);
-        let entry = record.version(current).ok_or(LookupError::Damaged)?;
+        let entry = record.version(current).ok_or(LookupError::Corrupt)?;
         if record.account != consumer.account || !state.scopes_of(record)?.admits(consumer.kind) {
             return Ok(false);
         }

@@ -304,7 +304,7 @@ pub(crate) fn choose_version(permitted: &Permitted<'_>, wanted: &LookupTarget) -
 }
 
 /// Reads the encrypted value and the wrapped data key that opens it. Returns none if the value is on the disk and `disk` forbids to wait
-/// for it. Each state holds both records of its values, so a missing one means that the copy is damaged.
+/// for it. Each state holds both records of its values, so a missing one means that the copy is corrupt.
 fn read_sealed(permitted: &Permitted<'_>, value: ValueId, disk: Disk) -> Result<Option<(ValueRecord, DekRecord)>, LookupError> {
     let state = &permitted.view.state;
     let record = match disk {
@@ -314,9 +314,9 @@ fn read_sealed(permitted: &Permitted<'_>, value: ValueId, disk: Disk) -> Result<
     let record = match record {
         Some(record) => record,
         None if disk == Disk::MayNot && state.value_is_large(permitted.id, value) => return Ok(None),
-        None => return Err(LookupError::Damaged),
+        None => return Err(LookupError::Corrupt),
     };
-    let dek = state.dek(permitted.secret.account, record.dek)?.ok_or(LookupError::Damaged)?;
+    let dek = state.dek(permitted.secret.account, record.dek)?.ok_or(LookupError::Corrupt)?;
     Ok(Some((record, dek)))
 }
 
@@ -343,7 +343,7 @@ fn unlock_key(
         dek: record.dek,
         domain: &record.domain,
     };
-    let wrap = dek.wrap(&record.domain).ok_or(LookupError::Damaged)?;
+    let wrap = dek.wrap(&record.domain).ok_or(LookupError::Corrupt)?;
     let wrap = DekWrap { epoch: wrap.epoch, bytes: &wrap.bytes };
     serving.keys().ready_value(&context, wrap, record.sealed).map_err(|error| convert_seal_error(permitted.id, error))
 }
@@ -353,7 +353,7 @@ pub(crate) fn convert_seal_error(secret: SecretId, error: SealError) -> LookupEr
         SealError::KeyUnavailable { domain, epoch } => LookupError::KeyMissing { domain, epoch },
         error => {
             tracing::error!(%secret, %error, "cannot decrypt a value: this node's replica or keys are corrupt");
-            LookupError::Damaged
+            LookupError::Corrupt
         }
     }
 }

@@ -151,7 +151,7 @@ impl Serving {
     /// first call that sees it.
     ///
     /// # Errors
-    /// Returns [`LookupError`] if the copy is damaged.
+    /// Returns [`LookupError`] if the copy is corrupt.
     pub fn judge_rollouts(&self) -> Result<RolloutReports, LookupError> {
         let (view, mut reports) = (self.view().clone().filter(|_| !self.only_relays), RolloutReports::default());
         let Some((edge, view)) = view.and_then(|view| Some((view.edge?, view))) else { return Ok(reports) };

@@ -155,7 +155,7 @@ impl Serving {
             }
         }
         let edge_offline_max = read_offline_max(&state);
-        // If the edge's record is damaged, foreign lookups still fail, because the keys are missing.
+        // If the edge's record is corrupt, foreign lookups still fail, because the keys are missing.
         let foreign = self.edge.and_then(|edge| state.foreign_domains(edge).ok()).unwrap_or_default();
         let view = View { state, unstored: None, served, edge_offline_max, foreign, edge: self.edge };
         self.view.rcu(|before| {

@@ -169,7 +169,7 @@ pub fn read_checked_file(path: &Path) -> io::Result<Vec<u8>> {
     let end = rest.iter().position(|byte| *byte == b'\n').unwrap_or(rest.len());
     let (line, content) = (&rest[..end], rest.get(end + 1..).unwrap_or_default());
     if std::str::from_utf8(line).ok().and_then(|line| line.parse().ok()) != Some(sha256(content)) {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, Damaged));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, Corrupt));
     }
     let start = bytes.len() - content.len();
     Ok(bytes.split_off(start))
@@ -179,7 +179,7 @@ pub fn read_checked_file(path: &Path) -> io::Result<Vec<u8>> {
 #[error(
     "it is corrupt: its content does not match the checksum in its first line; restore the file, or revoke the node and rejoin. If you edited the file yourself, delete its first line"
 )]
-struct Damaged;
+struct Corrupt;
 
 pub fn sha256(bytes: &[u8]) -> Hash {
     Hash::from_bytes(Sha256::digest(bytes).into())

@@ -153,7 +153,7 @@ fn notify(state: &[NotifyState<'_>]) {
     }
 }
 
-/// Prefixes of the names of threads that run sled: the table's own writer, and sled's threads. A damaged file can make sled panic there.
+/// Prefixes of the names of threads that run sled: the table's own writer, and sled's threads. A corrupt file can make sled panic there.
 /// The owner of the table catches that, moves the directory aside and rebuilds the table. Calls into sled on other threads use
 /// [`seams::contained`].
 pub const TABLE_THREADS: &[&str] = &["table", "sled-"];

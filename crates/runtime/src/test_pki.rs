@@ -64,7 +64,7 @@ pub struct TestPki {
 }
 
 impl TestPki {
-    /// Opens the directory. Creates a CA if there is none, or if the existing one belongs to another cluster, is damaged or expires soon.
+    /// Opens the directory. Creates a CA if there is none, or if the existing one belongs to another cluster, is corrupt or expires soon.
     ///
     /// A renewed CA keeps its key, so older certificates stay valid. After any other change they are invalid, and [`TestPki::node`] and
     /// [`TestPki::consumer`] create new ones.
@@ -182,7 +182,7 @@ impl TestPki {
     }
 }
 
-/// Returns the key in the file. Creates a new one if the file is missing, damaged, or readable for others.
+/// Returns the key in the file. Creates a new one if the file is missing, corrupt, or readable for others.
 fn kept_or_new_key(path: &Path) -> Result<KeyPair, rcgen::Error> {
     let kept = crate::read_secret_file(path).ok().and_then(|bytes| KeyPair::from_pem(&String::from_utf8_lossy(&bytes)).ok());
     kept.map_or_else(KeyPair::generate, Ok)

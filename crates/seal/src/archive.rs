@@ -52,7 +52,7 @@ pub fn seal_archive_key(
 ///
 /// # Errors
 /// [`SealError::NotAuthentic`] if it was changed, or is for another archive, recipient or key pair. Also [`SealError::NewerFormat`],
-/// [`SealError::UnknownAlgorithm`] and [`SealError::Damaged`].
+/// [`SealError::UnknownAlgorithm`] and [`SealError::Corrupt`].
 pub fn open_archive_key(
     cluster: ClusterId,
     archive: [u8; 16],

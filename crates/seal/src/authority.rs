@@ -41,7 +41,7 @@ pub fn seal_authority(
 ///
 /// # Errors
 /// [`SealError::NotAuthentic`] if it was changed, or is for another cluster, recipient or key pair. Also [`SealError::NewerFormat`],
-/// [`SealError::UnknownAlgorithm`] and [`SealError::Damaged`].
+/// [`SealError::UnknownAlgorithm`] and [`SealError::Corrupt`].
 pub fn open_authority(
     cluster: ClusterId,
     recipient: impl Into<Recipient>,

@@ -36,7 +36,7 @@ impl WrappedDek {
     pub fn decode(dek: DekId, bytes: &[u8]) -> Result<Self, SealError> {
         let subject = || Subject::Dek(dek);
         check_format(&subject, bytes, FORMAT)?;
-        bytes.try_into().map(Self).map_err(|_| SealError::Damaged { subject: subject(), detail: "it has the wrong length" })
+        bytes.try_into().map(Self).map_err(|_| SealError::Corrupt { subject: subject(), detail: "it has the wrong length" })
     }
 
     /// The bytes in the layout above.

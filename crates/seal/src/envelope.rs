@@ -57,12 +57,12 @@ impl NodePublicKey {
     /// Decodes what [`NodePublicKey::encode`] returned.
     ///
     /// # Errors
-    /// [`SealError::UnknownAlgorithm`] for another KEM, and [`SealError::Damaged`] if the bytes are not a key.
+    /// [`SealError::UnknownAlgorithm`] for another KEM, and [`SealError::Corrupt`] if the bytes are not a key.
     pub fn decode(bytes: &[u8]) -> Result<Self, SealError> {
-        let damaged = |detail| SealError::Damaged { subject: Subject::NodePublicKey, detail };
-        let (kem, key) = bytes.split_first_chunk().ok_or_else(|| damaged("it is too short"))?;
+        let corrupt = |detail| SealError::Corrupt { subject: Subject::NodePublicKey, detail };
+        let (kem, key) = bytes.split_first_chunk().ok_or_else(|| corrupt("it is too short"))?;
         check_algorithm(Subject::NodePublicKey, *kem, KEM_ID)?;
-        Deserializable::from_bytes(key).map(Self).map_err(|_| damaged("it is not an X-Wing public key"))
+        Deserializable::from_bytes(key).map(Self).map_err(|_| corrupt("it is not an X-Wing public key"))
     }
 }
 
@@ -113,22 +113,22 @@ impl NodeKeyPair {
     }
 
     fn read_seed(bytes: &[u8]) -> Result<SecretBytes, SealError> {
-        let damaged = |detail| SealError::Damaged { subject: Subject::NodeKeyFile, detail };
+        let corrupt = |detail| SealError::Corrupt { subject: Subject::NodeKeyFile, detail };
         if bytes.get(..8) != Some(FILE_MAGIC) {
-            return Err(damaged("it is not a node key file; check the path"));
+            return Err(corrupt("it is not a node key file; check the path"));
         }
         match bytes.get(8) {
             Some(&FORMAT) => {}
             Some(&got) if got > FORMAT => return Err(SealError::NewerFormat { subject: Subject::NodeKeyFile, got, newest: FORMAT }),
-            _ => return Err(damaged("its format number is unknown; restore it from a backup")),
+            _ => return Err(corrupt("its format number is unknown; restore it from a backup")),
         }
         if bytes.len() != NODE_KEY_FILE_BYTES {
-            return Err(damaged("it has the wrong length"));
+            return Err(corrupt("it has the wrong length"));
         }
         check_algorithm(Subject::NodeKeyFile, [bytes[9], bytes[10]], KEM_ID)?;
         let sum: [u8; FILE_SUM_BYTES] = cipher::checksum(&bytes[..FILE_SUM_AT]);
         if !bool::from(sum.ct_eq(&bytes[FILE_SUM_AT..])) {
-            return Err(damaged("its checksum does not match"));
+            return Err(corrupt("its checksum does not match"));
         }
         Ok(SecretBytes::copy_of(&bytes[FILE_SEED_AT..FILE_SUM_AT]))
     }
@@ -190,7 +190,7 @@ pub(crate) fn seal_bytes(entropy: &dyn Entropy, info: &Labelled, to: &NodePublic
 ///
 /// # Errors
 /// [`SealError::NotAuthentic`] if it was changed, or is for another name, recipient or key pair. Also [`SealError::NewerFormat`],
-/// [`SealError::UnknownAlgorithm`] and [`SealError::Damaged`].
+/// [`SealError::UnknownAlgorithm`] and [`SealError::Corrupt`].
 pub fn open_envelope(name: &KekName<'_>, recipient: impl Into<Recipient>, key: &NodeKeyPair, envelope: &[u8]) -> Result<Kek, SealError> {
     let mut kek = Kek::zeroed();
     let subject = || Subject::Envelope(name.domain.clone(), name.epoch);
@@ -237,13 +237,13 @@ fn header() -> [u8; HEADER_BYTES] {
 fn check_header(subject: &dyn Fn() -> Subject, envelope: &[u8], bytes: usize) -> Result<(), SealError> {
     check_format(subject, envelope, FORMAT)?;
     if envelope.len() < HEADER_BYTES {
-        return Err(SealError::Damaged { subject: subject(), detail: "it is too short" });
+        return Err(SealError::Corrupt { subject: subject(), detail: "it is too short" });
     }
     for (at, id) in [(1, KEM_ID), (3, KDF_ID), (5, AEAD_ID)] {
         check_algorithm(subject(), [envelope[at], envelope[at + 1]], id)?;
     }
     if envelope.len() != bytes {
-        return Err(SealError::Damaged { subject: subject(), detail: "it has the wrong length" });
+        return Err(SealError::Corrupt { subject: subject(), detail: "it has the wrong length" });
     }
     Ok(())
 }

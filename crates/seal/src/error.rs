@@ -93,7 +93,7 @@ pub enum SealError {
     },
     /// No version of Cinnabar can have written these bytes.
     #[error("{subject} is corrupt: {detail}")]
-    Damaged {
+    Corrupt {
         subject: Subject,
         /// A description of the damage, without any content.
         detail: &'static str,
@@ -158,7 +158,7 @@ pub enum SealError {
 /// Checks the format number, which is the first of `bytes`.
 pub(crate) fn check_format(subject: &dyn Fn() -> Subject, bytes: &[u8], newest: u8) -> Result<(), SealError> {
     match bytes.first() {
-        None => Err(SealError::Damaged { subject: subject(), detail: "it is empty" }),
+        None => Err(SealError::Corrupt { subject: subject(), detail: "it is empty" }),
         Some(&got) if got == newest => Ok(()),
         Some(&got) => Err(SealError::NewerFormat { subject: subject(), got, newest }),
     }

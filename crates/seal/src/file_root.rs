@@ -10,7 +10,7 @@
 //! ```
 //!
 //! **Failure**: [`FileRoot::create`] never overwrites a file, because losing a root key means losing the cluster. If a crash interrupts it,
-//! an incomplete file is left, which is rejected as damaged. It is safe to remove, because nothing was wrapped with that key yet. The file
+//! an incomplete file is left, which is rejected as corrupt. It is safe to remove, because nothing was wrapped with that key yet. The file
 //! gets mode 0600, and is rejected if others may read it, as far as the [`Disk`] can tell.
 
 use std::{
@@ -81,28 +81,28 @@ impl FileRoot {
     }
 
     fn decode(bytes: &[u8], file_len: u64) -> Result<Self, SealError> {
-        let damaged = |detail| SealError::Damaged { subject: Subject::RootFile, detail };
+        let corrupt = |detail| SealError::Corrupt { subject: Subject::RootFile, detail };
         if file_len <= ID_AT as u64 {
-            return Err(damaged(
+            return Err(corrupt(
                 "it is incomplete. If creating it was interrupted, no key depends on it yet: delete it and repeat the command. Otherwise restore it from a backup",
             ));
         }
         if bytes.get(..8) != Some(MAGIC) {
-            return Err(damaged("it is not a root key file; check the path"));
+            return Err(corrupt("it is not a root key file; check the path"));
         }
         match bytes.get(8) {
             Some(&FORMAT) => {}
             Some(&got) if got > FORMAT => return Err(SealError::NewerFormat { subject: Subject::RootFile, got, newest: FORMAT }),
-            _ => return Err(damaged("its format number is unknown; restore it from a backup")),
+            _ => return Err(corrupt("its format number is unknown; restore it from a backup")),
         }
         if file_len != FILE_BYTES as u64 {
-            return Err(damaged(
+            return Err(corrupt(
                 "it has the wrong length. If creating it was interrupted, no key depends on it yet: delete it and repeat the command. Otherwise restore it from a backup",
             ));
         }
         let sum: [u8; SUM_BYTES] = cipher::checksum(&bytes[..SUM_AT]);
         if !bool::from(sum.ct_eq(&bytes[SUM_AT..])) {
-            return Err(damaged("its checksum does not match; restore it from a backup"));
+            return Err(corrupt("its checksum does not match; restore it from a backup"));
         }
         let mut id = [0; 16];
         id.copy_from_slice(&bytes[ID_AT..KEY_AT]);

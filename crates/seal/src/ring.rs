@@ -186,7 +186,7 @@ impl KeyRing {
     ///
     /// # Errors
     /// [`SealError::TooLong`] above 65,536 bytes, and [`SealError::KeyUnavailable`] if the epoch is missing. [`SealError::NotAuthentic`],
-    /// [`SealError::NewerFormat`] and [`SealError::Damaged`] concern the wrapped DEK.
+    /// [`SealError::NewerFormat`] and [`SealError::Corrupt`] concern the wrapped DEK.
     pub fn seal_value(
         &self,
         entropy: &dyn Entropy,
@@ -199,7 +199,7 @@ impl KeyRing {
 
     /// # Errors
     /// [`SealError::KeyUnavailable`] if the epoch is missing, and [`SealError::NotAuthentic`] if the value or the wrapped DEK was changed
-    /// or moved. [`SealError::NewerFormat`] and [`SealError::Damaged`] concern the wrapped DEK.
+    /// or moved. [`SealError::NewerFormat`] and [`SealError::Corrupt`] concern the wrapped DEK.
     pub fn open_value(&self, context: &ValueContext<'_>, dek: DekWrap<'_>, sealed: &SealedValue) -> Result<Plaintext, SealError> {
         value::open_with(&self.dek(context, dek)?.values, context, sealed)
     }

@@ -57,7 +57,7 @@ impl WrappedKek {
     pub fn decode(name: &KekName<'_>, bytes: &[u8]) -> Result<Self, SealError> {
         let subject = || Subject::Kek(name.domain.clone(), name.epoch);
         check_format(&subject, bytes, FORMAT)?;
-        bytes.try_into().map(Self).map_err(|_| SealError::Damaged { subject: subject(), detail: "it has the wrong length" })
+        bytes.try_into().map(Self).map_err(|_| SealError::Corrupt { subject: subject(), detail: "it has the wrong length" })
     }
 
     /// The bytes in the layout above.

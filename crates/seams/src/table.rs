@@ -25,7 +25,7 @@ impl TableBatch {
 pub enum TableError {
     /// A stored record has a wrong checksum or an unknown format.
     #[error("table {operation}: corrupt: {detail}")]
-    Damaged {
+    Corrupt {
         /// The operation as a verb, such as `scan`.
         operation: &'static str,
         detail: String,

@@ -123,7 +123,7 @@ impl NodeDisk {
     }
 
     pub(super) fn flip_bit(&self, path: &Path, offset: u64, bit: u8) {
-        self.disk.damage(path, offset, 1 << bit).expect("an offset within the file");
+        self.disk.corrupt(path, offset, 1 << bit).expect("an offset within the file");
     }
 
     pub(super) fn truncate(&self, path: &Path, len: u64) {

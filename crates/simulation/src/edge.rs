@@ -71,8 +71,8 @@ impl Tables for EdgeTable {
     fn open(&mut self, visit: &mut Visit<'_>) -> Result<OpenTable, TableError> {
         let table = lock(&self.0).clone();
         match table.scan(visit) {
-            Ok(()) => Ok(OpenTable { table: Box::new(table), damage: None }),
-            Err(damage) => Ok(OpenTable { table: self.reset()?, damage: Some(damage) }),
+            Ok(()) => Ok(OpenTable { table: Box::new(table), corruption: None }),
+            Err(corruption) => Ok(OpenTable { table: self.reset()?, corruption: Some(corruption) }),
         }
     }
 

@@ -90,7 +90,7 @@ impl State {
     /// Decides what a command does, and changes the state accordingly.
     ///
     /// # Errors
-    /// [`Halt`] if this build cannot follow the log, or if the state is damaged. Nothing has changed then, and the node must stop.
+    /// [`Halt`] if this build cannot follow the log, or if the state is corrupt. Nothing has changed then, and the node must stop.
     pub fn apply(&mut self, index: LogIndex, command: &Command) -> Result<Applied, Halt> {
         if index <= self.applied && !mutation::is_on(Mutation::AppliedTwice) {
             return Err(Halt::Order { index, applied: self.applied });

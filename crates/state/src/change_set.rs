@@ -123,11 +123,11 @@ pub enum ChangeSetError {
     #[error("change set has {what} of {got}, at most {max} are allowed")]
     TooLarge { what: &'static str, got: usize, max: usize },
     #[error("change set of {bytes} bytes is corrupt at byte {at}: {what}")]
-    Damaged {
+    Corrupt {
         bytes: usize,
         /// The offset of the damage.
         at: usize,
-        /// The part that is damaged or missing.
+        /// The part that is corrupt or missing.
         what: &'static str,
     },
 }
@@ -186,7 +186,7 @@ impl ChangeSet {
         let hash = Hash::from_bytes(reader.array("own hash")?);
         let changes = (0..count).map(|_| reader.change()).collect::<Result<Vec<_>, _>>()?;
         if reader.at != bytes.len() {
-            return Err(reader.damaged("bytes left over"));
+            return Err(reader.corrupt("bytes left over"));
         }
         let header = ChangeSetHeader { chain, position: Position::new(generation, revision), time, previous, changes_root, count };
         Ok(Self { header, changes, hash, encoded: bytes })
@@ -214,19 +214,19 @@ struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    fn damaged(&self, what: &'static str) -> ChangeSetError {
-        ChangeSetError::Damaged { bytes: self.bytes.len(), at: self.at, what }
+    fn corrupt(&self, what: &'static str) -> ChangeSetError {
+        ChangeSetError::Corrupt { bytes: self.bytes.len(), at: self.at, what }
     }
 
     fn array<const N: usize>(&mut self, what: &'static str) -> Result<[u8; N], ChangeSetError> {
-        let array = self.bytes.get(self.at..).and_then(|rest| rest.first_chunk()).ok_or_else(|| self.damaged(what))?;
+        let array = self.bytes.get(self.at..).and_then(|rest| rest.first_chunk()).ok_or_else(|| self.corrupt(what))?;
         self.at += N;
         Ok(*array)
     }
 
     fn slice(&mut self, length: usize, what: &'static str) -> Result<Bytes, ChangeSetError> {
         if self.bytes.len() - self.at < length {
-            return Err(self.damaged(what));
+            return Err(self.corrupt(what));
         }
         let slice = self.bytes.slice(self.at..self.at + length);
         self.at += length;
@@ -243,7 +243,7 @@ impl Reader<'_> {
                 check_bound("a record in bytes", key.as_bytes().len() + length, RECORD_BYTES_MAX)?;
                 Some(self.slice(length, "value")?)
             }
-            _ => return Err(self.damaged("kind of change")),
+            _ => return Err(self.corrupt("kind of change")),
         };
         Ok(Change { key, value })
     }

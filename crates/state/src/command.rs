@@ -143,8 +143,8 @@ impl Command {
         if bytes.len() > CHANGE_SET_BYTES_MAX {
             return Err(CommandError::TooLarge { bytes: bytes.len() });
         }
-        let damaged = |detail: String| FormatError::Damaged { what: WHAT, bytes: bytes.len(), detail };
-        let (head, rest) = bytes.split_first_chunk::<HEADER_BYTES>().ok_or_else(|| damaged("it is truncated".into()))?;
+        let corrupt = |detail: String| FormatError::Corrupt { what: WHAT, bytes: bytes.len(), detail };
+        let (head, rest) = bytes.split_first_chunk::<HEADER_BYTES>().ok_or_else(|| corrupt("it is truncated".into()))?;
         let [format, l0, l1, l2, l3, k0, k1] = *head;
         if !matches!(format, FORMAT | WITH_MODIFIERS) {
             return Err(FormatError::Newer { what: WHAT, got: format, known: WITH_MODIFIERS }.into());
@@ -160,7 +160,7 @@ impl Command {
             _ => format::decode_body(WHAT, bytes.len(), rest)?,
         };
         if body.kind() != kind {
-            return Err(damaged(format!("the header is {kind}, but the body is {}", body.kind())).into());
+            return Err(corrupt(format!("the header is {kind}, but the body is {}", body.kind())).into());
         }
         Ok(Self { level, principal, stamp, request, origin, body, modifiers })
     }

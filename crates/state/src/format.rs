@@ -12,7 +12,7 @@ pub enum FormatError {
     #[error("{what} has format {got}, but this build supports up to {known}; a newer Cinnabar wrote it")]
     Newer { what: &'static str, got: u8, known: u8 },
     #[error("{what} of {bytes} bytes is corrupt: {detail}")]
-    Damaged {
+    Corrupt {
         what: &'static str,
         bytes: usize,
         /// The decoder's reason, without any of the content.
@@ -71,7 +71,7 @@ pub(crate) fn decode<T: DeserializeOwned>(what: &'static str, known: u8, bytes: 
         None => Err(FormatError::Empty { what }),
         Some((&format, body)) if format == known => decode_body(what, bytes.len(), body),
         Some((&got, _)) if got > known => Err(FormatError::Newer { what, got, known }),
-        Some((&got, _)) => Err(FormatError::Damaged { what, bytes: bytes.len(), detail: format!("format {got} does not exist") }),
+        Some((&got, _)) => Err(FormatError::Corrupt { what, bytes: bytes.len(), detail: format!("format {got} does not exist") }),
     }
 }
 
@@ -79,8 +79,8 @@ pub(crate) fn decode<T: DeserializeOwned>(what: &'static str, known: u8, bytes: 
 pub(crate) fn decode_body<T: DeserializeOwned>(what: &'static str, bytes: usize, body: &[u8]) -> Result<T, FormatError> {
     match postcard::take_from_bytes(body) {
         Ok((value, [])) => Ok(value),
-        Ok((_, rest)) => Err(FormatError::Damaged { what, bytes, detail: format!("{} trailing bytes", rest.len()) }),
-        Err(error) => Err(FormatError::Damaged { what, bytes, detail: error.to_string() }),
+        Ok((_, rest)) => Err(FormatError::Corrupt { what, bytes, detail: format!("{} trailing bytes", rest.len()) }),
+        Err(error) => Err(FormatError::Corrupt { what, bytes, detail: error.to_string() }),
     }
 }
 

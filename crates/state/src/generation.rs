@@ -192,7 +192,7 @@ pub struct NewGeneration {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum GenerationError {
     #[error("starting a new generation: the restored state cannot be decoded")]
-    Damaged(#[from] RecordError),
+    Corrupt(#[from] RecordError),
     #[error("cannot restore this backup: it contains no cluster")]
     Empty,
     #[error("cannot restore this backup: its cluster had no recovery key, so no edge could trust the restored one")]

@@ -37,7 +37,7 @@ pub trait LargeValues: Send + Sync {
     fn read(&self, leaf: &Hash) -> Result<Bytes, Unreadable>;
 
     /// Reports that the bytes under this hash are not those that were stored.
-    fn damaged(&self, leaf: &Hash);
+    fn corrupt(&self, leaf: &Hash);
 
     /// Reports that a handle was dropped. This is called once for each handle that [`LargeValue::new`] made.
     fn released(&self, leaf: &Hash);
@@ -86,7 +86,7 @@ impl LargeValue {
         if bytes.len() == self.len as usize && leaf(key, &bytes) == self.leaf {
             return Ok(bytes);
         }
-        self.backend.damaged(&self.leaf);
+        self.backend.corrupt(&self.leaf);
         Err(Unreadable { detail: "the stored value is corrupt: its bytes have changed".to_owned() })
     }
 

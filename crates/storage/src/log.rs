@@ -52,7 +52,7 @@
 //! ```
 //! `%016x.new` and `marks.new` are unfinished files. They are removed when the log is opened.
 //!
-//! # Torn or damaged
+//! # Torn or corrupt
 //! The log writes a block only after the fdatasync of the previous one has returned, so a crash can tear only the last block. The mark
 //! shows up to where the log is durable. It is written after each fdatasync, and synced only at each vote, purge and close.
 //!
@@ -64,7 +64,7 @@
 //!
 //! The cut bytes are overwritten with zeros, so that they cannot come back. [`read_tail`] reads what follows the corruption.
 //!
-//! One case cannot be told apart: an acknowledged last block looks torn if a power loss took its mark and the block was damaged afterwards.
+//! One case cannot be told apart: an acknowledged last block looks torn if a power loss took its mark and the block was corrupt afterwards.
 //!
 //! **Invariants**
 //! 1. An operation whose `done` was called with success survives a crash, unless a later operation undoes it.

@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn script_is_kept_once_and_a_damaged_one_is_as_good_as_none() {
+    fn script_is_kept_once_and_a_corrupt_one_is_as_good_as_none() {
         let disk = Arc::new(SimDisk::new());
         let files = ScriptFiles::new(disk.clone(), "scripts".into());
         assert_eq!(files.list().unwrap(), []);

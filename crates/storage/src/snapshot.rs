@@ -1,7 +1,7 @@
 //! Snapshot files: all records of a state at one moment, in a plain file that can be checked without a cluster.
 //!
 //! [`SnapshotWriter`] writes records to a temporary file. At the end it makes the file durable and gives it its final name. So a file with
-//! a final name is complete, unless the disk damaged it. [`SnapshotReader`] reads the records back. [`SnapshotDir`] holds several
+//! a final name is complete, unless the disk corrupt it. [`SnapshotReader`] reads the records back. [`SnapshotDir`] holds several
 //! snapshots, and finds the newest one that is complete.
 //!
 //! # The file
@@ -37,7 +37,7 @@
 //! 1. A file gets its final name only after its bytes are durable.
 //! 2. A snapshot is known to be complete only when [`SnapshotReader::next_chunk`] has returned `None`. Do not use its records before that.
 //!
-//! **Failure**: a damaged file is reported and skipped. A file of a newer format stops the search with an error that says so.
+//! **Failure**: a corrupt file is reported and skipped. A file of a newer format stops the search with an error that says so.
 //!
 //! A snapshot file knows nothing of what its records mean or who signed them. Callers keep that in `meta`.
 
@@ -84,7 +84,7 @@ pub enum SnapshotError {
     Full { operation: &'static str, file: PathBuf },
     /// The stored bytes are not the bytes that were written.
     #[error("snapshot {file} is corrupt at offset {offset}: {detail}")]
-    Damaged { file: PathBuf, offset: u64, detail: &'static str },
+    Corrupt { file: PathBuf, offset: u64, detail: &'static str },
     #[error("snapshot {file} has format {found}, but this version reads only up to {known}: run the newer Cinnabar version that wrote it")]
     Newer { file: PathBuf, found: u32, known: u32 },
     #[error("snapshot: {what} of {got} bytes exceeds the limit of {max}")]

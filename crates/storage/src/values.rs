@@ -133,7 +133,7 @@ impl ValueFiles {
                 match self.read("scan", &path, &key) {
                     Ok(Some(value)) => visit(&key, &value)?,
                     Ok(None) => {}
-                    Err(error @ TableError::Damaged { .. }) => {
+                    Err(error @ TableError::Corrupt { .. }) => {
                         tracing::warn!(error = &error as &dyn std::error::Error, file = %path.display(), "removed an incomplete value file; the value will be fetched again");
                         self.remove_file(&path)?;
                     }
@@ -167,25 +167,25 @@ fn encode(key: &[u8], value: &[u8]) -> Vec<u8> {
 }
 
 fn decode(operation: &'static str, file: &dyn DiskFile, key: &[u8]) -> Result<Vec<u8>, TableError> {
-    let damaged = |detail: &str| TableError::Damaged { operation, detail: detail.to_owned() };
+    let corrupt = |detail: &str| TableError::Corrupt { operation, detail: detail.to_owned() };
     let unreadable = |error: io::Error| match error.kind() {
-        ErrorKind::UnexpectedEof => damaged("a value is truncated"),
+        ErrorKind::UnexpectedEof => corrupt("a value is truncated"),
         _ => failed(operation, error),
     };
     let mut prefix = [0; PREFIX_BYTES];
     file.read_exact_at(&mut prefix, 0).map_err(unreadable)?;
     let [format, len @ .., c0, c1, c2, c3] = prefix;
     if format != FORMAT {
-        return Err(damaged("a value has an unknown format"));
+        return Err(corrupt("a value has an unknown format"));
     }
     let len = u32::from_le_bytes(len) as usize;
     if len > VALUE_BYTES_MAX || file.len().map_err(unreadable)? != (PREFIX_BYTES + len) as u64 {
-        return Err(damaged("a value's length does not match its header"));
+        return Err(corrupt("a value's length does not match its header"));
     }
     let mut value = vec![0; len];
     file.read_exact_at(&mut value, PREFIX_BYTES as u64).map_err(unreadable)?;
     if crc(key, &value) != u32::from_le_bytes([c0, c1, c2, c3]) {
-        return Err(damaged("a value fails its checksum"));
+        return Err(corrupt("a value fails its checksum"));
     }
     Ok(value)
 }

@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn status_with_damaged_or_newer_details_falls_back_to_its_code() {
+    fn status_with_corrupt_or_newer_details_falls_back_to_its_code() {
         let with = |bytes: &[u8]| {
             let mut status = Status::permission_denied("no");
             status.metadata_mut().insert_bin(ERROR_METADATA, BinaryMetadataValue::from_bytes(bytes));

@@ -12,7 +12,7 @@ use types::Position;
 use wire::{ErrorKind, v1};
 
 use super::{
-    damage::seed,
+    corruption::seed,
     ground::{AFTER_EXIT, AFTER_SILENCE, clients, fail_over, go_on, judge, log, once, others, until_all_unreachable, until_silent},
 };
 

@@ -4,7 +4,7 @@ mod authority;
 mod cables;
 mod clocks;
 mod contexts;
-mod damage;
+mod corruption;
 mod departures;
 mod doctor;
 mod domains;

@@ -116,12 +116,12 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
     let other = "0".repeat(64);
     let rejected = fleet.cli.expect(1, &["snapshot", "verify", &file, "--key-file", &node_key, "--signers", &other]).await;
     assert!(rejected.stderr.contains("not signed by the cluster's control nodes"), "{rejected:?}");
-    let damaged = fleet.dir().join("damaged.cbsnap");
+    let corrupt = fleet.dir().join("damaged.cbsnap");
     let mut bytes = fs::read(&archive).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
-    fs::write(&damaged, &bytes).unwrap();
-    let rejected = fleet.cli.expect(1, &["snapshot", "verify", &text(&damaged)]).await;
+    fs::write(&corrupt, &bytes).unwrap();
+    let rejected = fleet.cli.expect(1, &["snapshot", "verify", &text(&corrupt)]).await;
     assert!(rejected.stderr.contains("is corrupt: "), "{rejected:?}");
 
     // Changes after the save are lost with the control plane, but the edges still hold them. One of them is the key epoch that begins when
@@ -146,7 +146,7 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
     let wrong = ["snapshot", "restore", &file, "--config", &config, "--recovery-key-file", &text(&other)];
     let rejected = fleet.cli.expect(1, &wrong).await;
     assert!(rejected.stderr.contains("matches none of the backup's"), "{rejected:?}");
-    let broken = ["snapshot", "restore", &text(&damaged), "--config", &config, "--recovery-key-file", &recovery];
+    let broken = ["snapshot", "restore", &text(&corrupt), "--config", &config, "--recovery-key-file", &recovery];
     fleet.cli.expect(1, &broken).await;
     assert!(!fleet.data("control-1").exists(), "a refused restore leaves nothing");
 

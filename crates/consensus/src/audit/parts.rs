@@ -314,7 +314,7 @@ impl Parts {
     }
 
     pub(super) fn decode(&self, part: &str, stored: &[u8]) -> Result<AuditEntry, LogError> {
-        AuditEntry::decode(stored).map_err(|error| LogError::Damaged {
+        AuditEntry::decode(stored).map_err(|error| LogError::Corrupt {
             file: self.options.dir.join(part),
             offset: 0,
             detail: error.to_string(),
@@ -441,7 +441,7 @@ fn read_cut(disk: &dyn Disk, path: &Path) -> Result<AuditCut, LogError> {
             },
         })
     };
-    whole().ok_or_else(|| LogError::Damaged {
+    whole().ok_or_else(|| LogError::Corrupt {
         file: path.to_owned(),
         offset: 0,
         detail: "the file is corrupt or was written by a newer version of Cinnabar".into(),

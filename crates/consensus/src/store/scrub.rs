@@ -117,7 +117,7 @@ impl<R: Runtime> Voter<R> {
         };
 
         let corruption = describe_corruption(&error);
-        let LogError::Damaged { file, .. } = error else { return Err(io::Error::other(error)) };
+        let LogError::Corrupt { file, .. } = error else { return Err(io::Error::other(error)) };
         tracing::error!(corruption, "the Raft log is corrupt; replacing it with a snapshot of the state in memory");
         scrub.corrupt_segments.insert(number);
         self.core.scrub.has_corrupt_log.store(true, Ordering::Relaxed);
@@ -172,7 +172,7 @@ impl Store {
         match &error {
             // Either a newer file has just replaced it, or somebody has deleted it.
             SnapshotError::Io { source, .. } if source.kind() == io::ErrorKind::NotFound => self.snapshots.discard_own(path, || Ok(())),
-            SnapshotError::Damaged { .. } | SnapshotError::Io { operation: "read", .. } => {
+            SnapshotError::Corrupt { .. } | SnapshotError::Io { operation: "read", .. } => {
                 tracing::error!(error = types::with_causes(&error), "a snapshot file is corrupt; the state in memory is intact");
                 self.snapshots.discard_own(path, || self.quarantine.move_in(path))
             }

@@ -444,7 +444,7 @@ pub(super) fn snapshot_that_is_received_takes_the_place_of_all_that_was_there() 
 }
 
 #[test]
-fn snapshot_that_comes_twice_or_damaged_leaves_no_file_behind() {
+fn snapshot_that_comes_twice_or_corrupt_leaves_no_file_behind() {
     simulate(9, async {
         let cluster = Cluster::with_short_logs(9).await;
         assert!(cluster.write(0).await);
@@ -461,16 +461,16 @@ fn snapshot_that_comes_twice_or_damaged_leaves_no_file_behind() {
             files.into_iter().filter(|path| path.components().any(|part| part.as_os_str() == "incoming")).collect()
         };
         assert!(!parts.is_empty() && left().is_empty(), "{:?}", left());
-        for damaged in [false, true] {
+        for corrupt in [false, true] {
             for part in &parts {
                 let mut part = part.to_vec();
-                if let Some(last) = part.last_mut().filter(|_| damaged) {
+                if let Some(last) = part.last_mut().filter(|_| corrupt) {
                     *last ^= 1;
                 }
                 let answer = cluster.voters[behind].handle(PeerRpc::Snapshot, part.into()).await;
-                assert!(answer.is_ok() || damaged, "{answer:?}");
+                assert!(answer.is_ok() || corrupt, "{answer:?}");
             }
-            assert!(left().is_empty(), "damaged {damaged}: {:?}", left());
+            assert!(left().is_empty(), "damaged {corrupt}: {:?}", left());
         }
         // The leader hangs up in the middle of a call, each round a little later.
         for patience in 1..6 {

@@ -47,7 +47,7 @@ impl Rig {
 
     /// Flips a bit in the first block of the oldest segment.
     fn corrupt_log(&self) {
-        self.disk.damage(&self.files_in("log")[0], 512 + 30, 1).unwrap();
+        self.disk.corrupt(&self.files_in("log")[0], 512 + 30, 1).unwrap();
     }
 
     fn corrupt_files(&self) -> Vec<String> {
@@ -260,7 +260,7 @@ fn corrupt_marker_counts_as_a_loss() {
     simulate(1, async {
         let mut cluster = Cluster::with_voters(3).await;
         cluster.stop_node(0).await;
-        cluster.rigs[0].disk.damage(Path::new("identity/voter"), 1, 1).unwrap();
+        cluster.rigs[0].disk.corrupt(Path::new("identity/voter"), 1, 1).unwrap();
         cluster.start_node(0).await;
 
         assert!(!cluster.voters[0].is_intact());
@@ -296,7 +296,7 @@ fn leader_rewrites_a_corrupt_snapshot_even_without_a_quorum() {
         cluster.stop_node(other).await;
         cluster.voters[leader].snapshot().await.unwrap();
         let rig = cluster.rigs[leader].survivor();
-        rig.disk.damage(rig.snapshot_files().last().unwrap(), 700, 1).unwrap();
+        rig.disk.corrupt(rig.snapshot_files().last().unwrap(), 700, 1).unwrap();
 
         cluster.start_node(lagging).await;
         cluster.until_intact_with(lagging, LONG_AWAY - 1).await;
@@ -314,7 +314,7 @@ fn leader_sends_a_snapshot_in_place_of_corrupt_entries() {
         cluster.voters[0].recovered().await.unwrap();
         let rig = cluster.rigs[0].survivor();
         for block in 1..8 {
-            rig.disk.damage(&rig.files_in("log")[0], block * 512 + 45, 1).unwrap();
+            rig.disk.corrupt(&rig.files_in("log")[0], block * 512 + 45, 1).unwrap();
         }
 
         let learner = cluster.join(2).await;

@@ -234,7 +234,7 @@ fn proposal_that_waited_too_long_at_the_leader_does_not_say_that_there_is_none()
 }
 
 #[test]
-fn voter_starts_without_the_newest_snapshot_file_when_that_is_damaged() {
+fn voter_starts_without_the_newest_snapshot_file_when_that_is_corrupt() {
     let rig = Rig::new(1, &[1]);
     let (state_root, purged) = simulate(1, async {
         let voter = ready(&rig, &Arc::default()).await;
@@ -253,7 +253,7 @@ fn voter_starts_without_the_newest_snapshot_file_when_that_is_damaged() {
     assert!(purged > Some(LogIndex::new(50)), "the log was purged below the snapshot: {purged:?}");
     let files = rig.snapshot_files();
     assert_eq!(files.len(), 2);
-    rig.disk.damage(&files[1], 700, 1).unwrap();
+    rig.disk.corrupt(&files[1], 700, 1).unwrap();
     simulate(2, async {
         let voter = rig.start(Arc::new(())).await.unwrap();
         voter.recovered().await.unwrap();
@@ -261,8 +261,8 @@ fn voter_starts_without_the_newest_snapshot_file_when_that_is_damaged() {
         voter.snapshot().await.unwrap();
         voter.shutdown().await;
     });
-    // The damaged file is gone. So there is still a good one when the next one is damaged, too.
-    rig.disk.damage(rig.snapshot_files().last().unwrap(), 700, 1).unwrap();
+    // The corrupt file is gone. So there is still a good one when the next one is corrupt, too.
+    rig.disk.corrupt(rig.snapshot_files().last().unwrap(), 700, 1).unwrap();
     simulate(3, async {
         let voter = rig.start(Arc::new(())).await.unwrap();
         voter.recovered().await.unwrap();
@@ -282,7 +282,7 @@ fn voter_whose_copies_are_all_gone_fails_to_start() {
         voter.shutdown().await;
     });
     for file in rig.snapshot_files() {
-        rig.disk.damage(&file, 700, 1).unwrap();
+        rig.disk.corrupt(&file, 700, 1).unwrap();
     }
     simulate(2, async {
         let error = rig.start(Arc::new(())).await.err().unwrap();

@@ -49,7 +49,7 @@ async fn start(dir: &Path) -> Consensus {
     voter
 }
 
-fn damage_newest(dir: &Path) {
+fn corrupt_newest(dir: &Path) {
     let file = std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).max().unwrap();
     let mut bytes = std::fs::read(&file).unwrap();
     let middle = bytes.len() / 2;
@@ -58,7 +58,7 @@ fn damage_newest(dir: &Path) {
 }
 
 #[test]
-fn voter_on_real_files_keeps_its_state_through_restarts_and_a_damaged_snapshot_file() {
+fn voter_on_real_files_keeps_its_state_through_restarts_and_a_corrupt_snapshot_file() {
     let dir = tempfile::tempdir().unwrap();
     for round in 0..4_u64 {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
@@ -78,7 +78,7 @@ fn voter_on_real_files_keeps_its_state_through_restarts_and_a_damaged_snapshot_f
             voter.shutdown().await;
         });
         if round > 0 {
-            damage_newest(&dir.path().join("snapshots"));
+            corrupt_newest(&dir.path().join("snapshots"));
         }
     }
 }

@@ -56,7 +56,7 @@ impl Caller {
     pub(crate) fn identify(state: &State, call: &Call, now: UnixMillis) -> Result<Self, PublicError> {
         let (needs, trace) = (call.need.and_then(Need::right), call.trace.clone());
         if let Some(session) = call.session()
-            && state.token_of_session(SessionStage::SignedIn, session, now).map_err(error::damaged)?.is_none()
+            && state.token_of_session(SessionStage::SignedIn, session, now).map_err(error::corrupt)?.is_none()
         {
             return Err(PublicError::new(ErrorKind::Unauthenticated, "the session is no longer valid: sign in again"));
         }
@@ -65,14 +65,14 @@ impl Caller {
             Credential::Expired => Err(Self::expired()),
             Credential::Token(hash) => {
                 let time = if call.resets_time { now } else { now.max(state.last_time()) };
-                let operator = find_token_at(state, hash, time).map_err(error::damaged)?;
+                let operator = find_token_at(state, hash, time).map_err(error::corrupt)?;
                 let Operator { token, rights, .. } = operator.ok_or_else(|| Self::reject_token(time.since(now)))?;
                 Self::confine_backup(&rights, call)?;
                 let identity = CallerIdentity::Operator { name: token.name, token: token.token_id, expires: token.expires };
                 Ok(Self { principal: Principal::Operator { token: *hash }, rights, identity, needs, trace })
             }
             // The key in the registry identifies a node. Only control nodes may read metadata.
-            Credential::Node { node, public_key } => match state.node(*node).map_err(error::damaged)? {
+            Credential::Node { node, public_key } => match state.node(*node).map_err(error::corrupt)? {
                 Some(record) if record.revoked.is_none() && record.public_key == *public_key && record.role == NodeRole::Control => {
                     let none = Rights::new(Permission::Read, Vec::new(), &[]);
                     Ok(Self {

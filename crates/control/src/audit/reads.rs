@@ -11,7 +11,7 @@ use wire::{
     parse::FieldError,
 };
 
-use crate::{core::Core, error::damaged};
+use crate::{core::Core, error::corrupt};
 
 /// A report may have this many reads.
 const REPORTED_MAX: usize = 1000;
@@ -30,12 +30,12 @@ pub(crate) async fn note_all(core: &Core, reads: Vec<ReportedRead>) -> Result<()
     let new = {
         let state = core.consensus.local_state();
         let needed = CommandKind::NoteReads.level();
-        if state.feature_level().map_err(damaged)? < needed {
+        if state.feature_level().map_err(corrupt)? < needed {
             return Err(crate::error::level_needed(ErrorKind::Precondition, "recording secret reads", needed));
         }
         let mut new = Vec::new();
         for read in reads {
-            if state.is_new_read(&read).map_err(damaged)? {
+            if state.is_new_read(&read).map_err(corrupt)? {
                 new.push(read);
             }
         }

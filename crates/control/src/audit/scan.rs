@@ -45,7 +45,7 @@ pub(crate) fn scan<T>(
     span: &Span,
     mut select: impl FnMut(AuditEntry, &Bytes) -> Option<T>,
 ) -> Result<Page<T>, Arc<LogError>> {
-    log.store_waiting().map_err(|error| LogError::Damaged { file: "audit".into(), offset: 0, detail: error.to_string() })?;
+    log.store_waiting().map_err(|error| LogError::Corrupt { file: "audit".into(), offset: 0, detail: error.to_string() })?;
     let (first, end) = log.bounds();
     let held_from = if first < end { first } else { 0 };
     let mut page = Page { items: Vec::new(), next: None, held_from, missing: Vec::new() };
@@ -83,7 +83,7 @@ pub(crate) fn scan<T>(
                 false => low = sequence + 1,
             }
             seen_bytes += stored.len();
-            let entry = AuditEntry::decode(&stored).map_err(|error| LogError::Damaged {
+            let entry = AuditEntry::decode(&stored).map_err(|error| LogError::Corrupt {
                 file: "audit".into(),
                 offset: 0,
                 detail: format!("entry {sequence}: {error}"),

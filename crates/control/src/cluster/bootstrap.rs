@@ -3,7 +3,7 @@
 use crate::{
     api::call::own_call,
     core::Core,
-    error::damaged,
+    error::corrupt,
     keys::{NewKek, stored_recipient},
 };
 use std::{
@@ -207,7 +207,7 @@ pub(crate) async fn register(core: &Core, nodes: &[NewNode]) -> Result<(), Boots
     let own = Principal::Node { node: core.node };
     let call = own_call(core);
     for node in nodes {
-        let known = core.consensus.local_state().node_even_former(node.id).map_err(damaged).map_err(rejection_for("register a node"))?;
+        let known = core.consensus.local_state().node_even_former(node.id).map_err(corrupt).map_err(rejection_for("register a node"))?;
         match known {
             None => {
                 core.propose(&call, own, CommandBody::RegisterNode { node: node.clone() }).await.map_err(rejection_for("register a node"))?;

@@ -44,7 +44,7 @@ use crate::{
         progress::is_disk_stalled,
     },
     core::Core,
-    error::damaged,
+    error::corrupt,
     keys::{exposure, run_blocking},
 };
 
@@ -98,7 +98,7 @@ pub(crate) async fn refresh_stock_if_quick(core: &Arc<Core>, state: &State) -> R
         return Ok(());
     }
     let (core, state) = (core.clone(), state.clone());
-    run_blocking(move || take_stock(&core, &state)).await?.map_err(damaged)
+    run_blocking(move || take_stock(&core, &state)).await?.map_err(corrupt)
 }
 
 fn take_stock(core: &Core, state: &State) -> Result<(), state::RecordError> {
@@ -230,7 +230,7 @@ pub(crate) async fn wait_for_last_report(core: &Core) {
 
 async fn refresh_stock(core: &Arc<Core>) -> JobResult {
     let counting = core.clone();
-    run_blocking(move || take_stock(&counting, &counting.consensus.local_state())).await?.map_err(damaged)?;
+    run_blocking(move || take_stock(&counting, &counting.consensus.local_state())).await?.map_err(corrupt)?;
     Ok(Outcome::RunAgainIn(STOCK_EVERY.max(core.doctor.stock().took * STOCK_PAUSE_FACTOR)))
 }
 

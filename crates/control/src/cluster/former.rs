@@ -6,7 +6,7 @@ use runtime::jobs::{Job, Outcome, step};
 use state::{CommandBody, CommandKind, RecordError, limits::ITEMS_MAX};
 use wire::PublicError;
 
-use crate::{core::Core, error::damaged, keys};
+use crate::{core::Core, error::corrupt, keys};
 
 /// Receipts that wait only for an edge that has vanished end this soon after its removal.
 const EVERY: Duration = Duration::from_secs(2);
@@ -44,7 +44,7 @@ fn forget_acknowledgements(core: &Core) {
 /// Proposes at most one command.
 async fn unlist_due_nodes(core: &Core) -> Result<Outcome, PublicError> {
     let state = core.consensus.local_state();
-    if state.feature_level().map_err(damaged)? < CommandKind::UnlistNodes.level() {
+    if state.feature_level().map_err(corrupt)? < CommandKind::UnlistNodes.level() {
         return Ok(Outcome::Done);
     }
     let now = keys::now(core, &state);
@@ -57,7 +57,7 @@ async fn unlist_due_nodes(core: &Core) -> Result<Outcome, PublicError> {
         due.truncate(ITEMS_MAX);
         Ok(due)
     };
-    let nodes = keys::run_blocking(list).await?.map_err(damaged)?;
+    let nodes = keys::run_blocking(list).await?.map_err(corrupt)?;
     let is_full = nodes.len() == ITEMS_MAX;
     if !nodes.is_empty() {
         core.propose_own(CommandBody::UnlistNodes { nodes }).await?;

@@ -27,7 +27,7 @@ use crate::{
     api::{call::Call, operation::run_detached},
     cluster::doctor::memory::FetchFailures,
     core::Core,
-    error::damaged,
+    error::corrupt,
 };
 
 const FETCH_EVERY: Duration = Duration::from_secs(60);
@@ -53,7 +53,7 @@ pub(crate) async fn identify_holder(
     accept: impl Fn(SignedToken) -> Result<ValidToken, TokenError> + Send + Sync,
 ) -> Result<Identified, PublicError> {
     let select_rules = |state: &State, token: ValidToken| {
-        Ok::<_, PublicError>(Identified { rules: token.select_rules(state.rules_of(&token.issuer).map_err(damaged)?), token })
+        Ok::<_, PublicError>(Identified { rules: token.select_rules(state.rules_of(&token.issuer).map_err(corrupt)?), token })
     };
     let local = core.consensus.local_state();
     if let Ok(token) = verify_on(&local, text)?.and_then(&accept) {
@@ -104,7 +104,7 @@ pub(crate) fn name_login(member: &str, token: &SignedToken) -> Result<PrincipalN
 }
 
 fn verify_on(state: &State, text: &str) -> Result<Result<SignedToken, TokenError>, PublicError> {
-    Ok(SignedToken::verify(text, &state.issuers().map_err(damaged)?))
+    Ok(SignedToken::verify(text, &state.issuers().map_err(corrupt)?))
 }
 
 /// Verifies a token on the newest state, which it also returns. If the key is unknown, this asks the issuer first.
@@ -125,7 +125,7 @@ async fn fetch_for_unknown_key(core: Arc<Core>, issuers: Vec<IssuerName>) -> Res
     // After a change of keys many jobs come at once. The others wait here for the fetch of the first.
     let _turn = core.limits.turn_to_fetch_keys().await;
     for issuer in &issuers {
-        let record = core.consensus.local_state().issuer(issuer).map_err(damaged)?;
+        let record = core.consensus.local_state().issuer(issuer).map_err(corrupt)?;
         let Some(record) = record.filter(|_| core.limits.may_fetch_keys(issuer)) else { continue };
         refresh_or_warn(core.clone(), issuer.clone(), record).await;
     }
@@ -188,7 +188,7 @@ pub(crate) fn start_job(core: &Arc<Core>) {
 
 /// An issuer that is down has its own finding, and does not change the schedule of the others.
 async fn refresh_all(core: &Arc<Core>) -> Result<(), PublicError> {
-    let issuers = core.consensus.local_state().issuers().map_err(damaged)?;
+    let issuers = core.consensus.local_state().issuers().map_err(corrupt)?;
     let outcomes = join_all(issuers.iter().map(|(issuer, record)| refresh_keys(core, issuer, record)).collect::<Vec<_>>()).await;
     let (before, mut failures) = (core.doctor.fetch_failures(), FetchFailures::new());
     for ((issuer, record), outcome) in issuers.iter().zip(outcomes) {

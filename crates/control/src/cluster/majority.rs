@@ -10,7 +10,7 @@ use seams::timeout;
 use state::State;
 use wire::{ErrorKind, PublicError};
 
-use crate::{cluster::progress::is_disk_stalled, core::Core, error::damaged};
+use crate::{cluster::progress::is_disk_stalled, core::Core, error::corrupt};
 
 /// Report a missing leader only after this time, which is longer than an ordinary election.
 const TOLD_AFTER: Duration = Duration::from_secs(5);
@@ -48,7 +48,7 @@ impl Core {
     /// example after a restart with a wrong clock, the age is unknown, and the state is not used.
     pub(crate) fn state_within_lease(&self) -> Result<State, PublicError> {
         let state = self.consensus.local_state();
-        let lease = state.settings().map_err(damaged)?.map_or(Duration::ZERO, |settings| Duration::from_millis(settings.lease_ms));
+        let lease = state.settings().map_err(corrupt)?.map_or(Duration::ZERO, |settings| Duration::from_millis(settings.lease_ms));
         let (wall, tick) = (self.clock.wall(), state.last_time());
         let age = wall.since(tick).max(self.time_without_leader());
         if age <= lease && tick <= wall.plus(SKEW) {

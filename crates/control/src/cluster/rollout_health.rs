@@ -9,7 +9,7 @@ use wire::{
     parse::{self, FieldError},
 };
 
-use crate::{core::Core, error::damaged};
+use crate::{core::Core, error::corrupt};
 
 /// An edge cuts a reason far shorter than this.
 const REASON_BYTES_MAX: usize = 4096;
@@ -21,7 +21,7 @@ pub(crate) async fn note(core: &Core, node: NodeId, report: TrialsReport) -> Res
     let mut trials = Vec::new();
     for trial in report.trials {
         let trial = read_trial(trial)?;
-        if core.consensus.local_state().is_new_health_report(node, &trial).map_err(damaged)? {
+        if core.consensus.local_state().is_new_health_report(node, &trial).map_err(corrupt)? {
             trials.push(trial);
         }
     }

@@ -10,7 +10,7 @@ use state::{CommandBody, RecordError, State};
 use types::{Backoff, UnixMillis};
 use wire::{ErrorKind, PublicError};
 
-use crate::{cluster::usage, core::Core, error::damaged, keys};
+use crate::{cluster::usage, core::Core, error::corrupt, keys};
 
 /// The leader looks this often, so a reported failure is taken back this soon.
 const EVERY: Duration = Duration::from_millis(200);
@@ -28,7 +28,7 @@ pub(crate) fn start_jobs(core: &Arc<Core>) {
 
 async fn purge_candidates(core: &Core) -> Result<(), PublicError> {
     let state = core.consensus.local_state();
-    if !keys::run_blocking(move || state.list_expired_candidates(state.last_time())).await?.map_err(damaged)?.is_empty() {
+    if !keys::run_blocking(move || state.list_expired_candidates(state.last_time())).await?.map_err(corrupt)?.is_empty() {
         core.propose_own(CommandBody::PurgeCandidates).await?;
     }
     Ok(())
@@ -41,7 +41,7 @@ async fn take_due_steps(core: &Arc<Core>, have_failed: bool) -> Result<Outcome, 
     }
     let (began, now) = (core.clock.monotonic(), keys::now(core, &state));
     let judging = core.clone();
-    let steps = keys::run_blocking(move || list_due_steps(&judging, &state, have_failed, now)).await?.map_err(damaged)?;
+    let steps = keys::run_blocking(move || list_due_steps(&judging, &state, have_failed, now)).await?.map_err(corrupt)?;
     let mut result = Ok(Outcome::RunAgainIn(EVERY.max(core.clock.monotonic().saturating_sub(began) * REST_FACTOR)));
     for step in steps {
         // A step that fails must not hold up the others. A precondition fails if somebody has changed the rollout meanwhile.

@@ -22,7 +22,7 @@ use wire::{
     v1::{self, WorkerRunState},
 };
 
-use crate::{core::Core, error::damaged};
+use crate::{core::Core, error::corrupt};
 
 /// A runner that was silent for this long is forgotten.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(16);
@@ -148,7 +148,7 @@ pub(crate) fn start_jobs(core: &Arc<Core>) {
 }
 
 async fn retire_versions(core: &Core) -> Result<(), PublicError> {
-    for body in plan_retirements(core).map_err(damaged)? {
+    for body in plan_retirements(core).map_err(corrupt)? {
         core.propose_own(body).await?;
     }
     Ok(())

@@ -24,7 +24,7 @@ use wire::{
     internal::{FetchScriptRequest, ScriptFile, scripts_client::ScriptsClient},
 };
 
-use crate::{core::Core, error::damaged};
+use crate::{core::Core, error::corrupt};
 
 /// The longest message with a script.
 pub(crate) const MESSAGE_BYTES_MAX: usize = state::limits::WORKER_VERSION_BYTES_MAX as usize + 4096;
@@ -134,7 +134,7 @@ impl Core {
             return Ok(());
         }
 
-        let named = self.consensus.local_state().worker_scripts().map_err(damaged)?;
+        let named = self.consensus.local_state().worker_scripts().map_err(corrupt)?;
         let held: BTreeSet<Hash> = self.scripts.files.run(ScriptFiles::list).await.map_err(unusable)?.into_iter().collect();
         reported.retain(|hash| named.contains(hash) && !held.contains(hash));
         for hash in named.difference(&held) {

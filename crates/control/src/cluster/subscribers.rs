@@ -7,7 +7,7 @@ use state::record::NodeRole;
 use types::{NodeId, UnixMillis};
 use wire::{ErrorKind, PublicError};
 
-use crate::{api::caller::Caller, cluster::enrol::node_keys, core::Core, error::damaged};
+use crate::{api::caller::Caller, cluster::enrol::node_keys, core::Core, error::corrupt};
 
 /// Returns the node that subscribes, its registered key, and the time at which its certificate expires.
 pub(crate) async fn identify_subscriber(core: &Arc<Core>, peer: Option<&Peer>) -> Result<(NodeId, Vec<u8>, UnixMillis), PublicError> {
@@ -21,9 +21,9 @@ pub(crate) async fn identify_subscriber(core: &Arc<Core>, peer: Option<&Peer>) -
         return Err(Caller::expired());
     }
     // The key in the registry identifies the node. The certificate is only a lease on that.
-    let record = match core.consensus.local_state().node_even_former(node).map_err(damaged)? {
+    let record = match core.consensus.local_state().node_even_former(node).map_err(corrupt)? {
         // The node may have joined at another control node a moment ago.
-        None => core.newest_state().await?.node_even_former(node).map_err(damaged)?,
+        None => core.newest_state().await?.node_even_former(node).map_err(corrupt)?,
         known => known,
     };
     let reason = match record {

@@ -10,7 +10,7 @@ use wire::{PublicError, parse};
 use super::{SealingKey, active_epoch};
 use crate::{
     core::Core,
-    error::{damaged, not_sealed},
+    error::{corrupt, not_sealed},
 };
 
 const NO_ID: [u8; 16] = [0; 16];
@@ -38,8 +38,8 @@ pub(crate) fn decrypt(core: &Core, issuer: &IssuerName, secret: ClientSecret) ->
 
 /// Makes the command for one of the client secrets that still depend on this epoch.
 pub(super) fn plan_reseal(core: &Core, state: &State, epoch: &KekEpochRecord) -> Result<Option<CommandBody>, PublicError> {
-    for (issuer, _) in state.issuers().map_err(damaged)? {
-        let secret = state.issuer_options(&issuer).map_err(damaged)?.client_secret;
+    for (issuer, _) in state.issuers().map_err(corrupt)? {
+        let secret = state.issuer_options(&issuer).map_err(corrupt)?.client_secret;
         if let Some(old) = secret.filter(|old| old.wrap.domain == epoch.domain && old.wrap.epoch == epoch.n) {
             let (replaces, plaintext) = (old.dek, decrypt(core, &issuer, old)?);
             let secret = Box::new(encrypt(core, state, &issuer, plaintext.expose())?);

@@ -20,7 +20,7 @@ use wire::PublicError;
 
 use crate::{
     core::Core,
-    error::{damaged, not_sealed},
+    error::{corrupt, not_sealed},
     keys::{self, recipients},
 };
 
@@ -111,7 +111,7 @@ async fn complete_envelopes(core: &Core, served: Option<NodeId>) -> Result<(), P
         loop {
             // Read the state anew for each command: `apply` rejects an envelope for a node that has left meanwhile.
             let state = core.consensus.local_state();
-            if state.kek_epoch(&domain, epoch).map_err(damaged)?.is_none_or(|record| record.state == KekState::Destroyed) {
+            if state.kek_epoch(&domain, epoch).map_err(corrupt)?.is_none_or(|record| record.state == KekState::Destroyed) {
                 break;
             }
             let lacking = recipients::list_lacking(&state, (&domain, epoch), after, ENVELOPES_AT_A_TIME).await?;
@@ -161,7 +161,7 @@ fn missing_for_root(
     epoch: KekEpoch,
 ) -> Result<Option<(EnvelopeHolder, EnvelopeRecord)>, PublicError> {
     let Some(id) = core.enrolment.root_id else { return Ok(None) };
-    if state.envelope(domain, epoch, EnvelopeHolder::Root(id)).map_err(damaged)?.is_some() {
+    if state.envelope(domain, epoch, EnvelopeHolder::Root(id)).map_err(corrupt)?.is_some() {
         return Ok(None);
     }
     let Some(root) = keys::root_key::open_for_sealing(core, state) else { return Ok(None) };

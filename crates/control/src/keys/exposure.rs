@@ -18,7 +18,7 @@ use state::{
 use types::{KeyDomain, NodeId, SecretId, UnixMillis, ValueId, Version};
 use wire::{PublicError, v1};
 
-use crate::{cluster::runners::Runners, error::damaged};
+use crate::{cluster::runners::Runners, error::corrupt};
 
 /// Returns a page of the secrets whose values the node could open, and the key at which the next page begins.
 pub(crate) fn list_exposed(
@@ -28,7 +28,7 @@ pub(crate) fn list_exposed(
     after: Option<&Key>,
     limit: usize,
 ) -> Result<(Vec<v1::ExposedSecret>, Option<Key>), PublicError> {
-    let held = &state.domains_held_until(node).map_err(damaged)?;
+    let held = &state.domains_held_until(node).map_err(corrupt)?;
     let some = |versions: Vec<u64>| Some(versions).filter(|versions| !versions.is_empty());
     let deleted_before = after.filter(|key| matches!(key.decode(), Ok(TypedKey::Deleted { .. })));
     let mut exposed = Vec::new();
@@ -36,7 +36,7 @@ pub(crate) fn list_exposed(
         let page = state.all_secrets(after, limit, |secret, record| {
             list_exposed_versions(state, record, held, |value| state.value(secret, value)).map(some)
         });
-        let page = page.map_err(damaged)?;
+        let page = page.map_err(corrupt)?;
         let last = page.items.last().map(|(secret, record, _)| TypedKey::Secret { store: record.store, secret: *secret });
         for (secret, record, versions) in page.items {
             exposed.push(show_exposed(state, runners, secret, &record, versions, None)?);
@@ -52,7 +52,7 @@ pub(crate) fn list_exposed(
     let page = state.all_deleted_secrets(deleted_before, limit - exposed.len(), |secret, record| {
         list_exposed_versions(state, &record.secret, held, |value| state.deleted_value(secret, value)).map(some)
     });
-    let page = page.map_err(damaged)?;
+    let page = page.map_err(corrupt)?;
     for (secret, record, versions) in page.items {
         exposed.push(show_exposed(state, runners, secret, &record.secret, versions, Some(record.deleted))?);
     }
@@ -74,18 +74,18 @@ fn show_exposed(
     versions: Vec<u64>,
     deleted: Option<UnixMillis>,
 ) -> Result<v1::ExposedSecret, PublicError> {
-    let store = match state.store_even_deleting(record.store).map_err(damaged)? {
+    let store = match state.store_even_deleting(record.store).map_err(corrupt)? {
         Some(store) => Some(store),
-        None => state.deleted_store_record(record.account, record.store).map_err(damaged)?.map(|deleted| deleted.store),
+        None => state.deleted_store_record(record.account, record.store).map_err(corrupt)?.map(|deleted| deleted.store),
     };
     Ok(v1::ExposedSecret {
         account_id: record.account.to_string(),
-        account_name: state.account(record.account).map_err(damaged)?.map(|account| account.name.to_string()).unwrap_or_default(),
+        account_name: state.account(record.account).map_err(corrupt)?.map(|account| account.name.to_string()).unwrap_or_default(),
         store_id: record.store.to_string(),
         store_name: store.map(|store| store.name.to_string()).unwrap_or_default(),
         secret_id: secret.to_string(),
         secret_name: record.name.to_string(),
-        current: list_in_use(state, runners, secret, record).map_err(damaged)?.iter().any(|used| versions.contains(&used.get())),
+        current: list_in_use(state, runners, secret, record).map_err(corrupt)?.iter().any(|used| versions.contains(&used.get())),
         versions,
         deleted_ms: deleted.map_or(0, UnixMillis::get),
     })

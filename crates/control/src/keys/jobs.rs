@@ -13,7 +13,7 @@ use wire::{ErrorKind, PublicError};
 
 use crate::{
     core::Core,
-    error::damaged,
+    error::corrupt,
     keys::{self, reseal, retire, rotate},
 };
 
@@ -59,10 +59,10 @@ impl KeyWork {
 /// Returns false if there is nothing to delete.
 async fn delete_unused(core: &Core) -> Result<bool, PublicError> {
     let state = core.consensus.local_state();
-    if state.feature_level().map_err(damaged)? < CommandBody::DeleteUnusedDeks.kind().level() {
+    if state.feature_level().map_err(corrupt)? < CommandBody::DeleteUnusedDeks.kind().level() {
         return Ok(false);
     }
-    let unused = keys::run_blocking(move || state.find_unused(1)).await?.map_err(damaged)?;
+    let unused = keys::run_blocking(move || state.find_unused(1)).await?.map_err(corrupt)?;
     if unused.deks.is_empty() && unused.origins.is_empty() {
         return Ok(false);
     }

@@ -15,7 +15,7 @@ use state::{
 use types::NodeId;
 use wire::{PublicError, internal::KeeperReport, v1};
 
-use crate::{audit, core::Core, error::damaged, keys::run_blocking};
+use crate::{audit, core::Core, error::corrupt, keys::run_blocking};
 
 /// An overview names this many edges for each kind of trouble.
 const TROUBLED_SHOWN_MAX: u32 = 10;
@@ -51,7 +51,7 @@ pub(crate) fn list_nodes(core: &Core, state: &State) -> Result<Vec<v1::NodeKeepe
 }
 
 pub(crate) fn list_control_nodes(core: &Core, state: &State) -> Result<Vec<v1::NodeKeepers>, PublicError> {
-    describe_nodes(core, state, state.control_nodes().map_err(damaged)?.into_iter().map(Ok))
+    describe_nodes(core, state, state.control_nodes().map_err(corrupt)?.into_iter().map(Ok))
 }
 
 fn describe_nodes(
@@ -59,18 +59,18 @@ fn describe_nodes(
     state: &State,
     records: impl Iterator<Item = Result<(NodeId, NodeRecord), RecordError>>,
 ) -> Result<Vec<v1::NodeKeepers>, PublicError> {
-    let rotation = state.root_rotation().map_err(damaged)?.map_or(0, |rotation| rotation.began.get());
+    let rotation = state.root_rotation().map_err(corrupt)?.map_or(0, |rotation| rotation.began.get());
     let (acks, mut nodes) = (core.publisher.acks(), Vec::new());
     let is_connected = |node| acks.row(node).is_some_and(|AckRow { connected, .. }| connected);
     for node in records {
-        let (node, record) = node.map_err(damaged)?;
+        let (node, record) = node.map_err(corrupt)?;
         let (role, connected, report) = match record.role {
             _ if record.revoked.is_some() => continue,
             NodeRole::Control => (v1::NodeRole::Control, node == core.node || core.standings.is_heard(node), core.standings.keepers(node)),
             NodeRole::Edge => (v1::NodeRole::Edge, is_connected(node), acks.keepers(node)),
             NodeRole::Relay => (v1::NodeRole::Relay, is_connected(node), acks.keepers(node)),
         };
-        let replacement = find_replacement_step(state, node, &record, report.as_deref()).map_err(damaged)?.into();
+        let replacement = find_replacement_step(state, node, &record, report.as_deref()).map_err(corrupt)?.into();
         let named = v1::NodeKeepers {
             replacement,
             node_id: node.get(),

@@ -11,7 +11,7 @@ use state::{
 use types::{KekEpoch, KeyDomain, NodeId};
 use wire::PublicError;
 
-use crate::{error::damaged, keys};
+use crate::{error::corrupt, keys};
 
 /// A recipient with the key to which its envelope is sealed.
 pub(crate) type Addressee = (Recipient, NodePublicKey);
@@ -51,7 +51,7 @@ pub(super) async fn list_lacking(
         }
         Ok(lacking)
     };
-    keys::run_blocking(list).await?.map_err(damaged)
+    keys::run_blocking(list).await?.map_err(corrupt)
 }
 
 /// Returns true if every recipient of the epoch has its envelope.

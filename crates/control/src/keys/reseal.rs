@@ -15,7 +15,7 @@ use wire::{ErrorKind, PublicError};
 
 use crate::{
     core::Core,
-    error::{damaged, not_sealed},
+    error::{corrupt, not_sealed},
     keys::{self, SealingKey},
 };
 
@@ -29,7 +29,7 @@ const SECRETS_AT_A_TIME: u32 = 2_000;
 pub(super) async fn propose_next_step(core: &Arc<Core>) -> Result<bool, PublicError> {
     let state = core.consensus.local_state();
     // The job of a store goes first, because edges of its new domain wait for it.
-    let Some((within, job)) = state.reseals().map_err(damaged)?.into_iter().rfind(|(_, job)| job.ended.is_none()) else { return Ok(false) };
+    let Some((within, job)) = state.reseals().map_err(corrupt)?.into_iter().rfind(|(_, job)| job.ended.is_none()) else { return Ok(false) };
     let (values, unreadable) = (job.values_resealed, job.values_unreadable);
     let planner = core.clone();
     let body = keys::run_blocking(move || plan_step(&planner, &state, within, &job)).await??;
@@ -41,15 +41,15 @@ pub(super) async fn propose_next_step(core: &Arc<Core>) -> Result<bool, PublicEr
 
 fn plan_step(core: &Core, state: &State, within: Option<StoreId>, job: &ResealRecord) -> Result<CommandBody, PublicError> {
     let from = ResealPlace { job: within, id: job.id, cursor: job.cursor };
-    let Some(mut secret) = state.next_kept_secret(within, job.cursor).map_err(damaged)? else { return Ok(CommandBody::FinishReseal(from)) };
+    let Some(mut secret) = state.next_kept_secret(within, job.cursor).map_err(corrupt)? else { return Ok(CommandBody::FinishReseal(from)) };
     let (account, store) = (secret.record.account, secret.record.store);
-    let domain = state.domain_of_store(store).map_err(damaged)?;
+    let domain = state.domain_of_store(store).map_err(corrupt)?;
     let key = SealingKey::choose(core, state, account, &domain, VALUES_AT_A_TIME)?;
     let step =
         ResealStep { from, account, store, new_dek: None, values: Vec::new(), last_done: None, secrets_done: 0, values_unreadable: 0 };
     let mut plan = Plan { core, state, era: job.era, domain, key, step, bytes: 0 };
     while plan.add_secret(&secret)? && plan.step.secrets_done < SECRETS_AT_A_TIME {
-        let Some(next) = state.next_kept_secret(Some(store), Some((store, secret.id))).map_err(damaged)? else { break };
+        let Some(next) = state.next_kept_secret(Some(store), Some((store, secret.id))).map_err(corrupt)? else { break };
         secret = next;
     }
     let new_dek = plan.key.new_dek.filter(|_| !plan.step.values.is_empty());
@@ -72,7 +72,7 @@ impl Plan<'_> {
     fn add_secret(&mut self, secret: &KeptSecret) -> Result<bool, PublicError> {
         let mut unreadable = 0;
         for (id, value) in &secret.values {
-            let dek = self.state.dek(secret.record.account, value.dek).map_err(damaged)?;
+            let dek = self.state.dek(secret.record.account, value.dek).map_err(corrupt)?;
             if value.domain == self.domain && dek.is_some_and(|dek| dek.era >= self.era) {
                 continue;
             }
@@ -91,7 +91,7 @@ impl Plan<'_> {
         Ok(true)
     }
 
-    /// Returns `None` if the value is damaged. If only this node lacks its key, that is an error, and the step is tried again.
+    /// Returns `None` if the value is corrupt. If only this node lacks its key, that is an error, and the step is tried again.
     fn seal_again(&self, secret: &KeptSecret, id: ValueId, value: &ValueRecord) -> Result<Option<ResealedValue>, PublicError> {
         let plaintext = match keys::open_sealed(self.core, self.state, &secret.record, id, value) {
             Ok(plaintext) => plaintext,

@@ -18,7 +18,7 @@ use wire::PublicError;
 use super::client_secrets;
 use crate::{
     core::Core,
-    error::{damaged, not_sealed},
+    error::{corrupt, not_sealed},
     keys,
     keys::recipients,
 };
@@ -36,7 +36,7 @@ const KEYS_AT_A_TIME: usize = 500;
 /// Proposes one command for the oldest epoch that is due. Returns false if there is nothing to do.
 pub(super) async fn propose_next_step(core: &Core) -> Result<bool, PublicError> {
     let state = core.consensus.local_state();
-    let epochs = keys::all_epochs(&state).map_err(damaged)?;
+    let epochs = keys::all_epochs(&state).map_err(corrupt)?;
     // The envelopes of a large fleet go in several steps.
     if let Some(left) = epochs.iter().find(|epoch| epoch.state == KekState::Destroyed && state.has_envelopes(&epoch.domain, epoch.n)) {
         drop(state);
@@ -48,7 +48,7 @@ pub(super) async fn propose_next_step(core: &Core) -> Result<bool, PublicError> 
         drop(state);
         return core.propose_own(body).await.map(|_| true);
     }
-    let keys = state.deks_under(&over.domain, over.n, KEYS_AT_A_TIME).map_err(damaged)?;
+    let keys = state.deks_under(&over.domain, over.n, KEYS_AT_A_TIME).map_err(corrupt)?;
     let body = if keys.is_empty() {
         CommandBody::KekEpoch { domain: over.domain.clone(), epoch: over.n, step: KekStep::Destroy }
     } else {
@@ -79,17 +79,17 @@ pub(super) async fn propose_next_step(core: &Core) -> Result<bool, PublicError> 
 async fn find_due(core: &Core, state: &State, epochs: &[KekEpochRecord]) -> Result<Option<(KekEpochRecord, KekEpochRecord)>, PublicError> {
     let now = keys::now(core, state);
     let crowded = is_crowded(epochs);
-    let rotation = state.kek_rotation().map_err(damaged)?.unwrap_or_default();
+    let rotation = state.kek_rotation().map_err(corrupt)?.unwrap_or_default();
     let mut due = Vec::new();
     for epoch in epochs.iter().filter(|epoch| epoch.state == KekState::Retired) {
         let next = epochs.iter().find(|next| next.domain == epoch.domain && next.n > epoch.n);
         let later = epochs.iter().filter(|later| later.domain == epoch.domain && later.n > epoch.n && later.state == KekState::Retired);
         let later = later.count() as u64;
-        let is_too_costly = later > 0 && later * u64::from(state.count_members().map_err(damaged)?) > RETIRED_ENVELOPES_MAX;
+        let is_too_costly = later > 0 && later * u64::from(state.count_members().map_err(corrupt)?) > RETIRED_ENVELOPES_MAX;
         let is_over = next.is_some_and(|next| crowded || is_too_costly || next.created.plus(REQUEST_AGE) <= now);
         // A rotation moves the data keys at once, although their epoch is kept.
         let is_rotated = rotation.replaces_epoch(&epoch.domain, epoch.n);
-        if is_over || is_rotated && state.epoch_uses(&epoch.domain, epoch.n).map_err(damaged)? > 0 {
+        if is_over || is_rotated && state.epoch_uses(&epoch.domain, epoch.n).map_err(corrupt)? > 0 {
             due.push(epoch);
         }
     }
@@ -97,7 +97,7 @@ async fn find_due(core: &Core, state: &State, epochs: &[KekEpochRecord]) -> Resu
     due.sort_by_key(|over| over.domain.is_global());
     let held = |epoch: &KekEpochRecord| core.ring.has_epoch(&epoch.domain, epoch.n);
     for over in due {
-        let Some(active) = state.active_kek_epoch(&over.domain).map_err(damaged)? else { continue };
+        let Some(active) = state.active_kek_epoch(&over.domain).map_err(corrupt)? else { continue };
         let is_settled = now.get().saturating_sub(active.created.get()) >= SETTLED_MS;
         if is_settled && held(&active) && held(over) && recipients::has_all_envelopes(state, &active).await? {
             return Ok(Some((over.clone(), active)));

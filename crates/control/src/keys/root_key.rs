@@ -11,7 +11,7 @@ use wire::{PublicError, v1};
 
 use crate::{
     core::Core,
-    error::damaged,
+    error::corrupt,
     keys::{self, keepers},
     operations::write::convert_judgement,
 };
@@ -25,14 +25,14 @@ pub(crate) fn open_for_sealing(core: &Core, state: &State) -> Option<FileRoot> {
 
 /// Counts the epochs that a root key file opens.
 pub(crate) fn count_epochs(state: &State) -> Result<usize, PublicError> {
-    let epochs = keys::all_epochs(state).map_err(damaged)?;
+    let epochs = keys::all_epochs(state).map_err(corrupt)?;
     Ok(epochs.iter().filter(|epoch| state.has_root_envelope(&epoch.domain, epoch.n)).count())
 }
 
 /// Lists the reasons why the root key cannot be retired yet.
 pub(crate) fn list_blockers(core: &Core, state: &State) -> Result<Vec<String>, PublicError> {
     let mut blockers: Vec<_> = keepers::list_control_nodes(core, state)?.iter().filter_map(describe_blocker).collect();
-    let (level, needed) = (state.feature_level().map_err(damaged)?, CommandKind::RetireRootKey.level());
+    let (level, needed) = (state.feature_level().map_err(corrupt)?, CommandKind::RetireRootKey.level());
     if level < needed {
         blockers.push(format!("the feature level is {level}, not {needed}"));
     } else if blockers.is_empty() {

@@ -24,7 +24,7 @@ use wire::PublicError;
 
 use crate::{
     core::Core,
-    error::damaged,
+    error::corrupt,
     keys::{self, epochs::ENVELOPES_AT_A_TIME, recipients, retire},
 };
 
@@ -36,15 +36,15 @@ const PAUSE_PER_NODE: Duration = Duration::from_millis(50);
 /// Proposes one command. Returns false if there is nothing to do now.
 pub(super) async fn propose_next_step(core: &Core) -> Result<bool, PublicError> {
     let state = core.consensus.local_state();
-    if state.feature_level().map_err(damaged)? < CommandBody::FinishKekRotation.kind().level() {
+    if state.feature_level().map_err(corrupt)? < CommandBody::FinishKekRotation.kind().level() {
         return Ok(false);
     }
-    let epochs = keys::all_epochs(&state).map_err(damaged)?;
+    let epochs = keys::all_epochs(&state).map_err(corrupt)?;
     let urgent = match advance_announced(core, &state, &epochs).await? {
         None => follow_departures(core, &state, &epochs).await?,
         step => step,
     };
-    let body = match (urgent, state.kek_rotation().map_err(damaged)?) {
+    let body = match (urgent, state.kek_rotation().map_err(corrupt)?) {
         (Some(body), _) => Some(body),
         (None, Some(rotation)) => continue_rotation(core, &state, &epochs, &rotation).await?,
         (None, None) => request_if_due(core, &state, &epochs)?,
@@ -89,12 +89,12 @@ async fn follow_departures(core: &Core, state: &State, epochs: &[KekEpochRecord]
 
 /// Returns when the leader announces the epoch that the departures from a domain share, or none if no departure waits for one.
 pub(crate) fn find_departures_due(state: &State, domain: &KeyDomain) -> Result<Option<UnixMillis>, PublicError> {
-    let waiting = state.list_waiting_departures(domain).map_err(damaged)?;
+    let waiting = state.list_waiting_departures(domain).map_err(corrupt)?;
     Ok(waiting.iter().map(|(_, departures)| departures.first.plus(DEPARTURES_SHARED_FOR)).min())
 }
 
 async fn announce_next(core: &Core, state: &State, domain: &KeyDomain) -> Result<CommandBody, PublicError> {
-    let first = recipients::list_first(state, domain, ENVELOPES_AT_A_TIME).map_err(damaged)?;
+    let first = recipients::list_first(state, domain, ENVELOPES_AT_A_TIME).map_err(corrupt)?;
     let (NewEpoch { domain, epoch, commitment, envelopes }, _) = keys::make_next_epoch(core, state, domain, first).await?;
     Ok(CommandBody::KekEpoch { domain, epoch, step: KekStep::Announce { commitment, envelopes } })
 }
@@ -109,7 +109,7 @@ async fn continue_rotation(
     for (domain, replaces) in &rotation.replaces {
         let newest = epochs.iter().rfind(|epoch| epoch.domain == *domain);
         // A node has replaced its keys. While a fleet does that, each new epoch is outdated at once, and costs an envelope for every node.
-        let pause = PAUSE_PER_NODE.saturating_mul(state.count_members().map_err(damaged)?).min(DEPARTURES_SHARED_FOR);
+        let pause = PAUSE_PER_NODE.saturating_mul(state.count_members().map_err(corrupt)?).min(DEPARTURES_SHARED_FOR);
         if newest.is_some_and(|newest| newest.n < *replaces && keys::now(core, state) < newest.created.plus(pause)) {
             continue;
         }
@@ -118,14 +118,14 @@ async fn continue_rotation(
             return announce_next(core, state, domain).await.map(Some);
         }
     }
-    Ok(state.find_unfinished_domain(rotation).map_err(damaged)?.is_none().then_some(CommandBody::FinishKekRotation))
+    Ok(state.find_unfinished_domain(rotation).map_err(corrupt)?.is_none().then_some(CommandBody::FinishKekRotation))
 }
 
 fn request_if_due(core: &Core, state: &State, epochs: &[KekEpochRecord]) -> Result<Option<CommandBody>, PublicError> {
     let now = keys::now(core, state);
     let due = list_due_times(state, epochs)?.into_iter().filter(|(_, at)| *at <= now);
     let mut domains: Vec<_> = due.map(|(domain, _)| domain).collect();
-    if let Some(retired) = state.root_key_retired().map_err(damaged)?.filter(|retired| domains.is_empty() && *retired <= now) {
+    if let Some(retired) = state.root_key_retired().map_err(corrupt)?.filter(|retired| domains.is_empty() && *retired <= now) {
         let exposed = epochs.iter().filter(|epoch| epoch.state == KekState::Active && epoch.created <= retired);
         domains.extend(exposed.map(|epoch| epoch.domain.clone()));
     }
@@ -134,10 +134,10 @@ fn request_if_due(core: &Core, state: &State, epochs: &[KekEpochRecord]) -> Resu
 
 /// Lists the times at which the leader will replace the active KEKs. The list is empty if it does not do that.
 pub(crate) fn list_due_times(state: &State, epochs: &[KekEpochRecord]) -> Result<Vec<(KeyDomain, UnixMillis)>, PublicError> {
-    let settings = state.key_settings().map_err(damaged)?;
+    let settings = state.key_settings().map_err(corrupt)?;
     let Some(every) = settings.kek_every_ms else { return Ok(Vec::new()) };
     // Departures and revocations bring new epochs without a reseal. They must not put off the rotation that brings one.
-    let resealed = if settings.reseal_after_rotation { find_last_reseal(state).map_err(damaged)? } else { None };
+    let resealed = if settings.reseal_after_rotation { find_last_reseal(state).map_err(corrupt)? } else { None };
     let find_due = |epoch: &KekEpochRecord| {
         let since = resealed.map_or(epoch.created, |resealed| resealed.min(epoch.created));
         (epoch.domain.clone(), UnixMillis::new(since.get().saturating_add(every)))

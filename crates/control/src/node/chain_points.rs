@@ -11,7 +11,7 @@ use crate::{core::Core, keys::run_blocking};
 /// New chain points are written this often. A crash loses the newest ones, and the replayed log makes them again.
 const EVERY: Duration = Duration::from_secs(60);
 
-/// Gives the publisher the chain points from before the restart. A damaged file does not stop the node: the log names it, and new chain
+/// Gives the publisher the chain points from before the restart. A corrupt file does not stop the node: the log names it, and new chain
 /// points replace it.
 pub(crate) fn restore(publisher: &Publisher, file: &PathBuf) {
     let bytes = match std::fs::read(file) {

@@ -24,7 +24,7 @@ pub enum ControlError {
     TooOld { level: types::FeatureLevel },
     #[error("cannot use this node's keys")]
     Keeper(#[from] keeper::KeeperError),
-    /// A key file is damaged.
+    /// A key file is corrupt.
     #[error("cannot use the key file {}: restore the file; if it is lost, revoke the node and rejoin it", path.display())]
     Key {
         path: PathBuf,

@@ -1,5 +1,5 @@
 //! Records the cluster's feature level in the data directory. A program that is too old for that level would otherwise fail at the first
-//! record that it cannot decode, and report healthy data as damaged.
+//! record that it cannot decode, and report healthy data as corrupt.
 
 use std::{
     path::{Path, PathBuf},
@@ -16,7 +16,7 @@ use crate::{core::Core, keys::run_blocking, node::error::ControlError};
 const FILE: &str = "level";
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// The file only improves an error message, so a missing or damaged one is ignored.
+/// The file only improves an error message, so a missing or corrupt one is ignored.
 fn read_level(data: &Path) -> Option<FeatureLevel> {
     String::from_utf8(runtime::read_checked_file(&data.join(FILE)).ok()?).ok()?.trim().parse().ok().map(FeatureLevel::new)
 }

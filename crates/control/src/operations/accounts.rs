@@ -18,7 +18,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::damaged,
+    error::corrupt,
     operations::{resolve, show, write},
 };
 
@@ -28,8 +28,8 @@ fn show_account(state: &State, id: AccountId) -> Result<v1::Account, PublicError
 
 /// Returns the quota of an account, and how much of it is used.
 pub(crate) fn quota(state: &State, id: AccountId) -> Result<v1::Quota, PublicError> {
-    let (quota, usage) = (state.quota(id).map_err(damaged)?, state.usage(id).map_err(damaged)?);
-    let (limits, held) = (state.limits(id).map_err(damaged)?, state.holdings(id).map_err(damaged)?);
+    let (quota, usage) = (state.quota(id).map_err(corrupt)?, state.usage(id).map_err(corrupt)?);
+    let (limits, held) = (state.limits(id).map_err(corrupt)?, state.holdings(id).map_err(corrupt)?);
     Ok(v1::Quota {
         stores_max: quota.stores.into(),
         secrets_max: quota.secrets.into(),
@@ -66,7 +66,7 @@ pub(crate) static LIST: Operation<v1::ListAccountsRequest, v1::ListAccountsReply
 async fn list(core: Arc<Core>, call: Call, message: v1::ListAccountsRequest) -> Result<v1::ListAccountsReply, PublicError> {
     let (after, size) = parse_page(message.page)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
-    let found = state.accounts(after.as_ref(), size, |id| caller.sees_account(id)).map_err(damaged)?;
+    let found = state.accounts(after.as_ref(), size, |id| caller.sees_account(id)).map_err(corrupt)?;
     let seen = found.items.iter().map(|(id, record)| show::account(state, *id, record)).collect::<Result<_, _>>()?;
     Ok(v1::ListAccountsReply { accounts: seen, next_page: page_token(found.next) })
 }
@@ -140,11 +140,11 @@ async fn set_quota(core: Arc<Core>, call: Call, message: v1::SetQuotaRequest) ->
         if !quota_alone {
             return Ok(CommandBody::EditLimits { account: Some(account), edit });
         }
-        if state.feature_level().map_err(damaged)? >= CommandKind::EditQuota.level() {
+        if state.feature_level().map_err(corrupt)? >= CommandKind::EditQuota.level() {
             return Ok(CommandBody::EditQuota { account, stores, secrets, value_bytes });
         }
         // Below level 2, a quota can only be set as a whole. If two changes come at the same moment, the later one overwrites the other.
-        let mut quota = state.quota(account).map_err(damaged)?;
+        let mut quota = state.quota(account).map_err(corrupt)?;
         quota.stores = stores.unwrap_or(quota.stores);
         quota.secrets = secrets.unwrap_or(quota.secrets);
         quota.value_bytes = value_bytes.unwrap_or(quota.value_bytes);

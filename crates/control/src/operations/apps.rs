@@ -16,7 +16,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{damaged, from_rejection},
+    error::{corrupt, from_rejection},
 };
 
 pub(crate) static CREATE_APP: Operation<v1::CreateAppRequest, v1::CreateAppReply> =
@@ -54,11 +54,11 @@ fn plan_steps(
     let consumer = resolve::consumer(state, caller, target)?;
     let (account, scope) = (consumer.account, Scope::of_kind(consumer.kind));
     caller.require(GrantScope::Account(account))?;
-    let existing = state.store_by_name(account, name).map_err(damaged)?.map(|(id, _)| id);
+    let existing = state.store_by_name(account, name).map_err(corrupt)?.map(|(id, _)| id);
     let store = existing.unwrap_or_else(|| StoreId::from_bytes(core.entropy.id()));
     let mut steps = Vec::from_iter(existing.is_none().then(|| CommandBody::CreateStore { account, store, name: name.clone() }));
 
-    let (scopes, has_secrets) = (state.store_scopes(store).map_err(damaged)?.unwrap_or(ScopeSet::WORKERS), state.has_secrets(store));
+    let (scopes, has_secrets) = (state.store_scopes(store).map_err(corrupt)?.unwrap_or(ScopeSet::WORKERS), state.has_secrets(store));
     if !scopes.contains(scope) && has_secrets {
         let message = format!("the store {name} exists without the scope {scope}: choose another name, or edit the store's scopes");
         return Err(PublicError::new(ErrorKind::AlreadyExists, message));
@@ -69,11 +69,11 @@ fn plan_steps(
             scopes: scopes.iter().filter(|_| existing.is_some()).chain([scope]).collect(),
         });
     }
-    if state.consumer(&consumer).map_err(damaged)?.is_none() {
+    if state.consumer(&consumer).map_err(corrupt)?.is_none() {
         steps.push(CommandBody::CreateConsumer { consumer: consumer.clone() });
     }
 
-    let bindings = state::read_all_pages(|after| state.bindings(&consumer, after, PAGE_MAX, |_| true)).map(|bound| bound.map_err(damaged));
+    let bindings = state::read_all_pages(|after| state.bindings(&consumer, after, PAGE_MAX, |_| true)).map(|bound| bound.map_err(corrupt));
     let bindings = bindings
         .map(|bound| bound.and_then(|(name, record)| show::binding(state, &consumer, &name, &record)))
         .collect::<Result<Vec<_>, _>>()?;

@@ -15,7 +15,7 @@ use crate::{
     },
     audit::{Filter, Page, Sight, Span, filter, read_log, scan, show},
     core::Core,
-    error::damaged,
+    error::corrupt,
 };
 pub(crate) use export::{EXPORT, Parts};
 
@@ -57,7 +57,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListAuditRequest) -> Res
         limit => limit.min(PAGE_MAX),
     };
     let AuditQuery { sight, filter, state } = resolve_query(&core, &call, message.filter).await?;
-    let head = state.audit_head().map_err(damaged)?;
+    let head = state.audit_head().map_err(corrupt)?;
     let span = Span { since: filter.since, before: filter.before, cursor, newest_first: !message.oldest_first, limit };
     let Page { items, next, held_from, missing } = read_log(&core, move |log| {
         scan(log, &span, |entry, stored| {

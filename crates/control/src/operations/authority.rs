@@ -17,7 +17,7 @@ use crate::{
         replace::{self, RenewalProgress, nodes_behind},
     },
     core::Core,
-    error::{damaged, unexpected},
+    error::{corrupt, unexpected},
 };
 
 /// By default, people and services have this long to switch to the new CA.
@@ -66,8 +66,8 @@ async fn finish(core: Arc<Core>, call: Call, message: v1::FinishAuthorityRequest
 /// Shows the CAs. If `administers` is true, the answer also names the nodes that still need a new certificate.
 fn show_authorities(state: &State, administers: bool) -> Result<v1::ShowAuthorityReply, PublicError> {
     let unavailable = || PublicError::new(ErrorKind::Unavailable, "the cluster is not initialised yet");
-    let first = state.authority().map_err(damaged)?.ok_or_else(unavailable)?.certificate;
-    let trust = state.trust().map_err(damaged)?.unwrap_or_else(|| TrustRecord::first(first));
+    let first = state.authority().map_err(corrupt)?.ok_or_else(unavailable)?.certificate;
+    let trust = state.trust().map_err(corrupt)?.unwrap_or_else(|| TrustRecord::first(first));
     let authority = |number: u32, certificate: &[u8]| {
         let fingerprint = runtime::tls::authority_fingerprint(certificate).ok_or_else(unexpected)?.to_string();
         Ok::<_, PublicError>(v1::Authority { number, certificate: certificate.to_vec().into(), fingerprint, ..Default::default() })

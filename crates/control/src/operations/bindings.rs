@@ -22,7 +22,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{damaged, unexpected},
+    error::{corrupt, unexpected},
     operations::{lists, resolve, resolve::parse_required, show, write},
 };
 
@@ -73,7 +73,7 @@ async fn bind(core: Arc<Core>, call: Call, message: v1::BindRequest) -> Result<v
     };
     let state = core.consensus.local_state();
     // The same binding may have existed before. Its record then has the earlier time.
-    let record = state.binding(&consumer, &name).map_err(damaged)?.filter(|record| record.target == target);
+    let record = state.binding(&consumer, &name).map_err(corrupt)?.filter(|record| record.target == target);
     let record = record.unwrap_or(BindingRecord { target, created: reply.time });
     let mut binding = show::binding(&state, &consumer, &name, &record)?;
     // The binding is committed, so a node that is too busy to count must still report success.
@@ -100,7 +100,7 @@ async fn unbind(core: Arc<Core>, call: Call, message: v1::UnbindRequest) -> Resu
     let name: BindingName = parse::name("name", message.name)?;
     let plan = |state: &State, caller: &Caller| {
         let consumer = resolve::consumer(state, caller, &target)?;
-        caller.require(state.reach_of_binding(&consumer, &name).map_err(damaged)?)?;
+        caller.require(state.reach_of_binding(&consumer, &name).map_err(corrupt)?)?;
         Ok(CommandBody::Unbind { consumer, name: name.clone() })
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
@@ -118,7 +118,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListBindingsRequest) -> 
     let (after, size) = parse_page(message.page)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let owner = BindingOwner::resolve(state, caller, account.as_ref(), consumer.as_ref())?;
-    let found = owner.read_page(state, caller, after.as_ref(), size).map_err(damaged)?;
+    let found = owner.read_page(state, caller, after.as_ref(), size).map_err(corrupt)?;
     let bindings = found.items.iter().map(|(consumer, name, record)| show::binding(state, consumer, name, record));
     let mut bindings = bindings.collect::<Result<Vec<_>, _>>()?;
     add_exclusions(state, &mut bindings).await?;

@@ -27,7 +27,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::damaged,
+    error::corrupt,
 };
 
 fn parse_window(skip: u64, take: u32) -> Result<Window, FieldError> {
@@ -95,7 +95,7 @@ async fn browse(core: Arc<Core>, call: Call, mut message: v1::BrowseSecretsReque
     let (state, store) = core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
     let conditions = Conditions::parse(&core, &state, message)?;
     core.refresh_receipts(state.position()).await;
-    let readers_since_ms = state.readers_since().map_err(damaged)?.map_or(0, UnixMillis::get);
+    let readers_since_ms = state.readers_since().map_err(corrupt)?.map_or(0, UnixMillis::get);
     let page = if deleted {
         lists::run_aside(move || select_deleted(&state, store, &conditions, &window)).await?
     } else if conditions.match_all() {
@@ -119,7 +119,7 @@ async fn search_account(
     core.refresh_receipts(state.position()).await;
     lists::run_aside(move || {
         let mut reply = v1::BrowseSecretsReply {
-            readers_since_ms: state.readers_since().map_err(damaged)?.map_or(0, UnixMillis::get),
+            readers_since_ms: state.readers_since().map_err(corrupt)?.map_or(0, UnixMillis::get),
             ..Default::default()
         };
         for store in state::read_all_pages(|after| state.stores(account, after, PAGE_MAX, |store| caller.sees_store(account, store))) {
@@ -128,7 +128,7 @@ async fn search_account(
                 take: window.take - reply.secrets.len() as u64,
                 ..Window::default()
             };
-            let page = select_matching(&core, &state, store.map_err(damaged)?.0, &conditions, &rest)?;
+            let page = select_matching(&core, &state, store.map_err(corrupt)?.0, &conditions, &rest)?;
             reply.secrets.extend(page.items);
             reply.total += page.total;
         }
@@ -157,7 +157,7 @@ fn select_matching(
 /// Deleted secrets are stored by id, so all are read and sorted. Quotas keep their number small. Of equal names, the newest comes first.
 fn select_deleted(state: &State, store: StoreId, conditions: &Conditions, window: &Window) -> Result<CountedPage<v1::Secret>, PublicError> {
     let all = state::read_all_pages(|after| state.deleted_secrets(store, after, PAGE_MAX, |found| conditions.match_text(&found.secret)));
-    let mut all = all.collect::<Result<Vec<_>, _>>().map_err(damaged)?;
+    let mut all = all.collect::<Result<Vec<_>, _>>().map_err(corrupt)?;
     all.sort_by(|(_, one), (_, other)| one.secret.name.cmp(&other.secret.name).then(other.deleted.cmp(&one.deleted)));
     window.select(all.into_iter().map(Ok), |(id, record)| show::deleted(state, id, &record))
 }

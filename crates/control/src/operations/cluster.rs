@@ -25,7 +25,7 @@ use crate::{
     },
     cluster::{doctor, enrol::signers, hand_over},
     core::Core,
-    error::{damaged, not_read},
+    error::{corrupt, not_read},
 };
 
 /// `status` waits this long for an election before it reports that there is no leader.
@@ -48,7 +48,7 @@ fn find_node(state: &State, text: &str) -> Result<NodeId, PublicError> {
     }
     let mut found = None;
     for node in state.each_node() {
-        let (node, record) = node.map_err(damaged)?;
+        let (node, record) = node.map_err(corrupt)?;
         // Prefer a node in good standing to a revoked one with the same name.
         if record.name.as_str() == text && (found.is_none() || record.revoked.is_none()) {
             found = Some(node);
@@ -169,7 +169,7 @@ async fn add(core: Arc<Core>, call: Call, message: v1::ClusterAddRequest) -> Res
     let (_, state) = core.require_everywhere(&call).await?;
     let node = find_node(&state, &message.node)?;
     let precondition = |text: String| PublicError::new(ErrorKind::Precondition, text);
-    let record = state.node(node).map_err(damaged)?;
+    let record = state.node(node).map_err(corrupt)?;
     let record = record.ok_or_else(|| precondition(format!("node {node} is not registered: it has to join first")))?;
     if record.role != NodeRole::Control || record.revoked.is_some() {
         return Err(precondition(format!("node {node} is not a control node, or it was revoked, so it cannot become a member")));

@@ -22,7 +22,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{damaged, unexpected},
+    error::{corrupt, unexpected},
     keys,
     operations::{
         resolve::{self, parse_required},
@@ -63,7 +63,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListConsumersRequest) ->
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let account = resolve::account(state, caller, account.as_ref())?;
     caller.require(GrantScope::Account(account))?;
-    let found = state.consumers(account, after.as_ref(), size).map_err(damaged)?;
+    let found = state.consumers(account, after.as_ref(), size).map_err(corrupt)?;
     let consumers = found.items.iter().map(|(consumer, record)| show::consumer(consumer, record)).collect();
     Ok(v1::ListConsumersReply { consumers, next_page: page_token(found.next) })
 }
@@ -145,7 +145,7 @@ async fn list_tokens(
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let consumer = resolve::consumer(state, caller, &target)?;
     caller.require(GrantScope::Account(consumer.account))?;
-    let tokens = state.consumer_tokens(&consumer).map_err(damaged)?;
+    let tokens = state.consumer_tokens(&consumer).map_err(corrupt)?;
     let shown = |token: &state::record::ConsumerTokenRecord| v1::ConsumerToken {
         token_id: token.token_id.to_string(),
         created_ms: token.created.get(),
@@ -168,7 +168,7 @@ fn token_reply(
     let expires = match body {
         Some(CommandBody::CreateConsumerToken { expires, .. } | CommandBody::RollConsumerToken { expires, .. }) if first => expires,
         Some(CommandBody::CreateConsumerToken { consumer, .. } | CommandBody::RollConsumerToken { consumer, .. }) => {
-            let tokens = core.consensus.local_state().consumer_tokens(&consumer).map_err(damaged)?;
+            let tokens = core.consensus.local_state().consumer_tokens(&consumer).map_err(corrupt)?;
             tokens.into_iter().find(|token| token.token_id == *stored).and_then(|token| token.expires)
         }
         _ => None,

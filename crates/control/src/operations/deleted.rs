@@ -18,7 +18,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::damaged,
+    error::corrupt,
     operations::{
         resolve::{self, parse_required},
         show, write,
@@ -40,7 +40,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListDeletedSecretsReques
     let search = Search::new(&search);
     let reads_one_page = search.matches_all();
     let list = move || {
-        let found = state.deleted_secrets(store, after.as_ref(), size, |deleted| search.matches(&deleted.secret)).map_err(damaged)?;
+        let found = state.deleted_secrets(store, after.as_ref(), size, |deleted| search.matches(&deleted.secret)).map_err(corrupt)?;
         let shown = |(id, record): &(SecretId, DeletedRecord)| show::deleted(&state, *id, record);
         Ok(v1::ListSecretsReply {
             secrets: found.items.iter().map(shown).collect::<Result<_, _>>()?,
@@ -84,7 +84,7 @@ async fn destroy(core: Arc<Core>, call: Call, message: v1::DestroySecretRequest)
             None => resolve::deleted(state, caller, &target)?,
             Some(version) => {
                 let found = resolve::secret(state, caller, &target)?;
-                if !message.force && state.values_needed_by_worker(found.store.account, found.id).map_err(damaged)?.contains(&version) {
+                if !message.force && state.values_needed_by_worker(found.store.account, found.id).map_err(corrupt)?.contains(&version) {
                     let message = format!("a retained Worker version needs version {version} of this secret; keep it, or use force");
                     return Err(PublicError::new(wire::ErrorKind::Precondition, message));
                 }

@@ -7,7 +7,7 @@ use types::StoreId;
 use wire::{PublicError, parse, v1};
 
 use super::lists::run_aside;
-use crate::error::damaged;
+use crate::error::corrupt;
 
 /// Scans each store once for each kind of consumer.
 pub(super) async fn add_exclusions(state: &State, bindings: &mut [v1::Binding]) -> Result<(), PublicError> {
@@ -21,7 +21,7 @@ pub(super) async fn add_exclusions(state: &State, bindings: &mut [v1::Binding]) 
         let state = state.clone();
         binding.exclusion = match counted.get(&target).cloned() {
             Some(exclusion) => exclusion,
-            None => run_aside(move || lookup::count_excluded(state.propagated(), store, kind).map_err(damaged)).await?,
+            None => run_aside(move || lookup::count_excluded(state.propagated(), store, kind).map_err(corrupt)).await?,
         };
         counted.insert(target, binding.exclusion.clone());
     }

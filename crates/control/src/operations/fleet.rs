@@ -17,7 +17,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::damaged,
+    error::corrupt,
 };
 
 /// The fleet shows this instead of a node's name for the control node that leads.
@@ -33,7 +33,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListFleetRequest) -> Res
     caller.require(GrantScope::Cluster)?;
     core.refresh_receipts(state.position()).await;
     let leader = core.leader().await;
-    let found = state.nodes(after.as_ref(), size).map_err(damaged)?;
+    let found = state.nodes(after.as_ref(), size).map_err(corrupt)?;
     let there = found.items.iter().filter(|(_, record)| record.revoked.is_none());
     let nodes = there.map(|(node, record)| show_node(&core, &state, leader, *node, record)).collect::<Result<_, PublicError>>()?;
     let unregistered = if after.is_none() { core.unregistered.list_unknown_to(&state, core.clock.wall()) } else { Vec::new() };
@@ -48,7 +48,7 @@ fn show_node(core: &Core, state: &State, leader: Option<NodeId>, node: NodeId, r
         role: show_role(record.role).into(),
         certificate_ends_ms: core.standings.certificate_ends(node).map_or(0, UnixMillis::get).max(condition.certificate_ends_ms),
         version: condition.version,
-        domains: show::domains(state.domains_of_node(node).map_err(damaged)?),
+        domains: show::domains(state.domains_of_node(node).map_err(corrupt)?),
         ..Default::default()
     };
     let durable = match record.role {
@@ -97,7 +97,7 @@ fn describe_subscriber(core: &Core, state: &State, node: NodeId, shown: &mut v1:
     });
     shown.upstream_id = upstream.map_or(0, NodeId::get);
     if let Some(upstream) = upstream.filter(|_| row.connected) {
-        shown.connected_to = state.node(upstream).map_err(damaged)?.map_or_else(|| upstream.to_string(), |record| record.name.to_string());
+        shown.connected_to = state.node(upstream).map_err(corrupt)?.map_or_else(|| upstream.to_string(), |record| record.name.to_string());
     }
     Ok(row.durable)
 }

@@ -17,7 +17,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::damaged,
+    error::corrupt,
     operations::{resolve, show},
 };
 
@@ -96,5 +96,5 @@ fn show_account(state: &State, caller: &Caller, id: AccountId, record: &AccountR
 }
 
 fn visible_accounts(state: &State, caller: &Caller) -> Result<Vec<(AccountId, AccountRecord)>, PublicError> {
-    state::read_all_pages(|after| state.accounts(after, PAGE_MAX, |id| caller.sees_account(id))).collect::<Result<_, _>>().map_err(damaged)
+    state::read_all_pages(|after| state.accounts(after, PAGE_MAX, |id| caller.sees_account(id))).collect::<Result<_, _>>().map_err(corrupt)
 }

@@ -20,7 +20,7 @@ use crate::{
     },
     cluster::issuers::provider,
     core::Core,
-    error::damaged,
+    error::corrupt,
     keys::client_secrets,
     operations::{nodes, write},
 };
@@ -32,7 +32,7 @@ const SCOPES_MAX: usize = 16;
 
 fn show_issuer(state: &State, name: &IssuerName, record: IssuerRecord) -> Result<v1::Issuer, PublicError> {
     let IssuerRecord { settings, published, modified } = record;
-    let options = state.issuer_options(name).map_err(damaged)?;
+    let options = state.issuer_options(name).map_err(corrupt)?;
     Ok(v1::Issuer {
         name: name.to_string(),
         has_client_secret: options.client_secret.is_some(),
@@ -47,7 +47,7 @@ fn show_issuer(state: &State, name: &IssuerName, record: IssuerRecord) -> Result
         fetches_keys: settings.fetches_keys,
         key_ids: published.keys.into_iter().map(|key| key.id).collect(),
         modified_ms: modified.get(),
-        rules: u32::try_from(state.rules_of(name).map_err(damaged)?.len()).unwrap_or(u32::MAX),
+        rules: u32::try_from(state.rules_of(name).map_err(corrupt)?.len()).unwrap_or(u32::MAX),
     })
 }
 
@@ -102,7 +102,7 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateIssuerRequest) -
     let issuer: IssuerName = parse::name("name", message.name.clone())?;
     let mut settings = Box::new(read_settings(&message)?);
     // Only an administrator may make this node call a URL.
-    let before = core.require_everywhere(&call).await?.1.issuer(&issuer).map_err(damaged)?;
+    let before = core.require_everywhere(&call).await?.1.issuer(&issuer).map_err(corrupt)?;
     // A retry must not depend on the provider being up.
     if let Some(reply) = core.first_answer(&call).await? {
         return show_created(&core, &issuer, &reply);
@@ -165,7 +165,7 @@ fn read_edits(core: &Core, state: &State, issuer: &IssuerName, message: &v1::Edi
 
 fn show_created(core: &Core, issuer: &IssuerName, reply: &state::Reply) -> Result<v1::IssuerReply, PublicError> {
     let state = core.consensus.local_state();
-    let shown = state.issuer(issuer).map_err(damaged)?.map(|record| show_issuer(&state, issuer, record)).transpose()?;
+    let shown = state.issuer(issuer).map_err(corrupt)?.map(|record| show_issuer(&state, issuer, record)).transpose()?;
     let shown = shown.unwrap_or_else(|| v1::Issuer { name: issuer.to_string(), ..Default::default() });
     Ok(v1::IssuerReply { issuer: Some(shown), receipt: Some(reply.position.into()), unlisted_scopes: Vec::new() })
 }
@@ -175,7 +175,7 @@ pub(crate) static LIST: Operation<v1::ListIssuersRequest, v1::ListIssuersReply> 
 
 async fn list(core: Arc<Core>, call: Call, _: v1::ListIssuersRequest) -> Result<v1::ListIssuersReply, PublicError> {
     let (_, state) = &core.require_everywhere(&call).await?;
-    let issuers = state.issuers().map_err(damaged)?.into_iter().map(|(name, record)| show_issuer(state, &name, record));
+    let issuers = state.issuers().map_err(corrupt)?.into_iter().map(|(name, record)| show_issuer(state, &name, record));
     let (authority, signers) = nodes::read_pins(&core, state)?;
     Ok(v1::ListIssuersReply {
         issuers: issuers.collect::<Result<_, _>>()?,

@@ -25,7 +25,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::damaged,
+    error::corrupt,
     keys::{self, keepers},
 };
 
@@ -38,7 +38,7 @@ async fn status(core: Arc<Core>, call: Call, message: v1::KeyStatusRequest) -> R
     caller.require(GrantScope::Cluster)?;
     let keepers = keepers::take_overview(&core, &state, message.all_nodes).await?;
     Ok(v1::KeyStatusReply {
-        domains: list_domains(&state).map_err(damaged)?,
+        domains: list_domains(&state).map_err(corrupt)?,
         keepers: Some(keepers),
         root: Some(root::show_status(&core, &state)?),
         rotation: Some(rotation::show_status(&state)?),

@@ -17,7 +17,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{damaged, unexpected},
+    error::{corrupt, unexpected},
     operations::write,
 };
 
@@ -29,7 +29,7 @@ fn list_node_levels(core: &Core, state: &State) -> Result<Vec<v1::NodeFeatureLev
     let rows: BTreeMap<NodeId, feed::AckRow> = core.publisher.acks().rows().into_iter().map(|row| (row.node, row)).collect();
     let mut known = Vec::new();
     for node in state.each_node() {
-        let (node, record) = node.map_err(damaged)?;
+        let (node, record) = node.map_err(corrupt)?;
         if record.revoked.is_some() {
             continue;
         }
@@ -81,7 +81,7 @@ pub(crate) static SHOW: Operation<v1::ShowLevelRequest, v1::ShowLevelReply> =
 
 async fn show(core: Arc<Core>, call: Call, _: v1::ShowLevelRequest) -> Result<v1::ShowLevelReply, PublicError> {
     let (_, state) = &core.require_everywhere(&call).await?;
-    let (in_force, nodes) = (state.feature_level().map_err(damaged)?, list_node_levels(&core, state)?);
+    let (in_force, nodes) = (state.feature_level().map_err(corrupt)?, list_node_levels(&core, state)?);
     let blockers = list_blockers(&core, &nodes, next_level(in_force));
     Ok(v1::ShowLevelReply { in_force: in_force.get(), nodes, blockers })
 }
@@ -93,7 +93,7 @@ async fn raise(core: Arc<Core>, call: Call, message: v1::RaiseLevelRequest) -> R
     let plan = |state: &State, caller: &Caller| {
         // Check the caller first, because the blockers contain names of nodes.
         caller.require(GrantScope::Cluster)?;
-        let in_force = state.feature_level().map_err(damaged)?;
+        let in_force = state.feature_level().map_err(corrupt)?;
         let to = message.to.map_or(next_level(in_force), FeatureLevel::new);
         if to == next_level(in_force) {
             let blockers = list_blockers(&core, &list_node_levels(&core, state)?, to);
@@ -105,6 +105,6 @@ async fn raise(core: Arc<Core>, call: Call, message: v1::RaiseLevelRequest) -> R
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::LevelRaised = reply.body else { return Err(unexpected()) };
-    let in_force = core.consensus.local_state().feature_level().map_err(damaged)?;
+    let in_force = core.consensus.local_state().feature_level().map_err(corrupt)?;
     Ok(v1::RaiseLevelReply { in_force: message.to.unwrap_or(in_force.get()), receipt: Some(reply.position.into()) })
 }

@@ -31,7 +31,7 @@ use crate::{
     api::{call::Call, caller::Caller, limits::take_place},
     cluster::live::find_counted_domain,
     core::Core,
-    error::damaged,
+    error::corrupt,
     operations::{
         resolve::{self, parse_required},
         search::Search,
@@ -69,7 +69,7 @@ impl Window {
     ) -> Result<CountedPage<T>, PublicError> {
         let mut list = CountedPage { items: Vec::new(), total: 0 };
         for entry in entries {
-            let entry = entry.map_err(damaged)?;
+            let entry = entry.map_err(corrupt)?;
             if (self.skip..self.skip.saturating_add(self.take)).contains(&list.total) {
                 list.items.push(show(entry)?);
             }
@@ -110,7 +110,7 @@ pub(super) async fn stores(core: Arc<Core>, call: Call, wanted: StoresQuery) -> 
 
 fn all_stores(state: &State, caller: &Caller, account: AccountId) -> Result<Vec<(StoreId, StoreRecord)>, PublicError> {
     let may = |id| caller.sees_store(account, id);
-    state::read_all_pages(|after| state.stores(account, after, PAGE_MAX, may)).collect::<Result<_, _>>().map_err(damaged)
+    state::read_all_pages(|after| state.stores(account, after, PAGE_MAX, may)).collect::<Result<_, _>>().map_err(corrupt)
 }
 
 /// Reads a list of an account's stores. If the account has no store yet, the default store is created first, provided that the account's
@@ -124,7 +124,7 @@ pub(crate) async fn list_with_default_store<T: Send>(
 ) -> Result<T, PublicError> {
     let read = |state: &State, caller: &Caller| {
         let account = resolve::account(state, caller, target)?;
-        let none = state.usage(account).map_err(damaged)?.stores == 0 && state.quota(account).map_err(damaged)?.stores > 0;
+        let none = state.usage(account).map_err(corrupt)?.stores == 0 && state.quota(account).map_err(corrupt)?.stores > 0;
         let first = none && call.session().is_none() && caller.may(CommandKind::CreateStore.right(), GrantScope::Account(account));
         Ok((list(state, caller, account)?, first.then_some(account)))
     };
@@ -253,7 +253,7 @@ fn select_bindings(state: &State, caller: &Caller, owner: &BindingOwner, window:
         && caller.may_call(GrantScope::Account(*account))
     {
         // The caller sees all of them, so those before the page need not be read.
-        let found = state.bindings_from(*account, to_usize(window.skip), to_usize(window.take)).map_err(damaged)?;
+        let found = state.bindings_from(*account, to_usize(window.skip), to_usize(window.take)).map_err(corrupt)?;
         let items = found.iter().map(|(consumer, name, record)| show::binding(state, consumer, name, record)).collect::<Result<_, _>>()?;
         return Ok(CountedPage { items, total: state.count_bindings(*account) as u64 });
     }
@@ -262,13 +262,13 @@ fn select_bindings(state: &State, caller: &Caller, owner: &BindingOwner, window:
 }
 
 pub(super) fn select_by_name(core: &Core, state: &State, store: StoreId, window: &Window) -> Result<CountedPage<v1::Secret>, PublicError> {
-    let total = state.count_secrets(store).map_err(damaged)?;
+    let total = state.count_secrets(store).map_err(corrupt)?;
     let (skip, take) = (to_usize(window.skip).min(total), to_usize(window.take));
     let (skip, take) = match window.descending {
         false => (skip, take),
         true => ((total - skip).saturating_sub(take), take.min(total - skip)),
     };
-    let mut found = if take == 0 { Vec::new() } else { state.secrets_from(store, skip, take).map_err(damaged)? };
+    let mut found = if take == 0 { Vec::new() } else { state.secrets_from(store, skip, take).map_err(corrupt)? };
     if window.descending {
         found.reverse();
     }
@@ -330,7 +330,7 @@ fn select_by_scan(core: &Core, state: &State, window: &Window, question: SortQue
     }
     let mut found = Vec::new();
     for id in ids.first.iter().skip(to_usize(window.skip)).take(to_usize(window.take)) {
-        if let Some(record) = state.secret(store, *id).map_err(damaged)? {
+        if let Some(record) = state.secret(store, *id).map_err(corrupt)? {
             found.push((*id, record));
         }
     }
@@ -344,7 +344,7 @@ fn sort_secrets(core: &Core, state: &State, question: &SortQuery, most: usize) -
     let mut first: BinaryHeap<SortEntry> = BinaryHeap::new();
     let mut total = 0_u64;
     for secret in state::read_all_pages(|after| state.secrets(*store, after, PAGE_MAX)) {
-        let (id, record) = secret.map_err(damaged)?;
+        let (id, record) = secret.map_err(corrupt)?;
         if !filter.matches(state, &record)? {
             continue;
         }

@@ -22,7 +22,7 @@ use crate::{
     },
     cluster::issuers::{Identified, identify_holder, name_login, provider},
     core::Core,
-    error::{damaged, unexpected},
+    error::{corrupt, unexpected},
     keys,
     operations::{members, write},
 };
@@ -33,7 +33,7 @@ pub(crate) static DESCRIBE: Operation<v1::DescribeLoginRequest, v1::DescribeLogi
 /// Reads only this node's own state, so that a stranger causes no work elsewhere.
 async fn describe(core: Arc<Core>, _: Call, _: v1::DescribeLoginRequest) -> Result<v1::DescribeLoginReply, PublicError> {
     let state = core.consensus.local_state();
-    let issuers = state.issuers().map_err(damaged)?;
+    let issuers = state.issuers().map_err(corrupt)?;
     let providers = issuers.into_iter().filter_map(|(issuer, record)| {
         Some(v1::LoginProvider {
             redirect_uri: state.issuer_options(&issuer).ok()?.redirect_uri,
@@ -67,7 +67,7 @@ async fn create(core: Arc<Core>, call: Call, message: v1::LoginRequest) -> Resul
     })?;
     let (rule, RuleResult::Login(terms)) = (&chosen.0, &chosen.1.result) else { return Err(unexpected()) };
     let (id, token) = (TokenId::from_bytes(core.entropy.id()), OperatorToken::generate(&*core.entropy));
-    let all_rules = wanted.is_none() && core.consensus.local_state().issuer_options(&rule.issuer).map_err(damaged)?.all_rules;
+    let all_rules = wanted.is_none() && core.consensus.local_state().issuer_options(&rule.issuer).map_err(corrupt)?.all_rules;
     let is_elsewhere = |result: &RuleResult| matches!(result, RuleResult::Login(other) if other.member.account != terms.member.account);
     let spans_accounts = all_rules && terms.member.account.is_some() && identified.rules.iter().any(|(_, rule)| is_elsewhere(&rule.result));
     let name = name_login(if spans_accounts { PrincipalName::SEVERAL_MEMBERS } else { terms.member.name.as_str() }, &identified.token)?;
@@ -98,12 +98,12 @@ async fn identify_person(core: &Arc<Core>, call: &Call, sign_in: &v1::LoginReque
     if let Some((field, _)) = needed.into_iter().find(|(_, text)| text.is_empty()) {
         return Err(FieldError::missing(field).into());
     }
-    let record = core.consensus.local_state().issuer(&issuer).map_err(damaged)?;
+    let record = core.consensus.local_state().issuer(&issuer).map_err(corrupt)?;
     let record = record.ok_or_else(|| PublicError::new(ErrorKind::NotFound, format!("no issuer {issuer}")))?;
     // The caller is a stranger until the provider has answered.
     core.limits.count_unknown_token(call.address)?;
     let place = core.limits.take_place_to_sign_in()?;
-    let options = core.consensus.local_state().issuer_options(&issuer).map_err(damaged)?;
+    let options = core.consensus.local_state().issuer_options(&issuer).map_err(corrupt)?;
     let log_denial = |error: &PublicError| tracing::warn!(%issuer, peer = call.origin.peer, reason = error.message, "sign-in denied");
     let redeemed = provider::redeem_code(core, (&issuer, &record), &options, sign_in).await.inspect_err(log_denial)?;
     drop(place);

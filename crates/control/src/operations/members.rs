@@ -22,7 +22,7 @@ use crate::{
         rpcs::rpcs,
     },
     core::Core,
-    error::damaged,
+    error::corrupt,
     operations::{resolve, write},
 };
 
@@ -70,7 +70,7 @@ fn show_home(account: Option<AccountId>) -> String {
 
 /// Shows a member as it is now. Returns none if it has been deleted.
 fn show_member(state: &State, member: &MemberRef) -> Result<Option<v1::RoleMember>, PublicError> {
-    let Some(record) = state.member(member).map_err(damaged)? else { return Ok(None) };
+    let Some(record) = state.member(member).map_err(corrupt)? else { return Ok(None) };
     Ok(Some(v1::RoleMember {
         account_id: show_home(member.account),
         account_name: show_reach(state, member.home())?.account_name,
@@ -129,7 +129,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListMembersRequest) -> R
     caller.require_somewhere()?;
     let home = account.as_ref().map(|account| resolve::account(state, caller, Some(account))).transpose()?;
     let seen = |member: &MemberRef| caller.may_call(member.home());
-    let found = state.members(home, after.as_ref(), size, seen).map_err(damaged)?;
+    let found = state.members(home, after.as_ref(), size, seen).map_err(corrupt)?;
     let members = found.items.iter().map(|(member, _)| show_member(state, member));
     let members = members.filter_map(Result::transpose).collect::<Result<_, _>>()?;
     Ok(v1::ListMembersReply { members, next_page: page_token(found.next) })

@@ -38,7 +38,7 @@ use crate::{
     },
     cluster::enrol::replace,
     core::Core,
-    error::{damaged, unexpected},
+    error::{corrupt, unexpected},
     keys::{self, exposure},
     operations::{show, write},
 };
@@ -78,13 +78,13 @@ fn show_node(state: &State, node: NodeId, record: NodeRecord) -> Result<v1::Node
         labels: record.labels.into_iter().collect(),
         created_ms: record.created.get(),
         revoked_ms: record.revoked.map_or(0, UnixMillis::get),
-        domains: show::domains(state.domains_held_until(node).map_err(damaged)?.into_keys().collect::<DomainSet>()),
-        left: state.has_left(node).map_err(damaged)?,
+        domains: show::domains(state.domains_held_until(node).map_err(corrupt)?.into_keys().collect::<DomainSet>()),
+        left: state.has_left(node).map_err(corrupt)?,
     })
 }
 
 fn show_token(state: &State, token: JoinTokenRecord, now: UnixMillis) -> Result<v1::JoinToken, PublicError> {
-    let domains = show::domains(state.domains_of_join_token(&token).map_err(damaged)?);
+    let domains = show::domains(state.domains_of_join_token(&token).map_err(corrupt)?);
     let state = if token.revoked.is_some() {
         v1::JoinTokenState::Revoked
     } else if token.uses_left == 0 {
@@ -119,8 +119,8 @@ async fn wait_for_current_certificate(core: &Core) -> Result<State, PublicError>
     let end = core.clock.monotonic() + TRADES_WITHIN;
     loop {
         let state = core.newest_state().await?;
-        let issuing = state.trust().map_err(damaged)?.map_or(0, |trust| trust.issuing);
-        let shown = state.certified_by(core.node).map_err(damaged)?.max(core.enrolment.certified_by.load(Ordering::Relaxed));
+        let issuing = state.trust().map_err(corrupt)?.map_or(0, |trust| trust.issuing);
+        let shown = state.certified_by(core.node).map_err(corrupt)?.max(core.enrolment.certified_by.load(Ordering::Relaxed));
         if shown >= issuing {
             return Ok(state);
         }
@@ -135,12 +135,12 @@ async fn wait_for_current_certificate(core: &Core) -> Result<State, PublicError>
 /// Returns the fingerprint of the CA and the hash of the first signer set. By these a new node verifies whom it joins.
 pub(super) fn read_pins(core: &Core, state: &State) -> Result<(Hash, Hash), PublicError> {
     let unavailable = || PublicError::new(ErrorKind::Unavailable, "the cluster is not initialised yet");
-    let authority = state.authority().map_err(damaged)?.ok_or_else(unavailable)?;
+    let authority = state.authority().map_err(corrupt)?.ok_or_else(unavailable)?;
     let ca = runtime::tls::authority_fingerprint(&authority.certificate).ok_or_else(|| {
         tracing::error!("cannot read the stored CA certificate");
         PublicError::new(ErrorKind::Internal, "cannot read the CA certificate; see this node's log")
     })?;
-    let first: Hash = state.first_signer_set().map_err(damaged)?.ok_or_else(unavailable)?.hash(core.cluster);
+    let first: Hash = state.first_signer_set().map_err(corrupt)?.ok_or_else(unavailable)?.hash(core.cluster);
     Ok((ca, first))
 }
 
@@ -153,7 +153,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListNodesRequest) -> Res
     let read_page = if message.former { State::unlisted_nodes } else { State::nodes_with_all_revoked };
     // A page may have to skip very many nodes that have left.
     keys::run_blocking(move || {
-        let found = read_page(&state, after.as_ref(), size).map_err(damaged)?;
+        let found = read_page(&state, after.as_ref(), size).map_err(corrupt)?;
         let nodes = found.items.into_iter().map(|(node, record)| show_node(&state, node, record)).collect::<Result<_, _>>()?;
         Ok(v1::ListNodesReply { nodes, next_page: page_token(found.next) })
     })
@@ -195,7 +195,7 @@ async fn create_join_token(core: Arc<Core>, call: Call, message: v1::CreateJoinT
     }
     // The log already had this request. Its token was shown with the first reply and is stored nowhere, so it cannot be shown again.
     let state = core.consensus.local_state();
-    let tokens = state::read_all_pages(|after| state.join_tokens(after, PAGE_MAX)).collect::<Result<Vec<_>, _>>().map_err(damaged)?;
+    let tokens = state::read_all_pages(|after| state.join_tokens(after, PAGE_MAX)).collect::<Result<Vec<_>, _>>().map_err(corrupt)?;
     let expires_ms = tokens.iter().find(|token| token.token_id == made).map_or(0, |token| token.expires.get());
     Ok(v1::JoinTokenReply { token_id: made.to_string(), token: String::new(), expires_ms })
 }
@@ -206,7 +206,7 @@ pub(crate) static LIST_JOIN_TOKENS: Operation<v1::ListJoinTokensRequest, v1::Lis
 async fn list_join_tokens(core: Arc<Core>, call: Call, message: v1::ListJoinTokensRequest) -> Result<v1::ListJoinTokensReply, PublicError> {
     let (after, size) = parse_page(message.page)?;
     let (_, state) = &core.require_everywhere(&call).await?;
-    let found = state.join_tokens(after.as_ref(), size).map_err(damaged)?;
+    let found = state.join_tokens(after.as_ref(), size).map_err(corrupt)?;
     let now = keys::now(&core, state);
     let tokens = found.items.into_iter().map(|token| show_token(state, token, now)).collect::<Result<_, _>>()?;
     Ok(v1::ListJoinTokensReply { tokens, next_page: page_token(found.next) })
@@ -236,10 +236,10 @@ async fn revoke(core: Arc<Core>, call: Call, message: v1::RevokeNodeRequest) -> 
     let (node, reply) = revoke::revoke(&core, &call, &IdOrName::parse("node", message.node)?, message.keep_authority).await?;
     let successor_id = Box::pin(revoke::revoke_successor(&core, &call, node)).await?.map_or(0, NodeId::get);
     let state = core.consensus.local_state();
-    let record = state.node_even_former(node).map_err(damaged)?.ok_or_else(unexpected)?;
+    let record = state.node_even_former(node).map_err(corrupt)?.ok_or_else(unexpected)?;
     let void = revoke::list_join_tokens(&state, node, &record)?.into_iter().filter(|token| token.revoked.is_some());
     let join_tokens = void.map(|token| token.token_id.to_string()).collect();
-    let open_rules = if record.role == NodeRole::Edge { state.list_rules_open_to(node).map_err(damaged)? } else { Vec::new() };
+    let open_rules = if record.role == NodeRole::Edge { state.list_rules_open_to(node).map_err(corrupt)? } else { Vec::new() };
     let open_rules = open_rules.iter().map(ToString::to_string).collect();
     Ok(v1::RevokeNodeReply {
         node: Some(show_node(&state, node, record)?),

@@ -15,7 +15,7 @@ use super::show;
 use crate::{
     api::{call::Call, caller::Caller},
     core::Core,
-    error::damaged,
+    error::corrupt,
 };
 
 /// Returns what `apply` has stored for this call. Ask only after the change has succeeded.
@@ -26,7 +26,7 @@ pub(super) fn recall(core: &Core, call: &Call) -> Result<Option<OutcomeRecord>, 
 fn recall_with_caller(core: &Core, state: &State, call: &Call) -> Result<Option<(OutcomeRecord, Caller)>, PublicError> {
     let Some(sent) = &call.sent else { return Ok(None) };
     let Ok(caller) = Caller::identify(state, call, core.now()) else { return Ok(None) };
-    Ok(state.request_outcome(caller.owner(), sent.id).map_err(damaged)?.map(|outcome| (outcome, caller)))
+    Ok(state.request_outcome(caller.owner(), sent.id).map_err(corrupt)?.map(|outcome| (outcome, caller)))
 }
 
 /// Shows the secrets that a change has written, in the order of its command. Returns `None` if no outcome is stored.
@@ -66,8 +66,8 @@ pub(super) fn show_secret(
     }
     let (Some((store, id)), state) = (found, core.consensus.local_state()) else { return Ok(None) };
     // Without a stored outcome, timestamps keep later secrets and versions out of the response.
-    if state.feature_level().map_err(damaged)? < OutcomeRecord::LEVEL
-        && let Some(record) = state.secret(store, id).map_err(damaged)?
+    if state.feature_level().map_err(corrupt)? < OutcomeRecord::LEVEL
+        && let Some(record) = state.secret(store, id).map_err(corrupt)?
     {
         if record.created > reply.time {
             return Ok(None);

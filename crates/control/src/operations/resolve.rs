@@ -16,7 +16,7 @@ use wire::{
     reason,
 };
 
-use crate::{api::caller::Caller, error::damaged};
+use crate::{api::caller::Caller, error::corrupt};
 
 pub(crate) struct ResolvedStore {
     pub(crate) account: AccountId,
@@ -70,7 +70,7 @@ pub(crate) fn account(state: &State, caller: &Caller, target: Option<&AccountTar
     let Some(target) = target else { return only_account(state, caller) };
     let by_id = |id: AccountId| state.account(id).transpose().filter(|_| caller.sees_account(id)).map(|found| found.map(|_| id));
     let by_name = |name: &AccountName| account_by_name(state, caller, name).transpose();
-    let found = target.resolve(by_id, by_name).transpose().map_err(damaged)?;
+    let found = target.resolve(by_id, by_name).transpose().map_err(corrupt)?;
     let missing = || not_found("account", format_args!("account {target}"), caller.visible_accounts().is_none());
     let found = found.filter(|id| caller.sees_account(*id)).ok_or_else(missing)?;
     caller.trace_reach(GrantScope::Account(found));
@@ -98,7 +98,7 @@ fn account_by_name(state: &State, caller: &Caller, name: &AccountName) -> Result
 fn only_account(state: &State, caller: &Caller) -> Result<AccountId, PublicError> {
     let seen: Vec<AccountId> = match caller.visible_accounts() {
         Some(granted) => granted.into_iter().collect(),
-        None => state.accounts(None, 2, |_| true).map_err(damaged)?.items.iter().map(|(id, _)| *id).collect(),
+        None => state.accounts(None, 2, |_| true).map_err(corrupt)?.items.iter().map(|(id, _)| *id).collect(),
     };
     match seen.as_slice() {
         [account] => {
@@ -112,7 +112,7 @@ fn only_account(state: &State, caller: &Caller) -> Result<AccountId, PublicError
 }
 
 pub(crate) fn account_record(state: &State, id: AccountId) -> Result<AccountRecord, PublicError> {
-    state.account(id).map_err(damaged)?.ok_or_else(|| not_there("account", format_args!("account {id}")))
+    state.account(id).map_err(corrupt)?.ok_or_else(|| not_there("account", format_args!("account {id}")))
 }
 
 /// Finds the store, if the caller may read its metadata.
@@ -124,7 +124,7 @@ pub(crate) fn store(state: &State, caller: &Caller, target: &StoreTarget) -> Res
         Err(error) => Some(Err(error)),
     };
     let by_name = |name: &StoreName| state.store_by_name(account, name).transpose();
-    let found = target.store.resolve(by_id, by_name).transpose().map_err(damaged)?;
+    let found = target.store.resolve(by_id, by_name).transpose().map_err(corrupt)?;
     let found = found.filter(|(id, record)| record.account == account && caller.sees_store(account, *id));
     let missing = || not_found("store", format_args!("store {}", target.store), sees_all_stores(caller, account));
     let (id, record) = found.ok_or_else(missing)?;
@@ -147,7 +147,7 @@ pub(crate) fn secret(state: &State, caller: &Caller, target: &SecretTarget) -> R
     let account = account(state, caller, target.account.as_ref())?;
     let may = |id| caller.sees_store(account, id);
     for store in state::read_all_pages(|after| state.stores(account, after, PAGE_MAX, may)) {
-        let (id, record) = store.map_err(damaged)?;
+        let (id, record) = store.map_err(corrupt)?;
         let store = ResolvedStore { account, id, record };
         if let Some((id, record)) = find_in_store(state, store.id, &by_id_alone)? {
             return Ok(ResolvedSecret { store, id, record });
@@ -163,7 +163,7 @@ pub(super) fn find_in_store(
 ) -> Result<Option<(SecretId, SecretRecord)>, PublicError> {
     let by_id = |id: SecretId| state.secret(store, id).transpose().map(|found| found.map(|record| (id, record)));
     let by_name = |name: &SecretName| state.secret_by_name(store, name).transpose();
-    secret.resolve(by_id, by_name).transpose().map_err(damaged)
+    secret.resolve(by_id, by_name).transpose().map_err(corrupt)
 }
 
 /// Finds a deleted secret by its id, or by its name if only one deleted secret had that name. The caller must be allowed to read the
@@ -174,13 +174,13 @@ pub(crate) fn deleted(state: &State, caller: &Caller, target: &SecretTarget) -> 
     };
     let store = store(state, caller, &StoreTarget { account: target.account.clone(), store: named.clone() })?;
     if let Some(id) = target.secret.id
-        && state.deleted_secret(store.id, id).map_err(damaged)?.is_some()
+        && state.deleted_secret(store.id, id).map_err(corrupt)?.is_some()
     {
         return Ok((store, id));
     }
     let mut found = Vec::new();
     for deleted in state::read_all_pages(|after| state.deleted_secrets(store.id, after, PAGE_MAX, |_| true)) {
-        let (id, record) = deleted.map_err(damaged)?;
+        let (id, record) = deleted.map_err(corrupt)?;
         if target.secret.name.as_ref() == Some(&record.secret.name) {
             found.push(id);
         }
@@ -202,14 +202,14 @@ pub(crate) fn deleted_store(state: &State, caller: &Caller, target: &StoreTarget
     let may = |id| caller.sees_store(account, id);
     if let Some(id) = target.store.id
         && may(id)
-        && state.deleted_store_record(account, id).map_err(damaged)?.is_some()
+        && state.deleted_store_record(account, id).map_err(corrupt)?.is_some()
     {
         caller.trace_reach(GrantScope::Store(account, id));
         return Ok((account, id));
     }
     let mut found = Vec::new();
     for deleted in state::read_all_pages(|after| state.deleted_stores(account, after, PAGE_MAX, may)) {
-        let (id, deleted) = deleted.map_err(damaged)?;
+        let (id, deleted) = deleted.map_err(corrupt)?;
         if target.store.name.as_ref() == Some(&deleted.record.store.name) {
             found.push(id);
         }
@@ -250,7 +250,7 @@ pub(crate) fn consumer(state: &State, caller: &Caller, target: &ConsumerTarget) 
 
 /// Says that a kind of consumer may not read a secret, if that is so.
 pub(crate) fn missing_scope(state: &State, secret: &ResolvedSecret, kind: ConsumerKind) -> Result<Option<PublicError>, PublicError> {
-    if state.scopes_of(&secret.record).map_err(damaged)?.admits(kind) {
+    if state.scopes_of(&secret.record).map_err(corrupt)?.admits(kind) {
         return Ok(None);
     }
     let (scope, store, secret) = (Scope::of_kind(kind), &secret.store.record.name, &secret.record.name);

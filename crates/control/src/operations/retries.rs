@@ -43,7 +43,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::damaged,
+    error::corrupt,
     operations::resolve::{self, parse_required},
 };
 
@@ -113,7 +113,7 @@ async fn find_request_id(core: Arc<Core>, call: Call, counted: CountedRequest) -
     let Ok(evidence) = counted.effect.read_evidence(state, caller) else { return Ok(None) };
     let (mut free, mut done, mut overtaken) = (None, None, false);
     for (number, id) in counted.ids() {
-        match state.request(caller.owner(), id).map_err(damaged)? {
+        match state.request(caller.owner(), id).map_err(corrupt)? {
             None => free = free.or(Some(id)),
             Some(record) => {
                 let since = recorded_at(&record);
@@ -167,7 +167,7 @@ impl Effect {
                 let target: ConsumerTarget = parse_required("consumer", Some(consumer.clone()))?;
                 let name: BindingName = parse::name("name", name.clone())?;
                 let Ok(consumer) = resolve::consumer(state, caller, &target) else { return Ok(Evidence::Gone(false)) };
-                Evidence::Gone(state.binding(&consumer, &name).map_err(damaged)?.is_none())
+                Evidence::Gone(state.binding(&consumer, &name).map_err(corrupt)?.is_none())
             }
             Self::Versions(named) => {
                 let target: SecretTarget = parse_required("secret", Some(named.clone()))?;
@@ -197,10 +197,10 @@ fn recorded_at(record: &RequestRecord) -> UnixMillis {
 fn effect_holds(state: &State, evidence: &Evidence, record: &RequestRecord) -> Result<bool, PublicError> {
     let Ok(reply) = &record.result else { return Ok(false) };
     match (&reply.body, evidence) {
-        (ReplyBody::StoreCreated { store }, Evidence::Created(_)) => Ok(state.store(*store).map_err(damaged)?.is_some()),
+        (ReplyBody::StoreCreated { store }, Evidence::Created(_)) => Ok(state.store(*store).map_err(corrupt)?.is_some()),
         (ReplyBody::SecretsCreated { secrets }, Evidence::Created(Some(store))) => {
             let Some((first, _)) = secrets.first() else { return Ok(false) };
-            Ok(state.secret(*store, *first).map_err(damaged)?.is_some())
+            Ok(state.secret(*store, *first).map_err(corrupt)?.is_some())
         }
         (
             ReplyBody::SecretsDeleted { .. } | ReplyBody::StoreDeleted { .. } | ReplyBody::Unbound | ReplyBody::SecretDestroyed,
@@ -210,7 +210,7 @@ fn effect_holds(state: &State, evidence: &Evidence, record: &RequestRecord) -> R
         (ReplyBody::ValueSet { version }, Evidence::Versions(now)) => Ok(now.is_some_and(|(current, _)| current == *version)),
         (ReplyBody::RolloutStarted { values, .. }, Evidence::Versions(Some((current, _)))) => {
             let Some((secret, version)) = values.first() else { return Ok(false) };
-            Ok(current == version || state.staged(*secret).map_err(damaged)?.is_some_and(|staged| staged.version == *version))
+            Ok(current == version || state.staged(*secret).map_err(corrupt)?.is_some_and(|staged| staged.version == *version))
         }
         (ReplyBody::SecretUndeleted { .. }, Evidence::Versions(now)) => Ok(now.is_some()),
         _ => Ok(false),

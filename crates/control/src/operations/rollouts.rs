@@ -25,7 +25,7 @@ use crate::{
     },
     cluster::usage,
     core::Core,
-    error::{damaged, level_needed, unexpected},
+    error::{corrupt, level_needed, unexpected},
     keys,
     operations::{
         lists,
@@ -49,7 +49,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListRolloutsRequest) -> 
     lists::run_aside(move || {
         let mut reply = v1::ListRolloutsReply::default();
         for id in state.list_rollouts(account) {
-            let Some(record) = state.rollout(account, id).map_err(damaged)? else { continue };
+            let Some(record) = state.rollout(account, id).map_err(corrupt)? else { continue };
             if !caller.sees_store(account, record.store) || (only_running && record.end.is_some()) {
                 continue;
             }
@@ -85,13 +85,13 @@ type Found = Option<(Position, RolloutRecord)>;
 
 fn find_by_id(state: &State, caller: &Caller, target: &SecretTarget, id: Position) -> Result<Found, PublicError> {
     let account = resolve::account(state, caller, target.account.as_ref())?;
-    let record = state.rollout(account, id).map_err(damaged)?;
+    let record = state.rollout(account, id).map_err(corrupt)?;
     Ok(record.filter(|record| caller.sees_store(account, record.store)).map(|record| (id, record)))
 }
 
 fn find_newest(state: &State, secret: &ResolvedSecret) -> Result<Found, PublicError> {
     for id in state.list_rollouts(secret.store.account) {
-        let record = state.rollout(secret.store.account, id).map_err(damaged)?;
+        let record = state.rollout(secret.store.account, id).map_err(corrupt)?;
         if let Some(record) = record.filter(|record| record.secrets.iter().any(|(member, _)| *member == secret.id)) {
             return Ok(Some((id, record)));
         }
@@ -124,7 +124,7 @@ async fn steer(core: Arc<Core>, call: Call, message: v1::SteerRolloutRequest) ->
     };
     let plan = |state: &State, _: Principal, secret: &ResolvedSecret| {
         let not_running = || PublicError::new(ErrorKind::Precondition, format!("{} has no running rollout", secret.record.name));
-        let staged = state.staged(secret.id).map_err(damaged)?.ok_or_else(not_running)?;
+        let staged = state.staged(secret.id).map_err(corrupt)?.ok_or_else(not_running)?;
         if expected.is_some_and(|id| id != staged.rollout) {
             let message = format!("that rollout has ended, and a newer value of {} is being rolled out", secret.record.name);
             return Err(PublicError::new(ErrorKind::Precondition, message));
@@ -151,7 +151,7 @@ async fn steer(core: Arc<Core>, call: Call, message: v1::SteerRolloutRequest) ->
 
 async fn show_after_change(core: &Arc<Core>, account: AccountId, id: Position) -> Result<Option<v1::Rollout>, PublicError> {
     let state = core.consensus.local_state();
-    let (record, now) = (state.rollout(account, id).map_err(damaged)?, keys::now(core, &state));
+    let (record, now) = (state.rollout(account, id).map_err(corrupt)?, keys::now(core, &state));
     let core = core.clone();
     keys::run_blocking(move || record.map(|record| show_rollout(&core, &state, id, &record, now)).transpose()).await?
 }
@@ -177,7 +177,7 @@ async fn retry(core: Arc<Core>, call: Call, message: v1::RetryRolloutRequest) ->
 /// Keeps a command out of the log while nodes may be running that cannot decode it.
 pub(crate) fn require_level(state: &State, what: &str) -> Result<(), PublicError> {
     let needed = CommandKind::RetryRollout.level();
-    if state.feature_level().map_err(damaged)? < needed { Err(level_needed(ErrorKind::Level, what, needed)) } else { Ok(()) }
+    if state.feature_level().map_err(corrupt)? < needed { Err(level_needed(ErrorKind::Level, what, needed)) } else { Ok(()) }
 }
 
 pub(crate) static SET_DEFAULT: Operation<v1::SetDefaultPlanRequest, v1::SetDefaultPlanReply> =
@@ -203,8 +203,8 @@ pub(crate) fn show_rollout(
     now: UnixMillis,
 ) -> Result<v1::Rollout, PublicError> {
     let show_secret = |&(secret, version): &(SecretId, Version)| -> Result<v1::RolloutSecret, PublicError> {
-        let found = match state.secret_even_deleting(record.store, secret).map_err(damaged)? {
-            None => state.deleted_secret(record.store, secret).map_err(damaged)?.map(|deleted| deleted.secret),
+        let found = match state.secret_even_deleting(record.store, secret).map_err(corrupt)? {
+            None => state.deleted_secret(record.store, secret).map_err(corrupt)?.map(|deleted| deleted.secret),
             found => found,
         };
         let name = found.map_or_else(|| secret.to_string(), |found| found.name.to_string());
@@ -213,7 +213,7 @@ pub(crate) fn show_rollout(
     let mut shown = v1::Rollout {
         id: Some(id.into()),
         store_id: record.store.to_string(),
-        store_name: state.store(record.store).map_err(damaged)?.map_or_else(|| record.store.to_string(), |store| store.name.to_string()),
+        store_name: state.store(record.store).map_err(corrupt)?.map_or_else(|| record.store.to_string(), |store| store.name.to_string()),
         secrets: record.secrets.iter().map(show_secret).collect::<Result<_, _>>()?,
         plan: Some(plans::show_plan(&record.plan)),
         stage: record.reach.stage(),
@@ -231,7 +231,7 @@ pub(crate) fn show_rollout(
         return Ok(v1::Rollout { ended_ms: ended.get(), reason: wording::describe_result(end, record), ..shown });
     }
     let show_stage = |count: &StageCount| v1::RolloutStage { edges: count.edges, healthy: count.healthy, failed: count.failed };
-    if let Some(judgement) = usage::judge_rollout(core, state, id, record, now).map_err(damaged)? {
+    if let Some(judgement) = usage::judge_rollout(core, state, id, record, now).map_err(corrupt)? {
         shown.set_state(match judgement.next {
             Err(Obstacle::Paused) => v1::RolloutState::Paused,
             _ if now < record.soak_end() => v1::RolloutState::Soaking,
@@ -245,13 +245,13 @@ pub(crate) fn show_rollout(
         let (gathering, stages) = (judgement.next == Err(Obstacle::Gathering), judgement.stages.iter().map(show_stage).collect());
         return Ok(v1::Rollout { reason, warning, gathering, stages, edges: judgement.edges, ..shown });
     }
-    let step = state.find_rollout_step(id, record, now).map_err(damaged)?;
+    let step = state.find_rollout_step(id, record, now).map_err(corrupt)?;
     shown.set_state(match step {
         RolloutStep::Paused => v1::RolloutState::Paused,
         RolloutStep::Soaking => v1::RolloutState::Soaking,
         _ => v1::RolloutState::Waiting,
     });
-    let survey = state.survey_rollout(id, record).map_err(damaged)?;
+    let survey = state.survey_rollout(id, record).map_err(corrupt)?;
     let stages = survey.stages.iter().map(show_stage);
     Ok(v1::Rollout { reason: wording::describe_step(&step, record, now), stages: stages.collect(), edges: survey.edges, ..shown })
 }

@@ -29,7 +29,7 @@ use crate::{
     },
     cluster::rotators::Rotation,
     core::Core,
-    error::{damaged, from_rejection},
+    error::{corrupt, from_rejection},
     keys::SealingKey,
 };
 
@@ -56,7 +56,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListRotatorsRequest) -> 
     };
     run_aside(move || {
         let found = groups.into_iter().filter_map(|group| Rotation::find(&core, &state, group).transpose());
-        let mut rotators: Vec<_> = found.map(|rotation| rotation?.describe()).collect::<Result<_, _>>().map_err(damaged)?;
+        let mut rotators: Vec<_> = found.map(|rotation| rotation?.describe()).collect::<Result<_, _>>().map_err(corrupt)?;
         rotators.sort_by(|one, other| (&one.store_name, &one.secrets).cmp(&(&other.store_name, &other.secrets)));
         Ok(v1::ListRotatorsReply { rotators, receipt: Some(state.position().into()) })
     })
@@ -116,7 +116,7 @@ async fn step(core: Arc<Core>, call: Call, message: v1::StepRotatorRequest) -> R
             Step::Publish(publish) => plan_publish(&core, state, secret, publish)?,
             Step::Abandon(abandon) => RotatorStep::Abandon { user: parse_user(&abandon.user)?, error: shorten(&abandon.error) },
             Step::Retire(user) => plan_retirement(&core, state, secret, user)
-                .map_err(damaged)?
+                .map_err(corrupt)?
                 .ok_or_else(|| from_rejection(Reason::RotationOvertaken.into()))?,
             Step::Forget(user) => RotatorStep::Forget { user: parse_user(user)? },
             Step::Survey(survey) => RotatorStep::Survey(UserSurvey {

@@ -6,7 +6,7 @@ use state::{RecordError, State, record::SecretRecord};
 use types::{SecretId, UnixMillis};
 use wire::{ErrorKind, PublicError};
 
-use crate::error::damaged;
+use crate::error::corrupt;
 
 /// Matches secrets whose name or comment contains a text, in upper or lower case. An empty text matches all.
 #[derive(Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl UnusedSince {
     /// Rejects if the cluster has not recorded reads for that long, because somebody may delete secrets by this list.
     pub(super) fn new(state: &State, now: UnixMillis, unused_for_ms: u64) -> Result<Self, PublicError> {
         let time = UnixMillis::new(now.get().saturating_sub(unused_for_ms));
-        let message = match state.readers_since().map_err(damaged)? {
+        let message = match state.readers_since().map_err(corrupt)? {
             Some(since) if since <= time => return Ok(Self(time)),
             Some(since) => format!("this cluster has recorded reads only since {}: specify a shorter period", runtime::date(since.get())),
             None => "recording secret reads needs feature level 6: run `cinnabar cluster level raise`".into(),

@@ -45,7 +45,7 @@ use crate::{
         operation::{KeyUse, Need, Operation},
     },
     core::Core,
-    error::{damaged, unexpected},
+    error::{corrupt, unexpected},
     keys,
     keys::SealingKey,
     operations::{
@@ -104,7 +104,7 @@ pub(super) fn changeable_secret(state: &State, caller: &Caller, target: &SecretT
 /// Converts scopes to those that the cluster's feature level can store. Older levels have no scopes of stores: a secret that would follow
 /// its store gets `workers` there, which every store has, and a secret without any scope is rejected.
 fn scopes_for_level(state: &State, scopes: SecretScopes) -> Result<SecretScopes, PublicError> {
-    if state.feature_level().map_err(damaged)? >= CommandKind::EditStore.level() {
+    if state.feature_level().map_err(corrupt)? >= CommandKind::EditStore.level() {
         return Ok(scopes);
     }
     match scopes.within(ScopeSet::WORKERS) {
@@ -135,11 +135,11 @@ async fn with_subject(core: &Core, call: &Call, target: &StoreTarget, names: &[S
     let found = core.find(call, |state, caller| {
         let store = resolve::store(state, caller, target)?;
         if kind == ErrorKind::QuotaExceeded {
-            return Ok(Some(state.quota(store.account).map_err(damaged)?.secrets.to_string()));
+            return Ok(Some(state.quota(store.account).map_err(corrupt)?.secrets.to_string()));
         }
         let mut seen = BTreeSet::new();
         for name in names {
-            if !seen.insert(name) || state.secret_by_name(store.id, name).map_err(damaged)?.is_some() {
+            if !seen.insert(name) || state.secret_by_name(store.id, name).map_err(corrupt)?.is_some() {
                 return Ok(Some(name.to_string()));
             }
         }
@@ -216,7 +216,7 @@ async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) ->
     let find = |state: &State, caller: &Caller| {
         let found = changeable_secret(state, caller, &target)?;
         // During a rollout, `apply` alone judges the expected version.
-        let is_staged = state.staged(found.id).map_err(damaged)?.is_some();
+        let is_staged = state.staged(found.id).map_err(corrupt)?.is_some();
         let is_expected = matches!(stage, Stage::Current) && (is_staged || expect.is_none_or(|expect| expect == found.record.current));
         let same_as =
             if is_expected { find_same_version(&core, state, caller, &found.store, (found.id, &found.record), &value) } else { None };
@@ -224,9 +224,9 @@ async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) ->
     };
     let plan = |state: &State, writer: Principal, (found, same_as): &(ResolvedSecret, Option<Version>)| {
         // An edit's stored outcome could name the version of a write that got in between, so `apply` must compare the versions there.
-        let stores_outcomes = state.feature_level().map_err(damaged)? >= OutcomeRecord::LEVEL;
+        let stores_outcomes = state.feature_level().map_err(corrupt)? >= OutcomeRecord::LEVEL;
         // Even the value that the secret has already ends a rollout, because some edges serve another one.
-        if *same_as == Some(found.record.current) && state.staged(found.id).map_err(damaged)?.is_none() && !stores_outcomes {
+        if *same_as == Some(found.record.current) && state.staged(found.id).map_err(corrupt)?.is_none() && !stores_outcomes {
             return edits::make_command(state, found, &other_edits);
         }
         let (account, store, secret, comment) = (found.store.account, found.store.id, found.id, comment.clone());
@@ -234,7 +234,7 @@ async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) ->
         let key = SealingKey::for_store(&core, state, account, store, 1)?;
         let value = key.seal(&core, (store, secret, &found.record.name), value_ids::generate(&core, state, secret, writer), &value)?;
         // Below the level of rollouts, every value is current at once.
-        let has_rollouts = state.feature_level().map_err(damaged)? >= CommandKind::SetValuesByPlan.level();
+        let has_rollouts = state.feature_level().map_err(corrupt)? >= CommandKind::SetValuesByPlan.level();
         let own_plan = own_plan.as_ref().filter(|_| has_stages || has_rollouts);
         if same_as.is_some() || own_plan.is_some() {
             let new = NewValue { secret, value, same_as: *same_as, expect, scopes, comment };
@@ -309,11 +309,11 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListSecretsRequest) -> R
     let list = move || {
         let keep =
             |id, record: &SecretRecord| Ok(search.matches(record) && unused.map_or(Ok(true), |unused| unused.matches(&state, id, record))?);
-        let found = state.secrets_where(store, after.as_ref(), size, keep).map_err(damaged)?;
+        let found = state.secrets_where(store, after.as_ref(), size, keep).map_err(corrupt)?;
         Ok(v1::ListSecretsReply {
             secrets: lists::show_secrets(&core, &state, &found.items)?,
             next_page: page_token(found.next),
-            readers_since_ms: state.readers_since().map_err(damaged)?.map_or(0, UnixMillis::get),
+            readers_since_ms: state.readers_since().map_err(corrupt)?.map_or(0, UnixMillis::get),
             filter: message.filter,
         })
     };
@@ -350,9 +350,9 @@ async fn readers(core: Arc<Core>, call: Call, message: v1::ListReadersRequest) -
     let target: SecretTarget = parse_required("secret", message.secret)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let secret = resolve::secret(state, caller, &target)?;
-    let readers = state.readers(secret.store.id, secret.id).map_err(damaged)?;
+    let readers = state.readers(secret.store.id, secret.id).map_err(corrupt)?;
     let readers = readers.iter().map(|reader| show::reader(state, reader)).collect::<Result<_, _>>()?;
-    Ok(v1::ListReadersReply { readers, since_ms: state.readers_since().map_err(damaged)?.map_or(0, UnixMillis::get) })
+    Ok(v1::ListReadersReply { readers, since_ms: state.readers_since().map_err(corrupt)?.map_or(0, UnixMillis::get) })
 }
 
 pub(crate) static DELETE: Operation<v1::DeleteSecretsRequest, v1::DeleteSecretsReply> =

@@ -15,7 +15,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{damaged, from_rejection, unexpected},
+    error::{corrupt, from_rejection, unexpected},
     operations::write,
 };
 
@@ -58,7 +58,7 @@ async fn start(core: Arc<Core>, call: Call, message: v1::StartSessionRequest) ->
 /// Finds the token that has asked for a code. An unknown code is treated like an unknown token: it counts against the limit of its address,
 /// and the node catches up, because another node may have made it a moment ago. It never reaches the log.
 async fn find_token_of_code(core: &Core, call: &Call, code: Option<[u8; 32]>) -> Result<Option<[u8; 32]>, PublicError> {
-    let find = |state: &State| code.map_or(Ok(None), |code| state.token_of_session(SessionStage::Code, code, core.now()).map_err(damaged));
+    let find = |state: &State| code.map_or(Ok(None), |code| state.token_of_session(SessionStage::Code, code, core.now()).map_err(corrupt));
     if let Some(token) = find(&core.consensus.local_state())? {
         return Ok(Some(token));
     }

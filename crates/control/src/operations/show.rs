@@ -12,10 +12,10 @@ use types::{
 };
 use wire::{PublicError, v1};
 
-use crate::{cluster::live::find_counted_domain, core::Core, error::damaged, operations::rollouts::plans::show_plan};
+use crate::{cluster::live::find_counted_domain, core::Core, error::corrupt, operations::rollouts::plans::show_plan};
 
 pub(crate) fn account(state: &State, id: AccountId, record: &AccountRecord) -> Result<v1::Account, PublicError> {
-    let default_domain = state.default_domain(id).map_err(damaged)?.to_string();
+    let default_domain = state.default_domain(id).map_err(corrupt)?.to_string();
     Ok(v1::Account { id: id.to_string(), name: record.name.to_string(), created_ms: record.created.get(), default_domain })
 }
 
@@ -29,9 +29,9 @@ fn scope_names(scopes: ScopeSet) -> Vec<String> {
 
 /// Shows an existing store with its scopes, its key domain and its default plan.
 pub(crate) fn present_store(state: &State, id: StoreId, record: &StoreRecord) -> Result<v1::Store, PublicError> {
-    let scopes = state.store_scopes(id).map_err(damaged)?.unwrap_or(ScopeSet::WORKERS);
-    let domain = state.domain_of_store(id).map_err(damaged)?.to_string();
-    let default_plan = state.default_plan(id).map_err(damaged)?.as_ref().map(show_plan);
+    let scopes = state.store_scopes(id).map_err(corrupt)?.unwrap_or(ScopeSet::WORKERS);
+    let domain = state.domain_of_store(id).map_err(corrupt)?.to_string();
+    let default_plan = state.default_plan(id).map_err(corrupt)?.as_ref().map(show_plan);
     Ok(v1::Store { scopes: scope_names(scopes), domain, default_plan, ..store(id, record) })
 }
 
@@ -50,7 +50,7 @@ pub(crate) fn store(id: StoreId, record: &StoreRecord) -> v1::Store {
 /// Shows a deleted store that can be brought back.
 pub(crate) fn deleted_store(state: &State, id: StoreId, found: &DeletedStore) -> Result<v1::Store, PublicError> {
     Ok(v1::Store {
-        domain: state.domain_of_store(id).map_err(damaged)?.to_string(),
+        domain: state.domain_of_store(id).map_err(corrupt)?.to_string(),
         deleted_ms: found.record.deleted.get(),
         deleted_secrets: found.secrets as u64,
         undelete_until_ms: found.until.get(),
@@ -71,19 +71,19 @@ pub(crate) fn secret(
     live: Option<Position>,
     written: Position,
 ) -> Result<v1::Secret, PublicError> {
-    let store = state.store_even_deleting(record.store).map_err(damaged)?;
+    let store = state.store_even_deleting(record.store).map_err(corrupt)?;
     let status = match is_active(core, state, id, live, written) {
         _ if record.deleting => v1::SecretStatus::Deleted,
         true => v1::SecretStatus::Active,
         false => v1::SecretStatus::Pending,
     };
-    let reminder = state.reminder(record.store, id).map_err(damaged)?;
+    let reminder = state.reminder(record.store, id).map_err(corrupt)?;
     let due = reminder.as_ref().and_then(|record| record.due());
     Ok(v1::Secret {
-        rollout: name_rollout_state(state, id, record).map_err(damaged)?.to_owned(),
+        rollout: name_rollout_state(state, id, record).map_err(corrupt)?.to_owned(),
         status: status.into(),
         changed: (!record.deleting).then(|| core.recent.changed_at(id).max(written).into()),
-        last_read_ms: state.readers(record.store, id).map_err(damaged)?.first().map_or(0, |reader| reader.last_read().get()),
+        last_read_ms: state.readers(record.store, id).map_err(corrupt)?.first().map_or(0, |reader| reader.last_read().get()),
         due_ms: due.map_or(0, UnixMillis::get),
         overdue: due.is_some_and(|due| due <= state.last_time()),
         ..common_fields(state, id, record, store, reminder.map(|record| record.reminder).unwrap_or_default())?
@@ -109,12 +109,12 @@ fn common_fields(
     store: Option<StoreRecord>,
     reminder: Reminder,
 ) -> Result<v1::Secret, PublicError> {
-    let staged = record.candidate.and_then(|_| state.staged(id).transpose()).transpose().map_err(damaged)?;
+    let staged = record.candidate.and_then(|_| state.staged(id).transpose()).transpose().map_err(corrupt)?;
     Ok(v1::Secret {
         id: id.to_string(),
         store_id: record.store.to_string(),
         name: record.name.to_string(),
-        scopes: scope_names(state.scopes_of(record).map_err(damaged)?),
+        scopes: scope_names(state.scopes_of(record).map_err(corrupt)?),
         scopes_of_store: record.scopes == SecretScopes::OfStore,
         comment: record.comment.as_str().to_owned(),
         created_ms: record.created.get(),
@@ -135,7 +135,7 @@ fn common_fields(
 
 /// Shows a deleted secret that can be brought back.
 pub(crate) fn deleted(state: &State, id: SecretId, record: &DeletedRecord) -> Result<v1::Secret, PublicError> {
-    let store = state.store(record.secret.store).map_err(damaged)?;
+    let store = state.store(record.secret.store).map_err(corrupt)?;
     Ok(v1::Secret {
         status: v1::SecretStatus::Deleted.into(),
         deleted_ms: record.deleted.get(),
@@ -158,8 +158,8 @@ pub(crate) fn secret_now(core: &Core, state: &State, id: SecretId, record: &Secr
 /// Shows a secret as it is after a write. If it is gone by now, the write was still done, and the secret is shown as deleted.
 pub(crate) fn secret_after(core: &Core, store: StoreId, id: SecretId, written: Position) -> Result<v1::Secret, PublicError> {
     let state = core.consensus.local_state();
-    let Some(record) = state.secret_even_deleting(store, id).map_err(damaged)? else {
-        if let Some(record) = state.deleted_secret(store, id).map_err(damaged)?.filter(|_| state.position() >= written) {
+    let Some(record) = state.secret_even_deleting(store, id).map_err(corrupt)? else {
+        if let Some(record) = state.deleted_secret(store, id).map_err(corrupt)?.filter(|_| state.position() >= written) {
             return deleted(&state, id, &record);
         }
         // The leader has applied the write, but this node may not have when the caller's time was over. The secret is not deleted then.
@@ -182,7 +182,7 @@ pub(crate) fn secret_at_version(
     if shown.current_version == version.get() {
         return Ok(shown);
     }
-    let record = core.consensus.local_state().secret_even_deleting(store, id).map_err(damaged)?;
+    let record = core.consensus.local_state().secret_even_deleting(store, id).map_err(corrupt)?;
     let entry = record.as_ref().and_then(|record| record.version(version));
     let (tag, modified_ms) = entry.map_or((0, shown.modified_ms), |entry| (entry.value_id.tag(), entry.created.get()));
     Ok(v1::Secret { current_version: version.get(), tag, modified_ms, ..shown })
@@ -195,7 +195,7 @@ pub(crate) fn created(core: &Core, store: StoreId, new: &RequestedSecret<'_>, wr
     if state.position() >= written {
         return secret_at_version(core, store, new.id, written, Version::new(1));
     }
-    let of_store = state.store_scopes(store).map_err(damaged)?.unwrap_or(ScopeSet::WORKERS);
+    let of_store = state.store_scopes(store).map_err(corrupt)?.unwrap_or(ScopeSet::WORKERS);
     Ok(v1::Secret { changed: Some(written.into()), ..new.requested(store, of_store, core.now()) })
 }
 
@@ -227,7 +227,7 @@ impl RequestedSecret<'_> {
 
 /// Lists a secret's versions, newest first.
 pub(crate) fn versions(state: &State, id: SecretId, record: &SecretRecord) -> Result<Vec<v1::SecretVersion>, PublicError> {
-    let authors = state.authors(id).map_err(damaged)?;
+    let authors = state.authors(id).map_err(corrupt)?;
     let one = |entry: &state::record::VersionEntry| {
         Ok(v1::SecretVersion {
             version: entry.version.get(),
@@ -237,7 +237,7 @@ pub(crate) fn versions(state: &State, id: SecretId, record: &SecretRecord) -> Re
             candidate: record.candidate == Some(entry.version),
             tag: entry.value_id.tag(),
             author: authors.find_run(entry.version).map(|(_, name)| name.to_string()).unwrap_or_default(),
-            dropped_until_ms: state.dropped(id, entry.version).map_err(damaged)?.map_or(0, |dropped| dropped.until.get()),
+            dropped_until_ms: state.dropped(id, entry.version).map_err(corrupt)?.map_or(0, |dropped| dropped.until.get()),
         })
     };
     record.versions.iter().rev().map(one).collect()
@@ -246,7 +246,7 @@ pub(crate) fn versions(state: &State, id: SecretId, record: &SecretRecord) -> Re
 /// Shows a consumer that read a secret lately.
 pub(crate) fn reader(state: &State, reader: &ReaderRecord) -> Result<v1::SecretReader, PublicError> {
     let name = |node: &NodeId| {
-        Ok(state.node_even_former(*node).map_err(damaged)?.map_or_else(|| node.to_string(), |record| record.name.to_string()))
+        Ok(state.node_even_former(*node).map_err(corrupt)?.map_or_else(|| node.to_string(), |record| record.name.to_string()))
     };
     // An edge that has joined again has a new number, but may have the same name.
     let mut nodes: Vec<String> = reader.nodes.iter().map(name).collect::<Result<_, PublicError>>()?;
@@ -277,10 +277,10 @@ pub(crate) fn binding(
     record: &BindingRecord,
 ) -> Result<v1::Binding, PublicError> {
     let store_id = record.target.store();
-    let store = state.store(store_id).map_err(damaged)?;
+    let store = state.store(store_id).map_err(corrupt)?;
     let (secret_id, secret_name, gone) = match &record.target {
         BindingTarget::Secret { secret, name, .. } => {
-            let found = state.secret(store_id, *secret).map_err(damaged)?;
+            let found = state.secret(store_id, *secret).map_err(corrupt)?;
             (secret.to_string(), name.to_string(), found.is_none())
         }
         BindingTarget::Store { .. } => (String::new(), String::new(), store.is_none()),

@@ -8,7 +8,7 @@ use types::{Position, Scope, SecretId, StoreId};
 use wire::PublicError;
 
 use super::search::Search;
-use crate::error::damaged;
+use crate::error::corrupt;
 
 /// A node remembers the order of this many lists. Each takes up to 1.6 MB.
 const SORTED_MAX: usize = 8;
@@ -78,7 +78,7 @@ impl Filter {
         if !self.search.matches(record) {
             return Ok(false);
         }
-        let scopes = state.scopes_of(record).map_err(damaged)?;
+        let scopes = state.scopes_of(record).map_err(corrupt)?;
         Ok(self.scopes.is_empty() || self.scopes.iter().any(|scope| scopes.contains(*scope)))
     }
 }

@@ -18,7 +18,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::damaged,
+    error::corrupt,
     keys::{keepers, run_blocking},
     node::snapshots,
 };
@@ -32,7 +32,7 @@ fn list_edges(core: &Core) -> Result<Vec<v1::EdgeStatus>, PublicError> {
     let rows: BTreeMap<NodeId, feed::AckRow> = core.publisher.acks().rows().into_iter().map(|row| (row.node, row)).collect();
     let mut shown = Vec::new();
     for node in state.each_node() {
-        let (node, record) = node.map_err(damaged)?;
+        let (node, record) = node.map_err(corrupt)?;
         if record.revoked.is_some() || record.role == NodeRole::Control {
             continue;
         }
@@ -85,7 +85,7 @@ async fn show(core: Arc<Core>, call: Call, _: v1::ShowStatusRequest) -> Result<v
         applied_index: raft.applied.map_or(0, LogIndex::get),
         leader: leader.unwrap_or_default(),
         unlocked: !crate::keys::is_locked(&core),
-        feature_level: state.settings().map_err(damaged)?.map_or(0, |settings| settings.feature_level.get()),
+        feature_level: state.settings().map_err(corrupt)?.map_or(0, |settings| settings.feature_level.get()),
         edges,
         keepers,
         archives: may_read_cluster.then(|| snapshots::describe(&core, &state)).transpose()?,

@@ -22,7 +22,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::damaged,
+    error::corrupt,
     operations::{outcome, resolve, resolve::parse_required, show, write},
 };
 
@@ -71,7 +71,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// Shows a store as it is after a change. Returns none if it is gone by now.
 fn show_changed_store(core: &Core, store: StoreId) -> Result<Option<v1::Store>, PublicError> {
     let state = core.consensus.local_state();
-    let record = state.store_even_deleting(store).map_err(damaged)?;
+    let record = state.store_even_deleting(store).map_err(corrupt)?;
     record.map(|record| show::present_store(&state, store, &record)).transpose()
 }
 
@@ -127,7 +127,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListStoresRequest) -> Re
     let (after, size) = parse_page(message.page)?;
     lists::list_with_default_store(&core, &call, account.as_ref(), |state, caller, account| {
         let may = |id| caller.sees_store(account, id);
-        let found = state.stores(account, after.as_ref(), size, may).map_err(damaged)?;
+        let found = state.stores(account, after.as_ref(), size, may).map_err(corrupt)?;
         let stores = found.items.iter().map(|(id, record)| show::present_store(state, *id, record)).collect::<Result<_, _>>()?;
         Ok(v1::ListStoresReply { stores, next_page: page_token(found.next) })
     })
@@ -157,7 +157,7 @@ async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteStoreRequest) ->
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::StoreDeleted { store, .. } = reply.body else { return Err(crate::error::unexpected()) };
     let state = core.consensus.local_state();
-    let kept = state.deleted_store(store).map_err(damaged)?.map(|found| show::deleted_store(&state, store, &found)).transpose()?;
+    let kept = state.deleted_store(store).map_err(corrupt)?.map(|found| show::deleted_store(&state, store, &found)).transpose()?;
     Ok(v1::DeleteStoreReply { receipt: Some(reply.position.into()), kept })
 }
 
@@ -175,7 +175,7 @@ async fn preview_delete(core: Arc<Core>, call: Call, message: v1::PreviewDeleteR
     let is_one_secret = found.len() == 1;
     let preview = move || {
         let DeletionPreview { secrets, kept, displaced } =
-            state.preview_deletion(store.account, store.id, ids.as_deref()).map_err(damaged)?;
+            state.preview_deletion(store.account, store.id, ids.as_deref()).map_err(corrupt)?;
         let dependents = match ids {
             None => usage::find_dependents(&state, store.id, usage::each_secret(&state, store.id), true)?,
             Some(_) => usage::find_dependents(&state, store.id, found.into_iter().map(Ok), false)?,
@@ -195,7 +195,7 @@ async fn list_deleted(core: Arc<Core>, call: Call, message: v1::ListDeletedStore
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let account = resolve::account(state, caller, account.as_ref())?;
     let may = |id| caller.sees_store(account, id);
-    let found = state.deleted_stores(account, after.as_ref(), size, may).map_err(damaged)?;
+    let found = state.deleted_stores(account, after.as_ref(), size, may).map_err(corrupt)?;
     let stores = found.items.iter().map(|(id, found)| show::deleted_store(state, *id, found)).collect::<Result<_, _>>()?;
     Ok(v1::ListStoresReply { stores, next_page: page_token(found.next) })
 }
@@ -204,7 +204,7 @@ async fn list_deleted(core: Arc<Core>, call: Call, message: v1::ListDeletedStore
 async fn wait_until_cleared(core: &Core, call: &Call, target: &StoreTarget) {
     let is_clearing = |state: &State, caller: &Caller| {
         let (_, store) = resolve::deleted_store(state, caller, target)?;
-        Ok(state.store_even_deleting(store).map_err(damaged)?.is_some())
+        Ok(state.store_even_deleting(store).map_err(corrupt)?.is_some())
     };
     for _ in 0..CLEARED_LOOKS {
         match core.find(call, is_clearing).await {

@@ -22,7 +22,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{damaged, unexpected},
+    error::{corrupt, unexpected},
     keys,
     operations::{resolve, write},
 };
@@ -85,7 +85,7 @@ impl GrantTarget {
 
     /// Finds what the grant names, as far as the caller sees it.
     pub(super) fn resolve(&self, state: &State, caller: &Caller, home: GrantScope) -> Result<Grant, PublicError> {
-        let (needed, level) = (self.role.level(), state.feature_level().map_err(damaged)?);
+        let (needed, level) = (self.role.level(), state.feature_level().map_err(corrupt)?);
         if level < needed {
             let reason = state::Reason::CommandNeedsLevel { command: "rotator grant", needed, level };
             return Err(crate::error::from_rejection(reason.into()));
@@ -113,11 +113,11 @@ pub(super) fn show_reach(state: &State, scope: GrantScope) -> Result<v1::TokenRe
     let mut shown = v1::TokenReach::default();
     if let Some(account) = scope.account() {
         shown.account = account.to_string();
-        shown.account_name = state.account(account).map_err(damaged)?.map(|record| record.name.to_string()).unwrap_or_default();
+        shown.account_name = state.account(account).map_err(corrupt)?.map(|record| record.name.to_string()).unwrap_or_default();
     }
     if let GrantScope::Store(_, store) = scope {
         shown.store = store.to_string();
-        shown.store_name = state.store(store).map_err(damaged)?.map(|record| record.name.to_string()).unwrap_or_default();
+        shown.store_name = state.store(store).map_err(corrupt)?.map(|record| record.name.to_string()).unwrap_or_default();
     }
     Ok(shown)
 }
@@ -165,7 +165,7 @@ fn token_by_name(state: &State, caller: &Caller, name: &PrincipalName) -> Result
             && may_call_on(caller, token)
     };
     let tokens = state::read_all_pages(|after| state.operators(after, PAGE_MAX, is_meant));
-    let found: Vec<TokenId> = tokens.map(|token| token.map(|token| token.token.token_id)).collect::<Result<_, _>>().map_err(damaged)?;
+    let found: Vec<TokenId> = tokens.map(|token| token.map(|token| token.token.token_id)).collect::<Result<_, _>>().map_err(corrupt)?;
     match found[..] {
         [token] => Ok(token),
         // Do not repeat the text: somebody may have pasted a token instead of its id.
@@ -238,7 +238,7 @@ fn show_new_token(core: &Core, token: &OperatorToken, id: TokenId, reply: &Reply
         }
         _ => return Err(unexpected()),
     };
-    let record = core.consensus.local_state().operator_by_id(made).map_err(damaged)?;
+    let record = core.consensus.local_state().operator_by_id(made).map_err(corrupt)?;
     Ok(v1::TokenReply {
         token_id: made.to_string(),
         token: if first { token.text().expose().to_owned() } else { String::new() },
@@ -255,7 +255,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListTokensRequest) -> Re
     let (caller, state) = &core.identify_on_newest(&call).await?;
     caller.require_somewhere()?;
     let seen = |token: &Operator| may_call_on(caller, token);
-    let found = state.operators(after.as_ref(), size, seen).map_err(damaged)?;
+    let found = state.operators(after.as_ref(), size, seen).map_err(corrupt)?;
     let tokens = found.items.iter().map(|token| show_token(state, caller, token)).collect::<Result<_, _>>()?;
     Ok(v1::ListTokensReply { tokens, next_page: page_token(found.next) })
 }
@@ -275,7 +275,7 @@ async fn find_token(core: &Core, call: &Call, text: String) -> Result<Option<Tok
 
 /// Rejects an id that no token has. `apply` gives the same answer for tokens that the caller may not see.
 fn check_exists(state: &State, token: TokenId) -> Result<(), PublicError> {
-    let found = state.operator_by_id(token).map_err(damaged)?;
+    let found = state.operator_by_id(token).map_err(corrupt)?;
     found.map(drop).ok_or_else(|| PublicError::new(ErrorKind::NotFound, format!("no token {token}")))
 }
 

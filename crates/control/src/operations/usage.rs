@@ -31,7 +31,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::damaged,
+    error::corrupt,
 };
 
 /// A preview names at most this many uses or consumers, and counts the others.
@@ -62,7 +62,7 @@ fn each_bound(state: &State, target: BoundTo) -> impl Iterator<Item = Bound> {
 
 fn show_use(state: &State, secret: SecretId, record: &SecretRecord, bound: &Bound) -> Result<v1::SecretUse, PublicError> {
     let ConsumerRef { kind, name, .. } = &bound.consumer;
-    let readers = state.readers(record.store, secret).map_err(damaged)?;
+    let readers = state.readers(record.store, secret).map_err(corrupt)?;
     let read = readers.iter().find(|reader| reader.kind == *kind && reader.name == *name);
     let read = read.map(|reader| show::reader(state, reader)).transpose()?.unwrap_or_default();
     Ok(v1::SecretUse {
@@ -72,7 +72,7 @@ fn show_use(state: &State, secret: SecretId, record: &SecretRecord, bound: &Boun
         secret_name: record.name.to_string(),
         via_store: bound.via_store,
         scope: Scope::of_kind(*kind).to_string(),
-        allowed: state.scopes_of(record).map_err(damaged)?.admits(*kind),
+        allowed: state.scopes_of(record).map_err(corrupt)?.admits(*kind),
         last_read_ms: read.last_read_ms,
         nodes: read.nodes,
     })
@@ -117,7 +117,7 @@ async fn preview_secret_change(
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let secret = resolve::secret(state, caller, &target)?;
     let scopes = convert_judgement(state.scopes_after(secret.id, &secret.record, &edits))?;
-    let before = state.scopes_of(&secret.record).map_err(damaged)?;
+    let before = state.scopes_of(&secret.record).map_err(corrupt)?;
     let after = scopes.within(read_store_scopes(state, secret.store.id)?);
     let tag = state.tag_lost_access(secret.store.id, &[(secret.id, before.without(after))]);
     Ok(v1::LostAccess {
@@ -142,13 +142,13 @@ async fn preview_store_edit(core: Arc<Core>, call: Call, message: v1::PreviewSto
 }
 
 fn read_store_scopes(state: &State, store: StoreId) -> Result<ScopeSet, PublicError> {
-    Ok(state.store_scopes(store).map_err(damaged)?.unwrap_or(ScopeSet::WORKERS))
+    Ok(state.store_scopes(store).map_err(corrupt)?.unwrap_or(ScopeSet::WORKERS))
 }
 
 type FoundSecret = Result<(SecretId, SecretRecord), PublicError>;
 
 pub(super) fn each_secret(state: &State, store: StoreId) -> impl Iterator<Item = FoundSecret> {
-    state::read_all_pages(move |after| state.secrets(store, after, PAGE_MAX)).map(|secret| secret.map_err(damaged))
+    state::read_all_pages(move |after| state.secrets(store, after, PAGE_MAX)).map(|secret| secret.map_err(corrupt))
 }
 
 /// Finds the uses that end if each of these secrets loses the scopes `removed`.
@@ -196,7 +196,7 @@ pub(super) fn find_dependents(
     for secret in secrets {
         let (id, record) = secret?;
         consumers.extend(each_bound(state, BoundTo::Secret(id)).map(|bound| bound.consumer));
-        removed.push((id, state.scopes_of(&record).map_err(damaged)?));
+        removed.push((id, state.scopes_of(&record).map_err(corrupt)?));
     }
     let scopes = removed.iter().fold(ScopeSet::default(), |all, (_, scopes)| all.with(*scopes));
     let bound_to_secret = !consumers.is_empty();

@@ -26,7 +26,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::damaged,
+    error::corrupt,
     operations::{outcome, resolve, write},
 };
 
@@ -53,7 +53,7 @@ fn no_version(name: &WorkerName) -> PublicError {
 fn find_worker(state: &State, caller: &Caller, target: &NamedWorker) -> Result<(AccountId, WorkerRecord), PublicError> {
     let account = resolve::account(state, caller, target.account.as_ref())?;
     caller.require(GrantScope::Account(account))?;
-    let record = state.worker(account, &target.name).map_err(damaged)?.ok_or_else(|| not_found(&target.name))?;
+    let record = state.worker(account, &target.name).map_err(corrupt)?.ok_or_else(|| not_found(&target.name))?;
     Ok((account, record))
 }
 
@@ -68,7 +68,7 @@ async fn check_deployer(core: Arc<Core>, call: Call, account: String) -> Result<
 }
 
 fn has_level_8(state: &State) -> Result<bool, PublicError> {
-    Ok(state.feature_level().map_err(damaged)? >= CommandKind::ChangeWorker.level())
+    Ok(state.feature_level().map_err(corrupt)? >= CommandKind::ChangeWorker.level())
 }
 
 fn needs_level_8(what: &str) -> PublicError {
@@ -81,7 +81,7 @@ fn list_versions(
     account: AccountId,
     worker: &WorkerName,
 ) -> Result<Vec<(WorkerVersionId, WorkerVersionRecord)>, PublicError> {
-    let mut all = state.worker_versions(account, worker).map_err(damaged)?;
+    let mut all = state.worker_versions(account, worker).map_err(corrupt)?;
     all.sort_by_key(|(_, record)| std::cmp::Reverse(record.number));
     Ok(all)
 }
@@ -119,7 +119,7 @@ async fn deploy(core: Arc<Core>, call: Call, message: v1::DeployWorkerRequest) -
         Some(
             CommandBody::DeployWorker { account, worker, deployment } | CommandBody::DeployKeepingSecrets { account, worker, deployment },
         ) => {
-            let record = core.consensus.local_state().worker(account, &worker).map_err(damaged)?;
+            let record = core.consensus.local_state().worker(account, &worker).map_err(corrupt)?;
             record
                 .and_then(|record| record.deployments.iter().find(|known| known.id == first.unwrap_or(deployment.id)).map(show_deployment))
         }
@@ -170,7 +170,7 @@ async fn edit(core: Arc<Core>, call: Call, message: v1::EditWorkerRequest) -> Re
     let mut shown = None;
     if let Some(CommandBody::EditWorker { account, worker, .. } | CommandBody::ConfigureWorker { account, worker, .. }) = body {
         let state = core.consensus.local_state();
-        if let Some(record) = state.worker(account, &worker).map_err(damaged)? {
+        if let Some(record) = state.worker(account, &worker).map_err(corrupt)? {
             shown = Some(show_worker(&state, &core.runners.of_account(account), (account, &worker), &record)?);
         }
     }
@@ -199,9 +199,9 @@ fn check_routes(field: &str, routes: Option<&Vec<String>>, domains: Option<bool>
 fn list_callers(state: &State, account: AccountId, callee: &WorkerName) -> Result<Vec<String>, PublicError> {
     let calls = |target: &WorkerTarget| matches!(target, WorkerTarget::Worker { name, .. } | WorkerTarget::WorkerWithProps { name, .. } if name == callee);
     let mut callers = Vec::new();
-    for (worker, record) in state.workers(account).map_err(damaged)?.into_iter().filter(|(worker, _)| worker != callee) {
+    for (worker, record) in state.workers(account).map_err(corrupt)?.into_iter().filter(|(worker, _)| worker != callee) {
         let deployed = record.deployed().map(|version| state.worker_version(account, &worker, version));
-        let deployed = deployed.collect::<Result<Vec<_>, _>>().map_err(damaged)?;
+        let deployed = deployed.collect::<Result<Vec<_>, _>>().map_err(corrupt)?;
         if deployed.iter().flatten().flat_map(|version| &version.content.bindings).any(|binding| calls(&binding.target)) {
             callers.push(worker.to_string());
         }
@@ -260,7 +260,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListWorkersRequest) -> R
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let account = resolve::account(state, caller, account.as_ref())?;
     caller.require(GrantScope::Account(account))?;
-    let (workers, runners) = (state.workers(account).map_err(damaged)?, core.runners.of_account(account));
+    let (workers, runners) = (state.workers(account).map_err(corrupt)?, core.runners.of_account(account));
     let workers = workers.iter().map(|(name, record)| show_worker(state, &runners, (account, name), record)).collect::<Result<_, _>>()?;
     Ok(v1::ListWorkersReply { workers, limits: Some(show_limits(state, account)?) })
 }
@@ -284,7 +284,7 @@ async fn versions(core: Arc<Core>, call: Call, message: v1::ListWorkerVersionsRe
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let (account, _) = find_worker(state, caller, &target)?;
     let versions = list_versions(state, account, &target.name)?;
-    let newest_id = state.newest_worker_version(account, &target.name).map_err(damaged)?.map(|(id, _)| id.to_string()).unwrap_or_default();
+    let newest_id = state.newest_worker_version(account, &target.name).map_err(corrupt)?.map(|(id, _)| id.to_string()).unwrap_or_default();
     Ok(v1::ListWorkerVersionsReply { newest_id, versions: versions.iter().map(|(id, record)| show_version(*id, record)).collect() })
 }
 

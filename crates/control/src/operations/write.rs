@@ -57,7 +57,7 @@ pub(crate) async fn commit_confirmed<T: Send>(
     for _ in 0..PLANS_MAX {
         // One look serves the first two steps, so that the caller is identified only once.
         let look = |state: &State, caller: &Caller| match retry_of {
-            Some(id) if state.request(caller.owner(), id).map_err(error::damaged)?.is_some() => Ok(None),
+            Some(id) if state.request(caller.owner(), id).map_err(error::corrupt)?.is_some() => Ok(None),
             _ => Ok(Some((find(state, caller)?, caller.principal(), state.clone()))),
         };
         let mut found = if on_newest { core.read(call, look).await? } else { core.find(call, look).await? };
@@ -131,7 +131,7 @@ impl Core {
                 Ok(RequestKey { id: sent.id, fingerprint: self.fingerprint(&state, sent)? })
             });
             let mut command = Command {
-                level: state.feature_level().map_err(error::damaged)?,
+                level: state.feature_level().map_err(error::corrupt)?,
                 principal,
                 stamp: self.clock.wall(),
                 request: request.transpose()?,
@@ -144,7 +144,7 @@ impl Core {
             }
             // From level 9 on, `apply` decides this. At level 7, an upload itself writes own secrets with these commands.
             if command.level == CommandKind::ChangeWorker.level()
-                && let Some(reason) = state.check_own_secret_write(&command.body).map_err(error::damaged)?
+                && let Some(reason) = state.check_own_secret_write(&command.body).map_err(error::corrupt)?
             {
                 return Err(error::from_rejection(reason.into()));
             }
@@ -167,10 +167,10 @@ impl Core {
         let (command, needed) = (body.kind().name(), body.kind().level());
         let needed = if modifiers.iter().all(Modifier::is_precondition) { needed } else { needed.max(Modifier::LEVEL) };
         let mut state = self.consensus.local_state();
-        if state.feature_level().map_err(error::damaged)? < needed {
+        if state.feature_level().map_err(error::corrupt)? < needed {
             state = self.newest_state().await?;
         }
-        match state.feature_level().map_err(error::damaged)? {
+        match state.feature_level().map_err(error::corrupt)? {
             level if level < needed => Err(error::from_rejection(Reason::CommandNeedsLevel { command, needed, level }.into())),
             _ => Ok(state),
         }
@@ -185,7 +185,7 @@ impl Core {
     pub(crate) fn first_answer<'a>(&'a self, call: &'a Call) -> BoxFuture<'a, Result<Option<Reply>, PublicError>> {
         Box::pin(async move {
             let Some(sent) = call.sent.as_ref().filter(|_| !call.first_try) else { return Ok(None) };
-            let recorded = self.find(call, |state, caller| state.request(caller.owner(), sent.id).map_err(error::damaged)).await?;
+            let recorded = self.find(call, |state, caller| state.request(caller.owner(), sent.id).map_err(error::corrupt)).await?;
             let Some(recorded) = recorded else { return Ok(None) };
             // No `apply` will check the caller of this answer. So check in the newest state that the caller is still known.
             self.identify_on_newest(call).await?;

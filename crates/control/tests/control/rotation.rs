@@ -59,7 +59,7 @@ async fn reseal_covers_old_versions_deleted_secrets_and_more_bytes_than_one_step
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reseal_counts_a_damaged_value_and_keeps_it_with_its_data_key() {
+async fn reseal_counts_a_corrupt_value_and_keeps_it_with_its_data_key() {
     let ground = Ground::new();
     let node = ground.start().await;
     let store = with_store(&node.operator()).await.id.parse().unwrap();

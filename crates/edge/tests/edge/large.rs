@@ -51,7 +51,7 @@ fn values(data: &Path) -> Vec<PathBuf> {
 }
 
 /// Flips a bit every 20,000 bytes, in place.
-fn damage(path: &Path) {
+fn corrupt(path: &Path) {
     let file = fs::OpenOptions::new().read(true).write(true).open(path).unwrap();
     let mut byte = [0];
     for at in (10_000..file.metadata().unwrap().len()).step_by(20_000) {
@@ -63,15 +63,15 @@ fn damage(path: &Path) {
 type Spoil = fn(&Path);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_restarted_alone_serves_large_values_with_its_table_without_it_and_with_a_damaged_one() {
+async fn edge_restarted_alone_serves_large_values_with_its_table_without_it_and_with_a_corrupt_one() {
     let mut plane = left_alone().await;
     let spoils: [Spoil; 6] = [
         |_| {},
         |data| fs::remove_dir_all(data.join("table")).unwrap(),
         |data| fs::remove_dir_all(data.join("values")).unwrap(),
         |data| fs::remove_file(&values(data)[0]).unwrap(),
-        |data| damage(&values(data)[0]),
-        |data| damage(&data.join("table/db")),
+        |data| corrupt(&values(data)[0]),
+        |data| corrupt(&data.join("table/db")),
     ];
     for spoil in spoils {
         spoil(&plane.data());
@@ -105,7 +105,7 @@ async fn edge_with_an_empty_disk_gets_large_values_anew() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_whose_table_is_damaged_under_it_serves_no_wrong_value() {
+async fn edge_whose_table_is_corrupt_under_it_serves_no_wrong_value() {
     const VALUES: u8 = 40;
     let mut plane = Plane::start().await;
     let config = plane.config(Vec::new());
@@ -129,7 +129,7 @@ async fn edge_whose_table_is_damaged_under_it_serves_no_wrong_value() {
     tokio::time::timeout(PATIENCE, written).await.unwrap();
     edge.shutdown(PATIENCE).await.unwrap();
     let edge = Edge::start(options(config)).await.unwrap();
-    values(&plane.data()).iter().step_by(3).for_each(|value| damage(value));
+    values(&plane.data()).iter().step_by(3).for_each(|value| corrupt(value));
     let heals = async {
         loop {
             plane.tick();

@@ -51,17 +51,17 @@ async fn edge_whose_table_was_deleted_serves_from_its_log() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn edge_whose_table_was_damaged_sets_it_aside_and_serves_from_its_log() {
+async fn edge_whose_table_was_corrupt_sets_it_aside_and_serves_from_its_log() {
     let (plane, position) = left_alone().await;
-    damage(&plane.data().join("table"));
+    corrupt(&plane.data().join("table"));
     serves_on(plane, position).await;
 }
 
-fn damage(dir: &Path) {
+fn corrupt(dir: &Path) {
     for entry in fs::read_dir(dir).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            damage(&path);
+            corrupt(&path);
         } else {
             let mut bytes = fs::read(&path).unwrap();
             bytes.iter_mut().skip(16).for_each(|byte| *byte ^= 0x5a);

@@ -143,7 +143,7 @@ pub enum Base {
     Nothing,
     /// The table at this position. Its records had the state root of its signed statement.
     Table(Position),
-    /// The newest valid snapshot file, at this position. The table was missing, damaged, or did not connect to the log.
+    /// The newest valid snapshot file, at this position. The table was missing, corrupt, or did not connect to the log.
     Snapshot(Position),
 }
 
@@ -412,7 +412,7 @@ impl FollowerCore {
         }
     }
 
-    /// Publishes the held state. It does not do so while something may be missing that readers saw before the disk was damaged.
+    /// Publishes the held state. It does not do so while something may be missing that readers saw before the disk was corrupt.
     pub(super) fn publish_held(&mut self, checkpointed: bool) -> Result<Option<DurablePosition>, FeedError> {
         if self.held.signed.is_none() {
             return Ok(None);
@@ -490,7 +490,7 @@ impl FollowerCore {
             None if self.table.has_lost() => "it failed, and its large values were lost".to_owned(),
             None => return Ok(()),
         };
-        Err(FeedError::Table { operation: "served large values", source: TableError::Damaged { operation: "get", detail } })
+        Err(FeedError::Table { operation: "served large values", source: TableError::Corrupt { operation: "get", detail } })
     }
 
     /// Returns the durable position, which the follower presents when it subscribes. None if nothing is held.

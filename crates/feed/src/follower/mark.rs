@@ -1,6 +1,6 @@
 //! The high-water mark: the facts that an edge must remember even if it loses its log.
 //!
-//! The log is durable before anything is published, so an intact log has everything that readers ever saw. If the log is damaged or gone,
+//! The log is durable before anything is published, so an intact log has everything that readers ever saw. If the log is corrupt or gone,
 //! the table or a snapshot file may be older than that, and readers would go back in time. The mark prevents this (P3). It counts in *log
 //! time*, which is the control plane's time in each change set. After a restore or a time reset, the mark's times start over.
 //!
@@ -83,7 +83,7 @@ pub(crate) enum StoredMark {
     /// The newest valid mark.
     Mark(HighWaterMark),
     /// The file has no valid block.
-    Damaged,
+    Corrupt,
 }
 
 pub(crate) struct MarkFile {
@@ -117,7 +117,7 @@ impl MarkFile {
         let (sequence, found) = match newest {
             Some((sequence, mark)) => (sequence, StoredMark::Mark(mark)),
             None if untouched => (0, StoredMark::Nothing),
-            None => (0, StoredMark::Damaged),
+            None => (0, StoredMark::Corrupt),
         };
         Ok((Self { file, sequence }, found))
     }
@@ -264,14 +264,14 @@ mod tests {
     }
 
     #[test]
-    fn mark_damaged_in_both_blocks_is_told_from_none() {
+    fn mark_corrupt_in_both_blocks_is_told_from_none() {
         let disk = SimDisk::new();
         let (mut file, _) = open(&disk);
         file.write(&mark(1)).unwrap();
         file.write(&mark(2)).unwrap();
-        disk.damage(Path::new("edge/mark"), 20, 1).unwrap();
+        disk.corrupt(Path::new("edge/mark"), 20, 1).unwrap();
         assert_eq!(open(&disk).1, StoredMark::Mark(mark(1)));
-        disk.damage(Path::new("edge/mark"), BLOCK as u64 + 20, 1).unwrap();
-        assert_eq!(open(&disk).1, StoredMark::Damaged);
+        disk.corrupt(Path::new("edge/mark"), BLOCK as u64 + 20, 1).unwrap();
+        assert_eq!(open(&disk).1, StoredMark::Corrupt);
     }
 }

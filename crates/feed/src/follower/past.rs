@@ -171,7 +171,7 @@ pub(crate) struct PastFile {
 }
 
 impl PastFile {
-    /// Opens the files in a directory. A damaged file is logged and counts as missing.
+    /// Opens the files in a directory. A corrupt file is logged and counts as missing.
     pub(crate) fn open(disk: &Arc<dyn Disk>, dir: &Path) -> io::Result<(Self, Past)> {
         let mut found = None;
         let mut whole = true;
@@ -188,7 +188,7 @@ impl PastFile {
             found = found.or(past.flatten());
         }
         let past = found.unwrap_or_default();
-        // If a file is missing or damaged, both are written again at the end of recovery.
+        // If a file is missing or corrupt, both are written again at the end of recovery.
         let written = if whole { past.clone() } else { Past::default() };
         Ok((Self { disk: disk.clone(), dir: dir.to_owned(), written }, past))
     }
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn past_damaged_in_one_file_is_read_from_the_other_and_written_anew() {
+    fn past_corrupt_in_one_file_is_read_from_the_other_and_written_anew() {
         let mut past = Past { recovery: Some([7; 32]), ..Past::default() };
         past.begin_generation(signed());
         for name in NAMES {
@@ -276,7 +276,7 @@ mod tests {
             let dir = Path::new("edge");
             disk.create_dir_all(dir).unwrap();
             PastFile::open(&disk, dir).unwrap().0.save(&past).unwrap();
-            sim.damage(&dir.join(name), 20, 1).unwrap();
+            sim.corrupt(&dir.join(name), 20, 1).unwrap();
             let (mut file, found) = PastFile::open(&disk, dir).unwrap();
             assert_eq!(found, past, "{name}");
             file.save(&found).unwrap();
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn past_damaged_anywhere_counts_as_none() {
+    fn past_corrupt_anywhere_counts_as_none() {
         let mut past = Past { recovery: Some([7; 32]), ..Past::default() };
         past.begin_generation(signed());
         let good = past.encode();

@@ -4,7 +4,7 @@
 //! the same check. Then it replays the log. Each batch from the log is verified like one from the network, because a disk is trusted no
 //! more than a stream.
 //!
-//! Damaged files are set aside and never repaired in place. The [`HighWaterMark`] tells if something that readers
+//! Corrupt files are set aside and never repaired in place. The [`HighWaterMark`] tells if something that readers
 //! have seen may be missing. In that case the edge publishes nothing until the control plane has proved that all of it is back.
 
 use std::{path::Path, sync::Arc};
@@ -32,7 +32,7 @@ use super::{
 use crate::{Fault, FeedError, sign::Trust};
 
 const LOG_DIR: &str = "log";
-/// This many damaged logs are kept for a person to look at.
+/// This many corrupt logs are kept for a person to look at.
 const ASIDE_KEPT: usize = 2;
 /// The replay reads this many bytes at once.
 const REPLAY_BYTES: usize = 4 << 20;
@@ -51,7 +51,7 @@ impl FollowerCore {
     ///
     /// # Errors
     /// [`FeedError`] if the disk fails, or if a newer Cinnabar wrote the log or the snapshot file that is needed. Damage is no error: the
-    /// damaged part is set aside, and the control plane sends the lost data again.
+    /// corrupt part is set aside, and the control plane sends the lost data again.
     pub fn open(mut options: CoreOptions, mut parts: CoreParts) -> Result<Self, FeedError> {
         register_counters();
         let dir = &options.dir;
@@ -73,7 +73,7 @@ impl FollowerCore {
             files: Some(MetadataFiles { mark: mark_file, past: past_file }),
             mark: match &found {
                 StoredMark::Mark(mark) => mark.clone(),
-                StoredMark::Nothing | StoredMark::Damaged => HighWaterMark::default(),
+                StoredMark::Nothing | StoredMark::Corrupt => HighWaterMark::default(),
             },
             past,
             table: TableBehind::new(table, values.clone(), options.drive),
@@ -98,7 +98,7 @@ impl FollowerCore {
         };
         let in_table = core.choose_base(in_table)?;
         core.follow_time_base();
-        let whole = core.recover(log_whole, found == StoredMark::Damaged)?;
+        let whole = core.recover(log_whole, found == StoredMark::Corrupt)?;
         core.save_past()?;
         core.decide_hold(&found, whole)?;
         if core.held.signed.is_some() && in_table.position() != core.held.state.position() {
@@ -214,11 +214,11 @@ impl FollowerCore {
             // The mark's time is void.
             StoredMark::Mark(mark) if mark.position < self.time_base => Some(self.parts.clock.wall()),
             StoredMark::Mark(mark) => Some(mark.hold.unwrap_or_default().max(mark.time.plus(STRIDE))),
-            StoredMark::Damaged if whole => None,
+            StoredMark::Corrupt if whole => None,
             // Nobody knows what was published. Wait for a change or a checkpoint that the control plane makes from now on.
-            StoredMark::Damaged => Some(self.parts.clock.wall()),
+            StoredMark::Corrupt => Some(self.parts.clock.wall()),
         };
-        if hold != self.mark.hold || *found == StoredMark::Damaged {
+        if hold != self.mark.hold || *found == StoredMark::Corrupt {
             self.mark.hold = hold;
             if let Some(files) = &mut self.files {
                 files.mark.write(&self.mark).map_err(FeedError::disk("writing the high-water mark"))?;
@@ -276,18 +276,18 @@ impl FollowerCore {
     }
 }
 
-/// Opens the table and checks its content, which means to read all of it once. A damaged table is set aside.
+/// Opens the table and checks its content, which means to read all of it once. A corrupt table is set aside.
 fn open_table(parts: &mut CoreParts, values: &Arc<Values>, trust: &Trust) -> (Option<Box<dyn Table>>, TableContent) {
     let mut load = TableLoader::new(values);
     let opened = match parts.tables.open(&mut |key, value| load.visit(key, value)) {
         Ok(opened) => opened,
         Err(source) => {
-            report_damaged_table(&FeedError::Table { operation: "was opened", source });
+            report_corrupt_table(&FeedError::Table { operation: "was opened", source });
             return (None, TableContent::Empty);
         }
     };
-    if let Some(source) = opened.damage {
-        report_damaged_table(&FeedError::Table { operation: "was read at startup", source });
+    if let Some(source) = opened.corruption {
+        report_corrupt_table(&FeedError::Table { operation: "was read at startup", source });
         drop(load);
         values.begin_anew(None);
         return (Some(opened.table), TableContent::Empty);
@@ -296,14 +296,14 @@ fn open_table(parts: &mut CoreParts, values: &Arc<Values>, trust: &Trust) -> (Op
         if let FeedError::Fault(fault) = &why {
             fault.count_rejection();
         }
-        report_damaged_table(&why);
+        report_corrupt_table(&why);
         // The caller resets the table, as it does with an unfinished one.
         TableContent::Unfinished
     });
     (Some(opened.table), content)
 }
 
-fn report_damaged_table(why: &FeedError) {
+fn report_corrupt_table(why: &FeedError) {
     metrics::counter!("cinnabar_feed_damaged_total", "what" => "table").increment(1);
     tracing::error!(
         error = why as &dyn std::error::Error,
@@ -311,7 +311,7 @@ fn report_damaged_table(why: &FeedError) {
     );
 }
 
-/// Opens the edge log. The flag is false if a damaged log was set aside for an empty one.
+/// Opens the edge log. The flag is false if a corrupt log was set aside for an empty one.
 fn open_log(options: &CoreOptions, disk: &Arc<dyn Disk>) -> Result<(LogWriter, LogReader, bool), FeedError> {
     let failed = FeedError::log("was opened");
     let open = || {
@@ -322,7 +322,7 @@ fn open_log(options: &CoreOptions, disk: &Arc<dyn Disk>) -> Result<(LogWriter, L
     };
     match open() {
         Ok((log, reader)) => Ok((log, reader, true)),
-        Err(error @ LogError::Damaged { .. }) => {
+        Err(error @ LogError::Corrupt { .. }) => {
             metrics::counter!("cinnabar_feed_damaged_total", "what" => "log").increment(1);
             tracing::error!(error = &error as &dyn std::error::Error, "the edge log is damaged; moving it aside");
             set_aside(disk, &options.dir)?;

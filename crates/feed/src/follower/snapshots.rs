@@ -22,7 +22,7 @@ use crate::{
     sign::{Trust, read_generation_start},
 };
 
-/// The newest snapshot file, and one in case that is damaged.
+/// The newest snapshot file, and one in case that is corrupt.
 const SNAPSHOTS_KEPT: usize = 2;
 
 impl FollowerCore {
@@ -104,7 +104,7 @@ impl FollowerCore {
     pub(super) fn load_newest_snapshot(&mut self) -> Result<Option<VerifiedState>, FeedError> {
         for order in self.snapshots.orders().map_err(FeedError::snapshot("listing"))? {
             let opened = match self.snapshots.read(order) {
-                // This file is not damaged. To go back to an older one would silently drop what the newer Cinnabar has received.
+                // This file is not corrupt. To go back to an older one would silently drop what the newer Cinnabar has received.
                 Err(source @ SnapshotError::Newer { .. }) => return Err(FeedError::snapshot("reading")(source)),
                 opened => opened.map_err(FeedError::snapshot("reading")),
             };
@@ -160,7 +160,7 @@ impl FollowerCore {
     }
 
     /// Cuts the log after a snapshot file was written. The log goes back to the older of the two files, so that a start still works if the
-    /// newer one is damaged.
+    /// newer one is corrupt.
     pub fn cut_log(&mut self) -> Result<(), FeedError> {
         let _timed = self.time_disk_work();
         let failed = FeedError::snapshot("listing");
@@ -205,7 +205,7 @@ impl SnapshotJob {
     /// Blocks until the file is durable and verified, and returns its position.
     ///
     /// # Errors
-    /// [`FeedError::Snapshot`], or [`FeedError::Disk`] if a damaged file cannot be removed.
+    /// [`FeedError::Snapshot`], or [`FeedError::Disk`] if a corrupt file cannot be removed.
     pub fn run(self) -> Result<Position, FeedError> {
         let position = self.state.position();
         let order = snapshot_order(position);
@@ -213,7 +213,7 @@ impl SnapshotJob {
             if self.verify(order).is_ok() {
                 return Ok(position);
             }
-            // The file of this position is damaged. It is useless, and the new one needs its name.
+            // The file of this position is corrupt. It is useless, and the new one needs its name.
             self.disk.remove_file(&self.dir.path(order)).map_err(FeedError::disk("removing a corrupt snapshot file"))?;
         }
         let meta = head::encode(&self.state.head(), [&self.signed[..]]);

@@ -86,27 +86,27 @@ impl<'a> TableLoader<'a> {
         match key.split_first() {
             Some((0, [])) => {
                 let decoded = head::decode("table head", Bytes::copy_from_slice(value));
-                self.head = Some(decoded.map_err(|fault| damaged(fault.to_string()))?);
+                self.head = Some(decoded.map_err(|fault| corrupt(fault.to_string()))?);
             }
             Some((&RECORD, key)) => {
                 self.records += 1;
                 self.load_record(Key::from_bytes(key), value)?;
             }
             Some((&LARGE_VALUE_KEY, leaf)) => {
-                let leaf = leaf.try_into().map(Hash::from_bytes).map_err(|_| damaged("a value whose key is not a hash".into()))?;
+                let leaf = leaf.try_into().map(Hash::from_bytes).map_err(|_| corrupt("a value whose key is not a hash".into()))?;
                 match self.named.remove(&leaf) {
                     Some((key, len)) if value.len() == len as usize && record_hash(&key, value) == leaf => {}
-                    Some(_) => return Err(damaged("a large value does not match its hash".into())),
+                    Some(_) => return Err(corrupt("a large value does not match its hash".into())),
                     None => self.unnamed.push(leaf),
                 }
             }
-            _ => return Err(damaged("a key of an unknown kind".into())),
+            _ => return Err(corrupt("a key of an unknown kind".into())),
         }
         Ok(())
     }
 
     fn load_record(&mut self, key: Key, value: &[u8]) -> Result<(), TableError> {
-        let unknown = || damaged("a record of an unknown kind".into());
+        let unknown = || corrupt("a record of an unknown kind".into());
         match value.split_first() {
             Some((&INLINE, bytes)) => self.loading.put_bytes(key, bytes),
             Some((&LARGE, rest)) => {
@@ -123,7 +123,7 @@ impl<'a> TableLoader<'a> {
     /// Checks the table against its signed statement, after its last entry was visited.
     pub(super) fn verify_content(self, trust: &Trust) -> Result<TableContent, FeedError> {
         if !self.named.is_empty() {
-            let source = damaged(format!("{} large values are missing", self.named.len()));
+            let source = corrupt(format!("{} large values are missing", self.named.len()));
             return Err(FeedError::Table { operation: "was read at startup", source });
         }
         self.unnamed.into_iter().for_each(|leaf| self.values.add_unnamed(leaf));
@@ -135,8 +135,8 @@ impl<'a> TableLoader<'a> {
     }
 }
 
-fn damaged(detail: String) -> TableError {
-    TableError::Damaged { operation: "load", detail }
+fn corrupt(detail: String) -> TableError {
+    TableError::Corrupt { operation: "load", detail }
 }
 
 /// The table and its background writer. There is none after the table has failed and could not be replaced.

@@ -51,7 +51,7 @@ struct Inner {
     /// Values to remove from the table, unless they get a new handle before that.
     unnamed: Vec<Hash>,
     table: Option<Arc<dyn TableRead>>,
-    /// This is true after the table was closed. A failed read then does not mean that the table is damaged.
+    /// This is true after the table was closed. A failed read then does not mean that the table is corrupt.
     ended: bool,
     /// The bytes of all values in memory. `fresh_bytes` counts those that the writer does not have yet.
     memory_bytes: usize,
@@ -193,7 +193,7 @@ impl Values {
         handle
     }
 
-    fn report_damage(&self, detail: String) -> Unreadable {
+    fn report_corruption(&self, detail: String) -> Unreadable {
         if self.lock().ended {
             return Unreadable { detail: format!("the table is closed, and {detail}") };
         }
@@ -234,14 +234,14 @@ impl LargeValues for Values {
         let Some(table) = table else { return Err(Unreadable { detail: "there is no table".to_owned() }) };
         match table.get(&table_key(leaf)) {
             Ok(Some(bytes)) => Ok(Bytes::from(bytes)),
-            Ok(None) => Err(self.report_damage("it is not in the table".to_owned())),
+            Ok(None) => Err(self.report_corruption("it is not in the table".to_owned())),
             Err(error) if for_lack_of_files(&error) => Err(Unreadable { detail: error.to_string() }),
-            Err(error) => Err(self.report_damage(error.to_string())),
+            Err(error) => Err(self.report_corruption(error.to_string())),
         }
     }
 
-    fn damaged(&self, _leaf: &Hash) {
-        self.report_damage("its data in the table is corrupt".to_owned());
+    fn corrupt(&self, _leaf: &Hash) {
+        self.report_corruption("its data in the table is corrupt".to_owned());
     }
 
     fn released(&self, leaf: &Hash) {

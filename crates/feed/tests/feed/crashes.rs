@@ -35,7 +35,7 @@ struct Run {
     entropy: SimEntropy,
     core: Option<FollowerCore>,
     acknowledged: Option<Position>,
-    damaged: bool,
+    corrupt: bool,
     /// A record of the events, to compare two runs of one seed.
     history: Vec<String>,
 }
@@ -47,14 +47,14 @@ impl Run {
         edge.snapshot_every_bytes = 2000;
         edge.segment_bytes = 16 << 10;
         let core = Some(edge.open());
-        Self { plane, edge, entropy: SimEntropy::new(seed), core, acknowledged: None, damaged: false, history: Vec::new() }
+        Self { plane, edge, entropy: SimEntropy::new(seed), core, acknowledged: None, corrupt: false, history: Vec::new() }
     }
 
     fn pick(&self, below: u64) -> u64 {
         self.entropy.number() % below
     }
 
-    fn step(&mut self, may_damage: bool) {
+    fn step(&mut self, may_corrupt: bool) {
         match self.pick(100) {
             0..35 => {
                 let content = vec![self.pick(250) as u8; self.pick(300) as usize];
@@ -63,7 +63,7 @@ impl Run {
             35..62 => self.deliver(),
             62..82 => self.plane.tick(),
             82..90 => self.snapshot(),
-            90..97 => self.crash(may_damage),
+            90..97 => self.crash(may_corrupt),
             _ => self.fail_a_sync(),
         }
         self.check();
@@ -94,16 +94,16 @@ impl Run {
         }
     }
 
-    fn crash(&mut self, may_damage: bool) {
+    fn crash(&mut self, may_corrupt: bool) {
         if let Some(core) = self.core.take() {
             self.edge.crash(core, &self.entropy);
         }
-        if may_damage && self.pick(2) == 0 {
-            self.damage();
+        if may_corrupt && self.pick(2) == 0 {
+            self.corrupt();
         }
         self.core = Some(self.edge.open());
         let held = self.core.as_ref().and_then(FollowerCore::synced).map(|synced| synced.position);
-        if !self.damaged {
+        if !self.corrupt {
             assert!(held >= self.acknowledged, "acknowledged {:?}, held after a crash {held:?}", self.acknowledged);
             assert!(
                 self.core.as_ref().and_then(FollowerCore::published) >= self.edge.seen.position(),
@@ -113,8 +113,8 @@ impl Run {
     }
 
     /// Damages one thing, but never the mark. The edge has only the mark to know that it has lost something.
-    fn damage(&mut self) {
-        self.damaged = true;
+    fn corrupt(&mut self) {
+        self.corrupt = true;
         match self.pick(4) {
             0 => self.edge.table.clear(),
             1 => self.edge.table.tamper(|records| drop(records.pop_last())),
@@ -124,7 +124,7 @@ impl Run {
                 let path = &files[self.pick(files.len() as u64) as usize];
                 let length = self.edge.disk.open(path, seams::OpenMode::Read).unwrap().len().unwrap();
                 if length > 0 {
-                    self.edge.disk.damage(path, self.pick(length), 1 << self.pick(8)).unwrap();
+                    self.edge.disk.corrupt(path, self.pick(length), 1 << self.pick(8)).unwrap();
                 }
             }
         }
@@ -158,10 +158,10 @@ impl Run {
     }
 }
 
-fn run(seed: u64, may_damage: bool) -> Vec<String> {
+fn run(seed: u64, may_corrupt: bool) -> Vec<String> {
     let mut run = Run::new(seed);
     for _ in 0..120 {
-        run.step(may_damage);
+        run.step(may_corrupt);
     }
     run.heal();
     run.history
@@ -181,7 +181,7 @@ pub(crate) fn crashes_lose_nothing_that_was_acknowledged_and_readers_never_go_ba
 }
 
 #[test]
-fn damage_of_any_file_never_takes_readers_back_and_heals() {
+fn corruption_of_any_file_never_takes_readers_back_and_heals() {
     for seed in seeds(1000) {
         run(seed, true);
     }

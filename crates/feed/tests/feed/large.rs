@@ -246,7 +246,7 @@ fn large_value_without_a_name_that_a_crash_left_is_removed_by_the_next_start() {
 }
 
 #[test]
-fn large_value_damaged_at_rest_is_never_served_and_heals() {
+fn large_value_corrupt_at_rest_is_never_served_and_heals() {
     type Tamper = fn(&mut Vec<u8>);
     let cases: [(&str, Tamper); 3] = [
         ("a flipped bit", |value| value[1000] ^= 1),
@@ -293,7 +293,7 @@ fn large_value_in_a_file_that_is_missing_or_cut_short_comes_back_with_the_next_s
 }
 
 #[test]
-fn large_value_damaged_at_rest_is_found_by_a_start_too() {
+fn large_value_corrupt_at_rest_is_found_by_a_start_too() {
     let (plane, edge, core) = scene(3);
     core.close().unwrap();
     edge.table.tamper(|records| records.iter_mut().find(|(key, _)| key[0] == 2).unwrap().1[5] ^= 1);
@@ -394,7 +394,7 @@ fn run(seed: u64) {
                     0 => edge.table.clear(),
                     1 => edge.table.tamper(|records| drop(records.pop_last())),
                     2 => edge.table.tamper(|records| records.values_mut().for_each(|value| value[0] ^= 1)),
-                    3 => edge.files("edge/values").iter().step_by(2).for_each(|path| drop(edge.disk.damage(path, pick(300), 1))),
+                    3 => edge.files("edge/values").iter().step_by(2).for_each(|path| drop(edge.disk.corrupt(path, pick(300), 1))),
                     _ => {}
                 }
                 core = Some(edge.open());
@@ -419,7 +419,7 @@ fn large_hashes(edge: &Edge) -> std::collections::BTreeSet<types::Hash> {
 }
 
 #[test]
-fn large_values_survive_crashes_and_damage_to_the_table_by_seed() {
+fn large_values_survive_crashes_and_corruption_to_the_table_by_seed() {
     seeds(0).for_each(run);
 }
 

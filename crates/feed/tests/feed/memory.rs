@@ -38,7 +38,7 @@ impl Tables for Sled {
     fn open(&mut self, visit: &mut Visit<'_>) -> Result<OpenTable, TableError> {
         let opened = open_or_set_aside(&self.0.join("table"), Self::options(), Some(&self.values()), visit)?;
         let table = Box::new(SplitTable::new(Box::new(opened.table), self.values()));
-        Ok(OpenTable { table, damage: opened.set_aside.map(|aside| aside.cause) })
+        Ok(OpenTable { table, corruption: opened.set_aside.map(|aside| aside.cause) })
     }
 
     fn reset(&mut self) -> Result<Box<dyn Table>, TableError> {

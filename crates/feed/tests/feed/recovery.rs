@@ -1,4 +1,4 @@
-//! Tests an edge that starts without a control plane. It serves what it can prove, sets damaged data aside, and never goes back.
+//! Tests an edge that starts without a control plane. It serves what it can prove, sets corrupt data aside, and never goes back.
 
 use std::{sync::Arc, time::Duration};
 
@@ -88,7 +88,7 @@ fn restart_after_a_crash_soon_after_the_first_checkpoint_knows_its_age() {
 }
 
 #[test]
-fn restart_with_the_table_gone_or_damaged_serves_at_once_from_the_log() {
+fn restart_with_the_table_gone_or_corrupt_serves_at_once_from_the_log() {
     type Tamper = fn(&mut std::collections::BTreeMap<Vec<u8>, Vec<u8>>);
     let cases: [(&str, Tamper); 7] = [
         ("deleted", |records| records.clear()),
@@ -144,7 +144,7 @@ pub(crate) fn restart_with_table_and_log_lost_shows_nothing_until_all_that_was_s
     for lost in ["edge/log", "edge/log and table", "a flipped bit in the log"] {
         let (mut plane, edge) = scene();
         if lost == "a flipped bit in the log" {
-            edge.damage_content("edge/log", b"value of revision 10");
+            edge.corrupt_content("edge/log", b"value of revision 10");
             edge.table.clear();
         } else {
             edge.remove_files("edge/log");
@@ -179,17 +179,17 @@ pub(crate) fn restart_with_table_and_log_lost_shows_nothing_until_all_that_was_s
 }
 
 #[test]
-fn restart_with_a_damaged_mark_and_an_intact_log_serves_at_once() {
+fn restart_with_a_corrupt_mark_and_an_intact_log_serves_at_once() {
     let (plane, edge) = scene();
     for block in [0, 4096] {
-        edge.disk.damage(std::path::Path::new("edge/mark"), block + 30, 1).unwrap();
+        edge.disk.corrupt(std::path::Path::new("edge/mark"), block + 30, 1).unwrap();
     }
     let core = edge.open();
     assert_serves_all(&plane, &edge, &core);
     // With the log lost too, nothing is known. The edge may show only what the control plane confirms from now on.
     core.close().unwrap();
     for block in [0, 4096] {
-        edge.disk.damage(std::path::Path::new("edge/mark"), block + 30, 1).unwrap();
+        edge.disk.corrupt(std::path::Path::new("edge/mark"), block + 30, 1).unwrap();
     }
     edge.remove_files("edge/log");
     let mut core = edge.open();
@@ -223,7 +223,7 @@ fn log_is_cut_only_below_the_older_of_two_verified_snapshots_and_either_carries_
     core.close().unwrap();
     // Without the table and the newest snapshot, it starts from the older snapshot and the log.
     edge.table.clear();
-    edge.disk.damage(&snapshots[1], 200, 1).unwrap();
+    edge.disk.corrupt(&snapshots[1], 200, 1).unwrap();
     let core = edge.open();
     assert_serves_all(&plane, &edge, &core);
     core.close().unwrap();

@@ -54,7 +54,7 @@ scripts! {
     window_and_snapshot;
     refusals_and_healing;
     recovery;
-    damage;
+    corruption;
     checkpoints_and_age;
     two_edges_one_signature;
     histories;
@@ -307,7 +307,7 @@ impl Stage {
             }
             "close" => node.close().await?,
             "crash" => node.crash(&SimEntropy::new(args.number()?)).await,
-            "damage" => node.damage(&args.next()?, args)?,
+            "damage" => node.corrupt(&args.next()?, args)?,
             "wipe" => node.wipe(&args.next()?)?,
             "fail-syncs" => node.machine.disk.set_faults(DiskFaults { sync_fails: true, ..DiskFaults::default() }),
             "mend" => node.machine.disk.set_faults(DiskFaults::default()),

@@ -316,7 +316,7 @@ fn snapshot_end_after_a_batch_in_one_run_of_messages_leaves_the_log_whole() {
 }
 
 #[test]
-fn snapshot_head_with_a_time_far_ahead_holds_no_edge_back_after_damage() {
+fn snapshot_head_with_a_time_far_ahead_holds_no_edge_back_after_corruption() {
     let (plane, edge, mut core) = scene();
     let cut = cut(&plane);
     let mut forged = cut.begin(0);

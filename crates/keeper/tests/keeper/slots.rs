@@ -127,17 +127,17 @@ async fn recovery_key_opens_the_file_and_gives_a_new_device_its_slot() {
 }
 
 #[tokio::test]
-async fn damage_never_opens_as_other_keys_and_a_running_node_mends_it() {
+async fn corruption_never_opens_as_other_keys_and_a_running_node_mends_it() {
     let (ground, path) = (Ground::new(), Path::new(LOCKED));
     let keeper = ground.file_keeper("a");
     let running = ground.store(&keeper).open().await.unwrap();
     let (good, store) = (ground.locked().unwrap(), ground.store(&keeper));
     for at in 0..good.len() {
-        ground.disk.damage(path, at as u64, 1).unwrap();
+        ground.disk.corrupt(path, at as u64, 1).unwrap();
         // Only a changed name of the slot does no harm.
         assert!(store.read().await.map_or(true, |read| read == keys()), "byte {at}");
         ground.disk.replace(path, &good[..at]).unwrap();
-        assert!(matches!(store.read().await, Err(KeeperError::Damaged { .. })), "cut to {at}");
+        assert!(matches!(store.read().await, Err(KeeperError::Corrupt { .. })), "cut to {at}");
         running.test_slots().await;
         assert_eq!(ground.locked().unwrap(), good);
     }

@@ -1,4 +1,4 @@
-//! Large values are on a disk. A lookup must read them outside the async threads, and must never return damaged or wrong data.
+//! Large values are on a disk. A lookup must read them outside the async threads, and must never return corrupt or wrong data.
 
 use std::thread;
 
@@ -63,11 +63,11 @@ async fn large_value_that_is_missing_or_changed_is_unavailable_and_never_another
             1,
         ),
     ];
-    for (change, damaged) in cases {
+    for (change, corrupt) in cases {
         disk.change(|values| values.retain(|_, bytes| change(bytes)));
         let outcome = opened(world.lookup.fetch(&caller, &wanted("LARGE"), unbounded()).await);
         assert_eq!(outcome, Err(LookupError::Unreadable));
-        assert_eq!(std::mem::take(&mut disk.0.lock().unwrap().damaged), damaged);
+        assert_eq!(std::mem::take(&mut disk.0.lock().unwrap().corrupt), corrupt);
         assert!(world.lookup.fetch(&caller, &wanted("API_KEY"), unbounded()).await.is_ok(), "what is small is served on");
         disk.change(|values| *values = kept.clone());
         assert_eq!(opened(world.lookup.fetch(&caller, &wanted("LARGE"), unbounded()).await), Ok((value.clone(), 1)));

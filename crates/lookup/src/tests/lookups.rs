@@ -139,7 +139,7 @@ fn mark_store(world: &mut World) {
 }
 
 #[test]
-fn lookup_of_a_value_that_was_moved_or_lost_in_this_copy_is_damage_not_absence() {
+fn lookup_of_a_value_that_was_moved_or_lost_in_this_copy_is_corruption_not_absence() {
     let mut world = World::new();
     let (a, b) = (world.first(), world.secret("OTHER", "workers", "other"));
     let value_of = |world: &World, id| {
@@ -150,14 +150,14 @@ fn lookup_of_a_value_that_was_moved_or_lost_in_this_copy_is_damage_not_absence()
     let moved = world.records[&of_b.encode()].clone();
     world.put(of_a.clone(), moved);
     world.publish();
-    assert_eq!(world.get(), Err(LookupError::Damaged), "another secret's sealed value does not open here");
+    assert_eq!(world.get(), Err(LookupError::Corrupt), "another secret's sealed value does not open here");
     world.remove(of_a);
     world.publish();
-    assert_eq!(world.get(), Err(LookupError::Damaged));
+    assert_eq!(world.get(), Err(LookupError::Corrupt));
     world.put(TypedKey::Secret { store: STORE, secret: a }, bytes::Bytes::from_static(b"\x01\xff"));
     world.publish();
-    assert_eq!(world.get(), Err(LookupError::Damaged));
-    assert_eq!(LookupError::Damaged.kind(), ErrorKind::Internal);
+    assert_eq!(world.get(), Err(LookupError::Corrupt));
+    assert_eq!(LookupError::Corrupt.kind(), ErrorKind::Internal);
 }
 
 #[test]

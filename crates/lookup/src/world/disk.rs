@@ -20,7 +20,7 @@ pub struct Disk(pub Mutex<DiskInner>);
 pub struct DiskInner {
     pub values: BTreeMap<Hash, Bytes>,
     pub readers: Vec<ThreadId>,
-    pub damaged: usize,
+    pub corrupt: usize,
 }
 
 impl LargeValues for Disk {
@@ -40,8 +40,8 @@ impl LargeValues for Disk {
         inner.values.get(leaf).cloned().ok_or_else(|| Unreadable { detail: "gone".to_owned() })
     }
 
-    fn damaged(&self, _leaf: &Hash) {
-        self.0.lock().unwrap().damaged += 1;
+    fn corrupt(&self, _leaf: &Hash) {
+        self.0.lock().unwrap().corrupt += 1;
     }
 
     fn released(&self, _leaf: &Hash) {}

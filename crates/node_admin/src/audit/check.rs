@@ -31,7 +31,7 @@ pub struct Checked {
     pub faults_more: u64,
 }
 
-/// The first findings of one sort, and the number of the others. A damaged file may have millions.
+/// The first findings of one sort, and the number of the others. A corrupt file may have millions.
 #[derive(Default)]
 struct Findings {
     shown: Vec<String>,

@@ -54,7 +54,7 @@ fn root_file_that_cannot_be_written_is_removed_again() {
 }
 
 #[test]
-fn root_file_damaged_anywhere_is_rejected() {
+fn root_file_corrupt_anywhere_is_rejected() {
     let disk = SimDisk::new();
     FileRoot::create(&disk, &SimEntropy::new(1), path()).unwrap();
     let good = disk.read(path()).unwrap();
@@ -62,13 +62,13 @@ fn root_file_damaged_anywhere_is_rejected() {
         let mut bad = good.clone();
         bad[at] ^= 0x40;
         let error = FileRoot::open(&write(&bad), path()).err().unwrap_or_else(|| panic!("byte {at} was changed"));
-        assert!(matches!(error, SealError::Damaged { .. } | SealError::NewerFormat { .. }), "byte {at}: {error}");
+        assert!(matches!(error, SealError::Corrupt { .. } | SealError::NewerFormat { .. }), "byte {at}: {error}");
     }
     for len in 0..good.len() {
-        assert!(matches!(FileRoot::open(&write(&good[..len]), path()).err(), Some(SealError::Damaged { .. })), "cut to {len}");
+        assert!(matches!(FileRoot::open(&write(&good[..len]), path()).err(), Some(SealError::Corrupt { .. })), "cut to {len}");
     }
     let longer = [&good[..], b"x"].concat();
-    assert!(matches!(FileRoot::open(&write(&longer), path()).err(), Some(SealError::Damaged { .. })));
+    assert!(matches!(FileRoot::open(&write(&longer), path()).err(), Some(SealError::Corrupt { .. })));
 }
 
 #[test]

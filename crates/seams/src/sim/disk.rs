@@ -126,7 +126,7 @@ impl SimDisk {
     ///
     /// # Errors
     /// `NotFound`, or `UnexpectedEof` past the end of the file.
-    pub fn damage(&self, path: &Path, offset: u64, mask: u8) -> io::Result<()> {
+    pub fn corrupt(&self, path: &Path, offset: u64, mask: u8) -> io::Result<()> {
         let inner = lock(&self.0);
         let content = inner.now.get(path).ok_or_else(|| not_found(path))?;
         let mut file = lock(content);

@@ -168,25 +168,25 @@ impl Books {
 
     /// Returns the value that a lookup must get from the state at a position, or the kind of its rejection.
     fn expected(&self, edge: NodeId, ask: &Ask, at: Position) -> Result<(&[u8], Version), ErrorKind> {
-        let damaged = |_| ErrorKind::Internal;
+        let corrupt = |_| ErrorKind::Internal;
         let state = self.known(at).ok_or(ErrorKind::Internal)?;
-        let token = state.consumer_by_token(ask.token).map_err(damaged)?.ok_or(ErrorKind::Revoked)?;
+        let token = state.consumer_by_token(ask.token).map_err(corrupt)?.ok_or(ErrorKind::Revoked)?;
         if token.consumer != ask.consumer {
             return Err(ErrorKind::Internal);
         }
-        let binding = state.binding(&ask.consumer, &ask.binding).map_err(damaged)?.ok_or(ErrorKind::NotBound)?;
+        let binding = state.binding(&ask.consumer, &ask.binding).map_err(corrupt)?.ok_or(ErrorKind::NotBound)?;
         let (secret, named) = match (&binding.target, &ask.secret) {
             (BindingTarget::Secret { store, secret, .. }, None) => {
-                (state.secret(*store, *secret).map_err(damaged)?.map(|record| (*secret, record)), false)
+                (state.secret(*store, *secret).map_err(corrupt)?.map(|record| (*secret, record)), false)
             }
-            (BindingTarget::Store { store, .. }, Some(name)) => (state.secret_by_name(*store, name).map_err(damaged)?, true),
+            (BindingTarget::Store { store, .. }, Some(name)) => (state.secret_by_name(*store, name).map_err(corrupt)?, true),
             _ => return Err(ErrorKind::InvalidArgument),
         };
         let (id, secret) = secret.ok_or(ErrorKind::Absent)?;
-        if !state.scopes_of(&secret).map_err(damaged)?.contains(Scope::of_kind(ask.consumer.kind)) {
+        if !state.scopes_of(&secret).map_err(corrupt)?.contains(Scope::of_kind(ask.consumer.kind)) {
             return Err(if named { ErrorKind::Absent } else { ErrorKind::ScopeNotAllowed });
         }
-        let current = find_candidate(state, id, edge).map_err(damaged)?.unwrap_or(secret.current);
+        let current = find_candidate(state, id, edge).map_err(corrupt)?.unwrap_or(secret.current);
         let current = secret.version(current).ok_or(ErrorKind::Absent)?;
         let (_, value) = self.values.get(&current.value_id).ok_or(ErrorKind::Internal)?;
         Ok((value, current.version))

@@ -18,7 +18,7 @@ pub enum Halt {
         known: FeatureLevel,
     },
     #[error("applying a command: the state is corrupt")]
-    Damaged(#[from] RecordError),
+    Corrupt(#[from] RecordError),
     #[error("applying a command: the state is corrupt: {what}")]
     Broken { what: &'static str },
 }

@@ -21,7 +21,7 @@ use crate::{
 /// A record exists, but it cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecordError {
-    /// It is damaged and the state root did not show that, or it has a newer format.
+    /// It is corrupt and the state root did not show that, or it has a newer format.
     #[error("the record under {key:?} cannot be decoded")]
     Format {
         key: Key,

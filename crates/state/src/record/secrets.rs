@@ -81,7 +81,7 @@ impl SecretRecord {
         self.versions.binary_search_by_key(&version, |entry| entry.version).ok().and_then(|place| self.versions.get(place))
     }
 
-    /// The current version; `None` only in a damaged record.
+    /// The current version; `None` only in a corrupt record.
     pub fn current_entry(&self) -> Option<&VersionEntry> {
         self.version(self.current)
     }

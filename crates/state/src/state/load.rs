@@ -7,7 +7,7 @@ use crate::{
     ChainHead, Content, FEATURE_LEVEL_MAX, FormatError, Key, KeyError, Propagated, RecordError, TypedKey, map::Records, record::HeadRecord,
 };
 
-/// The records are not a complete state that this build can use. Their source is damaged, incomplete or too new, so load the
+/// The records are not a complete state that this build can use. Their source is corrupt, incomplete or too new, so load the
 /// state from another one.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LoadError {

@@ -1,4 +1,4 @@
-//! Tests what the state rejects: forged change sets, logs that this build cannot apply, and damaged copies.
+//! Tests what the state rejects: forged change sets, logs that this build cannot apply, and corrupt copies.
 
 use bytes::Bytes;
 use state::{
@@ -174,15 +174,15 @@ pub(crate) fn apply_out_of_order_halts() {
 }
 
 #[test]
-fn apply_on_a_damaged_record_halts() {
+fn apply_on_a_corrupt_record_halts() {
     let (world, _) = chain();
-    let damaged = TypedKey::Usage { account: account("acme") }.encode();
-    let records = world.state.records().map(|(key, value)| if key == damaged { (key, Bytes::from_static(&[1, 0])) } else { (key, value) });
+    let corrupt = TypedKey::Usage { account: account("acme") }.encode();
+    let records = world.state.records().map(|(key, value)| if key == corrupt { (key, Bytes::from_static(&[1, 0])) } else { (key, value) });
     let mut state = State::from_records(records).unwrap();
     let create = CommandBody::CreateStore { account: account("acme"), store: store("b"), name: "b".parse().unwrap() };
     let command = world.command(operator("root"), None, create);
     let halt = state.apply(LogIndex::new(100), &command).unwrap_err();
-    assert!(matches!(halt, Halt::Damaged(_)), "{halt:?}");
+    assert!(matches!(halt, Halt::Corrupt(_)), "{halt:?}");
 }
 
 #[test]

@@ -17,7 +17,7 @@ pub enum LogError {
     #[error(
         "log {file} is corrupt at offset {offset}: {detail}. Nothing was deleted. On a control node, replace this voter with a new node; on an edge, move the log directory aside and restart to resync"
     )]
-    Damaged { file: PathBuf, offset: u64, detail: String },
+    Corrupt { file: PathBuf, offset: u64, detail: String },
     #[error("log {file} has format {found}, but this version reads only up to {known}: run the newer Cinnabar version that wrote it")]
     Newer { file: PathBuf, found: u32, known: u32 },
     /// A write or a sync failed, now or earlier. Nobody knows which operations since then are durable.
@@ -46,8 +46,8 @@ pub enum LogError {
 }
 
 impl LogError {
-    pub(super) fn damaged(file: impl Into<PathBuf>, offset: u64, detail: impl Into<String>) -> Self {
-        Self::Damaged { file: file.into(), offset, detail: detail.into() }
+    pub(super) fn corrupt(file: impl Into<PathBuf>, offset: u64, detail: impl Into<String>) -> Self {
+        Self::Corrupt { file: file.into(), offset, detail: detail.into() }
     }
 
     pub(super) fn stopped(cause: Self) -> Self {

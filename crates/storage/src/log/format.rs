@@ -32,7 +32,7 @@ pub(super) struct SegmentHeader {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum HeaderFault {
     Newer(u32),
-    Damaged(&'static str),
+    Corrupt(&'static str),
 }
 
 impl SegmentHeader {
@@ -54,20 +54,20 @@ impl SegmentHeader {
     pub(super) fn decode(bytes: &[u8]) -> Result<(Self, u32), HeaderFault> {
         let end = SEGMENT_HEADER_BYTES as usize - 4;
         if bytes.len() < end + 4 {
-            return Err(HeaderFault::Damaged("the segment header is truncated"));
+            return Err(HeaderFault::Corrupt("the segment header is truncated"));
         }
         let stored = (&bytes[end..]).get_u32_le();
         if !bytes.starts_with(SEGMENT_MAGIC) {
-            return Err(HeaderFault::Damaged("not a segment file"));
+            return Err(HeaderFault::Corrupt("not a segment file"));
         }
         if crc32c::crc32c(&bytes[..end]) != stored {
-            return Err(HeaderFault::Damaged("the segment header fails its checksum"));
+            return Err(HeaderFault::Corrupt("the segment header fails its checksum"));
         }
         let mut fields = &bytes[8..end];
         match fields.get_u32_le() {
             FORMAT => Ok((Self { chain: fields.get_u32_le(), number: fields.get_u64_le(), len: fields.get_u64_le() }, stored)),
             format if format > FORMAT => Err(HeaderFault::Newer(format)),
-            _ => Err(HeaderFault::Damaged("the segment header has an unknown format")),
+            _ => Err(HeaderFault::Corrupt("the segment header has an unknown format")),
         }
     }
 }

@@ -100,14 +100,14 @@ impl StoredMarks {
         };
 
         match Self::read(&*file, &path) {
-            Err(LogError::Damaged { .. }) => Ok(None),
+            Err(LogError::Corrupt { .. }) => Ok(None),
             read => read.map(Some),
         }
     }
 
     fn read(file: &dyn DiskFile, path: &Path) -> Result<Self, LogError> {
         if file.len().map_err(LogError::io("measure", path))? != 2 * PAGE_BYTES as u64 {
-            return Err(LogError::damaged(path, 0, "not 8,192 bytes long"));
+            return Err(LogError::corrupt(path, 0, "not 8,192 bytes long"));
         }
 
         let mut intact = Vec::new();
@@ -122,7 +122,7 @@ impl StoredMarks {
         let are_both_intact = intact.len() == 2;
         match intact.into_iter().max_by_key(|marks| marks.sequence) {
             Some(marks) => Ok(Self { are_both_intact, ..marks }),
-            None => Err(LogError::damaged(path, 0, "neither of the two marks is intact")),
+            None => Err(LogError::corrupt(path, 0, "neither of the two marks is intact")),
         }
     }
 }

@@ -58,7 +58,7 @@ impl LogReader {
     /// This reads the disk for entries that are not cached. Do not call it on an async thread, or try [`LogReader::read_cached`] first.
     ///
     /// # Errors
-    /// [`LogError::Stopped`] if the log has failed. [`LogError::Damaged`] or [`LogError::Io`] if the disk has.
+    /// [`LogError::Stopped`] if the log has failed. [`LogError::Corrupt`] or [`LogError::Io`] if the disk has.
     pub fn read(&self, range: Range<u64>, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, Arc<LogError>> {
         let (start, locations) = self.locations(range, bytes_max)?;
         fetch(start, locations).map_err(Arc::new)
@@ -125,7 +125,7 @@ fn read_run(file: &Segment, run: &[(u64, EntryLocation)], entries: &mut Vec<(u64
         let at = (located.offset - base) as usize;
         let entry = bytes.slice(at..at + located.len as usize);
         if bytes[at - CRC_BYTES as usize..at] != entry_crc(*index, &entry).to_le_bytes() {
-            return Err(LogError::damaged(&file.path, u64::from(located.offset), format!("entry {index} fails its checksum")));
+            return Err(LogError::corrupt(&file.path, u64::from(located.offset), format!("entry {index} fails its checksum")));
         }
         entries.push((*index, entry));
     }

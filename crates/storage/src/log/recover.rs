@@ -1,4 +1,4 @@
-//! Opens a log. It replays the blocks, cuts a torn end, and refuses to open a log that is damaged.
+//! Opens a log. It replays the blocks, cuts a torn end, and refuses to open a log that is corrupt.
 
 use std::{
     collections::VecDeque,
@@ -46,7 +46,7 @@ pub(super) fn open(disk: Arc<dyn Disk>, options: &LogOptions) -> Result<Recovere
     let dir = options.dir.as_path();
     let (segments, has_marks) = list_files(&*disk, dir)?;
     if !has_marks && !segments.is_empty() {
-        return Err(LogError::damaged(dir.join("marks"), 0, "the file is missing, but there are segments"));
+        return Err(LogError::corrupt(dir.join("marks"), 0, "the file is missing, but there are segments"));
     }
     if !has_marks && let Some(parent) = dir.parent() {
         disk.sync_dir(parent).map_err(LogError::io("sync", parent))?;
@@ -59,7 +59,7 @@ pub(super) fn open(disk: Arc<dyn Disk>, options: &LogOptions) -> Result<Recovere
     let gap = segments.windows(2).rposition(|pair| pair[0] + 1 != pair[1]).map_or(0, |at| at + 1);
     let (leftover, numbers) = segments.split_at(gap);
     if mark.segment > numbers.last().copied().unwrap_or(0) {
-        return Err(LogError::damaged(dir.join(segment_name(mark.segment)), 0, "the file is missing, but the marks refer to it"));
+        return Err(LogError::corrupt(dir.join(segment_name(mark.segment)), 0, "the file is missing, but the marks refer to it"));
     }
     let confirmed = (mark.segment, mark.offset);
     let mut replay = Replay { dir: dir.to_owned(), mark, ..Replay::default() };
@@ -126,7 +126,7 @@ impl SegmentLog {
     fn adopt_hint(&mut self, mark: HighWaterMark) -> Result<(), LogError> {
         let [vote, hint] = mark.slots;
         if vote.sequence > self.summary.slots[Slot::Vote as usize].sequence {
-            return Err(LogError::damaged(self.dir.join(segment_name(mark.segment)), self.offset, "the last vote is missing"));
+            return Err(LogError::corrupt(self.dir.join(segment_name(mark.segment)), self.offset, "the last vote is missing"));
         }
         let slot = &mut self.summary.slots[Slot::Committed as usize];
         if hint.sequence > slot.sequence {
@@ -149,7 +149,7 @@ fn list_files(disk: &dyn Disk, dir: &Path) -> Result<(Vec<u64>, bool), LogError>
         } else if name.ends_with(".new") {
             disk.remove_file(&path).map_err(LogError::io("remove", &path))?;
         } else if name.ends_with(".seg") {
-            segments.push(parse_segment_name(&name).ok_or_else(|| LogError::damaged(path, 0, "invalid segment file name"))?);
+            segments.push(parse_segment_name(&name).ok_or_else(|| LogError::corrupt(path, 0, "invalid segment file name"))?);
         }
     }
     segments.sort_unstable();
@@ -174,8 +174,8 @@ struct Replay {
 }
 
 impl Replay {
-    fn damaged(&self, offset: u64, detail: impl Into<String>) -> LogError {
-        LogError::damaged(self.segments.back().map_or(&self.dir, |segment| &segment.path), offset, detail)
+    fn corrupt(&self, offset: u64, detail: impl Into<String>) -> LogError {
+        LogError::corrupt(self.segments.back().map_or(&self.dir, |segment| &segment.path), offset, detail)
     }
 
     fn read_segment(&mut self, disk: &dyn Disk, number: u64, last: bool) -> Result<(), LogError> {
@@ -188,14 +188,14 @@ impl Replay {
         let (header, chain) = match SegmentHeader::decode(pieces.read(0, SEGMENT_HEADER_BYTES)?) {
             Ok(decoded) => decoded,
             Err(HeaderFault::Newer(found)) => return Err(LogError::Newer { file: path.clone(), found, known: FORMAT }),
-            Err(HeaderFault::Damaged(detail)) => return Err(self.damaged(0, detail)),
+            Err(HeaderFault::Corrupt(detail)) => return Err(self.corrupt(0, detail)),
         };
         if header.number != number || header.len != len {
             let detail = format!("the header describes segment {} with {} bytes, but the file has {len}", header.number, header.len);
-            return Err(self.damaged(0, detail));
+            return Err(self.corrupt(0, detail));
         }
         if previous.is_some_and(|chain| chain != header.chain) {
-            return Err(self.damaged(0, "the end of the previous segment is missing"));
+            return Err(self.corrupt(0, "the end of the previous segment is missing"));
         }
         self.offset = SEGMENT_HEADER_BYTES;
         self.chain = chain;
@@ -204,10 +204,10 @@ impl Replay {
             segment.end = self.offset;
         }
         if self.mark.segment == number && !self.mark_seen {
-            return Err(self.damaged(self.offset, format!("the log was durable up to offset {}, but ends here", self.mark.offset)));
+            return Err(self.corrupt(self.offset, format!("the log was durable up to offset {}, but ends here", self.mark.offset)));
         }
         if !last && !self.begun {
-            return Err(self.damaged(self.offset, "the segment contains no blocks"));
+            return Err(self.corrupt(self.offset, "the segment contains no blocks"));
         }
         Ok(())
     }
@@ -217,7 +217,7 @@ impl Replay {
         loop {
             if number == self.mark.segment && self.offset == self.mark.offset {
                 if self.chain != self.mark.chain {
-                    return Err(self.damaged(self.offset, "the checksum chain does not match the one marked as durable"));
+                    return Err(self.corrupt(self.offset, "the checksum chain does not match the one marked as durable"));
                 }
                 self.mark_seen = true;
             }
@@ -242,18 +242,18 @@ impl Replay {
     /// Cuts a torn end, or explains why the block is damage. The header of [`crate::log`] has the rules.
     fn cut_torn_block(&mut self, rest: &[u8], number: u64, header: Option<BlockHeader>, last: bool) -> Result<(), LogError> {
         if !last {
-            return Err(self.damaged(self.offset, "a block fails its checksum, and a later segment shows that it was durable"));
+            return Err(self.corrupt(self.offset, "a block fails its checksum, and a later segment shows that it was durable"));
         }
         if number == self.mark.segment && self.offset < self.mark.offset {
-            return Err(self.damaged(self.offset, "a block fails its checksum, and the marks show that it was durable"));
+            return Err(self.corrupt(self.offset, "a block fails its checksum, and the marks show that it was durable"));
         }
         let used = rest.iter().rposition(|byte| *byte != 0).map_or(0, |at| at as u64 + 1);
         match header {
             Some(header) if header.chain != self.chain => {
-                return Err(self.damaged(self.offset, "a block does not continue the one before it"));
+                return Err(self.corrupt(self.offset, "a block does not continue the one before it"));
             }
             Some(header) if used > block_len(u64::from(header.payload_len)) => {
-                return Err(self.damaged(self.offset, "a block fails its checksum, and what follows it shows that it was durable"));
+                return Err(self.corrupt(self.offset, "a block fails its checksum, and what follows it shows that it was durable"));
             }
             Some(_) => {}
             None => {
@@ -264,7 +264,7 @@ impl Replay {
                 if let Some(at) = later {
                     let detail =
                         format!("a block's header is unreadable, and a block at offset {} shows that it was durable", self.offset + at);
-                    return Err(self.damaged(self.offset, detail));
+                    return Err(self.corrupt(self.offset, detail));
                 }
             }
         }
@@ -281,15 +281,15 @@ impl Replay {
         let mut fields = Cursor::new(payload);
         for nth in 0..header.records {
             let record =
-                Record::decode(&mut fields).ok_or_else(|| self.damaged(self.offset, format!("record {nth} of the block is malformed")))?;
+                Record::decode(&mut fields).ok_or_else(|| self.corrupt(self.offset, format!("record {nth} of the block is malformed")))?;
             let first_of_segment = self.offset == SEGMENT_HEADER_BYTES && nth == 0;
             if matches!(record, Record::Carry { .. }) != first_of_segment {
-                return Err(self.damaged(self.offset, "a segment must begin with a carry record, and have no other"));
+                return Err(self.corrupt(self.offset, "a segment must begin with a carry record, and have no other"));
             }
-            self.replay_record(record).map_err(|detail| self.damaged(self.offset, detail))?;
+            self.replay_record(record).map_err(|detail| self.corrupt(self.offset, detail))?;
         }
         if fields.position() != payload.len() as u64 {
-            return Err(self.damaged(self.offset, "the block is longer than its records"));
+            return Err(self.corrupt(self.offset, "the block is longer than its records"));
         }
         Ok(())
     }
@@ -349,11 +349,11 @@ impl Replay {
     /// Checks that no segment is missing at the front.
     fn check_front(&self) -> Result<(), LogError> {
         if !self.begun && self.segments.back().is_some_and(|segment| segment.number > 1) {
-            return Err(self.damaged(self.offset, "the segments before it are missing"));
+            return Err(self.corrupt(self.offset, "the segments before it are missing"));
         }
         if self.start > self.summary.first {
             let detail = format!("entries {} to {} are missing: older segment files are gone", self.summary.first, self.start - 1);
-            return Err(self.damaged(0, detail));
+            return Err(self.corrupt(0, detail));
         }
         Ok(())
     }

@@ -31,13 +31,13 @@ impl LogReader {
     /// Reads the durable part of a segment from the device, and returns its size. A segment that has been purged has size 0. Blocks.
     ///
     /// # Errors
-    /// [`LogError::Damaged`] if the file is corrupt, unreadable or missing. The marks count as a part of the newest segment.
+    /// [`LogError::Corrupt`] if the file is corrupt, unreadable or missing. The marks count as a part of the newest segment.
     pub fn verify_segment(&self, disk: &dyn Disk, number: u64) -> Result<u64, LogError> {
         let Some(segment) = self.shared.lock().view.files.get(&number).cloned() else { return Ok(0) };
 
         let dir = &self.shared.options.dir;
         if self.segments().last() == Some(&number) && StoredMarks::read_if_intact(disk, dir)?.is_none() {
-            return Err(LogError::damaged(dir.join(marks::NAME), 0, "the file is missing, or has no intact mark"));
+            return Err(LogError::corrupt(dir.join(marks::NAME), 0, "the file is missing, or has no intact mark"));
         }
 
         match verify(disk, &segment) {
@@ -45,9 +45,9 @@ impl LogReader {
             Err(LogError::Io { source, file, .. }) if source.kind() == io::ErrorKind::NotFound => {
                 // A purge removes the file just before the list of segments is updated.
                 let is_purged = self.shared.lock().view.is_purged(number);
-                if is_purged { Ok(0) } else { Err(LogError::damaged(file, 0, "the file is missing")) }
+                if is_purged { Ok(0) } else { Err(LogError::corrupt(file, 0, "the file is missing")) }
             }
-            Err(LogError::Io { operation: "read", source, file }) => Err(LogError::damaged(file, 0, source.to_string())),
+            Err(LogError::Io { operation: "read", source, file }) => Err(LogError::corrupt(file, 0, source.to_string())),
             Err(error) => Err(error),
         }
     }
@@ -58,18 +58,18 @@ fn verify(disk: &dyn Disk, segment: &Segment) -> Result<(), LogError> {
     let path = &segment.path;
     let file = disk.open(path, OpenMode::Read).map_err(LogError::io("open", path))?;
     if file.len().map_err(LogError::io("measure", path))? != segment.len {
-        return Err(LogError::damaged(path, 0, "the length of the file has changed"));
+        return Err(LogError::corrupt(path, 0, "the length of the file has changed"));
     }
     file.evict_from_cache(segment.end);
 
     let mut pieces = Pieces::new(&*file, path, segment.end);
     let Ok((_, mut chain)) = SegmentHeader::decode(pieces.read(0, SEGMENT_HEADER_BYTES)?) else {
-        return Err(LogError::damaged(path, 0, "the segment header fails its checksum"));
+        return Err(LogError::corrupt(path, 0, "the segment header fails its checksum"));
     };
 
     let mut offset = SEGMENT_HEADER_BYTES;
     while offset < segment.end {
-        let corrupt = || LogError::damaged(path, offset, "a block fails its checksum");
+        let corrupt = || LogError::corrupt(path, offset, "a block fails its checksum");
         let header = BlockHeader::decode(pieces.read(offset, BLOCK_HEADER_BYTES as u64)?, segment.number, offset).ok_or_else(corrupt)?;
         if header.chain != chain || header.verify_payload(pieces.read(offset, header.block_len())?).is_none() {
             return Err(corrupt());

@@ -129,7 +129,7 @@ impl Scan<'_> {
                 Some(header)
             }
             Err(HeaderFault::Newer(found)) => return Err(LogError::Newer { file: path.to_owned(), found, known: FORMAT }),
-            Err(HeaderFault::Damaged(_)) => None,
+            Err(HeaderFault::Corrupt(_)) => None,
         };
         self.is_at_end = header.is_some();
 

@@ -2,7 +2,7 @@
 
 mod basics;
 mod crash;
-mod damage;
+mod corruption;
 mod failure;
 mod fixture;
 mod tail;

@@ -92,7 +92,7 @@ impl SnapshotDir {
     ) -> Result<(Option<T>, Vec<SnapshotError>), SnapshotError> {
         let mut passed_over = Vec::new();
         for order in self.orders()? {
-            let misnamed = || SnapshotError::Damaged { file: self.path(order), offset: 16, detail: "its name does not match its header" };
+            let misnamed = || SnapshotError::Corrupt { file: self.path(order), offset: 16, detail: "its name does not match its header" };
             let own = |reader: SnapshotReader| if reader.order() == order { Ok(reader) } else { Err(misnamed()) };
             match self.read(order).and_then(own).and_then(&mut read) {
                 Ok(found) => return Ok((Some(found), passed_over)),

@@ -13,7 +13,7 @@ pub(super) const FOOTER_BYTES: usize = 60;
 /// A chunk ends when its payload has reached this size. That is large enough to read fast, and small enough to hold in memory and check
 /// alone.
 pub(super) const CHUNK_BYTES: usize = 256 << 10;
-/// The largest possible payload. A damaged length cannot make the reader allocate more than this.
+/// The largest possible payload. A corrupt length cannot make the reader allocate more than this.
 pub(super) const PAYLOAD_BYTES_MAX: usize = CHUNK_BYTES + 8 + KEY_BYTES_MAX + VALUE_BYTES_MAX;
 const MAGIC: &[u8; 8] = b"CNBSNAP\0";
 const CHUNK_MAGIC: &[u8; 4] = b"CNBC";
@@ -109,7 +109,7 @@ impl ChunkHeader {
         (payload_len <= PAYLOAD_BYTES_MAX).then(|| Self { number, payload_len, records: fields.get_u32_le(), crc: fields.get_u32_le() })
     }
 
-    /// Decodes the records of a payload. Returns `None` if the payload is damaged.
+    /// Decodes the records of a payload. Returns `None` if the payload is corrupt.
     pub(super) fn records(&self, bytes: &[u8], payload: &Bytes) -> Option<Vec<(Bytes, Bytes)>> {
         if crc32c::crc32c_append(crc32c::crc32c(bytes.get(..16)?), payload) != self.crc {
             return None;

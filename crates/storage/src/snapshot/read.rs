@@ -29,8 +29,8 @@ impl SnapshotReader {
     pub fn open(disk: &dyn Disk, path: &Path) -> Result<Self, SnapshotError> {
         let file = disk.open(path, OpenMode::Read).map_err(SnapshotError::io("open", path))?;
         let len = file.len().map_err(SnapshotError::io("measure", path))?;
-        let damaged = |detail| SnapshotError::Damaged { file: path.to_owned(), offset: 0, detail };
-        let Some(end) = len.checked_sub(FOOTER_BYTES as u64) else { return Err(damaged("shorter than a footer")) };
+        let corrupt = |detail| SnapshotError::Corrupt { file: path.to_owned(), offset: 0, detail };
+        let Some(end) = len.checked_sub(FOOTER_BYTES as u64) else { return Err(corrupt("shorter than a footer")) };
         let mut reader = Self {
             path: path.to_owned(),
             file,
@@ -44,16 +44,16 @@ impl SnapshotReader {
             verified_hash: None,
         };
         let fixed = reader.take(HEADER_BYTES)?;
-        let header = Header::decode(&fixed).ok_or_else(|| damaged("not a snapshot file"))?;
+        let header = Header::decode(&fixed).ok_or_else(|| corrupt("not a snapshot file"))?;
         reader.meta = reader.take(header.meta_len)?;
         reader.order = header.order;
         if !header.matches_checksum(&fixed, &reader.meta) {
-            return Err(damaged("the header fails its checksum"));
+            return Err(corrupt("the header fails its checksum"));
         }
         match header.format {
             FORMAT => Ok(reader),
             found if found > FORMAT => Err(SnapshotError::Newer { file: path.to_owned(), found, known: FORMAT }),
-            _ => Err(damaged("the header has an unknown format")),
+            _ => Err(corrupt("the header has an unknown format")),
         }
     }
 
@@ -91,12 +91,12 @@ impl SnapshotReader {
             return self.check_footer().map(|()| None);
         }
         let fixed = self.take(CHUNK_HEADER_BYTES)?;
-        let header = ChunkHeader::decode(&fixed).ok_or_else(|| self.damaged("not a chunk"))?;
+        let header = ChunkHeader::decode(&fixed).ok_or_else(|| self.corrupt("not a chunk"))?;
         if header.number != self.chunks {
-            return Err(self.damaged("a chunk out of order"));
+            return Err(self.corrupt("a chunk out of order"));
         }
         let payload = self.take(header.payload_len)?;
-        let records = header.records(&fixed, &payload).ok_or_else(|| self.damaged("the previous chunk fails its checksum"))?;
+        let records = header.records(&fixed, &payload).ok_or_else(|| self.corrupt("the previous chunk fails its checksum"))?;
         self.chunks += 1;
         self.records += records.len() as u64;
         Ok(Some(records))
@@ -116,10 +116,10 @@ impl SnapshotReader {
     fn check_footer(&mut self) -> Result<(), SnapshotError> {
         let mut bytes = vec![0; FOOTER_BYTES];
         self.file.read_exact_at(&mut bytes, self.end).map_err(SnapshotError::io("read", &self.path))?;
-        let footer = Footer::decode(&bytes).ok_or_else(|| self.damaged("the footer is missing or fails its checksum"))?;
+        let footer = Footer::decode(&bytes).ok_or_else(|| self.corrupt("the footer is missing or fails its checksum"))?;
         let hash = self.hash.as_ref().map_or(footer.hash, Sha256::hash);
         if footer != (Footer { chunks: self.chunks, records: self.records, len: self.end, hash }) {
-            return Err(self.damaged("the footer does not match what was read"));
+            return Err(self.corrupt("the footer does not match what was read"));
         }
         self.verified_hash = Some(hash);
         Ok(())
@@ -127,7 +127,7 @@ impl SnapshotReader {
 
     fn take(&mut self, count: usize) -> Result<Bytes, SnapshotError> {
         if self.end - self.at < count as u64 {
-            return Err(self.damaged("a header or chunk is truncated"));
+            return Err(self.corrupt("a header or chunk is truncated"));
         }
         let mut bytes = vec![0; count];
         self.file.read_exact_at(&mut bytes, self.at).map_err(SnapshotError::io("read", &self.path))?;
@@ -138,7 +138,7 @@ impl SnapshotReader {
         Ok(Bytes::from(bytes))
     }
 
-    fn damaged(&self, detail: &'static str) -> SnapshotError {
-        SnapshotError::Damaged { file: self.path.clone(), offset: self.at, detail }
+    fn corrupt(&self, detail: &'static str) -> SnapshotError {
+        SnapshotError::Corrupt { file: self.path.clone(), offset: self.at, detail }
     }
 }

@@ -55,10 +55,10 @@ fn snapshot_with_any_flipped_byte_is_passed_over_for_an_older_one() {
     assert_eq!(dir.read_newest(SnapshotReader::verify).unwrap().0.unwrap(), new);
     for offset in 0..new.bytes {
         let mask = 1 << (offset % 8);
-        disk.damage(&new.path, offset, mask).unwrap();
+        disk.corrupt(&new.path, offset, mask).unwrap();
         let (found, errors) = dir.read_newest(SnapshotReader::verify).unwrap();
         assert_eq!((found.unwrap(), errors.len()), (old.clone(), 1), "{offset}");
-        disk.damage(&new.path, offset, mask).unwrap();
+        disk.corrupt(&new.path, offset, mask).unwrap();
     }
 }
 

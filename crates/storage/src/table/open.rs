@@ -1,4 +1,4 @@
-//! Opens a table when a node starts. The whole table is read, and a damaged one is moved aside.
+//! Opens a table when a node starts. The whole table is read, and a corrupt one is moved aside.
 
 use std::{
     fs::File,
@@ -17,8 +17,8 @@ use crate::values::ValueFiles;
 /// If the process died this many times in a row while opening the directory, the directory is moved aside.
 const UNENDED_OPENINGS_MAX: usize = 2;
 
-/// The number of damaged directories that are kept for examination.
-const DAMAGED_KEPT: usize = 2;
+/// The number of corrupt directories that are kept for examination.
+const CORRUPT_KEPT: usize = 2;
 
 /// Called with each record of a scan.
 pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), TableError> + 'a;
@@ -33,7 +33,7 @@ pub struct SetAside {
 pub struct OpenedTable {
     /// The table as it was, or a new and empty one.
     pub table: SledTable,
-    /// Present if the table was damaged. The caller must then discard everything that `visit` has seen, and rebuild the table.
+    /// Present if the table was corrupt. The caller must then discard everything that `visit` has seen, and rebuild the table.
     pub set_aside: Option<SetAside>,
 }
 
@@ -63,7 +63,7 @@ pub fn open_or_set_aside(
         let _ = wait_until_free(dir);
         let held = is_held(dir);
         if matches!(held, Ok(true)) {
-            // The directory is not damaged, so this opening must not count against it.
+            // The directory is not corrupt, so this opening must not count against it.
             unmark_opening(&marker)?;
             return Err(failed("open", format!("another process holds {}", dir.display())));
         }
@@ -139,7 +139,7 @@ fn set_aside(dir: &Path, values: Option<&ValueFiles>) -> Result<PathBuf, TableEr
         numbers.extend(name.strip_prefix(&prefix).and_then(|number| number.parse::<u64>().ok()));
     }
     numbers.sort_unstable();
-    for old in numbers.iter().rev().skip(DAMAGED_KEPT - 1) {
+    for old in numbers.iter().rev().skip(CORRUPT_KEPT - 1) {
         remove_dir(&sibling_path(dir, &format!("damaged-{old}")))?;
     }
     let aside = sibling_path(dir, &format!("damaged-{}", numbers.last().copied().unwrap_or(0).saturating_add(1)));

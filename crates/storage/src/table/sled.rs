@@ -57,7 +57,7 @@ fn call_sled<T>(operation: &'static str, call: impl FnOnce() -> sled::Result<T>)
     match seams::contained(call) {
         Ok(Ok(value)) => Ok(value),
         Ok(Err(sled::Error::Corruption { at, .. })) => {
-            Err(TableError::Damaged { operation, detail: format!("sled reports corruption at {at:?}") })
+            Err(TableError::Corrupt { operation, detail: format!("sled reports corruption at {at:?}") })
         }
         Ok(Err(error)) => Err(failed(operation, error)),
         Err(_) => Err(failed(operation, "sled panicked")),
@@ -77,17 +77,17 @@ pub fn encode_record(key: &[u8], value: &[u8]) -> Vec<u8> {
 /// Decodes what is stored under `key`. `operation` appears in the error.
 ///
 /// # Errors
-/// [`TableError::Damaged`] if the stored bytes are too short, have another format, or fail their checksum.
+/// [`TableError::Corrupt`] if the stored bytes are too short, have another format, or fail their checksum.
 pub fn decode_record<'a>(operation: &'static str, key: &[u8], stored: &'a [u8]) -> Result<&'a [u8], TableError> {
-    let damaged = |detail: String| TableError::Damaged { operation, detail };
+    let corrupt = |detail: String| TableError::Corrupt { operation, detail };
     let Some((prefix, value)) = stored.split_at_checked(PREFIX_BYTES) else {
-        return Err(damaged(format!("a record of {} bytes is shorter than its checksum", stored.len())));
+        return Err(corrupt(format!("a record of {} bytes is shorter than its checksum", stored.len())));
     };
     if prefix[0] != FORMAT {
-        return Err(damaged(format!("a record has format {}, but this version supports {FORMAT}", prefix[0])));
+        return Err(corrupt(format!("a record has format {}, but this version supports {FORMAT}", prefix[0])));
     }
     if prefix[1..] != crc(key, value).to_le_bytes() {
-        return Err(damaged("a record fails its checksum".into()));
+        return Err(corrupt("a record fails its checksum".into()));
     }
     Ok(value)
 }

@@ -205,7 +205,7 @@ fn table_opened_at_start_is_scanned_whole() {
 }
 
 #[test]
-fn table_damaged_anywhere_is_a_state_that_was_or_set_aside() {
+fn table_corrupt_anywhere_is_a_state_that_was_or_set_aside() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("table");
     fill(&path);

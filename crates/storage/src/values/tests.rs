@@ -102,25 +102,25 @@ fn value_file_is_stored_as_format_1_says() {
 }
 
 #[test]
-fn value_damaged_anywhere_is_an_error_and_removed_by_a_scan() {
+fn value_corrupt_anywhere_is_an_error_and_removed_by_a_scan() {
     let path = Path::new("data/values/07/075d");
     for offset in [0, 1, 4, 5, 8, 9, 3008] {
         let (disk, table) = scene();
-        disk.damage(path, offset, 0x10).unwrap();
-        assert!(matches!(table.get(&key(7)), Err(TableError::Damaged { .. })), "byte {offset}");
+        disk.corrupt(path, offset, 0x10).unwrap();
+        assert!(matches!(table.get(&key(7)), Err(TableError::Corrupt { .. })), "byte {offset}");
         assert_eq!(scanned(&table).len(), 3);
         assert_eq!((disk.read(path), table.get(&key(7)).unwrap()), (None, None));
     }
     for len in [0, 8, 9, 3008] {
         let (disk, table) = scene();
         disk.open(path, OpenMode::Write).unwrap().set_len(len).unwrap();
-        assert!(matches!(table.get(&key(7)), Err(TableError::Damaged { .. })), "{len} bytes");
+        assert!(matches!(table.get(&key(7)), Err(TableError::Corrupt { .. })), "{len} bytes");
         assert_eq!(scanned(&table).len(), 3);
     }
     // A complete file under the name of another one is damage too.
     let (disk, table) = scene();
     disk.rename(path, Path::new("data/values/07/0700")).unwrap();
-    assert!(matches!(table.get(&[FIRST, 7, 0]), Err(TableError::Damaged { .. })));
+    assert!(matches!(table.get(&[FIRST, 7, 0]), Err(TableError::Corrupt { .. })));
 }
 
 #[test]

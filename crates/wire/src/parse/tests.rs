@@ -141,7 +141,7 @@ fn hello_with_lengths_that_are_wrong_is_rejected() {
 }
 
 #[test]
-fn messages_truncated_or_damaged_never_panic_and_parse_only_to_checked_values() {
+fn messages_truncated_or_corrupt_never_panic_and_parse_only_to_checked_values() {
     let request = v1::GetRequest {
         consumer: Some(v1::ConsumerRef { account: "Ä".into(), kind: 3, name: "web".into() }),
         wanted: Some(v1::Wanted { binding: "API_KEY".into(), secret: "S".into(), which: Some(v1::wanted::Which::Version(3)) }),
@@ -153,9 +153,9 @@ fn messages_truncated_or_damaged_never_panic_and_parse_only_to_checked_values() 
     }
     for place in 0..bytes.len() {
         for flip in [0x01, 0x08, 0x80, 0xff] {
-            let mut damaged = bytes.clone();
-            damaged[place] ^= flip;
-            if let Ok(Ok(target)) = v1::GetRequest::decode(&damaged[..]).map(GetTarget::try_from) {
+            let mut corrupt = bytes.clone();
+            corrupt[place] ^= flip;
+            if let Ok(Ok(target)) = v1::GetRequest::decode(&corrupt[..]).map(GetTarget::try_from) {
                 assert!(BindingName::new(target.wanted.binding.as_str()).is_ok());
             }
         }

@@ -57,7 +57,7 @@ impl Ask {
     /// Tells whether a change was already made under this request's id.
     pub(super) async fn is_remembered(&self) -> Result<bool, PublicError> {
         let Some(id) = self.retry.id else { return Ok(false) };
-        self.core.read(&self.call, |state, caller| Ok(state.request(caller.owner(), id).map_err(crate::error::damaged)?.is_some())).await
+        self.core.read(&self.call, |state, caller| Ok(state.request(caller.owner(), id).map_err(crate::error::corrupt)?.is_some())).await
     }
 
     /// Some clients do not send a request id, but count how often they have sent a request. If the change must not be done twice, this

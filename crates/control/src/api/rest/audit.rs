@@ -25,7 +25,7 @@ use crate::{
     audit,
     audit::{Page, SearchResult, Sight, Span},
     core::Core,
-    error::damaged,
+    error::corrupt,
     operations::audit::{AuditQuery, LIST, resolve_query},
 };
 
@@ -152,7 +152,7 @@ fn no_event(id: &str) -> PublicError {
 }
 
 fn account_name(state: &State, account: AccountId) -> Result<String, PublicError> {
-    Ok(state.account(account).map_err(damaged)?.map(|record| record.name.to_string()).unwrap_or_default())
+    Ok(state.account(account).map_err(corrupt)?.map(|record| record.name.to_string()).unwrap_or_default())
 }
 
 /// Events are shown for this account.

@@ -13,7 +13,7 @@ use wire::{
 };
 
 use super::memory::{Progress, Stock};
-use crate::{cluster::progress::STALLED_AFTER, core::Core, error::damaged, keys::keepers::find_replacement_step, node::snapshots};
+use crate::{cluster::progress::STALLED_AFTER, core::Core, error::corrupt, keys::keepers::find_replacement_step, node::snapshots};
 
 #[derive(Default)]
 pub(super) struct Survey {
@@ -132,7 +132,7 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
     };
     let mut nodes = Vec::new();
     for node in state.each_node() {
-        let (id, record) = node.map_err(damaged)?;
+        let (id, record) = node.map_err(corrupt)?;
         if record.revoked.is_some() {
             continue;
         }
@@ -145,22 +145,22 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
             NodeRole::Edge | NodeRole::Relay => surveyor.describe_edge(id, record.created, &mut node),
         }
         node.certificate_begins_in = UnixMillis::new(node.machine.certificate_begins_ms).since(surveyor.now);
-        node.replacement = find_replacement_step(state, id, &record, node.keepers.as_deref()).map_err(damaged)?;
-        node.old_key_seen_ago = state.replaced_keys(id).map_err(damaged)?.and_then(|keys| Some(surveyor.now.since(keys.old_key_seen?)));
+        node.replacement = find_replacement_step(state, id, &record, node.keepers.as_deref()).map_err(corrupt)?;
+        node.old_key_seen_ago = state.replaced_keys(id).map_err(corrupt)?.and_then(|keys| Some(surveyor.now.since(keys.old_key_seen?)));
         nodes.push(node);
     }
     let (stock, name) = (core.doctor.stock(), |node: NodeId| core.name_nodes([node]).concat());
-    let (level, archive) = (state.feature_level().map_err(damaged)?, snapshots::describe(core, state)?);
+    let (level, archive) = (state.feature_level().map_err(corrupt)?, snapshots::describe(core, state)?);
     // At lower levels each node knows only the archives that it has saved itself, and the schedule runs at the leader.
     let knows_archives = level >= CommandKind::NoteArchive.level() || leader == Some(core.node);
     let mut failing_issuers = Vec::new();
     for (issuer, (modified, reason)) in core.doctor.fetch_failures() {
         // An issuer that was replaced or deleted since is mended.
-        if state.issuer(&issuer).map_err(damaged)?.is_some_and(|record| record.modified == modified) {
+        if state.issuer(&issuer).map_err(corrupt)?.is_some_and(|record| record.modified == modified) {
             failing_issuers.push((issuer, reason));
         }
     }
-    let authority = state.authority().map_err(damaged)?.and_then(|authority| Validity::read(&authority.certificate));
+    let authority = state.authority().map_err(corrupt)?.and_then(|authority| Validity::read(&authority.certificate));
     Ok(Survey {
         authority_expires_in: authority.map(|validity| validity.not_after.since(surveyor.now)),
         failing_issuers,
@@ -177,7 +177,7 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
         member_addresses: surveyor.members.voters.iter().chain(&surveyor.members.learners).map(|(_, address)| address.clone()).collect(),
         level,
         certificate_lifetime: core.enrolment.lifetime,
-        is_authority_exposed: state.trust().map_err(damaged)?.is_some_and(|trust| trust.exposed.is_some()),
+        is_authority_exposed: state.trust().map_err(corrupt)?.is_some_and(|trust| trust.exposed.is_some()),
         exposed: stock.exposed.iter().map(|(node, count)| (*node, name(*node), *count)).collect(),
         stock,
     })

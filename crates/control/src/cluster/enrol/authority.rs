@@ -14,7 +14,7 @@ use wire::{ErrorKind, PublicError, reason};
 
 use crate::{
     core::Core,
-    error::{damaged, unexpected},
+    error::{corrupt, unexpected},
     keys,
 };
 
@@ -24,7 +24,7 @@ const DEVELOPMENT: &str = "cinnabar development CA ";
 /// Returns the CA's record and its opened key.
 fn open(core: &Core, state: &State) -> Result<(AuthorityRecord, Plaintext), PublicError> {
     let unavailable = |message: &str| PublicError::new(ErrorKind::Unavailable, message);
-    let record = state.authority().map_err(damaged)?.ok_or_else(|| unavailable("the cluster has no CA yet"))?;
+    let record = state.authority().map_err(corrupt)?.ok_or_else(|| unavailable("the cluster has no CA yet"))?;
     let envelope = record.envelope(EnvelopeHolder::Node(core.node));
     let envelope = envelope.ok_or_else(|| unavailable("this control node may not issue certificates: try another node"))?;
     let pkcs8 = open_authority(core.cluster, core.node, &core.enrolment.envelope_key(), &envelope.bytes).map_err(|error| {
@@ -41,7 +41,7 @@ fn open_issuer(core: &Core, state: &State) -> Result<Issuer, PublicError> {
 }
 
 pub(crate) fn issuing_number(state: &State) -> Result<u32, PublicError> {
-    Ok(state.trust().map_err(damaged)?.map_or(1, |trust| trust.issuing))
+    Ok(state.trust().map_err(corrupt)?.map_or(1, |trust| trust.issuing))
 }
 
 /// Seals the CA's key for another control node.
@@ -65,7 +65,7 @@ pub(super) fn make_successor(core: &Core, state: &State, terms: Terms) -> Result
     let (next, pkcs8) = (made.0, Plaintext::from_vec(made.1));
     let crossed = before.cross_sign(&next, validity).map_err(not_issued)?;
     let mut envelopes = Vec::new();
-    for (recipient, key) in keys::recipients::list_first(state, &types::KeyDomain::global(), 0).map_err(damaged)? {
+    for (recipient, key) in keys::recipients::list_first(state, &types::KeyDomain::global(), 0).map_err(corrupt)? {
         if recipient != seal::Recipient::Recovery || record.envelope(EnvelopeHolder::Recovery).is_some() {
             let bytes = seal_authority(&*core.entropy, core.cluster, recipient, &key, pkcs8.expose()).map_err(not_issued)?;
             envelopes.push((keys::stored_recipient(recipient), EnvelopeRecord { bytes }));
@@ -111,12 +111,12 @@ pub(super) fn certify(
     };
     let leaf = issue(validity, false)?;
     let offline_max =
-        state.settings().map_err(damaged)?.and_then(|settings| settings.edge_offline_max_ms).map_or(Duration::MAX, Duration::from_millis);
+        state.settings().map_err(corrupt)?.and_then(|settings| settings.edge_offline_max_ms).map_or(Duration::MAX, Duration::from_millis);
     let not_after = validity.not_after.plus(offline_max.min(SERVING_LIFETIME_MAX.saturating_sub(core.enrolment.lifetime)));
     let serving = if role == NodeRole::Control { Vec::new() } else { issue(Validity { not_after, ..validity }, true)? };
     tracing::info!(%node, not_after = validity.not_after.get(), "issued a certificate");
     metrics::counter!("cinnabar_control_certificates_issued_total").increment(1);
-    let trust = state.trust().map_err(damaged)?;
+    let trust = state.trust().map_err(corrupt)?;
     let crossed = trust.iter().flat_map(TrustRecord::crossed).map(bytes::Bytes::copy_from_slice);
     let own = bytes::Bytes::copy_from_slice(issuer.certificate());
     Ok(Issued { chain: std::iter::once(leaf.into()).chain(crossed).chain([own]).collect(), serving: serving.into() })

@@ -5,11 +5,11 @@ use types::FeatureLevel;
 use wire::{PublicError, internal::DescribeJoinReply};
 
 use super::{join::role_name, terms::no_token};
-use crate::{core::Core, error::damaged, keys};
+use crate::{core::Core, error::corrupt, keys};
 
 /// Returns the end of a join token. Below feature level 9 it is empty, because the new node may run a release that cannot parse it.
 pub(crate) fn format_hints(core: &Core, state: &State, role: NodeRole) -> Result<String, PublicError> {
-    if state.feature_level().map_err(damaged)? < FeatureLevel::new(9) {
+    if state.feature_level().map_err(corrupt)? < FeatureLevel::new(9) {
         return Ok(String::new());
     }
     let mut voters = core.consensus.membership().voters;
@@ -19,7 +19,7 @@ pub(crate) fn format_hints(core: &Core, state: &State, role: NodeRole) -> Result
 
 pub(crate) async fn describe(core: &Core, token: [u8; 32]) -> Result<DescribeJoinReply, PublicError> {
     let state = core.newest_state().await?;
-    let token = state.join_token(token).map_err(damaged)?.filter(|token| token.is_usable(keys::now(core, &state))).ok_or_else(no_token)?;
+    let token = state.join_token(token).map_err(corrupt)?.filter(|token| token.is_usable(keys::now(core, &state))).ok_or_else(no_token)?;
     Ok(DescribeJoinReply {
         name: token.name.map(|name| name.to_string()).unwrap_or_default(),
         settings: if token.role == NodeRole::Control { core.enrolment.shared_settings.clone() } else { String::new() },

@@ -22,7 +22,7 @@ use super::{
 use crate::{
     api::call::Call,
     core::Core,
-    error::{damaged, not_sealed, unexpected},
+    error::{corrupt, not_sealed, unexpected},
     keys,
 };
 
@@ -83,11 +83,11 @@ pub(crate) async fn join(core: &Core, call: &Call, proof: &Proof, message: JoinR
 
 /// Says how to go on if the name or the key of a new node is taken.
 fn explain_taken(state: &State, name: &NodeName, role: NodeRole) -> Result<PublicError, PublicError> {
-    if state.member_named(name).map_err(damaged)?.is_none() {
+    if state.member_named(name).map_err(corrupt)?.is_none() {
         let message = "this node's key was registered before and cannot be reused: empty its data directory and restart it";
         return Ok(PublicError::new(ErrorKind::AlreadyExists, message));
     }
-    let can_be_removed = role != NodeRole::Control && state.feature_level().map_err(damaged)? >= CommandKind::RemoveNode.level();
+    let can_be_removed = role != NodeRole::Control && state.feature_level().map_err(corrupt)? >= CommandKind::RemoveNode.level();
     let step = if can_be_removed {
         format!("`cinnabar node remove {name}`, and restart this node")
     } else {
@@ -157,7 +157,7 @@ fn check_role(terms: &Terms, visitor: &Visitor) -> Result<(), PublicError> {
 /// Makes everything that the node needs as a member: its row in the registry and its envelopes. A control node also gets the certificate
 /// authority's key and a place in the signer set.
 fn plan_enrolment(core: &Core, state: &State, (token, terms): ([u8; 32], &Terms), visitor: &Visitor) -> Result<EnrolNode, PublicError> {
-    let in_force = state.settings().map_err(damaged)?.map_or(FeatureLevel::new(1), |settings| settings.feature_level);
+    let in_force = state.settings().map_err(corrupt)?.map_or(FeatureLevel::new(1), |settings| settings.feature_level);
     if visitor.feature_level < in_force {
         let message = format!(
             "the cluster is at feature level {in_force}, but this node supports only {}: upgrade it, then join again",
@@ -219,7 +219,7 @@ fn seal_envelopes(
     keys::refresh_ring(core, state);
     let mut made = Vec::new();
     for epoch in keys::all_epochs(state)
-        .map_err(damaged)?
+        .map_err(corrupt)?
         .into_iter()
         .filter(|epoch| epoch.state != KekState::Destroyed && domains.contains(&epoch.domain))
     {
@@ -239,8 +239,8 @@ fn seal_envelopes(
 }
 
 fn build_reply(core: &Core, state: &State, node: NodeId, visitor: &Visitor) -> Result<JoinReply, PublicError> {
-    let record = state.node(node).map_err(damaged)?.ok_or_else(unexpected)?;
-    let first = state.first_signer_set().map_err(damaged)?.ok_or_else(unexpected)?;
+    let record = state.node(node).map_err(corrupt)?.ok_or_else(unexpected)?;
+    let first = state.first_signer_set().map_err(corrupt)?.ok_or_else(unexpected)?;
     let own = visitor.address.as_ref().filter(|_| record.role == NodeRole::Control).map(|address| address.host().to_owned());
     let names: Vec<String> = own.into_iter().chain(names::select_allowed(core, state, record.role, &visitor.names)?).collect();
     let role = match record.role {

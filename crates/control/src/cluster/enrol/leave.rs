@@ -9,7 +9,7 @@ use types::NodeName;
 use wire::{ErrorKind, PublicError, internal::LeaveReply};
 
 use super::terms::{Proof, Terms};
-use crate::{api::call::Call, core::Core, error::damaged};
+use crate::{api::call::Call, core::Core, error::corrupt};
 
 /// An edge that was heard within this time may only be restarting.
 const SILENT_FOR: Duration = Duration::from_secs(60);
@@ -23,7 +23,7 @@ pub(crate) async fn leave(core: &Core, call: &Call, peer: Option<&Peer>) -> Resu
         ));
     };
     let find_own_record = |state: &State| {
-        let record = state.node_even_former(node).map_err(damaged)?;
+        let record = state.node_even_former(node).map_err(corrupt)?;
         Ok::<_, PublicError>(record.filter(|record| certificate.continues(&record.public_key)))
     };
     let is_known = find_own_record(&core.consensus.local_state())?.is_some();
@@ -47,11 +47,11 @@ pub(super) async fn remove_predecessor(
     (proof, terms): (&Proof, &Terms),
     name: &NodeName,
 ) -> Result<(), PublicError> {
-    let Some((node, record)) = state.member_named(name).map_err(damaged)? else { return Ok(()) };
+    let Some((node, record)) = state.member_named(name).map_err(corrupt)? else { return Ok(()) };
     // A rule gives no labels, so an operator has added those. A pod's token can claim only the name of its own machine.
-    let is_alike = (proof.is_of_pod() || record.labels == terms.labels) && state.domains_of_node(node).map_err(damaged)? == terms.domains;
+    let is_alike = (proof.is_of_pod() || record.labels == terms.labels) && state.domains_of_node(node).map_err(corrupt)? == terms.domains;
     if (terms.role, record.role) != (NodeRole::Edge, NodeRole::Edge)
-        || state.feature_level().map_err(damaged)? < CommandKind::RemoveNode.level()
+        || state.feature_level().map_err(corrupt)? < CommandKind::RemoveNode.level()
     {
         return Ok(());
     }

@@ -14,7 +14,7 @@ use super::{renew::identify_member, signers};
 use crate::{
     api::call::{Call, own_call},
     core::Core,
-    error::{damaged, unexpected},
+    error::{corrupt, unexpected},
     keys,
 };
 
@@ -39,7 +39,7 @@ pub(crate) async fn register(core: &Arc<Core>, call: &Call, peer: Option<&Peer>,
 /// Registers this control node's new keys. Its previous signing key signs the signer set that lists the new one.
 pub(super) async fn register_own(core: &Core, certificate: PeerCertificate, envelope_key: Vec<u8>) -> Result<(), PublicError> {
     let (state, node) = (core.newest_state().await?, core.node);
-    let replaces = state.node(node).map_err(damaged)?.ok_or_else(unexpected)?.public_key;
+    let replaces = state.node(node).map_err(corrupt)?.ok_or_else(unexpected)?.public_key;
     if replaces == certificate.public_key || !certificate.continues(&replaces) {
         return Ok(());
     }

@@ -11,7 +11,7 @@ use wire::{
     parse, reason,
 };
 
-use crate::{api::call::Call, core::Core, error::damaged};
+use crate::{api::call::Call, core::Core, error::corrupt};
 
 /// The signature may be this old, or this far in the future, by the node's clock. So a copied signature soon becomes useless.
 const SIGNED_WITHIN: Duration = Duration::from_secs(300);
@@ -28,7 +28,7 @@ pub(crate) async fn recover(core: &Core, call: &Call, message: RecoverRequest) -
     };
     let state = core.newest_state().await?;
     let reject = |kind, message: &str| Err(PublicError::new(kind, message));
-    let Some(recovery) = state.recovery().map_err(damaged)? else {
+    let Some(recovery) = state.recovery().map_err(corrupt)? else {
         return reject(ErrorKind::Precondition, "this cluster was bootstrapped without a recovery key");
     };
     if !feed::is_valid_signature(&recovery.signing_key, &statement.signing_bytes(), &message.signature) {

@@ -4,7 +4,7 @@ use state::{State, record::NodeRecord};
 use types::NodeId;
 use wire::{ErrorKind, PublicError, internal::ControlNode};
 
-use crate::error::damaged;
+use crate::error::corrupt;
 
 /// A reply names at most this many control nodes, because there can be no more signers.
 const CONTROL_NODES_MAX: usize = state::limits::SIGNERS_MAX;
@@ -17,12 +17,12 @@ pub(super) fn control_nodes(state: &State) -> Result<Vec<ControlNode>, PublicErr
         public_key: record.public_key.into(),
         address: record.address.unwrap_or_default(),
     };
-    Ok(state.control_nodes().map_err(damaged)?.into_iter().take(CONTROL_NODES_MAX).map(show).collect())
+    Ok(state.control_nodes().map_err(corrupt)?.into_iter().take(CONTROL_NODES_MAX).map(show).collect())
 }
 
 /// Returns the number of the next node: one more than the highest that was ever used.
 pub(super) fn next_id(state: &State) -> Result<NodeId, PublicError> {
-    let highest = state.highest_node().map_err(damaged)?.get();
+    let highest = state.highest_node().map_err(corrupt)?.get();
     let full = || PublicError::new(ErrorKind::Precondition, "node ids are exhausted");
     highest.checked_add(1).map(NodeId::new).ok_or_else(full)
 }

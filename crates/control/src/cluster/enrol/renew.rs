@@ -22,7 +22,7 @@ use super::{
     registry::{certificate_request, control_nodes},
     replace,
 };
-use crate::{api::call::Call, core::Core, error::damaged};
+use crate::{api::call::Call, core::Core, error::corrupt};
 
 /// Identifies a node in good standing on the newest state, and returns that state, too.
 pub(super) async fn identify_member<'a>(
@@ -39,12 +39,12 @@ pub(super) async fn identify_member<'a>(
     // Count this against the node only if the caller has the registered key. Otherwise someone with a stolen CA key could stop the node
     // from renewing.
     let registered =
-        core.consensus.local_state().node(node).map_err(damaged)?.is_some_and(|record| certificate.continues(&record.public_key));
+        core.consensus.local_state().node(node).map_err(corrupt)?.is_some_and(|record| certificate.continues(&record.public_key));
     core.enrolment.renewals.enter(registered.then_some(node), core.clock.monotonic())?;
 
     // Use the newest state. A node that was revoked a moment ago must not get a certificate from a control node that is behind.
     let state = core.newest_state().await?;
-    let record = match state.node_even_former(node).map_err(damaged)? {
+    let record = match state.node_even_former(node).map_err(corrupt)? {
         None => return Err(PublicError::new(ErrorKind::Denied, "this node is not registered: join it to the cluster with a join token")),
         Some(record) if record.revoked.is_some() => return Err(PublicError::new(ErrorKind::Revoked, "this node was revoked or removed")),
         Some(record) if !certificate.continues(&record.public_key) => {
@@ -77,7 +77,7 @@ pub(crate) async fn renew(core: &Arc<Core>, call: &Call, peer: Option<&Peer>, me
     // Record this before the certificate is made. If the node does not receive the certificate, it will ask again.
     replace::note_certificate(core, call, &state, node).await?;
     let issued = authority::certify(core, &state, (node, record.role), (&request.public_key, endorsements), &names)?;
-    let trust = state.trust().map_err(damaged)?;
+    let trust = state.trust().map_err(corrupt)?;
     let authorities = trust.iter().flat_map(TrustRecord::certificates).map(bytes::Bytes::copy_from_slice).collect();
     let trust_version = trust.as_ref().map_or(0, |trust| trust.version);
     Ok(RenewReply {

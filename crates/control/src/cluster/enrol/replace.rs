@@ -15,7 +15,7 @@ use super::authority::{self, Terms};
 use crate::{
     api::call::{Call, own_call},
     core::Core,
-    error::damaged,
+    error::corrupt,
     keys,
 };
 
@@ -29,7 +29,7 @@ pub(crate) async fn rotate_if_exposed(core: &Core) -> Result<(), PublicError> {
     let terms = Terms { keep_ms: 0, drop_after_ms: Some(EXPOSED_FOR_MS) };
     for _ in 0..ATTEMPTS_MAX {
         let state = core.newest_state().await?;
-        let is_exposed = state.trust().map_err(damaged)?.is_some_and(|trust| trust.exposed.is_some());
+        let is_exposed = state.trust().map_err(corrupt)?.is_some_and(|trust| trust.exposed.is_some());
         if !is_exposed || try_rotate(core, &own_call(core), Principal::Node { node: core.node }, &state, terms).await? {
             return Ok(());
         }
@@ -54,7 +54,7 @@ pub(crate) async fn try_rotate(core: &Core, call: &Call, principal: Principal, s
 /// Runs only on the leader. Replaces the CA if its key was exposed, and drops former CAs whose time is over.
 pub(crate) async fn maintain_authorities(core: &Core) -> Result<(), PublicError> {
     let state = core.consensus.local_state();
-    let Some(trust) = state.trust().map_err(damaged)? else { return Ok(()) };
+    let Some(trust) = state.trust().map_err(corrupt)? else { return Ok(()) };
     if trust.exposed.is_some() {
         rotate_if_exposed(core).await?;
     }
@@ -80,7 +80,7 @@ pub(crate) async fn note_own_certificate(core: &Core) -> Result<(), PublicError>
 /// Records in the state that a node gets a certificate from the CA that issues now.
 pub(super) async fn note_certificate(core: &Core, call: &Call, state: &State, node: NodeId) -> Result<(), PublicError> {
     let authority = authority::issuing_number(state)?;
-    if state.certified_by(node).map_err(damaged)? >= authority {
+    if state.certified_by(node).map_err(corrupt)? >= authority {
         return Ok(());
     }
     core.propose(call, Principal::Node { node: core.node }, CommandBody::NoteCertificate { node, authority }).await.map(drop)
@@ -96,12 +96,12 @@ pub(crate) struct RenewalProgress {
 pub(crate) fn nodes_behind(state: &State, issuing: u32) -> Result<RenewalProgress, PublicError> {
     let mut found = RenewalProgress { all: 0, names: Vec::new() };
     for node in state.each_node() {
-        let (node, record) = node.map_err(damaged)?;
+        let (node, record) = node.map_err(corrupt)?;
         if record.revoked.is_some() {
             continue;
         }
         found.all += 1;
-        if state.certified_by(node).map_err(damaged)? < issuing {
+        if state.certified_by(node).map_err(corrupt)? < issuing {
             found.names.push(record.name.to_string());
         }
     }

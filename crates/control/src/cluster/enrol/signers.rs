@@ -7,7 +7,7 @@ use state::{
 use types::NodeId;
 use wire::{ErrorKind, PublicError};
 
-use crate::{api::call::Call, core::Core, error::damaged};
+use crate::{api::call::Call, core::Core, error::corrupt};
 
 /// If another signer set comes first, this one must be made again. Try this many times.
 const ATTEMPTS_MAX: u32 = 4;
@@ -15,7 +15,7 @@ const ATTEMPTS_MAX: u32 = 4;
 /// Makes the next signer set and signs it. One signature is enough for the signer sets of today.
 pub(crate) fn sign_next_set(core: &Core, state: &State, change: impl FnOnce(&mut Vec<MemberKey>)) -> Result<NewSignerSet, PublicError> {
     let unavailable = |message: &str| PublicError::new(ErrorKind::Unavailable, message);
-    let set = state.signer_set().map_err(damaged)?.ok_or_else(|| unavailable("the cluster has no signer set yet"))?;
+    let set = state.signer_set().map_err(corrupt)?.ok_or_else(|| unavailable("the cluster has no signer set yet"))?;
     if set.threshold != 1 || set.key_of(core.node).is_none() {
         return Err(unavailable("this control node may not sign the next signer set alone: try another node"));
     }
@@ -48,7 +48,7 @@ pub(crate) async fn restore_signer(core: &Core, call: &Call, node: NodeId) -> Re
             return Ok(None);
         }
         for version in (1..set.version).rev() {
-            let key = state.signer_set_by_version(version).map_err(damaged)?.and_then(|before| before.key_of(node).copied());
+            let key = state.signer_set_by_version(version).map_err(corrupt)?.and_then(|before| before.key_of(node).copied());
             if let Some(key) = key {
                 return Ok(Some(MemberKey { node, key }));
             }
@@ -78,7 +78,7 @@ async fn adopt_set(
 ) -> Result<bool, PublicError> {
     for _ in 0..ATTEMPTS_MAX {
         let state = core.newest_state().await?;
-        let Some(set) = state.signer_set().map_err(damaged)? else { return Ok(false) };
+        let Some(set) = state.signer_set().map_err(corrupt)? else { return Ok(false) };
         let Some(member) = wanted(&state, &set)? else { return Ok(false) };
         let set = sign_next_set(core, &state, |keys| change(keys, member))?;
         match core.propose(call, Principal::Node { node: core.node }, CommandBody::SetSignerSet { set }).await {

@@ -15,7 +15,7 @@ use crate::{
     api::call::Call,
     cluster::issuers,
     core::Core,
-    error::{damaged, unexpected},
+    error::{corrupt, unexpected},
     keys,
     operations::write::convert_judgement,
 };
@@ -66,20 +66,20 @@ impl Proof {
     /// Says what this proof gives the node with this identity key.
     pub(super) fn find_standing(&self, core: &Core, state: &State, public_key: &[u8]) -> Result<Standing, PublicError> {
         if let Some((admission, terms)) = &self.pod {
-            if let Some(node) = state.find_admitted_node(admission.machine, public_key).map_err(damaged)? {
+            if let Some(node) = state.find_admitted_node(admission.machine, public_key).map_err(corrupt)? {
                 return Ok(Standing::Member(node));
             }
             convert_judgement(state.judge_admission(admission, self.hash))?;
             return Ok(Standing::New(terms.clone()));
         }
-        let token = state.join_token(self.hash).map_err(damaged)?.ok_or_else(no_token)?;
-        if let Some(node) = state.find_enrolled_node(&token, public_key).map_err(damaged)? {
+        let token = state.join_token(self.hash).map_err(corrupt)?.ok_or_else(no_token)?;
+        if let Some(node) = state.find_enrolled_node(&token, public_key).map_err(corrupt)? {
             return Ok(Standing::Member(node));
         }
         if !token.is_usable(keys::now(core, state)) {
             return Err(no_token());
         }
-        let domains = state.domains_of_join_token(&token).map_err(damaged)?;
+        let domains = state.domains_of_join_token(&token).map_err(corrupt)?;
         Ok(Standing::New(Terms { role: token.role, name: token.name, labels: token.labels, domains }))
     }
 

@@ -19,7 +19,7 @@ use wire::{
 };
 
 use super::renew::identify_member;
-use crate::{api::call::Call, core::Core, error::damaged, operations::cluster};
+use crate::{api::call::Call, core::Core, error::corrupt, operations::cluster};
 
 const RESPONDS_WITHIN: Duration = Duration::from_secs(15);
 
@@ -84,10 +84,10 @@ pub(crate) async fn admit(core: &Arc<Core>, call: &Call, peer: Option<&Peer>, re
         .parse::<runtime::config::HostPort>()
         .map_err(|error| wire::parse::FieldError::malformed("address", error))?
         .to_string();
-    if state.signer_set().map_err(damaged)?.is_none_or(|set| set.key_of(node).is_none()) {
+    if state.signer_set().map_err(corrupt)?.is_none_or(|set| set.key_of(node).is_none()) {
         return reject("this node was removed from the cluster, or is not a control node");
     }
-    if state.feature_level().map_err(damaged)? < FeatureLevel::new(9) {
+    if state.feature_level().map_err(corrupt)? < FeatureLevel::new(9) {
         return reject("`join.voter` requires feature level 9: use `cinnabar cluster add` and `cinnabar cluster promote`");
     }
     let members = core.consensus.membership();

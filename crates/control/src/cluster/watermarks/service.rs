@@ -115,7 +115,7 @@ impl PeersService {
 
     /// Checks that the registry has this key for the node, and that it is a control node that is not revoked.
     fn admit(&self, node: NodeId, key: &[u8]) -> Result<(), PublicError> {
-        match self.core.consensus.local_state().node(node).map_err(crate::error::damaged)? {
+        match self.core.consensus.local_state().node(node).map_err(crate::error::corrupt)? {
             Some(record) if record.revoked.is_some() => Err(PublicError::new(ErrorKind::Revoked, "this node was revoked")),
             Some(record) if record.role == NodeRole::Control && record.public_key == key => Ok(()),
             _ => Err(PublicError::new(ErrorKind::Denied, "only registered control nodes may call this method")),

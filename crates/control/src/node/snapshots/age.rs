@@ -6,7 +6,7 @@ use state::{CommandBody, CommandKind, State, record::LastArchiveRecord};
 use types::{LogIndex, UnixMillis, to_millis};
 use wire::{PublicError, v1};
 
-use crate::{core::Core, error::damaged};
+use crate::{core::Core, error::corrupt};
 
 /// Without a schedule, an archive is overdue at this age.
 const UNSCHEDULED_AGE_MAX: Duration = Duration::from_secs(7 * 86_400);
@@ -30,7 +30,7 @@ pub(crate) fn note_saved(core: &Arc<Core>, index: LogIndex) {
 /// Describes the newest archive that this node knows of. It needs no majority.
 pub(crate) fn describe(core: &Core, state: &State) -> Result<v1::ArchiveStatus, PublicError> {
     let archives = &core.archives;
-    let known = [state.last_archive().map_err(damaged)?, archives.last_own().filter(|own| own.saved <= core.now().plus(SCHEDULED_AGE_MIN))];
+    let known = [state.last_archive().map_err(corrupt)?, archives.last_own().filter(|own| own.saved <= core.now().plus(SCHEDULED_AGE_MIN))];
     let saved = known.iter().flatten().map(|archive| archive.saved).max();
     let index = known.iter().flatten().map(|archive| archive.index).max();
     let age_max = archives.every.map_or(UNSCHEDULED_AGE_MAX, |every| (2 * every).max(SCHEDULED_AGE_MIN));
@@ -38,6 +38,6 @@ pub(crate) fn describe(core: &Core, state: &State) -> Result<v1::ArchiveStatus, 
         saved_ms: saved.map_or(0, UnixMillis::get),
         every_ms: archives.every.map_or(0, to_millis),
         overdue: saved.is_none_or(|saved| core.now().since(saved) > age_max),
-        outdated: index.zip(state.last_outdating().map_err(damaged)?).is_some_and(|(index, change)| index < change.index),
+        outdated: index.zip(state.last_outdating().map_err(corrupt)?).is_some_and(|(index, change)| index < change.index),
     })
 }

@@ -29,7 +29,7 @@ use state::{
 use types::{Backoff, LogIndex, Position, UnixMillis};
 
 use super::{draft_archive, note_saved};
-use crate::{core::Core, error::damaged, keys::run_blocking};
+use crate::{core::Core, error::corrupt, keys::run_blocking};
 
 /// The node checks this often whether an archive is due.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
@@ -145,9 +145,9 @@ impl Schedule {
     }
 }
 
-/// `damaged` logs an error, and the regular archives go on.
+/// `corrupt` logs an error, and the regular archives go on.
 fn find_outdating(core: &Core) -> Option<OutdatingRecord> {
-    core.consensus.local_state().last_outdating().map_err(damaged).ok().flatten()
+    core.consensus.local_state().last_outdating().map_err(corrupt).ok().flatten()
 }
 
 /// Lists the archives that count, oldest first. Warns once of each file with a date in the future.

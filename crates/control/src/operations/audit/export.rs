@@ -23,7 +23,7 @@ use crate::{
     },
     audit::{filter::reach, peers::fetch_entries, prepare_log, show, take_reader_place, unread},
     core::Core,
-    error::damaged,
+    error::corrupt,
     operations::send_part,
 };
 
@@ -122,7 +122,7 @@ fn send_all(
         PublicError::new(ErrorKind::Unavailable, "this node can no longer write its audit log: use another control node")
     })?;
     let unread = |error: Arc<storage::LogError>| ExportError::Rejected(unread(&error));
-    let head = state.audit_head().map_err(damaged)?;
+    let head = state.audit_head().map_err(corrupt)?;
     let end = head.sequence + 1;
     // After a reset of cluster time, the entries before a time need not be consecutive.
     let is_consecutive = filter.before.is_none_or(|time| log.is_sorted_at(time));
@@ -136,7 +136,7 @@ fn send_all(
         let retained_from = cut_at_first.map_or(1, |cut| cut.sequence + 1);
         at = fetch_entries(core, retained_from..at).first().map_or(at, |(sequence, _)| *sequence);
     }
-    let set = state.signer_set().map_err(damaged)?;
+    let set = state.signer_set().map_err(corrupt)?;
     let signers = set.map(|set| set.keys).unwrap_or_default();
     put(Part::Begin(v1::AuditBegin {
         cluster_id: core.cluster.to_string(),

@@ -19,7 +19,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{damaged, from_rejection, unexpected},
+    error::{corrupt, from_rejection, unexpected},
     keys,
     operations::{compute_end, members::show_named_ref, resolve::parse_required, write},
 };
@@ -27,7 +27,7 @@ use crate::{
 /// A member of the consumer's account comes before one of the cluster, and one that has a grant before one that has none.
 fn choose_member(state: &State, consumer: &ConsumerRef, name: &PrincipalName) -> Result<MemberRef, PublicError> {
     let [local, global] = [Some(consumer.account), None].map(|account| MemberRef { account, name: name.clone() });
-    let is_local = state.member(&local).map_err(damaged)?.is_some() && state.read_grant(consumer, &global).map_err(damaged)?.is_none();
+    let is_local = state.member(&local).map_err(corrupt)?.is_some() && state.read_grant(consumer, &global).map_err(corrupt)?.is_none();
     Ok(if is_local { local } else { global })
 }
 
@@ -68,9 +68,9 @@ async fn list_grants(core: Arc<Core>, call: Call, message: v1::ListReadGrantsReq
     let target = parse_required("consumer", message.consumer)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let consumer = find_managed(state, caller, &target)?;
-    state.consumer(&consumer).map_err(damaged)?.ok_or_else(|| from_rejection(Reason::NoConsumer { consumer: consumer.clone() }.into()))?;
+    state.consumer(&consumer).map_err(corrupt)?.ok_or_else(|| from_rejection(Reason::NoConsumer { consumer: consumer.clone() }.into()))?;
     let show = |(consumer, member)| {
-        let grant = state.read_grant(&consumer, &member).map_err(damaged)?.ok_or_else(unexpected)?;
+        let grant = state.read_grant(&consumer, &member).map_err(corrupt)?.ok_or_else(unexpected)?;
         let (created_ms, expires_ms) = (grant.created.get(), grant.expires.map_or(0, UnixMillis::get));
         Ok(v1::ReadGrant { member: Some(show_named_ref(state, &member)?), created_ms, expires_ms })
     };
@@ -103,7 +103,7 @@ async fn create_read_token(core: Arc<Core>, call: Call, message: v1::CreateReadT
 fn find_granted(state: &State, caller: &Caller, target: &ConsumerTarget) -> Result<ConsumerRef, PublicError> {
     let needs_login = || from_rejection(Reason::ReadNeedsLogin.into());
     let Principal::Operator { token } = caller.principal() else { return Err(needs_login()) };
-    let operator = state.operator(token).map_err(damaged)?.ok_or_else(needs_login)?;
+    let operator = state.operator(token).map_err(corrupt)?.ok_or_else(needs_login)?;
     let member = operator.member().cloned().ok_or_else(needs_login)?;
     let mut found = None;
     for (consumer, _) in state.list_read_grants(None).into_iter().filter(|(_, granted)| operator.members().any(|own| own == granted)) {

@@ -23,7 +23,7 @@ use crate::{
     },
     cluster::issuers::verify_with_newest_keys,
     core::Core,
-    error::{damaged, from_rejection},
+    error::{corrupt, from_rejection},
     operations::{members, members::MemberTarget, page_token, parse_page, resolve, show, tokens::show_reach, write},
 };
 
@@ -57,7 +57,7 @@ fn read_claims(claims: Vec<v1::Claim>) -> Result<Claims, FieldError> {
 fn resolve_result(state: &State, caller: &Caller, issuer: &IssuerName, gives: Gives) -> Result<RuleResult, PublicError> {
     Ok(match gives {
         Gives::Login(login) => {
-            let is_for_people = state.issuer(issuer).map_err(damaged)?.ok_or_else(|| report_absent(issuer))?.settings.client_id.is_some();
+            let is_for_people = state.issuer(issuer).map_err(corrupt)?.ok_or_else(|| report_absent(issuer))?.settings.client_id.is_some();
             let usual_ms = if is_for_people { PERSON_LOGIN_MS } else { PIPELINE_LOGIN_MS };
             RuleResult::Login(LoginTerms {
                 member: MemberTarget::read("member", parse::required("member", login.member)?)?.resolve(state, caller)?,
@@ -105,7 +105,7 @@ fn show_rule(state: &State, rule: &RuleRef, record: RuleRecord) -> Result<v1::Ru
         claims: show_claims(record.claims),
         gives: Some(gives),
         created_ms: record.created.get(),
-        logins: state.count_logins(rule).map_err(damaged)?,
+        logins: state.count_logins(rule).map_err(corrupt)?,
     })
 }
 
@@ -123,7 +123,7 @@ async fn create_rule(core: Arc<Core>, call: Call, message: v1::CreateRuleRequest
     };
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let state = core.consensus.local_state();
-    let shown = state.rule(&rule).map_err(damaged)?.map(|record| show_rule(&state, &rule, record)).transpose()?;
+    let shown = state.rule(&rule).map_err(corrupt)?.map(|record| show_rule(&state, &rule, record)).transpose()?;
     Ok(v1::RuleReply { rule: shown.or(message.rule), receipt: Some(reply.position.into()) })
 }
 
@@ -136,9 +136,9 @@ async fn list_rules(core: Arc<Core>, call: Call, message: v1::ListRulesRequest) 
     let (after, size) = parse_page(message.page)?;
     let (_, state) = &core.require_everywhere(&call).await?;
     if let Some(issuer) = &issuer {
-        state.issuer(issuer).map_err(damaged)?.ok_or_else(|| report_absent(issuer))?;
+        state.issuer(issuer).map_err(corrupt)?.ok_or_else(|| report_absent(issuer))?;
     }
-    let found = state.rules(issuer.as_ref(), after.as_ref(), size).map_err(damaged)?;
+    let found = state.rules(issuer.as_ref(), after.as_ref(), size).map_err(corrupt)?;
     let rules = found.items.into_iter().map(|(rule, record)| show_rule(state, &rule, record)).collect::<Result<_, _>>()?;
     Ok(v1::ListRulesReply { rules, next_page: page_token(found.next) })
 }
@@ -172,6 +172,6 @@ async fn test_token(core: Arc<Core>, call: Call, message: v1::TestTokenRequest) 
         issuer: token.issuer.to_string(),
         purpose: purpose.map(Purpose::name).unwrap_or_default().to_owned(),
         claims: show_claims(token.audited_claims()),
-        rules: state.rules_of(&token.issuer).map_err(damaged)?.into_iter().map(judge).collect::<Result<_, PublicError>>()?,
+        rules: state.rules_of(&token.issuer).map_err(corrupt)?.into_iter().map(judge).collect::<Result<_, PublicError>>()?,
     })
 }

@@ -12,7 +12,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::damaged,
+    error::corrupt,
     keys,
     operations::{lists, write},
 };
@@ -25,7 +25,7 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateDomainRequest) -
     let (_, state) = core.require_everywhere(&call).await?;
     // No edge holds a new domain. If the name is taken, `apply` rejects the command or repeats its first answer, so it needs no envelopes.
     let recipients =
-        if state.has_domain(&domain) { Vec::new() } else { keys::recipients::list_first(&state, &domain, 0).map_err(damaged)? };
+        if state.has_domain(&domain) { Vec::new() } else { keys::recipients::list_first(&state, &domain, 0).map_err(corrupt)? };
     let (epoch, _) = keys::make_next_epoch(&core, &state, &domain, recipients).await?;
     let (_, reply) = write::commit_command(&core, &call, |_, _| Ok(CommandBody::CreateDomain { epoch: epoch.clone() })).await?;
     // This node, too, takes the key from its envelope.
@@ -38,7 +38,7 @@ pub(crate) static LIST_DOMAINS: Operation<v1::ListDomainsRequest, v1::ListDomain
 
 async fn list(core: Arc<Core>, call: Call, _: v1::ListDomainsRequest) -> Result<v1::ListDomainsReply, PublicError> {
     let (_, state) = core.require_everywhere(&call).await?;
-    lists::run_aside(move || Ok(v1::ListDomainsReply { domains: show_domains(&state).map_err(damaged)? })).await
+    lists::run_aside(move || Ok(v1::ListDomainsReply { domains: show_domains(&state).map_err(corrupt)? })).await
 }
 
 fn show_domains(state: &State) -> Result<Vec<v1::Domain>, RecordError> {

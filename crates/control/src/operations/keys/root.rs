@@ -13,15 +13,15 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{damaged, unexpected},
+    error::{corrupt, unexpected},
     keys::{keepers, root_key},
     operations::write,
 };
 
 pub(super) fn show_status(core: &Core, state: &State) -> Result<v1::RootStatus, PublicError> {
-    let retired = state.root_key_retired().map_err(damaged)?;
+    let retired = state.root_key_retired().map_err(corrupt)?;
     Ok(v1::RootStatus {
-        rotation_ms: state.root_rotation().map_err(damaged)?.map_or(0, |rotation| rotation.began.get()),
+        rotation_ms: state.root_rotation().map_err(corrupt)?.map_or(0, |rotation| rotation.began.get()),
         root_key_epochs: root_key::count_epochs(state)? as u32,
         root_key_retired_ms: retired.map_or(0, UnixMillis::get),
         root_key_blockers: if retired.is_none() { root_key::list_blockers(core, state)? } else { Vec::new() },

@@ -21,22 +21,22 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::damaged,
+    error::corrupt,
     keys::{self, rotate},
     operations::write,
 };
 
 pub(super) fn show_status(state: &State) -> Result<v1::RotationStatus, PublicError> {
-    let (settings, epochs) = (state.key_settings().map_err(damaged)?, keys::all_epochs(state).map_err(damaged)?);
-    let is_available = state.feature_level().map_err(damaged)? >= CommandKind::RotateKek.level();
+    let (settings, epochs) = (state.key_settings().map_err(corrupt)?, keys::all_epochs(state).map_err(corrupt)?);
+    let is_available = state.feature_level().map_err(corrupt)? >= CommandKind::RotateKek.level();
     let next = rotate::list_due_times(state, &epochs)?.into_iter().map(|(_, at)| at).min().filter(|_| is_available);
-    let reseals = state.reseals().map_err(damaged)?.into_iter().map(|(store, job)| show_reseal(state, store, &job));
+    let reseals = state.reseals().map_err(corrupt)?.into_iter().map(|(store, job)| show_reseal(state, store, &job));
     Ok(v1::RotationStatus {
         available: is_available,
         kek_every_ms: settings.kek_every_ms.unwrap_or(0),
         reseal_after_rotation: settings.reseal_after_rotation,
         next_rotation_ms: next.map_or(0, UnixMillis::get),
-        in_progress: state.kek_rotation().map_err(damaged)?.map(|rotation| show_rotation(state, &epochs, &rotation)).transpose()?,
+        in_progress: state.kek_rotation().map_err(corrupt)?.map(|rotation| show_rotation(state, &epochs, &rotation)).transpose()?,
         reseals: reseals.collect::<Result<_, _>>()?,
     })
 }
@@ -46,7 +46,7 @@ fn show_rotation(state: &State, epochs: &[KekEpochRecord], rotation: &KekRotatio
     for (domain, replaces) in &rotation.replaces {
         shown.domains.push(domain.to_string());
         for epoch in epochs.iter().filter(|epoch| epoch.domain == *domain && epoch.state != KekState::Destroyed) {
-            let count = state.epoch_uses(domain, epoch.n).map_err(damaged)?;
+            let count = state.epoch_uses(domain, epoch.n).map_err(corrupt)?;
             shown.data_keys += count;
             shown.data_keys_done += if epoch.n > *replaces { count } else { 0 };
         }
@@ -55,7 +55,7 @@ fn show_rotation(state: &State, epochs: &[KekEpochRecord], rotation: &KekRotatio
 }
 
 fn show_reseal(state: &State, store: Option<StoreId>, job: &ResealRecord) -> Result<v1::ResealStatus, PublicError> {
-    let record = store.map(|store| state.store_even_deleting(store)).transpose().map_err(damaged)?.flatten();
+    let record = store.map(|store| state.store_even_deleting(store)).transpose().map_err(corrupt)?.flatten();
     Ok(v1::ResealStatus {
         store_id: store.map(|store| store.to_string()).unwrap_or_default(),
         store_name: record.map(|record| record.name.to_string()).unwrap_or_default(),

@@ -22,7 +22,7 @@ use crate::{
         operation::{Need, Operation},
     },
     core::Core,
-    error::{damaged, unexpected},
+    error::{corrupt, unexpected},
     keys::rotate,
     operations::write,
 };
@@ -46,7 +46,7 @@ async fn remove(core: Arc<Core>, call: Call, message: v1::RemoveNodeRequest) -> 
     let (_, reply) = write::commit_command(&core, &call, plan).await?;
     let ReplyBody::NodeRemoved { node } = reply.body else { return Err(unexpected()) };
     let state = core.consensus.local_state();
-    let record = state.node_even_former(node).map_err(damaged)?.ok_or_else(unexpected)?;
+    let record = state.node_even_former(node).map_err(corrupt)?.ok_or_else(unexpected)?;
     let new_keys_ms = find_new_keys_ms(&state, node)?;
     Ok(v1::RemoveNodeReply { node: Some(show_node(&state, node, record)?), receipt: Some(reply.position.into()), new_keys_ms })
 }
@@ -54,8 +54,8 @@ async fn remove(core: Arc<Core>, call: Call, message: v1::RemoveNodeRequest) -> 
 /// Returns when the leader begins to replace the last of the epochs that a node knew when it left, or 0 if none is in use.
 pub(super) fn find_new_keys_ms(state: &State, node: NodeId) -> Result<u64, PublicError> {
     let mut latest = None;
-    if state.has_left(node).map_err(damaged)? {
-        for domain in state.domains_still_held(node).map_err(damaged)? {
+    if state.has_left(node).map_err(corrupt)? {
+        for domain in state.domains_still_held(node).map_err(corrupt)? {
             latest = latest.max(rotate::find_departures_due(state, &domain)?);
         }
     }
@@ -88,14 +88,14 @@ async fn remove_unseen(
         join_all(removals).await.into_iter().try_for_each(|removed| removed.map(drop))?;
     }
     let state = core.consensus.local_state();
-    let show = |node| show_node(&state, node, state.node_even_former(node).map_err(damaged)?.ok_or_else(unexpected)?);
+    let show = |node| show_node(&state, node, state.node_even_former(node).map_err(corrupt)?.ok_or_else(unexpected)?);
     Ok(v1::RemoveUnseenNodesReply { nodes: unseen.into_iter().map(show).collect::<Result<_, _>>()?, remaining })
 }
 
 fn list_unseen(core: &Core, state: &State, at_least: Duration) -> Result<Vec<NodeId>, PublicError> {
     let (mut unseen, now, running_for) = (Vec::new(), core.now(), core.clock.monotonic());
     for node in state.each_node() {
-        let (node, record) = node.map_err(damaged)?;
+        let (node, record) = node.map_err(corrupt)?;
         let row = core.publisher.acks().row(node);
         if row.as_ref().is_none_or(|row| !row.active) {
             let absence = measure_absence(&record, row.and_then(|row| row.unseen_for), now, running_for);

@@ -13,7 +13,7 @@ use crate::{
     api::call::Call,
     cluster::enrol::{replace, signers},
     core::Core,
-    error::damaged,
+    error::corrupt,
     keys,
     operations::outcome,
 };
@@ -95,8 +95,8 @@ pub(crate) async fn revoke(
 /// Revokes the edge that the machine of a revoked one has joined as since its removal. The machine is barred by now, so no other can follow.
 pub(crate) async fn revoke_successor(core: &Core, call: &Call, former: NodeId) -> Result<Option<NodeId>, PublicError> {
     let state = core.newest_state().await?;
-    let Some(record) = state.node_even_former(former).map_err(damaged)? else { return Ok(None) };
-    let Some(successor) = state.find_successor(former, &record.name).map_err(damaged)? else { return Ok(None) };
+    let Some(record) = state.node_even_former(former).map_err(corrupt)? else { return Ok(None) };
+    let Some(successor) = state.find_successor(former, &record.name).map_err(corrupt)? else { return Ok(None) };
     drop(state);
     // The request id belongs to the first revocation.
     revoke(core, &Call { sent: None, ..call.clone() }, &IdOrName::parse("node", successor.to_string())?, false).await?;
@@ -107,8 +107,8 @@ pub(crate) async fn revoke_successor(core: &Core, call: &Call, former: NodeId) -
 pub(crate) fn list_join_tokens(state: &State, node: NodeId, record: &NodeRecord) -> Result<Vec<JoinTokenRecord>, PublicError> {
     let mut found = Vec::new();
     for token in state::read_all_pages(|after| state.join_tokens(after, PAGE_MAX)) {
-        let token = token.map_err(damaged)?;
-        if state.has_joined_with(node, &record.public_key, &token).map_err(damaged)? {
+        let token = token.map_err(corrupt)?;
+        if state.has_joined_with(node, &record.public_key, &token).map_err(corrupt)? {
             found.push(token);
         }
     }
@@ -118,10 +118,10 @@ pub(crate) fn list_join_tokens(state: &State, node: NodeId, record: &NodeRecord)
 /// Finds a node by number or name, even a former one. If several nodes have had the name, this returns the one in good standing, or else
 /// the newest.
 pub(crate) fn find_node(state: &State, target: &IdOrName<NodeId, NodeName>) -> Result<(NodeId, NodeRecord), PublicError> {
-    let read = |node| state.node_even_former(node).map_err(damaged).map(|record| record.map(|record| (node, record)));
+    let read = |node| state.node_even_former(node).map_err(corrupt).map(|record| record.map(|record| (node, record)));
     let mut found = target.id.map(read).transpose()?.flatten();
     if let (None, Some(name)) = (&found, &target.name) {
-        found = match state.member_named(name).map_err(damaged)? {
+        found = match state.member_named(name).map_err(corrupt)? {
             None => list_gone_named(state, name)?.pop().map(read).transpose()?.flatten(),
             member => member,
         };
@@ -137,14 +137,14 @@ pub(super) fn find_changed_node(
     target: &IdOrName<NodeId, NodeName>,
 ) -> Result<(NodeId, NodeRecord), PublicError> {
     let Some(OutcomeRecord::Node(node)) = outcome::recall(core, call)? else { return find_node(state, target) };
-    Ok((node, state.node_even_former(node).map_err(damaged)?.ok_or_else(crate::error::unexpected)?))
+    Ok((node, state.node_even_former(node).map_err(corrupt)?.ok_or_else(crate::error::unexpected)?))
 }
 
 /// Lists the nodes that had this name until they left or were revoked, by rising id. This reads every node that there ever was.
 pub(super) fn list_gone_named(state: &State, name: &NodeName) -> Result<Vec<NodeId>, PublicError> {
     let mut found = Vec::new();
     for node in state.each_node().chain(state::read_all_pages(|after| state.unlisted_nodes(after, PAGE_MAX))) {
-        let (node, record) = node.map_err(damaged)?;
+        let (node, record) = node.map_err(corrupt)?;
         found.extend((record.name == *name && record.revoked.is_some()).then_some(node));
     }
     found.sort_unstable();
@@ -163,8 +163,8 @@ fn check_revocable(core: &Core, node: NodeId, record: &NodeRecord) -> Result<(),
 
 /// Makes a new epoch for each domain whose new values the node can open.
 async fn make_epochs(core: &Core, state: &State, node: NodeId) -> Result<(Vec<NewEpoch>, Vec<PendingKek>), PublicError> {
-    let domains = state.domains_still_held(node).map_err(damaged)?;
-    let open = keys::all_epochs(state).map_err(damaged)?.iter().filter(|epoch| epoch.state != KekState::Destroyed).count();
+    let domains = state.domains_still_held(node).map_err(corrupt)?;
+    let open = keys::all_epochs(state).map_err(corrupt)?.iter().filter(|epoch| epoch.state != KekState::Destroyed).count();
     // The leader destroys old epochs within seconds. `apply` would reject for good, but clients try again when a node is busy.
     if open + domains.len() > OPEN_EPOCHS_MAX {
         let message = "too many key epochs are in use, and the leader is removing old ones: try again";
@@ -172,7 +172,7 @@ async fn make_epochs(core: &Core, state: &State, node: NodeId) -> Result<(Vec<Ne
     }
     let (mut made, mut fresh) = (Vec::new(), Vec::new());
     for domain in &domains {
-        let mut recipients = keys::recipients::list_first(state, domain, EDGES_AT_ONCE / domains.len()).map_err(damaged)?;
+        let mut recipients = keys::recipients::list_first(state, domain, EDGES_AT_ONCE / domains.len()).map_err(corrupt)?;
         recipients.retain(|(recipient, _)| *recipient != seal::Recipient::Node(node));
         let (new, kek) = keys::make_next_epoch(core, state, domain, recipients).await?;
         fresh.push(PendingKek { domain: domain.clone(), epoch: new.epoch, commitment: new.commitment, kek });
@@ -183,7 +183,7 @@ async fn make_epochs(core: &Core, state: &State, node: NodeId) -> Result<(Vec<Ne
 
 /// Makes a signer set without the node. Returns none if the node is no signer.
 fn signer_set_without(core: &Core, state: &State, node: NodeId) -> Result<Option<NewSignerSet>, PublicError> {
-    let signs = state.signer_set().map_err(damaged)?.is_some_and(|set| set.key_of(node).is_some());
+    let signs = state.signer_set().map_err(corrupt)?.is_some_and(|set| set.key_of(node).is_some());
     if !signs {
         return Ok(None);
     }
@@ -192,9 +192,9 @@ fn signer_set_without(core: &Core, state: &State, node: NodeId) -> Result<Option
 
 /// Returns true if the rejection may be due to a change in the meantime, so that another attempt may succeed.
 fn has_state_moved_on(now: &State, before: &State, node: NodeId) -> Result<bool, PublicError> {
-    let epochs = |state: &State| keys::all_epochs(state).map_err(damaged);
-    let signers = |state: &State| state.settings().map_err(damaged).map(|settings| settings.map(|settings| settings.signer_set));
-    let stands = now.node(node).map_err(damaged)?.is_some_and(|record| record.revoked.is_none()) || now.has_left(node).map_err(damaged)?;
-    let nodes = |state: &State| Ok::<_, PublicError>((state.totals().map_err(damaged)?.nodes, state.count_members().map_err(damaged)?));
+    let epochs = |state: &State| keys::all_epochs(state).map_err(corrupt);
+    let signers = |state: &State| state.settings().map_err(corrupt).map(|settings| settings.map(|settings| settings.signer_set));
+    let stands = now.node(node).map_err(corrupt)?.is_some_and(|record| record.revoked.is_none()) || now.has_left(node).map_err(corrupt)?;
+    let nodes = |state: &State| Ok::<_, PublicError>((state.totals().map_err(corrupt)?.nodes, state.count_members().map_err(corrupt)?));
     Ok(stands && (epochs(now)? != epochs(before)? || signers(now)? != signers(before)? || nodes(now)? != nodes(before)?))
 }

@@ -18,7 +18,7 @@ use crate::{
         operation::{KeyUse, Need, Operation},
     },
     core::Core,
-    error::{damaged, unexpected},
+    error::{corrupt, unexpected},
     keys,
     keys::SealingKey,
     operations::{
@@ -101,7 +101,7 @@ async fn copy_across(core: Arc<Core>, call: Call, message: v1::CopySecretsReques
                 Err(error) if message.only_missing && error.kind == ErrorKind::NotFound => {}
                 Ok((_, record))
                     if message.only_missing
-                        && state.secret_by_name(to.id, name.as_ref().unwrap_or(&record.name)).map_err(damaged)?.is_some() => {}
+                        && state.secret_by_name(to.id, name.as_ref().unwrap_or(&record.name)).map_err(corrupt)?.is_some() => {}
                 secret => found.push(secret?),
             }
         }
@@ -110,7 +110,7 @@ async fn copy_across(core: Arc<Core>, call: Call, message: v1::CopySecretsReques
     };
     let plan = |state: &State, _: Principal, (from, to, found): &(StoreId, ResolvedStore, Vec<(SecretId, SecretRecord)>)| {
         let (key, mut items, mut bytes) = (SealingKey::for_store(&core, state, to.account, to.id, found.len())?, Vec::new(), 0);
-        let read_scopes = |store| state.store_scopes(store).map(|scopes| scopes.unwrap_or(ScopeSet::WORKERS)).map_err(damaged);
+        let read_scopes = |store| state.store_scopes(store).map(|scopes| scopes.unwrap_or(ScopeSet::WORKERS)).map_err(corrupt);
         for (id, record) in found {
             let mut item = seal_copy(&core, state, (&key, to.id), (*id, record), name.as_ref().unwrap_or(&record.name))?;
             // Inheriting from the target must not admit further kinds of consumer.

@@ -25,7 +25,7 @@ use crate::{
     },
     cluster::hand_over::hand_to_leader,
     core::Core,
-    error::damaged,
+    error::corrupt,
     operations::{
         outcome,
         resolve::{ResolvedSecret, parse_required},
@@ -120,7 +120,7 @@ fn unless_zero(ms: u64) -> Option<u64> {
 }
 
 fn has_edit_lists(state: &State) -> Result<bool, PublicError> {
-    Ok(state.feature_level().map_err(damaged)? >= CommandKind::ChangeSecret.level())
+    Ok(state.feature_level().map_err(corrupt)? >= CommandKind::ChangeSecret.level())
 }
 
 /// Makes the command for the cluster's feature level.

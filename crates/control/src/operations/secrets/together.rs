@@ -22,7 +22,7 @@ use crate::{
         operation::{KeyUse, Need, Operation},
     },
     core::Core,
-    error::{damaged, unexpected},
+    error::{corrupt, unexpected},
     keys::SealingKey,
     operations::{
         outcome, resolve,
@@ -140,7 +140,7 @@ fn parse_value(message: v1::NewValue) -> Result<WantedValue, FieldError> {
 
 /// Keeps the command out of the log while older nodes may be running. They would stop at a command that they do not know.
 fn check_level(state: &State) -> Result<(), PublicError> {
-    let (needed, level) = (CommandKind::SetValues.level(), state.feature_level().map_err(damaged)?);
+    let (needed, level) = (CommandKind::SetValues.level(), state.feature_level().map_err(corrupt)?);
     if level < needed {
         let message = format!("changing secrets together needs feature level {needed}, but the cluster is at level {level}");
         return Err(PublicError::new(ErrorKind::Level, message));

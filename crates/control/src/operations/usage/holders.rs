@@ -5,7 +5,7 @@ use std::sync::Arc;
 use state::Right;
 use wire::{PublicError, parse::SecretTarget, v1};
 
-use super::{Call, Core, Need, Operation, damaged, parse_required, resolve, run_aside};
+use super::{Call, Core, Need, Operation, corrupt, parse_required, resolve, run_aside};
 use crate::cluster::{holders::collect_holders, live::find_counted_domain};
 
 pub(crate) static HOLDERS: Operation<v1::ListHoldersRequest, v1::ListHoldersReply> =
@@ -21,7 +21,7 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListHoldersRequest) -> R
     let sees_instances = caller.may(Right::ReadAudit, secret.store.reach());
     let domain = find_counted_domain(&state, secret.store.id);
     let mut reply =
-        run_aside(move || collect_holders(&core, &state, (secret.id, &secret.record), domain, &message).map_err(damaged)).await?;
+        run_aside(move || collect_holders(&core, &state, (secret.id, &secret.record), domain, &message).map_err(corrupt)).await?;
     reply.holders.iter_mut().filter(|_| !sees_instances).for_each(|holder| holder.instance.clear());
     Ok(reply)
 }

@@ -21,7 +21,7 @@ use super::{
 use crate::{
     api::{call::Call, caller::Caller},
     core::Core,
-    error::{damaged, from_rejection, unexpected},
+    error::{corrupt, from_rejection, unexpected},
     operations::{resolve, secrets, stores, write},
 };
 
@@ -60,9 +60,9 @@ pub(super) async fn upload(
 /// Builds the version on the newest one of this state. It lacks the own secrets whose values are not stored yet.
 fn plan_version(core: &Core, state: &State, caller: &Caller, upload: &Upload) -> Result<CommandBody, PublicError> {
     let ((account, planned), worker) = (upload.plan(core, state, caller)?, upload.target.name.clone());
-    let newest = state.newest_worker_version(account, &worker).map_err(damaged)?;
+    let newest = state.newest_worker_version(account, &worker).map_err(corrupt)?;
     let mut content = planned.build_on(newest.as_ref().map(|(_, newest)| &newest.content)).map_err(from_rejection)?;
-    if let (Some((newest, _)), Some(record)) = (&newest, state.worker(account, &worker).map_err(damaged)?)
+    if let (Some((newest, _)), Some(record)) = (&newest, state.worker(account, &worker).map_err(corrupt)?)
         && planned.code.is_none()
         && planned.deploy.is_some()
     {

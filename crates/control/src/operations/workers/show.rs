@@ -11,11 +11,11 @@ use wire::{
     v1::{self, worker_binding::Target},
 };
 
-use crate::{cluster::runners::AccountRunners, error::damaged};
+use crate::{cluster::runners::AccountRunners, error::corrupt};
 
 pub(super) fn show_limits(state: &State, account: AccountId) -> Result<v1::WorkerLimits, PublicError> {
-    let WorkerLimitsRecord { version_bytes, versions } = state.worker_limits(account).map_err(damaged)?;
-    let (account_bytes, usage) = (state.script_quota(account).map_err(damaged)?, state.worker_usage(account).map_err(damaged)?);
+    let WorkerLimitsRecord { version_bytes, versions } = state.worker_limits(account).map_err(corrupt)?;
+    let (account_bytes, usage) = (state.script_quota(account).map_err(corrupt)?, state.worker_usage(account).map_err(corrupt)?);
     Ok(v1::WorkerLimits { version_bytes, versions, account_bytes, used_bytes: usage.script_bytes })
 }
 
@@ -25,7 +25,7 @@ pub(super) fn show_worker(
     (account, name): (AccountId, &WorkerName),
     record: &WorkerRecord,
 ) -> Result<v1::Worker, PublicError> {
-    let serving = state.worker_serving(account, name, record).map_err(damaged)?;
+    let serving = state.worker_serving(account, name, record).map_err(corrupt)?;
     let may_run = record.deployed().chain(serving.replaced.iter().map(|replaced| replaced.version));
     Ok(v1::Worker {
         account_id: account.to_string(),

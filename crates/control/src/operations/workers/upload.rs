@@ -28,7 +28,7 @@ use crate::{
         operation::{KeyUse, Need, Operation},
     },
     core::Core,
-    error::{damaged, unexpected},
+    error::{corrupt, unexpected},
     keys,
     keys::SealingKey,
     operations::{resolve, resolve::parse_required, value_ids, write},
@@ -63,7 +63,7 @@ fn key_use(message: &v1::UploadWorkerRequest) -> KeyUse {
 async fn upload(core: Arc<Core>, call: Call, message: v1::UploadWorkerRequest) -> Result<v1::UploadWorkerReply, PublicError> {
     let (upload, contents) = parse_upload(&core, message)?;
     let (_, state) = core.identify_on_newest(&call).await?;
-    let is_one_command = state.feature_level().map_err(damaged)? >= CommandKind::ChangeWorker.level();
+    let is_one_command = state.feature_level().map_err(corrupt)? >= CommandKind::ChangeWorker.level();
     drop(state);
     if !is_one_command {
         return level7::upload(&core, &call, upload, contents).await;
@@ -93,7 +93,7 @@ pub(super) async fn show_uploaded(
     number: u32,
 ) -> Result<Option<v1::WorkerVersion>, PublicError> {
     let show = |state: &State, caller: &Caller| {
-        let versions = state.worker_versions(resolve::account(state, caller, target.account.as_ref())?, &target.name).map_err(damaged)?;
+        let versions = state.worker_versions(resolve::account(state, caller, target.account.as_ref())?, &target.name).map_err(corrupt)?;
         Ok(versions.iter().find(|(_, record)| record.number == number).map(|(id, record)| show_version(*id, record)))
     };
     core.find(call, show).await
@@ -170,15 +170,15 @@ impl Upload {
     pub(super) fn plan(&self, core: &Core, state: &State, caller: &Caller) -> Result<(AccountId, WorkerUpload), PublicError> {
         let (account, worker) = (resolve::account(state, caller, self.target.account.as_ref())?, &self.target.name);
         caller.require(GrantScope::Account(account))?;
-        let newest = state.newest_worker_version(account, worker).map_err(damaged)?.map(|(_, newest)| newest.content);
+        let newest = state.newest_worker_version(account, worker).map_err(corrupt)?.map(|(_, newest)| newest.content);
         if newest.is_none() && self.outline.code.is_none() {
             return Err(not_found(worker));
         }
         let values = self.bindings.iter().filter(|(_, wanted)| matches!(wanted, Wanted::Value(_))).count();
         let store_name: StoreName = parse::name("store", OWN_SECRETS_STORE.to_owned())?;
-        let (store, domain) = match state.store_id(account, &store_name).map_err(damaged)? {
-            Some(store) => (store, state.domain_of_store(store).map_err(damaged)?),
-            None => (StoreId::from_bytes(core.entropy.id()), state.default_domain(account).map_err(damaged)?),
+        let (store, domain) = match state.store_id(account, &store_name).map_err(corrupt)? {
+            Some(store) => (store, state.domain_of_store(store).map_err(corrupt)?),
+            None => (StoreId::from_bytes(core.entropy.id()), state.default_domain(account).map_err(corrupt)?),
         };
         if values > 0 {
             caller.require_right(CommandKind::SetValue.right(), GrantScope::Store(account, store))?;
@@ -207,7 +207,7 @@ impl Upload {
 /// Rejects a change of own secrets that would only add another version that fails. `apply` cannot decide this, because the reports of
 /// runners are not in the state.
 fn check_code_starts(core: &Core, state: &State, account: AccountId, worker: &WorkerName) -> Result<(), PublicError> {
-    if core.runners.of_account(account).find_stand_in(state, account, worker).map_err(damaged)?.is_none() {
+    if core.runners.of_account(account).find_stand_in(state, account, worker).map_err(corrupt)?.is_none() {
         return Ok(());
     }
     let message = format!("the deployed version of {worker} fails to start, and the running version would keep its old secrets");
@@ -236,7 +236,7 @@ impl Planner<'_> {
             return Ok(BindingSource::Target(same));
         }
         let name = name_own_secret(self.worker, binding)?;
-        let known = self.state.secret_id(self.store, &name).map_err(damaged)?;
+        let known = self.state.secret_id(self.store, &name).map_err(corrupt)?;
         let secret = known.unwrap_or_else(|| SecretId::from_bytes(self.core.entropy.id()));
         let value = key.seal(
             self.core,
@@ -294,8 +294,8 @@ impl Planner<'_> {
         // Below feature level 8, each `$` of a binding became a `-` in the name of its secret.
         let older = SecretName::new(format!("{}--{}", self.worker, binding.replace('$', "-"))).ok();
         for name in [name_own_secret(self.worker, binding)?].into_iter().chain(older) {
-            if let Some((secret, record)) = self.state.secret_by_name(self.store, &name).map_err(damaged)?
-                && self.state.secret_owner(secret).map_err(damaged)?.is_none_or(|owner| owner == *self.worker)
+            if let Some((secret, record)) = self.state.secret_by_name(self.store, &name).map_err(corrupt)?
+                && self.state.secret_owner(secret).map_err(corrupt)?.is_none_or(|owner| owner == *self.worker)
             {
                 return Ok((secret, record));
             }

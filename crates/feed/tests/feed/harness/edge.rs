@@ -210,9 +210,9 @@ impl Table for TestTable {
 impl Tables for TestTable {
     fn open(&mut self, visit: &mut Visit<'_>) -> Result<OpenTable, TableError> {
         self.is_there()?;
-        let damage = self.scan(visit).err();
-        let table = if damage.is_some() { self.reset()? } else { Box::new(self.clone()) };
-        Ok(OpenTable { table, damage })
+        let corruption = self.scan(visit).err();
+        let table = if corruption.is_some() { self.reset()? } else { Box::new(self.clone()) };
+        Ok(OpenTable { table, corruption })
     }
 
     fn reset(&mut self) -> Result<Box<dyn Table>, TableError> {
@@ -240,9 +240,9 @@ impl Split {
 impl Tables for Split {
     fn open(&mut self, visit: &mut Visit<'_>) -> Result<OpenTable, TableError> {
         let table = self.over();
-        let damage = table.scan(visit).err();
-        let table = if damage.is_some() { self.reset()? } else { Box::new(table) };
-        Ok(OpenTable { table, damage })
+        let corruption = table.scan(visit).err();
+        let table = if corruption.is_some() { self.reset()? } else { Box::new(table) };
+        Ok(OpenTable { table, corruption })
     }
 
     fn reset(&mut self) -> Result<Box<dyn Table>, TableError> {
@@ -336,10 +336,10 @@ impl Edge {
     }
 
     /// Flips a bit at the place where a file holds `content`.
-    pub fn damage_content(&self, part: &str, content: &[u8]) {
+    pub fn corrupt_content(&self, part: &str, content: &[u8]) {
         let place = |path: &PathBuf| self.disk.read(path)?.windows(content.len()).position(|window| window == content);
         let (path, place) = self.files(part).into_iter().find_map(|path| place(&path).map(|place| (path, place))).unwrap();
-        self.disk.damage(&path, place as u64, 0x10).unwrap();
+        self.disk.corrupt(&path, place as u64, 0x10).unwrap();
     }
 
     pub fn remove_files(&self, part: &str) {

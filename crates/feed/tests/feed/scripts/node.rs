@@ -193,12 +193,12 @@ impl Node {
         self.machine.table.crash(entropy);
     }
 
-    pub(super) fn damage(&mut self, part: &str, args: &mut Args<'_>) -> Result<(), Failure> {
+    pub(super) fn corrupt(&mut self, part: &str, args: &mut Args<'_>) -> Result<(), Failure> {
         let Edge { disk, table, .. } = &self.machine;
         match part {
-            "log" => self.machine.damage_content("edge/log/", format!("value of {};", args.number()?).as_bytes()),
-            "mark" => [30, 4096 + 30].into_iter().try_for_each(|place| disk.damage("edge/mark".as_ref(), place, 1))?,
-            "snapshot" => disk.damage(self.machine.files("edge/snapshots").last().ok_or("no snapshot file")?, 200, 1)?,
+            "log" => self.machine.corrupt_content("edge/log/", format!("value of {};", args.number()?).as_bytes()),
+            "mark" => [30, 4096 + 30].into_iter().try_for_each(|place| disk.corrupt("edge/mark".as_ref(), place, 1))?,
+            "snapshot" => disk.corrupt(self.machine.files("edge/snapshots").last().ok_or("no snapshot file")?, 200, 1)?,
             "table" => match args.next()?.as_str() {
                 "lacks-a-record" => table.tamper(|records| drop(records.pop_last())),
                 "changed" => table.tamper(|records| records.values_mut().last().unwrap()[0] ^= 1),

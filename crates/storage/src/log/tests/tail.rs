@@ -33,7 +33,7 @@ fn tail_is_readable_exactly_if_the_corruption_lies_below_it() {
     for nth in 0..2 {
         for offset in (0..7 * 512).step_by(11) {
             let disk = copy(&intact);
-            disk.damage(&segment_path(&disk, nth), offset, 4).unwrap();
+            disk.corrupt(&segment_path(&disk, nth), offset, 4).unwrap();
 
             let is_below = nth == 0 || offset < 3 * 512;
             assert_eq!(tail_from(&disk, 8).as_ref(), is_below.then_some(&expected), "segment {nth}, offset {offset}");
@@ -49,7 +49,7 @@ fn corrupt_truncation_never_brings_entries_back() {
     vote(&log, b"later vote").unwrap();
     assert_eq!(tail_from(&disk, 8).unwrap().entries, entries(8, 10, 100));
 
-    disk.damage(&segment_path(&disk, 1), 7 * 512 + 26, 1).unwrap();
+    disk.corrupt(&segment_path(&disk, 1), 7 * 512 + 26, 1).unwrap();
     assert_eq!(tail_from(&disk, 8), None);
 }
 
@@ -76,9 +76,9 @@ fn scrub_finds_a_flipped_bit_in_any_durable_byte() {
         assert_eq!(durable_bytes, [8 * 512, 7 * 512][nth]);
 
         for offset in (0..durable_bytes).step_by(7) {
-            let flip = || disk.damage(&segment_path(&disk, nth), offset, 1).unwrap();
+            let flip = || disk.corrupt(&segment_path(&disk, nth), offset, 1).unwrap();
             flip();
-            assert!(matches!(reader.verify_segment(&disk, number), Err(LogError::Damaged { .. })), "{number}:{offset}");
+            assert!(matches!(reader.verify_segment(&disk, number), Err(LogError::Corrupt { .. })), "{number}:{offset}");
             flip();
         }
     }

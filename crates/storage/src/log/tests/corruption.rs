@@ -34,9 +34,9 @@ fn log_with_any_flipped_byte_rejects_to_open_or_is_whole() {
     let mut rejected = 0;
     for (path, offset, mask) in flips(&whole) {
         let disk = copy(&whole);
-        disk.damage(&path, offset, mask).unwrap();
+        disk.corrupt(&path, offset, mask).unwrap();
         match open(&disk, Drive::Inline) {
-            Err(LogError::Damaged { file, detail, .. }) => {
+            Err(LogError::Corrupt { file, detail, .. }) => {
                 assert_eq!(file, path, "{offset}: {detail}");
                 rejected += 1;
             }
@@ -52,7 +52,7 @@ fn log_with_any_flipped_byte_rejects_to_open_or_is_whole() {
 }
 
 #[test]
-fn log_damaged_before_its_last_block_is_never_cut_even_without_a_mark() {
+fn log_corrupt_before_its_last_block_is_never_cut_even_without_a_mark() {
     let whole = SimDisk::new();
     let (log, _) = open(&whole, Drive::Inline).unwrap();
     append(&log, 0, entries(0, 2, 60)).unwrap();
@@ -65,9 +65,9 @@ fn log_damaged_before_its_last_block_is_never_cut_even_without_a_mark() {
     for offset in 0..2048 {
         let disk = copy(&whole);
         disk.open(&Path::new(DIR).join("marks"), OpenMode::Write).unwrap().write_all_at(&old_marks, 0).unwrap();
-        disk.damage(&segment, offset, 0x10).unwrap();
+        disk.corrupt(&segment, offset, 0x10).unwrap();
         match open(&disk, Drive::Inline) {
-            Err(LogError::Damaged { .. }) => assert!(offset < 1536, "{offset}"),
+            Err(LogError::Corrupt { .. }) => assert!(offset < 1536, "{offset}"),
             Err(error) => panic!("{offset}: {error:?}"),
             Ok((log, reader)) => {
                 assert!(offset >= 1536, "{offset}");
@@ -89,7 +89,7 @@ fn log_with_a_missing_file_rejects_to_open() {
             continue;
         }
         let Err(error) = open(&disk, Drive::Inline) else { panic!("opened without {}", path.display()) };
-        assert!(matches!(error, LogError::Damaged { .. }), "{error:?}");
+        assert!(matches!(error, LogError::Corrupt { .. }), "{error:?}");
         assert!(error.to_string().contains("replace this voter"), "says what to do");
     }
 }
@@ -130,8 +130,8 @@ fn log_entry_that_rots_after_opening_fails_its_read() {
     let disk = SimDisk::new();
     let (log, reader) = open(&disk, Drive::Inline).unwrap();
     append(&log, 0, entries(0, 8, 200)).unwrap();
-    disk.damage(&Path::new(DIR).join("0000000000000001.seg"), 700, 1).unwrap();
-    assert!(matches!(*reader.read(0..8, usize::MAX).unwrap_err(), LogError::Damaged { .. }));
+    disk.corrupt(&Path::new(DIR).join("0000000000000001.seg"), 700, 1).unwrap();
+    assert!(matches!(*reader.read(0..8, usize::MAX).unwrap_err(), LogError::Corrupt { .. }));
     assert_eq!(reader.read(7..8, usize::MAX).unwrap(), [(7, entry(7, 200))], "others are unharmed");
     drop(log);
 }

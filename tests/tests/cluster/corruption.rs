@@ -1,4 +1,4 @@
-//! Damaged files. In each file of a node in turn, one bit is flipped or the end is cut off, at a place that is drawn from a seed.
+//! Corrupt files. In each file of a node in turn, one bit is flipped or the end is cut off, at a place that is drawn from a seed.
 //!
 //! The node must either heal and then show the right data, or refuse to start, name the file and say what to do. It must never panic, retry
 //! forever without a word, or show anything but what was written.
@@ -31,7 +31,7 @@ pub(crate) fn seed() -> u64 {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Damage {
+enum Corruption {
     /// One bit is flipped.
     Bit,
     /// The file is cut off.
@@ -53,27 +53,27 @@ fn files(dir: &Path) -> Vec<PathBuf> {
 
 /// Damages a file at a random place, and returns the place. Zeros at the end are only allocated ahead, so they are left alone. Returns
 /// `None` if the file holds nothing else.
-fn damage(file: &Path, damage: Damage, entropy: &dyn Entropy) -> Option<usize> {
+fn corrupt(file: &Path, corruption: Corruption, entropy: &dyn Entropy) -> Option<usize> {
     let mut bytes = fs::read(file).unwrap();
     let written = bytes.iter().rposition(|byte| *byte != 0)? + 1;
     let draw = entropy.number();
     let place = usize::try_from(draw % u64::try_from(written).unwrap()).unwrap();
-    match damage {
-        Damage::Bit => bytes[place] ^= 1 << (draw >> 61),
-        Damage::End => bytes.truncate(place),
+    match corruption {
+        Corruption::Bit => bytes[place] ^= 1 << (draw >> 61),
+        Corruption::End => bytes.truncate(place),
     }
     fs::write(file, bytes).unwrap();
     Some(place)
 }
 
-/// A node whose files are damaged, one after the other.
+/// A node whose files are corrupt, one after the other.
 struct Patient {
     node: &'static str,
     dir: PathBuf,
-    /// Files that are still to be damaged, relative to `dir`.
+    /// Files that are still to be corrupt, relative to `dir`.
     names: Vec<PathBuf>,
-    /// The file that is damaged now, its good content, and a description of the damage.
-    damaged: Option<(PathBuf, Vec<u8>, String)>,
+    /// The file that is corrupt now, its good content, and a description of the damage.
+    corrupt: Option<(PathBuf, Vec<u8>, String)>,
     /// Length of the node's log before it was last started.
     logged: usize,
     healed: Vec<String>,
@@ -83,7 +83,7 @@ struct Patient {
 impl Patient {
     fn new(fleet: &Fleet, node: &'static str) -> Self {
         let dir = fleet.data(node);
-        Self { node, dir, names: Vec::new(), damaged: None, logged: 0, healed: Vec::new(), rejected: Vec::new() }
+        Self { node, dir, names: Vec::new(), corrupt: None, logged: 0, healed: Vec::new(), rejected: Vec::new() }
     }
 
     fn list_files(&mut self) {
@@ -92,15 +92,15 @@ impl Patient {
     }
 
     /// Damages the next file that still exists, and starts the node. Returns false if no file is left.
-    fn is_damaged_and_started(&mut self, fleet: &mut Fleet, number: u64, entropy: &dyn Entropy) -> bool {
-        let how = if number.is_multiple_of(2) { Damage::Bit } else { Damage::End };
+    fn is_corrupt_and_started(&mut self, fleet: &mut Fleet, number: u64, entropy: &dyn Entropy) -> bool {
+        let how = if number.is_multiple_of(2) { Corruption::Bit } else { Corruption::End };
         while let Some(name) = self.names.pop() {
             let file = self.dir.join(&name);
             // Files of the log and the table come and go, so a listed file may be gone.
             let Ok(right) = fs::read(&file) else { continue };
-            let Some(place) = damage(&file, how, entropy) else { continue };
+            let Some(place) = corrupt(&file, how, entropy) else { continue };
             let what = format!("{how:?} at {place} of {} in {}", right.len(), name.display());
-            self.damaged = Some((file, right, what));
+            self.corrupt = Some((file, right, what));
             self.logged = log(fleet, self.node).len();
             fleet.launch(self.node);
             return true;
@@ -110,7 +110,7 @@ impl Patient {
 
     /// Waits until the node is ready or refuses to start, checks that it behaved well, and ends it.
     async fn heals_or_rejects(&mut self, fleet: &mut Fleet) {
-        let Some((file, right, what)) = self.damaged.take() else { return };
+        let Some((file, right, what)) = self.corrupt.take() else { return };
         let node = self.node;
         let health = configured(fleet, node, "health").parse().unwrap();
         let ended = until(&format!("{node} to be ready, or to refuse, with {what}"), async || {
@@ -170,7 +170,7 @@ impl Patient {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn heavy_control_node_and_edge_with_damage_in_any_file_heal_or_name_it_and_say_what_to_do() {
+async fn heavy_control_node_and_edge_with_corruption_in_any_file_heal_or_name_it_and_say_what_to_do() {
     let mut fleet = Fleet::start(3, 2).await;
     let mut writers = Writers::start((0..2).map(|_| fleet.operator()).collect()).await;
     fleet.operator().create_bound("HEALED", b"0").await;
@@ -186,11 +186,11 @@ async fn heavy_control_node_and_edge_with_damage_in_any_file_heal_or_name_it_and
             patient.list_files();
         }
         for number in seed() + round.. {
-            let mut damaged = false;
+            let mut corrupt = false;
             for patient in &mut patients {
-                damaged |= patient.is_damaged_and_started(&mut fleet, number, &entropy);
+                corrupt |= patient.is_corrupt_and_started(&mut fleet, number, &entropy);
             }
-            if !damaged {
+            if !corrupt {
                 break;
             }
             for patient in &mut patients {
