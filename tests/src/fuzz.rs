@@ -15,7 +15,7 @@
 //! printed as hex. Once the fault is fixed, add it as a line to `tests/corpus/TARGET.txt`. Every run begins with the inputs in that file.
 #![allow(clippy::expect_used, clippy::panic, reason = "this is a test: it fails where it stands, and says so")]
 
-mod archives;
+mod backups;
 mod audits;
 mod corpus;
 mod engine;
@@ -48,7 +48,7 @@ pub fn targets() -> Vec<&'static Target> {
         logs::TARGETS,
         peers::TARGETS,
         feeds::TARGETS,
-        archives::TARGETS,
+        backups::TARGETS,
         audits::TARGETS,
         protocol::TARGETS,
         rest::TARGETS,

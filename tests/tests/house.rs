@@ -47,20 +47,20 @@ const PLAN: &[(&str, &str)] = &[
     // The interfaces of every node that serves lookups: each edge, and any control node that is configured to.
     ("lookup_server", "types seams wire runtime lookup"),
     ("consensus", "types seams state storage wire"),
-    ("archive", "types seams seal state storage wire feed"),
+    ("backup", "types seams seal state storage wire feed"),
     // Runs workers beside an edge. The edge tells it what to run.
     ("workers", "types seams runtime"),
     // Reads keys at an edge as any consumer does, so it needs no crate that holds keys or state.
 
     // Reaches a control node only through the public operations, so it cannot have a rule of its own.
     ("dashboard", "types seams wire import_file runtime audit_file pkce display"),
-    ("control", "types seams seal state oidc storage wire import_file runtime keeper enrol feed lookup lookup_server consensus archive"),
+    ("control", "types seams seal state oidc storage wire import_file runtime keeper enrol feed lookup lookup_server consensus backup"),
     ("edge", "types seams seal state storage wire runtime keeper enrol feed lookup lookup_server workers"),
     ("client", "types disk wire"),
     ("gateway", "types seams wire runtime client"),
     ("cli", "types disk wire import_file runtime audit_file pkce display client"),
     // Commands that need keys or the formats of the state, which `cli` must not have.
-    ("node_admin", "types seams seal state wire runtime keeper enrol feed consensus archive control audit_file display cli"),
+    ("node_admin", "types seams seal state wire runtime keeper enrol feed consensus backup control audit_file display cli"),
     ("startup", "types seams seal state runtime keeper enrol feed edge cli node_admin"),
     ("setup", "types seams disk seal state wire runtime keeper enrol control client cli node_admin startup"),
     // Starts nodes in this process. It is a crate of its own, because both the binary and the benches do that.

@@ -43,7 +43,7 @@ use runtime::{
     telemetry,
 };
 
-pub use snapshots::{LogEnd, SavedArchive, choose_archive_destination};
+pub use snapshots::{LogEnd, SavedBackup, choose_backup_destination};
 
 use crate::{
     AuditCommand, Command, Failure, Global, SnapshotCommand,

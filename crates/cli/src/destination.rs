@@ -1,4 +1,4 @@
-//! The place that a command writes its product to: an archive, an export, a token or a key.
+//! The place that a command writes its product to: a backup, an export, a token or a key.
 //!
 //! | the user names | the command |
 //! |---|---|

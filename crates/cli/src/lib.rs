@@ -31,7 +31,7 @@ pub mod value;
 
 pub use agent::{render::plan::Plan as RenderConfig, supervise::read_command_line};
 pub use arguments::explain_unreadable;
-pub use commands::{LogEnd, SavedArchive, choose_archive_destination, recover_access, run};
+pub use commands::{LogEnd, SavedBackup, choose_backup_destination, recover_access, run};
 pub use context::{Context, ContextError, Contexts, EdgeContext};
 pub use destination::{Destination, OpenDestination};
 pub use failure::{Failure, failed, misused};

@@ -17,7 +17,7 @@ use crate::{Failure, Format, Global};
 pub struct Output {
     format: Format,
     quiet: bool,
-    /// Stdout carries something else, such as an archive, so results go to stderr.
+    /// Stdout carries something else, such as a backup, so results go to stderr.
     is_diverted: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Prepares a new voter whose state comes from elsewhere, such as a cluster of one that is restored from an archive.
+//! Prepares a new voter whose state comes from elsewhere, such as a cluster of one that is restored from a backup.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -24,7 +24,7 @@ use crate::{
         doctor::memory::Memory, enrol::enrolment::Enrolment, peers::Transport, runners::Runners, scripts::Scripts,
         unregistered::Unregistered, usage_reports::UsageReports, watermarks::Standings,
     },
-    node::{archives::Archives, lookups::Lookups, recent::RecentChanges},
+    node::{backups::Backups, lookups::Lookups, recent::RecentChanges},
     operations::sorted::SortCache,
 };
 
@@ -71,9 +71,9 @@ pub(crate) struct Core {
     pub(crate) scope_edits: Semaphore,
     /// Each large upload in progress holds a permit.
     pub(crate) uploads: Arc<Semaphore>,
-    /// Each archive in progress holds a permit.
+    /// Each backup in progress holds a permit.
     pub(crate) saves: Arc<Semaphore>,
-    pub(crate) archives: Archives,
+    pub(crate) backups: Backups,
     /// The node supports feature levels up to this one.
     pub(crate) level_max: FeatureLevel,
     /// No read takes longer than this.

@@ -39,4 +39,4 @@ pub use api::{need::Need, operation::Declaration, rpcs::rpcs};
 pub use audit::exported as exported_audit_entry;
 pub use cluster::bootstrap::BootstrapError;
 pub use node::options::{ControlObserver, ControlOptions};
-pub use node::{error::ControlError, server::Control, snapshots::find_newer_archive};
+pub use node::{error::ControlError, server::Control, snapshots::find_newer_backup};

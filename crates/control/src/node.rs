@@ -1,6 +1,6 @@
 //! This module starts and stops the node, and runs its background work.
 
-pub(crate) mod archives;
+pub(crate) mod backups;
 pub(crate) mod bring_up;
 pub(crate) mod chain_points;
 pub(crate) mod clock;

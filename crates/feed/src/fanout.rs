@@ -424,7 +424,7 @@ fn signing_point(state: &Propagated, sealing: &Sealing) -> SigningPoint {
     SigningPoint { position: state.position(), chain_hash: state.chain_hash(), state_root, signer_set: set_in_force(state) }
 }
 
-/// Returns the beginning of the state's generation as a chain point. Two control planes that were recovered from the same archive differ in
+/// Returns the beginning of the state's generation as a chain point. Two control planes that were recovered from the same backup differ in
 /// this chain point.
 fn generation_chain_point(state: &Propagated) -> Option<ChainPoint> {
     let signed = read_generation_start(state, state.generation()).ok().flatten()?;

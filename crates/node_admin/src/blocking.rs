@@ -1,4 +1,4 @@
-//! Work on archives, exports and data directories blocks, so it gets a thread of its own.
+//! Work on backups, exports and data directories blocks, so it gets a thread of its own.
 
 use cli::Failure;
 

@@ -57,7 +57,7 @@ pub fn found_cluster(config: &ControlConfig) -> Result<NewCluster> {
         recovery: RecoveryKeys {
             signing: public.signing,
             envelope: public.opening.encode(),
-            // With this signature, an archive proves to the owner of the recovery key that it belongs to this cluster.
+            // With this signature, a backup proves to the owner of the recovery key that it belongs to this cluster.
             first_set: recovery.sign(&first_set.signing_bytes(cluster)).to_vec(),
         },
     };

@@ -1,4 +1,4 @@
-//! Runs `snapshot verify`, `snapshot restore` and `snapshot save --from-data`, which work on an archive without a cluster.
+//! Runs `snapshot verify`, `snapshot restore` and `snapshot save --from-data`, which work on a backup without a cluster.
 
 mod from_data;
 mod later;
@@ -15,7 +15,7 @@ use std::{
     path::Path,
 };
 
-use archive::{ArchiveError, CheckedArchive, OpenedArchive, Origin};
+use backup::{BackupError, CheckedBackup, OpenedBackup, Origin};
 use cli::{Command, Failure, Global, Output, SnapshotCommand, SnapshotVerify, failed, misused};
 use keeper::{KeyName, KeyStore};
 use runtime::config;
@@ -92,13 +92,13 @@ fn verify(global: &Global, arguments: &SnapshotVerify) -> Result<(), Failure> {
     };
     let out = Output::new(global);
     let Some(key) = key else {
-        let checked = archive::check(open_archive(path)?).map_err(|error| explain_rejection(path, &error))?;
+        let checked = backup::check(open_backup(path)?).map_err(|error| explain_rejection(path, &error))?;
         return print(out, &report(path, checked, None, Origin::Unproven));
     };
     let origin = choose_origin(arguments.signers.as_deref(), arguments.trust_archive, key.recovery())?;
-    let opened = archive::open(open_archive(path)?, key.pair(), origin).map_err(|error| explain_rejection(path, &error))?;
-    let epochs = archive::key_epochs(&opened, key.pair()).map_err(|error| explain_rejection(path, &error))?;
-    let OpenedArchive { checked, contents, opened_as, anchor, .. } = opened;
+    let opened = backup::open(open_backup(path)?, key.pair(), origin).map_err(|error| explain_rejection(path, &error))?;
+    let epochs = backup::key_epochs(&opened, key.pair()).map_err(|error| explain_rejection(path, &error))?;
+    let OpenedBackup { checked, contents, opened_as, anchor, .. } = opened;
     let contents = ContentsReport {
         accounts: contents.accounts,
         stores: contents.stores,
@@ -123,8 +123,8 @@ fn verify(global: &Global, arguments: &SnapshotVerify) -> Result<(), Failure> {
     Ok(())
 }
 
-fn report(path: &Path, checked: CheckedArchive, contents: Option<ContentsReport>, origin: Origin) -> Report {
-    let CheckedArchive { header, length, .. } = checked;
+fn report(path: &Path, checked: CheckedBackup, contents: Option<ContentsReport>, origin: Origin) -> Report {
+    let CheckedBackup { header, length, .. } = checked;
     let (done, left): (&[_], &[_]) = match &contents {
         None => (
             &["all checksums and the file's SHA-256"],
@@ -193,14 +193,14 @@ fn print(out: Output, report: &Report) -> Result<(), Failure> {
     out.record(report, &fields)
 }
 
-/// A key that may open an archive.
+/// A key that may open a backup.
 enum OpeningKey {
     Recovery(Box<RecoveryKey>),
     Node(Box<NodeKeyPair>),
 }
 
 impl OpeningKey {
-    /// Returns the public half of the recovery key's signing key, if this is the recovery key. It can prove whose archive this is.
+    /// Returns the public half of the recovery key's signing key, if this is the recovery key. It can prove whose backup this is.
     fn recovery(&self) -> Option<[u8; 32]> {
         match self {
             Self::Recovery(key) => Some(key.public().signing),
@@ -223,8 +223,8 @@ fn check_stdin_is_used_once(files: impl IntoIterator<Item = impl AsRef<Path>>) -
     Ok(())
 }
 
-/// Opens the archive for reading. It is read once from start to end, so it may come from a pipe.
-fn open_archive(path: &Path) -> Result<impl Read, Failure> {
+/// Opens the backup for reading. It is read once from start to end, so it may come from a pipe.
+fn open_backup(path: &Path) -> Result<impl Read, Failure> {
     let source: Box<dyn Read> = match is_stdin(path) {
         true if io::stdin().is_terminal() => return Err(Failure::usage("stdin is a terminal: pipe the backup in, or specify its path")),
         true => Box::new(io::stdin()),
@@ -233,9 +233,9 @@ fn open_archive(path: &Path) -> Result<impl Read, Failure> {
     Ok(io::BufReader::with_capacity(1 << 20, source))
 }
 
-fn explain_rejection(path: &Path, error: &ArchiveError) -> Failure {
+fn explain_rejection(path: &Path, error: &BackupError) -> Failure {
     let hint = match error {
-        ArchiveError::Origin(_) => {
+        BackupError::Origin(_) => {
             ". Add --signers with the hash printed by `cluster init` or `snapshot save`. If you do not have the hash but trust the file, \
              add --trust-archive"
         }
@@ -262,7 +262,7 @@ fn configured_node_key(path: &Path) -> Result<NodeKeyPair, Failure> {
     NodeKeyPair::from_file_bytes(keys.get(KeyName::Envelope).ok_or_else(missing)?.expose()).map_err(failed)
 }
 
-/// Chooses what must prove whose archive this is. It is the hash of the first signer set if that was given, or else the recovery key. No
+/// Chooses what must prove whose backup this is. It is the hash of the first signer set if that was given, or else the recovery key. No
 /// proof is needed if the caller trusts the file, or if there is nothing to prove it with.
 fn choose_origin(signers: Option<&str>, trusted: bool, recovery: Option<[u8; 32]>) -> Result<Origin, Failure> {
     let bad = |_| Failure::usage("--signers: expected a hash of 64 hex digits, as printed by `cluster init` and `snapshot save`");

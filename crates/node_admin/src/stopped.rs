@@ -1,5 +1,5 @@
 //! Reads the data directory of a control node that does not run. When the majority is lost for good, that directory may be the last copy of the
-//! cluster, and is newer than any archive.
+//! cluster, and is newer than any backup.
 //!
 //! **Invariants**
 //! 1. Nothing in the directory is written, created or removed.

@@ -10,7 +10,7 @@
 //! cinnabar dek wrap         format, cluster, key domain, KEK epoch, account, DEK id
 //! cinnabar kek wrap         format, cluster, key domain, KEK epoch, root key id
 //! cinnabar kek envelope     format, cluster, key domain, KEK epoch, recipient
-//! cinnabar archive key      format, cluster, archive id, recipient
+//! cinnabar backup key      format, cluster, backup id, recipient
 //! cinnabar authority key    format, cluster, recipient
 //! cinnabar lock key         format, id of the locked file
 //! cinnabar kek commitment   cluster, key domain, KEK epoch
@@ -66,7 +66,7 @@ pub enum Recipient {
 }
 
 impl Recipient {
-    /// Encodes the kind (0 for a node, 1 for the recovery key) and the node id, or 0. Headers of archives store these bytes.
+    /// Encodes the kind (0 for a node, 1 for the recovery key) and the node id, or 0. Headers of backups store these bytes.
     pub fn bytes(self) -> [u8; 9] {
         let (kind, node) = match self {
             Self::Node(node) => (0, node.get()),

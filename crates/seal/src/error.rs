@@ -16,9 +16,9 @@ pub enum Subject {
     NodeKeyFile,
     NodePublicKey,
     RootFile,
-    /// The key of a snapshot archive in an envelope, to a node or to the recovery key.
-    ArchiveKey,
-    ArchiveChunk(u32),
+    /// The key of a snapshot backup in an envelope, to a node or to the recovery key.
+    BackupKey,
+    BackupChunk(u32),
     LockedKeys,
     LockKey,
 }
@@ -34,8 +34,8 @@ impl fmt::Display for Subject {
             Self::NodeKeyFile => f.write_str("node key file"),
             Self::NodePublicKey => f.write_str("node public key"),
             Self::RootFile => f.write_str("root key file"),
-            Self::ArchiveKey => f.write_str("backup key"),
-            Self::ArchiveChunk(number) => write!(f, "chunk {number} of the backup"),
+            Self::BackupKey => f.write_str("backup key"),
+            Self::BackupChunk(number) => write!(f, "chunk {number} of the backup"),
             Self::LockedKeys => f.write_str("encrypted key file"),
             Self::LockKey => f.write_str("wrapped lock key"),
         }

@@ -101,8 +101,8 @@ key!(
     /// A data-encryption key of one account. It never seals a value itself: each value gets a key that is derived from it.
     Dek);
 key!(
-    /// The key of one snapshot archive. It is used for nothing else.
-    ArchiveKey);
+    /// The key of one snapshot backup. It is used for nothing else.
+    BackupKey);
 key!(
     /// The key of the file in which a node's private keys are locked. Each keeper wraps it.
     LockKey);

@@ -26,7 +26,7 @@
 //!
 //! `state` selects the active epoch and counts DEK usage. The crate `keeper` protects a node's own keys with a [`LockKey`].
 
-mod archive;
+mod backup;
 mod authority;
 mod cache;
 mod cipher;
@@ -44,7 +44,7 @@ mod root;
 mod token;
 mod value;
 
-pub use archive::{ARCHIVE_CHUNK_EXTRA_BYTES, ArchiveOpener, ArchiveSealer, open_archive_key, seal_archive_key};
+pub use backup::{BACKUP_CHUNK_EXTRA_BYTES, BackupOpener, BackupSealer, open_backup_key, seal_backup_key};
 pub use authority::{open_authority, seal_authority};
 pub use context::{DekName, KekName, Recipient, ValueContext};
 pub use deks::{DekWrap, WRAPPED_DEK_BYTES, WrappedDek};
@@ -52,7 +52,7 @@ pub use envelope::{ENVELOPE_BYTES, NODE_KEY_FILE_BYTES, NODE_PUBLIC_KEY_BYTES, N
 pub use error::{SealError, Subject};
 pub use file_root::FileRoot;
 pub use keks::commitment;
-pub use keys::{ArchiveKey, Dek, KEY_BYTES, Kek, LockKey, Plaintext, RootKey};
+pub use keys::{BackupKey, Dek, KEY_BYTES, Kek, LockKey, Plaintext, RootKey};
 pub use recovery::{RecoveryKey, RecoveryPublicKey};
 pub use ring::{KeyRing, MintedDek, UNKEYED, fingerprint_epoch, unkeyed_fingerprint};
 pub use root::{RootProvider, WRAPPED_KEK_BYTES, WrappedKek};

@@ -26,7 +26,7 @@ pub enum Role {
     Deployer,
     /// It sees metadata.
     Reporter,
-    /// It saves archives, which it cannot open. Since feature level 8.
+    /// It saves backups, which it cannot open. Since feature level 8.
     Backup,
     /// It sees metadata, and rotates the secrets that an Admin has enabled for that. Since feature level 9.
     Rotator,
@@ -294,7 +294,7 @@ pub enum Right {
     ManageJoinTokens,
     /// Enrol a node that presents a join token.
     EnrolNodes,
-    /// Save the whole state as an archive.
+    /// Save the whole state as a backup.
     SaveSnapshots,
     /// Decide which control nodes vote, and which one leads.
     ManageMembership,

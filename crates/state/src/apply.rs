@@ -19,7 +19,7 @@
 //! **Failure**: A [`Rejection`] is an outcome like a [`Reply`]. A [`Halt`] stops the node before anything has changed.
 
 mod admissions;
-mod archives;
+mod backups;
 mod authorities;
 mod authors;
 mod cascade;
@@ -207,7 +207,7 @@ fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> R
         // Do not remember this rejection: the same request may succeed once the principal has the grant.
         return Ok((Err(rejection), None));
     }
-    let revokes = archives::always_outdates(command.body.kind());
+    let revokes = backups::always_outdates(command.body.kind());
     let handled = call_handler(view, identity, &command.body).and_then(|body| {
         if revokes {
             read_grants::remove_revoked_tokens(view)?;
@@ -217,7 +217,7 @@ fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> R
     let (result, change_set) = match split_outcome(view, handled)? {
         Ok((body, change_set)) => {
             if revokes {
-                archives::outdate(view)?;
+                backups::outdate(view)?;
             }
             let position = change_set.as_ref().map_or(view.state.position(), |set| set.position());
             (Ok(Reply { position, time: view.time, body }), change_set)
@@ -403,7 +403,7 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
         CommandBody::ContinueTimeReset => time::continue_reset(view),
         CommandBody::RotateRoot => root::rotate(view),
         CommandBody::RetireRootKey => root::retire_root_key(view),
-        CommandBody::NoteArchive { index } => archives::note(view, *index),
+        CommandBody::NoteBackup { index } => backups::note(view, *index),
         CommandBody::CreateSignInCode { code } => sessions::create_code(view, identity, *code),
         CommandBody::StartSession { code, session } => sessions::start(view, identity, *code, *session),
         CommandBody::EndSession { session } => sessions::end(view, identity, *session),

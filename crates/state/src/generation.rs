@@ -1,12 +1,12 @@
-//! Starts a new generation of the chain, after the control plane was lost and restored from an archive.
+//! Starts a new generation of the chain, after the control plane was lost and restored from a backup.
 //!
-//! The archive may be older than what edges hold. So the restored control plane continues in the next generation, above every
+//! The backup may be older than what edges hold. So the restored control plane continues in the next generation, above every
 //! revision that an edge can have, and with new signers. The offline recovery key signs a statement about this. Without such a
 //! statement, an edge never accepts a different chain. [`begin_generation`] creates the new state and the statement. The state
 //! keeps the statement for nodes that learn of the new generation later.
 //!
 //! ```text
-//! g.r          the archive that was restored
+//! g.r          the backup that was restored
 //! g+1.n        first change set: nodes, signers and other records from the restorer; the statement covers the state here
 //! g+1.n+1      second change set: the statement itself
 //! ```
@@ -18,7 +18,7 @@
 //! 2       16     cluster
 //! 18      4      chain
 //! 22      12     first position: generation 4, revision 8
-//! 34      12     position of the archive that was restored
+//! 34      12     position of the backup that was restored
 //! 46      32     chain hash there
 //! 78      32     chain hash at the first position
 //! 110     32     state root there
@@ -43,14 +43,14 @@ use crate::{
     statement::Fields,
 };
 
-/// Says that the chain continues at `begins` with these signers, and from which archive. Only the offline recovery key signs this.
+/// Says that the chain continues at `begins` with these signers, and from which backup. Only the offline recovery key signs this.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GenerationStatement {
     pub cluster: ClusterId,
     pub chain: ChainId,
     /// The first position of the new generation. It is above every revision that an edge holds.
     pub begins: Position,
-    /// The position of the restored archive.
+    /// The position of the restored backup.
     pub restored: Position,
     /// The chain hash at `restored`.
     pub restored_hash: Hash,
@@ -171,7 +171,7 @@ pub struct GenerationPlan {
 }
 
 /// How far above the restored revision a new generation begins if nobody knows what edges hold. No control plane makes so many
-/// revisions between two archives.
+/// revisions between two backups.
 pub const REVISIONS_SPARED: u64 = 1 << 32;
 
 /// The first state of a new generation.
@@ -316,7 +316,7 @@ fn collect_records(
     // The indexes of the registry lack the new nodes. Without the summary, `apply` completes them.
     records.insert(TypedKey::Registry.encode(), None);
     note_replaced_epochs(restored, &mut records, time)?;
-    // The archive may hold sessions and logins that have ended since.
+    // The backup may hold sessions and logins that have ended since.
     for keyspace in [Keyspace::Session, Keyspace::SessionOf, Keyspace::SessionUntil, Keyspace::RuleLogins] {
         records.extend(restored.scan_control(&Prefix::keyspace(keyspace)).map(|(key, _)| (key.clone(), None)));
     }

@@ -21,7 +21,7 @@ mod workers;
 pub use crate::key::{BoundTo, RequestOwner};
 pub use access::{BindingRecord, BindingTarget, ConsumerRecord, ConsumerTokenRecord, ReadGrantRecord, ReadTokenRecord};
 pub use control::{
-    AuditHeadRecord, ConsumerUsageRecord, HeadRecord, JobKind, JobRecord, LastArchiveRecord, OperatorTokenRecord, OutcomeRecord,
+    AuditHeadRecord, ConsumerUsageRecord, HeadRecord, JobKind, JobRecord, LastBackupRecord, OperatorTokenRecord, OutcomeRecord,
     OutdatingRecord, RequestAgeRecord, RequestRecord, SecretOutcome, TotalsRecord, UsageRecord,
 };
 pub use deleted::{DeletedRecord, DeletedStoreRecord, ReminderRecord};

@@ -144,8 +144,8 @@ pub enum ReplyBody {
     ResealStepped,
     /// This many data keys were deleted.
     UnusedDeksDeleted { count: u32 },
-    /// The state names this archive as the newest, or a newer one.
-    ArchiveNoted,
+    /// The state names this backup as the newest, or a newer one.
+    BackupNoted,
     /// The code can start a session until this time.
     SignInCodeCreated { expires: UnixMillis },
     /// The code is spent, and the session lasts until this time.

@@ -6,10 +6,10 @@
 //! ```text
 //! offset  bytes  content of an encoded signed statement; numbers are big-endian
 //! 0       1      format: 1
-//! 1       1      type: 1 batch, 2 checkpoint, 5 archive, 6 access, 7 revocation (3 is reserved; 4 is in `generation.rs`)
+//! 1       1      type: 1 batch, 2 checkpoint, 5 backup, 6 access, 7 revocation (3 is reserved; 4 is in `generation.rs`)
 //! 2       n      fields: cluster 16, chain 4, generation 4, revision 8, hash 32, and then
 //!                batch: state root 32; checkpoint: state root 32, time 8;
-//!                archive: state root 32, header 32
+//!                backup: state root 32, header 32
 //!                revocation: cluster 16 and node 8, nothing else
 //! 2+n     8      signer's node id
 //! 10+n    4      version of the signer set
@@ -172,9 +172,9 @@ impl Statement for CheckpointStatement {
     }
 }
 
-/// States that a node has saved the state at a position to the archive with this header.
+/// States that a node has saved the state at a position to the backup with this header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ArchiveStatement {
+pub struct BackupStatement {
     pub cluster: ClusterId,
     pub chain: ChainId,
     pub position: Position,
@@ -182,11 +182,11 @@ pub struct ArchiveStatement {
     pub chain_hash: Hash,
     /// The state root there.
     pub state_root: Hash,
-    /// SHA-256 of the archive's header, which holds the hash of all its records.
+    /// SHA-256 of the backup's header, which holds the hash of all its records.
     pub header: Hash,
 }
 
-impl Statement for ArchiveStatement {
+impl Statement for BackupStatement {
     const LABEL: &'static str = "cinnabar archive v1";
     const TYPE: u8 = 5;
 

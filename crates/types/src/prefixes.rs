@@ -6,7 +6,7 @@ pub const OPERATOR_TOKEN: &str = "cbo_";
 pub const CONSUMER_TOKEN: &str = "cbc_";
 /// The token with which a node joins.
 pub const JOIN_TOKEN: &str = "cbj_";
-/// The key that opens archives, and lets operators in again.
+/// The key that opens backups, and lets operators in again.
 pub const RECOVERY_KEY: &str = "cbr_";
 /// The code in a link that signs in to the dashboard.
 pub const SIGN_IN_CODE: &str = "cbl_";

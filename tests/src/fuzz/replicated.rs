@@ -5,7 +5,7 @@ use std::sync::OnceLock;
 use bytes::Bytes;
 use state::{
     AuditEntry, BatchStatement, ChangeSet, CheckpointStatement, Command, GenerationStatement, Key, Keyspace, Signed, SignedGeneration,
-    State, Statement, statement::ArchiveStatement,
+    State, Statement, statement::BackupStatement,
 };
 use types::{ChainId, ClusterId, Generation, Hash, LogIndex, NodeId, Position, Revision, SealedValue, UnixMillis};
 
@@ -177,8 +177,8 @@ pub(super) fn generation() -> Vec<u8> {
 
 fn statements() -> Vec<Vec<u8>> {
     let (cluster, chain, position, chain_hash) = (CLUSTER, ChainId::new(0), AT, Hash::ZERO);
-    let archive = ArchiveStatement { cluster, chain, position, chain_hash, state_root: Hash::ZERO, header: Hash::ZERO };
-    vec![batch_statement(), signed(archive), checkpoint(), generation()]
+    let backup = BackupStatement { cluster, chain, position, chain_hash, state_root: Hash::ZERO, header: Hash::ZERO };
+    vec![batch_statement(), signed(backup), checkpoint(), generation()]
 }
 
 fn checkpoint() -> Vec<u8> {
@@ -193,7 +193,7 @@ fn statement(bytes: &[u8]) -> Seen {
     let all = [
         of::<BatchStatement>(bytes),
         of::<CheckpointStatement>(bytes),
-        of::<ArchiveStatement>(bytes),
+        of::<BackupStatement>(bytes),
         reread(bytes, SignedGeneration::decode, |signed| signed.encode().to_vec(), "generation"),
     ];
     let read = all.iter().position(|seen| matches!(seen, Seen::Read(_)));

@@ -4,7 +4,7 @@
 use std::{path::Path, sync::OnceLock};
 
 use seal::{
-    ArchiveKey, ArchiveOpener, ConsumerToken, Dek, FileRoot, JoinToken, Kek, KekName, NodeKeyPair, NodePublicKey, OperatorToken,
+    BackupKey, BackupOpener, ConsumerToken, Dek, FileRoot, JoinToken, Kek, KekName, NodeKeyPair, NodePublicKey, OperatorToken,
     RecoveryKey, RootKey, RootProvider, ValueContext, WrappedDek, WrappedKek,
 };
 use seams::{
@@ -28,7 +28,7 @@ pub(super) const TARGETS: &[Target] = &[
     Target::new(
         "envelope",
         &["seal/src/envelope.rs", "seal/src/authority.rs", "seal/src/archive.rs"],
-        || vec![tagged(0, material().envelope.clone()), tagged(1, material().authority.clone()), tagged(2, material().archive_key.clone())],
+        || vec![tagged(0, material().envelope.clone()), tagged(1, material().authority.clone()), tagged(2, material().backup_key.clone())],
         envelope,
     ),
     Target::new("opened_value", &["seal/src/value.rs"], || vec![material().value.clone()], opened_value),
@@ -62,7 +62,7 @@ struct Material {
     dek_wrap: Vec<u8>,
     envelope: Vec<u8>,
     authority: Vec<u8>,
-    archive_key: Vec<u8>,
+    backup_key: Vec<u8>,
     value: Vec<u8>,
     root_file: Vec<u8>,
 }
@@ -71,7 +71,7 @@ const CLUSTER: ClusterId = ClusterId::from_bytes([7; 16]);
 const ROOT: RootKeyId = RootKeyId::from_bytes([1; 16]);
 const DEK: DekId = DekId::from_bytes([2; 16]);
 const ACCOUNT: AccountId = AccountId::from_bytes([3; 16]);
-const ARCHIVE: [u8; 16] = [4; 16];
+const BACKUP: [u8; 16] = [4; 16];
 const NODE: NodeId = NodeId::new(1);
 
 fn tagged(tag: u8, bytes: Vec<u8>) -> Vec<u8> {
@@ -113,7 +113,7 @@ fn material() -> &'static Material {
             dek_wrap: minted.wrapped.as_bytes().to_vec(),
             envelope: seal::seal_envelope(&entropy, &name, NODE, node.public(), &kek).expect("sealed"),
             authority: seal::seal_authority(&entropy, CLUSTER, NODE, node.public(), b"an authority's key").expect("sealed"),
-            archive_key: seal::seal_archive_key(&entropy, CLUSTER, ARCHIVE, NODE, node.public(), &ArchiveKey::generate(&entropy))
+            backup_key: seal::seal_backup_key(&entropy, CLUSTER, BACKUP, NODE, node.public(), &BackupKey::generate(&entropy))
                 .expect("sealed"),
             root_file: disk.read(Path::new("root")).expect("the root file"),
             value: Vec::new(),
@@ -155,13 +155,13 @@ fn envelope(bytes: &[u8]) -> Seen {
     match tag % 3 {
         0 => ended(seal::open_envelope(&kek_name(&material.domain), NODE, node, bytes), "envelope"),
         1 => ended(seal::open_authority(CLUSTER, NODE, node, bytes), "authority"),
-        _ => ended(seal::open_archive_key(CLUSTER, ARCHIVE, NODE, node, bytes), "archive key"),
+        _ => ended(seal::open_backup_key(CLUSTER, BACKUP, NODE, node, bytes), "archive key"),
     }
 }
 
 fn opened_value(bytes: &[u8]) -> Seen {
-    // Chunks of archives are sealed in the same way as values, but under another key.
-    let mut opener = ArchiveOpener::new(&ArchiveKey::take(&mut [9; 32]), [0; 32]);
+    // Chunks of backups are sealed in the same way as values, but under another key.
+    let mut opener = BackupOpener::new(&BackupKey::take(&mut [9; 32]), [0; 32]);
     assert!(opener.open(true, bytes, &mut Vec::new()).is_err(), "what was never sealed opens");
     match SealedValue::from_bytes(bytes.to_vec()) {
         Err(error) => Seen::Rejected(error.to_string()),

@@ -151,10 +151,10 @@ async fn restore_bars_the_machine_of_a_revoked_edge_and_not_that_of_a_removed_on
         until_readiness(&start_edge(&fleet, machine, "first").await, 200).await;
     }
 
-    let [archive, export, config, recovery] =
+    let [backup, export, config, recovery] =
         [dir.join("saved.cbsnap"), dir.join("audit.jsonl"), fleet.config("control-1"), fleet.recovery_key()]
             .map(|path| path.display().to_string());
-    fleet.cli.ok(&["snapshot", "save", &archive]).await;
+    fleet.cli.ok(&["snapshot", "save", &backup]).await;
     until_readiness(&start_edge(&fleet, "late", "first").await, 200).await;
     fleet.cli.ok(&["node", "revoke", "late", "--yes"]).await;
     fleet.cli.ok(&["node", "remove", "removed", "--yes"]).await;
@@ -164,7 +164,7 @@ async fn restore_bars_the_machine_of_a_revoked_edge_and_not_that_of_a_removed_on
     fleet.kill("control-1");
     fleet.lose_disk("control-1");
     let restored =
-        fleet.cli.ok(&["snapshot", "restore", &archive, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export]).await;
+        fleet.cli.ok(&["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export]).await;
     let (told, lost) = (format!("{restored:?}"), ["the rule kubernetes/later was created after the backup", "its machine can join again"]);
     assert!(lost.iter().all(|line| told.contains(line)), "{told}");
     fleet.start_node("control-1").await;

@@ -29,14 +29,14 @@ struct Thief {
 }
 
 impl Thief {
-    /// Opens the CA's key with the files of a node. This reads the sealed record from an archive. A real thief would read it from the
+    /// Opens the CA's key with the files of a node. This reads the sealed record from a backup. A real thief would read it from the
     /// node's own log.
     async fn rob(fleet: &Fleet, node: &str) -> Self {
         let file = fleet.dir().join("look.cbsnap");
         fleet.cli.ok(&["snapshot", "save", &text(&file), "--force"]).await;
         let recovery = RecoveryKey::parse(fs::read_to_string(fleet.recovery_key()).unwrap().trim()).unwrap();
-        let origin = archive::Origin::RecoveryKey(recovery.public().signing);
-        let state = archive::open(fs::File::open(file).unwrap(), recovery.opening(), origin).unwrap().state;
+        let origin = backup::Origin::RecoveryKey(recovery.public().signing);
+        let state = backup::open(fs::File::open(file).unwrap(), recovery.opening(), origin).unwrap().state;
         let pair = NodeKeyPair::from_file_bytes(&fs::read(fleet.data(node).join("identity/envelope.key")).unwrap()).unwrap();
         let PeerIdentity::Node { cluster, node } = own(fleet, node).identity else { panic!("a node's certificate") };
         let authority = state.authority().unwrap().unwrap();

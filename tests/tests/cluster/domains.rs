@@ -178,13 +178,13 @@ async fn store_is_moved(fleet: &Fleet) {
     assert_eq!(read(fleet, "edge-eu", "DELETED").await.as_deref(), Ok("moved while deleted"));
 }
 
-/// Loses the control node, and restores it from an archive. That makes a new epoch in each domain.
+/// Loses the control node, and restores it from a backup. That makes a new epoch in each domain.
 async fn restore(fleet: &mut Fleet) {
-    let (archive, config) = (text(&fleet.dir().join("domains.cbsnap")), text(&fleet.config("control-1")));
-    fleet.cli.ok(&["snapshot", "save", &archive]).await;
+    let (backup, config) = (text(&fleet.dir().join("domains.cbsnap")), text(&fleet.config("control-1")));
+    fleet.cli.ok(&["snapshot", "save", &backup]).await;
     fleet.kill("control-1");
     fleet.lose_disk("control-1");
-    fleet.cli.ok(&["snapshot", "restore", &archive, "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())]).await;
+    fleet.cli.ok(&["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())]).await;
     fleet.start_node("control-1").await;
 }
 

@@ -97,10 +97,10 @@ async fn stolen_directories_open_nothing_and_a_lost_root_leaves_the_recovery_key
         assert!(rejected.stderr.contains(reason) && !at("new").exists(), "{rejected:?}");
     }
 
-    // A keeper opens an archive.
-    let archive = text(&fleet.dir().join("all.cbsnap"));
-    fleet.cli.ok(&["snapshot", "save", &archive]).await;
-    let verified = fleet.cli.ok(&["--format", "json", "snapshot", "verify", &archive, "--config", &text(&fleet.config("control-2"))]).await;
+    // A keeper opens a backup.
+    let backup = text(&fleet.dir().join("all.cbsnap"));
+    fleet.cli.ok(&["snapshot", "save", &backup]).await;
+    let verified = fleet.cli.ok(&["--format", "json", "snapshot", "verify", &backup, "--config", &text(&fleet.config("control-2"))]).await;
     assert_eq!(verified.json()["contents"]["key_epochs_opened"], 1);
 
     // A thief has each directory as a power cut left it, and devices of the same kind with the same labels and PIN.
@@ -184,11 +184,11 @@ async fn heavy_cluster_takes_keepers_through_kills_and_is_restored_and_unlocked(
     assert!(log(&fleet, "control-1").contains("the root key file can decrypt values"));
 
     // A restore writes only locked keys. It replaces the CA, so both nodes renew their certificates with keys from memory.
-    let (archive, config) = (text(&fleet.dir().join("all.cbsnap")), text(&fleet.config("control-1")));
-    fleet.cli.ok(&["snapshot", "save", &archive]).await;
+    let (backup, config) = (text(&fleet.dir().join("all.cbsnap")), text(&fleet.config("control-1")));
+    fleet.cli.ok(&["snapshot", "save", &backup]).await;
     fleet.kill("control-1");
     fleet.lose_disk("control-1");
-    fleet.cli.ok(&["snapshot", "restore", &archive, "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())]).await;
+    fleet.cli.ok(&["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())]).await;
     fleet.start_node("control-1").await;
     until("another authority to issue, to all nodes", async || {
         let shown = fleet.cli.ok(&["--format", "json", "cluster", "ca", "show"]).await.json();

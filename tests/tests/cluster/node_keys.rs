@@ -53,16 +53,16 @@ async fn keys_from_before_the_first_keeper_decrypt_no_new_value_and_raise_an_ale
     let report = until_diagnosed(&fleet, &[("old_keys_hold_ca", "control-3")]).await;
     assert_eq!(["edge-1", "control-3"].map(|node| find_seen(&report, "old_key_used", node)), [None, None]);
 
-    let (archive, old_key) = (text(&fleet.dir().join("all.cbsnap")), text(&fleet.data("control-3").join("identity/envelope.key")));
-    fleet.cli.ok(&["snapshot", "save", &archive]).await;
-    fleet.cli.ok(&["snapshot", "verify", &archive, "--config", &text(&fleet.config("control-3"))]).await;
+    let (backup, old_key) = (text(&fleet.dir().join("all.cbsnap")), text(&fleet.data("control-3").join("identity/envelope.key")));
+    fleet.cli.ok(&["snapshot", "save", &backup]).await;
+    fleet.cli.ok(&["snapshot", "verify", &backup, "--config", &text(&fleet.config("control-3"))]).await;
     launch_thief(&mut fleet, "edge-1", &edge);
     launch_thief(&mut fleet, "control-3", &control);
     until_diagnosed(&fleet, &[("old_key_used", "edge-1"), ("old_key_used", "control-3")]).await;
     assert!(fleet.reader("edge-1").get("DB").await.is_err() && log(&fleet, "edge-1").contains("rejected a wrapped KEK"));
-    fleet.cli.expect(1, &["snapshot", "verify", &archive, "--key-file", &old_key]).await;
+    fleet.cli.expect(1, &["snapshot", "verify", &backup, "--key-file", &old_key]).await;
     fleet.kill("control-3");
-    let signed = fleet.cli.expect(1, &["snapshot", "save", &format!("{archive}2"), "--from-data", &text(&fleet.data("control-3"))]).await;
+    let signed = fleet.cli.expect(1, &["snapshot", "save", &format!("{backup}2"), "--from-data", &text(&fleet.data("control-3"))]).await;
     assert!(signed.stderr.contains("signer set"), "{signed:?}");
 }
 
@@ -97,8 +97,8 @@ async fn heavy_replacement_survives_a_kill_after_each_step_and_a_restore_from_be
     fleet.operator().create_bound("DB", b"before").await;
     fleet.add_to_tree("relay-1", Tier::Relay, &[]).await;
     fleet.add_to_tree("edge-1", Tier::Edge, &["relay-1"]).await;
-    let (archive, config) = (text(&fleet.dir().join("all.cbsnap")), text(&fleet.config("control-1")));
-    fleet.cli.ok(&["snapshot", "save", &archive]).await;
+    let (backup, config) = (text(&fleet.dir().join("all.cbsnap")), text(&fleet.config("control-1")));
+    fleet.cli.ok(&["snapshot", "save", &backup]).await;
     for node in ["edge-1", "relay-1", "control-1"] {
         let request = wire::v1::RotateNodeKeysRequest { node: node.into(), ..Default::default() };
         fleet.operator().client.rotate_node_keys(request).await.unwrap();
@@ -116,7 +116,7 @@ async fn heavy_replacement_survives_a_kill_after_each_step_and_a_restore_from_be
 
     fleet.kill("control-1");
     fleet.lose_disk("control-1");
-    fleet.cli.ok(&["snapshot", "restore", &archive, "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())]).await;
+    fleet.cli.ok(&["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &text(&fleet.recovery_key())]).await;
     fleet.start_node("control-1").await;
     until_replaced(&fleet, 2).await;
     until_served_fresh(&fleet, "edge-1", b"before").await;

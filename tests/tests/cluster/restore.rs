@@ -1,5 +1,5 @@
-//! Archives of a whole cluster. They are saved by hand at any control node, and by schedule at the leader. The control plane is then lost
-//! and restored from an archive. Edges follow a restored control plane only if the recovery key has signed it.
+//! Backups of a whole cluster. They are saved by hand at any control node, and by schedule at the leader. The control plane is then lost
+//! and restored from a backup. Edges follow a restored control plane only if the recovery key has signed it.
 
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
@@ -10,37 +10,37 @@ use wire::v1;
 
 use super::ground::{configured, context, contexts, once, others, text};
 
-/// Number of archives that the schedule keeps.
+/// Number of backups that the schedule keeps.
 const KEPT: usize = 2;
 
-/// The archives that the schedule has left in a directory, oldest first.
-fn archives(dir: &Path) -> Vec<String> {
+/// The backups that the schedule has left in a directory, oldest first.
+fn backups(dir: &Path) -> Vec<String> {
     let names = fs::read_dir(dir).into_iter().flatten().flatten().map(|file| file.file_name().into_string().unwrap());
     let mut names: Vec<_> = names.filter(|name| name.ends_with(".cbsnap") && !name.starts_with('.')).collect();
     names.sort();
     names
 }
 
-/// The report of `snapshot verify` with the recovery key. It is `None` if the archive was deleted meanwhile, as happens to the oldest ones.
+/// The report of `snapshot verify` with the recovery key. It is `None` if the backup was deleted meanwhile, as happens to the oldest ones.
 async fn verified(fleet: &Fleet, file: &Path) -> Option<serde_json::Value> {
     let (file, recovery) = (text(file), text(&fleet.recovery_key()));
     let run = fleet.cli.quiet(&["--format", "json", "snapshot", "verify", &file, "--recovery-key-file", &recovery]).await;
     if run.stderr.contains("cannot open") { None } else { Some(run.json()) }
 }
 
-/// Waits until the leader has saved an archive by schedule that is newer than `before`, and returns its name.
+/// Waits until the leader has saved a backup by schedule that is newer than `before`, and returns its name.
 async fn saved_by_leader(fleet: &Fleet, dir: &Path, before: &str) -> String {
     let leader = fleet.leader().await;
     let nodes = fleet.cli.ok(&["--format", "json", "fleet"]).await.json();
     let number = nodes.as_array().unwrap().iter().find(|node| node["node"] == leader.as_str()).unwrap()["node_id"].clone();
     until(&format!("{leader} to save by schedule"), async || {
-        for name in archives(dir).into_iter().rev().take_while(|name| name.as_str() > before) {
+        for name in backups(dir).into_iter().rev().take_while(|name| name.as_str() > before) {
             let Some(report) = verified(fleet, &dir.join(&name)).await else { continue };
             if report["saved_by"] == number {
                 return Ok(name);
             }
         }
-        Err(format!("{:?}", archives(dir)))
+        Err(format!("{:?}", backups(dir)))
     })
     .await
 }
@@ -66,18 +66,18 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
     let saved_at = operator.create_bound("CHANGED", b"before").await;
     operator.live(saved_at).await;
 
-    // The schedule saves at the current leader, and deletes the oldest archives.
+    // The schedule saves at the current leader, and deletes the oldest backups.
     let first = saved_by_leader(&fleet, &dir, "").await;
     let follower = others(&fleet, &fleet.leader().await).remove(0);
     fleet.cli.ok(&["cluster", "transfer", &follower]).await;
     saved_by_leader(&fleet, &dir, &first).await;
     until("the oldest archives to go", async || {
-        let left = archives(&dir);
+        let left = backups(&dir);
         if left.len() <= KEPT && !left.contains(&first) { Ok(()) } else { Err(format!("{left:?}")) }
     })
     .await;
 
-    // An archive that is saved by hand at a follower must contain everything that was acknowledged before.
+    // A backup that is saved by hand at a follower must contain everything that was acknowledged before.
     let follower = others(&fleet, &fleet.leader().await).remove(0);
     let mut known = cli::Contexts::load(&contexts(&fleet)).unwrap();
     let at = cli::Context { control: configured(&fleet, &follower, "grpc"), members: Vec::new(), ..context(&fleet) };
@@ -89,12 +89,12 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
     let report = verified(&fleet, &there).await.unwrap();
     assert!(report["position"].as_str().unwrap().parse::<Position>().unwrap() >= acknowledged, "{acknowledged} was acknowledged: {report}");
 
-    // An archive can be verified without a cluster: with no key, with the recovery key, or with a node's own key.
-    let archive = fleet.dir().join("yesterday.cbsnap");
-    let (file, recovery) = (text(&archive), text(&fleet.recovery_key()));
+    // A backup can be verified without a cluster: with no key, with the recovery key, or with a node's own key.
+    let backup = fleet.dir().join("yesterday.cbsnap");
+    let (file, recovery) = (text(&backup), text(&fleet.recovery_key()));
     assert_eq!(join_tokens(&fleet).await, 4);
     fleet.cli.ok(&["snapshot", "save", &file]).await;
-    assert_eq!(fs::metadata(&archive).unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(fs::metadata(&backup).unwrap().permissions().mode() & 0o777, 0o600);
     let again = fleet.cli.expect(2, &["snapshot", "save", &file]).await;
     assert!(again.stderr.contains("--force"), "{again:?}");
     let saved = fleet.cli.ok(&["--format", "json", "snapshot", "save", &file, "--force"]).await;
@@ -117,7 +117,7 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
     let rejected = fleet.cli.expect(1, &["snapshot", "verify", &file, "--key-file", &node_key, "--signers", &other]).await;
     assert!(rejected.stderr.contains("not signed by the cluster's control nodes"), "{rejected:?}");
     let corrupt = fleet.dir().join("damaged.cbsnap");
-    let mut bytes = fs::read(&archive).unwrap();
+    let mut bytes = fs::read(&backup).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(&corrupt, &bytes).unwrap();
@@ -155,7 +155,7 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
     let token = fs::read_to_string(fleet.data("control-1").join("operator.token")).unwrap();
     let way_in = once(&fleet, "control-1", Some(token.trim())).who_am_i(v1::WhoAmIRequest {}).await.unwrap();
     assert_eq!((way_in.name.as_str(), way_in.all_accounts), ("recovery", true), "whoever has the recovery key gets in");
-    // A join token that was used up after the archive was saved must not become valid again.
+    // A join token that was used up after the backup was saved must not become valid again.
     assert_eq!(join_tokens(&fleet).await, 0);
     let second = Generation::new(saved_at.generation.get() + 1);
     for (name, reader) in readers(&fleet) {
@@ -200,11 +200,11 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
             assert_eq!(reader.get_at("NEW", position).await.unwrap().value, node.as_bytes(), "{name}");
         }
     }
-    // An archive of the new generation can be verified like any other.
+    // A backup of the new generation can be verified like any other.
     let later = text(&fleet.dir().join("later.cbsnap"));
     let saved = fleet.cli.ok(&["--format", "json", "snapshot", "save", &later]).await.json();
     fleet.cli.ok(&["snapshot", "verify", &later, "--recovery-key-file", &recovery]).await;
-    // The origin of an archive can also be proven by its signers. Those of the old generation must be rejected.
+    // The origin of a backup can also be proven by its signers. Those of the old generation must be rejected.
     let node_key = text(&fleet.data("control-1").join("identity/envelope.key"));
     let verify = ["snapshot", "verify", &later, "--key-file", &node_key, "--signers"];
     fleet.cli.ok(&[&verify[..], &[saved["signers"].as_str().unwrap()]].concat()).await;
@@ -220,7 +220,7 @@ async fn control_plane_of_before_and_one_restored_apart_are_followed_by_no_edge(
     let (file, recovery) = (text(&fleet.dir().join("a.cbsnap")), text(&fleet.recovery_key()));
     let token = fleet.cli.ok(&["--format", "json", "node", "token", "list"]).await.json()[0]["token_id"].as_str().unwrap().to_owned();
     fleet.cli.ok(&["snapshot", "save", &file]).await;
-    // The control node is thought lost, and the archive is restored onto an empty disk.
+    // The control node is thought lost, and the backup is restored onto an empty disk.
     fleet.kill("control-1");
     let (data, before) = (fleet.data("control-1"), fleet.dir().join("before"));
     fs::rename(&data, &before).unwrap();
@@ -257,7 +257,7 @@ async fn control_plane_of_before_and_one_restored_apart_are_followed_by_no_edge(
     fleet.operator().live(next).await;
     assert_eq!(edge.get_at("NEXT", next).await.unwrap().value, b"and on");
 
-    // The same archive is restored as a new cluster. It keeps the secrets, but none of the edges.
+    // The same backup is restored as a new cluster. It keeps the secrets, but none of the edges.
     fleet.kill("control-1");
     fleet.lose_disk("control-1");
     let restored =

@@ -62,12 +62,12 @@ impl Loot {
     }
 }
 
-/// The newest state, read from an archive with the recovery key.
+/// The newest state, read from a backup with the recovery key.
 pub(super) async fn state(fleet: &Fleet) -> State {
     let file = fleet.dir().join("look.cbsnap");
     fleet.cli.ok(&["snapshot", "save", &text(&file), "--force"]).await;
     let recovery = RecoveryKey::parse(fs::read_to_string(fleet.recovery_key()).unwrap().trim()).unwrap();
-    archive::open(fs::File::open(file).unwrap(), recovery.opening(), archive::Origin::RecoveryKey(recovery.public().signing)).unwrap().state
+    backup::open(fs::File::open(file).unwrap(), recovery.opening(), backup::Origin::RecoveryKey(recovery.public().signing)).unwrap().state
 }
 
 /// Waits until an edge rejects a lookup because it is revoked.

@@ -66,9 +66,9 @@ async fn heavy_rollout_survives_a_new_leader_an_outage_a_restore_and_an_edge_tha
     until_read(&fleet, "edge-1", "new").await;
     until_rollout(&fleet, RolloutState::Waiting, 2, "edge-2").await;
 
-    let (archive, config, recovery) =
+    let (backup, config, recovery) =
         (text(&fleet.dir().join("saved.cbsnap")), text(&fleet.config("control-1")), text(&fleet.recovery_key()));
-    fleet.cli.ok(&["snapshot", "save", &archive]).await;
+    fleet.cli.ok(&["snapshot", "save", &backup]).await;
     for control in fleet.names(Role::Control) {
         fleet.kill(&control);
         fleet.lose_disk(&control);
@@ -81,7 +81,7 @@ async fn heavy_rollout_survives_a_new_leader_an_outage_a_restore_and_an_edge_tha
     }
     assert_eq!(fleet.reader("edge-3").get("DB").await.unwrap().value, b"old");
 
-    fleet.cli.ok(&["snapshot", "restore", &archive, "--config", &config, "--recovery-key-file", &recovery]).await;
+    fleet.cli.ok(&["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery]).await;
     fleet.start_node("control-1").await;
     until_read(&fleet, "edge-2", "new").await;
     until_rollout(&fleet, RolloutState::Promoted, 2, "").await;
@@ -129,23 +129,23 @@ async fn failures_of_exec_render_and_other_programs_take_the_value_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_repeats_the_abort_and_the_pause_that_came_after_its_archive() {
+async fn restore_repeats_the_abort_and_the_pause_that_came_after_its_backup() {
     let mut fleet = Fleet::start(1, 1).await;
-    let [archive, export] = ["saved.cbsnap", "audit.jsonl"].map(|name| text(&fleet.dir().join(name)));
+    let [backup, export] = ["saved.cbsnap", "audit.jsonl"].map(|name| text(&fleet.dir().join(name)));
     let (config, recovery) = (text(&fleet.config("control-1")), text(&fleet.recovery_key()));
     for name in ["DB", "API"] {
         fleet.operator().create_bound(name, b"old").await;
         let run = fleet.cli.pipe(b"wrong", &["secret", "set", &format!("default/{name}"), "--stages", "50%", "--soak", "1h"]).await;
         assert_eq!(run.code, 0, "{run:?}");
     }
-    fleet.cli.ok(&["snapshot", "save", &archive]).await;
+    fleet.cli.ok(&["snapshot", "save", &backup]).await;
     fleet.cli.ok(&["rollout", "abort", "default/DB"]).await;
     fleet.cli.ok(&["rollout", "pause", "default/API"]).await;
     fleet.cli.ok(&["audit", "export", &export]).await;
     fleet.kill("control-1");
     fleet.lose_disk("control-1");
 
-    fleet.cli.ok(&["snapshot", "restore", &archive, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export]).await;
+    fleet.cli.ok(&["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export]).await;
     fleet.start_node("control-1").await;
     until_rollout(&fleet, RolloutState::Aborted, 1, "repeated by a restore").await;
     let operator = fleet.operator();

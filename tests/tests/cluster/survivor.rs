@@ -1,4 +1,4 @@
-//! The majority is lost for good. One node's directory gives an archive and the audit log, and the restore revives no revoked access.
+//! The majority is lost for good. One node's directory gives a backup and the audit log, and the restore revives no revoked access.
 
 use std::{
     fs,
@@ -59,8 +59,8 @@ async fn survivor_of_three_gives_every_acknowledged_write_and_edges_follow_witho
     fleet.lose_disk(&lost);
     fleet.lose_disk(&leader);
     let (data, config, recovery) = (text(&fleet.data(&survivor)), text(&fleet.config(&survivor)), text(&fleet.recovery_key()));
-    let (archive, export) = (text(&fleet.dir().join("survivor.cbsnap")), text(&fleet.dir().join("survivor.jsonl")));
-    let save = ["snapshot", "save", &archive, "--from-data", &data];
+    let (backup, export) = (text(&fleet.dir().join("survivor.cbsnap")), text(&fleet.dir().join("survivor.jsonl")));
+    let save = ["snapshot", "save", &backup, "--from-data", &data];
     assert!(fleet.cli.expect(2, &save).await.stderr.contains("in use by a running node"));
     fleet.kill(&survivor);
     writer.abort();
@@ -82,7 +82,7 @@ async fn survivor_of_three_gives_every_acknowledged_write_and_edges_follow_witho
     assert_eq!(last.as_ref(), Some(&saved["position"]), "the export reaches as far as the archive");
 
     fs::rename(&data, fleet.dir().join("old")).unwrap();
-    fleet.cli.ok(&["snapshot", "restore", &archive, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export]).await;
+    fleet.cli.ok(&["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export]).await;
     fleet.start_node(&survivor).await;
     until_new_authority(&fleet).await;
     let operator = fleet.operator_at(&[&survivor]);
@@ -98,7 +98,7 @@ async fn survivor_of_three_gives_every_acknowledged_write_and_edges_follow_witho
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restore_keeps_what_was_withdrawn_and_a_revocation_brings_an_archive() {
+async fn restore_keeps_what_was_withdrawn_and_a_revocation_brings_a_backup() {
     let scheduled = tempfile::tempdir().unwrap();
     let control = format!("\n[snapshots]\nfolder = \"{}\"\nevery = \"1d\"\n", scheduled.path().display());
     let mut fleet = Fleet::start_with(1, 2, Extra { control, ..Extra::default() }).await;
@@ -133,11 +133,11 @@ async fn restore_keeps_what_was_withdrawn_and_a_revocation_brings_an_archive() {
     fleet.add_edge("edge-late").await;
     fleet.cli.ok(&["node", "revoke", "edge-eu", "--yes"]).await;
     until("an archive after the revocation", async || {
-        let archives = json(&fleet, &["status"]).await["archives"].clone();
+        let backups = json(&fleet, &["status"]).await["archives"].clone();
         let names = fs::read_dir(scheduled.path()).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap());
         let extra: Vec<_> = names.map(|name| name.ends_with("-extra.cbsnap")).collect();
-        let is_saved = archives["outdated"] == false && archives["overdue"] == false && extra.len() == 2 && extra.contains(&true);
-        if is_saved { Ok(()) } else { Err(format!("{archives}, {extra:?}")) }
+        let is_saved = backups["outdated"] == false && backups["overdue"] == false && extra.len() == 2 && extra.contains(&true);
+        if is_saved { Ok(()) } else { Err(format!("{backups}, {extra:?}")) }
     })
     .await;
     fleet.cli.ok(&["audit", "export", &export]).await;
@@ -195,7 +195,7 @@ async fn restore_keeps_what_was_withdrawn_and_a_revocation_brings_an_archive() {
     // In no domain is any epoch sealed for an edge that was shut out.
     fleet.cli.ok(&["snapshot", "save", &restored]).await;
     let key = seal::RecoveryKey::parse(fs::read_to_string(&recovery).unwrap().trim()).unwrap();
-    let state = archive::open(fs::File::open(&restored).unwrap(), key.opening(), archive::Origin::Unproven).unwrap().state;
+    let state = backup::open(fs::File::open(&restored).unwrap(), key.opening(), backup::Origin::Unproven).unwrap().state;
     let shut_out = report["withdrawn"].as_array().unwrap().iter().take(2);
     let shut_out: Vec<_> = shut_out.map(|edge| EnvelopeHolder::Node(NodeId::new(edge["id"].as_str().unwrap().parse().unwrap()))).collect();
     assert_eq!(state.domains().len(), 2);
@@ -218,9 +218,9 @@ async fn restore_repeats_the_withdrawals_of_two_histories_and_names_a_gap() {
     for role in ["admin", "reporter"] {
         fleet.cli.ok(&["role", "grant", "ann", role]).await;
     }
-    let [archive, early, late, whole, second] =
+    let [backup, early, late, whole, second] =
         ["a.cbsnap", "early", "late", "whole", "second"].map(|name| text(&fleet.dir().join(name)));
-    fleet.cli.ok(&["snapshot", "save", &archive]).await;
+    fleet.cli.ok(&["snapshot", "save", &backup]).await;
 
     // The first history has a revocation and a roll. Two of its exports miss what lies between these.
     fleet.cli.ok(&["token", "revoke", "nightly"]).await;
@@ -236,7 +236,7 @@ async fn restore_repeats_the_withdrawals_of_two_histories_and_names_a_gap() {
     fleet.lose_disk("control-1");
 
     let (config, recovery) = (text(&fleet.config("control-1")), text(&fleet.recovery_key()));
-    let restore = ["snapshot", "restore", &archive, "--config", &config, "--recovery-key-file", &recovery];
+    let restore = ["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery];
     let list_withdrawn =
         |report: &Value| report["withdrawn"].as_array().unwrap().iter().map(|access| access["kind"].clone()).collect::<Vec<_>>();
     let report = json(&fleet, &[&restore[..], &["--dry-run", "--audit", &late, "--audit", &early]].concat()).await;
@@ -244,7 +244,7 @@ async fn restore_repeats_the_withdrawals_of_two_histories_and_names_a_gap() {
     assert_eq!(report["withdrawn"][1]["id"], rolled.as_str());
     assert!(report["to_check"].to_string().contains("are missing from the exports"), "{report}");
 
-    // The second history begins with a restore that forgot the exports. A node that the archive does not know signs it.
+    // The second history begins with a restore that forgot the exports. A node that the backup does not know signs it.
     fleet.cli.ok(&restore).await;
     fleet.start_node("control-1").await;
     until_new_authority(&fleet).await;

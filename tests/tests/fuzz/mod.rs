@@ -103,7 +103,7 @@ targets! {
     command change_set record key audit_entry statement state sealed_value
     key_wrap envelope opened_value node_public_key key_file token_text
     segment_log snapshot_file value_file table_record chain_points
-    raft_stored raft_sent feed_stored archive archive_content
+    raft_stored raft_sent feed_stored backup backup_content
     requests replies frames feed_sent snapshot_chunk
     rest_parts rest_request
     spiffe_name certificate certificate_request joining_files issuer_text

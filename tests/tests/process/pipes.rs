@@ -16,7 +16,7 @@ async fn run_shell(dev: &Dev, line: &str) -> Run {
 }
 
 #[tokio::test]
-async fn archives_exports_tokens_and_keys_pass_through_pipes_and_replace_no_link() {
+async fn backups_exports_tokens_and_keys_pass_through_pipes_and_replace_no_link() {
     let mut dev = Dev::new();
     dev.serve().await;
     for line in [

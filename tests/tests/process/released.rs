@@ -64,9 +64,9 @@ impl Release {
     }
 
     fn unpack_data(&self, to: &Path) {
-        let archive = self.dir.join("data.tar.gz");
-        let output = Command::new("tar").arg("-xzf").arg(&archive).arg("-C").arg(to).arg("--no-same-owner").output().unwrap();
-        assert!(output.status.success(), "{}: {}", archive.display(), String::from_utf8_lossy(&output.stderr));
+        let backup = self.dir.join("data.tar.gz");
+        let output = Command::new("tar").arg("-xzf").arg(&backup).arg("-C").arg(to).arg("--no-same-owner").output().unwrap();
+        assert!(output.status.success(), "{}: {}", backup.display(), String::from_utf8_lossy(&output.stderr));
     }
 }
 
@@ -78,15 +78,15 @@ async fn data_of_every_release_is_opened_and_clients_see_the_same() {
         compare_answers(&release, &cluster).await;
         write_and_undelete(&cluster).await;
 
-        // The archive is older than this write. The edge must follow the restored control node, and show the older value.
+        // The backup is older than this write. The edge must follow the restored control node, and show the older value.
         control.kill();
-        cluster.restore_archive("state.cbsnap").await;
+        cluster.restore_backup("state.cbsnap").await;
         let _restored = cluster.start_control().await;
         wait_for_old_values(&release, &cluster).await;
     }
 }
 
-/// Migrations run when the feature level rises. Their result has to survive a restart and an archive.
+/// Migrations run when the feature level rises. Their result has to survive a restart and a backup.
 #[tokio::test]
 async fn data_of_every_release_rises_to_the_highest_level_and_clients_see_the_same() {
     for release in releases() {
@@ -101,17 +101,17 @@ async fn data_of_every_release_rises_to_the_highest_level_and_clients_see_the_sa
         compare_answers(&release, &cluster).await;
         write_and_undelete(&cluster).await;
 
-        // The archive of the release takes the cluster back to the old level, and the edge has to follow.
+        // The backup of the release takes the cluster back to the old level, and the edge has to follow.
         control.kill();
-        cluster.restore_archive("state.cbsnap").await;
+        cluster.restore_backup("state.cbsnap").await;
         let control = cluster.start_control().await;
         wait_for_old_values(&release, &cluster).await;
 
         cluster.raise_to_highest_level().await;
-        cluster.save_archive("raised.cbsnap").await;
+        cluster.save_backup("raised.cbsnap").await;
         write_and_undelete(&cluster).await;
         control.kill();
-        cluster.restore_archive("raised.cbsnap").await;
+        cluster.restore_backup("raised.cbsnap").await;
         let _restored = cluster.start_control().await;
         wait_for_old_values(&release, &cluster).await;
     }

@@ -58,7 +58,7 @@ pub(super) async fn run(session: &Session, command: CaCommand) -> Result<(), Fai
             session.out.say("rotated the CA; every node gets a new certificate within seconds");
             ask_to_reissue(session);
             session.out.say("unused join tokens no longer work: create new ones. `cinnabar cluster ca show` lists the nodes that still need a new certificate, and how long the old CA stays trusted");
-            snapshots::ask_for_archive(session, &client, "edges will not follow a cluster restored from an older one").await;
+            snapshots::ask_for_backup(session, &client, "edges will not follow a cluster restored from an older one").await;
             print_authorities(session, reply)
         }
         CaCommand::Finish { force, yes } => {

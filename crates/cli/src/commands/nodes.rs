@@ -346,7 +346,7 @@ async fn revoke(session: &Session, node: String, keep_authority: bool, yes: bool
     if row.node_id == FOUNDER {
         warn_of_first_token(session, &client).await;
     }
-    snapshots::ask_for_archive(session, &client, "restoring an older one would undo the revocation").await;
+    snapshots::ask_for_backup(session, &client, "restoring an older one would undo the revocation").await;
     Ok(())
 }
 

@@ -1,4 +1,4 @@
-//! Runs `snapshot save`, and says when it is time for that. A file gets its final name only when the archive is complete.
+//! Runs `snapshot save`, and says when it is time for that. A file gets its final name only when the backup is complete.
 
 use std::{
     io::{self, IsTerminal},
@@ -14,14 +14,14 @@ use crate::{Destination, Failure, Output};
 
 /// `snapshot save` prints this.
 #[derive(Serialize)]
-pub struct SavedArchive {
+pub struct SavedBackup {
     pub file: String,
     pub cluster: String,
     pub position: String,
     pub records: u64,
     pub bytes: u64,
     pub signers: String,
-    /// Only an archive of a stopped node has this.
+    /// Only a backup of a stopped node has this.
     pub log_end: Option<LogEnd>,
 }
 
@@ -32,7 +32,7 @@ pub struct LogEnd {
     pub index: u64,
 }
 
-impl SavedArchive {
+impl SavedBackup {
     pub fn print(&self, out: Output, destination: &Destination) -> Result<(), Failure> {
         let mut fields = vec![
             ("file", self.file.clone()),
@@ -50,8 +50,8 @@ impl SavedArchive {
     }
 }
 
-/// Looks at the place for an archive, and rejects a terminal.
-pub fn choose_archive_destination(path: &Path, force: bool) -> Result<Destination, Failure> {
+/// Looks at the place for a backup, and rejects a terminal.
+pub fn choose_backup_destination(path: &Path, force: bool) -> Result<Destination, Failure> {
     let destination = Destination::choose(path, Some(force))?;
     if destination.is_stdout() && io::stdout().is_terminal() {
         return Err(Failure::usage("cannot write a binary backup to a terminal: redirect stdout or specify a file"));
@@ -60,7 +60,7 @@ pub fn choose_archive_destination(path: &Path, force: bool) -> Result<Destinatio
 }
 
 pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<(), Failure> {
-    let destination = choose_archive_destination(path, force)?;
+    let destination = choose_backup_destination(path, force)?;
     let client = session.control()?;
     // Open this first. A named pipe may wait for its reader longer than the server waits for this command.
     let mut file = destination.open()?;
@@ -102,7 +102,7 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
     {
         session.out.warn(&format!("the backup was saved, but may not appear in `cinnabar status`: {error}"));
     }
-    let saved = SavedArchive {
+    let saved = SavedBackup {
         file: path.display().to_string(),
         cluster: begin.cluster_id,
         position: format_position(begin.position),
@@ -114,22 +114,22 @@ pub(super) async fn save(session: &Session, path: &Path, force: bool) -> Result<
     saved.print(session.out, &destination)
 }
 
-/// `status` prints this about the newest archive.
+/// `status` prints this about the newest backup.
 #[derive(Serialize)]
-pub(super) struct ArchivesReport {
+pub(super) struct BackupsReport {
     saved: Option<String>,
     scheduled: bool,
     overdue: bool,
     outdated: bool,
 }
 
-impl From<v1::ArchiveStatus> for ArchivesReport {
+impl From<v1::ArchiveStatus> for BackupsReport {
     fn from(status: v1::ArchiveStatus) -> Self {
         Self { saved: time_or_none(status.saved_ms), scheduled: status.every_ms != 0, overdue: status.overdue, outdated: status.outdated }
     }
 }
 
-impl ArchivesReport {
+impl BackupsReport {
     pub(super) fn describe(&self) -> String {
         let advice = if self.scheduled { "see the leader's log" } else { "run `cinnabar snapshot save FILE`" };
         match &self.saved {
@@ -143,11 +143,11 @@ impl ArchivesReport {
     }
 }
 
-/// Asks for a new archive after a change that a restore would undo, unless the leader saves one by itself.
-pub(super) async fn ask_for_archive(session: &Session, client: &client::Client, danger: &str) {
+/// Asks for a new backup after a change that a restore would undo, unless the leader saves one by itself.
+pub(super) async fn ask_for_backup(session: &Session, client: &client::Client, danger: &str) {
     // The change is done, so a failure here only means that the advice may be needless.
-    let archives = client.status(v1::ShowStatusRequest {}).await.ok().and_then(|status| status.archives);
-    if archives.is_none_or(|archives| archives.every_ms == 0) {
+    let backups = client.status(v1::ShowStatusRequest {}).await.ok().and_then(|status| status.archives);
+    if backups.is_none_or(|backups| backups.every_ms == 0) {
         session.out.say(&format!("save a new backup now, because {danger}: `cinnabar snapshot save FILE`"));
     }
 }

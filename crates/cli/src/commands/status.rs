@@ -4,7 +4,7 @@ use display::{format_position, or_dash, some_or_dash, time_or_none, yes_or_no};
 use serde::Serialize;
 use wire::v1;
 
-use super::{Session, keys::keepers::KeepersReport, roles, snapshots::ArchivesReport};
+use super::{Session, keys::keepers::KeepersReport, roles, snapshots::BackupsReport};
 use crate::Failure;
 
 #[derive(Serialize)]
@@ -19,7 +19,7 @@ struct StatusReport {
     software: String,
     edges: Vec<EdgeRow>,
     keepers: Option<KeepersReport>,
-    archives: Option<ArchivesReport>,
+    archives: Option<BackupsReport>,
 }
 
 #[derive(Serialize)]
@@ -54,7 +54,7 @@ pub(super) async fn status(session: &Session) -> Result<(), Failure> {
         software: status.software,
         edges: status.edges.into_iter().map(edge).collect(),
         keepers: status.keepers.map(KeepersReport::from),
-        archives: status.archives.map(ArchivesReport::from),
+        archives: status.archives.map(BackupsReport::from),
     };
     if session.out.is_json() {
         return session.out.json(&report);
@@ -67,7 +67,7 @@ pub(super) async fn status(session: &Session) -> Result<(), Failure> {
         ("position", format!("{} at log index {}", report.position, report.applied_index)),
         ("feature level", report.feature_level.to_string()),
     ];
-    fields.extend(report.archives.as_ref().map(|archives| ("last backup", archives.describe())));
+    fields.extend(report.archives.as_ref().map(|backups| ("last backup", backups.describe())));
     session.out.record(&report, &fields)?;
     if let Some(keepers) = &report.keepers {
         keepers.print_trouble(session.out)?;

@@ -1,4 +1,4 @@
-//! Remembers nodes that ask for the feed with a certificate of this cluster, although the registry lacks them. They joined after the archive
+//! Remembers nodes that ask for the feed with a certificate of this cluster, although the registry lacks them. They joined after the backup
 //! from which the cluster was restored. They go on serving the lost history, so `fleet` shows them.
 
 use std::{collections::BTreeMap, time::Duration};

@@ -54,7 +54,7 @@ use crate::{
     core::Core,
     keys::keepers,
     node::{
-        archives::Archives,
+        backups::Backups,
         bring_up::{Checks, Startup, bring_up},
         error::ControlError,
         level_file,
@@ -231,7 +231,7 @@ impl Control {
             scope_edits: Semaphore::new(1),
             uploads: Arc::new(Semaphore::new(crate::api::large::UPLOADS_MAX)),
             saves: Arc::new(Semaphore::new(SAVES_MAX)),
-            archives: Archives::new(config.snapshots.every.duration()),
+            backups: Backups::new(config.snapshots.every.duration()),
             level_max,
             request_timeout: config.connections.request_timeout,
         });

@@ -261,7 +261,7 @@ pub(crate) fn missing_scope(state: &State, secret: &ResolvedSecret, kind: Consum
 
 #[cfg(test)]
 mod tests {
-    use archive::world::{TOKEN_HASH, World};
+    use backup::world::{TOKEN_HASH, World};
     use state::{CommandBody, Grant, Principal, Role, trace_reads};
     use types::{TokenId, UnixMillis};
 

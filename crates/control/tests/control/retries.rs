@@ -198,14 +198,14 @@ async fn retry_of_every_change_matches_the_first_response_after_writes_deletion_
     let (node, client) = (cluster.start(1).await, &cluster.client(&[1]));
     send!(client, sent, create_account, CreateAccountRequest { name: ACCOUNT });
     // The second round uses the names of the first for new objects.
-    for archive in ["first", "second"] {
+    for backup in ["first", "second"] {
         change_secrets(client, sent).await;
         change_access(client, sent).await;
         change_workers(client, sent).await;
         let delete = v1::DeleteStoreRequest { store: store("default"), force: true, ..Default::default() };
         let id = client.delete_store(delete).await.unwrap().kept.unwrap().id;
-        send!(client, sent, undelete_store, UndeleteStoreRequest { store: store(&id), name: archive });
-        send!(client, sent, delete_store, DeleteStoreRequest { store: store(archive) });
+        send!(client, sent, undelete_store, UndeleteStoreRequest { store: store(&id), name: backup });
+        send!(client, sent, delete_store, DeleteStoreRequest { store: store(backup) });
         retry_all(client, sent).await;
     }
     change_cluster(client, sent).await;

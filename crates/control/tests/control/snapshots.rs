@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use archive::{OpenedArchive, Origin};
+use backup::{OpenedBackup, Origin};
 use runtime::config::{DurationOrNever, SnapshotsConfig};
 use seal::NodeKeyPair;
 use state::{Grant, GrantScope, Role};
@@ -31,9 +31,9 @@ async fn save(client: &client::Client) -> (v1::SnapshotBegin, Vec<u8>) {
     }
 }
 
-fn open(ground: &Ground, bytes: &[u8]) -> OpenedArchive {
+fn open(ground: &Ground, bytes: &[u8]) -> OpenedBackup {
     let key = runtime::read_secret_file(&ground.at("node.key")).unwrap();
-    archive::open(bytes, &NodeKeyPair::from_file_bytes(&key).unwrap(), Origin::Unproven).unwrap()
+    backup::open(bytes, &NodeKeyPair::from_file_bytes(&key).unwrap(), Origin::Unproven).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -48,7 +48,7 @@ async fn snapshot_saved_holds_all_that_was_acknowledged_and_no_name_in_the_clear
     let (begin, bytes) = save(&client).await;
     assert!(begin.bytes_about.abs_diff(bytes.len() as u64) < 1000, "{} is about {}", begin.bytes_about, bytes.len());
     assert!(!bytes.windows(11).any(|window| window == b"HIDDEN-NAME"));
-    assert!(archive::check(&bytes[..]).unwrap().chunks > 1);
+    assert!(backup::check(&bytes[..]).unwrap().chunks > 1);
     let opened = open(&ground, &bytes);
     assert_eq!((opened.contents.accounts, opened.contents.stores, opened.contents.secrets), (1, 1, 20));
     assert!(opened.checked.header.position >= receipt.position.unwrap().into());
@@ -57,7 +57,7 @@ async fn snapshot_saved_holds_all_that_was_acknowledged_and_no_name_in_the_clear
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn snapshot_counts_as_the_last_archive_only_when_it_is_confirmed() {
+async fn snapshot_counts_as_the_last_backup_only_when_it_is_confirmed() {
     let ground = Ground::new();
     let node = ground.start().await;
     let client = node.operator();
@@ -144,7 +144,7 @@ async fn snapshots_by_schedule_are_whole_and_kept_to_their_number() {
     let mut config = ground.config();
     let dir = ground.at("backups");
     config.snapshots = SnapshotsConfig { folder: dir.clone(), every: DurationOrNever::after(Duration::from_secs(1)), keep: 2 };
-    // An archive from a wrong clock must neither stop the schedule nor count for `keep`.
+    // A backup from a wrong clock must neither stop the schedule nor count for `keep`.
     let future = "cinnabar-21000101T000000Z-1.1.cbsnap";
     std::fs::create_dir(&dir).unwrap();
     std::fs::write(dir.join(future), b"").unwrap();

@@ -137,13 +137,13 @@ fn render_summary(diagnosis: &v1::DiagnoseReply) -> Markup {
     let short_of = |have, want| if have < want { Tone::Bad } else { Tone::Plain };
     let leader = if summary.leader.is_empty() { "No leader".to_owned() } else { format!("Leader: {}", summary.leader) };
     let v1::ClusterSummary { voters, voters_up_to_date, voters_to_spare, feature_level, .. } = summary;
-    let archive = summary.archive_age_ms.map_or_else(|| "None".to_owned(), |age| format!("{} ago", ui::span_of_time(age)));
+    let backup = summary.archive_age_ms.map_or_else(|| "None".to_owned(), |age| format!("{} ago", ui::span_of_time(age)));
     html! {
         div.tiles {
             @if faults == 0 { (tile("Health", "No faults".to_owned(), Tone::Good, warnings)) } @else { (tile("Health", ui::count(faults, "fault"), Tone::Bad, warnings)) }
             (tile("Voters", format!("{voters_up_to_date} of {voters}"), short_of(voters_up_to_date, voters), format!("{leader}; can lose {voters_to_spare}")))
             (tile("Versions in use", summary.versions.len().to_string(), Tone::Plain, format!("Feature level {feature_level}")))
-            (tile("Last backup", archive, Tone::Plain, format!("Keepers on {}", ui::count(summary.nodes_with_keeper.into(), "node"))))
+            (tile("Last backup", backup, Tone::Plain, format!("Keepers on {}", ui::count(summary.nodes_with_keeper.into(), "node"))))
         }
     }
 }

@@ -1,20 +1,20 @@
-//! Runs `snapshot save --from-data`, which makes an archive of a stopped node's state. The node's own key signs it, so it is an archive
+//! Runs `snapshot save --from-data`, which makes a backup of a stopped node's state. The node's own key signs it, so it is a backup
 //! like any other.
 
 use std::{io, path::Path};
 
-use archive::{ArchiveError, Draft, Identity};
-use cli::{Failure, Global, LogEnd, Output, SavedArchive, SnapshotSave, choose_archive_destination, failed};
+use backup::{BackupError, Draft, Identity};
+use cli::{Failure, Global, LogEnd, Output, SavedBackup, SnapshotSave, choose_backup_destination, failed};
 use runtime::{OsEntropy, RealClock};
 use seams::Clock;
 
 use crate::stopped::StoppedNode;
 
 pub(super) fn save(global: &Global, dir: &Path, arguments: &SnapshotSave) -> Result<(), Failure> {
-    let destination = choose_archive_destination(&arguments.file, arguments.force)?;
+    let destination = choose_backup_destination(&arguments.file, arguments.force)?;
     let stopped = StoppedNode::read(global, dir, &arguments.data)?;
     let (state, node) = (&stopped.salvaged.state, stopped.node);
-    let first_signers = state.first_signer_set().map_err(failed)?.ok_or(ArchiveError::Empty).map_err(failed)?;
+    let first_signers = state.first_signer_set().map_err(failed)?.ok_or(BackupError::Empty).map_err(failed)?;
     let sign = |statement| Some(stopped.key.sign(statement, node, stopped.signers.version));
     let draft = Draft::prepare(state.clone(), Identity { node, now: RealClock::new().wall() }, &OsEntropy, &sign).map_err(failed)?;
     let records = draft.header().records;
@@ -22,13 +22,13 @@ pub(super) fn save(global: &Global, dir: &Path, arguments: &SnapshotSave) -> Res
     let (mut file, mut unwritten) = (destination.open()?, None);
     let written = draft.write(&mut |bytes| {
         unwritten = file.write(&bytes).err();
-        if unwritten.is_some() { Err(ArchiveError::io("write")(io::ErrorKind::Other.into())) } else { Ok(()) }
+        if unwritten.is_some() { Err(BackupError::io("write")(io::ErrorKind::Other.into())) } else { Ok(()) }
     });
     let bytes = written.map_err(|error| unwritten.unwrap_or_else(|| failed(error)))?;
     file.finish()?;
 
     let (term, index) = stopped.salvaged.end;
-    let saved = SavedArchive {
+    let saved = SavedBackup {
         file: arguments.file.display().to_string(),
         cluster: stopped.cluster.to_string(),
         position: state.position().to_string(),

@@ -1,9 +1,9 @@
-//! Reads from exports of the audit log what happened after an archive was saved.
+//! Reads from exports of the audit log what happened after a backup was saved.
 //!
-//! An export counts only if it has no faults, a control node of the archive has signed it, and it does not contradict the archive's own
+//! An export counts only if it has no faults, a control node of the backup has signed it, and it does not contradict the backup's own
 //! head of the audit chain. Otherwise somebody could leave a revocation out, or make one up.
 //!
-//! Two exports may continue the archive in different ways, for example from before and after an earlier restore. Then both histories count.
+//! Two exports may continue the backup in different ways, for example from before and after an earlier restore. Then both histories count.
 
 use std::{collections::BTreeMap, ops::RangeInclusive, path::Path};
 
@@ -13,7 +13,7 @@ use types::{ClusterId, Hash, NodeId, UnixMillis, to_hex};
 
 use crate::audit::{Checked, Checker, check_file, parse_signer};
 
-/// The history after an archive, as far as the exports have it.
+/// The history after a backup, as far as the exports have it.
 #[derive(Default)]
 pub(super) struct Later {
     /// The entries of the commands that were carried out, by number and hash.
@@ -22,7 +22,7 @@ pub(super) struct Later {
     pub(super) fork: Option<u64>,
     /// No export has these entries, but one has later ones.
     pub(super) gaps: Vec<RangeInclusive<u64>>,
-    /// The time of the newest entry. It is none if no entry is newer than the archive.
+    /// The time of the newest entry. It is none if no entry is newer than the backup.
     pub(super) until: Option<UnixMillis>,
 }
 

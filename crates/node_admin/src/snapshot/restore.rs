@@ -1,4 +1,4 @@
-//! Runs `snapshot restore`, which makes the data directory of a new control node from an archive and the recovery key. That node then
+//! Runs `snapshot restore`, which makes the data directory of a new control node from a backup and the recovery key. That node then
 //! continues the cluster without the former ones.
 //!
 //! The restored state moves into the next generation, above any revision that an edge may hold. The recovery key signs a statement about
@@ -12,7 +12,7 @@
 //! Edges that are [shut out](super::withdrawals) get none of the new epochs. They and the other withdrawals are applied last, as the first
 //! commands of the new generation.
 //!
-//! After an earlier restore, edges are in a generation and trust a CA that the archive does not know. `--supersede` names a backup of that
+//! After an earlier restore, edges are in a generation and trust a CA that the backup does not know. `--supersede` names a backup of that
 //! control plane. It supplies the CA, the revoked nodes, and the numbers that are used up, but no secrets or tokens.
 //!
 //! `--new-cluster` makes a separate copy of a cluster that may still run. The copy has another certificate authority and none of the former
@@ -30,7 +30,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use archive::{OpenedArchive, Origin};
+use backup::{OpenedBackup, Origin};
 use cli::{Failure, Global, Output, SnapshotRestore, failed, misused};
 use consensus::{AuditLog, AuditOptions, AuditSink};
 use enrol::{Issuer, Layout, Peers};
@@ -54,7 +54,7 @@ use types::{ClusterId, KekEpoch, NodeId, Revision, UnixMillis};
 use super::{
     check_stdin_is_used_once, choose_origin, explain_rejection,
     later::read_exports,
-    open_archive, read_recovery_key,
+    open_backup, read_recovery_key,
     review::Review,
     way_in::{self, WayIn},
     withdrawals::Withdrawals,
@@ -103,7 +103,7 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
     let recovery = read_recovery_key(arguments.recovery_key_file.as_deref(), global)?;
     let origin = choose_origin(arguments.signers.as_deref(), arguments.trust_archive, Some(recovery.public().signing))?;
     out.say("decrypting and verifying the backup");
-    let opened = archive::open(open_archive(&arguments.file)?, recovery.opening(), origin)
+    let opened = backup::open(open_backup(&arguments.file)?, recovery.opening(), origin)
         .map_err(|error| explain_rejection(&arguments.file, &error))?;
     check_recovery_key(&opened.state, &recovery).map_err(failed)?;
     let (cluster, now) = (opened.checked.header.cluster, RealClock::new().wall());
@@ -121,7 +121,7 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
     let (mut withdrawals, known_until) = gather_withdrawals(&opened, arguments)?;
     withdrawals.add_later_state(&opened.state, followed).map_err(failed)?;
     let made = make_node(&plan, &opened, &mut withdrawals).map_err(failed)?;
-    let to_check = describe_newer_archive(&config, &opened).into_iter().chain(withdrawals.left).chain(withdrawals.left_of_secrets);
+    let to_check = describe_newer_backup(&config, &opened).into_iter().chain(withdrawals.left).chain(withdrawals.left_of_secrets);
     let rotated = "rotated passwords in this backup may be revoked by now. Before edges connect, start the node on another port and run \
                    `cinnabar rotator run --once`: see docs/reference/rotator.md#restores";
     let to_check = to_check.chain((!opened.state.list_rotators().is_empty()).then(|| rotated.to_owned()));
@@ -177,7 +177,7 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
     out.record(&restored, &[&fields[..], &restored.review.summarize()].concat())?;
     warn_of_later();
     if opened.origin == Origin::Unproven {
-        // The public half of the recovery key is not secret. Anybody who has it can forge an archive that opens with the key.
+        // The public half of the recovery key is not secret. Anybody who has it can forge a backup that opens with the key.
         out.say(&format!(
             "this backup is not verified to be from your cluster. Its first signer set is {}: compare this with the hash printed by \
              `cluster init` or `snapshot save`",
@@ -214,24 +214,24 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
     Ok(())
 }
 
-fn open_superseded(file: &Path, arguments: &SnapshotRestore, recovery: &RecoveryKey, restored: &OpenedArchive) -> Result<State, Failure> {
+fn open_superseded(file: &Path, arguments: &SnapshotRestore, recovery: &RecoveryKey, restored: &OpenedBackup) -> Result<State, Failure> {
     let origin = choose_origin(None, arguments.trust_archive, Some(recovery.public().signing))?;
-    let opened = archive::open(open_archive(file)?, recovery.opening(), origin).map_err(|error| explain_rejection(file, &error))?;
+    let opened = backup::open(open_backup(file)?, recovery.opening(), origin).map_err(|error| explain_rejection(file, &error))?;
     if opened.checked.header.cluster != restored.checked.header.cluster || opened.state.position() <= restored.state.position() {
         return Err(Failure::usage(format!("--supersede: {} is not a later backup of the same cluster", file.display())));
     }
     Ok(opened.state)
 }
 
-/// Names an archive of the node's schedule that is newer than the chosen one.
-fn describe_newer_archive(config: &ControlConfig, opened: &OpenedArchive) -> Option<String> {
+/// Names a backup of the node's schedule that is newer than the chosen one.
+fn describe_newer_backup(config: &ControlConfig, opened: &OpenedBackup) -> Option<String> {
     let header = &opened.checked.header;
-    let newer = control::find_newer_archive(&config.snapshots.folder, header.position, header.created)?;
+    let newer = control::find_newer_backup(&config.snapshots.folder, header.position, header.created)?;
     Some(format!("{} is newer than this backup", newer.display()))
 }
 
-/// Collects what must stay withdrawn. Also returns the time up to which the archive and the exports know the cluster's history.
-fn gather_withdrawals(opened: &OpenedArchive, arguments: &SnapshotRestore) -> Result<(Withdrawals, UnixMillis), Failure> {
+/// Collects what must stay withdrawn. Also returns the time up to which the backup and the exports know the cluster's history.
+fn gather_withdrawals(opened: &OpenedBackup, arguments: &SnapshotRestore) -> Result<(Withdrawals, UnixMillis), Failure> {
     let (state, mut withdrawals) = (&opened.state, Withdrawals::default());
     let later = read_exports(state, opened.checked.header.cluster, arguments)?;
     withdrawals.add_history(state, &later).map_err(failed)?;
@@ -244,7 +244,7 @@ fn gather_withdrawals(opened: &OpenedArchive, arguments: &SnapshotRestore) -> Re
     Ok((withdrawals, later.until.unwrap_or(state.last_time())))
 }
 
-/// The choices of the operator, the cluster of the archive, and the time of the restore.
+/// The choices of the operator, the cluster of the backup, and the time of the restore.
 struct Plan<'a> {
     config: &'a ControlConfig,
     /// The newest known state of the control plane that edges follow. Without `--supersede`, this is the restored state.
@@ -271,7 +271,7 @@ struct RestoredNode {
     way_in: WayIn,
 }
 
-/// Rejects a data directory that is not empty, because it may hold data that is newer than the archive. Also refuses to replace a node's keys
+/// Rejects a data directory that is not empty, because it may hold data that is newer than the backup. Also refuses to replace a node's keys
 /// and certificates elsewhere.
 fn check_nothing_is_overwritten(config: &ControlConfig, layout: &Layout) -> Result<(), Failure> {
     let data = &config.node.data_dir;
@@ -303,7 +303,7 @@ fn check_nothing_is_overwritten(config: &ControlConfig, layout: &Layout) -> Resu
     }
 }
 
-/// Checks that this is the recovery key of the archive's cluster. Edges follow a new generation only if that key, which they know, has
+/// Checks that this is the recovery key of the backup's cluster. Edges follow a new generation only if that key, which they know, has
 /// signed its statement.
 fn check_recovery_key(state: &State, recovery: &RecoveryKey) -> Result<()> {
     let public = recovery.public();
@@ -315,7 +315,7 @@ fn check_recovery_key(state: &State, recovery: &RecoveryKey) -> Result<()> {
 }
 
 /// Makes the keys, the certificates and the first state of the new generation. It writes nothing to the disk but a missing root key.
-fn make_node(plan: &Plan<'_>, opened: &OpenedArchive, withdrawals: &mut Withdrawals) -> Result<RestoredNode> {
+fn make_node(plan: &Plan<'_>, opened: &OpenedBackup, withdrawals: &mut Withdrawals) -> Result<RestoredNode> {
     let state = &opened.state;
     let registry: Vec<_> = state.each_node().collect::<Result<_, _>>().context("cannot read the node registry")?;
     let node = next_id(&registry)?.max(next_id(&plan.followed.each_node().collect::<Result<Vec<_>, _>>()?)?);
@@ -334,7 +334,7 @@ fn make_node(plan: &Plan<'_>, opened: &OpenedArchive, withdrawals: &mut Withdraw
         writes.push(Write { key: TypedKey::RootKeyRetired.encode(), value: None });
     }
     writes.push(seal_authority(plan, own, &authority).context("cannot encrypt the CA key")?);
-    // Remove all join tokens. They name former signers or a former authority. And a token that was used up or revoked after the archive was
+    // Remove all join tokens. They name former signers or a former authority. And a token that was used up or revoked after the backup was
     // saved must not work again.
     let of_join_tokens =
         |key: &Key| matches!(key.keyspace(), Some(Keyspace::JoinToken | Keyspace::JoinTokenId | Keyspace::JoinTokenDomains));
@@ -376,7 +376,7 @@ fn make_node(plan: &Plan<'_>, opened: &OpenedArchive, withdrawals: &mut Withdraw
     Ok(RestoredNode { node, begun, withdrawn, keys, authority: authority.certificate_pem(), certificate, way_in })
 }
 
-/// Returns a number for the new node. It is far above all numbers in the archive, because nodes may have joined after the archive was
+/// Returns a number for the new node. It is far above all numbers in the backup, because nodes may have joined after the backup was
 /// saved, and no number is ever given twice.
 fn next_id(registry: &[(NodeId, NodeRecord)]) -> Result<NodeId> {
     // An autoscaler can use up thousands in a day, and edges reject a control node whose number they know as that of an edge.
@@ -480,7 +480,7 @@ fn replace_active_epochs(
         Some((EnvelopeHolder::Node(*edge), seal::Recipient::Node(*edge), key))
     }));
     // Leave out a random count of numbers. An edge that has a key accepts no other key for the same number. The cluster may have used the
-    // next numbers after the archive was saved, in a revocation or in another restore.
+    // next numbers after the backup was saved, in a revocation or in another restore.
     let [one, two, ..] = OsEntropy.id();
     let spared = 1000 + u32::from(u16::from_le_bytes([one, two]));
     let mut writes = Vec::new();

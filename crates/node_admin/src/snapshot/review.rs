@@ -1,4 +1,4 @@
-//! Lists who has access in a restored cluster, so that the operator can find what was withdrawn after the archive.
+//! Lists who has access in a restored cluster, so that the operator can find what was withdrawn after the backup.
 
 use std::collections::BTreeSet;
 
@@ -34,7 +34,7 @@ struct Access {
 pub(super) struct Review {
     trusted: Vec<Access>,
     withdrawn: Vec<Access>,
-    /// Changes after the archive that the operator has to repeat or check.
+    /// Changes after the backup that the operator has to repeat or check.
     to_check: Vec<String>,
 }
 

@@ -1,4 +1,4 @@
-//! Makes a new operator's token for a restored cluster. The tokens in the archive may be lost or expired, or may have been replaced since
+//! Makes a new operator's token for a restored cluster. The tokens in the backup may be lost or expired, or may have been replaced since
 //! it was saved.
 
 use state::{Grant, GrantScope, Role, State, Write, limits::PAGE_MAX, record::OperatorTokenRecord};
@@ -45,7 +45,7 @@ impl WayIn {
     }
 }
 
-/// Lists the tokens of the archive that may do everything in the restored cluster, by name and with their end.
+/// Lists the tokens of the backup that may do everything in the restored cluster, by name and with their end.
 pub(super) fn administrators(saved: &State, restored: &State, now: UnixMillis) -> Result<Vec<(String, Option<UnixMillis>)>> {
     let whole = |grant: &Grant| grant.role == Role::SuperAdministrator && grant.scope == GrantScope::Cluster;
     let good = |operator: &state::Operator| operator.token.expires.is_none_or(|end| end > now) && operator.token.grants.iter().any(whole);

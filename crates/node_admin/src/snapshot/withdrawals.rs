@@ -1,6 +1,6 @@
 //! Keeps withdrawals of access across a restore.
 //!
-//! An archive knows nothing of what was revoked after it. The operator names such edges and tokens, or gives the audit log since then. Each
+//! A backup knows nothing of what was revoked after it. The operator names such edges and tokens, or gives the audit log since then. Each
 //! becomes an ordinary command, which is applied to the restored state before that is written. So the node never serves a state without
 //! them, and its audit log shows them.
 //!
@@ -33,9 +33,9 @@ pub(super) struct Withdrawals {
     pub(super) left: BTreeSet<String>,
     /// The same for single secrets. There may be many, so they are listed last.
     pub(super) left_of_secrets: BTreeSet<String>,
-    /// The consumers that got a token after the archive.
+    /// The consumers that got a token after the backup.
     with_new_tokens: BTreeSet<ConsumerRef>,
-    /// These edges have joined by a pod's token after the archive, so the restored state does not know their machines.
+    /// These edges have joined by a pod's token after the backup, so the restored state does not know their machines.
     admitted_later: BTreeSet<NodeId>,
     /// This is true from the entry on at which the exports differ. The next entry may then be of another history than the last.
     is_forked: bool,
@@ -113,7 +113,7 @@ impl Withdrawals {
         Ok(())
     }
 
-    /// Adds what the audit log shows after the archive.
+    /// Adds what the audit log shows after the backup.
     pub(super) fn add_history(&mut self, state: &State, later: &Later) -> Result<()> {
         for gap in &later.gaps {
             self.left.insert(format!(
@@ -196,7 +196,7 @@ impl Withdrawals {
         Ok(())
     }
 
-    /// Stops the archive's rollouts that were taken back or paused later. Otherwise they would go on, and promote their values.
+    /// Stops the backup's rollouts that were taken back or paused later. Otherwise they would go on, and promote their values.
     fn add_rollout_stops(&mut self, state: &State, entry: &AuditEntry) -> Result<()> {
         let Some(account) = entry.target.account else { return Ok(()) };
         for event in entry.detail.iter().flat_map(|detail| &detail.rollouts) {
@@ -359,7 +359,7 @@ impl Withdrawals {
                 if body.kind() == CommandKind::ReplaceNodeKeys { Principal::Node { node: own } } else { Principal::Operator { token } };
             match state.rehearse_body(principal, &body, now)? {
                 Ok(()) => {}
-                // It came after the archive, or an earlier withdrawal has taken it along.
+                // It came after the backup, or an earlier withdrawal has taken it along.
                 Err(rejection) if rejection.kind == RejectionKind::NotFound => continue,
                 // Another history has ended the rollout, too.
                 Err(rejection) if rejection.kind == RejectionKind::Precondition && body.kind() == CommandKind::SteerRollout => continue,

@@ -156,7 +156,7 @@ pub(super) fn bind(
             // The old target may be in another store than the new one.
             gate::permit(identity, CommandKind::Unbind.right(), GrantScope::Store(consumer.account, bound.target.store()))?;
             remove_binding(view, consumer, name)?;
-            super::archives::outdate(view)?;
+            super::backups::outdate(view)?;
         }
         None => {}
     }

@@ -21,7 +21,7 @@ const RIGHTS_LEVEL: FeatureLevel = FeatureLevel::new(4);
 /// The level since which the entry of a consumer's roll names the old token. A restore needs that to repeat the withdrawal.
 const ROLLED_CONSUMER_TOKEN_LEVEL: FeatureLevel = FeatureLevel::new(8);
 
-/// Builds the entry and moves the head of the audit chain. There is no entry for a tick, a report of reads, trials or an archive, a step
+/// Builds the entry and moves the head of the audit chain. There is no entry for a tick, a report of reads, trials or a backup, a step
 /// of a reseal or the retirement of a worker's versions that succeeds, because these change nothing that people manage.
 pub(super) fn append_audit_entry(
     view: &mut View<'_>,
@@ -35,7 +35,7 @@ pub(super) fn append_audit_entry(
             CommandBody::Tick
                 | CommandBody::NoteReads { .. }
                 | CommandBody::NoteTrials { .. }
-                | CommandBody::NoteArchive { .. }
+                | CommandBody::NoteBackup { .. }
                 | CommandBody::StepRotator { step: RotatorStep::Survey(_) | RotatorStep::ReportCheck { .. }, .. }
                 | CommandBody::ResealValues(_)
                 | CommandBody::RetireWorkerVersions { .. },
@@ -414,7 +414,7 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         | CommandBody::DeleteUnusedDeks
         | CommandBody::UnlistNodes { .. }
         | CommandBody::NoteReads { .. }
-        | CommandBody::NoteArchive { .. }
+        | CommandBody::NoteBackup { .. }
         | CommandBody::CreateSignInCode { .. }
         | CommandBody::StartSession { .. }
         | CommandBody::EndSession { .. }

@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use types::{AccountId, FeatureLevel, NodeId, Position, SecretId, StoreId, UnixMillis, Version};
 
 use super::{
-    Halt, Verdict, View, archives, reject,
+    Halt, Verdict, View, backups, reject,
     secrets::{self, SecretRef},
 };
 use crate::{
@@ -192,9 +192,9 @@ fn end(view: &mut View<'_>, at: key::Rollout, record: RolloutRecord, why: Rollou
     }
     view.delete(key::Selection { rollout });
     forget_oldest_ends(view, account)?;
-    // A restore of an archive that has this rollout would let it go on.
-    if !why.is_promotion() && view.read(key::LastArchive)?.is_some_and(|last| last.saved >= record.began) {
-        archives::outdate(view)?;
+    // A restore of a backup that has this rollout would let it go on.
+    if !why.is_promotion() && view.read(key::LastBackup)?.is_some_and(|last| last.saved >= record.began) {
+        backups::outdate(view)?;
     }
     view.delete(at);
     let record = RolloutRecord { end: Some((view.time, why.clone())), ..record };

@@ -3,7 +3,7 @@
 use types::{SecretId, SecretScopes};
 
 use super::{
-    Halt, Verdict, View, archives, reject, reminders,
+    Halt, Verdict, View, backups, reject, reminders,
     secrets::{SecretRef, check_scopes, find_secret},
     verdict::split_rejection,
 };
@@ -59,7 +59,7 @@ pub(super) fn apply_edits(view: &mut View<'_>, at: SecretRef, record: &mut Secre
         }
     }
     if !scopes_before.without(view.scopes_of(record)?).is_empty() {
-        archives::outdate(view)?;
+        backups::outdate(view)?;
     }
     Ok(())
 }

@@ -47,7 +47,7 @@ pub(super) fn edit(view: &mut View<'_>, account: AccountId, store: StoreId, scop
     let key = key::StoreScopes { store };
     let before = view.read(key.clone())?.unwrap_or(ScopeSet::WORKERS);
     if !before.without(scopes).is_empty() {
-        super::archives::outdate(view)?;
+        super::backups::outdate(view)?;
     }
     if before != scopes {
         if scopes == ScopeSet::WORKERS {

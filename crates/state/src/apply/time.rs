@@ -103,7 +103,7 @@ fn correct_records(view: &mut View<'_>, reset: TimeResetRecord) -> Verdict<Reply
     batch.edit::<key::Reseal>(Keyspace::Reseal, |it| fix.clamp(it.ended.iter_mut().chain([&mut it.began])))?;
     batch.edit::<key::Departures>(Keyspace::Departures, |it| fix.clamp(it.replaced.iter_mut().chain([&mut it.first])))?;
     batch.edit::<key::LastRevoked>(Keyspace::LastRevoked, |it| fix.clamp([&mut it.until]))?;
-    batch.edit::<key::LastArchive>(Keyspace::LastArchive, |it| fix.clamp([&mut it.saved]))?;
+    batch.edit::<key::LastBackup>(Keyspace::LastBackup, |it| fix.clamp([&mut it.saved]))?;
     batch.edit::<key::Rollout>(Keyspace::Rollout, |it| fix.clamp([&mut it.began, &mut it.stage_began]))?;
     batch.edit::<key::WorkerServing>(Keyspace::WorkerServing, |it| fix.clamp(it.replaced.iter_mut().map(|version| &mut version.since)))?;
     batch.edit::<key::Rotator>(Keyspace::Rotator, |it| {

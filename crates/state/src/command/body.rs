@@ -604,8 +604,8 @@ pub enum CommandBody {
     FinishReseal(ResealPlace),
     /// Deletes data keys that no value needs.
     DeleteUnusedDeks,
-    /// Records that the state at this index of the log was saved to an archive. A note that succeeds is not in the audit log.
-    NoteArchive { index: types::LogIndex },
+    /// Records that the state at this index of the log was saved to a backup. A note that succeeds is not in the audit log.
+    NoteBackup { index: types::LogIndex },
     /// Stores the SHA-256 of a code that starts one session of the caller's token.
     CreateSignInCode { code: [u8; 32] },
     /// Spends a code of the caller's token, and stores a session. Both are given by their SHA-256.

@@ -136,7 +136,7 @@ kinds! {
     ResealValues = 89, "reseal-values", level 8, needs Housekeep;
     FinishReseal = 90, "finish-reseal", level 8, needs Housekeep;
     DeleteUnusedDeks = 91, "delete-unused-deks", level 8, needs Housekeep;
-    NoteArchive = 92, "note-archive", level 8, needs Housekeep;
+    NoteBackup = 92, "note-archive", level 8, needs Housekeep;
     RemoveNode = 93, "remove-node", level 8, needs ManageNodes;
     LeaveCluster = 94, "leave-cluster", level 8, needs EnrolNodes;
     UnlistNodes = 95, "unlist-former-nodes", level 8, needs Housekeep;

@@ -270,9 +270,9 @@ keyspaces! {
     0xb3 => Origin { secret: SecretId, value: ValueId }: record::OriginRecord,
     /// The time since which root key files are no longer used, one record.
     0xb8 => RootKeyRetired: record::RootKeyRetiredRecord,
-    /// The newest archive that was saved, one record.
-    0xc0 => LastArchive: record::LastArchiveRecord,
-    /// The last change that outdates earlier archives, one record.
+    /// The newest backup that was saved, one record.
+    0xc0 => LastBackup: record::LastBackupRecord,
+    /// The last change that outdates earlier backups, one record.
     0xc1 => LastOutdating: record::OutdatingRecord,
     /// Sessions in the dashboard and their codes, by hash.
     0xc8 => Session { hash: [u8; 32] }: record::SessionRecord,

@@ -158,16 +158,16 @@ pub struct ConsumerUsageRecord {
 }
 stored!(ConsumerUsageRecord, "a consumer usage record");
 
-/// The newest archive that any control node has saved, by schedule or on request. Control only.
+/// The newest backup that any control node has saved, by schedule or on request. Control only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LastArchiveRecord {
-    /// The archive holds the log up to this index.
+pub struct LastBackupRecord {
+    /// The backup holds the log up to this index.
     pub index: LogIndex,
     pub saved: UnixMillis,
 }
-stored!(LastArchiveRecord, "a record of the last backup");
+stored!(LastBackupRecord, "a record of the last backup");
 
-/// The last change after which no earlier archive is safe to restore, such as a revocation. Control only.
+/// The last change after which no earlier backup is safe to restore, such as a revocation. Control only.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OutdatingRecord {
     pub index: LogIndex,

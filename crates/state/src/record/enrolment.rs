@@ -123,7 +123,7 @@ pub struct RecoveryRecord {
     pub envelope_key: Vec<u8>,
     /// The recovery key's Ed25519 signature over the cluster's first signer set
     /// ([`SignerSetRecord::signing_bytes`](super::SignerSetRecord::signing_bytes)), made when the cluster was founded. It proves to the
-    /// holder of the key that an archive comes from the key's own cluster. It is empty if the key has signed no set.
+    /// holder of the key that a backup comes from the key's own cluster. It is empty if the key has signed no set.
     #[serde(with = "crate::packed::vec")]
     pub first_set: Vec<u8>,
 }

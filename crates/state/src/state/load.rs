@@ -1,4 +1,4 @@
-//! Turns a state into a list of records and back, for snapshots and archives.
+//! Turns a state into a list of records and back, for snapshots and backups.
 
 use bytes::Bytes;
 

@@ -124,7 +124,7 @@ prop_compose! {
             Keyspace::Reseal => TypedKey::Reseal { store: Some(store) },
             Keyspace::Origin => TypedKey::Origin { secret: SecretId::from_bytes(one), value: ValueId::from_bytes(two) },
             Keyspace::RootKeyRetired => TypedKey::RootKeyRetired,
-            Keyspace::LastArchive => TypedKey::LastArchive,
+            Keyspace::LastBackup => TypedKey::LastBackup,
             Keyspace::LastOutdating => TypedKey::LastOutdating,
             Keyspace::Session => TypedKey::Session { hash },
             Keyspace::SessionOf => TypedKey::SessionOf { token, made: LogIndex::new(large) },

@@ -302,12 +302,12 @@ fn default_plan_stages_plain_writes_but_neither_urgent_ones_nor_bare_candidates(
 }
 
 #[test]
-fn rollout_that_is_taken_back_outdates_only_an_archive_that_has_it() {
+fn rollout_that_is_taken_back_outdates_only_a_backup_that_has_it() {
     for is_saved in [false, true] {
         let mut world = found();
         let id = start(&mut world, &PAIR, plan(&[canary()]));
         if is_saved {
-            world.apply(LEADER, None, CommandBody::NoteArchive { index: world.state.applied_index() }).result.unwrap();
+            world.apply(LEADER, None, CommandBody::NoteBackup { index: world.state.applied_index() }).result.unwrap();
         }
         world.root(steer(id, RolloutAction::Abort)).result.unwrap();
         assert_eq!(world.state.last_outdating().unwrap().is_some(), is_saved);

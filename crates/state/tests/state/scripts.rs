@@ -61,7 +61,7 @@ scripts! {
     requests;
     data_keys;
     key_domains;
-    archives;
+    backups;
     sessions;
     kek_epochs;
     root;
@@ -329,7 +329,7 @@ impl Script {
             })),
             "keys" => self.rotation_body(args)?,
             "rotate-root" => CommandBody::RotateRoot,
-            "note-archive" => CommandBody::NoteArchive { index: types::LogIndex::new(args.parse()?) },
+            "note-archive" => CommandBody::NoteBackup { index: types::LogIndex::new(args.parse()?) },
             "create-code" => CommandBody::CreateSignInCode { code: hash(&args.next()?) },
             "sign-in" => CommandBody::StartSession { code: hash(&args.next()?), session: hash(&args.next()?) },
             "sign-out" => CommandBody::EndSession { session: hash(&args.next()?) },

@@ -79,7 +79,7 @@ async fn heavy_recovery_from_quorum_loss() {
         until_diagnosed(fleet, &[("no_majority", &survivor), ("control_silent", &follower), ("control_silent", &leader)]).await;
         fleet.stop(&survivor).await;
         let (data, config) = (text(&fleet.data(&survivor)), text(&fleet.config(&survivor)));
-        save_archive_and_log(fleet, &["--from-data", &data, "--config", &config]).await;
+        save_backup_and_log(fleet, &["--from-data", &data, "--config", &config]).await;
         restore(fleet, &survivor).await;
     };
     site.run("Go on from a survivor: two of three control nodes destroyed", steps).await;
@@ -92,7 +92,7 @@ async fn heavy_restore_of_a_lost_control_plane() {
     let drill = Drill::begin("Restore a lost control plane: all three destroyed", &fleet, &writers);
     writers.go_on(10).await;
     let saved_at_least = writers.acknowledged();
-    save_archive_and_log(&fleet, &[]).await;
+    save_backup_and_log(&fleet, &[]).await;
     writers.go_on(WRITES_AFTER).await;
     fleet.names(Role::Control).iter().for_each(|node| fleet.kill(node));
     // The answer to one more write may be on its way.
@@ -102,23 +102,23 @@ async fn heavy_restore_of_a_lost_control_plane() {
     assert!((WRITES_AFTER - 1..=lost_at_most).contains(&lost), "only the writes after the archive are lost, and {lost} are");
 }
 
-async fn save_archive_and_log(fleet: &Fleet, options: &[&str]) {
+async fn save_backup_and_log(fleet: &Fleet, options: &[&str]) {
     fleet.cli.ok(&[&["snapshot", "save", &text(&fleet.dir().join("last.cbsnap"))], options].concat()).await;
     fleet.cli.ok(&[&["audit", "export", &text(&fleet.dir().join("audit.jsonl"))], options].concat()).await;
 }
 
-/// Restores the saved archive on the machine of `node`, and adds two control nodes.
+/// Restores the saved backup on the machine of `node`, and adds two control nodes.
 async fn restore(fleet: &mut Fleet, node: &str) {
     fs::rename(fleet.data(node), fleet.dir().join("old")).unwrap();
-    let [archive, export] = ["last.cbsnap", "audit.jsonl"].map(|name| text(&fleet.dir().join(name)));
+    let [backup, export] = ["last.cbsnap", "audit.jsonl"].map(|name| text(&fleet.dir().join(name)));
     let (config, recovery) = (text(&fleet.config(node)), text(&fleet.recovery_key()));
-    let restore = ["snapshot", "restore", &archive, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export];
+    let restore = ["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export];
     fleet.cli.ok(&[&restore[..], &["--dry-run"]].concat()).await;
     fleet.cli.ok(&restore).await;
     fleet.start_node(node).await;
     fleet.cli.ok(&["whoami"]).await;
     until_certified(fleet).await;
-    fleet.cli.ok(&["snapshot", "save", &archive, "--force"]).await;
+    fleet.cli.ok(&["snapshot", "save", &backup, "--force"]).await;
     fleet.add_all(&["control-4", "control-5"].map(str::to_owned), &[]).await;
     until_no_fault(fleet).await;
 }

@@ -145,15 +145,15 @@ impl Cluster {
         self.cli.ok(&["secret", "edit", "web/DB", "--comment", "orders", "--wait"]).await;
     }
 
-    pub(super) async fn save_archive(&self, name: &str) {
+    pub(super) async fn save_backup(&self, name: &str) {
         self.cli.ok(&["snapshot", "save", &self.text(name)]).await;
     }
 
-    /// Replaces the control node's data with the content of an archive. The node must be down.
-    pub(super) async fn restore_archive(&self, name: &str) {
+    /// Replaces the control node's data with the content of a backup. The node must be down.
+    pub(super) async fn restore_backup(&self, name: &str) {
         fs::remove_dir_all(self.path("control")).unwrap();
-        let (archive, config, key) = (self.text(name), self.text("control.toml"), self.text("recovery.key"));
-        self.cli.ok(&["snapshot", "restore", &archive, "--config", &config, "--recovery-key-file", &key]).await;
+        let (backup, config, key) = (self.text(name), self.text("control.toml"), self.text("recovery.key"));
+        self.cli.ok(&["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &key]).await;
     }
 
     pub(super) fn socket(&self) -> PathBuf {

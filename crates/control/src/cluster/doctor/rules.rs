@@ -63,7 +63,7 @@ pub(super) fn judge(survey: &Survey) -> Vec<v1::Finding> {
         }
         judge_setup(survey, &mut cases);
         judge_versions(survey, &mut cases);
-        judge_archive(survey, &mut cases);
+        judge_backup(survey, &mut cases);
         judge_secrets(survey, &mut cases);
         judge_expiry(survey, &mut cases);
     }
@@ -97,7 +97,7 @@ pub(super) fn summarize(survey: &Survey) -> v1::ClusterSummary {
         least_disk_free_bytes: heard().filter(|node| node.machine.disk_bytes > 0).map(|node| node.machine.disk_free_bytes).min(),
         first_certificate_ends_in_ms: heard().filter_map(|node| node.certificate_ends_in).min().map(to_millis),
         nodes_with_keeper: with_keeper.count() as u32,
-        archive_age_ms: survey.archive_age.map(to_millis),
+        archive_age_ms: survey.backup_age.map(to_millis),
         member_addresses: survey.member_addresses.clone(),
     }
 }
@@ -357,7 +357,7 @@ fn judge_versions(survey: &Survey, cases: &mut Cases) {
     }
 }
 
-fn judge_archive(survey: &Survey, cases: &mut Cases) {
+fn judge_backup(survey: &Survey, cases: &mut Cases) {
     for node in &survey.unregistered {
         cases.add(
             FindingKind::NodeUnregistered,
@@ -365,13 +365,13 @@ fn judge_archive(survey: &Survey, cases: &mut Cases) {
             format!("connects from {}, but is not registered", node.address),
         );
     }
-    let Some(archive) = &survey.archive else { return };
+    let Some(backup) = &survey.backup else { return };
     let seen = survey
-        .archive_age
+        .backup_age
         .map_or_else(|| "no backup has been recorded".to_owned(), |age| format!("the last backup is {} old", roughly(age)));
-    if archive.overdue {
-        cases.add(if archive.every_ms > 0 { FindingKind::ArchiveOverdue } else { FindingKind::NoRecentArchive }, "", seen);
-    } else if archive.outdated {
+    if backup.overdue {
+        cases.add(if backup.every_ms > 0 { FindingKind::ArchiveOverdue } else { FindingKind::NoRecentArchive }, "", seen);
+    } else if backup.outdated {
         cases.add(FindingKind::ArchiveOutdated, "", format!("{seen}, and access or keys have changed since"));
     }
 }
@@ -444,9 +444,9 @@ mod tests {
         type Trouble = fn(&mut Survey);
         let troubles: &[(Trouble, &str)] = &[
             (|_| (), ""),
-            (|survey| survey.archive = Some(v1::ArchiveStatus { overdue: true, ..Default::default() }), "no_recent_archive:"),
-            (|survey| survey.archive = Some(v1::ArchiveStatus { overdue: true, every_ms: 1, ..Default::default() }), "archive_overdue:"),
-            (|survey| survey.archive = Some(v1::ArchiveStatus { outdated: true, ..Default::default() }), "archive_outdated:"),
+            (|survey| survey.backup = Some(v1::ArchiveStatus { overdue: true, ..Default::default() }), "no_recent_archive:"),
+            (|survey| survey.backup = Some(v1::ArchiveStatus { overdue: true, every_ms: 1, ..Default::default() }), "archive_overdue:"),
+            (|survey| survey.backup = Some(v1::ArchiveStatus { outdated: true, ..Default::default() }), "archive_outdated:"),
             (|survey| survey.unregistered.push(v1::UnregisteredNode { node_id: 9, ..Default::default() }), "node_unregistered:9"),
             (|survey| survey.leader = None, "no_majority:n0"),
             (|survey| survey.nodes[1].contact = Contact::Silent(None), "no_spare_voter: control_silent:n1"),

@@ -27,7 +27,7 @@ pub(super) fn watch(core: &Arc<Core>, config: Arc<ControlConfig>) {
 }
 
 fn check_setup(core: &Core, config: &ControlConfig) -> SetupReport {
-    let mut report = SetupReport { has_backup_schedule: core.archives.every.is_some(), ..SetupReport::default() };
+    let mut report = SetupReport { has_backup_schedule: core.backups.every.is_some(), ..SetupReport::default() };
     let (directory, now) = (&config.snapshots.folder, core.now());
     let create = || if directory.is_dir() { Ok(()) } else { RealDisk.create_dir_all(directory) };
     if report.has_backup_schedule

@@ -36,9 +36,9 @@ pub(super) struct Survey {
     pub(super) stock: Stock,
     /// The number, the name and the count of each node in [`Stock::exposed`].
     pub(super) exposed: Vec<(NodeId, String, usize)>,
-    /// This is none if another node may know of a newer archive.
-    pub(super) archive: Option<v1::ArchiveStatus>,
-    pub(super) archive_age: Option<Duration>,
+    /// This is none if another node may know of a newer backup.
+    pub(super) backup: Option<v1::ArchiveStatus>,
+    pub(super) backup_age: Option<Duration>,
     pub(super) unregistered: Vec<v1::UnregisteredNode>,
     /// The issuers whose keys this node cannot fetch, each with the reason.
     pub(super) failing_issuers: Vec<(IssuerName, String)>,
@@ -150,9 +150,9 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
         nodes.push(node);
     }
     let (stock, name) = (core.doctor.stock(), |node: NodeId| core.name_nodes([node]).concat());
-    let (level, archive) = (state.feature_level().map_err(corrupt)?, snapshots::describe(core, state)?);
-    // At lower levels each node knows only the archives that it has saved itself, and the schedule runs at the leader.
-    let knows_archives = level >= CommandKind::NoteArchive.level() || leader == Some(core.node);
+    let (level, backup) = (state.feature_level().map_err(corrupt)?, snapshots::describe(core, state)?);
+    // At lower levels each node knows only the backups that it has saved itself, and the schedule runs at the leader.
+    let knows_backups = level >= CommandKind::NoteBackup.level() || leader == Some(core.node);
     let mut failing_issuers = Vec::new();
     for (issuer, (modified, reason)) in core.doctor.fetch_failures() {
         // An issuer that was replaced or deleted since is mended.
@@ -164,8 +164,8 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
     Ok(Survey {
         authority_expires_in: authority.map(|validity| validity.not_after.since(surveyor.now)),
         failing_issuers,
-        archive_age: (archive.saved_ms != 0).then(|| surveyor.now.since(UnixMillis::new(archive.saved_ms))),
-        archive: knows_archives.then_some(archive),
+        backup_age: (backup.saved_ms != 0).then(|| surveyor.now.since(UnixMillis::new(backup.saved_ms))),
+        backup: knows_backups.then_some(backup),
         unregistered: core.unregistered.list_unknown_to(state, core.clock.wall()),
         own: core.name.to_string(),
         is_removed: core.is_removed() || !surveyor.members.is_member(core.node),

@@ -1,42 +1,42 @@
-//! Says how old the cluster's newest archive is. From feature level 8 on the state has that, so every control node knows it.
+//! Says how old the cluster's newest backup is. From feature level 8 on the state has that, so every control node knows it.
 
 use std::{sync::Arc, time::Duration};
 
-use state::{CommandBody, CommandKind, State, record::LastArchiveRecord};
+use state::{CommandBody, CommandKind, State, record::LastBackupRecord};
 use types::{LogIndex, UnixMillis, to_millis};
 use wire::{PublicError, v1};
 
 use crate::{core::Core, error::corrupt};
 
-/// Without a schedule, an archive is overdue at this age.
+/// Without a schedule, a backup is overdue at this age.
 const UNSCHEDULED_AGE_MAX: Duration = Duration::from_secs(7 * 86_400);
-/// With any schedule, an archive may get this old, because a save or an election takes time.
+/// With any schedule, a backup may get this old, because a save or an election takes time.
 const SCHEDULED_AGE_MIN: Duration = Duration::from_secs(60);
 
 /// Records that this node has saved the state at `index`, and tells the other control nodes.
 pub(crate) fn note_saved(core: &Arc<Core>, index: LogIndex) {
-    core.archives.remember(LastArchiveRecord { index, saved: core.now() });
-    if !core.consensus.local_state().feature_level().is_ok_and(|level| level >= CommandKind::NoteArchive.level()) {
+    core.backups.remember(LastBackupRecord { index, saved: core.now() });
+    if !core.consensus.local_state().feature_level().is_ok_and(|level| level >= CommandKind::NoteBackup.level()) {
         return;
     }
     let noting = core.clone();
     core.spawn("note an archive", async move {
-        if let Err(error) = noting.propose_own(CommandBody::NoteArchive { index }).await {
+        if let Err(error) = noting.propose_own(CommandBody::NoteBackup { index }).await {
             tracing::warn!(reason = error.message, "saved a backup, but the other control nodes may have no record of it");
         }
     });
 }
 
-/// Describes the newest archive that this node knows of. It needs no majority.
+/// Describes the newest backup that this node knows of. It needs no majority.
 pub(crate) fn describe(core: &Core, state: &State) -> Result<v1::ArchiveStatus, PublicError> {
-    let archives = &core.archives;
-    let known = [state.last_archive().map_err(corrupt)?, archives.last_own().filter(|own| own.saved <= core.now().plus(SCHEDULED_AGE_MIN))];
-    let saved = known.iter().flatten().map(|archive| archive.saved).max();
-    let index = known.iter().flatten().map(|archive| archive.index).max();
-    let age_max = archives.every.map_or(UNSCHEDULED_AGE_MAX, |every| (2 * every).max(SCHEDULED_AGE_MIN));
+    let backups = &core.backups;
+    let known = [state.last_backup().map_err(corrupt)?, backups.last_own().filter(|own| own.saved <= core.now().plus(SCHEDULED_AGE_MIN))];
+    let saved = known.iter().flatten().map(|backup| backup.saved).max();
+    let index = known.iter().flatten().map(|backup| backup.index).max();
+    let age_max = backups.every.map_or(UNSCHEDULED_AGE_MAX, |every| (2 * every).max(SCHEDULED_AGE_MIN));
     Ok(v1::ArchiveStatus {
         saved_ms: saved.map_or(0, UnixMillis::get),
-        every_ms: archives.every.map_or(0, to_millis),
+        every_ms: backups.every.map_or(0, to_millis),
         overdue: saved.is_none_or(|saved| core.now().since(saved) > age_max),
         outdated: index.zip(state.last_outdating().map_err(corrupt)?).is_some_and(|(index, change)| index < change.index),
     })

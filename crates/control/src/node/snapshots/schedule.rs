@@ -1,9 +1,9 @@
-//! Archives are also saved by a schedule. The leader saves one when the newest in its directory is old enough, reads it back, and removes the
+//! Backups are also saved by a schedule. The leader saves one when the newest in its directory is old enough, reads it back, and removes the
 //! oldest.
 //!
-//! After a change that [outdates archives](State::last_outdating), the leader saves an extra one at once. Extra archives do not count for
-//! `snapshots.keep`, or a row of revocations would push out the backups of two weeks. Each stays only until there is a newer archive of
-//! the same history. So the last archive from before a restore is never removed.
+//! After a change that [outdates backups](State::last_outdating), the leader saves an extra one at once. Extra backups do not count for
+//! `snapshots.keep`, or a row of revocations would push out the backups of two weeks. Each stays only until there is a newer backup of
+//! the same history. So the last backup from before a restore is never removed.
 //!
 //! A file with a date in the future was saved under a wrong clock. It counts for nothing, or it would stop the schedule until that date.
 
@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use archive::{ArchiveError, Origin};
+use backup::{BackupError, Origin};
 use parking_lot::Mutex;
 use runtime::{
     RealDisk,
@@ -24,32 +24,32 @@ use runtime::{
 use seams::{Disk, PendingFile};
 use state::{
     State,
-    record::{LastArchiveRecord, OutdatingRecord},
+    record::{LastBackupRecord, OutdatingRecord},
 };
 use types::{Backoff, LogIndex, Position, UnixMillis};
 
-use super::{draft_archive, note_saved};
+use super::{draft_backup, note_saved};
 use crate::{core::Core, error::corrupt, keys::run_blocking};
 
-/// The node checks this often whether an archive is due.
+/// The node checks this often whether a backup is due.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// After a failure, the next attempt waits at most this long, or for the interval of the schedule if that is shorter.
 const AGAIN_AFTER: Duration = Duration::from_secs(300);
 
-/// After a save, an extra archive waits this many times as long as that took. So a row of revocations cannot keep the leader busy.
+/// After a save, an extra backup waits this many times as long as that took. So a row of revocations cannot keep the leader busy.
 const REST_TIMES: u32 = 10;
 /// The time in a file's name may differ this much from the time of the log.
 const NAME_INEXACT: Duration = Duration::from_secs(5);
 
-/// An archive in the directory. They sort by age, the oldest first.
+/// A backup in the directory. They sort by age, the oldest first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct ArchiveFile {
+struct BackupFile {
     saved: UnixMillis,
     position: Position,
     is_extra: bool,
 }
 
-impl ArchiveFile {
+impl BackupFile {
     fn is_future(&self, now: UnixMillis) -> bool {
         self.saved > now.plus(NAME_INEXACT)
     }
@@ -58,7 +58,7 @@ impl ArchiveFile {
 #[derive(Debug, thiserror::Error)]
 enum ScheduleError {
     #[error("cannot write or verify the backup")]
-    Archive(#[from] ArchiveError),
+    Backup(#[from] BackupError),
     #[error("cannot {operation} {}", path.display())]
     Io {
         operation: &'static str,
@@ -79,10 +79,10 @@ pub(crate) fn start_jobs(core: &Arc<Core>, config: SnapshotsConfig) {
     }
     let mut warned = Vec::new();
     let mut covered = LogIndex::new(0);
-    if let Some(found) = list_past_archives(&config.folder, core.clock.wall(), &mut warned).pop() {
+    if let Some(found) = list_past_backups(&config.folder, core.clock.wall(), &mut warned).pop() {
         let older = find_outdating(core).filter(|change| change.time.plus(NAME_INEXACT) < found.saved);
         covered = older.map_or(covered, |change| change.index);
-        core.archives.remember(LastArchiveRecord { index: covered, saved: found.saved });
+        core.backups.remember(LastBackupRecord { index: covered, saved: found.saved });
     }
     let (core, newest, retry) = (core.clone(), Arc::<Mutex<_>>::default(), AGAIN_AFTER.min(every));
     let job = Job {
@@ -110,7 +110,7 @@ struct Schedule {
     /// The newest backup in the directory holds the log up to this index, or further.
     covered: LogIndex,
     rest_until: Duration,
-    warned: Vec<ArchiveFile>,
+    warned: Vec<BackupFile>,
     newest: Arc<Mutex<Option<UnixMillis>>>,
 }
 
@@ -120,7 +120,7 @@ impl Schedule {
         let (now, began) = (core.clock.wall(), core.clock.monotonic());
         // A network mount can block for any length of time.
         let (dir, mut warned) = (self.config.folder.clone(), self.warned.clone());
-        let (files, warned) = run_blocking(move || (list_past_archives(&dir, now, &mut warned), warned)).await?;
+        let (files, warned) = run_blocking(move || (list_past_backups(&dir, now, &mut warned), warned)).await?;
         self.warned = warned;
         if let Some(file) = files.last() {
             *self.newest.lock() = Some(file.saved);
@@ -145,14 +145,14 @@ impl Schedule {
     }
 }
 
-/// `corrupt` logs an error, and the regular archives go on.
+/// `corrupt` logs an error, and the regular backups go on.
 fn find_outdating(core: &Core) -> Option<OutdatingRecord> {
     core.consensus.local_state().last_outdating().map_err(corrupt).ok().flatten()
 }
 
-/// Lists the archives that count, oldest first. Warns once of each file with a date in the future.
-fn list_past_archives(dir: &Path, now: UnixMillis, warned: &mut Vec<ArchiveFile>) -> Vec<ArchiveFile> {
-    let (future, past): (Vec<_>, Vec<_>) = list_archives(dir).unwrap_or_default().into_iter().partition(|file| file.is_future(now));
+/// Lists the backups that count, oldest first. Warns once of each file with a date in the future.
+fn list_past_backups(dir: &Path, now: UnixMillis, warned: &mut Vec<BackupFile>) -> Vec<BackupFile> {
+    let (future, past): (Vec<_>, Vec<_>) = list_backups(dir).unwrap_or_default().into_iter().partition(|file| file.is_future(now));
     for file in future.iter().filter(|file| !warned.contains(file)) {
         let path = dir.join(file_name(*file));
         tracing::warn!(path = %path.display(), "ignoring a backup dated in the future: check the clocks, and move the file elsewhere");
@@ -161,66 +161,66 @@ fn list_past_archives(dir: &Path, now: UnixMillis, warned: &mut Vec<ArchiveFile>
     past
 }
 
-/// Lists the archives in a directory by the time in their names, oldest first.
-fn list_archives(dir: &Path) -> io::Result<Vec<ArchiveFile>> {
+/// Lists the backups in a directory by the time in their names, oldest first.
+fn list_backups(dir: &Path) -> io::Result<Vec<BackupFile>> {
     let mut found: Vec<_> = RealDisk.list(dir)?.iter().filter_map(|name| parse(name)).collect();
     found.sort_unstable();
     Ok(found)
 }
 
-/// Returns the newest archive of a schedule in `dir`, if it is newer than one that was `saved` at `position`. It goes by the names.
-pub fn find_newer_archive(dir: &Path, position: Position, saved: UnixMillis) -> Option<PathBuf> {
-    let newest = list_archives(dir).ok()?.into_iter().max_by_key(|file| (file.position, file.saved))?;
+/// Returns the newest backup of a schedule in `dir`, if it is newer than one that was `saved` at `position`. It goes by the names.
+pub fn find_newer_backup(dir: &Path, position: Position, saved: UnixMillis) -> Option<PathBuf> {
+    let newest = list_backups(dir).ok()?.into_iter().max_by_key(|file| (file.position, file.saved))?;
     ((newest.position, newest.saved) > (position, saved)).then(|| dir.join(file_name(newest)))
 }
 
-/// Chooses the archives that can go now that `new` is there: the extra ones that it continues, and the oldest regular ones.
-fn choose_old(all: Vec<ArchiveFile>, new: ArchiveFile, keep: u32) -> Vec<ArchiveFile> {
+/// Chooses the backups that can go now that `new` is there: the extra ones that it continues, and the oldest regular ones.
+fn choose_old(all: Vec<BackupFile>, new: BackupFile, keep: u32) -> Vec<BackupFile> {
     let (mut old, regular): (Vec<_>, Vec<_>) = all.into_iter().filter(|file| !file.is_future(new.saved)).partition(|file| file.is_extra);
-    let is_continued = |file: &ArchiveFile| file.position.generation == new.position.generation && file.position <= new.position;
+    let is_continued = |file: &BackupFile| file.position.generation == new.position.generation && file.position <= new.position;
     old.retain(|file| is_continued(file) && file_name(*file) != file_name(new));
     old.extend(regular.iter().take(regular.len().saturating_sub(keep as usize)));
     old
 }
 
-/// Writes an archive, verifies it, and removes the oldest ones.
+/// Writes a backup, verifies it, and removes the oldest ones.
 fn save_file(core: &Core, config: &SnapshotsConfig, state: State, is_extra: bool) -> Result<(PathBuf, Position), ScheduleError> {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let failed = |operation, path: &Path| {
         let path = path.to_owned();
         move |source| ScheduleError::Io { operation, path, source }
     };
-    let draft = draft_archive(core, state)?;
+    let draft = draft_backup(core, state)?;
     let position = draft.header().position;
     disk.create_dir_all(&config.folder).map_err(failed("create", &config.folder))?;
     for left in disk.list(&config.folder).map_err(failed("list", &config.folder))?.iter().filter(|name| is_left_over(name)) {
         remove_old(&*disk, &config.folder.join(left));
     }
-    let new = ArchiveFile { saved: draft.header().created, position, is_extra };
+    let new = BackupFile { saved: draft.header().created, position, is_extra };
     let path = config.folder.join(file_name(new));
     let mut file = PendingFile::create(disk.clone(), &path).map_err(failed("create", &path))?;
-    draft.write(&mut |bytes| file.write(&bytes).map_err(ArchiveError::io("write")))?;
+    draft.write(&mut |bytes| file.write(&bytes).map_err(BackupError::io("write")))?;
     file.finish().map_err(failed("finish", &path))?;
     let written = disk.open(&path, seams::OpenMode::Read).map_err(failed("read back", &path))?;
-    let opened = archive::open(FromStart { file: &*written, offset: 0 }, &core.enrolment.envelope_key(), Origin::Unproven)
+    let opened = backup::open(FromStart { file: &*written, offset: 0 }, &core.enrolment.envelope_key(), Origin::Unproven)
         .map_err(ScheduleError::from);
     let checked = opened.and_then(|opened| match opened.checked.header.position {
         read if read == position => Ok(()),
         read => Err(ScheduleError::Other { written: position, read }),
     });
     if let Err(error) = checked {
-        // An archive that fails the check must not look like a backup, or push one out.
+        // A backup that fails the check must not look like a backup, or push one out.
         let _ = disk.remove_file(&path);
         return Err(error);
     }
-    let all = list_archives(&config.folder).map_err(failed("list", &config.folder))?;
+    let all = list_backups(&config.folder).map_err(failed("list", &config.folder))?;
     for old in choose_old(all, new, config.keep) {
         remove_old(&*disk, &config.folder.join(file_name(old)));
     }
     Ok((path, position))
 }
 
-/// Removes a file that is not needed any more. If that fails, the new archive is a good backup all the same.
+/// Removes a file that is not needed any more. If that fails, the new backup is a good backup all the same.
 fn remove_old(disk: &dyn Disk, path: &Path) {
     if let Err(error) = disk.remove_file(path) {
         tracing::warn!(path = %path.display(), %error, "cannot remove an old backup; retrying after the next backup");
@@ -246,8 +246,8 @@ const PREFIX: &str = "cinnabar-";
 const EXTRA: &str = "-extra";
 const SUFFIX: &str = ".cbsnap";
 
-/// Makes the name of an archive from the time in UTC and the position, such as `cinnabar-20261122T154500Z-1.42.cbsnap`.
-fn file_name(ArchiveFile { saved, position, is_extra }: ArchiveFile) -> String {
+/// Makes the name of a backup from the time in UTC and the position, such as `cinnabar-20261122T154500Z-1.42.cbsnap`.
+fn file_name(BackupFile { saved, position, is_extra }: BackupFile) -> String {
     let time = runtime::date(saved.get()).replace(['-', ':'], "");
     format!("{PREFIX}{time}-{position}{}{SUFFIX}", if is_extra { EXTRA } else { "" })
 }
@@ -257,11 +257,11 @@ fn is_left_over(name: &str) -> bool {
     name.strip_prefix('.').and_then(|name| name.strip_suffix(".part")).is_some_and(|name| parse(name).is_some())
 }
 
-fn parse(name: &str) -> Option<ArchiveFile> {
+fn parse(name: &str) -> Option<BackupFile> {
     let (time, position) = name.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?.split_once('-')?;
     let (position, is_extra) = position.strip_suffix(EXTRA).map_or((position, false), |position| (position, true));
-    let file = ArchiveFile { saved: runtime::parse_time(time).ok()?, position: position.parse().ok()?, is_extra };
-    // Old archives are deleted, so a file counts only if this node would have given it this very name.
+    let file = BackupFile { saved: runtime::parse_time(time).ok()?, position: position.parse().ok()?, is_extra };
+    // Old backups are deleted, so a file counts only if this node would have given it this very name.
     (file_name(file) == name).then_some(file)
 }
 
@@ -274,9 +274,9 @@ mod tests {
     #[test]
     fn name_says_when_and_what_and_reads_back() {
         let (saved, position) = (UnixMillis::new(1_763_826_300_999), Position::new(Generation::new(2), Revision::new(42)));
-        let text = file_name(ArchiveFile { saved, position, is_extra: false });
+        let text = file_name(BackupFile { saved, position, is_extra: false });
         assert_eq!(text, "cinnabar-20251122T154500Z-2.42.cbsnap");
-        assert_eq!(parse(&text), Some(ArchiveFile { saved: UnixMillis::new(1_763_826_300_000), position, is_extra: false }));
+        assert_eq!(parse(&text), Some(BackupFile { saved: UnixMillis::new(1_763_826_300_000), position, is_extra: false }));
         assert!(is_left_over(".cinnabar-20251122T154500Z-2.42.cbsnap.part"));
         assert!(!is_left_over(&text) && !is_left_over(".notes.part"));
         for other in
@@ -287,14 +287,14 @@ mod tests {
     }
 
     #[test]
-    fn extra_archive_replaces_the_last_extra_one_and_pushes_out_no_regular_one() {
-        let file = |second: u64, is_extra| ArchiveFile { saved: UnixMillis::new(second * 1000), position: Position::default(), is_extra };
+    fn extra_backup_replaces_the_last_extra_one_and_pushes_out_no_regular_one() {
+        let file = |second: u64, is_extra| BackupFile { saved: UnixMillis::new(second * 1000), position: Position::default(), is_extra };
         assert_eq!(parse(&file_name(file(1, true))), Some(file(1, true)));
         let all = [file(1, false), file(2, false), file(3, true)];
         let old_after = |new| choose_old([&all[..], &[new]].concat(), new, 2);
         assert_eq!(old_after(file(4, true)), [file(3, true)]);
         assert_eq!(old_after(file(4, false)), [file(3, true), file(1, false)]);
-        let restored = ArchiveFile { position: Position::new(Generation::new(2), Revision::new(9)), ..file(4, true) };
+        let restored = BackupFile { position: Position::new(Generation::new(2), Revision::new(9)), ..file(4, true) };
         assert!(old_after(restored).is_empty(), "the last archive of the lost history stays");
         assert!(
             choose_old(vec![file(1, false), file(2, false), file(60, false)], file(2, false), 2).is_empty(),

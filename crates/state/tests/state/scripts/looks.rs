@@ -224,7 +224,7 @@ impl Script {
                 format!("valid: [{}], {} records", valid.join(" "), count_session_records(state))
             }
             "last-outdating" => format!("{:?}", state.last_outdating()?.map(|change| change.index.get())),
-            "last-archive" => format!("{:?}", state.last_archive()?.map(|archive| archive.index.get())),
+            "last-archive" => format!("{:?}", state.last_backup()?.map(|backup| backup.index.get())),
             "settings" => {
                 let settings = state.settings()?.ok_or("no settings")?;
                 format!("level={} era={} signers={}", settings.feature_level, settings.dek_era, settings.signer_set)

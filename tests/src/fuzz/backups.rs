@@ -1,9 +1,9 @@
-//! Feeds the reader of archives, which `snapshot save` writes. One target checks an archive from outside, without a key. The other one
+//! Feeds the reader of backups, which `snapshot save` writes. One target checks a backup from outside, without a key. The other one
 //! changes the content and then seals it properly, so that the reader opens it.
 
 use std::sync::OnceLock;
 
-use seal::{ArchiveKey, ArchiveSealer, RecoveryKey};
+use seal::{BackupKey, BackupSealer, RecoveryKey};
 use seams::sim::SimEntropy;
 use sha2::{Digest, Sha256};
 
@@ -13,7 +13,7 @@ use super::{
 };
 
 pub(super) const TARGETS: &[Target] = &[
-    Target::new("archive", &["archive/src/format.rs", "archive/src/read.rs"], || vec![archive(&[record()])], outside)
+    Target::new("archive", &["archive/src/format.rs", "archive/src/read.rs"], || vec![backup(&[record()])], outside)
         .repaired(repair)
         .up_to(8 << 10, 4 << 20),
     Target::new("archive_content", &["archive/src/format.rs", "archive/src/verify.rs"], contents, inside)
@@ -23,12 +23,12 @@ pub(super) const TARGETS: &[Target] = &[
 
 const ID: [u8; 16] = [4; 16];
 
-fn recovery() -> &'static (RecoveryKey, ArchiveKey, Vec<u8>) {
-    static KEYS: OnceLock<(RecoveryKey, ArchiveKey, Vec<u8>)> = OnceLock::new();
+fn recovery() -> &'static (RecoveryKey, BackupKey, Vec<u8>) {
+    static KEYS: OnceLock<(RecoveryKey, BackupKey, Vec<u8>)> = OnceLock::new();
     KEYS.get_or_init(|| {
         let entropy = SimEntropy::new(3);
-        let (recovery, key) = (RecoveryKey::generate(&entropy).expect("a key"), ArchiveKey::generate(&entropy));
-        let envelope = seal::seal_archive_key(&entropy, CLUSTER, ID, seal::Recipient::Recovery, &recovery.public().opening, &key);
+        let (recovery, key) = (RecoveryKey::generate(&entropy).expect("a key"), BackupKey::generate(&entropy));
+        let envelope = seal::seal_backup_key(&entropy, CLUSTER, ID, seal::Recipient::Recovery, &recovery.public().opening, &key);
         (recovery, key, envelope.expect("sealed"))
     })
 }
@@ -42,7 +42,7 @@ fn in_chunk(key: &[u8], value: &[u8]) -> Vec<u8> {
     [&(key.len() as u32).to_be_bytes()[..], &(value.len() as u32).to_be_bytes(), key, value].concat()
 }
 
-/// Makes a header in the layout that crate `archive` documents. Fields that do not matter here are zero.
+/// Makes a header in the layout that crate `backup` documents. Fields that do not matter here are zero.
 fn header() -> Vec<u8> {
     let envelope = &recovery().2;
     let mut bytes = [&ID[..], CLUSTER.as_bytes(), &[0; 8 + 4 + 12 + 32 + 32 + 8 + 8 + 4 + 8 + 8 + 32]].concat();
@@ -53,13 +53,13 @@ fn header() -> Vec<u8> {
     bytes
 }
 
-/// Makes an archive of these chunks. Everything in it is right except the signature.
-fn archive(chunks: &[Vec<u8>]) -> Vec<u8> {
+/// Makes a backup of these chunks. Everything in it is right except the signature.
+fn backup(chunks: &[Vec<u8>]) -> Vec<u8> {
     let header = header();
     let mut bytes = [&b"CBARCHIV"[..], &1_u32.to_be_bytes(), &(header.len() as u32).to_be_bytes()].concat();
     crc(&mut bytes, 0);
     bytes.extend_from_slice(&header);
-    let mut sealer = ArchiveSealer::new(&recovery().1, Sha256::digest(&bytes).into());
+    let mut sealer = BackupSealer::new(&recovery().1, Sha256::digest(&bytes).into());
     let after_prefix = bytes.len() - header.len();
     bytes.extend_from_slice(&[0; 68]);
     crc(&mut bytes, after_prefix);
@@ -88,12 +88,12 @@ fn crc(bytes: &mut Vec<u8>, from: usize) {
 }
 
 fn outside(bytes: &[u8]) -> Seen {
-    let checked = match archive::check(bytes) {
+    let checked = match backup::check(bytes) {
         Ok(checked) => checked,
         Err(error) => return Seen::Rejected(error.to_string()),
     };
     assert_eq!(checked.length, bytes.len() as u64, "an archive is its whole file");
-    match archive::open(bytes, recovery().0.opening(), archive::Origin::Unproven) {
+    match backup::open(bytes, recovery().0.opening(), backup::Origin::Unproven) {
         Ok(_) => panic!("an archive that nobody has signed is taken"),
         Err(error) => Seen::Read(format!("{} chunks; {error}", checked.chunks)),
     }
@@ -133,11 +133,11 @@ fn contents() -> Vec<Vec<u8>> {
 }
 
 fn inside(bytes: &[u8]) -> Seen {
-    let archive = archive(&[bytes.to_vec()]);
-    match archive::open(&archive[..], recovery().0.opening(), archive::Origin::Unproven) {
+    let backup = backup(&[bytes.to_vec()]);
+    match backup::open(&backup[..], recovery().0.opening(), backup::Origin::Unproven) {
         Ok(_) => panic!("an archive that nobody has signed is taken"),
-        // The header says that there are no records, so every archive whose records can be read fails at this check.
-        Err(error @ archive::ArchiveError::Differs { what: "record count" }) => Seen::Read(error.to_string()),
+        // The header says that there are no records, so every backup whose records can be read fails at this check.
+        Err(error @ backup::BackupError::Differs { what: "record count" }) => Seen::Read(error.to_string()),
         Err(error) => Seen::Rejected(error.to_string()),
     }
 }

@@ -153,13 +153,13 @@ impl World {
         self.state.apply(index, &command).unwrap().result.unwrap();
     }
 
-    /// Makes the archive that the node saves.
-    pub fn archive(&self) -> Vec<u8> {
-        self.archive_signed(&self.signing, 1)
+    /// Makes the backup that the node saves.
+    pub fn backup(&self) -> Vec<u8> {
+        self.backup_signed(&self.signing, 1)
     }
 
-    /// Makes the archive, signed by this key for this version of the signer set.
-    pub fn archive_signed(&self, key: &SigningKey, set: u32) -> Vec<u8> {
+    /// Makes the backup, signed by this key for this version of the signer set.
+    pub fn backup_signed(&self, key: &SigningKey, set: u32) -> Vec<u8> {
         let draft = self.draft(key, set);
         let about = draft.estimate_length();
         let mut bytes = Vec::new();

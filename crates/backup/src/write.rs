@@ -1,13 +1,13 @@
-//! Writes an archive. It reads the records twice: first for their hash, which is in the signed header, then for their bytes.
+//! Writes a backup. It reads the records twice: first for their hash, which is in the signed header, then for their bytes.
 
-use seal::{ArchiveKey, ArchiveSealer, NodePublicKey, Recipient};
+use seal::{BackupKey, BackupSealer, NodePublicKey, Recipient};
 use seams::Entropy;
 use sha2::{Digest, Sha256};
-use state::{Signed, State, statement::ArchiveStatement};
+use state::{Signed, State, statement::BackupStatement};
 use types::{NodeId, UnixMillis};
 
 use super::{
-    ArchiveError,
+    BackupError,
     format::{self, CHUNK, CHUNK_BYTES, FOOTER_BYTES, Header, LAST_CHUNK, RecordsHash, Totals},
 };
 
@@ -18,38 +18,38 @@ pub struct Identity {
     pub now: UnixMillis,
 }
 
-/// Takes the bytes of an archive, part by part. A part is at most about as long as a chunk.
-pub type Sink<'a> = dyn FnMut(Vec<u8>) -> Result<(), ArchiveError> + 'a;
+/// Takes the bytes of a backup, part by part. A part is at most about as long as a chunk.
+pub type Sink<'a> = dyn FnMut(Vec<u8>) -> Result<(), BackupError> + 'a;
 
-/// An archive that is ready to be written, with its header and signature.
+/// A backup that is ready to be written, with its header and signature.
 pub struct Draft {
     state: State,
     header: Header,
     beginning: Vec<u8>,
-    sealer: ArchiveSealer,
+    sealer: BackupSealer,
 }
 
 impl Draft {
-    /// Prepares an archive of `state`. `sign` signs as `identity.node`, and returns none if that node may not sign at this state. This
+    /// Prepares a backup of `state`. `sign` signs as `identity.node`, and returns none if that node may not sign at this state. This
     /// blocks for about half a second with 100,000 secrets.
     ///
     /// # Errors
-    /// [`ArchiveError::Empty`], [`ArchiveError::NoSigner`], or a record or key that cannot be read.
+    /// [`BackupError::Empty`], [`BackupError::NoSigner`], or a record or key that cannot be read.
     pub fn prepare(
         state: State,
         identity: Identity,
         entropy: &dyn Entropy,
-        sign: &dyn Fn(ArchiveStatement) -> Option<Signed<ArchiveStatement>>,
-    ) -> Result<Self, ArchiveError> {
-        let settings = state.settings()?.ok_or(ArchiveError::Empty)?;
+        sign: &dyn Fn(BackupStatement) -> Option<Signed<BackupStatement>>,
+    ) -> Result<Self, BackupError> {
+        let settings = state.settings()?.ok_or(BackupError::Empty)?;
         let mut hash = RecordsHash::default();
         for (key, value) in state.records() {
             hash.add(key.as_bytes(), &value);
         }
         let (records, bytes) = (hash.records, hash.bytes);
-        let (id, key) = (entropy.id(), ArchiveKey::generate(entropy));
+        let (id, key) = (entropy.id(), BackupKey::generate(entropy));
         let envelope = |(recipient, public): (Recipient, NodePublicKey)| {
-            Ok((recipient, seal::seal_archive_key(entropy, settings.cluster, id, recipient, &public, &key)?))
+            Ok((recipient, seal::seal_backup_key(entropy, settings.cluster, id, recipient, &public, &key)?))
         };
         let header = Header {
             id,
@@ -67,36 +67,36 @@ impl Draft {
             records_hash: hash.end(),
             saved_by: identity.node,
             software: concat!("cinnabar ", env!("CARGO_PKG_VERSION")).to_owned(),
-            envelopes: recipients(&state)?.into_iter().map(envelope).collect::<Result<_, ArchiveError>>()?,
+            envelopes: recipients(&state)?.into_iter().map(envelope).collect::<Result<_, BackupError>>()?,
         };
         let encoded = header.encode();
         let mut beginning = format::encode_prefix(encoded.len());
         beginning.extend_from_slice(&encoded);
         let header_hash: [u8; 32] = Sha256::digest(&beginning).into();
-        let signed = sign(header.statement(header_hash)).filter(|signed| signed.signer == header.saved_by).ok_or(ArchiveError::NoSigner)?;
+        let signed = sign(header.statement(header_hash)).filter(|signed| signed.signer == header.saved_by).ok_or(BackupError::NoSigner)?;
         beginning.extend_from_slice(&signed.signer_set.to_be_bytes());
         beginning.extend_from_slice(&signed.signature);
         let crc = crc32c::crc32c(&beginning[format::PREFIX_BYTES..]);
         beginning.extend_from_slice(&crc.to_be_bytes());
-        Ok(Self { sealer: ArchiveSealer::new(&key, header_hash), state, header, beginning })
+        Ok(Self { sealer: BackupSealer::new(&key, header_hash), state, header, beginning })
     }
 
     pub fn header(&self) -> &Header {
         &self.header
     }
 
-    /// Estimates the length of the archive.
+    /// Estimates the length of the backup.
     pub fn estimate_length(&self) -> u64 {
         let content = self.header.bytes + self.header.records * format::RECORD_HEADER_BYTES as u64;
-        let around = format::CHUNK_HEADER_BYTES + seal::ARCHIVE_CHUNK_EXTRA_BYTES + format::CRC_BYTES;
+        let around = format::CHUNK_HEADER_BYTES + seal::BACKUP_CHUNK_EXTRA_BYTES + format::CRC_BYTES;
         content + content.div_ceil(CHUNK_BYTES as u64) * around as u64 + (self.beginning.len() + FOOTER_BYTES) as u64
     }
 
-    /// Writes the archive, and returns its length. This blocks as long as `sink` does.
+    /// Writes the backup, and returns its length. This blocks as long as `sink` does.
     ///
     /// # Errors
     /// Errors of `sink`. A [`SealError`](seal::SealError) only comes from a defect.
-    pub fn write(self, sink: &mut Sink<'_>) -> Result<u64, ArchiveError> {
+    pub fn write(self, sink: &mut Sink<'_>) -> Result<u64, BackupError> {
         let mut out = HashingSink { sink, file: Sha256::new(), length: 0 };
         out.put(self.beginning)?;
         let chunks = seal_records(&self.state, self.sealer, &mut out)?;
@@ -109,7 +109,7 @@ impl Draft {
 }
 
 /// Lists the control nodes that are not revoked, and the recovery key if the cluster has one.
-fn recipients(state: &State) -> Result<Vec<(Recipient, NodePublicKey)>, ArchiveError> {
+fn recipients(state: &State) -> Result<Vec<(Recipient, NodePublicKey)>, BackupError> {
     let mut found = Vec::new();
     for node in state.each_node() {
         let (node, record) = node?;
@@ -131,18 +131,18 @@ struct HashingSink<'a, 'b> {
 }
 
 impl HashingSink<'_, '_> {
-    fn put(&mut self, bytes: Vec<u8>) -> Result<(), ArchiveError> {
+    fn put(&mut self, bytes: Vec<u8>) -> Result<(), BackupError> {
         self.file.update(&bytes);
         self.length += bytes.len() as u64;
         (self.sink)(bytes)
     }
 }
 
-fn seal_records(state: &State, mut sealer: ArchiveSealer, out: &mut HashingSink<'_, '_>) -> Result<u32, ArchiveError> {
+fn seal_records(state: &State, mut sealer: BackupSealer, out: &mut HashingSink<'_, '_>) -> Result<u32, BackupError> {
     let mut plain = Vec::with_capacity(CHUNK_BYTES + (128 << 10));
     let mut sealed = Vec::new();
     let mut chunks = 0;
-    let mut put = |last: bool, plain: &mut Vec<u8>| -> Result<(), ArchiveError> {
+    let mut put = |last: bool, plain: &mut Vec<u8>| -> Result<(), BackupError> {
         sealer.seal(last, plain, &mut sealed)?;
         let mut chunk = Vec::with_capacity(format::CHUNK_HEADER_BYTES + sealed.len() + format::CRC_BYTES);
         chunk.push(if last { LAST_CHUNK } else { CHUNK });

@@ -1,4 +1,4 @@
-//! Archives of a small cluster's state: round trip, every changed byte, forgeries.
+//! Backups of a small cluster's state: round trip, every changed byte, forgeries.
 
 use std::{
     collections::BTreeMap,
@@ -20,9 +20,9 @@ use super::*;
 use world::World;
 
 #[test]
-fn archive_round_trips_with_every_key_it_is_for() {
+fn backup_round_trips_with_every_key_it_is_for() {
     let world = World::new(3);
-    let bytes = world.archive();
+    let bytes = world.backup();
     let checked = check(&bytes[..]).unwrap();
     assert_eq!(checked.length, bytes.len() as u64);
     assert_eq!(checked.header.recipients(), [Recipient::Node(NodeId::new(1)), Recipient::Recovery]);
@@ -37,15 +37,15 @@ fn archive_round_trips_with_every_key_it_is_for() {
         assert_eq!(opened.contents.operator_tokens, 1);
         assert!(open(&bytes[..], key, Origin::Signers(opened.anchor)).is_ok());
         let other = feed::Anchor { first_signer_set: types::Hash::ZERO, recovery: None };
-        assert!(matches!(open(&bytes[..], key, Origin::Signers(other)), Err(ArchiveError::Unsigned(_))));
+        assert!(matches!(open(&bytes[..], key, Origin::Signers(other)), Err(BackupError::Unsigned(_))));
     }
 }
 
 #[test]
-fn archive_made_up_whole_by_who_knows_the_public_keys_is_believed_by_no_recovery_key() {
+fn backup_made_up_whole_by_who_knows_the_public_keys_is_believed_by_no_recovery_key() {
     let world = World::new(1);
     let public = world.recovery.public().signing;
-    let bytes = world.archive();
+    let bytes = world.backup();
     let opened = open(&bytes[..], world.recovery.opening(), Origin::RecoveryKey(public)).unwrap();
     assert_eq!(opened.origin, Origin::RecoveryKey(public));
     assert!(open(&bytes[..], &world.node_key, Origin::RecoveryKey(public)).is_ok(), "whatever key opens it");
@@ -53,19 +53,19 @@ fn archive_made_up_whole_by_who_knows_the_public_keys_is_believed_by_no_recovery
     // The forger has the same cluster id and recovery key, and signs everything correctly, but with a signing key of their own.
     for signature in [Vec::new(), world.first_set(), vec![7; 64]] {
         let forged = world.forged(signature);
-        let bytes = forged.archive();
+        let bytes = forged.backup();
         let opened = open(&bytes[..], world.recovery.opening(), Origin::Unproven).unwrap();
         assert_eq!(opened.checked.header.cluster, world::CLUSTER, "it agrees with itself");
-        assert!(matches!(open(&bytes[..], world.recovery.opening(), Origin::RecoveryKey(public)), Err(ArchiveError::Origin(_))));
+        assert!(matches!(open(&bytes[..], world.recovery.opening(), Origin::RecoveryKey(public)), Err(BackupError::Origin(_))));
         let genuine = Origin::Signers(world.anchor());
-        assert!(matches!(open(&bytes[..], world.recovery.opening(), genuine), Err(ArchiveError::Unsigned(_))));
+        assert!(matches!(open(&bytes[..], world.recovery.opening(), genuine), Err(BackupError::Unsigned(_))));
     }
 }
 
 #[test]
-fn archive_hides_names_comments_and_hashes() {
+fn backup_hides_names_comments_and_hashes() {
     let world = World::new(3);
-    let bytes = world.archive();
+    let bytes = world.backup();
     let holds = |needle: &[u8]| bytes.windows(needle.len()).any(|window| window == needle);
     assert!(holds(world::CLUSTER.as_bytes()), "the header says whose it is");
     for hidden in [&b"SECRET-NAME"[..], b"first-operator", &world::TOKEN_HASH] {
@@ -74,11 +74,11 @@ fn archive_hides_names_comments_and_hashes() {
 }
 
 #[test]
-fn archive_opens_for_no_other_key() {
+fn backup_opens_for_no_other_key() {
     let world = World::new(0);
     let stranger = NodeKeyPair::generate(&SimEntropy::new(99)).unwrap();
-    let rejected = open(&world.archive()[..], &stranger, Origin::Unproven).err().unwrap();
-    assert!(matches!(rejected, ArchiveError::NotForThisKey { .. }));
+    let rejected = open(&world.backup()[..], &stranger, Origin::Unproven).err().unwrap();
+    assert!(matches!(rejected, BackupError::NotForThisKey { .. }));
     assert_eq!(
         rejected.to_string(),
         "this key matches none of the backup's 2 recipients (node 1, recovery key): use the recovery key or a control node's envelope key"
@@ -86,27 +86,27 @@ fn archive_opens_for_no_other_key() {
 }
 
 #[test]
-fn archive_with_any_byte_changed_cut_or_added_is_rejected_without_a_key() {
+fn backup_with_any_byte_changed_cut_or_added_is_rejected_without_a_key() {
     let world = World::new(0);
-    let bytes = world.archive();
+    let bytes = world.backup();
     let mut parts = BTreeMap::new();
     for at in 0..bytes.len() {
         let mut changed = bytes.clone();
         changed[at] ^= 1 << (at % 8);
         match check(&changed[..]) {
-            Err(ArchiveError::Corrupt { part, .. }) => *parts.entry(part).or_insert(0) += 1,
+            Err(BackupError::Corrupt { part, .. }) => *parts.entry(part).or_insert(0) += 1,
             other => panic!("byte {at}: {other:?}"),
         }
     }
     let named: Vec<&str> = parts.keys().map(String::as_str).collect();
     assert_eq!(named, ["chunk 0", "footer", "header", "preamble"]);
     for length in 0..bytes.len() {
-        assert!(matches!(check(&bytes[..length]), Err(ArchiveError::Corrupt { .. })), "cut to {length}");
+        assert!(matches!(check(&bytes[..length]), Err(BackupError::Corrupt { .. })), "cut to {length}");
     }
     let mut longer = bytes.clone();
     longer.push(0);
-    assert!(matches!(check(&longer[..]), Err(ArchiveError::Corrupt { part, .. }) if part == "after the footer"));
-    assert!(matches!(check(&b"#!/bin/sh\nexit 0\n# something else"[..]), Err(ArchiveError::Other)));
+    assert!(matches!(check(&longer[..]), Err(BackupError::Corrupt { part, .. }) if part == "after the footer"));
+    assert!(matches!(check(&b"#!/bin/sh\nexit 0\n# something else"[..]), Err(BackupError::Other)));
 }
 
 /// Corrects every checksum that needs no key, as a patient attacker would after changing a byte.
@@ -130,9 +130,9 @@ fn with_checksums_set_right(mut bytes: Vec<u8>) -> Vec<u8> {
 }
 
 #[test]
-fn archive_forged_with_right_checksums_is_rejected_with_a_key() {
+fn backup_forged_with_right_checksums_is_rejected_with_a_key() {
     let world = World::new(1);
-    let bytes = world.archive();
+    let bytes = world.backup();
     let header = 20 + u32::from_be_bytes(bytes[12..16].try_into().unwrap()) as usize;
     // The forger does not change the lengths of the parts.
     let chunk = header + 72 + 5;
@@ -147,22 +147,22 @@ fn archive_forged_with_right_checksums_is_rejected_with_a_key() {
 }
 
 #[test]
-fn archive_signed_by_another_key_is_rejected() {
+fn backup_signed_by_another_key_is_rejected() {
     let world = World::new(1);
     let other = SigningKey::generate(&SimEntropy::new(77));
-    let bytes = world.archive_signed(&other, 1);
+    let bytes = world.backup_signed(&other, 1);
     assert!(check(&bytes[..]).is_ok());
-    assert!(matches!(open(&bytes[..], &world.node_key, Origin::Unproven), Err(ArchiveError::Unsigned(_))));
+    assert!(matches!(open(&bytes[..], &world.node_key, Origin::Unproven), Err(BackupError::Unsigned(_))));
     assert!(matches!(
-        open(&world.archive_signed(&world.signing, 2)[..], &world.node_key, Origin::Unproven),
-        Err(ArchiveError::Unsigned(_))
+        open(&world.backup_signed(&world.signing, 2)[..], &world.node_key, Origin::Unproven),
+        Err(BackupError::Unsigned(_))
     ));
 }
 
 #[test]
-fn archive_of_a_newer_format_says_so() {
+fn backup_of_a_newer_format_says_so() {
     let world = World::new(0);
-    let mut bytes = world.archive();
+    let mut bytes = world.backup();
     bytes[11] = 2;
     let bytes = with_checksums_set_right(bytes);
     let rejected = check(&bytes[..]).unwrap_err();
@@ -173,9 +173,9 @@ fn archive_of_a_newer_format_says_so() {
 }
 
 #[test]
-fn archive_of_many_records_has_many_chunks_in_order() {
+fn backup_of_many_records_has_many_chunks_in_order() {
     let world = World::new(400);
-    let bytes = world.archive();
+    let bytes = world.backup();
     let checked = check(&bytes[..]).unwrap();
     assert!(checked.chunks > 3, "{}", checked.chunks);
     let opened = open(&bytes[..], &world.node_key, Origin::Unproven).unwrap();
@@ -190,31 +190,31 @@ fn archive_of_many_records_has_many_chunks_in_order() {
     without[totals + 13..totals + 21].copy_from_slice(&(totals as u64).to_be_bytes());
     let without = with_checksums_set_right(without);
     assert!(check(&without[..]).is_ok());
-    assert!(matches!(open(&without[..], &world.node_key, Origin::Unproven), Err(ArchiveError::Seal(_))));
+    assert!(matches!(open(&without[..], &world.node_key, Origin::Unproven), Err(BackupError::Seal(_))));
 }
 
 #[test]
 fn draft_before_the_cluster_or_without_a_signer_is_rejected() {
     let entropy = SimEntropy::new(1);
     let identity = Identity { node: NodeId::new(1), now: UnixMillis::new(1) };
-    assert!(matches!(Draft::prepare(State::empty(), identity, &entropy, &|_| None), Err(ArchiveError::Empty)));
-    assert!(matches!(Draft::prepare(World::new(0).state, identity, &entropy, &|_| None), Err(ArchiveError::NoSigner)));
+    assert!(matches!(Draft::prepare(State::empty(), identity, &entropy, &|_| None), Err(BackupError::Empty)));
+    assert!(matches!(Draft::prepare(World::new(0).state, identity, &entropy, &|_| None), Err(BackupError::NoSigner)));
 }
 
 #[test]
-fn archive_on_a_full_disk_leaves_the_one_before_and_no_half() {
+fn backup_on_a_full_disk_leaves_the_one_before_and_no_half() {
     let world = World::new(50);
     let (disk, path) = (Arc::new(SimDisk::new()), Path::new("backups/a.cbsnap"));
     let write = || {
-        let mut file = PendingFile::create(disk.clone(), path).map_err(ArchiveError::io("create"))?;
-        world.draft(&world.signing, 1).write(&mut |bytes| file.write(&bytes).map_err(ArchiveError::io("write")))?;
-        file.finish().map_err(ArchiveError::io("finish"))
+        let mut file = PendingFile::create(disk.clone(), path).map_err(BackupError::io("create"))?;
+        world.draft(&world.signing, 1).write(&mut |bytes| file.write(&bytes).map_err(BackupError::io("write")))?;
+        file.finish().map_err(BackupError::io("finish"))
     };
     write().unwrap();
     let whole = disk.read(path).unwrap();
     check(&whole[..]).unwrap();
     disk.set_faults(DiskFaults { capacity: Some(whole.len() as u64 * 3 / 2), ..DiskFaults::default() });
-    assert!(matches!(write(), Err(ArchiveError::Io { operation: "write", .. })));
+    assert!(matches!(write(), Err(BackupError::Io { operation: "write", .. })));
     assert_eq!(disk.files(), [path]);
     disk.crash(&SimEntropy::new(1));
     assert_eq!(disk.read(path).unwrap(), whole);
@@ -222,7 +222,7 @@ fn archive_on_a_full_disk_leaves_the_one_before_and_no_half() {
 
 /// These are the bytes of format 1 as they were first written. They must open in every later version.
 #[test]
-fn archive_of_format_1_still_opens() {
+fn backup_of_format_1_still_opens() {
     let world = World::new(2);
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/archive_1.cbsnap");
     let bytes = std::fs::read(&path).unwrap();

@@ -1,12 +1,12 @@
-//! Reads an archive from front to back. It checks every byte for damage, but decrypts nothing.
+//! Reads a backup from front to back. It checks every byte for damage, but decrypts nothing.
 
 use std::io::{self, Read};
 
 use sha2::{Digest, Sha256};
-use state::{Signed, statement::ArchiveStatement};
+use state::{Signed, statement::BackupStatement};
 
 use super::{
-    ArchiveError,
+    BackupError,
     format::{
         CHUNK, CHUNK_HEADER_BYTES, CRC_BYTES, FOOTER, FOOTER_BYTES, FORMAT, HEADER_BYTES_MAX, Header, LAST_CHUNK, MAGIC, PREFIX_BYTES,
         SEALED_BYTES_MAX, SIGNED_BYTES, TOTALS_BYTES, Totals,
@@ -23,13 +23,13 @@ pub struct Chunk {
     pub sealed: Vec<u8>,
 }
 
-/// Reads an archive. When [`ArchiveReader::next_chunk`] has returned none, nothing is missing or corrupt by accident. Only the seal and the
-/// signature show whether somebody changed the archive on purpose.
-pub struct ArchiveReader<R> {
+/// Reads a backup. When [`BackupReader::next_chunk`] has returned none, nothing is missing or corrupt by accident. Only the seal and the
+/// signature show whether somebody changed the backup on purpose.
+pub struct BackupReader<R> {
     source: R,
     header: Header,
     header_hash: [u8; 32],
-    signed: Signed<ArchiveStatement>,
+    signed: Signed<BackupStatement>,
     file: Sha256,
     offset: u64,
     chunks: u32,
@@ -37,15 +37,15 @@ pub struct ArchiveReader<R> {
     totals: Option<Totals>,
 }
 
-fn corrupt(part: impl Into<String>, offset: u64, detail: &'static str) -> ArchiveError {
-    ArchiveError::Corrupt { part: part.into(), offset, detail }
+fn corrupt(part: impl Into<String>, offset: u64, detail: &'static str) -> BackupError {
+    BackupError::Corrupt { part: part.into(), offset, detail }
 }
 
 /// Fills `bytes`. If the file ends too early, the error names `part`.
-fn read_part(source: &mut impl Read, bytes: &mut [u8], part: &str, offset: u64) -> Result<(), ArchiveError> {
+fn read_part(source: &mut impl Read, bytes: &mut [u8], part: &str, offset: u64) -> Result<(), BackupError> {
     source.read_exact(bytes).map_err(|error| match error.kind() {
         io::ErrorKind::UnexpectedEof => corrupt(part, offset, "unexpected end of file"),
-        _ => ArchiveError::io("read")(error),
+        _ => BackupError::io("read")(error),
     })
 }
 
@@ -53,17 +53,17 @@ fn ends_with_valid_crc(bytes: &[u8]) -> bool {
     bytes.split_last_chunk::<CRC_BYTES>().is_some_and(|(content, crc)| crc32c::crc32c(content).to_be_bytes() == *crc)
 }
 
-impl<R: Read> ArchiveReader<R> {
+impl<R: Read> BackupReader<R> {
     /// Reads and checks everything before the chunks.
-    pub fn open(mut source: R) -> Result<Self, ArchiveError> {
+    pub fn open(mut source: R) -> Result<Self, BackupError> {
         const BEGINNING: &str = "preamble";
         let mut prefix = [0; PREFIX_BYTES];
         read_part(&mut source, &mut prefix, BEGINNING, 0)?;
         let whole = ends_with_valid_crc(&prefix);
         if !prefix.starts_with(MAGIC) {
-            // If only one byte differs, this is a corrupt archive. Otherwise it is a file of another kind.
+            // If only one byte differs, this is a corrupt backup. Otherwise it is a file of another kind.
             let near = prefix.iter().zip(MAGIC).filter(|(got, wanted)| got != wanted).count() <= 1;
-            return Err(if near { corrupt(BEGINNING, 0, "invalid magic bytes") } else { ArchiveError::Other });
+            return Err(if near { corrupt(BEGINNING, 0, "invalid magic bytes") } else { BackupError::Other });
         }
         if !whole {
             return Err(corrupt(BEGINNING, 8, "checksum mismatch"));
@@ -71,7 +71,7 @@ impl<R: Read> ArchiveReader<R> {
         let [.., f0, f1, f2, f3, l0, l1, l2, l3, _, _, _, _] = prefix;
         let (format, length) = (u32::from_be_bytes([f0, f1, f2, f3]), u32::from_be_bytes([l0, l1, l2, l3]) as usize);
         if format > FORMAT {
-            return Err(ArchiveError::Newer { got: format, known: FORMAT });
+            return Err(BackupError::Newer { got: format, known: FORMAT });
         }
         if format == 0 || length > HEADER_BYTES_MAX {
             return Err(corrupt(BEGINNING, 8, "invalid format or length"));
@@ -116,8 +116,8 @@ impl<R: Read> ArchiveReader<R> {
         self.header_hash
     }
 
-    /// Returns the signature. The signer sets that verify it are inside the archive.
-    pub fn signed(&self) -> &Signed<ArchiveStatement> {
+    /// Returns the signature. The signer sets that verify it are inside the backup.
+    pub fn signed(&self) -> &Signed<BackupStatement> {
         &self.signed
     }
 
@@ -129,8 +129,8 @@ impl<R: Read> ArchiveReader<R> {
     /// Returns the next chunk. It returns none after the last one, when the footer is correct and nothing follows it.
     ///
     /// # Errors
-    /// [`ArchiveError::Corrupt`], which names the chunk, and [`ArchiveError::Io`].
-    pub fn next_chunk(&mut self) -> Result<Option<Chunk>, ArchiveError> {
+    /// [`BackupError::Corrupt`], which names the chunk, and [`BackupError::Io`].
+    pub fn next_chunk(&mut self) -> Result<Option<Chunk>, BackupError> {
         if self.totals.is_some() {
             return Ok(None);
         }
@@ -144,7 +144,7 @@ impl<R: Read> ArchiveReader<R> {
         }
     }
 
-    fn read_chunk(&mut self, last: bool, part: &str) -> Result<Chunk, ArchiveError> {
+    fn read_chunk(&mut self, last: bool, part: &str) -> Result<Chunk, BackupError> {
         let at = self.offset;
         let mut bytes = vec![if last { LAST_CHUNK } else { CHUNK }; CHUNK_HEADER_BYTES];
         read_part(&mut self.source, &mut bytes[1..], part, at)?;
@@ -167,7 +167,7 @@ impl<R: Read> ArchiveReader<R> {
         Ok(Chunk { number, last, sealed: bytes })
     }
 
-    fn read_footer(&mut self) -> Result<(), ArchiveError> {
+    fn read_footer(&mut self) -> Result<(), BackupError> {
         const PART: &str = "footer";
         let at = self.offset;
         let mut bytes = [FOOTER; FOOTER_BYTES];
@@ -184,7 +184,7 @@ impl<R: Read> ArchiveReader<R> {
         match self.source.read(&mut [0]) {
             Ok(0) => {}
             Ok(_) => return Err(corrupt("after the footer", at + FOOTER_BYTES as u64, "trailing bytes")),
-            Err(error) => return Err(ArchiveError::io("read")(error)),
+            Err(error) => return Err(BackupError::io("read")(error)),
         }
         self.totals = Some(totals);
         Ok(())

@@ -1,7 +1,7 @@
 //! The backup file format. A backup (an "archive" in identifiers) is a single encrypted file containing a cluster's complete state, stored
 //! outside the cluster for disaster recovery.
 //!
-//! [`Draft`] writes a backup, and [`ArchiveReader`] reads one. [`check`] verifies a backup without a key, and [`open`] with one. Control
+//! [`Draft`] writes a backup, and [`BackupReader`] reads one. [`check`] verifies a backup without a key, and [`open`] with one. Control
 //! nodes create backups on request and on a schedule. Verification and restore run offline.
 //!
 //! # File format
@@ -41,7 +41,7 @@
 //! chunk, at least one
 //! 0      1    1, or 2 for the last one
 //! 1      4    length of the ciphertext
-//! 5      n    ciphertext (`seal::ArchiveSealer`), associated data: SHA-256 of bytes 0 to 19+n of the file
+//! 5      n    ciphertext (`seal::BackupSealer`), associated data: SHA-256 of bytes 0 to 19+n of the file
 //! 5+n    4    CRC of bytes 0 to 4+n
 //!             plaintext: records in ascending key order, each: key length 4, value length 4, key, value
 //!
@@ -59,7 +59,7 @@
 //! 3. [`open`] returns only content signed by a control node. Unless the caller opts out, it also requires proof that the node belongs to
 //!    the expected cluster ([`Origin`]): the hash of the first signer set, or the recovery key's signature over that set or the generation.
 //!
-//! **Failure**: [`ArchiveError::Corrupt`] identifies the corrupt section and its offset. A newer format is a separate error.
+//! **Failure**: [`BackupError::Corrupt`] identifies the corrupt section and its offset. A newer format is a separate error.
 
 mod format;
 mod read;
@@ -74,15 +74,15 @@ mod tests;
 use std::io;
 
 pub use format::Header;
-pub use read::{ArchiveReader, Chunk};
+pub use read::{BackupReader, Chunk};
 pub use seal::Recipient;
 use seal::SealError;
-pub use verify::{CheckedArchive, Contents, KeyEpochs, OpenedArchive, Origin, check, key_epochs, open};
+pub use verify::{CheckedBackup, Contents, KeyEpochs, OpenedBackup, Origin, check, key_epochs, open};
 pub use write::{Draft, Identity, Sink};
 
-/// The reason why an archive was not written, or must not be used.
+/// The reason why a backup was not written, or must not be used.
 #[derive(Debug, thiserror::Error)]
-pub enum ArchiveError {
+pub enum BackupError {
     #[error("cannot {operation} the backup")]
     Io {
         operation: &'static str,
@@ -110,7 +110,7 @@ pub enum ArchiveError {
     /// The signature is wrong, or the chain of signer sets that leads to it.
     #[error("the backup is not signed by the cluster's control nodes")]
     Unsigned(#[source] Box<feed::Fault>),
-    /// The recovery key has signed neither the archive's first signer set nor its generation.
+    /// The recovery key has signed neither the backup's first signer set nor its generation.
     #[error(
         "cannot verify that the backup belongs to this recovery key's cluster, so it may be forged: use another copy, or pass the signers \
          hash with `--signers`"
@@ -123,7 +123,7 @@ pub enum ArchiveError {
     Empty,
 }
 
-impl ArchiveError {
+impl BackupError {
     /// Wraps an error of the file or the connection, for `map_err`.
     pub fn io(operation: &'static str) -> impl FnOnce(io::Error) -> Self {
         move |source| Self::Io { operation, source }

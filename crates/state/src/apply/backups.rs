@@ -1,7 +1,7 @@
-//! Remembers the newest archive, and the last change that outdates archives. So every control node can say how old the cluster's backup
+//! Remembers the newest backup, and the last change that outdates backups. So every control node can say how old the cluster's backup
 //! is, and whether it is still safe to restore.
 //!
-//! A restore from an outdated archive would give back access that was withdrawn, or bring back values that were deleted. Edges would not
+//! A restore from an outdated backup would give back access that was withdrawn, or bring back values that were deleted. Edges would not
 //! trust a certificate authority that was replaced.
 
 use types::LogIndex;
@@ -9,27 +9,27 @@ use types::LogIndex;
 use super::{Halt, Verdict, View};
 use crate::{
     CommandKind, RecordError, ReplyBody, State, key,
-    record::{LastArchiveRecord, OutdatingRecord},
+    record::{LastBackupRecord, OutdatingRecord},
 };
 
 /// A slow save may end after one that began later, so the higher index stays.
 pub(super) fn note(view: &mut View<'_>, index: LogIndex) -> Verdict<ReplyBody> {
-    if view.read(key::LastArchive)?.is_none_or(|last| last.index <= index) {
-        view.put(key::LastArchive, &LastArchiveRecord { index: index.min(view.index), saved: view.time });
+    if view.read(key::LastBackup)?.is_none_or(|last| last.index <= index) {
+        view.put(key::LastBackup, &LastBackupRecord { index: index.min(view.index), saved: view.time });
     }
-    Ok(ReplyBody::ArchiveNoted)
+    Ok(ReplyBody::BackupNoted)
 }
 
-/// Notes that this command outdates every earlier archive.
+/// Notes that this command outdates every earlier backup.
 pub(super) fn outdate(view: &mut View<'_>) -> Result<(), Halt> {
-    if view.level()? >= CommandKind::NoteArchive.level() {
+    if view.level()? >= CommandKind::NoteBackup.level() {
         view.put(key::LastOutdating, &OutdatingRecord { index: view.index, time: view.time });
     }
     Ok(())
 }
 
-/// Lists the commands that always outdate archives. The removal of a scope and the replacement of a binding call [`outdate`] themselves.
-/// A new root is not among them, because the recovery key alone opens an archive.
+/// Lists the commands that always outdate backups. The removal of a scope and the replacement of a binding call [`outdate`] themselves.
+/// A new root is not among them, because the recovery key alone opens a backup.
 pub(super) const fn always_outdates(kind: CommandKind) -> bool {
     use CommandKind as Kind;
     matches!(
@@ -63,13 +63,13 @@ pub(super) const fn always_outdates(kind: CommandKind) -> bool {
 }
 
 impl State {
-    /// The last change that calls for a new archive; `None` if there was none at feature level 8 or later.
+    /// The last change that calls for a new backup; `None` if there was none at feature level 8 or later.
     pub fn last_outdating(&self) -> Result<Option<OutdatingRecord>, RecordError> {
         self.read_control(key::LastOutdating)
     }
 
-    /// The newest archive; `None` if none was saved at feature level 8 or later.
-    pub fn last_archive(&self) -> Result<Option<LastArchiveRecord>, RecordError> {
-        self.read_control(key::LastArchive)
+    /// The newest backup; `None` if none was saved at feature level 8 or later.
+    pub fn last_backup(&self) -> Result<Option<LastBackupRecord>, RecordError> {
+        self.read_control(key::LastBackup)
     }
 }

@@ -1,8 +1,8 @@
-//! The byte layout of an archive, except the content of its chunks. There is no I/O here.
+//! The byte layout of a backup, except the content of its chunks. There is no I/O here.
 
 use seal::Recipient;
 use sha2::{Digest, Sha256};
-use state::statement::ArchiveStatement;
+use state::statement::BackupStatement;
 use types::{ChainId, ClusterId, FeatureLevel, Generation, Hash, LogIndex, NodeId, Position, Revision, UnixMillis};
 
 pub(super) const MAGIC: &[u8; 8] = b"CBARCHIV";
@@ -29,12 +29,12 @@ pub(super) const FOOTER: u8 = 3;
 pub(super) const TOTALS_BYTES: usize = 21;
 pub(super) const FOOTER_BYTES: usize = TOTALS_BYTES + 32;
 
-/// The readable part of an archive. It contains no name of a secret, and it counts nothing except all records together.
+/// The readable part of a backup. It contains no name of a secret, and it counts nothing except all records together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Header {
     pub id: [u8; 16],
     pub cluster: ClusterId,
-    /// The time of saving, by the clock of the node that saved the archive.
+    /// The time of saving, by the clock of the node that saved the backup.
     pub created: UnixMillis,
     pub chain: ChainId,
     /// The position of the state.
@@ -55,11 +55,11 @@ pub struct Header {
     pub bytes: u64,
     /// The SHA-256 over all records.
     pub records_hash: Hash,
-    /// The node that saved the archive.
+    /// The node that saved the backup.
     pub saved_by: NodeId,
-    /// The software that saved the archive, such as `cinnabar 0.1.0`, in at most 255 bytes.
+    /// The software that saved the backup, such as `cinnabar 0.1.0`, in at most 255 bytes.
     pub software: String,
-    /// The archive's key, in one envelope for each recipient.
+    /// The backup's key, in one envelope for each recipient.
     pub envelopes: Vec<(Recipient, Vec<u8>)>,
 }
 
@@ -126,8 +126,8 @@ impl Header {
     }
 
     /// Returns the statement that the saving node signs. `hash` is the SHA-256 of the file up to the end of the header.
-    pub(super) fn statement(&self, hash: [u8; 32]) -> ArchiveStatement {
-        ArchiveStatement {
+    pub(super) fn statement(&self, hash: [u8; 32]) -> BackupStatement {
+        BackupStatement {
             cluster: self.cluster,
             chain: self.chain,
             position: self.position,

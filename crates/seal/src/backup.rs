@@ -1,23 +1,23 @@
-//! Archives: a snapshot of the whole state, sealed in chunks for everyone who may restore it.
+//! Backups: a snapshot of the whole state, sealed in chunks for everyone who may restore it.
 //!
-//! Each archive has its own random key. An envelope with that key is made for every recipient: the control nodes, and the offline recovery
+//! Each backup has its own random key. An envelope with that key is made for every recipient: the control nodes, and the offline recovery
 //! key. The chunks follow the STREAM construction (Hoang, Reyhanitabar, Rogaway, Vizár 2015). The nonce contains the chunk's number and
 //! says if it is the last one. So nobody can swap, repeat or leave out chunks, not even at the end. The associated data of every chunk is
-//! the SHA-256 of the archive's header, so a chunk opens only under its own header.
+//! the SHA-256 of the backup's header, so a chunk opens only under its own header.
 //!
 //! ```text
 //! nonce   bytes 0 to 6: zero; 7 to 10: the chunk's number from 0, big-endian; 11: 1 for the last chunk, else 0
 //! chunk   ciphertext, tag 16
 //! ```
 //!
-//! The nonces need no randomness, because a key is used for only one archive, and each number only once in it.
+//! The nonces need no randomness, because a key is used for only one backup, and each number only once in it.
 
 use aes_gcm::Aes256Gcm;
 use seams::Entropy;
 use types::ClusterId;
 
 use crate::{
-    ArchiveKey, NodeKeyPair, NodePublicKey, Recipient, SealError, Subject,
+    BackupKey, NodeKeyPair, NodePublicKey, Recipient, SealError, Subject,
     cipher::{self, NONCE_BYTES},
     context::Labelled,
     envelope,
@@ -26,46 +26,46 @@ use crate::{
 const FORMAT: u8 = 1;
 
 /// The number of bytes by which sealing makes a chunk longer.
-pub const ARCHIVE_CHUNK_EXTRA_BYTES: usize = cipher::TAG_BYTES;
+pub const BACKUP_CHUNK_EXTRA_BYTES: usize = cipher::TAG_BYTES;
 
-/// HPKE's info: format, cluster, archive id, recipient.
-fn info(cluster: ClusterId, archive: [u8; 16], recipient: Recipient) -> Labelled {
+/// HPKE's info: format, cluster, backup id, recipient.
+fn info(cluster: ClusterId, backup: [u8; 16], recipient: Recipient) -> Labelled {
     let mut labelled = Labelled::new("cinnabar archive key");
-    labelled.field(&[FORMAT]).field(cluster.as_bytes()).field(&archive).field(&recipient.bytes());
+    labelled.field(&[FORMAT]).field(cluster.as_bytes()).field(&backup).field(&recipient.bytes());
     labelled
 }
 
-/// Seals an archive's key for a recipient. `archive` is the archive's random id.
-pub fn seal_archive_key(
+/// Seals a backup's key for a recipient. `backup` is the backup's random id.
+pub fn seal_backup_key(
     entropy: &dyn Entropy,
     cluster: ClusterId,
-    archive: [u8; 16],
+    backup: [u8; 16],
     recipient: impl Into<Recipient>,
     to: &NodePublicKey,
-    key: &ArchiveKey,
+    key: &BackupKey,
 ) -> Result<Vec<u8>, SealError> {
-    envelope::seal_bytes(entropy, &info(cluster, archive, recipient.into()), to, key.expose())
+    envelope::seal_bytes(entropy, &info(cluster, backup, recipient.into()), to, key.expose())
 }
 
-/// Opens an envelope from [`seal_archive_key`]. Anyone can make such an envelope. Only the archive's signature proves that it comes from
+/// Opens an envelope from [`seal_backup_key`]. Anyone can make such an envelope. Only the backup's signature proves that it comes from
 /// the cluster.
 ///
 /// # Errors
-/// [`SealError::NotAuthentic`] if it was changed, or is for another archive, recipient or key pair. Also [`SealError::NewerFormat`],
+/// [`SealError::NotAuthentic`] if it was changed, or is for another backup, recipient or key pair. Also [`SealError::NewerFormat`],
 /// [`SealError::UnknownAlgorithm`] and [`SealError::Corrupt`].
-pub fn open_archive_key(
+pub fn open_backup_key(
     cluster: ClusterId,
-    archive: [u8; 16],
+    backup: [u8; 16],
     recipient: impl Into<Recipient>,
     with: &NodeKeyPair,
     sealed: &[u8],
-) -> Result<ArchiveKey, SealError> {
-    let mut key = ArchiveKey::zeroed();
-    envelope::open_bytes(&|| Subject::ArchiveKey, &info(cluster, archive, recipient.into()), with, sealed, key.expose_mut())?;
+) -> Result<BackupKey, SealError> {
+    let mut key = BackupKey::zeroed();
+    envelope::open_bytes(&|| Subject::BackupKey, &info(cluster, backup, recipient.into()), with, sealed, key.expose_mut())?;
     Ok(key)
 }
 
-/// The state that sealing and opening share: the cipher, the hash of the archive's header, and the number of the next chunk.
+/// The state that sealing and opening share: the cipher, the hash of the backup's header, and the number of the next chunk.
 struct Stream {
     cipher: Aes256Gcm,
     header: [u8; 32],
@@ -73,7 +73,7 @@ struct Stream {
 }
 
 impl Stream {
-    fn new(key: &ArchiveKey, header: [u8; 32]) -> Self {
+    fn new(key: &BackupKey, header: [u8; 32]) -> Self {
         Self { cipher: cipher::cipher(key.expose()), header, next: Some(0) }
     }
 
@@ -88,12 +88,12 @@ impl Stream {
     }
 }
 
-/// Seals the chunks of one archive, in order.
-pub struct ArchiveSealer(Stream);
+/// Seals the chunks of one backup, in order.
+pub struct BackupSealer(Stream);
 
-impl ArchiveSealer {
-    /// `header` is the SHA-256 of the archive's header.
-    pub fn new(key: &ArchiveKey, header: [u8; 32]) -> Self {
+impl BackupSealer {
+    /// `header` is the SHA-256 of the backup's header.
+    pub fn new(key: &BackupKey, header: [u8; 32]) -> Self {
         Self(Stream::new(key, header))
     }
 
@@ -103,28 +103,28 @@ impl ArchiveSealer {
     /// [`SealError::Defect`] after the last chunk.
     pub fn seal(&mut self, last: bool, plain: &[u8], out: &mut Vec<u8>) -> Result<(), SealError> {
         let (_, nonce) = self.0.advance(last)?;
-        out.resize(plain.len() + ARCHIVE_CHUNK_EXTRA_BYTES, 0);
+        out.resize(plain.len() + BACKUP_CHUNK_EXTRA_BYTES, 0);
         cipher::seal_into(&self.0.cipher, &nonce, &self.0.header, plain, out)
     }
 }
 
-/// Opens the chunks of one archive, in order.
-pub struct ArchiveOpener(Stream);
+/// Opens the chunks of one backup, in order.
+pub struct BackupOpener(Stream);
 
-impl ArchiveOpener {
-    /// `header` is the SHA-256 of the header that was read from the archive.
-    pub fn new(key: &ArchiveKey, header: [u8; 32]) -> Self {
+impl BackupOpener {
+    /// `header` is the SHA-256 of the header that was read from the backup.
+    pub fn new(key: &BackupKey, header: [u8; 32]) -> Self {
         Self(Stream::new(key, header))
     }
 
-    /// Opens the next chunk into `out`, and overwrites what `out` held. The archive is complete when a chunk was opened with `last` set.
+    /// Opens the next chunk into `out`, and overwrites what `out` held. The backup is complete when a chunk was opened with `last` set.
     ///
     /// # Errors
     /// [`SealError::NotAuthentic`] with the chunk's number, if the chunk was changed or moved, or if `last` is wrong.
     pub fn open(&mut self, last: bool, sealed: &[u8], out: &mut Vec<u8>) -> Result<(), SealError> {
         let (number, nonce) = self.0.advance(last)?;
-        let not_authentic = || SealError::NotAuthentic { subject: Subject::ArchiveChunk(number) };
-        out.resize(sealed.len().checked_sub(ARCHIVE_CHUNK_EXTRA_BYTES).ok_or_else(not_authentic)?, 0);
+        let not_authentic = || SealError::NotAuthentic { subject: Subject::BackupChunk(number) };
+        out.resize(sealed.len().checked_sub(BACKUP_CHUNK_EXTRA_BYTES).ok_or_else(not_authentic)?, 0);
         cipher::open_into(&self.0.cipher, &nonce, &self.0.header, sealed, out).ok_or_else(not_authentic)
     }
 }
@@ -138,8 +138,8 @@ mod tests {
 
     const HEADER: [u8; 32] = [7; 32];
 
-    fn sealed(key: &ArchiveKey, chunks: &[&[u8]]) -> Vec<Vec<u8>> {
-        let mut sealer = ArchiveSealer::new(key, HEADER);
+    fn sealed(key: &BackupKey, chunks: &[&[u8]]) -> Vec<Vec<u8>> {
+        let mut sealer = BackupSealer::new(key, HEADER);
         let seal = |(place, plain): (usize, &&[u8])| {
             let mut out = Vec::new();
             sealer.seal(place + 1 == chunks.len(), plain, &mut out).unwrap();
@@ -148,8 +148,8 @@ mod tests {
         chunks.iter().enumerate().map(seal).collect()
     }
 
-    fn opened(key: &ArchiveKey, header: [u8; 32], chunks: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, SealError> {
-        let mut opener = ArchiveOpener::new(key, header);
+    fn opened(key: &BackupKey, header: [u8; 32], chunks: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, SealError> {
+        let mut opener = BackupOpener::new(key, header);
         let open = |(place, sealed): (usize, &Vec<u8>)| {
             let mut out = Vec::new();
             opener.open(place + 1 == chunks.len(), sealed, &mut out).map(|()| out)
@@ -159,7 +159,7 @@ mod tests {
 
     #[test]
     fn chunks_open_in_their_order_under_their_header_only() {
-        let key = ArchiveKey::generate(&SimEntropy::new(1));
+        let key = BackupKey::generate(&SimEntropy::new(1));
         let plain: [&[u8]; 3] = [b"first", b"", b"third"];
         let chunks = sealed(&key, &plain);
         assert_eq!(opened(&key, HEADER, &chunks).unwrap(), plain);
@@ -174,35 +174,35 @@ mod tests {
         for place in 0..chunks[0].len() {
             let mut changed = chunks.clone();
             changed[0][place] ^= 1;
-            assert!(matches!(opened(&key, HEADER, &changed), Err(SealError::NotAuthentic { subject: Subject::ArchiveChunk(0) })));
+            assert!(matches!(opened(&key, HEADER, &changed), Err(SealError::NotAuthentic { subject: Subject::BackupChunk(0) })));
         }
-        assert!(opened(&ArchiveKey::generate(&SimEntropy::new(2)), HEADER, &chunks).is_err());
+        assert!(opened(&BackupKey::generate(&SimEntropy::new(2)), HEADER, &chunks).is_err());
     }
 
     #[test]
     fn chunk_behind_the_last_is_never_sealed() {
-        let mut sealer = ArchiveSealer::new(&ArchiveKey::generate(&SimEntropy::new(1)), HEADER);
+        let mut sealer = BackupSealer::new(&BackupKey::generate(&SimEntropy::new(1)), HEADER);
         let mut out = Vec::new();
         sealer.seal(true, b"all", &mut out).unwrap();
         assert!(sealer.seal(true, b"more", &mut out).is_err());
     }
 
     #[test]
-    fn archive_key_opens_for_its_recipient_and_archive_only() {
+    fn backup_key_opens_for_its_recipient_and_backup_only() {
         let entropy = SimEntropy::new(3);
         let (pair, other) = (NodeKeyPair::generate(&entropy).unwrap(), NodeKeyPair::generate(&entropy).unwrap());
-        let (cluster, archive, node) = (ClusterId::from_bytes([1; 16]), [2; 16], NodeId::new(4));
-        let key = ArchiveKey::generate(&entropy);
-        let sealed = seal_archive_key(&entropy, cluster, archive, node, pair.public(), &key).unwrap();
+        let (cluster, backup, node) = (ClusterId::from_bytes([1; 16]), [2; 16], NodeId::new(4));
+        let key = BackupKey::generate(&entropy);
+        let sealed = seal_backup_key(&entropy, cluster, backup, node, pair.public(), &key).unwrap();
         assert_eq!(sealed.len(), crate::ENVELOPE_BYTES);
-        assert!(open_archive_key(cluster, archive, node, &pair, &sealed).unwrap() == key);
-        assert!(open_archive_key(cluster, archive, node, &other, &sealed).is_err());
-        assert!(open_archive_key(cluster, archive, NodeId::new(5), &pair, &sealed).is_err());
-        assert!(open_archive_key(cluster, archive, Recipient::Recovery, &pair, &sealed).is_err());
-        assert!(open_archive_key(cluster, [3; 16], node, &pair, &sealed).is_err());
-        assert!(open_archive_key(ClusterId::from_bytes([9; 16]), archive, node, &pair, &sealed).is_err());
+        assert!(open_backup_key(cluster, backup, node, &pair, &sealed).unwrap() == key);
+        assert!(open_backup_key(cluster, backup, node, &other, &sealed).is_err());
+        assert!(open_backup_key(cluster, backup, NodeId::new(5), &pair, &sealed).is_err());
+        assert!(open_backup_key(cluster, backup, Recipient::Recovery, &pair, &sealed).is_err());
+        assert!(open_backup_key(cluster, [3; 16], node, &pair, &sealed).is_err());
+        assert!(open_backup_key(ClusterId::from_bytes([9; 16]), backup, node, &pair, &sealed).is_err());
         let mut newer = sealed;
         newer[0] = 2;
-        assert!(matches!(open_archive_key(cluster, archive, node, &pair, &newer), Err(SealError::NewerFormat { .. })));
+        assert!(matches!(open_backup_key(cluster, backup, node, &pair, &newer), Err(SealError::NewerFormat { .. })));
     }
 }
