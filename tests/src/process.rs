@@ -51,6 +51,6 @@ pub use net::{Net, Weather};
 pub use power::{Lost, Power};
 pub use runner::{Runner, Visited, Visitor};
 pub use server::{Server, command, http};
-pub use wait::{PATIENCE, until, until_within};
+pub use wait::{TIMEOUT, until, until_within};
 pub use wires::{LinkFault, Wires, in_own_network};
 pub use witness::{Readers, Writers, Written, agree};

@@ -41,7 +41,7 @@ const CROWD_POLL: Duration = Duration::from_millis(200);
 /// With this many edges or more, their logs get small segments. Otherwise the preallocated segments would fill the disk.
 const MANY_EDGES: usize = 10;
 /// Retry a change of members for this long, with this pause between attempts.
-const CHANGE_WITHIN: Duration = Duration::from_secs(60);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 const CHANGE_PAUSE: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -203,7 +203,7 @@ impl Fleet {
         let mut names = self.names(Role::Control);
         names.retain(|name| self.process(name).is_ok());
         let operator = self.client(&names, 1)?;
-        let deadline = self.clock.monotonic() + CHANGE_WITHIN;
+        let deadline = self.clock.monotonic() + CHANGE_TIMEOUT;
         loop {
             let reply = operator.cluster_status(v1::ClusterStatusRequest {}).await.context("cannot determine the leader")?;
             let leader = reply.members.into_iter().filter_map(|status| status.member).find(|member| member.leader);
@@ -362,7 +362,7 @@ impl Fleet {
     where
         E: std::error::Error + Send + Sync + 'static,
     {
-        let deadline = self.clock.monotonic() + CHANGE_WITHIN;
+        let deadline = self.clock.monotonic() + CHANGE_TIMEOUT;
         loop {
             match change().await {
                 Ok(done) => return Ok(done),

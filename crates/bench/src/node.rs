@@ -21,9 +21,9 @@ const PREFIX: &str = "cinnabar";
 /// Ask a node this often whether it is ready. Start-up times are no more exact than this.
 pub(crate) const POLL: Duration = Duration::from_millis(5);
 /// A health port on this machine must answer within this time.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A node must be ready within this time, and must end within it.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 const LOWEST_PRIORITY: i32 = 19;
 /// Show this many lines of a node's log if the node fails.
 const TAIL_LINES: usize = 8;
@@ -51,7 +51,7 @@ impl Process {
 
     /// Waits like [`Process::wait_for_ok`], with this pause between two questions.
     pub(crate) async fn poll_for_ok(&mut self, path: &str, pause: Duration) -> Result<Duration> {
-        let deadline = self.clock.monotonic() + PATIENCE;
+        let deadline = self.clock.monotonic() + TIMEOUT;
         loop {
             let answer = self.health(path).await;
             let now = self.clock.monotonic();
@@ -70,7 +70,7 @@ impl Process {
     /// Sends SIGTERM, and waits until the node has ended.
     pub(crate) async fn stop(mut self) -> Result<()> {
         self.server.signal(Signal::TERM).context("cannot signal a node")?;
-        let deadline = self.clock.monotonic() + PATIENCE;
+        let deadline = self.clock.monotonic() + TIMEOUT;
         while self.server.child.try_wait()?.is_none() {
             ensure!(self.clock.monotonic() < deadline, "a node did not exit:\n{}", self.server.read_tail(TAIL_LINES));
             self.clock.sleep(POLL).await;
@@ -95,7 +95,7 @@ impl Process {
 
     async fn health(&self, path: &str) -> io::Result<(u16, String)> {
         let (address, path) = (self.health, path.to_owned());
-        tokio::task::spawn_blocking(move || launcher::fetch_page(address, &path, ANSWERS_WITHIN)).await?
+        tokio::task::spawn_blocking(move || launcher::fetch_page(address, &path, RESPONSE_TIMEOUT)).await?
     }
 }
 

@@ -28,7 +28,7 @@ const AT_ONCE: usize = 256;
 /// At the end of each round, make this many writes and wait for the receipt of each.
 const RECEIPTS: u32 = 20;
 /// A write must be live at every edge within this time.
-const LIVE_WITHIN: Duration = Duration::from_secs(30);
+const LIVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) async fn run(ground: &Ground, arguments: &BenchPropagate) -> Result<Report> {
     let pace = arguments.rate.map_or_else(
@@ -163,7 +163,7 @@ impl Writer<'_> {
                 async move {
                     let sent = clock.monotonic();
                     let position = records.set_through(&client, secret).await?;
-                    let live = client.wait_live(position, LIVE_WITHIN).await.context("waiting for a receipt failed")?;
+                    let live = client.wait_live(position, LIVE_TIMEOUT).await.context("waiting for a receipt failed")?;
                     ensure!(live.edges_live == live.edges_known, "a write did not reach every edge in time");
                     Ok(clock.monotonic() - sent)
                 }

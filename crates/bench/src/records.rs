@@ -21,7 +21,7 @@ const AT_ONCE: usize = 64;
 /// Create this many secrets with one call.
 pub(crate) const SECRETS_A_CALL: u32 = 200;
 /// All edges must hold the records within this time.
-const LIVE_WITHIN: Duration = Duration::from_secs(300);
+const LIVE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The records, and a client that can change them.
 #[derive(Clone)]
@@ -48,7 +48,7 @@ impl Records {
     /// Creates an account with room for `secrets` secrets, and a store. The client's token needs the role Super Administrator.
     pub async fn begin(operator: Client, account: String, secrets: u32, value_bytes: u32) -> Result<Self> {
         let records = Self {
-            operator: operator.timeout(LIVE_WITHIN),
+            operator: operator.timeout(LIVE_TIMEOUT),
             account: account.into(),
             value_bytes,
             comment: "made by cinnabar bench",
@@ -140,7 +140,7 @@ impl Records {
 
     /// Waits until every edge holds `position`. Returns the number of edges.
     pub async fn wait_live(&self, position: Position) -> Result<u32> {
-        let live = self.operator.wait_live(position, LIVE_WITHIN).await.context("waiting for the edges failed")?;
+        let live = self.operator.wait_live(position, LIVE_TIMEOUT).await.context("waiting for the edges failed")?;
         ensure!(live.edges_live == live.edges_known, "only {} of {} edges hold the records", live.edges_live, live.edges_known);
         Ok(live.edges_live)
     }

@@ -28,7 +28,7 @@ const CONTEXT: &str = "dev";
 /// A script in a checkout that runs the binary built there.
 const WRAPPER: &str = "scripts/cinnabar";
 /// The view looks for news this often.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Starts the cluster and proves that it works. Then it ends (`--once`) or keeps running.
 pub(crate) async fn run(global: &Global, arguments: DevArgs) -> Result<(), Failure> {
@@ -190,7 +190,7 @@ async fn watch(cluster: &mut Cluster, clock: &RealClock, out: Output, keyboard: 
             biased;
             key = key => Some(key),
             reason = cluster.control.stopped() => return Err(Failure::failed(format!("the control node stopped: {reason}"))),
-            () = clock.sleep(LOOK_EVERY) => None,
+            () = clock.sleep(POLL_INTERVAL) => None,
         };
         match pressed {
             Some('q') => return Ok(()),

@@ -18,7 +18,7 @@ const SECRET: &str = "GREETING";
 const READER: &str = "web";
 const UNBOUND_CONSUMER: &str = "other-app";
 /// All edges must have a write within this time.
-const LIVE_WITHIN: Duration = Duration::from_secs(30);
+const LIVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs the proof. Each step is reported as one line.
 pub(crate) async fn prove(cluster: &Cluster, clock: &dyn Clock, mut say: impl FnMut(String)) -> Result<()> {
@@ -34,7 +34,7 @@ pub(crate) async fn prove(cluster: &Cluster, clock: &dyn Clock, mut say: impl Fn
         &format_time_since(clock, started),
     ));
 
-    let live = operator.wait_live(position, LIVE_WITHIN).await.context("waiting for the edges failed")?;
+    let live = operator.wait_live(position, LIVE_TIMEOUT).await.context("waiting for the edges failed")?;
     ensure!(
         live.edges_known > 0 && live.edges_live == live.edges_known,
         "live on only {} of {} edges; behind: {}",
@@ -50,7 +50,7 @@ pub(crate) async fn prove(cluster: &Cluster, clock: &dyn Clock, mut say: impl Fn
 
     bind(&operator, &account).await?;
     let head = cluster.control.position();
-    operator.wait_live(head, LIVE_WITHIN).await.context("waiting for the edges failed")?;
+    operator.wait_live(head, LIVE_TIMEOUT).await.context("waiting for the edges failed")?;
     let mut read_at = Vec::new();
     let mut oldest = 0;
     let mut slowest = Duration::ZERO;

@@ -27,7 +27,7 @@ use self::{
 };
 use crate::{Failure, Output, failed, grammar::RotatorRunArgs, misused};
 
-const POLL_EVERY: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_secs(3);
 /// Enough for a survey, a rotation, another survey, a retirement and a revocation. A busy database could otherwise keep a round going.
 const PASSES_MAX: usize = 6;
 const UNKNOWN_REPORTED_MAX: usize = 100;
@@ -109,7 +109,7 @@ impl<'a> Rotator<'a> {
     }
 
     async fn run_forever(&self, check_every: Duration) {
-        let (mut last, mut idle, interval) = (Ok(()), check_every, POLL_EVERY.min(check_every));
+        let (mut last, mut idle, interval) = (Ok(()), check_every, POLL_INTERVAL.min(check_every));
         loop {
             let result = match self.fetch_record().await {
                 Ok(record) if idle >= check_every || has_work(&record) && record.check_error.is_empty() => {

@@ -18,12 +18,12 @@ use crate::{Context, Contexts, Failure, Global, Output, arguments::reject_value}
 const LAGGARDS_SHOWN: usize = 8;
 const RELAYS_SHOWN: usize = 3;
 /// A control node that does not answer in this time counts as down, if the context knows another one.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Makes a client that soon gives up.
 pub(crate) fn make_quick_client(context: &Context, addresses: Vec<String>) -> Result<Client, Failure> {
     let token = (!context.token.is_empty()).then(|| read_token(context)).transpose()?;
-    Client::new(configure(context, addresses, token).timeout(ANSWERS_WITHIN)).map_err(explain_bad_context)
+    Client::new(configure(context, addresses, token).timeout(RESPONSE_TIMEOUT)).map_err(explain_bad_context)
 }
 
 fn configure(context: &Context, addresses: Vec<String>, token: Option<Token>) -> Config {

@@ -8,7 +8,7 @@ use wire::{ErrorKind, PublicError, v1, v1::audit_client::AuditClient};
 use crate::{Client, ClientError, connect::Route, error::to_public_error};
 
 /// The server may be silent for this long between two parts. It may have to read a gibibyte of entries that the filter leaves out.
-const PART_WITHIN: Duration = Duration::from_secs(60);
+const PART_TIMEOUT: Duration = Duration::from_secs(60);
 /// The largest part. An entry names at most some thousand secrets.
 const PART_BYTES_MAX: usize = 4 << 20;
 
@@ -41,9 +41,9 @@ impl AuditParts {
         }
         let failed = |error| ClientError::new("audit.export", &self.route.server, error);
         let silent =
-            || PublicError::new(ErrorKind::DeadlineExceeded, format!("no audit entry received within {} s", PART_WITHIN.as_secs()));
+            || PublicError::new(ErrorKind::DeadlineExceeded, format!("no audit entry received within {} s", PART_TIMEOUT.as_secs()));
         let cut = || PublicError::new(ErrorKind::Unavailable, "the connection closed before the export was complete: run it again");
-        let next = tokio::time::timeout(PART_WITHIN, self.stream.message()).await.map_err(|_| failed(silent()))?;
+        let next = tokio::time::timeout(PART_TIMEOUT, self.stream.message()).await.map_err(|_| failed(silent()))?;
         let part = next.map_err(|status| failed(to_public_error(&status)))?.and_then(|reply| reply.part).ok_or_else(|| failed(cut()))?;
         self.ended = matches!(part, v1::export_audit_reply::Part::End(_));
         Ok(Some(part))

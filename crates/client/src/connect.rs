@@ -62,7 +62,7 @@ pub(crate) fn find_connect_error(status: &Status) -> Option<&io::Error> {
 }
 
 /// Connects within a time limit. tonic has such a limit too, but its error does not say that nothing was sent.
-async fn connect_within<T>(limit: Duration, connect: impl Future<Output = io::Result<T>>) -> Result<TokioIo<T>, Unconnected> {
+async fn connect_timeout<T>(limit: Duration, connect: impl Future<Output = io::Result<T>>) -> Result<TokioIo<T>, Unconnected> {
     let connected = tokio::time::timeout(limit, connect).await;
     let late = || io::Error::new(io::ErrorKind::TimedOut, format!("no connection within {limit:?}"));
     Ok(TokioIo::new(connected.unwrap_or_else(|_| Err(late()))?))
@@ -110,7 +110,7 @@ pub(crate) fn make_routes(config: &Config) -> Result<Vec<Route>, ConfigError> {
 fn make_unix_channel(socket: PathBuf) -> Result<Channel, ConfigError> {
     let connector = tower::service_fn(move |_: Uri| {
         let socket = socket.clone();
-        async move { connect_within(CONNECT_TIMEOUT, connect_unix(&socket)).await }
+        async move { connect_timeout(CONNECT_TIMEOUT, connect_unix(&socket)).await }
     });
     Ok(make_endpoint("localhost")?.connect_with_connector_lazy(connector))
 }
@@ -158,7 +158,7 @@ fn make_tcp_channel(
     let last_edge = Arc::default();
     let connector = tower::service_fn(move |_: Uri| {
         let (host, name, tls, remote, last_edge) = (host.clone(), name.clone(), tls.clone(), remote.clone(), Arc::clone(&last_edge));
-        connect_within(CONNECT_TIMEOUT, async move {
+        connect_timeout(CONNECT_TIMEOUT, async move {
             let dial = |tls| dial_tls((&host, port), name.clone(), tls);
             match remote {
                 Some(remote) => remote.connect(&last_edge, dial).await,
@@ -254,7 +254,7 @@ mod tests {
 
     #[tokio::test]
     async fn server_that_is_silent_while_connecting_was_sent_nothing() {
-        let connector = tower::service_fn(|_: Uri| connect_within(Duration::ZERO, std::future::pending::<io::Result<UnixStream>>()));
+        let connector = tower::service_fn(|_: Uri| connect_timeout(Duration::ZERO, std::future::pending::<io::Result<UnixStream>>()));
         let channel = make_endpoint("localhost").unwrap().connect_with_connector_lazy(connector);
         let request = wire::v1::CreateTokenRequest::default();
         let status = wire::v1::tokens_client::TokensClient::new(channel).create(request).await.unwrap_err();

@@ -8,7 +8,7 @@ use wire::{ErrorKind, PublicError, v1, v1::snapshots_client::SnapshotsClient};
 use crate::{Client, ClientError, connect::Route, error::to_public_error};
 
 /// The server may be silent for this long between two parts. It seals a part in milliseconds, but hashes the whole state before the first.
-const PART_WITHIN: Duration = Duration::from_secs(60);
+const PART_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Client {
     /// Starts a backup of the latest state. A broken stream is not resumed, because parts from different attempts cannot be combined.
@@ -57,9 +57,9 @@ impl SavedParts {
         }
         let failed = |error| ClientError::new("snapshots.save", &self.route.server, error);
         let silent =
-            || PublicError::new(ErrorKind::DeadlineExceeded, format!("no backup data received within {} s", PART_WITHIN.as_secs()));
+            || PublicError::new(ErrorKind::DeadlineExceeded, format!("no backup data received within {} s", PART_TIMEOUT.as_secs()));
         let cut = || PublicError::new(ErrorKind::Unavailable, "the connection closed before the backup was complete: save it again");
-        let next = tokio::time::timeout(PART_WITHIN, self.stream.message()).await.map_err(|_| failed(silent()))?;
+        let next = tokio::time::timeout(PART_TIMEOUT, self.stream.message()).await.map_err(|_| failed(silent()))?;
         let part =
             next.map_err(|status| failed(explain_broken_stream(&status)))?.and_then(|reply| reply.part).ok_or_else(|| failed(cut()))?;
         self.ended = matches!(part, v1::save_snapshot_reply::Part::End(_));

@@ -45,7 +45,7 @@ use crate::{
 /// format.
 const VERSION: &str = "cinnabar-trust-version: ";
 /// The time to ask for a list, and again to try it.
-const ASK_WITHIN: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a failed attempt.
 const RETRY_AFTER: Duration = Duration::from_secs(2);
 
@@ -187,7 +187,7 @@ impl Client {
     /// Takes the cluster's list of authorities if it is newer.
     async fn update_from_cluster(&self) -> Result<(), UpdateError> {
         let trust = self.trust();
-        let offered = self.timeout(ASK_WITHIN).show_authority(v1::ShowAuthorityRequest {}).await.map_err(UpdateError::NotSent)?;
+        let offered = self.timeout(REQUEST_TIMEOUT).show_authority(v1::ShowAuthorityRequest {}).await.map_err(UpdateError::NotSent)?;
         if offered.version <= trust.held.load(Ordering::Acquire) {
             return Ok(());
         }
@@ -197,7 +197,7 @@ impl Client {
         // The trial client must not start an update of its own.
         let trial = Self::new(Config { trust_seen: Some(Default::default()), trust_file: None, ..config.clone() })
             .map_err(UpdateError::Unusable)?;
-        let again = trial.timeout(ASK_WITHIN).show_authority(v1::ShowAuthorityRequest {}).await.map_err(UpdateError::NotProven)?;
+        let again = trial.timeout(REQUEST_TIMEOUT).show_authority(v1::ShowAuthorityRequest {}).await.map_err(UpdateError::NotProven)?;
         if again.version != offered.version || trust_pem(&again) != trust_pem(&offered) {
             return Err(UpdateError::ListsDiffer);
         }
@@ -248,7 +248,7 @@ pub(crate) async fn ask_every(every: Duration, client: impl Fn() -> Option<Clien
             trust.busy.store(false, Ordering::Release);
         }
         // The reply names the version of the list, and `note_trust` does the rest.
-        let _ = client.timeout(ASK_WITHIN).show_authority(v1::ShowAuthorityRequest {}).await;
+        let _ = client.timeout(REQUEST_TIMEOUT).show_authority(v1::ShowAuthorityRequest {}).await;
     }
 }
 

@@ -31,15 +31,15 @@ use crate::{
 
 /// A member that answered within this time counts as reachable. The time is several times that of an election, so that a busy member does
 /// not count as dead.
-const REACHABLE_WITHIN: Duration = Duration::from_secs(3);
+const REACHABLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The leader stops waiting this long before the deadline, so that its answer still arrives.
 const ANSWER_MARGIN: Duration = Duration::from_millis(500);
 /// How long a handover of leadership may take.
-const TRANSFER_WITHIN: Duration = Duration::from_secs(3);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a handover may take when the node is about to end. Without it, the others elect a leader in little more time.
-const LAST_TRANSFER_WITHIN: Duration = Duration::from_secs(1);
+const LAST_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two checks, for example whether a learner has caught up.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// An answer that ends a change before it is done.
 type Unfinished = LeaderAnswer<u64>;
@@ -61,7 +61,7 @@ impl<R: Runtime> Voter<R> {
             if R::Instant::now() + ANSWER_MARGIN >= deadline {
                 return Err(LeaderAnswer::Unknown("a quorum has not confirmed the previous membership change yet".to_owned()));
             }
-            R::sleep(LOOK_EVERY).await;
+            R::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -98,7 +98,7 @@ impl<R: Runtime> Voter<R> {
                 }
                 other @ (LeaderAnswer::NotLeader(_) | LeaderAnswer::NotDone(_)) => other.into_reason(),
             };
-            if R::Instant::now() + LOOK_EVERY * 4 >= deadline || self.gives_up() {
+            if R::Instant::now() + POLL_INTERVAL * 4 >= deadline || self.gives_up() {
                 return Err(if unknown { ChangeError::Unknown { reason } } else { ChangeError::Unavailable { reason } });
             }
             back_off::<R>(&mut backoff).await;
@@ -220,7 +220,7 @@ impl<R: Runtime> Voter<R> {
             if R::Instant::now() + ANSWER_MARGIN >= deadline {
                 return Err(LeaderAnswer::Behind { matched, last: target });
             }
-            R::sleep(LOOK_EVERY).await;
+            R::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -287,13 +287,13 @@ impl<R: Runtime> Voter<R> {
                 return Err(LeaderAnswer::NotLeader(None));
             }
             let is_new = rows.iter().any(|row| row.contact.is_none());
-            let answered = rows.into_iter().filter(|row| row.contact.is_some_and(|contact| contact <= REACHABLE_WITHIN));
+            let answered = rows.into_iter().filter(|row| row.contact.is_some_and(|contact| contact <= REACHABLE_TIMEOUT));
             let reachable = answered.map(|row| row.node).filter(|node| self.find_voting_fault(*node).is_none()).collect();
             let now = R::Instant::now();
-            if enough(&reachable) || !is_new || now - begun >= REACHABLE_WITHIN || now + ANSWER_MARGIN >= deadline {
+            if enough(&reachable) || !is_new || now - begun >= REACHABLE_TIMEOUT || now + ANSWER_MARGIN >= deadline {
                 return Ok(reachable);
             }
-            R::sleep(LOOK_EVERY).await;
+            R::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -320,7 +320,7 @@ impl<R: Runtime> Voter<R> {
         let to = best.ok_or_else(nobody)?.node;
         let failed = |fatal: crate::raft::Fatal<R>| LeaderAnswer::NotDone(fatal.to_string());
         self.raft.trigger().transfer_leader(to.get()).await.map_err(failed)?;
-        let wait = self.raft.wait(Some(TRANSFER_WITHIN));
+        let wait = self.raft.wait(Some(TRANSFER_TIMEOUT));
         let node = self.node.get();
         let moved = wait.metrics(move |metrics| metrics.current_leader.is_some_and(|leader| leader != node), "another leader").await;
         match moved.ok().and_then(|metrics| metrics.current_leader) {
@@ -328,7 +328,7 @@ impl<R: Runtime> Voter<R> {
                 tracing::info!(leader, "transferred leadership");
                 Ok(leader)
             }
-            None => Err(LeaderAnswer::NotDone(format!("node {to} did not become the leader within {TRANSFER_WITHIN:?}"))),
+            None => Err(LeaderAnswer::NotDone(format!("node {to} did not become the leader within {TRANSFER_TIMEOUT:?}"))),
         }
     }
 
@@ -337,11 +337,11 @@ impl<R: Runtime> Voter<R> {
         if !self.leads() || self.members().voters.len() < 2 {
             return;
         }
-        let deadline = R::Instant::now() + LAST_TRANSFER_WITHIN;
-        let failure = match R::timeout(LAST_TRANSFER_WITHIN, self.hand_over(None, deadline)).await {
+        let deadline = R::Instant::now() + LAST_TRANSFER_TIMEOUT;
+        let failure = match R::timeout(LAST_TRANSFER_TIMEOUT, self.hand_over(None, deadline)).await {
             Ok(Ok(_)) => None,
             Ok(Err(stopped)) => Some(stopped.into_reason()),
-            Err(_) => Some(format!("no other voter became the leader within {LAST_TRANSFER_WITHIN:?}")),
+            Err(_) => Some(format!("no other voter became the leader within {LAST_TRANSFER_TIMEOUT:?}")),
         };
         if let Some(reason) = failure {
             tracing::info!(reason, "leadership transfer failed; the other nodes will elect a leader after this node stops");
@@ -380,7 +380,7 @@ impl<R: Runtime> Voter<R> {
             let found = match self.leader_elsewhere() {
                 Some(leader) => {
                     let request = encode_forward(&Timed::new(left, ()));
-                    self.ask_leader(&leader, PeerRpc::Progress, request, left.min(REACHABLE_WITHIN)).await
+                    self.ask_leader(&leader, PeerRpc::Progress, request, left.min(REACHABLE_TIMEOUT)).await
                 }
                 None => self.overview_here(),
             };
@@ -388,7 +388,7 @@ impl<R: Runtime> Voter<R> {
                 LeaderAnswer::Done(overview) => return Ok(overview.into()),
                 other => other.into_reason(),
             };
-            if R::Instant::now() + LOOK_EVERY * 4 >= deadline || self.gives_up() {
+            if R::Instant::now() + POLL_INTERVAL * 4 >= deadline || self.gives_up() {
                 return Err(ReadError::Unavailable { reason });
             }
             back_off::<R>(&mut backoff).await;

@@ -48,17 +48,17 @@ use crate::{
 };
 
 /// The pause between two readings of the other clocks, and the first pause while too few are known.
-const EVERY: Duration = Duration::from_secs(1);
-const EVERY_FIRST: Duration = Duration::from_millis(100);
+const INTERVAL: Duration = Duration::from_secs(1);
+const FIRST_INTERVAL: Duration = Duration::from_millis(100);
 /// How long an answer may take. A slower one says too little about the moment.
-const ASK_WITHIN: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a clock must be contradicted before the node reports it and hands leadership over. This is enough for two readings of each
 /// clock.
 const TOLD_AFTER: Duration = Duration::from_secs(2);
 /// The pause between two attempts to hand leadership over.
-const HAND_OVER_EVERY: Duration = Duration::from_secs(5);
+const HAND_OVER_INTERVAL: Duration = Duration::from_secs(5);
 /// How long after its start a leader may delay a stamp to wait for the first readings. They take some milliseconds.
-const KNOWN_WITHIN: Duration = Duration::from_secs(2);
+const KNOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The verdict on this node's wall clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,7 +140,7 @@ impl<R: Runtime> Voter<R> {
 
     fn has_just_started(&self) -> bool {
         let begun = self.clocks.lock().begun;
-        self.clock.monotonic().saturating_sub(begun) < KNOWN_WITHIN && self.check_running().is_ok() && !self.gives_up()
+        self.clock.monotonic().saturating_sub(begun) < KNOWN_TIMEOUT && self.check_running().is_ok() && !self.gives_up()
     }
 
     pub(crate) fn verdict(&self) -> Verdict {
@@ -191,7 +191,7 @@ impl<R: Runtime> Voter<R> {
 
     /// Reads the clocks of the other voters, reports a wrong clock, and gives up leadership because of it. Ends with the voter.
     pub(crate) async fn watch_clocks(self: Arc<Self>) {
-        let mut pause = EVERY_FIRST;
+        let mut pause = FIRST_INTERVAL;
         loop {
             self.read_clocks().await;
             let verdict = self.verdict();
@@ -200,7 +200,7 @@ impl<R: Runtime> Voter<R> {
                 self.give_way(majority).await;
             }
             self.step_down_if_unreachable().await;
-            pause = if verdict == Verdict::Unknown { (pause * 2).min(EVERY) } else { EVERY };
+            pause = if verdict == Verdict::Unknown { (pause * 2).min(INTERVAL) } else { INTERVAL };
             if let Select2::First(_) = R::select2(self.core.stopped.wait(), self.clock.sleep(pause)).await {
                 return;
             }
@@ -220,8 +220,8 @@ impl<R: Runtime> Voter<R> {
 
     async fn read_clock(&self, node: NodeId, address: &str) -> Option<Reading> {
         let asked = self.clock.monotonic();
-        let call = self.transport.call(node, address, PeerRpc::Clock, encode_forward(&()), ASK_WITHIN);
-        let answer = R::timeout(ASK_WITHIN, call).await.ok()?.ok()?;
+        let call = self.transport.call(node, address, PeerRpc::Clock, encode_forward(&()), REQUEST_TIMEOUT);
+        let answer = R::timeout(REQUEST_TIMEOUT, call).await.ok()?.ok()?;
         let wall = decode_forward("clock response", answer).ok()?;
         Some(Reading::between(UnixMillis::new(wall), asked, self.clock.monotonic()))
     }
@@ -269,7 +269,7 @@ impl<R: Runtime> Voter<R> {
         let able = {
             let mut known = self.clocks.lock();
             let lasting = known.wrong_since.is_some_and(|since| now.saturating_sub(since) >= TOLD_AFTER);
-            let lately = known.handed_over_at.is_some_and(|at| now.saturating_sub(at) < HAND_OVER_EVERY);
+            let lately = known.handed_over_at.is_some_and(|at| now.saturating_sub(at) < HAND_OVER_INTERVAL);
             if !lasting || lately || !self.leads() || self.gives_up() {
                 return;
             }

@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// The pause between two checks whether a file is there. openraft ignores requests while it writes one, so they are repeated this often.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl<R: Runtime> Voter<R> {
     /// Ends with the voter.
@@ -37,7 +37,7 @@ impl<R: Runtime> Voter<R> {
             {
                 return self.record_fatal(&fatal);
             }
-            R::sleep(LOOK_EVERY).await;
+            R::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -59,7 +59,7 @@ impl<R: Runtime> Voter<R> {
             if self.core.file_wanted.load(Ordering::Relaxed) {
                 self.raft.trigger().snapshot().await.map_err(|fatal| ReadError::Stopped(StopReason(fatal.to_string())))?;
             }
-            R::sleep(LOOK_EVERY).await;
+            R::sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

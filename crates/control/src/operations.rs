@@ -86,7 +86,7 @@ fn page_token(key: Option<Key>) -> String {
 }
 
 /// A receiver that leaves a part of a stream unread for this long loses the stream.
-const TAKE_WITHIN: Duration = Duration::from_secs(60);
+const TAKE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Sends a part of a stream from one of tokio's threads for blocking work. Returns false if the receiver has gone or is too slow, or if
 /// the node stops while the part waits.
@@ -99,7 +99,7 @@ fn send_part<T>(core: &Core, stream: &mpsc::Sender<T>, part: T) -> bool {
         tokio::select! {
             biased;
             sent = stream.send(part) => sent.is_ok(),
-            _ = core.pause(TAKE_WITHIN) => false,
+            _ = core.pause(TAKE_TIMEOUT) => false,
         }
     })
 }

@@ -13,7 +13,7 @@ use crate::problem::Problem;
 /// An import has a checkbox for each of its 1,000 names.
 const FIELDS_MAX: usize = 1064;
 /// A browser has this long to send a form.
-const ARRIVE_WITHIN: Duration = Duration::from_secs(30);
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Any field may hold a value, so all are wiped on drop.
 #[derive(Default)]
@@ -32,7 +32,7 @@ impl Fields {
     pub(crate) async fn from_body(headers: &HeaderMap, body: Body, bytes_max: usize) -> Result<Self, Problem> {
         let late = |_| Problem::new(ErrorKind::DeadlineExceeded, "The upload timed out. No changes were made.");
         let large = |_| Problem::new(ErrorKind::TooLarge, format!("The form exceeds {} KiB. No changes were made.", bytes_max >> 10));
-        let bytes = tokio::time::timeout(ARRIVE_WITHIN, axum::body::to_bytes(body, bytes_max)).await.map_err(late)?.map_err(large)?;
+        let bytes = tokio::time::timeout(ARRIVAL_TIMEOUT, axum::body::to_bytes(body, bytes_max)).await.map_err(late)?.map_err(large)?;
         let kind = headers.get(header::CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
         match multer::parse_boundary(kind) {
             // The library's errors may quote the form.

@@ -26,9 +26,9 @@ use tower::ServiceExt;
 /// A connection reads at most this much ahead, so the head of a request cannot be larger.
 const BUFFER_BYTES_MAX: usize = 64 << 10;
 /// When the dashboard stops, open requests get this long. Some wait for edges much longer, and must not hold up the node.
-const STOPS_WITHIN: Duration = Duration::from_secs(2);
+const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The certificate's file is read this often.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, thiserror::Error)]
 pub enum ListenError {
@@ -95,7 +95,7 @@ impl Listener {
 impl Server {
     /// Closes the port and lets open requests end. A change that was accepted goes on in the control node, even if its request is cut.
     pub async fn shutdown(self) {
-        if let Err(undrained) = self.tasks.drain(STOPS_WITHIN).await {
+        if let Err(undrained) = self.tasks.drain(STOP_TIMEOUT).await {
             tracing::debug!(%undrained, "dashboard shutdown aborted requests in progress");
         }
     }
@@ -129,7 +129,7 @@ fn limit_arrival(body: Body, within: Duration) -> Body {
 
 /// Loads the certificate when it is renewed. Its key may be written a moment later, so a failure is tried again.
 async fn follow_certificate(tls: BrowserTls, mut is_failing: bool, stop: CancellationToken) {
-    while timeout(LOOK_EVERY, stop.cancelled()).await.is_err() {
+    while timeout(POLL_INTERVAL, stop.cancelled()).await.is_err() {
         is_failing = reload_certificate(&tls, is_failing);
     }
 }

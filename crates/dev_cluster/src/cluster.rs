@@ -24,7 +24,7 @@ use crate::prepare::Prepared;
 /// A node gets this much time to finish its work when it is stopped.
 const DRAIN: Duration = Duration::from_secs(10);
 /// The control node must answer this soon after its start. It is asked again after each pause.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(20);
 const DASHBOARD_PORT: u16 = 7443;
 
@@ -79,7 +79,7 @@ impl Cluster {
     /// Waits until clients can connect. After a long sleep, the control node first has to renew its certificate.
     async fn wait_for_control(&self) -> Result<()> {
         let (clock, operator) = (RealClock::new(), self.operator(1)?);
-        let deadline = clock.monotonic() + ANSWERS_WITHIN;
+        let deadline = clock.monotonic() + RESPONSE_TIMEOUT;
         loop {
             match operator.who_am_i(v1::WhoAmIRequest::default()).await {
                 Err(error) if error.kind().retryable() && clock.monotonic() < deadline => clock.sleep(PAUSE).await,

@@ -17,9 +17,9 @@ use crate::{
     status::{EdgeStatus, StatusSource},
 };
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Free space changes all the time, so it is reported only this often. The wall clock counts, so that a step of it is reported at once.
-const REPEAT_EVERY_MS: u64 = 30_000;
+const REPEAT_INTERVAL_MS: u64 = 30_000;
 /// After a restart, the age is high until the first checkpoint arrives.
 const STALE_AFTER_LOOKS: u32 = 3;
 
@@ -52,7 +52,7 @@ impl ConditionWatch {
         let clock = Arc::clone(self.source.lookup.serving().clock());
         let (mut told, mut unready_before, mut stale_looks) = (clock.wall().get(), None, 0);
         let mut sampler = Sampler::default();
-        while stop.run_until_cancelled(sleep_to_beat(&*clock, LOOK_EVERY)).await.is_some() {
+        while stop.run_until_cancelled(sleep_to_beat(&*clock, POLL_INTERVAL)).await.is_some() {
             let measuring = Arc::clone(&self);
             let measured = sampler.sample(move || measuring.measure()).await;
             let status = self.source.read_status();
@@ -73,7 +73,7 @@ impl ConditionWatch {
             let now = clock.wall().get();
             reports.send_if_modified(|last| {
                 (last.disk_free_bytes, last.disk_bytes) = (condition.disk_free_bytes, condition.disk_bytes);
-                let is_news = *last != condition || now.abs_diff(told) >= REPEAT_EVERY_MS;
+                let is_news = *last != condition || now.abs_diff(told) >= REPEAT_INTERVAL_MS;
                 if is_news {
                     (*last, told) = (condition, now);
                 }

@@ -27,9 +27,9 @@ use wire::internal::{RefusedKind, SubscribeDown, SubscribeUp, subscribe_down::Me
 
 /// Connecting and the handshake take two round trips, so this is enough for the other side of the earth. It doubles whenever a server has
 /// missed it, because many edges that come at once may keep a healthy server busy for longer.
-const CONNECT_WITHIN: Duration = Duration::from_millis(1500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The doubled time ends here. An edge with only one upstream waits this long from the start.
-const CONNECT_WITHIN_MAX: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 
 /// The addresses at which an edge reaches the control plane. Clones share what the feed has learned about them.
 #[derive(Clone)]
@@ -132,7 +132,7 @@ impl FeedDial {
     async fn connect(&self, peer: usize, to: &HostPort) -> Result<ClientTlsStream, ConnectError> {
         let tls = if peer < self.relays() { &self.relay_tls } else { &self.control_tls };
         let timeouts = self.timeouts.lock().get(&peer).map_or(0, |count| *count.min(&2));
-        let limit = if self.peers() == 1 { CONNECT_WITHIN_MAX } else { (CONNECT_WITHIN * (1 << timeouts)).min(CONNECT_WITHIN_MAX) };
+        let limit = if self.peers() == 1 { CONNECT_TIMEOUT_MAX } else { (CONNECT_TIMEOUT * (1 << timeouts)).min(CONNECT_TIMEOUT_MAX) };
         let connected = tls.connect_for_feed(to, limit).await;
         self.timeouts.lock().insert(peer, if matches!(connected, Err(ConnectError::Timeout { .. })) { timeouts + 1 } else { 0 });
         // An edge of an older release names a relay's port as a control node's. It must keep its feed when it is upgraded.

@@ -14,9 +14,9 @@ use crate::{
     status::StatusSource,
 };
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Each probe costs a control node a handshake.
-const PROBE_EVERY: Duration = Duration::from_secs(600);
+const PROBE_INTERVAL: Duration = Duration::from_secs(600);
 const RETRY: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(30));
 
 /// Runs until it is dropped.
@@ -24,13 +24,13 @@ pub(crate) async fn probe_tunnel(source: Arc<StatusSource>, reporter: Reporter, 
     let (clock, probe) = (&reporter.clock, reporter.upstreams.probe());
     let (mut due, mut failures) = (Duration::ZERO, 0);
     loop {
-        sleep_to_beat(&**clock, LOOK_EVERY).await;
+        sleep_to_beat(&**clock, POLL_INTERVAL).await;
         // Without a feed, the whole control plane may be down.
         if !source.read_status().has_recent_checkpoint() {
             (due, failures) = (Duration::ZERO, 0);
         } else if probe.is_wanted.swap(false, Ordering::Relaxed) || clock.monotonic() >= due {
             failures = if rollout_health::send_all(&reporter, &[]).await.is_ok() { 0 } else { failures + 1 };
-            let pause = if failures == 0 { PROBE_EVERY } else { RETRY.pause_after(failures.min(8) - 1) };
+            let pause = if failures == 0 { PROBE_INTERVAL } else { RETRY.pause_after(failures.min(8) - 1) };
             due = clock.monotonic() + jitter_between(pause / 2, pause, entropy.number());
         }
         probe.is_failing.store(failures >= 2, Ordering::Relaxed);

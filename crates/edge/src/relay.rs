@@ -24,9 +24,9 @@ use wire::internal::RefusedKind;
 use crate::Upstreams;
 
 /// The port looks this often whether this node was revoked.
-const REVOCATION_LOOK_EVERY: Duration = Duration::from_millis(500);
+const REVOCATION_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// When the port closes, its streams and tunnels end at once, and a handshake within a second.
-const CLOSED_WITHIN: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Makes the part that keeps the feed for subscribers. `dir` is the follower's.
 pub(crate) fn open(
@@ -76,7 +76,7 @@ impl RelayPort {
             () = accepting => {}
         }
         drop(subscribers);
-        if let Err(error) = tasks.drain(CLOSED_WITHIN).await {
+        if let Err(error) = tasks.drain(CLOSE_TIMEOUT).await {
             tracing::warn!(%error, "timed out closing the relay listener");
         }
     }
@@ -84,7 +84,7 @@ impl RelayPort {
 
 async fn wait_for_revocation(serving: &Serving) {
     while !serving.is_revoked() {
-        serving.clock().sleep(REVOCATION_LOOK_EVERY).await;
+        serving.clock().sleep(REVOCATION_POLL_INTERVAL).await;
     }
 }
 

@@ -31,8 +31,8 @@ use crate::{
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A starting edge that lacks a good copy lets callers wait this long for one. After that they get errors that say what is missing.
-const ANSWERING_WITHIN: Duration = Duration::from_secs(5);
-const ANSWERING_LOOK_EVERY: Duration = Duration::from_millis(20);
+const RESPONSIVE_TIMEOUT: Duration = Duration::from_secs(5);
+const RESPONSIVE_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// If this node's clock is further behind, it is wrong.
 const CLOCK_BEHIND_MAX: Duration = Duration::from_secs(2);
@@ -236,16 +236,16 @@ pub(crate) async fn watch(source: Arc<StatusSource>, checks: Arc<Checks>, cancel
     }
 }
 
-/// Waits until the edge has a copy that it may serve, and its keys. It waits for at most [`ANSWERING_WITHIN`], and not if it is revoked.
+/// Waits until the edge has a copy that it may serve, and its keys. It waits for at most [`RESPONSIVE_TIMEOUT`], and not if it is revoked.
 pub(crate) async fn wait_until_answering(source: &StatusSource) {
     let (serving, clock) = (source.lookup.serving(), source.lookup.serving().clock());
-    let end = clock.monotonic().saturating_add(ANSWERING_WITHIN);
+    let end = clock.monotonic().saturating_add(RESPONSIVE_TIMEOUT);
     loop {
         let status = source.read_status();
         if status.serving && status.unlocked || serving.is_revoked() || clock.monotonic() >= end {
             return;
         }
-        clock.sleep(ANSWERING_LOOK_EVERY).await;
+        clock.sleep(RESPONSIVE_POLL_INTERVAL).await;
     }
 }
 

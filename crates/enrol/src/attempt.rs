@@ -8,7 +8,7 @@ use tonic::{Response, Status};
 use wire::PublicError;
 
 /// An endpoint must answer within this time, which is enough for a write during an election.
-const ATTEMPT_WITHIN: Duration = Duration::from_secs(20);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The reason why an endpoint did not do what it was asked.
 pub(crate) enum AttemptError {
@@ -31,8 +31,8 @@ impl AttemptError {
 
 /// Waits for an endpoint's answer, and sorts its failure.
 pub(crate) async fn await_answer<T>(clock: &dyn Clock, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, AttemptError> {
-    let late = || AttemptError::Later(format!("no response within {ATTEMPT_WITHIN:?}"));
-    let answer = timeout(clock, ATTEMPT_WITHIN, call).await.ok_or_else(late)?;
+    let late = || AttemptError::Later(format!("no response within {ATTEMPT_TIMEOUT:?}"));
+    let answer = timeout(clock, ATTEMPT_TIMEOUT, call).await.ok_or_else(late)?;
     answer.map(Response::into_inner).map_err(|status| classify_failure(&status))
 }
 

@@ -20,7 +20,7 @@ use crate::{
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(2);
 /// A machine that shuts down has little time, so one silent endpoint may not take all of it.
-const ATTEMPT_WITHIN: Duration = Duration::from_secs(5);
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Asks the endpoints in turn until one has removed this node, or until `within` is over. Returns the name that the node had.
 ///
@@ -40,7 +40,7 @@ pub async fn leave(
         let mut attempts = Vec::new();
         for endpoint in endpoints {
             let mut client = EnrolClient::new(tls.channel(endpoint));
-            match timeout(clock, ATTEMPT_WITHIN.min(within), await_answer(clock, client.leave(LeaveRequest {}))).await {
+            match timeout(clock, ATTEMPT_TIMEOUT.min(within), await_answer(clock, client.leave(LeaveRequest {}))).await {
                 Some(Ok(reply)) => return Ok(reply.name),
                 Some(Err(AttemptError::Rejected(_, message))) => {
                     return Err(EnrolError::Rejected { endpoint: endpoint.to_string(), message });

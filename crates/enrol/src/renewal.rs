@@ -36,9 +36,9 @@ use crate::{
 };
 
 /// Read the certificate file this often, and before each renewal.
-const LOOK_EVERY: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// Ask this often which certificate authorities (CAs) the state names.
-const TRUST_EVERY: Duration = Duration::from_secs(1);
+const TRUST_INTERVAL: Duration = Duration::from_secs(1);
 /// A control node may send a list of CAs that the replicated state does not name yet. Such a list is believed for this long. With it, a
 /// node that was off can reach the others, and learns the newer state from them. It must not count for longer: an attacker with a control
 /// node could name a CA of their own, and would be believed even after that node's revocation.
@@ -226,8 +226,8 @@ impl Renewal {
         let rounds = async {
             loop {
                 let wait = self.renew_when_due(&mut memory).await;
-                let looks_earlier = self.trust.is_some() && wait >= 2 * TRUST_EVERY;
-                let pause = if looks_earlier { sleep_to_beat(&*self.clock, TRUST_EVERY) } else { self.clock.sleep(wait) };
+                let looks_earlier = self.trust.is_some() && wait >= 2 * TRUST_INTERVAL;
+                let pause = if looks_earlier { sleep_to_beat(&*self.clock, TRUST_INTERVAL) } else { self.clock.sleep(wait) };
                 pause.await;
             }
         };
@@ -246,14 +246,14 @@ impl Renewal {
     async fn renew_when_due(&self, memory: &mut Memory) -> Duration {
         let now = self.clock.monotonic();
         let tries_now = memory.held.is_some() && self.now() >= memory.due && now >= memory.retry_at;
-        if tries_now || memory.looked_at.is_none_or(|at| now >= at + LOOK_EVERY) {
+        if tries_now || memory.looked_at.is_none_or(|at| now >= at + POLL_INTERVAL) {
             self.read_certificate(memory);
         }
         self.update_authorities(memory);
         self.heed_doubt(memory);
         self.require_serving_certificate(memory);
         self.replace_keys_when_due(memory).await;
-        let Some(held) = memory.held.clone() else { return LOOK_EVERY };
+        let Some(held) = memory.held.clone() else { return POLL_INTERVAL };
         let (now, life) = (self.now(), held.not_after.since(held.not_before));
         self.report_validity(memory, &held, now);
         let is_early = now < held.not_before;
@@ -261,10 +261,10 @@ impl Renewal {
             (memory.failures, memory.retry_at) = (0, Duration::ZERO);
         }
         if now < memory.due && !is_early {
-            return memory.due.since(now).min(LOOK_EVERY);
+            return memory.due.since(now).min(POLL_INTERVAL);
         }
         if self.clock.monotonic() < memory.retry_at {
-            return (memory.retry_at - self.clock.monotonic()).min(LOOK_EVERY);
+            return (memory.retry_at - self.clock.monotonic()).min(POLL_INTERVAL);
         }
         match self.renew(&held).await {
             Ok(until) => {
@@ -272,7 +272,7 @@ impl Renewal {
                 memory.failures = 0;
                 self.read_certificate(memory);
 
-                memory.due.since(self.now()).clamp(RETRY_MIN, LOOK_EVERY)
+                memory.due.since(self.now()).clamp(RETRY_MIN, POLL_INTERVAL)
             }
             Err(error) => {
                 memory.failures = memory.failures.saturating_add(1);
@@ -280,7 +280,7 @@ impl Renewal {
                 let wait = jittered(&*self.entropy, Backoff::new(RETRY_MIN, most).pause_after(memory.failures.min(12) - 1));
                 memory.retry_at = self.clock.monotonic() + wait;
                 self.log_failure(&held, &error, wait);
-                wait.min(LOOK_EVERY)
+                wait.min(POLL_INTERVAL)
             }
         }
     }
@@ -306,7 +306,7 @@ impl Renewal {
             }
             let result = self.take_step(replacement, step, &held).await;
             // Pause after a success, too: the state needs a moment to show it.
-            let pause = Backoff::new(RETRY_MIN, LOOK_EVERY).pause_after(memory.replacement_failures.min(12));
+            let pause = Backoff::new(RETRY_MIN, POLL_INTERVAL).pause_after(memory.replacement_failures.min(12));
             memory.replace_at = self.clock.monotonic() + jittered(&*self.entropy, pause);
             if let Err(error) = result {
                 memory.replacement_failures = memory.replacement_failures.saturating_add(1);
@@ -456,7 +456,7 @@ impl Renewal {
 
     fn heed_doubt(&self, memory: &mut Memory) {
         let now = self.clock.monotonic();
-        if memory.doubted_at.is_some_and(|at| now < at + LOOK_EVERY) || !self.doubted.swap(false, Ordering::Relaxed) {
+        if memory.doubted_at.is_some_and(|at| now < at + POLL_INTERVAL) || !self.doubted.swap(false, Ordering::Relaxed) {
             return;
         }
         memory.doubted_at = Some(now);

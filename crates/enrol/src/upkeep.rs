@@ -20,9 +20,9 @@ use tokio_util::sync::CancellationToken;
 use types::{Backoff, NodeName, jitter_between};
 use wire::internal::KeeperReport;
 
-const LOOK_EVERY: Duration = Duration::from_millis(500);
-const TEST_EVERY: Duration = Duration::from_secs(3600);
-const RELOCK_EVERY: Duration = Duration::from_secs(30 * 86_400);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+const TEST_INTERVAL: Duration = Duration::from_secs(3600);
+const RELOCK_INTERVAL: Duration = Duration::from_secs(30 * 86_400);
 /// The first and the longest pause after a failure.
 const RETRY_FIRST: Duration = Duration::from_secs(2);
 const RETRY_MAX: Duration = Duration::from_secs(120);
@@ -89,8 +89,8 @@ impl KeyUpkeep {
         let age = report.locked.map(|locked| parts.clock.wall().since(locked.at)).unwrap_or_default();
         let followed = report.locked.map_or(0, |locked| locked.round);
         let mut upkeep = Self {
-            test: Timer::new(&parts, if are_proven { TEST_EVERY } else { Duration::ZERO }),
-            relock: Timer::new(&parts, RELOCK_EVERY.saturating_sub(age)),
+            test: Timer::new(&parts, if are_proven { TEST_INTERVAL } else { Duration::ZERO }),
+            relock: Timer::new(&parts, RELOCK_INTERVAL.saturating_sub(age)),
             rotation: followed,
             followed,
             relock_problem: None,
@@ -106,7 +106,7 @@ impl KeyUpkeep {
     pub fn run(mut self, stop: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             while stop.run_until_cancelled(self.do_due_work()).await.is_some() {
-                stop.run_until_cancelled(sleep_to_beat(&*self.parts.clock, LOOK_EVERY)).await;
+                stop.run_until_cancelled(sleep_to_beat(&*self.parts.clock, POLL_INTERVAL)).await;
             }
         })
     }
@@ -132,7 +132,7 @@ impl KeyUpkeep {
         match self.parts.keys.relock(self.rotation).await {
             Ok(()) => {
                 (self.followed, self.relock_problem) = (self.rotation, None);
-                self.relock = Timer::new(&self.parts, RELOCK_EVERY);
+                self.relock = Timer::new(&self.parts, RELOCK_INTERVAL);
             }
             Err(error) => {
                 let problem = types::with_causes(&error);
@@ -150,7 +150,7 @@ impl KeyUpkeep {
         if self.parts.keys.report().keepers.iter().any(|keeper| keeper.problem.is_some()) {
             self.test.retry(&self.parts);
         } else {
-            self.test = Timer::new(&self.parts, TEST_EVERY);
+            self.test = Timer::new(&self.parts, TEST_INTERVAL);
         }
     }
 

@@ -50,7 +50,7 @@ pub use self::{
     stream_hook::StreamHook,
     values::LARGE_VALUE_KEY,
 };
-use crate::{Anchor, window::CHAIN_POINT_EVERY_REVISIONS};
+use crate::{Anchor, window::CHAIN_POINT_INTERVAL_REVISIONS};
 
 #[derive(Clone, Debug)]
 pub struct CoreOptions {
@@ -90,7 +90,7 @@ impl CoreOptions {
             index_bytes_max: u64::MAX,
             level_max: state::FEATURE_LEVEL_MAX,
             inline_bytes_max: state::LARGE_VALUE_BYTES,
-            chain_point_every: CHAIN_POINT_EVERY_REVISIONS,
+            chain_point_every: CHAIN_POINT_INTERVAL_REVISIONS,
         }
     }
 }

@@ -37,13 +37,13 @@ use wire::{
 
 use crate::Frame;
 
-const HEARTBEAT_EVERY: Duration = Duration::from_secs(3);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(3);
 /// The server ends a stream after this many periods in a row without a byte from the subscriber.
 const SILENT_PERIODS_MAX: u32 = 3;
 /// The largest message from a subscriber. A relay's hello lists the nodes below it.
 const UP_BYTES_MAX: usize = 2 << 20;
 /// The server waits this long for the subscriber to read the last message and hang up.
-const CLOSE_WITHIN: Duration = Duration::from_secs(1);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connection that can carry frames, such as TLS on TCP.
 pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
@@ -92,7 +92,7 @@ impl<S: ByteStream> FrameServer<S> {
                 poll_fn(|cx| self.socket.lock().poll_read(cx, &mut unread)).await?;
             }
         };
-        let _: Option<io::Result<()>> = timeout(&*self.clock, CLOSE_WITHIN, closing).await;
+        let _: Option<io::Result<()>> = timeout(&*self.clock, CLOSE_TIMEOUT, closing).await;
     }
 }
 
@@ -221,7 +221,7 @@ struct FrameReader<S> {
 
 impl<S: ByteStream> FrameReader<S> {
     fn new(socket: Shared<S>, bytes_max: usize, heartbeats: Heartbeats, clock: Arc<dyn Clock>) -> Self {
-        let period = clock.sleep(HEARTBEAT_EVERY);
+        let period = clock.sleep(HEARTBEAT_INTERVAL);
         Self { socket, bytes_max, length: [0; LENGTH_BYTES], body: Vec::new(), read: 0, received: 0, heartbeats, period, clock }
     }
 
@@ -268,7 +268,7 @@ impl<S: ByteStream> FrameReader<S> {
     /// Counts the end of a period, and sends a heartbeat that is due.
     fn keep_time(&mut self, cx: &mut Context<'_>) {
         while self.period.as_mut().poll(cx).is_ready() {
-            self.period = self.clock.sleep(HEARTBEAT_EVERY);
+            self.period = self.clock.sleep(HEARTBEAT_INTERVAL);
             match &mut self.heartbeats {
                 Heartbeats::Expect { silent } => *silent += 1,
                 Heartbeats::Send { is_due } => {

@@ -67,7 +67,7 @@ pub use frames::{ByteStream, FrameServer, subscribe_in_frames};
 pub use messages::Frame;
 pub use publisher::{Handover, NoHandover, Publisher, PublisherOptions, PublisherParts};
 pub use relay::{Relay, RelayOptions, RelayParts};
-pub use reports::{ROLL_CALL_EVERY, Reporter, SignReport, VerifyReport, is_signed_by_ed25519};
+pub use reports::{ROLL_CALL_INTERVAL, Reporter, SignReport, VerifyReport, is_signed_by_ed25519};
 pub use serve::{ServeEnd, Session, Source, serve_subscriber};
 pub use sign::{
     Anchor, SigningKey, SigningKeyError, anchor_by_recovery_key, is_valid_signature, sign_signer_set, verify_signed, verify_successor,

@@ -128,7 +128,7 @@ const SKEW_MAX: Duration = Duration::from_secs(1);
 
 /// A node that starts or joins replays old ticks, which is no fault. It is done within this time.
 const REPLAY_MAX: Duration = Duration::from_secs(10);
-const WARN_EVERY: Duration = Duration::from_secs(600);
+const WARN_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Shows counters that alarms watch before their first event. Prometheus sees an increase only if it knows the number from before.
 fn register_counters() {
@@ -188,7 +188,7 @@ impl Publisher {
             metrics::counter!("cinnabar_feed_checkpoints_unsigned_total").increment(1);
             let now = self.fanout.clock.monotonic();
             if now.saturating_sub(*applied.unsigned_since.get_or_insert(now)) >= REPLAY_MAX {
-                applied.unsigned_since = Some(now + WARN_EVERY);
+                applied.unsigned_since = Some(now + WARN_INTERVAL);
                 tracing::warn!(
                     skew_ms = skew.as_millis() as u64,
                     "skipped a checkpoint because its timestamp is too far from this node's clock: run `cinnabar doctor`"

@@ -46,7 +46,7 @@ pub(crate) use self::{collector::Collector, inbox::Inbox, role::ReportRole};
 use crate::{is_valid_signature, messages::hash_from_bytes};
 
 /// A control node asks all nodes behind its relays for a report this often.
-pub const ROLL_CALL_EVERY: Duration = Duration::from_secs(30);
+pub const ROLL_CALL_INTERVAL: Duration = Duration::from_secs(30);
 /// An answer to an older challenge is ignored, and a node whose last answer is older counts as cut off.
 const CHALLENGE_VALID: Duration = Duration::from_secs(45);
 

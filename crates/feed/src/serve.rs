@@ -35,7 +35,7 @@ pub use self::{
 use crate::{Frame, messages::LAST_POSITION};
 
 /// A rejection may wait this long for a subscriber that does not read.
-const REJECTION_WITHIN: Duration = Duration::from_secs(1);
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Serves one subscriber until it leaves, is rejected or is cut. To stop earlier, drop the future: the subscriber sees that the stream has
 /// ended, and dials again. A link that takes [`Frame`]s can send the bytes that all streams share.
@@ -51,7 +51,7 @@ pub async fn serve_subscriber<M: From<Frame> + 'static>(
 
 async fn serve_link(link: Link<Frame, SubscribeUp>, source: Source, session: Session) -> ServeEnd {
     let Link { sender, mut receiver, peer } = link;
-    let mut sender = Sender::new(sender, source.fanout().clock.clone(), session.send_within);
+    let mut sender = Sender::new(sender, source.fanout().clock.clone(), session.send_timeout);
     let wanted = Wanted::new(&source, session.node);
     let end = match serve(&mut sender, &mut *receiver, &source, &session, &wanted).await {
         Ok(()) => return ServeEnd::Probed,
@@ -72,7 +72,7 @@ async fn serve_link(link: Link<Frame, SubscribeUp>, source: Source, session: Ses
         let rejected = proto::Refused { kind: (*kind).into(), message: message.clone(), retry_after_ms, ..proof.unwrap_or_default() };
         // The stream's place is free already, so do not wait long. If the subscriber is gone or does not read, only this node's log shows
         // the rejection.
-        sender.send_last(Message::Refused(rejected), REJECTION_WITHIN).await;
+        sender.send_last(Message::Refused(rejected), REJECTION_TIMEOUT).await;
         metrics::counter!("cinnabar_feed_subscribers_refused_total", "kind" => kind.as_str_name()).increment(1);
     }
     tracing::info!(node = %session.node, %peer, end = %end, "replication stream closed");

@@ -37,7 +37,7 @@ pub struct WindowLimits {
 }
 
 /// Control nodes and edges keep a chain point for each multiple of this revision: 47 KB per million revisions.
-pub(crate) const CHAIN_POINT_EVERY_REVISIONS: u64 = 1024;
+pub(crate) const CHAIN_POINT_INTERVAL_REVISIONS: u64 = 1024;
 
 /// A new window keeps a chain point for every revision up to the next regular chain point. It keeps this many of these dense runs of chain
 /// points.
@@ -53,7 +53,7 @@ impl Default for WindowLimits {
             sets_max: 65_536,
             bytes_kept: 4 << 20,
             age_max: Duration::from_secs(5),
-            chain_point_every: CHAIN_POINT_EVERY_REVISIONS,
+            chain_point_every: CHAIN_POINT_INTERVAL_REVISIONS,
         }
     }
 }

@@ -36,7 +36,7 @@ use crate::{
     upstream::{Socket, Upstreams},
 };
 
-const PROBE_EVERY: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// An idle connection is cut this much later than an idle request is rejected, so that the caller gets its 504.
 const CUT_LATER: Duration = Duration::from_secs(1);
 const LINGER: Duration = Duration::from_secs(2);
@@ -188,7 +188,7 @@ impl Cause for EdgeError {
 
 /// Keeps `/readyz` true, and says once in the log when the edge fails and once when it works again.
 async fn probe_edge(edge: Edge, check: Check) {
-    let mut follower = Follower::new(Arc::new(RealClock::new()), PROBE_EVERY);
+    let mut follower = Follower::new(Arc::new(RealClock::new()), PROBE_INTERVAL);
     let tell = |notice: Notice<'_, EdgeError>| match notice {
         Notice::Lost(EdgeError(error)) => {
             tracing::warn!(error = error.message, "requests are failing because the gateway cannot read from the edge; retrying");

@@ -36,7 +36,7 @@ use crate::Serving;
 /// A row that no prepared lookup refers to is closed after this long without a lookup.
 const ROW_IDLE_MAX: Duration = Duration::from_secs(60);
 /// A busy row refreshes its holder only this often.
-const REFRESH_EVERY: Duration = Duration::from_secs(10);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 const REPORTED_HOLDERS_MAX: usize = 2000;
 const DENIALS_KEPT: usize = 100;
 /// At most this many rows wait for the daily record of reads.
@@ -154,7 +154,7 @@ impl Accesses {
                 continue;
             }
             // The second sighting shows that the reader rereads, so it is not delayed.
-            tracked.refresh = Some((sequence, now.monotonic + tracked.refresh.map_or(Duration::ZERO, |_| REFRESH_EVERY)));
+            tracked.refresh = Some((sequence, now.monotonic + tracked.refresh.map_or(Duration::ZERO, |_| REFRESH_INTERVAL)));
             match (outcome, tracked.name.id) {
                 (AccessOutcome::Read(value), _) => self.holders.apply_read(reader, value, sequence, now),
                 (AccessOutcome::Denied { kind, .. }, Some(secret)) => {

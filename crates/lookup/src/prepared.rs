@@ -38,7 +38,7 @@ const VALUE_BYTES_MAX: usize = 1024;
 const SWEEPS: usize = 32;
 /// Entries that were not used for this many rounds of sweeps are dropped. Most belong to processes that have exited.
 const IDLE_ROUNDS: usize = 4;
-pub(crate) const SWEEP_EVERY: Duration = Duration::from_millis(500);
+pub(crate) const SWEEP_INTERVAL: Duration = Duration::from_millis(500);
 
 /// All that is needed to repeat a lookup.
 pub(crate) struct Prepared {

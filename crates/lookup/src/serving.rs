@@ -27,7 +27,7 @@ use crate::{
     Age, Caller, Checkpoint, LookupError,
     access::{Accesses, table::AccessTable},
     pods::PodTokens,
-    prepared::{PreparedLookups, SLOTS, SWEEP_EVERY},
+    prepared::{PreparedLookups, SLOTS, SWEEP_INTERVAL},
     rollout_health::RolloutHealth,
 };
 
@@ -201,7 +201,7 @@ impl Serving {
     /// Wipes the keys of lookups that can no longer be repeated, until `stop` is cancelled. This goes by the clock, because tokens also
     /// expire while the node is cut off.
     pub async fn wipe_useless_keys(self: Arc<Self>, stop: CancellationToken) {
-        while stop.run_until_cancelled(sleep_to_beat(&*self.clock, SWEEP_EVERY)).await.is_some() {
+        while stop.run_until_cancelled(sleep_to_beat(&*self.clock, SWEEP_INTERVAL)).await.is_some() {
             if let Some(view) = &*self.view.load() {
                 self.prepared.sweep(&self, view);
             }

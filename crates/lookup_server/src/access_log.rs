@@ -36,9 +36,9 @@ use self::{
     writer::{Batch, Losses, Writer},
 };
 
-const COLLECT_EVERY: Duration = Duration::from_secs(1);
+const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
 const QUEUED_BATCHES_MAX: usize = 8;
-const LAST_LINES_WITHIN: Duration = Duration::from_secs(2);
+const LAST_LINES_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct AccessLog {
     serving: Arc<Serving>,
@@ -67,9 +67,9 @@ impl AccessLog {
         }
         let holders = HolderFile::restore(&node.data_dir, &serving, served_until);
         let (log, every) = (Arc::new(Self { serving, queue: config.enabled.then_some(queue), losses, holders }), config.every);
-        let job = Job { backoff: Backoff::new(COLLECT_EVERY, COLLECT_EVERY), writes_files: true, ..Job::new("access_log", COLLECT_EVERY) };
+        let job = Job { backoff: Backoff::new(COLLECT_INTERVAL, COLLECT_INTERVAL), writes_files: true, ..Job::new("access_log", COLLECT_INTERVAL) };
         jobs.start(job, log.clone(), move |log| step(log.run_blocking(move |log| log.queue_events(every, None))));
-        let job = Job { writes_files: true, ..Job::new("save_holders", COLLECT_EVERY) };
+        let job = Job { writes_files: true, ..Job::new("save_holders", COLLECT_INTERVAL) };
         jobs.start(job, log.clone(), |log| step(log.run_blocking(|log| log.holders.save(&log.serving, false))));
         log
     }
@@ -79,7 +79,7 @@ impl AccessLog {
         let closing = self.run_blocking(|log| {
             let (written, done) = mpsc::sync_channel(1);
             drop(log.queue_events(Duration::ZERO, Some(written)));
-            let _ = done.recv_timeout(LAST_LINES_WITHIN);
+            let _ = done.recv_timeout(LAST_LINES_TIMEOUT);
             log.holders.save(&log.serving, true)
         });
         if let Err(error) = closing.await {

@@ -27,7 +27,7 @@ use crate::{Rules, service::Service};
 /// systemd accepts credentials of up to 1 MiB. A rejection is one byte longer.
 const REJECTION_BYTES: usize = (1 << 20) + 1;
 /// A unit waits this long for an edge that has no copy yet. Normally the unit's own `TimeoutStartSec` ends the wait earlier.
-const PATIENCE: Duration = Duration::from_mins(10);
+const TIMEOUT: Duration = Duration::from_mins(10);
 
 /// The unit and the credential in the address of systemd.
 #[derive(Debug, PartialEq, Eq)]
@@ -92,7 +92,7 @@ async fn fetch_credential(
     };
     let consumer = ConsumerRef { account: rule.account, kind: *kind, name: name.clone() };
     let wanted = parse_credential(request.credential).map_err(|error| deny(&error.to_string()))?;
-    let found = service.fetch_patiently(consumer, request.unit, &wanted, PATIENCE).await.map_err(|error| error.to_string())?;
+    let found = service.fetch_patiently(consumer, request.unit, &wanted, TIMEOUT).await.map_err(|error| error.to_string())?;
     if rules.find_unit(request.unit).as_ref() != Some(&rule) {
         return Err("the [[unit]] rule changed while the unit waited".to_owned());
     }

@@ -28,7 +28,7 @@ use tower::util::{MapRequestLayer, MapResponseLayer};
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 /// When the node stops, open connections have this long to end. After that they are cut.
-const CONNECTIONS_END_WITHIN: Duration = Duration::from_secs(3);
+const CONNECTIONS_END_TIMEOUT: Duration = Duration::from_secs(3);
 /// A node that stops serves its open connections as usual for this long. So it reads the requests that are on their way, and its answers
 /// tell busy clients of HTTP/1 to connect again. New callers wait meanwhile, so this must be short.
 pub(crate) const LINGER: Duration = Duration::from_millis(250);
@@ -114,7 +114,7 @@ async fn linger(open: TaskTracker) {
 /// Completes when the node stops and open connections have had their time to end.
 pub(crate) async fn wait_for_cutoff(stop: &CancellationToken, clock: &dyn Clock) {
     stop.cancelled().await;
-    clock.sleep(CONNECTIONS_END_WITHIN).await;
+    clock.sleep(CONNECTIONS_END_TIMEOUT).await;
 }
 
 /// Gives the services the identity that the transport has proved.

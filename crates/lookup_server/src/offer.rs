@@ -48,7 +48,7 @@ impl Offer {
             watches_max: limits.watches_max,
             stream_waiting_max: limits.pipelined_max,
             // A lookup must give up before the listener cuts the call, so that the caller gets its error.
-            patience_max: limits.request_timeout / 10 * 9,
+            timeout_max: limits.request_timeout / 10 * 9,
             ..ServiceOptions::default()
         };
         let health = HealthService::build_server(vec![SERVICE_NAME.to_owned()], readiness.clone(), stop.clone());

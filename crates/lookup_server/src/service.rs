@@ -70,7 +70,7 @@ pub(crate) struct ServiceOptions {
     /// The time that a lookup waits for its `min_position` if the call has no deadline.
     pub(crate) patience: Duration,
     /// The longest time that a lookup waits, even if the deadline of the call is later. A request over plain HTTP ends after this time.
-    pub(crate) patience_max: Duration,
+    pub(crate) timeout_max: Duration,
 }
 
 impl Default for ServiceOptions {
@@ -82,7 +82,7 @@ impl Default for ServiceOptions {
             reply_bytes_max: 136 << 20,
             stream_waiting_max: 64,
             patience: Duration::from_secs(1),
-            patience_max: Duration::from_secs(30),
+            timeout_max: Duration::from_secs(30),
         }
     }
 }

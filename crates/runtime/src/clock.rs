@@ -55,12 +55,12 @@ impl Clock for RealClock {
 }
 
 /// The wall clock may be set during a wait, so [`sleep_until`] looks at it this often.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Completes when the wall time that `now` tells has reached `at`.
 pub async fn sleep_until(clock: &dyn Clock, now: impl Fn() -> UnixMillis, at: UnixMillis) {
     while now() < at {
-        clock.sleep(at.since(now()).min(LOOK_EVERY)).await;
+        clock.sleep(at.since(now()).min(POLL_INTERVAL)).await;
     }
 }
 

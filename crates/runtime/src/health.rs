@@ -136,7 +136,7 @@ impl Check {
 const CONNECTIONS_MAX: usize = 32;
 
 /// The longest time for one connection. A scraper that keeps its connection open must open another one after this time.
-const CONNECTION_WITHIN: Duration = if cfg!(test) { Duration::from_millis(200) } else { Duration::from_secs(10) };
+const CONNECTION_TIMEOUT: Duration = if cfg!(test) { Duration::from_millis(200) } else { Duration::from_secs(10) };
 
 /// The interval at which samples are folded into histograms, even if nobody scrapes.
 const FOLD_INTERVAL: Duration = Duration::from_secs(5);
@@ -211,7 +211,7 @@ struct TimedConnection {
 impl TimedConnection {
     fn new(stream: TcpStream, cut: CancellationToken) -> Self {
         let over = cut.clone().cancelled_owned();
-        let end = Box::pin(async move { drop(timeout(CONNECTION_WITHIN, over).await) });
+        let end = Box::pin(async move { drop(timeout(CONNECTION_TIMEOUT, over).await) });
         Self { stream, end, is_over: false, _ended: cut.drop_guard() }
     }
 

@@ -42,7 +42,7 @@ pub type PooledClient<B> = Client<HttpsConnector<TcpConnector>, B>;
 /// Calls one UNIX socket, whatever host a URI names.
 pub type SocketClient<B> = Client<SocketConnector, B>;
 
-const CONNECT_WITHIN: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Load balancers usually close an idle connection after a minute. One that is closed just as it is used would fail its request.
 const IDLE_MAX: Duration = Duration::from_secs(30);
 /// Without probes, a NAT forgets a connection on which a slow answer is awaited.
@@ -85,7 +85,7 @@ fn build_pooled_client<B: Body<Data: Send> + Send>(roots: Arc<RootCertStore>) ->
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
-    tcp.set_connect_timeout(Some(CONNECT_WITHIN));
+    tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
     tcp.set_keepalive(Some(PROBE_AFTER));
     let connector = HttpsConnectorBuilder::new()
         .with_tls_config(tls)
@@ -254,7 +254,7 @@ impl Proxy {
     async fn open_tunnel(&self, tcp: HttpConnector, uri: Uri) -> Result<TokioIo<TcpStream>, String> {
         let server = self.server.as_ref().ok_or("HTTPS_PROXY must have the form http://[USER:PASSWORD@]HOST:PORT")?;
         let mut tunnel = server.basic_auth().cloned().into_iter().fold(Tunnel::new(server.uri().clone(), tcp), Tunnel::with_auth);
-        let opened = tokio::time::timeout(CONNECT_WITHIN, tower::Service::call(&mut tunnel, uri)).await;
+        let opened = tokio::time::timeout(CONNECT_TIMEOUT, tower::Service::call(&mut tunnel, uri)).await;
         let opened = opened.map_or_else(|_| Err("timed out".to_owned()), |opened| opened.map_err(|error| types::with_causes(&error)));
         opened.map_err(|cause| format!("through the proxy {} (HTTPS_PROXY; list exceptions in NO_PROXY): {cause}", server.uri()))
     }

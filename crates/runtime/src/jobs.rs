@@ -16,7 +16,7 @@ const TICK: Duration = Duration::from_secs(1);
 /// A job is reported once it has failed for this long, which is more than an election takes.
 const REPORT_AFTER: Duration = Duration::from_secs(10);
 /// An error that keeps changing is logged at most this often.
-const LOG_EVERY: Duration = Duration::from_secs(60);
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The schedule of a job.
 #[derive(Clone, Copy)]
@@ -198,7 +198,7 @@ impl Jobs {
     fn record_failure(&self, job: &Job, streak: &mut Option<Streak>, error: String) -> Duration {
         let now = self.clock.monotonic();
         let Streak { since, backoff, logged } = streak.get_or_insert(Streak { since: now, backoff: job.backoff, logged: None });
-        if logged.as_ref().is_none_or(|(at, text)| *text != error && now >= *at + LOG_EVERY) {
+        if logged.as_ref().is_none_or(|(at, text)| *text != error && now >= *at + LOG_INTERVAL) {
             tracing::warn!(job = job.name, error, "background job failed; retrying");
             *logged = Some((now, error.clone()));
         }

@@ -81,13 +81,13 @@ struct Lossy<W>(W);
 /// A pipe that can be written to takes at least this many bytes without waiting.
 const PIPE_BYTES: usize = 4096;
 /// A reader that is only slow gets this long to make room. While a reader hangs, only the first line waits.
-const READER_WITHIN: Duration = Duration::from_millis(50);
+const READER_TIMEOUT: Duration = Duration::from_millis(50);
 
 impl<W: std::io::Write + AsFd> Lossy<W> {
     fn try_write(&mut self, line: &[u8]) -> std::io::Result<()> {
         static HANGS: AtomicBool = AtomicBool::new(false);
         for part in line.chunks(PIPE_BYTES) {
-            let patience = if HANGS.load(Ordering::Relaxed) { Duration::ZERO } else { READER_WITHIN };
+            let patience = if HANGS.load(Ordering::Relaxed) { Duration::ZERO } else { READER_TIMEOUT };
             let patience = Timespec::try_from(patience).map_err(std::io::Error::other)?;
             let ready = poll(&mut [PollFd::new(&self.0, PollFlags::OUT)], Some(&patience))? > 0;
             HANGS.store(!ready, Ordering::Relaxed);

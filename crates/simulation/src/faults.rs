@@ -116,7 +116,7 @@ const HEARD_MAX: Duration = Duration::from_secs(3);
 /// If too little has happened, the faults go on for up to this many times their usual length.
 const LONGEST: u32 = 4;
 /// After its usual length, a lane checks in this interval if it is over.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl<'a> Lane<'a> {
     /// Creates a lane with randomness of its own. It goes on for `least`, and then until `enough` has happened.
@@ -606,7 +606,7 @@ impl<'a> Lane<'a> {
     async fn pause(&self, longest_ms: u64) {
         let end = elapsed() + Duration::from_micros(1 + self.draw(longest_ms * 1_000));
         while elapsed() < end && !self.over() {
-            SimRuntime::sleep(end.min(self.until.max(elapsed() + LOOK_EVERY)) - elapsed()).await;
+            SimRuntime::sleep(end.min(self.until.max(elapsed() + POLL_INTERVAL)) - elapsed()).await;
         }
     }
 }

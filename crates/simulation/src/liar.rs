@@ -13,7 +13,7 @@ use wire::internal::{
 use super::{
     history::History,
     oracle::Oracle,
-    shape::CHAIN_POINT_EVERY,
+    shape::CHAIN_POINT_INTERVAL,
     tamper::{self, Trick},
 };
 
@@ -93,7 +93,7 @@ impl Liar {
             }
             (Lie::InventsChainPoints, Down::SnapshotBegin(begin)) => begin.position.map(|at| {
                 let mut position = types::Position::from(at);
-                position.revision = Revision::new(at.revision - at.revision % CHAIN_POINT_EVERY);
+                position.revision = Revision::new(at.revision - at.revision % CHAIN_POINT_INTERVAL);
                 let mut begin = begin.clone();
                 begin.marks = vec![ChainMark { position: Some(position.into()), chain_hash: vec![0xba; 32].into() }];
                 wrap(Down::SnapshotBegin(begin))

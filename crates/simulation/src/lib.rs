@@ -96,7 +96,7 @@ const FAULTS: Duration = Duration::from_secs(10);
 /// election, a membership change that was left halfway, and some work.
 const HEAL_MAX: Duration = Duration::from_secs(30);
 /// After the faults, the run checks in this interval that all processes are there.
-const KEPT_UP_EVERY: Duration = Duration::from_millis(200);
+const KEPT_UP_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The result of a run.
 #[derive(Clone, Debug)]
@@ -307,7 +307,7 @@ impl World {
         };
         let watch = async {
             loop {
-                SimRuntime::sleep(KEPT_UP_EVERY).await;
+                SimRuntime::sleep(KEPT_UP_INTERVAL).await;
                 self.watch_tree();
                 self.check_no_false_data_fault();
             }
@@ -509,7 +509,7 @@ impl World {
     async fn kept_up<T>(&self, work: impl Future<Output = T>) -> T {
         let keep = async {
             loop {
-                SimRuntime::sleep(KEPT_UP_EVERY).await;
+                SimRuntime::sleep(KEPT_UP_INTERVAL).await;
                 self.check_no_false_data_fault();
                 self.still_up().await;
             }

@@ -9,7 +9,7 @@ pub(super) const CLUSTER: ClusterId = ClusterId::from_bytes([0xc1; 16]);
 pub(super) const EDGES: [NodeId; 3] = [NodeId::new(51), NodeId::new(52), NodeId::new(53)];
 
 /// Voters and relays keep a chain point for each multiple of this revision.
-pub(super) const CHAIN_POINT_EVERY: u64 = 16;
+pub(super) const CHAIN_POINT_INTERVAL: u64 = 16;
 
 /// The names of the secrets that are rolled out together.
 pub(super) const STAGED: [&str; 2] = ["CERT", "KEY"];

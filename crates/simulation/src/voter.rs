@@ -28,7 +28,7 @@ use super::{
     oracle::Oracle,
     peers::Port,
     runtime::{NodeRuntime, Process, lock},
-    shape::{CHAIN_POINT_EVERY, CLUSTER},
+    shape::{CHAIN_POINT_INTERVAL, CLUSTER},
     tree::Envelopes,
 };
 
@@ -68,7 +68,7 @@ impl VoterSizes {
             sets_max: self.window_sets,
             bytes_kept: self.batch_bytes,
             age_max: Duration::from_secs(2),
-            chain_point_every: CHAIN_POINT_EVERY,
+            chain_point_every: CHAIN_POINT_INTERVAL,
             ..WindowLimits::default()
         };
         let (batch_bytes_max, chunk_bytes) = (self.batch_bytes, self.chunk_bytes);

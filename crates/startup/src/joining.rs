@@ -30,7 +30,7 @@ use crate::{
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// A token that is being written is whole after this time.
-const WRITTEN_WITHIN: Duration = Duration::from_secs(1);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 const JOIN_TOKEN_LEFT: &str = "its join token is still on disk: delete the file, because an attacker could use a token with remaining \
     uses to join and obtain all keys";
@@ -207,7 +207,7 @@ async fn wait_for_token(file: &Path) -> Result<JoinToken, Failure> {
                 // Somebody may be writing the file right now, so look twice.
                 Err(_) if !was_wrong => {
                     was_wrong = true;
-                    clock.sleep(WRITTEN_WITHIN).await;
+                    clock.sleep(WRITE_TIMEOUT).await;
                     continue;
                 }
                 read => return read.map_err(failed),

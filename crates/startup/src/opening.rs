@@ -18,7 +18,7 @@ use types::Backoff;
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
 /// systemd hears this often that the start is not stuck.
-const NOTIFY_EVERY: Duration = Duration::from_secs(20);
+const NOTIFY_INTERVAL: Duration = Duration::from_secs(20);
 
 /// Opens the keys, and waits for as long as a keeper is at fault. The caller holds the lock of the data directory.
 pub(crate) async fn open_keys(store: &KeyStore, health: SocketAddr, metrics: &Metrics) -> Result<NodeKeys, Failure> {
@@ -51,7 +51,7 @@ async fn try_until_open(store: &KeyStore, check: &Check) -> Result<NodeKeys, Fai
         if said.as_ref() != Some(&reason) {
             tracing::error!(reason, "waiting for the keeper; startup is blocked until it responds");
             check.not_ready(reason.clone());
-            process::notify_waiting(&reason, 3 * NOTIFY_EVERY);
+            process::notify_waiting(&reason, 3 * NOTIFY_INTERVAL);
             said = Some(reason);
         }
         clock.sleep(backoff.next_pause()).await;
@@ -61,8 +61,8 @@ async fn try_until_open(store: &KeyStore, check: &Check) -> Result<NodeKeys, Fai
 /// Without this, systemd would restart the node after its start timeout, and each restart would try a rejected PIN again.
 async fn keep_systemd_waiting(readiness: &Readiness) -> std::convert::Infallible {
     loop {
-        RealClock::new().sleep(NOTIFY_EVERY).await;
-        process::notify_waiting(&readiness.report(), 3 * NOTIFY_EVERY);
+        RealClock::new().sleep(NOTIFY_INTERVAL).await;
+        process::notify_waiting(&readiness.report(), 3 * NOTIFY_INTERVAL);
     }
 }
 

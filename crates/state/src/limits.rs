@@ -51,9 +51,9 @@ pub const TOKENS_PER_MEMBER_MAX: usize = 64;
 /// second, so they do not pile up.
 pub const DELETED_SWEPT_MAX: usize = 256;
 /// The shortest interval of a rotation reminder: a minute.
-pub const ROTATE_EVERY_MIN_MS: u64 = 60_000;
+pub const ROTATE_INTERVAL_MIN_MS: u64 = 60_000;
 /// The longest interval of a rotation reminder: a hundred years.
-pub const ROTATE_EVERY_MAX_MS: u64 = 100 * 365 * 86_400_000;
+pub const ROTATE_INTERVAL_MAX_MS: u64 = 100 * 365 * 86_400_000;
 /// The longest time for which a deleted secret may be kept.
 pub const UNDELETE_WINDOW_MAX: Duration = Duration::from_secs(366 * 24 * 60 * 60);
 /// The most deleted secrets that an account may be allowed to keep.
@@ -183,10 +183,10 @@ pub const DEK_USES_MAX: u64 = 1 << 20;
 /// Since feature level 8, sealers replace a data key after this time at the latest. Unused keys are deleted, so they do not pile up.
 pub const DEK_AGE: Duration = Duration::from_secs(24 * 60 * 60);
 /// The default for the age at which the leader replaces a KEK: 90 days.
-pub const KEK_EVERY_USUAL_MS: u64 = 90 * 86_400_000;
+pub const KEK_INTERVAL_DEFAULT_MS: u64 = 90 * 86_400_000;
 /// The least age that can be set for that. A replaced KEK is kept for a day, so a shorter interval would pile them up.
-pub const KEK_EVERY_MIN_DAYS: u64 = 1;
-pub const KEK_EVERY_MAX_DAYS: u64 = 3650;
+pub const KEK_INTERVAL_MIN_DAYS: u64 = 1;
+pub const KEK_INTERVAL_MAX_DAYS: u64 = 3650;
 /// The most records in one page of a list.
 pub const PAGE_MAX: usize = 1000;
 

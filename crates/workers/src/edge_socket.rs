@@ -21,7 +21,7 @@ use seams::{Clock, timeout};
 use tower::BoxError;
 
 /// The edge must answer within this time, in addition to the time that a request asks it to wait.
-const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 pub enum SocketError {
@@ -106,7 +106,7 @@ impl EdgeSocket {
     }
 
     async fn send(&self, path: &str, request: Builder, body: Bytes, wait: Duration) -> Result<(StatusCode, Answer), SocketError> {
-        let answer = timeout(&*self.clock, wait + ANSWER_WITHIN, self.exchange(request.uri(format!("http://edge{path}")), body)).await;
+        let answer = timeout(&*self.clock, wait + RESPONSE_TIMEOUT, self.exchange(request.uri(format!("http://edge{path}")), body)).await;
         let (status, answer) = answer.unwrap_or_else(|| Err("timed out".into())).map_err(|source| self.unreachable(source))?;
         if status.is_success() || status == StatusCode::NOT_MODIFIED {
             Ok((status, answer))

@@ -14,7 +14,7 @@ use crate::{
     start::Starter,
 };
 
-const PROBE_EVERY: Duration = Duration::from_secs(2);
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// Without new requests, only one round in so many has a probe. Otherwise a machine with many idle workers would be busy probing.
 const IDLE_ROUNDS: u32 = 10;
 /// A process counts as busy when it has answered nothing for this long.
@@ -141,7 +141,7 @@ impl Life {
         let mut requests = 0;
         loop {
             for _ in 0..IDLE_ROUNDS {
-                clock.sleep(PROBE_EVERY).await;
+                clock.sleep(PROBE_INTERVAL).await;
                 if std::mem::replace(&mut requests, traffic.count_requests()) != requests {
                     break;
                 }

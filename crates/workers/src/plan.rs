@@ -104,7 +104,7 @@ pub enum BindingPlan {
     },
 }
 
-/// The state of the versions at one runner. It goes to `/v1/workers/report` after each change, and at least every [`Report::EVERY`].
+/// The state of the versions at one runner. It goes to `/v1/workers/report` after each change, and at least every [`Report::INTERVAL`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Report {
     /// Each version that has a share, and each replaced one that still answers new requests.
@@ -134,7 +134,7 @@ pub enum VersionState {
 
 impl Report {
     /// An edge forgets a runner that was silent for three times as long.
-    pub const EVERY: std::time::Duration = std::time::Duration::from_secs(5);
+    pub const INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);
 }
 
 impl WorkerPlan {

@@ -20,8 +20,8 @@ pub(crate) const WORKER_SOCKET: &str = "worker";
 pub(crate) const PROBE_SOCKET: &str = "probe";
 const SOCKETS: usize = 2;
 /// A start takes a tenth of a second, and longer on a busy machine and for each version.
-const START_WITHIN: Duration = Duration::from_secs(10);
-const START_WITHIN_EACH: Duration = Duration::from_millis(50);
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+const START_TIMEOUT_PER_NODE: Duration = Duration::from_millis(50);
 /// A failed start is explained by at most this many of `workerd`'s messages.
 const MESSAGES_MAX: usize = 5;
 
@@ -70,7 +70,7 @@ impl Process {
             .map_err(failed)?;
         let (Some(out), Some(err)) = (child.stdout.take(), child.stderr.take()) else { return Err(StartError::Late(Duration::ZERO)) };
         let (mut out, mut err) = (Pipe::new(out), Pipe::new(err));
-        let within = START_WITHIN + START_WITHIN_EACH * u32::try_from(versions).unwrap_or(u32::MAX);
+        let within = START_TIMEOUT + START_TIMEOUT_PER_NODE * u32::try_from(versions).unwrap_or(u32::MAX);
         let listening = wait_until_listening(&mut child, &mut out, &mut err, &logs);
         timeout(clock, within, listening).await.ok_or(StartError::Late(within))??;
         tokio::spawn(async move {
@@ -97,7 +97,7 @@ impl Process {
 /// Returns the day of `workerd`'s release, such as `2026-04-26`. It knows all compatibility dates up to that day.
 pub(crate) async fn read_release_date(program: &Path, clock: &dyn Clock) -> Option<String> {
     let mut command = Command::new(find_program(program).ok()?);
-    let output = timeout(clock, START_WITHIN, command.arg("--version").env_clear().kill_on_drop(true).output()).await?.ok()?;
+    let output = timeout(clock, START_TIMEOUT, command.arg("--version").env_clear().kill_on_drop(true).output()).await?.ok()?;
     let is_date = |word: &&str| word.split('-').map(str::len).eq([4, 2, 2]);
     String::from_utf8_lossy(&output.stdout).split_whitespace().find(is_date).map(str::to_owned)
 }

@@ -122,10 +122,10 @@ fn tell(notice: &Notice<'_, SocketError>, plans: &watch::Sender<Option<Plan>>, c
     }
 }
 
-/// Sends the report after each change, and every [`Report::EVERY`].
+/// Sends the report after each change, and every [`Report::INTERVAL`].
 async fn send_reports(edge: EdgeSocket, clock: Arc<dyn Clock>, mut reports: watch::Receiver<Option<Report>>) {
     let mut is_rejected = false;
-    while !matches!(timeout(&*clock, Report::EVERY, reports.changed()).await, Some(Err(_))) {
+    while !matches!(timeout(&*clock, Report::INTERVAL, reports.changed()).await, Some(Err(_))) {
         let Some(Ok(json)) = reports.borrow_and_update().as_ref().map(serde_json::to_vec) else { continue };
         match edge.post_json("/v1/workers/report", json).await {
             Ok(()) if std::mem::take(&mut is_rejected) => tracing::info!("status reporting to the edge resumed"),

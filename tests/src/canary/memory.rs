@@ -21,7 +21,7 @@ use super::{Search, Sighting};
 pub const NEEDED: &str = "to read the memory and the environment of a hardened process takes root, and in a container CAP_SYS_PTRACE \
                           (docker run --cap-add SYS_PTRACE)";
 /// The pause between two searches.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The size of the entry that `/proc/PID/pagemap` has for each page.
 const ENTRY_BYTES: u64 = 8;
 /// An entry has one of these bits if its page is in memory, or was swapped out.
@@ -98,7 +98,7 @@ impl Memory {
             if found.is_empty() || clock.monotonic() > end {
                 return found;
             }
-            thread::sleep(LOOK_EVERY);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 

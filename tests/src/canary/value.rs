@@ -29,9 +29,9 @@ const ACCOUNT: &str = "canary";
 /// The name of the secret and of its binding. The worker that reads it has the same name in lower case.
 const NAME: &str = "CANARY";
 /// A process may take this long to free the buffers of closed connections, because the machine is busy.
-const FREED_WITHIN: Duration = Duration::from_secs(10);
+const FREED_TIMEOUT: Duration = Duration::from_secs(10);
 /// The deadline for an answer during the search. A node answers at once, or is in no state to answer.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns random letters and digits.
 pub fn letters(count: usize) -> String {
@@ -109,7 +109,7 @@ impl Canary {
 
     /// Searches for the value as [`finds`](Self::finds) does. The test fails if it is found.
     pub fn ends(&self, nodes: impl IntoIterator<Item = Server>, dir: &Path) {
-        let found = self.finds(nodes.into_iter().collect(), dir, FREED_WITHIN);
+        let found = self.finds(nodes.into_iter().collect(), dir, FREED_TIMEOUT);
         assert!(found.is_empty(), "P2: a secret's value was left behind:{}", places(&found));
     }
 
@@ -175,7 +175,7 @@ fn node_shows(node: &Server, search: &Search) -> BTreeSet<Sighting> {
     let mut found = BTreeSet::new();
     for path in ["/metrics", "/readyz", "/livez"] {
         // A node that is ending, or has no descriptors left, cannot answer.
-        let Ok((_, page)) = node.health_within(path, ANSWERS_WITHIN) else { break };
+        let Ok((_, page)) = node.health_within(path, RESPONSE_TIMEOUT) else { break };
         found.extend(search.bytes(&format!("{path} of {}", node.name()), page.as_bytes()));
     }
     for file in ["cmdline", "environ"] {

@@ -8,7 +8,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::rest::{ANSWERS_WITHIN, Answer, read_answer};
+use super::rest::{RESPONSE_TIMEOUT, Answer, read_answer};
 
 /// A session at the dashboard. Each request has a connection of its own.
 #[derive(Clone)]
@@ -67,6 +67,6 @@ impl Pages {
             stream.flush().await?;
             read_answer(&mut stream, false).await
         };
-        timeout(ANSWERS_WITHIN, exchange).await.expect("an answer in time").unwrap_or_else(|error| panic!("{method} {path}: {error}"))
+        timeout(RESPONSE_TIMEOUT, exchange).await.expect("an answer in time").unwrap_or_else(|error| panic!("{method} {path}: {error}"))
     }
 }

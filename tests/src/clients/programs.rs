@@ -7,10 +7,10 @@ use std::{
     time::Duration,
 };
 
-use crate::process::{PATIENCE, Run, run_within};
+use crate::process::{TIMEOUT, Run, run_within};
 
 /// Starting Node or Python with a large library takes seconds of processor time, which the other tests compete for.
-const SLOW_START_PATIENCE: Duration = PATIENCE.saturating_mul(4);
+const SLOW_START_TIMEOUT: Duration = TIMEOUT.saturating_mul(4);
 
 /// The versions of wrangler that `scripts/clients` installs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -99,7 +99,7 @@ impl Programs {
     pub async fn wrangler(&self, which: Wrangler, stdin: &[u8], arguments: &[&str]) -> Run {
         let mut command = self.command(Path::new("node"));
         command.arg(wrangler(which)).args(arguments);
-        run_within(SLOW_START_PATIENCE, &mut command, &format!("{which:?} wrangler {}", arguments.join(" ")), stdin, &self.home).await
+        run_within(SLOW_START_TIMEOUT, &mut command, &format!("{which:?} wrangler {}", arguments.join(" ")), stdin, &self.home).await
     }
 
     /// Runs a script in bash. In it, `wrangler` and `npx wrangler` run `program` with `arguments`.
@@ -112,7 +112,7 @@ impl Programs {
         let mut command = self.command(Path::new("bash"));
         let path = std::env::var("PATH").expect("programs are found by PATH");
         command.env("PATH", format!("{}:{path}", shims.path().display())).args(["-euo", "pipefail", "-c", script]);
-        run_within(SLOW_START_PATIENCE, &mut command, script, stdin, &self.home).await
+        run_within(SLOW_START_TIMEOUT, &mut command, script, stdin, &self.home).await
     }
 
     /// Runs a script in Node. It can import Cloudflare's library.
@@ -130,7 +130,7 @@ impl Programs {
         if !modules.exists() {
             std::os::unix::fs::symlink(dir.join("node_modules"), &modules).expect("a link");
         }
-        run_within(SLOW_START_PATIENCE, self.command(Path::new("node")).arg(&file), "node", b"", &self.home).await
+        run_within(SLOW_START_TIMEOUT, self.command(Path::new("node")).arg(&file), "node", b"", &self.home).await
     }
 
     /// Runs a program of `tests/browser`, which drives Chromium. It takes dozens of steps, and each has a deadline of its own.
@@ -138,7 +138,7 @@ impl Programs {
         installed("browser");
         let mut command = self.command(Path::new("node"));
         command.env("CINNABAR_CLIENTS", clients()).arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("browser").join(file)).args(arguments);
-        run_within(8 * PATIENCE, &mut command, file, b"", &self.home).await
+        run_within(8 * TIMEOUT, &mut command, file, b"", &self.home).await
     }
 
     /// Runs a script in Python. `library` is the version of Cloudflare's library that it can import, `grpc`, `parsers` or `ai`.
@@ -147,7 +147,7 @@ impl Programs {
         let file = self.home.join(format!("script-{library}.py"));
         fs::write(&file, script).expect("a script");
         let mut command = self.command(Path::new("python3"));
-        run_within(SLOW_START_PATIENCE, command.env("PYTHONPATH", dir).arg(&file), "python3", b"", &self.home).await
+        run_within(SLOW_START_TIMEOUT, command.env("PYTHONPATH", dir).arg(&file), "python3", b"", &self.home).await
     }
 
     /// Prepares a program with the user's directory and environment, for tests that keep it running.

@@ -18,7 +18,7 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use crate::canary::hear;
 
 /// An answer may take this long, because a failover may come in between.
-pub(super) const ANSWERS_WITHIN: Duration = Duration::from_secs(30);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A longer answer is an error.
 const ANSWER_BYTES_MAX: u64 = 16 << 20;
 
@@ -162,7 +162,7 @@ impl Rest {
             let answer = read_answer(&mut stream, method == b"HEAD").await?;
             Ok::<_, io::Error>((answer, stream))
         };
-        let (answer, stream) = timeout(ANSWERS_WITHIN, exchange).await.map_err(io::Error::other)??;
+        let (answer, stream) = timeout(RESPONSE_TIMEOUT, exchange).await.map_err(io::Error::other)??;
         if answer.status >= 400 {
             hear(&format!("{:?} {}", answer.headers, String::from_utf8_lossy(&answer.body)));
         }

@@ -21,7 +21,7 @@ const KEPT_MAX: usize = 1024;
 /// Tell at most this many behaviours apart. After that, nothing counts as new.
 const BEHAVIOURS_MAX: usize = 4096;
 /// Read the clock once in this many inputs.
-const LOOK_EVERY: u64 = 64;
+const POLL_INTERVAL: u64 = 64;
 /// Run at most this many inputs to make a failing one smaller.
 const SMALLER_TRIES: usize = 4000;
 
@@ -72,7 +72,7 @@ pub fn fuzz(target: &'static Target, plan: &Plan) -> Report {
         kept.push(input);
     }
     report.known = seen.len();
-    while report.inputs < plan.inputs_max && (!report.inputs.is_multiple_of(LOOK_EVERY) || clock.monotonic() < end) {
+    while report.inputs < plan.inputs_max && (!report.inputs.is_multiple_of(POLL_INTERVAL) || clock.monotonic() < end) {
         // Change the newest inputs more often. Their last change led somewhere new, so the next one may lead further.
         let newest = kept.len().saturating_sub(16);
         let place = if random.one_in(3) { newest + random.below(kept.len() - newest) } else { random.below(kept.len()) };

@@ -7,7 +7,7 @@ use client::{Client, ClientError};
 use types::Position;
 use wire::v1;
 
-use super::PATIENCE;
+use super::TIMEOUT;
 use crate::canary::hear;
 
 /// [`Operator::found`] creates this store.
@@ -110,7 +110,7 @@ impl Operator {
 
     /// Waits until every edge has reached `position`.
     pub async fn live(&self, position: Position) {
-        let reply = self.client.wait_live(position, PATIENCE).await.expect("an answer");
+        let reply = self.client.wait_live(position, TIMEOUT).await.expect("an answer");
         assert_eq!(reply.edges_live, reply.edges_known, "behind {position} are: {:?}", reply.behind);
     }
 }

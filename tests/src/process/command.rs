@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use super::{PATIENCE, server::bare, wait::until_within};
+use super::{TIMEOUT, server::bare, wait::until_within};
 use crate::canary::hear;
 
 /// Runs `cinnabar` with a context file of its own.
@@ -102,7 +102,7 @@ impl Cli {
 ///
 /// Its output goes to files below `dir` first. It is then kept in memory, so that the canary is searched for in it when the test ends.
 pub async fn run(program: &mut Command, what: &str, stdin: &[u8], dir: &Path) -> Run {
-    run_within(PATIENCE, program, what, stdin, dir).await
+    run_within(TIMEOUT, program, what, stdin, dir).await
 }
 
 /// Like [`run`], for a program that may take longer.

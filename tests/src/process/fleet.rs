@@ -569,7 +569,7 @@ impl Fleet {
     /// Like [`reader`](Self::reader), but the client repeats a lookup whose connection has ended. It waits longer than usual, because
     /// a start takes long on a busy machine.
     pub fn reconnecting_reader(&self, name: &str) -> Reader {
-        let config = Config::unix(self.socket(name)).timeout(super::PATIENCE).retries(Retries { attempts_max: 10, ..Retries::default() });
+        let config = Config::unix(self.socket(name)).timeout(super::TIMEOUT).retries(Retries { attempts_max: 10, ..Retries::default() });
         Reader::new(Client::new(config).expect("a client"), ACCOUNT)
     }
 

@@ -16,7 +16,7 @@ use super::{binary, until};
 /// A test that fails prints so many lines from the end of each log.
 const TAIL_LINES: usize = 60;
 /// The deadline for one answer from a health port.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A process of `cinnabar`. It is killed when this is dropped.
 pub struct Server {
@@ -167,5 +167,5 @@ pub(super) fn bare(words: &[&str], environment: &[(&str, &str)]) -> Command {
 
 /// Sends a GET request over plain HTTP/1, and returns the status and body of the answer.
 pub fn http(address: SocketAddr, path: &str) -> std::io::Result<(u16, String)> {
-    fetch_page(address, path, ANSWERS_WITHIN)
+    fetch_page(address, path, RESPONSE_TIMEOUT)
 }

@@ -12,7 +12,7 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process_group};
 use tests::{
     clients::{Programs, installed},
-    process::{PATIENCE, Ports, binary, until_within},
+    process::{TIMEOUT, Ports, binary, until_within},
 };
 
 use super::gateway::{PROVIDER, until_answers};
@@ -37,7 +37,7 @@ impl Shell {
         let [output, done, errors] = ["stdout", "done", "stderr"].map(|name| self.dir.join(name));
         writeln!(self.child.stdin.as_ref().unwrap(), "{{\n{commands}\n}} >{output:?} </dev/null\n: >{done:?}").unwrap();
         // Importing the library takes seconds of processor time, which the other tests compete for.
-        until_within(4 * PATIENCE, commands, async || {
+        until_within(4 * TIMEOUT, commands, async || {
             assert!(self.child.try_wait().unwrap().is_none(), "{commands}\n{}", fs::read_to_string(&errors).unwrap());
             fs::remove_file(&done).map_err(|_| "it runs".to_owned())
         })

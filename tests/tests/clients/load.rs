@@ -31,11 +31,11 @@ const KILLS: usize = 10;
 /// Writes per client, on average, that must be acknowledged after each kill.
 const WRITES: usize = 4;
 /// One write in this many creates a new secret. The others set a new value for the client's own secret.
-const CREATE_EVERY: usize = 10;
+const CREATE_INTERVAL: usize = 10;
 /// Pause of a reader between two rounds.
-const READS_EVERY: Duration = Duration::from_millis(50);
+const READS_INTERVAL: Duration = Duration::from_millis(50);
 /// Pause before a request is repeated that got no answer.
-const RETRIES_EVERY: Duration = Duration::from_millis(50);
+const RETRIES_INTERVAL: Duration = Duration::from_millis(50);
 
 /// An account, and what all of its clients know.
 struct Account {
@@ -70,7 +70,7 @@ impl Roaming {
             }
             self.at += 1;
             self.rest = self.rest.at(self.nodes[self.at % self.nodes.len()]);
-            RealClock::new().sleep(RETRIES_EVERY).await;
+            RealClock::new().sleep(RETRIES_INTERVAL).await;
         }
     }
 }
@@ -118,7 +118,7 @@ impl Load {
             let (secrets, mut id) = (account.secrets(), String::new());
             for count in 0_usize.. {
                 let key = format!("writer-{number}-{count}");
-                if count.is_multiple_of(CREATE_EVERY) {
+                if count.is_multiple_of(CREATE_INTERVAL) {
                     let name = if count == 0 { own(number) } else { format!("W{number}_{count}") };
                     let new = json!([{ "name": name, "value": "0", "scopes": ["workers"] }]);
                     let made = client.ask("POST", &secrets, Some(&key), &new).await.result();
@@ -177,7 +177,7 @@ impl Load {
                     }
                 }
                 read.fetch_add(1, Ordering::Relaxed);
-                clock.sleep(READS_EVERY).await;
+                clock.sleep(READS_INTERVAL).await;
             }
         });
     }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use tests::process::{Extra, Fleet, PATIENCE, Ports, Role};
+use tests::process::{Extra, Fleet, TIMEOUT, Ports, Role};
 
 use super::{ground::text, revocation::until_rejected};
 
@@ -27,7 +27,7 @@ async fn edge_leaves_with_its_own_identity_frees_its_name_and_can_still_be_revok
     fleet.cli.ok(&leave).await;
     until_rejected(&fleet, "edge-1").await;
     fleet.cli.ok(&leave).await;
-    let live = operator.client.wait_live(operator.set("A", b"meanwhile").await.1, PATIENCE).await.unwrap();
+    let live = operator.client.wait_live(operator.set("A", b"meanwhile").await.1, TIMEOUT).await.unwrap();
     assert_eq!((live.edges_live, live.edges_known), (1, 1));
     let audit = fleet.cli.ok(&["audit", "list", "--action", "leave-cluster", "--format", "json"]).await.stdout;
     assert_eq!(audit.matches("leave-cluster").count(), 1, "{audit}");

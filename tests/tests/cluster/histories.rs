@@ -35,7 +35,7 @@ const READERS: u32 = 2;
 /// Operations of all clients together between two faults.
 const PHASE: usize = 60;
 /// Pause of a reader between two lookups.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Time that a client waits for an answer. It is longer than an election and shorter than a cut of the network.
 const PATIENT: Duration = Duration::from_secs(3);
 
@@ -193,7 +193,7 @@ async fn look(stage: Stage, edge: u32, reader: Reader, seed: u64) {
         };
         let key = (entropy.number() % u64::from(KEYS)) as u32;
         seen = seen.max(look_once(&stage, edge, &reader, key, demanded).await.unwrap_or_default());
-        clock.sleep(LOOK_EVERY).await;
+        clock.sleep(POLL_INTERVAL).await;
     }
 }
 

@@ -134,7 +134,7 @@ async fn kill_when_replaced(fleet: &mut Fleet, node: &str, file: &str) {
             seams::Clock::sleep(&runtime::RealClock::new(), std::time::Duration::from_millis(1)).await;
         }
     };
-    tokio::time::timeout(tests::process::PATIENCE, watch).await.unwrap();
+    tokio::time::timeout(tests::process::TIMEOUT, watch).await.unwrap();
     fleet.kill(node);
 }
 

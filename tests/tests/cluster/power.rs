@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use tests::process::{Disks, Extra, Fleet, Operator, PATIENCE, Readers, Role, until};
+use tests::process::{Disks, Extra, Fleet, Operator, TIMEOUT, Readers, Role, until};
 use types::Position;
 use wire::{ErrorKind, v1};
 
@@ -16,7 +16,7 @@ const CUTS: usize = 2;
 /// Writes until the power goes. It notes the newest position that every edge has acknowledged as durable.
 async fn receipts(operator: Operator, durable: Arc<Mutex<Position>>) {
     while let Ok((_, position)) = operator.try_set("RECEIPTS", b"a value").await {
-        match operator.client.wait_live(position, PATIENCE).await {
+        match operator.client.wait_live(position, TIMEOUT).await {
             Ok(receipt) if receipt.is_everywhere() => *durable.lock().unwrap_or_else(PoisonError::into_inner) = position,
             _ => return,
         }

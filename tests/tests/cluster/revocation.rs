@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fs};
 
 use seal::{DekWrap, KeyRing, NodeKeyPair, Plaintext, RecoveryKey, SealError, ValueContext};
 use state::State;
-use tests::process::{Fleet, PATIENCE, Role, until};
+use tests::process::{Fleet, TIMEOUT, Role, until};
 use types::{Hash, NodeId};
 use wire::{ErrorKind, v1};
 
@@ -127,7 +127,7 @@ async fn edge_is_stolen(fleet: &mut Fleet) {
     for (count, control) in fleet.names(Role::Control).iter().enumerate() {
         let operator = fleet.operator_at(&[control]);
         let (_, position) = operator.set("A", format!("after, {count}").as_bytes()).await;
-        let live = operator.client.wait_live(position, PATIENCE).await.unwrap();
+        let live = operator.client.wait_live(position, TIMEOUT).await.unwrap();
         assert_eq!((live.edges_live, live.edges_known), (2, 2), "{control}: {live:?}");
         let edges = operator.client.status(v1::ShowStatusRequest {}).await.unwrap().edges;
         assert!(edges.iter().all(|edge| edge.node_name != "edge-1"), "{control}: {edges:?}");

@@ -15,7 +15,7 @@ use runtime::RealClock;
 use seams::Clock;
 use tests::{
     drill_number,
-    process::{Extra, Fleet, Operator, PATIENCE, Role, until},
+    process::{Extra, Fleet, Operator, TIMEOUT, Role, until},
 };
 use wire::v1;
 
@@ -53,7 +53,7 @@ struct Http(BufReader<UnixStream>);
 impl Http {
     fn connect(socket: &Path) -> Self {
         let stream = UnixStream::connect(socket).unwrap();
-        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_read_timeout(Some(TIMEOUT)).unwrap();
         Self(BufReader::new(stream))
     }
 

@@ -8,7 +8,7 @@ use super::ground::{find_seen, metric, until_diagnosed};
 
 const CONTROLS: [&str; 3] = ["control-1", "control-2", "control-3"];
 /// This is too short for a roll call to bring the answer by chance, three times in a row.
-const RECEIPT_WITHIN: Duration = Duration::from_secs(10);
+const RECEIPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_edges_behind_relays_report_on_demand_at_any_control_node_and_a_dead_relay_gets_the_blame() {
@@ -22,7 +22,7 @@ async fn heavy_edges_behind_relays_report_on_demand_at_any_control_node_and_a_de
 
     for control in CONTROLS {
         let (_, position) = operator.set("DB", control.as_bytes()).await;
-        let reply = fleet.operator_at(&[control]).client.wait_live(position, RECEIPT_WITHIN).await.unwrap();
+        let reply = fleet.operator_at(&[control]).client.wait_live(position, RECEIPT_TIMEOUT).await.unwrap();
         assert_eq!((reply.edges_live, reply.edges_known), (2, 2), "at {control}");
         assert_eq!(fleet.reader("leaf").get("DB").await.unwrap().value, control.as_bytes());
     }

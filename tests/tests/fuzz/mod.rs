@@ -24,7 +24,7 @@ static COUNTING: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
 /// Seed of the suite. `CINNABAR_FUZZ_SEED` overrides it.
 const SEED: u64 = 1;
 /// In the suite, a run ends after a fixed number of inputs. This limit only ends a run that hangs.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 /// Limits for the inputs that one run adds to a corpus, so that it stays small.
 const KEEP_INPUTS: usize = 24;
 const KEEP_BYTES: usize = 256;
@@ -59,7 +59,7 @@ fn run(name: &str, plan: &Plan) -> Report {
 fn fuzz_for_the_suite(name: &str) {
     let (time, inputs_max) = match std::env::var_os("CINNABAR_FUZZ_SECONDS") {
         Some(_) => (Duration::from_secs(variable("CINNABAR_FUZZ_SECONDS", 0)), u64::MAX),
-        None => (PATIENCE, fuzz::target(name).map_or(0, |target| target.suite_inputs)),
+        None => (TIMEOUT, fuzz::target(name).map_or(0, |target| target.suite_inputs)),
     };
     let report = run(name, &Plan { seed: variable("CINNABAR_FUZZ_SEED", SEED), time, inputs_max, allocated });
     if std::env::var_os("CINNABAR_FUZZ_KEEP").is_some() {

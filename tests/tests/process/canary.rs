@@ -11,7 +11,7 @@ use runtime::{OsEntropy, RealClock, config::LogFormat, test_pki::TestPki};
 use seams::{Clock, Entropy};
 use tests::{
     canary::{Memory, NEEDED, Needle, Search, hear, letters, places},
-    process::{Cli, Cluster, Operator, PATIENCE, Reader, Run, Server, raw, until},
+    process::{Cli, Cluster, Operator, TIMEOUT, Reader, Run, Server, raw, until},
 };
 use types::ConsumerRef;
 use wire::{ErrorKind, v1};
@@ -413,7 +413,7 @@ async fn restarted(cluster: &mut Cluster, operator: &Operator, canaries: &Canari
     cluster.start_edge(1).await;
     cluster.start_edge(2).await;
     let (_, position) = operator.set("WORD", canaries.word.as_bytes()).await;
-    assert_eq!(operator.client.wait_live(position, PATIENCE).await.unwrap().edges_live, 2);
+    assert_eq!(operator.client.wait_live(position, TIMEOUT).await.unwrap().edges_live, 2);
 }
 
 /// Returns the metrics and arguments of all processes.

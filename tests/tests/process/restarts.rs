@@ -13,7 +13,7 @@ use runtime::RealClock;
 use seams::Clock;
 use tests::{
     drill_number,
-    process::{Cluster, PATIENCE, Reader, Server, until},
+    process::{Cluster, TIMEOUT, Reader, Server, until},
 };
 use tokio::net::UnixStream;
 use tokio_stream::wrappers::IntervalStream;
@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 /// The most lookups that wait on a connection of their own. The usual limit of open files is 1,024.
 const WAITING_MAX: usize = 900;
 /// A client that keeps its connection asks this often.
-const KEPT_EVERY: Duration = Duration::from_millis(20);
+const KEPT_INTERVAL: Duration = Duration::from_millis(20);
 
 struct HeldSockets {
     unix: UnixListener,
@@ -73,7 +73,7 @@ struct Tally {
 async fn count(tally: &Mutex<Tally>, lookup: impl Future<Output = Result<Vec<u8>, String>>) {
     let clock = RealClock::new();
     let began = clock.monotonic();
-    let outcome = tokio::time::timeout(PATIENCE, lookup).await.unwrap_or_else(|_| Err("no answer".to_owned()));
+    let outcome = tokio::time::timeout(TIMEOUT, lookup).await.unwrap_or_else(|_| Err("no answer".to_owned()));
     let mut tally = tally.lock().unwrap();
     tally.slowest = tally.slowest.max(clock.monotonic() - began);
     match outcome {
@@ -86,7 +86,7 @@ async fn count(tally: &Mutex<Tally>, lookup: impl Future<Output = Result<Vec<u8>
 async fn repeat(stop: &CancellationToken, tally: &Mutex<Tally>, mut lookup: impl AsyncFnMut() -> Result<Vec<u8>, String>) {
     while !stop.is_cancelled() {
         count(tally, lookup()).await;
-        RealClock::new().sleep(KEPT_EVERY).await;
+        RealClock::new().sleep(KEPT_INTERVAL).await;
     }
 }
 
@@ -127,7 +127,7 @@ async fn restart_under_lookups(restarts: u32, rate: u32) {
         }
         ask(&mut http).await
     });
-    let mut frames = Frames::open(&socket, None, PATIENCE).await.unwrap();
+    let mut frames = Frames::open(&socket, None, TIMEOUT).await.unwrap();
     let show = |found: Result<wire::v1::Found, client::ClientError>| found.map(|found| found.value).map_err(|error| format!("{error:?}"));
     let framed = repeat(&stop, &tallies[2], async || show(frames.get(on_socket.request("DB")).await));
     let grpc = repeat(&stop, &tallies[3], async || show(on_socket.get("DB").await));
@@ -177,7 +177,7 @@ async fn edge_that_cannot_serve_a_held_socket_turns_its_callers_away() {
     let is_turned_away = async |words: &str| {
         let mut waiting = connect(&config.listen.unix.path).await.unwrap();
         let edge = held.start_edge(&cluster);
-        tokio::time::timeout(PATIENCE, ask(&mut waiting)).await.expect(words).unwrap_err();
+        tokio::time::timeout(TIMEOUT, ask(&mut waiting)).await.expect(words).unwrap_err();
         until(words, async || edge.log().contains(words).then_some(()).ok_or_else(|| edge.log())).await;
     };
     cluster.configure_edge(1, |config| config.listen.unix.path.set_file_name("other.sock"));

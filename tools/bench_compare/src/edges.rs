@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use types::Position;
 use wire::v1;
 
-use crate::{ours::Ours, process::PATIENCE};
+use crate::{ours::Ours, process::TIMEOUT};
 
 /// This many edges join at the same time.
 const AT_ONCE: usize = 4;
@@ -136,7 +136,7 @@ impl Edges {
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, all).await.expect("every edge gets there");
+        tokio::time::timeout(TIMEOUT, all).await.expect("every edge gets there");
     }
 
     /// Returns the time at which each edge reached `position`.
@@ -145,7 +145,7 @@ impl Edges {
     }
 
     pub(crate) async fn stop(self) {
-        let stopping = self.edges.into_iter().map(|edge| edge.shutdown(PATIENCE));
+        let stopping = self.edges.into_iter().map(|edge| edge.shutdown(TIMEOUT));
         futures::future::join_all(stopping).await.into_iter().for_each(|ended| ended.expect("the edge drains"));
     }
 }

@@ -14,7 +14,7 @@ use wire::v1;
 
 use crate::{
     plan::{Plan, key},
-    process::PATIENCE,
+    process::TIMEOUT,
 };
 
 /// All lookups go to this edge.
@@ -119,7 +119,7 @@ pub(crate) struct Framed {
 
 impl Framed {
     pub(crate) async fn open(ours: &Ours) -> Self {
-        let frames = Frames::open(&ours.fleet.socket(EDGE), None, PATIENCE).await.expect("a connection in frames");
+        let frames = Frames::open(&ours.fleet.socket(EDGE), None, TIMEOUT).await.expect("a connection in frames");
         Self { records: ours.records.clone(), frames }
     }
 

@@ -11,7 +11,7 @@ use runtime::RealClock;
 use seams::Clock;
 
 /// Every wait ends after this time.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(300);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(300);
 /// Ask a server this often whether it is ready. Start-up times are no more exact than this.
 const POLL: Duration = Duration::from_millis(5);
 
@@ -54,13 +54,13 @@ pub(crate) fn version(program: &Path) -> String {
     String::from_utf8_lossy(&output.stdout).lines().next().unwrap_or_default().to_owned()
 }
 
-/// Calls `look` until it returns a value. After [`PATIENCE`], it panics with the last error.
+/// Calls `look` until it returns a value. After [`TIMEOUT`], it panics with the last error.
 pub(crate) async fn until<T>(what: &str, mut look: impl AsyncFnMut() -> Result<T, String>) -> T {
     let clock = RealClock::new();
     loop {
         match look().await {
             Ok(value) => return value,
-            Err(why) => assert!(clock.monotonic() < PATIENCE, "waited {PATIENCE:?} in vain for {what}: {why}"),
+            Err(why) => assert!(clock.monotonic() < TIMEOUT, "waited {TIMEOUT:?} in vain for {what}: {why}"),
         }
         clock.sleep(POLL).await;
     }

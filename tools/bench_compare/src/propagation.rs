@@ -21,7 +21,7 @@ use crate::{
     etcd::Etcd,
     ours::Ours,
     plan::{Plan, key, people},
-    process::PATIENCE,
+    process::TIMEOUT,
     report::{By, Row, Section},
 };
 
@@ -121,7 +121,7 @@ async fn watched(plan: &Plan, watchers: u32) -> Row {
         }
         sent.store(u64::try_from(clock.monotonic().as_nanos()).expect("an uptime"), Ordering::Release);
         writer.put(0, key(0), plan.value()).await;
-        let all = tokio::time::timeout(PATIENCE, seen.acquire_many(watchers)).await.expect("every watcher sees every put");
+        let all = tokio::time::timeout(TIMEOUT, seen.acquire_many(watchers)).await.expect("every watcher sees every put");
         all.expect("an open semaphore").forget();
     }
     let cost = spent.by_each(plan.puts);

@@ -39,7 +39,7 @@ const JOINS_AT_ONCE: usize = 2;
 /// A follower dials again after this pause.
 const REDIAL: Duration = Duration::from_millis(250);
 /// All followers must reach a position within this time. They are asked after each pause.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const PAUSE: Duration = Duration::from_millis(10);
 
 /// A position, and the hash of the chain there.
@@ -161,7 +161,7 @@ impl Followers {
 
     /// Waits until every follower has received `position`.
     pub(super) async fn wait_for(&self, position: Position) -> Result<()> {
-        let deadline = self.clock.monotonic() + PATIENCE;
+        let deadline = self.clock.monotonic() + TIMEOUT;
         for held in &self.held {
             while held.lock().is_none_or(|(held, _)| held < position) {
                 ensure!(self.clock.monotonic() < deadline, "a light follower did not reach {position}: {}", self.log.last_error.lock());
@@ -173,7 +173,7 @@ impl Followers {
 
     /// Waits for a receipt that counts every follower.
     pub(super) async fn wait_for_receipt(&self, records: &Records, position: Position) -> Result<()> {
-        let deadline = self.clock.monotonic() + PATIENCE;
+        let deadline = self.clock.monotonic() + TIMEOUT;
         // A receipt leaves out edges whose first report is still on its way.
         while records.wait_live(position).await? < self.count() {
             ensure!(self.clock.monotonic() < deadline, "not all {} light followers are known to the control plane", self.count());

@@ -27,11 +27,11 @@ use crate::{
 
 const RELAYS_IN_REGION: usize = 2;
 /// A write is sent this often, or when the one before was answered.
-const WRITE_EVERY: Duration = Duration::from_millis(50);
+const WRITE_INTERVAL: Duration = Duration::from_millis(50);
 /// Each edge's reader asks this often.
-const READ_EVERY: Duration = Duration::from_millis(100);
+const READ_INTERVAL: Duration = Duration::from_millis(100);
 /// A write must succeed within this time, and then be readable everywhere within it.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Trouble {
@@ -140,12 +140,12 @@ async fn write_until(clock: RealClock, records: &Records, end: Duration) -> Resu
         let position = loop {
             match records.set(0).await {
                 Ok(position) => break position,
-                Err(error) if clock.monotonic() > sent + PATIENCE => return Err(error),
-                Err(_) => clock.sleep(WRITE_EVERY).await,
+                Err(error) if clock.monotonic() > sent + TIMEOUT => return Err(error),
+                Err(_) => clock.sleep(WRITE_INTERVAL).await,
             }
         };
         writes.push(Write { sent, answered: clock.monotonic(), position });
-        clock.sleep((sent + WRITE_EVERY).saturating_sub(clock.monotonic())).await;
+        clock.sleep((sent + WRITE_INTERVAL).saturating_sub(clock.monotonic())).await;
     }
     Ok(writes)
 }
@@ -200,7 +200,7 @@ impl Readers {
 
     /// Waits until every watch has seen `position`. Returns when the last one saw it.
     async fn wait_for(&mut self, position: Position) -> Result<Duration> {
-        let deadline = self.clock.monotonic() + PATIENCE;
+        let deadline = self.clock.monotonic() + TIMEOUT;
         loop {
             if let Some(ended) = self.running.try_join_next() {
                 let Err(error) = ended?;
@@ -214,7 +214,7 @@ impl Readers {
                 return times.into_iter().max().context("there is no edge");
             }
             ensure!(self.clock.monotonic() < deadline, "{position} did not become readable at every edge");
-            self.clock.sleep(READ_EVERY).await;
+            self.clock.sleep(READ_INTERVAL).await;
         }
     }
 
@@ -242,7 +242,7 @@ async fn read_edge(client: Client, request: v1::GetRequest, clock: RealClock) ->
     let mut last = Position::default();
     loop {
         last = check_order(last, &client.get(request.clone()).await.context("an edge rejected a lookup")?)?;
-        clock.sleep(READ_EVERY).await;
+        clock.sleep(READ_INTERVAL).await;
     }
 }
 

@@ -13,10 +13,10 @@ use wire::v1;
 
 use super::edge_reader::EdgeReader;
 
-const REPEAT_EVERY: Duration = Duration::from_secs(10);
-const REPEAT_CANDIDATES_EVERY: Duration = Duration::from_secs(1);
+const REPEAT_INTERVAL: Duration = Duration::from_secs(10);
+const REPEAT_CANDIDATES_INTERVAL: Duration = Duration::from_secs(1);
 /// The start or the exit of a command waits this long for a report.
-const SEND_WITHIN: Duration = Duration::from_secs(1);
+const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 const PATH_BYTES_MAX: usize = 128;
 
 /// Holds the current report, once there is one.
@@ -35,7 +35,7 @@ impl InUse {
 
     /// Sends each change at once, and repeats the report as a sign of life.
     pub(super) async fn keep_reporting(&self, edge: &EdgeReader, out: crate::Output) -> Infallible {
-        let (mut changes, mut pause) = (self.0.subscribe(), REPEAT_EVERY);
+        let (mut changes, mut pause) = (self.0.subscribe(), REPEAT_INTERVAL);
         let mut was_rejected = false;
         loop {
             let report = changes.borrow_and_update().clone();
@@ -50,7 +50,7 @@ impl InUse {
                     out.warn(&format!("cannot report which values are in use; retrying: {failure}"));
                 }
                 let is_urgent = reply.map_or_else(|failure| failure.may_pass(), |reply| reply.has_candidate);
-                pause = if is_urgent { REPEAT_CANDIDATES_EVERY } else { REPEAT_EVERY };
+                pause = if is_urgent { REPEAT_CANDIDATES_INTERVAL } else { REPEAT_INTERVAL };
             }
             let _ = timeout(pause, changes.changed()).await;
         }
@@ -59,7 +59,7 @@ impl InUse {
 
 /// Sends the last report of this process. An edge of an earlier release rejects it.
 pub(super) async fn report_once(edge: &EdgeReader, report: v1::ReportUseRequest) {
-    let _ = timeout(SEND_WITHIN, Box::pin(edge.report_use(report))).await;
+    let _ = timeout(SEND_TIMEOUT, Box::pin(edge.report_use(report))).await;
 }
 
 /// Containers share pids, and the containers of a pod share a host name.

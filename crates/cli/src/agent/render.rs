@@ -34,11 +34,11 @@ use super::{
 use crate::{EdgeArgs, Failure, RenderArgs};
 
 /// Look for changes this often.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The pauses before a failed write or command is tried again. They grow, because a command may restart a service even if it fails.
 const RETRY: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
 
-const FIRST_COMMANDS_WITHIN: Duration = Duration::from_secs(5);
+const FIRST_COMMANDS_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) async fn run(session: &Session, arguments: RenderArgs) -> Result<(), Failure> {
     // A signal takes effect only at an await, so it never comes between two renames.
@@ -66,7 +66,7 @@ async fn render_files(session: &Session, arguments: &RenderArgs) -> Result<(), F
         match edge.list_bound().await {
             Err(failure) if arguments.watch && is_systemd_service() && failure.may_pass() => {
                 notify_waiting(&format!("waiting for the edge: {failure}"), session.global.timeout.saturating_mul(3));
-                tokio::time::sleep_until(Instant::now() + LOOK_EVERY).await;
+                tokio::time::sleep_until(Instant::now() + POLL_INTERVAL).await;
             }
             listed => break listed?,
         }
@@ -86,7 +86,7 @@ async fn render_files(session: &Session, arguments: &RenderArgs) -> Result<(), F
     // Services that are ordered after this unit have not started yet, so `try-restart` leaves them alone. But a command that starts
     // one waits for this unit, so the wait is limited.
     if is_systemd_service() {
-        sets.run_commands_until(Instant::now() + FIRST_COMMANDS_WITHIN).await;
+        sets.run_commands_until(Instant::now() + FIRST_COMMANDS_TIMEOUT).await;
     }
     notify_ready("files written");
     tokio::select! {
@@ -104,7 +104,7 @@ async fn follow_changes(
     mut basis: Basis,
     mut templates: Vec<Option<Vec<u8>>>,
 ) -> Result<(), Failure> {
-    let (mut following, suspects) = (edge.follow(session, LOOK_EVERY), sets.suspects);
+    let (mut following, suspects) = (edge.follow(session, POLL_INTERVAL), sets.suspects);
     loop {
         // Look at the disk before the pause, so that an editor has time to finish a template.
         let before = std::mem::replace(&mut templates, read_templates(plan));

@@ -38,7 +38,7 @@ use self::{
     handover::{Handover, Role},
     rollout_health::RolloutHealth,
     signals::{Arrival, SignalSorter},
-    tree::{END_WITHIN, ProcessTree},
+    tree::{END_TIMEOUT, ProcessTree},
 };
 use super::{
     Session,
@@ -49,7 +49,7 @@ use super::{
 use crate::{ExecArgs, Failure, Output};
 
 /// Ask the edge for new values this often.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) async fn run(session: &Session, arguments: &ExecArgs) -> Result<(), Failure> {
     // The command must start as the user would have started it. This process stays closed to debuggers, and still leaves no core dump.
@@ -96,7 +96,7 @@ async fn run_and_restart(
     (edge, in_use): (&EdgeReader, &InUse),
     mut launch: Launch,
 ) -> Result<WaitStatus, Failure> {
-    let mut following = edge.follow(session, LOOK_EVERY);
+    let mut following = edge.follow(session, POLL_INTERVAL);
     let mut health = RolloutHealth::default();
     loop {
         let held = launch.variables();
@@ -249,7 +249,7 @@ impl Supervisor {
                 self.wish = Wish::End;
                 self.tree.spread_termination(reached_group);
             }
-            Signal::INT | Signal::QUIT if self.wish != Wish::End => self.wish = Wish::Interrupted { until: Instant::now() + END_WITHIN },
+            Signal::INT | Signal::QUIT if self.wish != Wish::End => self.wish = Wish::Interrupted { until: Instant::now() + END_TIMEOUT },
             _ => {}
         }
     }

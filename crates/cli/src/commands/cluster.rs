@@ -11,7 +11,7 @@ use super::{Session, authority, doctor::FindingRow, levels};
 use crate::{ClusterCommand, Failure};
 
 /// Ask this often whether a learner has caught up.
-const ASK_EVERY: Duration = Duration::from_secs(1);
+const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Serialize)]
 struct MemberRow {
@@ -214,9 +214,9 @@ async fn promote(session: &Session, node: String) -> Result<(), Failure> {
     loop {
         match client.cluster_promote(v1::ClusterPromoteRequest { node: node.clone() }).await {
             Ok(reply) => return print_member(session, reply),
-            Err(error) if error.kind() == ErrorKind::Unavailable && Instant::now() + ASK_EVERY < end => {
+            Err(error) if error.kind() == ErrorKind::Unavailable && Instant::now() + REQUEST_INTERVAL < end => {
                 say_progress(session, &client, &node, &error).await;
-                tokio::time::sleep(ASK_EVERY).await;
+                tokio::time::sleep(REQUEST_INTERVAL).await;
             }
             Err(error) => return Err(error.into()),
         }

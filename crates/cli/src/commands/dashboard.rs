@@ -10,7 +10,7 @@ use super::Session;
 use crate::Failure;
 
 /// Each further control node gets this long to answer.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Serialize)]
 struct LinkRow {
@@ -34,7 +34,7 @@ async fn find_link(session: &Session) -> Result<v1::SignInCode, Failure> {
     if !first.url.is_empty() {
         return Ok(first);
     }
-    let (nodes, mut silent) = (session.each_control(ANSWERS_WITHIN)?, Vec::new());
+    let (nodes, mut silent) = (session.each_control(RESPONSE_TIMEOUT)?, Vec::new());
     for (address, client) in nodes.iter().filter(|_| nodes.len() > 1) {
         match client.create_sign_in_code(v1::CreateSignInCodeRequest {}).await {
             Ok(code) if !code.url.is_empty() => return Ok(code),

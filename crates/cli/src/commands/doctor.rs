@@ -17,7 +17,7 @@ use super::{Session, fetch};
 use crate::Failure;
 
 /// A node without a majority needs up to 3 s to be sure of that.
-const ANSWER_WITHIN: Duration = Duration::from_secs(8);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 /// A finding shows this many cases, unless `--all` is given.
 const CASES_SHOWN: usize = 3;
 const COLUMNS: usize = 100;
@@ -116,7 +116,7 @@ pub(super) async fn run(session: &Session, all: bool) -> Result<(), Failure> {
 /// Prefers the diagnosis of a node that has a leader, and then that of a node that is still a member.
 async fn fetch_diagnosis(session: &Session) -> Result<Diagnosis, Failure> {
     let ask = async |(address, client): (String, client::Client)| (address, client.diagnose(v1::DiagnoseRequest {}).await);
-    let mut answers: FuturesUnordered<_> = session.each_control(ANSWER_WITHIN)?.into_iter().map(ask).collect();
+    let mut answers: FuturesUnordered<_> = session.each_control(RESPONSE_TIMEOUT)?.into_iter().map(ask).collect();
     let (mut leaderless, mut errors) = (Vec::new(), BTreeMap::new());
     let is_removed = |reply: &v1::DiagnoseReply| reply.findings.iter().any(|finding| finding.kind() == v1::FindingKind::Removed);
     while let Some((address, answer)) = answers.next().await {

@@ -7,9 +7,9 @@ use tokio::time::{Instant, sleep};
 
 use crate::{Failure, Output};
 
-const ASK_EVERY: Duration = Duration::from_millis(250);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(250);
 /// Without a terminal, two lines are at least this far apart.
-const LINE_EVERY: Duration = Duration::from_secs(2);
+const LINE_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) struct Progress {
     pub(super) done: u64,
@@ -37,11 +37,11 @@ pub(super) async fn follow_job<T>(
         }
         bar.set_length(progress.total);
         bar.set_position(progress.done);
-        if bar.is_hidden() && last_line.is_none_or(|(at, done)| done != progress.done && at.elapsed() >= LINE_EVERY) {
+        if bar.is_hidden() && last_line.is_none_or(|(at, done)| done != progress.done && at.elapsed() >= LINE_INTERVAL) {
             out.say(&format!("{} of {} {what}", progress.done, progress.total));
             last_line = Some((Instant::now(), progress.done));
         }
         #[expect(clippy::disallowed_methods, reason = "a command is never simulated")]
-        sleep(ASK_EVERY).await;
+        sleep(REQUEST_INTERVAL).await;
     }
 }

@@ -20,11 +20,11 @@ use super::{Session, fetch};
 use crate::{Failure, PlanArgs, RolloutCommand, StagingArgs, SteerArgs};
 
 /// Edges report their readers within this time.
-const WARNING_WITHIN: Duration = Duration::from_secs(5);
+const WARNING_TIMEOUT: Duration = Duration::from_secs(5);
 /// A write waits this long to learn which rollouts it cancels.
-const PREVIEW_WITHIN: Duration = Duration::from_secs(1);
+const PREVIEW_TIMEOUT: Duration = Duration::from_secs(1);
 const SECRETS_NAMED: usize = 10;
-const ASK_EVERY: Duration = Duration::from_millis(500);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Serialize)]
 struct RolloutRow {
@@ -214,7 +214,7 @@ pub(super) async fn attend(
     wait: bool,
 ) -> Result<(), Failure> {
     let request = v1::ShowRolloutRequest { secret: Some(session.secret_by_id(secret)?), id: Some(id) };
-    let _ = tokio::time::timeout(WARNING_WITHIN, warn_if_blocked(session, client, &request)).await;
+    let _ = tokio::time::timeout(WARNING_TIMEOUT, warn_if_blocked(session, client, &request)).await;
     if !wait {
         let name = format!("{}/{}", secret.store_name, secret.name);
         session.out.say(&format!("the new value is being rolled out in stages: watch it with `cinnabar rollout show {name} --wait`"));
@@ -263,7 +263,7 @@ pub(super) async fn warn_of_cancellations(session: &Session, client: &Client, st
         Ok::<(), Failure>(())
     };
     // A caller who may not list rollouts, or an older cluster, would get this warning at every write.
-    if tokio::time::timeout(PREVIEW_WITHIN, Box::pin(preview)).await.map_or(true, |result| result.is_err_and(|failure| failure.may_pass()))
+    if tokio::time::timeout(PREVIEW_TIMEOUT, Box::pin(preview)).await.map_or(true, |result| result.is_err_and(|failure| failure.may_pass()))
     {
         session.out.say("cannot check whether this change ends a rollout: see `cinnabar rollout list`");
     }
@@ -322,7 +322,7 @@ async fn ask_through_outages(
 
 #[expect(clippy::disallowed_methods, reason = "a command is never simulated")]
 async fn pause() {
-    tokio::time::sleep(ASK_EVERY).await;
+    tokio::time::sleep(REQUEST_INTERVAL).await;
 }
 
 /// Fails unless the rollout was promoted, and otherwise waits until the edges know that.

@@ -14,9 +14,9 @@ use wire::{
 use super::fetch::explain_old_node;
 use crate::{Failure, grammar::RotatorCommand, rotator, rotator::pause, session::Session};
 
-const POLL_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// A rotator that has begun has two minutes to test its user.
-const STEP_WITHIN: Duration = Duration::from_secs(240);
+const STEP_TIMEOUT: Duration = Duration::from_secs(240);
 
 #[derive(Serialize)]
 struct GroupRow {
@@ -163,10 +163,10 @@ async fn wait_for_rotation(
             return Err(Failure::failed(format!("the rotation failed: {}", group.problem)));
         }
         if has(UserState::Pending) {
-            limit = limit.max(STEP_WITHIN);
+            limit = limit.max(STEP_TIMEOUT);
         }
-        waited = if is_rolling_out { Duration::ZERO } else { waited + POLL_EVERY };
-        pause(POLL_EVERY).await;
+        waited = if is_rolling_out { Duration::ZERO } else { waited + POLL_INTERVAL };
+        pause(POLL_INTERVAL).await;
     }
     Err(Failure::with_kind(
         ErrorKind::DeadlineExceeded,

@@ -13,7 +13,7 @@ use crate::{Failure, WorkerCommand, WorkerRelease};
 
 /// So many digits of a version's id are shown, and are enough to name it.
 const ID_DIGITS: usize = 8;
-const ASK_EVERY: Duration = Duration::from_millis(200);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Serialize)]
 struct WorkerRow {
@@ -313,7 +313,7 @@ async fn wait_for_runners(session: &Session, client: &Client, worker: v1::Worker
             );
             return Err(Failure::deadline(message));
         }
-        tokio::time::sleep(ASK_EVERY).await;
+        tokio::time::sleep(REQUEST_INTERVAL).await;
     }
 }
 

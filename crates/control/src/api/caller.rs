@@ -24,7 +24,7 @@ use crate::{
 };
 
 /// [`Core::identify_here`] waits this long for the newest state before it checks whether there is a leader.
-const NEWEST_WITHIN: Duration = Duration::from_secs(1);
+const NEWEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An operator or pipeline with a token, or a control node with its certificate.
 pub(crate) struct Caller {
@@ -310,7 +310,7 @@ impl Core {
         require_credential(call)?;
         let mut newest = self.newest_state();
         let state = loop {
-            match timeout(&*self.clock, NEWEST_WITHIN, &mut newest).await {
+            match timeout(&*self.clock, NEWEST_TIMEOUT, &mut newest).await {
                 Some(Ok(state)) => break state,
                 _ if !self.is_led().await => break self.state_within_lease()?,
                 Some(Err(error)) => return Err(error),

@@ -23,12 +23,12 @@ use crate::{
 /// So many large uploads may be in memory at once.
 pub(crate) const UPLOADS_MAX: usize = 4;
 /// An upload waits this long for its turn.
-const TURN_WITHIN: Duration = Duration::from_secs(5);
+const TURN_TIMEOUT: Duration = Duration::from_secs(5);
 const GRPC_UPLOAD: &str = "/cinnabar.v1.Workers/Upload";
 
 /// Waits until a large body may be read. Keep the permit as long as the body.
 pub(crate) async fn wait_for_turn(core: &Core) -> Result<OwnedSemaphorePermit, PublicError> {
-    let turn = timeout(&*core.clock, TURN_WITHIN, core.uploads.clone().acquire_owned()).await.and_then(Result::ok);
+    let turn = timeout(&*core.clock, TURN_TIMEOUT, core.uploads.clone().acquire_owned()).await.and_then(Result::ok);
     let busy = "this node is busy with other uploads: try again in a moment";
     turn.ok_or_else(|| PublicError::new(ErrorKind::Busy, busy).with_retry_after(Duration::from_secs(1)))
 }

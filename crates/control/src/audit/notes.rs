@@ -36,7 +36,7 @@ const SPOOL_MAX: u64 = 512;
 /// The spool's segments are small, so that dropped notes free their space.
 const SEGMENT_BYTES: u64 = 256 << 10;
 /// The node waits this long between two notes while calls are rejected, and between two commands.
-const NOTE_EVERY: Duration = Duration::from_secs(1);
+const NOTE_INTERVAL: Duration = Duration::from_secs(1);
 /// A note of reads alone waits for this many of those pauses, which is a minute.
 const READS_WAIT: u32 = 60;
 
@@ -176,7 +176,7 @@ pub(crate) async fn write_notes(core: Arc<Core>, mut spool: Spool) {
                 () = core.audit.notes.some.notified() => {}
             }
         }
-        if !core.pause(NOTE_EVERY).await {
+        if !core.pause(NOTE_INTERVAL).await {
             break;
         }
         since_note += 1;

@@ -13,7 +13,7 @@ use super::read_log;
 use crate::{cluster::watermarks::PeerCalls, core::Core};
 
 const REPLY_BYTES: usize = 256 << 10;
-const REPLY_WITHIN: Duration = Duration::from_secs(10);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn serve_entries(core: &Arc<Core>, range: Range<u64>) -> Result<ReadAuditReply, PublicError> {
     let read = read_log(core, move |log| {
@@ -37,7 +37,7 @@ pub(crate) fn fetch_entries(core: &Core, range: Range<u64>) -> Vec<(u64, Bytes)>
     };
     tokio::runtime::Handle::current().block_on(async {
         let calls: FuturesUnordered<_> = core.other_members().into_iter().map(ask).collect();
-        let mut replies = std::pin::pin!(calls.take_until(core.pause(REPLY_WITHIN)));
+        let mut replies = std::pin::pin!(calls.take_until(core.pause(REPLY_TIMEOUT)));
         let mut earliest = ReadAuditReply { start: range.end, entries: Vec::new() };
         while earliest.start > range.start
             && let Some(reply) = replies.next().await

@@ -21,7 +21,7 @@ use super::{
 use crate::{api::call::Call, core::Core};
 
 /// A search goes on for this long. That is enough for a log of 1 GiB, the usual bound, and clients wait for longer.
-const WITHIN: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct SearchResult<T> {
@@ -39,7 +39,7 @@ pub(crate) async fn search<T: Send + 'static>(
     least: usize,
     select: impl Fn(AuditEntry) -> Vec<T> + Clone + Send + 'static,
 ) -> Result<SearchResult<T>, PublicError> {
-    let within = WITHIN.min(call.time_left(core) / 4 * 3);
+    let within = TIMEOUT.min(call.time_left(core) / 4 * 3);
     let mut search = Search { span, least, end: core.clock.monotonic().saturating_add(within), items: Vec::new() };
     let mut places = None;
     loop {

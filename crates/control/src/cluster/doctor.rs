@@ -48,16 +48,16 @@ use crate::{
     keys::{exposure, run_blocking},
 };
 
-const REPORT_EVERY: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// A node whose voter has stopped stays this long, so that its last report reaches the others.
-const LAST_REPORT_WITHIN: Duration = Duration::from_millis(500);
+const LAST_REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 /// A diagnosis looks at every node, so a large fleet gets one less often.
-const PUBLISH_EVERY_MIN: Duration = Duration::from_secs(3);
-const PUBLISH_EVERY_MAX: Duration = Duration::from_secs(15);
+const PUBLISH_INTERVAL_MIN: Duration = Duration::from_secs(3);
+const PUBLISH_INTERVAL_MAX: Duration = Duration::from_secs(15);
 const PUBLISH_PAUSE_PER_EDGE: Duration = Duration::from_millis(15);
-/// Taking stock reads all secrets. The pause after it is this many times as long as the work, and at least [`STOCK_EVERY`].
+/// Taking stock reads all secrets. The pause after it is this many times as long as the work, and at least [`STOCK_INTERVAL`].
 const STOCK_PAUSE_FACTOR: u32 = 100;
-const STOCK_EVERY: Duration = Duration::from_secs(10);
+const STOCK_INTERVAL: Duration = Duration::from_secs(10);
 /// A caller gets a fresh stock if the last one took no longer than this.
 const STOCK_QUICK: Duration = Duration::from_millis(250);
 /// Secrets are counted up to this number. A larger one would say no more.
@@ -132,9 +132,9 @@ pub(crate) fn start(core: &Arc<Core>, config: &ControlConfig, tls: ServerTls, en
     );
     setup::watch(core, Arc::new(config.clone()));
     let job = |name, interval| Job { delay: interval, ..Job::new(name, interval) };
-    core.jobs.start(job("scan_secrets", STOCK_EVERY), core.clone(), |core| step(refresh_stock(core)));
+    core.jobs.start(job("scan_secrets", STOCK_INTERVAL), core.clone(), |core| step(refresh_stock(core)));
     core.jobs
-        .start(job("diagnose", PUBLISH_EVERY_MIN), (core.clone(), Vec::new()), |(core, lagging)| step(publish_findings(core, lagging)));
+        .start(job("diagnose", PUBLISH_INTERVAL_MIN), (core.clone(), Vec::new()), |(core, lagging)| step(publish_findings(core, lagging)));
 }
 
 /// The parts from which this node's condition is read.
@@ -199,7 +199,7 @@ async fn report_condition(host: Arc<Host>) {
         core.doctor.record_progress(core.clock.monotonic(), progress);
         tokio::select! {
             biased;
-            goes_on = core.pause(REPORT_EVERY) => if !goes_on { return },
+            goes_on = core.pause(REPORT_INTERVAL) => if !goes_on { return },
             reason = core.consensus.stopped() => stop_reason = Some(reason.to_string()),
         }
     }
@@ -224,14 +224,14 @@ fn is_writable(dir: &Path) -> bool {
 /// If the voter has stopped by itself, this gives the others time to hear why. They would see only silence otherwise.
 pub(crate) async fn wait_for_last_report(core: &Core) {
     if core.consensus.stopped().now_or_never().is_some() && !core.standings.hears().is_empty() {
-        core.pause(LAST_REPORT_WITHIN).await;
+        core.pause(LAST_REPORT_TIMEOUT).await;
     }
 }
 
 async fn refresh_stock(core: &Arc<Core>) -> JobResult {
     let counting = core.clone();
     run_blocking(move || take_stock(&counting, &counting.consensus.local_state())).await?.map_err(corrupt)?;
-    Ok(Outcome::RunAgainIn(STOCK_EVERY.max(core.doctor.stock().took * STOCK_PAUSE_FACTOR)))
+    Ok(Outcome::RunAgainIn(STOCK_INTERVAL.max(core.doctor.stock().took * STOCK_PAUSE_FACTOR)))
 }
 
 async fn publish_findings(core: &Arc<Core>, lagging: &mut Vec<(String, FindingKind)>) -> JobResult {
@@ -244,7 +244,7 @@ async fn publish_findings(core: &Arc<Core>, lagging: &mut Vec<(String, FindingKi
     set_gauges(&diagnosis, leads);
     *lagging = if leads { log_lagging(&diagnosis.findings, lagging) } else { Vec::new() };
     let edges = diagnosis.summary.map_or(0, |summary| summary.edges);
-    Ok(Outcome::RunAgainIn((PUBLISH_PAUSE_PER_EDGE * edges).clamp(PUBLISH_EVERY_MIN, PUBLISH_EVERY_MAX)))
+    Ok(Outcome::RunAgainIn((PUBLISH_PAUSE_PER_EDGE * edges).clamp(PUBLISH_INTERVAL_MIN, PUBLISH_INTERVAL_MAX)))
 }
 
 fn set_gauges(diagnosis: &v1::DiagnoseReply, leads: bool) {

@@ -9,15 +9,15 @@ use wire::PublicError;
 use crate::{core::Core, error::corrupt, keys};
 
 /// Receipts that wait only for an edge that has vanished end this soon after its removal.
-const EVERY: Duration = Duration::from_secs(2);
+const INTERVAL: Duration = Duration::from_secs(2);
 /// The leader reads the whole registry this often.
-const UNLIST_EVERY: Duration = Duration::from_secs(10 * 60);
+const UNLIST_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 pub(crate) fn start_jobs(core: &Arc<Core>) {
-    let job = Job { delay: EVERY, ..Job::new("unlist_nodes", UNLIST_EVERY) };
+    let job = Job { delay: INTERVAL, ..Job::new("unlist_nodes", UNLIST_INTERVAL) };
     core.leader_jobs().start(job, core.clone(), |core| step(unlist_due_nodes(core)));
     let (core, mut gone) = (core.clone(), None);
-    core.jobs.clone().watch(Job { delay: EVERY, ..Job::new("forget_nodes", EVERY) }, move || {
+    core.jobs.clone().watch(Job { delay: INTERVAL, ..Job::new("forget_nodes", INTERVAL) }, move || {
         let gone_now = count_gone(&core).ok();
         if std::mem::replace(&mut gone, gone_now) != gone_now {
             forget_acknowledgements(&core);
@@ -62,5 +62,5 @@ async fn unlist_due_nodes(core: &Core) -> Result<Outcome, PublicError> {
     if !nodes.is_empty() {
         core.propose_own(CommandBody::UnlistNodes { nodes }).await?;
     }
-    Ok(if is_full { Outcome::RunAgainIn(EVERY) } else { Outcome::Done })
+    Ok(if is_full { Outcome::RunAgainIn(INTERVAL) } else { Outcome::Done })
 }

@@ -36,7 +36,7 @@ use crate::{
 const ENVELOPE_BYTES_MAX: usize = 4096;
 pub(crate) const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + ENVELOPE_BYTES_MAX;
 /// The answer waits at most this long until this node has applied the write, so that the caller can read it here.
-const APPLIED_WITHIN: Duration = Duration::from_secs(1);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The reason why a node, or every node, has not done the request.
 enum HandOverError {
@@ -63,7 +63,7 @@ pub(crate) async fn hand_over<M: Message, R: Message + Default>(
     match ask_in_turn(&core, &call, token, rank_members(&core), operation, message, again).await {
         Ok(reply) => {
             // Let the caller read its own write here, unless that takes too long. Reads ask the leader anyway.
-            timeout(&*core.clock, APPLIED_WITHIN.min(call.time_left(&core)), core.newest_state()).await;
+            timeout(&*core.clock, APPLY_TIMEOUT.min(call.time_left(&core)), core.newest_state()).await;
             Ok(reply)
         }
         Err(HandOverError::Rejected(error)) => Err(error),

@@ -30,7 +30,7 @@ use crate::{
     error::corrupt,
 };
 
-const FETCH_EVERY: Duration = Duration::from_secs(60);
+const FETCH_INTERVAL: Duration = Duration::from_secs(60);
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 
 /// A valid token, and the rules that it matches, by name. There is at least one.
@@ -182,7 +182,7 @@ async fn refresh_keys(core: &Core, issuer: &IssuerName, record: &IssuerRecord) -
 pub(crate) fn start_job(core: &Arc<Core>) {
     // After a restore or a long stop, the stored keys may be old.
     let has_issuers = core.consensus.local_state().issuers().is_ok_and(|issuers| !issuers.is_empty());
-    let job = Job { delay: if has_issuers { Duration::ZERO } else { FETCH_EVERY }, ..Job::new("fetch_issuer_keys", FETCH_EVERY) };
+    let job = Job { delay: if has_issuers { Duration::ZERO } else { FETCH_INTERVAL }, ..Job::new("fetch_issuer_keys", FETCH_INTERVAL) };
     core.jobs.start(job, core.clone(), |core| step(refresh_all(core)));
 }
 

@@ -14,7 +14,7 @@ use super::watermarks::PeerCalls;
 use crate::core::Core;
 
 /// Check this often whether a silent control node is still a member.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A walk up the tree ends after this many relays. Reports of different ages can form a circle.
 pub(crate) const DEPTH_MAX: usize = 64;
 
@@ -41,7 +41,7 @@ impl Core {
                     return live;
                 }
             }
-            timeout(&*self.clock, LOOK_EVERY, heard.changed()).await;
+            timeout(&*self.clock, POLL_INTERVAL, heard.changed()).await;
         }
     }
 

@@ -17,11 +17,11 @@ const TOLD_AFTER: Duration = Duration::from_secs(5);
 /// Two correct clocks may differ by this much, including the time that a tick is on its way.
 const SKEW: Duration = Duration::from_secs(3);
 /// The leader must say within this time which members it hears.
-const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A member counts as silent if the leader has not heard it for this long, which is several times as long as an election.
-const HEARD_WITHIN: Duration = Duration::from_secs(3);
+const HEARD_TIMEOUT: Duration = Duration::from_secs(3);
 /// Look for a leader this often.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 const NO_MEMBER: &str = "not a member of the cluster, so this node has no leader";
 
@@ -33,10 +33,10 @@ impl Core {
         if is_disk_stalled(&self.consensus.health()) || self.leader().await.is_none() {
             return false;
         }
-        let Some(Ok(overview)) = timeout(&*self.clock, ANSWER_WITHIN, self.consensus.overview()).await else { return true };
+        let Some(Ok(overview)) = timeout(&*self.clock, RESPONSE_TIMEOUT, self.consensus.overview()).await else { return true };
         let members = self.consensus.membership();
         let voters = overview.progress.iter().filter(|row| members.votes(row.node));
-        let heard = voters.filter(|row| row.contact.is_some_and(|contact| contact <= HEARD_WITHIN)).count();
+        let heard = voters.filter(|row| row.contact.is_some_and(|contact| contact <= HEARD_TIMEOUT)).count();
         heard > members.voters.len() / 2
     }
 
@@ -75,7 +75,7 @@ impl Core {
 
 /// Reports in `/readyz` and in a metric whether there is a leader with a majority. An ordinary election is not reported.
 pub(crate) fn watch(core: &Arc<Core>, check: Check) {
-    core.jobs.start(Job::new("check_quorum", LOOK_EVERY), (core.clone(), check), |(core, check)| step(check_quorum(core, check)));
+    core.jobs.start(Job::new("check_quorum", POLL_INTERVAL), (core.clone(), check), |(core, check)| step(check_quorum(core, check)));
 }
 
 async fn check_quorum(core: &Core, check: &Check) -> JobResult {

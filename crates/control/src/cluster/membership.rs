@@ -11,7 +11,7 @@ use types::LogIndex;
 
 use crate::core::Core;
 
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 const REMOVED: &str = "this node was removed from the cluster: stop it, and delete its data before rejoining it as a new node";
 const REPAIR_ADVICE: &str =
@@ -26,11 +26,11 @@ impl Core {
 
 /// Shows in `/readyz` whether this node is a working member, and what to do if it is not.
 pub(crate) fn watch(core: &Arc<Core>, check: Check) {
-    core.jobs.start(Job::new("announce_address", LOOK_EVERY), core.clone(), |core| step(announce_address(core)));
+    core.jobs.start(Job::new("announce_address", POLL_INTERVAL), core.clone(), |core| step(announce_address(core)));
     let core = core.clone();
     let mut was_member = false;
     let mut has_logged = false;
-    core.jobs.clone().watch(Job::new("check_membership", LOOK_EVERY), move || {
+    core.jobs.clone().watch(Job::new("check_membership", POLL_INTERVAL), move || {
         let (name, address) = (&core.name, &core.advertised);
         let members = core.consensus.membership();
         let known = members.address(core.node);

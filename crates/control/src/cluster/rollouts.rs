@@ -13,14 +13,14 @@ use wire::{ErrorKind, PublicError};
 use crate::{cluster::usage, core::Core, error::corrupt, keys};
 
 /// The leader looks this often, so a reported failure is taken back this soon.
-const EVERY: Duration = Duration::from_millis(200);
+const INTERVAL: Duration = Duration::from_millis(200);
 /// A look may read the registry of a large fleet for each rollout. The leader rests this many times as long as the last look took.
 const REST_FACTOR: u32 = 4;
 
 /// Failed rollouts have their own job, so a rollback never waits for the slow looks at the others.
 pub(crate) fn start_jobs(core: &Arc<Core>) {
     for (name, have_failed) in [("roll_back", true), ("advance_rollouts", false)] {
-        let job = Job { backoff: Backoff::new(EVERY, Duration::from_secs(1)), ..Job::new(name, EVERY) };
+        let job = Job { backoff: Backoff::new(INTERVAL, Duration::from_secs(1)), ..Job::new(name, INTERVAL) };
         core.leader_jobs().start(job, core.clone(), move |core| jobs::step(take_due_steps(core, have_failed)));
     }
     core.leader_jobs().start(Job::new("purge_candidates", Duration::from_secs(5)), core.clone(), |core| jobs::step(purge_candidates(core)));
@@ -42,7 +42,7 @@ async fn take_due_steps(core: &Arc<Core>, have_failed: bool) -> Result<Outcome, 
     let (began, now) = (core.clock.monotonic(), keys::now(core, &state));
     let judging = core.clone();
     let steps = keys::run_blocking(move || list_due_steps(&judging, &state, have_failed, now)).await?.map_err(corrupt)?;
-    let mut result = Ok(Outcome::RunAgainIn(EVERY.max(core.clock.monotonic().saturating_sub(began) * REST_FACTOR)));
+    let mut result = Ok(Outcome::RunAgainIn(INTERVAL.max(core.clock.monotonic().saturating_sub(began) * REST_FACTOR)));
     for step in steps {
         // A step that fails must not hold up the others. A precondition fails if somebody has changed the rollout meanwhile.
         if let Err(error) = core.propose_own(step).await

@@ -27,7 +27,7 @@ use crate::{core::Core, error::corrupt};
 /// A runner that was silent for this long is forgotten.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(16);
 
-const RETIRE_EVERY: Duration = Duration::from_secs(2);
+const RETIRE_INTERVAL: Duration = Duration::from_secs(2);
 const RUNNERS_PER_EDGE_MAX: usize = 16;
 const VERSIONS_MAX: usize = 20_000;
 const REASON_BYTES_MAX: usize = 1000;
@@ -140,9 +140,9 @@ pub(crate) fn keep_report(core: &Core, report: &RunnerReport) -> Result<RunnerRe
 /// Forgets silent runners, and retires replaced versions while this node leads.
 pub(crate) fn start_jobs(core: &Arc<Core>) {
     // A node that has just started has not heard all runners yet.
-    let (core, job) = (core.clone(), Job { delay: FORGOTTEN_AFTER, ..Job::new("retire_worker_versions", RETIRE_EVERY) });
+    let (core, job) = (core.clone(), Job { delay: FORGOTTEN_AFTER, ..Job::new("retire_worker_versions", RETIRE_INTERVAL) });
     core.leader_jobs().start(job, core.clone(), |core| step(retire_versions(core)));
-    core.jobs.clone().watch(Job::new("forget_runners", RETIRE_EVERY), move || {
+    core.jobs.clone().watch(Job::new("forget_runners", RETIRE_INTERVAL), move || {
         core.runners.0.lock().retain(|_, report| core.clock.monotonic() < report.received + FORGOTTEN_AFTER);
     });
 }

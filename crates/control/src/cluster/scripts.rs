@@ -29,7 +29,7 @@ use crate::{core::Core, error::corrupt};
 /// The longest message with a script.
 pub(crate) const MESSAGE_BYTES_MAX: usize = state::limits::WORKER_VERSION_BYTES_MAX as usize + 4096;
 /// Files are compared with the state at this interval.
-const COMPARE_EVERY: Duration = Duration::from_secs(5);
+const COMPARE_INTERVAL: Duration = Duration::from_secs(5);
 /// Files that no version names are kept for this long.
 const UNUSED_KEPT: Duration = Duration::from_secs(3600);
 
@@ -162,7 +162,7 @@ impl Core {
 
 /// Keeps the directory of scripts in step with the state until the node stops.
 pub(crate) fn start_job(core: &Arc<Core>) {
-    let job = Job { hung_after: Duration::from_secs(600), writes_files: true, ..Job::new("sync_scripts", COMPARE_EVERY) };
+    let job = Job { hung_after: Duration::from_secs(600), writes_files: true, ..Job::new("sync_scripts", COMPARE_INTERVAL) };
     core.jobs.start(job, (core.clone(), BTreeSet::new()), |(core, reported)| step(core.compare_scripts(reported)));
 }
 

@@ -54,9 +54,9 @@ use crate::core::Core;
 /// A message has at most this many rows, which take about 64 KiB.
 const ROWS_MAX: usize = 1000;
 /// Two messages with changes are at least this far apart.
-const EVERY: Duration = Duration::from_millis(100);
+const INTERVAL: Duration = Duration::from_millis(100);
 /// The same while a receipt waits.
-const EVERY_IN_DEMAND: Duration = Duration::from_millis(3);
+const INTERVAL_IN_DEMAND: Duration = Duration::from_millis(3);
 /// A message is sent this often even if nothing has changed.
 const HEARTBEAT: Duration = Duration::from_secs(1);
 /// A control node that is silent for this long counts as gone.

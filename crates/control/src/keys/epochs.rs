@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// Look at the state this often.
-const EVERY: Duration = Duration::from_millis(500);
+const INTERVAL: Duration = Duration::from_millis(500);
 /// A follower looks for missing envelopes only every so many rounds. It is needed when the leader is locked.
 const ROUNDS_IF_NOT_LEADING: u32 = 60;
 /// After this many rounds, every node looks again, even if nothing seems to have changed.
@@ -59,12 +59,12 @@ impl Inventory {
 
 /// `unlocked` reports whether this node holds the active epochs.
 pub(crate) fn start_jobs(core: &Arc<Core>, unlocked: Check) {
-    let job = Job::new("distribute_keks", EVERY);
+    let job = Job::new("distribute_keks", INTERVAL);
     core.jobs.start(job, (core.clone(), None, 0), |(core, complete, rounds)| step(distribute_if_due(core, complete, rounds)));
     let (core, mut was_unlocked) = (core.clone(), None);
     // These were found in the last round. Log each problem only once.
     let mut problems: Vec<String> = Vec::new();
-    core.jobs.clone().watch(Job::new("unlock_keks", EVERY), move || {
+    core.jobs.clone().watch(Job::new("unlock_keks", INTERVAL), move || {
         let state = core.consensus.local_state();
         let found = keys::refresh_ring(&core, &state);
         for problem in found.iter().filter(|problem| !problems.contains(problem)) {

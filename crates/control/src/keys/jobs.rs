@@ -18,21 +18,21 @@ use crate::{
 };
 
 /// The node looks for work this often.
-const EVERY: Duration = Duration::from_millis(500);
+const INTERVAL: Duration = Duration::from_millis(500);
 /// After a step, the jobs rest as long as the step took, and at least this long. That leaves half of the log's time to other writers.
 const REST_MIN: Duration = Duration::from_millis(25);
 /// Looking for unused data keys reads the head of every value, so it is done seldom.
-const SWEEP_EVERY: Duration = Duration::from_secs(60 * 60);
-const BACKOFF: Backoff = Backoff::new(EVERY, Duration::from_secs(60));
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60 * 60);
+const BACKOFF: Backoff = Backoff::new(INTERVAL, Duration::from_secs(60));
 
 pub(crate) fn start(core: &Arc<Core>) {
     let (jobs, work) = (core.leader_jobs(), Arc::new(KeyWork { core: core.clone(), turn: Mutex::new(()) }));
-    let job = |name, interval| Job { delay: EVERY, backoff: BACKOFF, ..Job::new(name, interval) };
-    jobs.start(job("rotate_kek", EVERY), work.clone(), |work| step(work.take_step(rotate::propose_next_step(&work.core))));
-    jobs.start(job("retire_kek", EVERY), work.clone(), |work| step(work.take_step(retire::propose_next_step(&work.core))));
-    jobs.start(job("reseal", EVERY), work.clone(), |work| step(work.take_step(reseal::propose_next_step(&work.core))));
-    jobs.start(job("delete_data_keys", SWEEP_EVERY), work.clone(), |work| step(work.take_step(delete_unused(&work.core))));
-    core.jobs.watch(job("key_metrics", EVERY), move || report_metrics(&work.core));
+    let job = |name, interval| Job { delay: INTERVAL, backoff: BACKOFF, ..Job::new(name, interval) };
+    jobs.start(job("rotate_kek", INTERVAL), work.clone(), |work| step(work.take_step(rotate::propose_next_step(&work.core))));
+    jobs.start(job("retire_kek", INTERVAL), work.clone(), |work| step(work.take_step(retire::propose_next_step(&work.core))));
+    jobs.start(job("reseal", INTERVAL), work.clone(), |work| step(work.take_step(reseal::propose_next_step(&work.core))));
+    jobs.start(job("delete_data_keys", SWEEP_INTERVAL), work.clone(), |work| step(work.take_step(delete_unused(&work.core))));
+    core.jobs.watch(job("key_metrics", INTERVAL), move || report_metrics(&work.core));
 }
 
 struct KeyWork {
@@ -50,7 +50,7 @@ impl KeyWork {
             Ok(false) => return Ok(Outcome::Done),
             // `Reseal` means that a writer has replaced the data key at the same moment. The next step uses that key.
             Err(error) if error.kind != ErrorKind::Reseal => return Err(error),
-            _ => clock.sleep(clock.monotonic().saturating_sub(began).clamp(REST_MIN, EVERY)).await,
+            _ => clock.sleep(clock.monotonic().saturating_sub(began).clamp(REST_MIN, INTERVAL)).await,
         }
         Ok(Outcome::RunAgainIn(Duration::ZERO))
     }

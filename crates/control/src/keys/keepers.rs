@@ -24,7 +24,7 @@ const FEW_NODES: usize = 20;
 /// A list of all nodes ends here, so that it fits into one reply.
 const NODES_SHOWN_MAX: usize = 10_000;
 /// An edge that was seen this recently may only be reconnecting, as it does after it has taken its first keeper.
-const RECONNECT_WITHIN: Duration = Duration::from_secs(10);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Starts to test this node's keepers, to follow rotations of the root, and to report about both.
 pub(crate) fn start_upkeep(core: &Arc<Core>, readiness: Readiness, root_key: PathBuf) {
@@ -101,7 +101,7 @@ fn describe_nodes(
 
 /// A node without keepers needs no root, but a running one may be taking its first keeper.
 fn is_lagging(report: &KeeperReport, rotation_ms: u64, unseen_for: Option<Duration>) -> bool {
-    report.rotation_ms < rotation_ms && (!report.keepers.is_empty() || unseen_for.is_some_and(|time| time < RECONNECT_WITHIN))
+    report.rotation_ms < rotation_ms && (!report.keepers.is_empty() || unseen_for.is_some_and(|time| time < RECONNECT_TIMEOUT))
 }
 
 /// Returns true if the node has reported that its keys are stored unencrypted.

@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// The node's membership and other conditions are checked this often.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Bringing a node up needs these parts beside [`Core`].
 pub(crate) struct Startup {
@@ -121,7 +121,7 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
         }
         tracing::warn!(error = &error as &dyn std::error::Error, "configured nodes are not registered yet; retrying");
         serving.not_ready("cannot register the configured nodes yet: see this node's log");
-        core.clock.sleep(LOOK_EVERY).await;
+        core.clock.sleep(POLL_INTERVAL).await;
     }
     // If this fails, a job retries it and logs the error.
     let _ = housekeeping::report_address_and_level(core).await;
@@ -167,7 +167,7 @@ async fn add_recovery_slot(core: &Core) {
 
 /// Shows in `/readyz` when callers are turned away, and when no snapshot file can be written. The node goes on in both cases.
 fn watch_trouble(core: Arc<Core>, (accepting, entrance): (Check, Entrance), snapshot_file: Check) {
-    core.jobs.clone().watch(Job::new("check_resources", LOOK_EVERY), move || {
+    core.jobs.clone().watch(Job::new("check_resources", POLL_INTERVAL), move || {
         match entrance.describe_recent_rejections() {
             None => accepting.ready(),
             Some(why) => accepting.ready_with_limits(why),

@@ -9,7 +9,7 @@ use runtime::jobs::{Job, Outcome};
 use crate::{core::Core, keys::run_blocking};
 
 /// New chain points are written this often. A crash loses the newest ones, and the replayed log makes them again.
-const EVERY: Duration = Duration::from_secs(60);
+const INTERVAL: Duration = Duration::from_secs(60);
 
 /// Gives the publisher the chain points from before the restart. A corrupt file does not stop the node: the log names it, and new chain
 /// points replace it.
@@ -31,7 +31,7 @@ pub(crate) fn restore(publisher: &Publisher, file: &PathBuf) {
 }
 
 pub(crate) fn start_job(core: &Arc<Core>, file: PathBuf) {
-    let job = Job { delay: EVERY, writes_files: true, ..Job::new("save_chain_points", EVERY) };
+    let job = Job { delay: INTERVAL, writes_files: true, ..Job::new("save_chain_points", INTERVAL) };
     core.jobs.start(job, (core.publisher.clone(), None), move |(publisher, written)| {
         let (chain_points, file) = (publisher.chain_points(), file.clone());
         Box::pin(async move {

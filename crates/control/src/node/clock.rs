@@ -14,7 +14,7 @@ use types::roughly;
 use crate::core::Core;
 
 /// The clock is checked this often, and must be wrong this many times in a row. A clock that was just set is not yet known to be right.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const LOOKS: u32 = 3;
 
 /// A smaller lead of cluster time passes before anybody could act on it.
@@ -38,7 +38,7 @@ impl Core {
 pub(crate) fn watch(core: Arc<Core>, check: Check) {
     let mut wrong = 0;
     check.ready();
-    core.jobs.clone().watch(Job::new("check_clock", LOOK_EVERY), move || {
+    core.jobs.clone().watch(Job::new("check_clock", POLL_INTERVAL), move || {
         match core.consensus.clocks().standing {
             ClockStanding::Differs { ahead_ms } => {
                 wrong += 1;

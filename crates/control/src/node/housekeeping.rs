@@ -10,13 +10,13 @@ use wire::PublicError;
 use crate::{cluster::enrol::replace, core::Core, keys::root_key};
 
 /// The node looks for open jobs this often.
-const EVERY: Duration = Duration::from_millis(500);
+const INTERVAL: Duration = Duration::from_millis(500);
 
 /// At most this many reminders are counted. A larger number would say no more.
 const OVERDUE_MAX: usize = 10_000;
 
 pub(crate) fn start_jobs(core: &Arc<Core>) {
-    let (core, leader, job) = (core.clone(), core.leader_jobs(), |name| Job { delay: EVERY, ..Job::new(name, EVERY) });
+    let (core, leader, job) = (core.clone(), core.leader_jobs(), |name| Job { delay: INTERVAL, ..Job::new(name, INTERVAL) });
     leader.start(job("purge_deleted"), core.clone(), |core| step(purge_deleted(core)));
     leader.start(job("reset_time"), core.clone(), |core| step(continue_time_reset(core)));
     leader.start(job("rotate_ca"), core.clone(), |core| step(replace::maintain_authorities(core)));

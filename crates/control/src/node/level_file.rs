@@ -14,7 +14,7 @@ use types::FeatureLevel;
 use crate::{core::Core, keys::run_blocking, node::error::ControlError};
 
 const FILE: &str = "level";
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The file only improves an error message, so a missing or corrupt one is ignored.
 fn read_level(data: &Path) -> Option<FeatureLevel> {
@@ -26,7 +26,7 @@ pub(super) fn require_supported(data: &Path) -> Result<(), ControlError> {
 }
 
 pub(super) fn start_job(core: &Arc<Core>, data: &Path) {
-    let (job, file) = (Job { delay: LOOK_EVERY, writes_files: true, ..Job::new("save_level", LOOK_EVERY) }, data.join(FILE));
+    let (job, file) = (Job { delay: POLL_INTERVAL, writes_files: true, ..Job::new("save_level", POLL_INTERVAL) }, data.join(FILE));
     core.jobs.start(job, (core.clone(), read_level(data)), move |(core, saved)| step(save_level(core, file.clone(), saved)));
 }
 

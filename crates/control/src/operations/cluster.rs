@@ -29,7 +29,7 @@ use crate::{
 };
 
 /// `status` waits this long for an election before it reports that there is no leader.
-const ELECTED_WITHIN: Duration = Duration::from_secs(3);
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(3);
 
 fn not_changed(error: ChangeError) -> PublicError {
     let message = error.to_string();
@@ -85,10 +85,10 @@ async fn fetch_overview(core: &Core) -> Result<Option<Overview>, PublicError> {
     if core.consensus.health().is_sidelined {
         return Err(PublicError::new(ErrorKind::Unavailable, "this node's disk has stalled: use another control node"));
     }
-    if core.leader().await.is_none() && core.time_without_leader() >= ELECTED_WITHIN {
+    if core.leader().await.is_none() && core.time_without_leader() >= ELECTION_TIMEOUT {
         return Ok(None);
     }
-    timeout(&*core.clock, ELECTED_WITHIN, core.consensus.overview()).await.transpose().map_err(not_read)
+    timeout(&*core.clock, ELECTION_TIMEOUT, core.consensus.overview()).await.transpose().map_err(not_read)
 }
 
 /// Removes a node from the Raft cluster, and then from the signer set. If an earlier command stopped halfway, for example because the node

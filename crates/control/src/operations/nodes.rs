@@ -46,8 +46,8 @@ use crate::{
 /// A join token is valid for this long by default.
 const USUAL_LIFETIME_MS: u64 = 60 * 60 * 1000;
 /// After the certificate authority was replaced, wait this long for this node's new certificate, and look for it this often.
-const TRADES_WITHIN: Duration = Duration::from_secs(8);
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(8);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// An autoscaler may use a name thousands of times.
 const NAMESAKES_MAX: usize = 20;
 
@@ -116,7 +116,7 @@ fn show_token(state: &State, token: JoinTokenRecord, now: UnixMillis) -> Result<
 /// because the replacement voids all join tokens.
 async fn wait_for_current_certificate(core: &Core) -> Result<State, PublicError> {
     replace::rotate_if_exposed(core).await?;
-    let end = core.clock.monotonic() + TRADES_WITHIN;
+    let end = core.clock.monotonic() + EXCHANGE_TIMEOUT;
     loop {
         let state = core.newest_state().await?;
         let issuing = state.trust().map_err(corrupt)?.map_or(0, |trust| trust.issuing);
@@ -128,7 +128,7 @@ async fn wait_for_current_certificate(core: &Core) -> Result<State, PublicError>
             let message = "the CA was just rotated, and this node is still waiting for its new certificate: try again in a few seconds";
             return Err(PublicError::new(ErrorKind::Unavailable, message));
         }
-        core.clock.sleep(LOOK_EVERY).await;
+        core.clock.sleep(POLL_INTERVAL).await;
     }
 }
 

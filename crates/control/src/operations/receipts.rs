@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The wait ends this long before the request's time is over, so that the answer still arrives.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A reply names at most this many edges that are behind, and this many control nodes that are silent.
 const NAMES_MAX: usize = 100;
 
@@ -44,7 +44,7 @@ async fn wait_live(core: Arc<Core>, call: Call, message: v1::WaitLiveRequest) ->
     if position > head {
         return Err(FieldError::new("position", format_args!("is {position}, which does not exist yet; the newest is {head}")).into());
     }
-    let wait = Duration::from_millis(message.deadline_ms).min(core.request_timeout.saturating_sub(ANSWER_WITHIN));
+    let wait = Duration::from_millis(message.deadline_ms).min(core.request_timeout.saturating_sub(RESPONSE_TIMEOUT));
     if wait.is_zero() {
         core.refresh_receipts(position).await;
     }

@@ -66,7 +66,7 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateStoreRequest) ->
 
 /// Check this many times whether a deleted store is cleared. That is 10 seconds in all, enough to clear tens of thousands of secrets.
 const CLEARED_LOOKS: u32 = 100;
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Shows a store as it is after a change. Returns none if it is gone by now.
 fn show_changed_store(core: &Core, store: StoreId) -> Result<Option<v1::Store>, PublicError> {
@@ -208,7 +208,7 @@ async fn wait_until_cleared(core: &Core, call: &Call, target: &StoreTarget) {
     };
     for _ in 0..CLEARED_LOOKS {
         match core.find(call, is_clearing).await {
-            Ok(true) => core.clock.sleep(LOOK_EVERY).await,
+            Ok(true) => core.clock.sleep(POLL_INTERVAL).await,
             _ => return,
         }
     }

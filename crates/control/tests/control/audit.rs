@@ -499,7 +499,7 @@ async fn heavy_events_far_apart_are_all_found_by_who_stops_at_an_empty_page() {
 
     let mut config = ground.config();
     // Without optimisation, a search through so many entries takes longer than the usual timeout.
-    config.connections.request_timeout = crate::harness::PATIENCE;
+    config.connections.request_timeout = crate::harness::TIMEOUT;
     let node = ground.start_with(config).await;
     let rest = crate::http::Rest::operator(&ground, &node);
     let account = format!("/accounts/{ACCOUNT}");

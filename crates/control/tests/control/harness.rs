@@ -25,7 +25,7 @@ pub(crate) use self::{
 /// The account that the tests work in.
 pub(crate) const ACCOUNT: &str = "acme";
 /// A test fails if anything takes longer than this.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// All tests of this process share one recorder.
 pub(crate) fn metrics() -> Metrics {
@@ -123,5 +123,5 @@ pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>
             pause().await;
         }
     };
-    tokio::time::timeout(PATIENCE, search).await.unwrap_or_else(|_| panic!("never: {what}"))
+    tokio::time::timeout(TIMEOUT, search).await.unwrap_or_else(|_| panic!("never: {what}"))
 }

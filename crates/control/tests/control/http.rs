@@ -18,7 +18,7 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-use crate::harness::{Ground, Node, PATIENCE};
+use crate::harness::{Ground, Node, TIMEOUT};
 
 #[derive(Debug)]
 pub(crate) struct Answer {
@@ -115,7 +115,7 @@ impl Rest {
 
     /// Sends a request to any path.
     pub(crate) async fn send_to(&self, method: Method, path: &str, headers: &[(&str, &str)], body: &str) -> Answer {
-        tokio::time::timeout(PATIENCE, self.ask(method, path, headers, body)).await.unwrap()
+        tokio::time::timeout(TIMEOUT, self.ask(method, path, headers, body)).await.unwrap()
     }
 
     async fn ask(&self, method: Method, path: &str, headers: &[(&str, &str)], body: &str) -> Answer {

@@ -10,7 +10,7 @@ use wire::{
 };
 
 use crate::harness::{
-    ACCOUNT, CONTROL, EDGE, Ground, Node, PATIENCE, create, create_store, item, rejected, secret, set, show, store, with_store,
+    ACCOUNT, CONTROL, EDGE, Ground, Node, TIMEOUT, create, create_store, item, rejected, secret, set, show, store, with_store,
 };
 
 /// The path of every method of the public API, and also of the feed and of reflection. Only edges serve lookups, and logins are for strangers.
@@ -35,7 +35,7 @@ async fn call(channel: Channel, path: PathAndQuery, authorization: Option<&str>)
         request.metadata_mut().insert("authorization", MetadataValue::try_from(text).unwrap());
     }
     let codec = tonic_prost::ProstCodec::<(), ()>::default();
-    let answer = tokio::time::timeout(PATIENCE, grpc.streaming(request, path.clone(), codec)).await;
+    let answer = tokio::time::timeout(TIMEOUT, grpc.streaming(request, path.clone(), codec)).await;
     answer.unwrap_or_else(|_| panic!("{path} waits for the body")).map(drop)
 }
 

@@ -24,7 +24,7 @@ use wire::{
     v1::{self, lookup_client::LookupClient},
 };
 
-use crate::harness::{CLUSTER, CONTROL, Ground, PATIENCE, bind, create, create_consumer, item, metrics, set, until, with_store, worker};
+use crate::harness::{CLUSTER, CONTROL, Ground, TIMEOUT, bind, create, create_consumer, item, metrics, set, until, with_store, worker};
 
 /// A clock that a test can advance. When it is frozen, no sleep of a second ends, so the voter proposes no tick, as if it had no majority.
 struct Warped {
@@ -88,7 +88,7 @@ fn get(binding: &str, token: Option<&str>) -> Request<v1::GetRequest> {
     if let Some(token) = token {
         request.metadata_mut().insert("authorization", format!("Bearer {token}").parse().unwrap());
     }
-    request.set_timeout(PATIENCE);
+    request.set_timeout(TIMEOUT);
     request
 }
 

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// A secret counts as due from this many days before its time.
-const DUE_WITHIN_DAYS: u64 = 14;
+const DUE_SOON_DAYS: u64 = 14;
 /// The visitor chooses after how many days a secret counts as unused.
 const UNUSED_DAYS: [u64; 4] = [1, 7, 30, 90];
 
@@ -59,7 +59,7 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
         skip: visit.count_skipped(),
         take: ROWS,
         filter: Some(v1::SecretFilter { search: search.clone(), unused_for_ms }),
-        due_within_ms: (view == View::Due).then_some(DUE_WITHIN_DAYS * DAY_MS),
+        due_within_ms: (view == View::Due).then_some(DUE_SOON_DAYS * DAY_MS),
         deleted: view == View::Deleted,
         names: Vec::new(),
     };
@@ -149,7 +149,7 @@ fn render_present(visit: &Visit, view: View, secrets: &[v1::Secret], values: &BT
 }
 
 pub(crate) fn render_status(secret: &v1::Secret) -> Markup {
-    let is_due = secret.due_ms != 0 && secret.due_ms <= runtime::RealClock::wall_millis() + DUE_WITHIN_DAYS * DAY_MS;
+    let is_due = secret.due_ms != 0 && secret.due_ms <= runtime::RealClock::wall_millis() + DUE_SOON_DAYS * DAY_MS;
     match secret.status() {
         _ if secret.overdue => ui::badge(Tone::Bad, "Overdue"),
         _ if !secret.rollout.is_empty() => ui::badge(Tone::Warn, format!("Rollout {}", secret.rollout)),

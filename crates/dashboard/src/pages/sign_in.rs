@@ -33,11 +33,11 @@ const FORM_BYTES_MAX: usize = 4 << 10;
 /// Providers send the browser back to this path.
 pub(crate) const CALLBACK: &str = "/sign-in/callback";
 /// The page for signing in waits this long for the list of providers, and then offers only tokens.
-const PROVIDERS_WITHIN: Duration = Duration::from_secs(3);
+const PROVIDERS_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(crate) async fn show(State(site): State<Arc<Site>>, head: Parts) -> Html<String> {
     let api = site.open_api(&head.extensions);
-    let described = tokio::time::timeout(PROVIDERS_WITHIN, api.call(v1::DescribeLoginRequest {})).await;
+    let described = tokio::time::timeout(PROVIDERS_TIMEOUT, api.call(v1::DescribeLoginRequest {})).await;
     let providers = described.ok().and_then(Result::ok).unwrap_or_default().providers;
     let next = read_query(&head).text("next");
     let form = || Form::new("/sign-in".to_owned(), "").with("next", check_next(&next));

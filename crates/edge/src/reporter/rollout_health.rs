@@ -16,13 +16,13 @@ use wire::internal::{self, reads_client::ReadsClient};
 
 use super::Reporter;
 
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// An edge looks less often while it sees no rollout, or no control node answers.
-const IDLE_LOOK_EVERY: Duration = Duration::from_secs(1);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The pauses before the same reports are sent again. They grow, because each costs a control node a handshake.
 const REPEAT: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(60));
 /// The longest pause after a report that no control node took. A failure is sent again at the next look.
-const RETRY_WITHIN: Duration = Duration::from_secs(10);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 struct HealthJob {
     reporter: Reporter,
@@ -37,7 +37,7 @@ struct HealthJob {
 
 pub(crate) fn start(jobs: &Jobs, reporter: Reporter, serving: Arc<Serving>, entropy: Arc<dyn Entropy>) {
     // Each run also times the soak, and may find a new failure. So only repeated reports back off.
-    let job = Job { backoff: Backoff::new(IDLE_LOOK_EVERY, IDLE_LOOK_EVERY), ..Job::new("report_rollout_health", IDLE_LOOK_EVERY) };
+    let job = Job { backoff: Backoff::new(IDLE_POLL_INTERVAL, IDLE_POLL_INTERVAL), ..Job::new("report_rollout_health", IDLE_POLL_INTERVAL) };
     let state = HealthJob {
         started: reporter.clock.wall(),
         reporter,
@@ -56,7 +56,7 @@ impl HealthJob {
         let (serving, clock) = (self.serving.clone(), &self.reporter.clock);
         let due = tokio::task::spawn_blocking(move || serving.judge_rollouts()).await??;
         let is_empty = due == RolloutReports::default();
-        let success = if self.serving.has_rollouts() { Outcome::RunAgainIn(LOOK_EVERY) } else { Outcome::Done };
+        let success = if self.serving.has_rollouts() { Outcome::RunAgainIn(POLL_INTERVAL) } else { Outcome::Done };
         if is_empty || (due == self.sent && clock.monotonic() < self.repeat_at) {
             return Ok(if self.is_failing && !is_empty { Outcome::Skipped } else { success });
         }
@@ -69,7 +69,7 @@ impl HealthJob {
         }
         let pause = match self.is_failing {
             true if due.health.iter().any(|report| matches!(report.outcome, HealthOutcome::Failed { .. })) => Duration::ZERO,
-            true => self.pauses.next_pause().min(RETRY_WITHIN),
+            true => self.pauses.next_pause().min(RETRY_TIMEOUT),
             false if due.evidence.is_empty() => self.pauses.next_pause(),
             // Evidence expires, so that an edge that has died is noticed.
             false => interval,

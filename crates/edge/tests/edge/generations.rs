@@ -2,7 +2,7 @@ use seams::sim::SimEntropy;
 
 use crate::{
     plane::{Plane, recovery_key},
-    serve::{PATIENCE, get, read, until, until_status},
+    serve::{TIMEOUT, get, read, until, until_status},
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -36,12 +36,12 @@ async fn edge_serves_on_until_a_recovered_control_plane_shows_the_statement_and_
     plane.tick();
     assert_eq!(read(&edge, get(&plane, "API_KEY", Some(position), None)).await.unwrap().value, b"of tomorrow");
     until(&edge, "/readyz", "HTTP/1.1 200").await;
-    edge.shutdown(PATIENCE).await.unwrap();
+    edge.shutdown(TIMEOUT).await.unwrap();
 
     // The edge also serves the new generation from its own disk, without a control plane.
     plane.stop().await;
     let edge = plane.edge().await;
     let found = read(&edge, get(&plane, "API_KEY", None, None)).await.unwrap();
     assert_eq!((found.value.as_slice(), found.position), (&b"of tomorrow"[..], Some(position.into())));
-    edge.shutdown(PATIENCE).await.unwrap();
+    edge.shutdown(TIMEOUT).await.unwrap();
 }

@@ -12,7 +12,7 @@ use wire::ErrorKind;
 
 use crate::{
     plane,
-    serve::{PATIENCE, get, http, read, until},
+    serve::{TIMEOUT, get, http, read, until},
 };
 
 /// A value of the maximum size. Each turn gives different bytes.
@@ -35,7 +35,7 @@ async fn left_alone() -> Plane {
     let held = edge.serving().served_state().unwrap().state.bytes();
     assert!(held < 32 << 10, "{held} bytes in memory for three values of 64 KiB");
     until(&edge, "/readyz", "HTTP/1.1 200").await;
-    edge.shutdown(PATIENCE).await.unwrap();
+    edge.shutdown(TIMEOUT).await.unwrap();
     plane.stop().await;
     plane
 }
@@ -77,7 +77,7 @@ async fn edge_restarted_alone_serves_large_values_with_its_table_without_it_and_
         spoil(&plane.data());
         let edge = plane.edge().await;
         serves_both(&plane, &edge).await;
-        edge.shutdown(PATIENCE).await.unwrap();
+        edge.shutdown(TIMEOUT).await.unwrap();
         assert!(values(&plane.data()).len() >= 2);
     }
     // The rebuilt table and files take new changes too.
@@ -87,7 +87,7 @@ async fn edge_restarted_alone_serves_large_values_with_its_table_without_it_and_
     let position = plane.write("CERTIFICATE", &large(4));
     plane.tick();
     assert_eq!(read(&edge, get(&plane, "LARGE", Some(position), None)).await.unwrap().value, large(4).as_bytes());
-    edge.shutdown(PATIENCE).await.unwrap();
+    edge.shutdown(TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -101,7 +101,7 @@ async fn edge_with_an_empty_disk_gets_large_values_anew() {
     plane.tick();
     read(&edge, get(&plane, "LARGE", Some(position), None)).await.unwrap();
     serves_both(&plane, &edge).await;
-    edge.shutdown(PATIENCE).await.unwrap();
+    edge.shutdown(TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -126,8 +126,8 @@ async fn edge_whose_table_is_corrupt_under_it_serves_no_wrong_value() {
             plane.tick();
         }
     };
-    tokio::time::timeout(PATIENCE, written).await.unwrap();
-    edge.shutdown(PATIENCE).await.unwrap();
+    tokio::time::timeout(TIMEOUT, written).await.unwrap();
+    edge.shutdown(TIMEOUT).await.unwrap();
     let edge = Edge::start(options(config)).await.unwrap();
     values(&plane.data()).iter().step_by(3).for_each(|value| corrupt(value));
     let heals = async {
@@ -149,6 +149,6 @@ async fn edge_whose_table_is_corrupt_under_it_serves_no_wrong_value() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(PATIENCE, heals).await.unwrap();
-    edge.shutdown(PATIENCE).await.unwrap();
+    tokio::time::timeout(TIMEOUT, heals).await.unwrap();
+    edge.shutdown(TIMEOUT).await.unwrap();
 }

@@ -5,7 +5,7 @@ use wire::ErrorKind;
 
 use crate::{
     plane,
-    serve::{PATIENCE, get, read, until},
+    serve::{TIMEOUT, get, read, until},
 };
 
 /// An edge that has "hello" as `API_KEY` and was shut down in order. Its control plane has stopped.
@@ -17,7 +17,7 @@ async fn left_alone() -> (Plane, types::Position) {
     plane.tick();
     read(&edge, get(&plane, "API_KEY", Some(position), None)).await.unwrap();
     until(&edge, "/readyz", "HTTP/1.1 200").await;
-    edge.shutdown(PATIENCE).await.unwrap();
+    edge.shutdown(TIMEOUT).await.unwrap();
     plane.stop().await;
     (plane, position)
 }
@@ -34,7 +34,7 @@ async fn serves_on(mut plane: Plane, position: types::Position) {
     let position = plane.write("GREETING", "back");
     plane.tick();
     assert_eq!(read(&edge, get(&plane, "API_KEY", Some(position), None)).await.unwrap().value, b"back");
-    edge.shutdown(PATIENCE).await.unwrap();
+    edge.shutdown(TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -80,7 +80,7 @@ async fn edge_with_an_empty_disk_syncs_anew_and_goes_on() {
     plane.tick();
     let position = plane.write("GREETING", "again");
     assert_eq!(read(&edge, get(&plane, "API_KEY", Some(position), None)).await.unwrap().value, b"again");
-    edge.shutdown(PATIENCE).await.unwrap();
+    edge.shutdown(TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -92,7 +92,7 @@ async fn edge_keeps_its_key_epochs_sealed_and_without_its_key_says_unavailable()
     let edge = plane.edge().await;
     assert_eq!(read(&edge, get(&plane, "API_KEY", None, None)).await, Err(ErrorKind::Unavailable), "not absent: the key is missing");
     until(&edge, "/readyz", "[-] unlocked not ready").await;
-    edge.shutdown(PATIENCE).await.unwrap();
+    edge.shutdown(TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

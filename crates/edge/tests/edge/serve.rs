@@ -13,7 +13,7 @@ use wire::{
 
 use crate::plane;
 
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub(crate) fn unix(edge: &Edge) -> Channel {
     tonic::transport::Endpoint::from_shared(format!("unix://{}", edge.addresses().unix.display())).unwrap().connect_lazy()
@@ -26,7 +26,7 @@ pub(crate) fn get(plane: &Plane, variable: &str, min_position: Option<Position>,
         ..Default::default()
     });
     request.metadata_mut().insert("authorization", format!("Bearer {}", plane.token.text().expose()).parse().unwrap());
-    request.set_timeout(PATIENCE);
+    request.set_timeout(TIMEOUT);
     request
 }
 
@@ -54,7 +54,7 @@ pub(crate) async fn until(edge: &Edge, path: &str, wanted: &str) -> String {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(PATIENCE, search).await.unwrap_or_else(|_| panic!("{path} never showed {wanted}"))
+    tokio::time::timeout(TIMEOUT, search).await.unwrap_or_else(|_| panic!("{path} never showed {wanted}"))
 }
 
 pub(crate) async fn until_status(edge: &Edge, wanted: impl Fn(&edge::EdgeStatus) -> bool) {
@@ -63,7 +63,7 @@ pub(crate) async fn until_status(edge: &Edge, wanted: impl Fn(&edge::EdgeStatus)
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(PATIENCE, search).await.unwrap_or_else(|_| panic!("the status stays {:?}", edge.status()));
+    tokio::time::timeout(TIMEOUT, search).await.unwrap_or_else(|_| panic!("the status stays {:?}", edge.status()));
 }
 
 /// Starts an edge, and waits until it has "hello" as `API_KEY`.
@@ -72,7 +72,7 @@ async fn greeting(plane: &mut Plane, config: EdgeConfig) -> Edge {
     plane.write("GREETING", "hello");
     let position = plane.bind("API_KEY", "GREETING");
     plane.tick();
-    assert!(edge.serving().wait_until_reached(position, PATIENCE).await);
+    assert!(edge.serving().wait_until_reached(position, TIMEOUT).await);
     // A new edge is not ready before its first checkpoint, which follows the data.
     until(&edge, "/readyz", "HTTP/1.1 200").await;
     edge
@@ -91,7 +91,7 @@ async fn edge_serves_what_was_written_and_rejects_what_was_unbound() {
     assert_eq!(read(&edge, get(&plane, "API_KEY", Some(position), None)).await.unwrap().value, b"goodbye");
     let position = plane.unbind("API_KEY");
     assert_eq!(read(&edge, get(&plane, "API_KEY", Some(position), None)).await, Err(ErrorKind::NotBound));
-    edge.shutdown(PATIENCE).await.unwrap();
+    edge.shutdown(TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -131,7 +131,7 @@ async fn edge_answers_over_tls_to_tokens_and_to_consumers_certificates_only() {
     let node = tls_channel(edge.addresses().grpc, Some(&files), &pki.ca());
     let status = LookupClient::new(node).get(no_token()).await.unwrap_err();
     assert_eq!(PublicError::from_status(&status).kind, ErrorKind::Unauthenticated, "a node reads nothing");
-    edge.shutdown(PATIENCE).await.unwrap();
+    edge.shutdown(TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -147,7 +147,7 @@ async fn edge_maps_the_uid_of_the_socket_as_its_configuration_says() {
     let mut request = get(&plane, "API_KEY", Some(position), None);
     request.metadata_mut().remove("authorization");
     assert_eq!(read(&edge, request).await.unwrap().value, b"hello");
-    edge.shutdown(PATIENCE).await.unwrap();
+    edge.shutdown(TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -165,7 +165,7 @@ async fn edge_is_ready_when_synced_fresh_and_unlocked_and_shows_it() {
     plane.serve().await;
     let position = plane.write("GREETING", "hello");
     plane.tick();
-    assert!(edge.serving().wait_until_reached(position, PATIENCE).await);
+    assert!(edge.serving().wait_until_reached(position, TIMEOUT).await);
     let ready = until(&edge, "/readyz", "HTTP/1.1 200").await;
     for check in ["accepting", "fresh", "synced", "unlocked"] {
         assert!(ready.contains(&format!("[+] {check} ready")), "{ready}");
@@ -183,7 +183,7 @@ async fn edge_is_ready_when_synced_fresh_and_unlocked_and_shows_it() {
     let metrics = until(&edge, "/metrics", "cinnabar_edge_serving{node=\"edge-1\"} 1").await;
     assert!(metrics.contains("cinnabar_lookups_total{node=\"edge-1\",outcome=\"unauthenticated\"}"), "{metrics}");
     assert!(!metrics.contains("GREETING") && metrics.contains("cinnabar_lookups_total"), "{metrics}");
-    edge.shutdown(PATIENCE).await.unwrap();
+    edge.shutdown(TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -195,8 +195,8 @@ async fn edge_ends_a_watch_when_its_connection_is_old_enough() {
     let edge = greeting(&mut plane, config).await;
     let mut watch = LookupClient::new(unix(&edge)).watch(get(&plane, "API_KEY", None, None)).await.unwrap().into_inner();
     let end = async { while let Ok(Some(_)) = watch.message().await {} };
-    tokio::time::timeout(PATIENCE, end).await.expect("the client has to connect anew, and prove itself");
-    edge.shutdown(PATIENCE).await.unwrap();
+    tokio::time::timeout(TIMEOUT, end).await.expect("the client has to connect anew, and prove itself");
+    edge.shutdown(TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -220,7 +220,7 @@ async fn edge_tells_a_client_of_http_1_which_answer_is_the_last() {
         }
     }
     assert_eq!(stream.read_buf(&mut received).await.unwrap(), 0, "and then the connection ends");
-    edge.shutdown(PATIENCE).await.unwrap();
+    edge.shutdown(TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -248,5 +248,5 @@ async fn edge_answers_in_frames_on_the_same_socket_to_tokens_and_uids() {
     }
     // A drain does not wait for connections that a caller leaves open.
     let _open = tokio::net::UnixStream::connect(&edge.addresses().unix).await.unwrap();
-    edge.shutdown(PATIENCE).await.unwrap();
+    edge.shutdown(TIMEOUT).await.unwrap();
 }

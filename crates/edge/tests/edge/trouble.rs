@@ -17,7 +17,7 @@ use wire::ErrorKind;
 
 use crate::{
     plane,
-    serve::{PATIENCE, get, read, until, until_status},
+    serve::{TIMEOUT, get, read, until, until_status},
 };
 
 /// The real disk, but a test can make it full.
@@ -112,7 +112,7 @@ async fn edge_with_a_full_disk_serves_on_says_so_and_follows_when_there_is_room(
     assert_eq!(read(&edge, get(&plane, "API_KEY", Some(later), None)).await.unwrap().value, b"later");
     // With room on the disk again, the edge may show the change from its own log before the next stream begins.
     until_status(&edge, |status| status.problems.is_empty()).await;
-    edge.shutdown(PATIENCE).await.unwrap();
+    edge.shutdown(TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -131,9 +131,9 @@ async fn edge_without_the_epoch_of_a_value_counts_for_receipts_only_once_it_has_
 
         plane.withholding.store(false, Ordering::Release);
         plane.tick();
-        tokio::time::timeout(PATIENCE, plane.acks().wait_live(position, |_| true)).await.unwrap();
+        tokio::time::timeout(TIMEOUT, plane.acks().wait_live(position, |_| true)).await.unwrap();
         assert_eq!(read(&edge, get(&plane, "API_KEY", Some(position), None)).await.unwrap().value, b"hello");
-        edge.shutdown(PATIENCE).await.unwrap();
+        edge.shutdown(TIMEOUT).await.unwrap();
         std::fs::remove_dir_all(plane.data().join("keks")).unwrap();
     }
 }
@@ -150,11 +150,11 @@ async fn edge_that_is_revoked_serves_nothing_more_and_again_after_a_restart() {
     until_status(&edge, |status| !status.serving).await;
     assert_eq!(read(&edge, get(&plane, "API_KEY", None, None)).await, Err(ErrorKind::Unavailable));
     assert!(edge.serving().keys().is_locked());
-    edge.shutdown(PATIENCE).await.unwrap();
+    edge.shutdown(TIMEOUT).await.unwrap();
     let edge = plane.edge().await;
     until_status(&edge, |status| !status.serving).await;
     assert_eq!(read(&edge, get(&plane, "API_KEY", None, None)).await, Err(ErrorKind::Unavailable));
-    edge.shutdown(PATIENCE).await.unwrap();
+    edge.shutdown(TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -178,12 +178,12 @@ async fn edge_that_knows_less_than_the_level_in_force_serves_what_it_has_and_goe
     let found = read(&edge, get(&plane, "API_KEY", None, None)).await.unwrap();
     assert_eq!(found.value, b"hello", "the last good state");
     assert!(found.position.map(types::Position::from) < Some(later));
-    edge.shutdown(PATIENCE).await.unwrap();
+    edge.shutdown(TIMEOUT).await.unwrap();
 
     let edge = plane.edge().await;
     plane.tick();
     assert_eq!(read(&edge, get(&plane, "API_KEY", Some(later), None)).await.unwrap().value, b"later");
-    edge.shutdown(PATIENCE).await.unwrap();
+    edge.shutdown(TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -200,7 +200,7 @@ async fn edge_that_is_told_of_its_revocation_goes_on_without_a_proof_and_erases_
     until_status(&edge, |status| status.problems.iter().any(|problem| problem.contains("REFUSED_KIND_REVOKED"))).await;
     read(&edge, get(&plane, "API_KEY", None, None)).await.unwrap();
     assert_eq!(std::fs::read_dir(plane.data().join("keks")).unwrap().count(), 1, "one unsigned word erases nothing");
-    edge.shutdown(PATIENCE).await.unwrap();
+    edge.shutdown(TIMEOUT).await.unwrap();
 
     plane.stop().await;
     plane.rejecting.store(false, Ordering::Release);
@@ -213,7 +213,7 @@ async fn edge_that_is_told_of_its_revocation_goes_on_without_a_proof_and_erases_
     let mark = plane.data().join("revoked");
     until_status(&edge, |_| mark.exists()).await;
     assert_eq!(std::fs::read_dir(plane.data().join("keks")).unwrap().count(), 0, "no envelope is left");
-    edge.shutdown(PATIENCE).await.unwrap();
+    edge.shutdown(TIMEOUT).await.unwrap();
 
     plane.stop().await;
     let edge = plane.edge().await;
@@ -221,5 +221,5 @@ async fn edge_that_is_told_of_its_revocation_goes_on_without_a_proof_and_erases_
     assert!(!status.serving && status.position.is_some(), "it refuses without anybody telling it again");
     assert!(status.problems.iter().any(|problem| problem.contains("revoked") && problem.contains(mark.to_str().unwrap())), "{status:?}");
     until(&edge, "/readyz", "[-] fresh not ready").await;
-    edge.shutdown(PATIENCE).await.unwrap();
+    edge.shutdown(TIMEOUT).await.unwrap();
 }

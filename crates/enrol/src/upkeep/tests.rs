@@ -78,8 +78,8 @@ impl Node {
 async fn dead_keeper_is_noticed_within_an_hour_as_a_limit_and_is_tested_again_soon() {
     let mut node = Node::start().await;
     fs::remove_file(node.dir.path().join("old")).unwrap();
-    assert_eq!(node.pass(TEST_EVERY / 2).await.problem, "");
-    let problem = node.pass(TEST_EVERY / 2).await.problem;
+    assert_eq!(node.pass(TEST_INTERVAL / 2).await.problem, "");
+    let problem = node.pass(TEST_INTERVAL / 2).await.problem;
     assert!(problem.starts_with("keeper old: "), "{problem}");
     assert_eq!(node.upkeep.parts.readiness.report(), format!("[!] keepers ready, but {problem}\n"));
 
@@ -93,9 +93,9 @@ async fn dead_keeper_is_noticed_within_an_hour_as_a_limit_and_is_tested_again_so
 async fn rotation_is_tried_until_the_new_keeper_works_and_does_not_need_the_old_one() {
     let mut node = Node::start().await;
     configure(&node.dir, "new");
-    assert_eq!(node.pass(LOOK_EVERY).await.keepers, ["old"]);
+    assert_eq!(node.pass(POLL_INTERVAL).await.keepers, ["old"]);
     node.rotation.store(7, Ordering::Relaxed);
-    let report = node.pass(LOOK_EVERY).await;
+    let report = node.pass(POLL_INTERVAL).await;
     assert!(report.rotation_ms == 0 && report.keepers == ["old"] && report.problem.contains("keeper new"), "{report:?}");
 
     fs::remove_file(node.dir.path().join("old")).unwrap();
@@ -108,8 +108,8 @@ async fn rotation_is_tried_until_the_new_keeper_works_and_does_not_need_the_old_
 async fn keys_are_locked_anew_after_thirty_days() {
     let mut node = Node::start().await;
     let first = node.read_locked_file();
-    node.pass(RELOCK_EVERY / 2).await;
+    node.pass(RELOCK_INTERVAL / 2).await;
     assert!(node.read_locked_file() == first);
-    node.pass(RELOCK_EVERY / 2).await;
+    node.pass(RELOCK_INTERVAL / 2).await;
     assert!(node.read_locked_file() != first);
 }

@@ -16,9 +16,9 @@ use super::{
 use crate::changes::Changes;
 
 /// Answers are on their way for about this long after a demand.
-const ANSWERS_WITHIN: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A page that shows positions waits at most this long for fresh ones.
-const REFRESH_WITHIN: Duration = Duration::from_millis(500);
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 /// Two demands for such pages are this far apart for each node that must answer, so that pages cost at most a tenth of a core.
 const REFRESH_PAUSE_PER_NODE: Duration = Duration::from_millis(1);
 const REFRESH_PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -81,7 +81,7 @@ impl Acks {
         }
         let asked = inner.rows.values().filter(|row| row.is_connected()).count();
         let pause = REFRESH_PAUSE_PER_NODE.saturating_mul(u32::try_from(asked).unwrap_or(u32::MAX)).max(REFRESH_PAUSE_MIN);
-        let (answers_until, next_from) = (now.saturating_add(to_moment(REFRESH_WITHIN)), now.saturating_add(to_moment(pause)));
+        let (answers_until, next_from) = (now.saturating_add(to_moment(REFRESH_TIMEOUT)), now.saturating_add(to_moment(pause)));
         inner.demand.refresh = Some(Refresh { position, before, answers_until, next_from });
         drop(inner);
         self.want(position);
@@ -112,7 +112,7 @@ impl Acks {
     /// Tells if a question or its answers are on their way. Control nodes then tell each other without delay.
     pub fn is_in_demand(&self) -> bool {
         let now = self.now();
-        self.lock().demand.raised.is_some_and(|raised| since(now, raised) < ANSWERS_WITHIN)
+        self.lock().demand.raised.is_some_and(|raised| since(now, raised) < RESPONSE_TIMEOUT)
     }
 
     /// Returns a receiver that wakes whenever [`Acks::wanted`] rises.

@@ -21,7 +21,7 @@ use super::{
 /// that a report takes.
 const BOTH_LIVE_MS: i64 = 1000;
 /// The alarm for two live streams of a node is repeated after this time.
-const ALARM_EVERY: Duration = Duration::from_secs(600);
+const ALARM_INTERVAL: Duration = Duration::from_secs(600);
 
 /// The last report of one stream of the node.
 #[derive(Clone, Debug, Default)]
@@ -286,7 +286,7 @@ impl NodeReports {
 
     /// Returns true if the alarm for two live streams is due, and notes that it was raised.
     pub(super) fn is_duplicate_news(&mut self, now: Moment) -> bool {
-        let is_news = self.alarmed.is_none_or(|alarmed| since(now, alarmed) >= ALARM_EVERY);
+        let is_news = self.alarmed.is_none_or(|alarmed| since(now, alarmed) >= ALARM_INTERVAL);
         if is_news {
             self.alarmed = Some(now);
         }

@@ -46,7 +46,7 @@ pub(super) const SET_OVERHEAD: usize = 64;
 
 /// The mark is written at least this often, even without a control plane. It records the wall time. If a clock starts too early after a
 /// power cut, the next start notices.
-const MARK_EVERY: Duration = Duration::from_secs(60);
+const MARK_INTERVAL: Duration = Duration::from_secs(60);
 
 /// This node's clock may be this far behind the control plane's and still count as correct.
 const SKEW: Duration = Duration::from_secs(5);
@@ -543,7 +543,7 @@ impl FollowerCore {
     /// Tells if the mark is a minute old, or if [`FollowerCore::write_mark_if_due`] has a failure to report.
     pub fn mark_due(&self) -> bool {
         self.check_large_values().is_err()
-            || self.held.signed.is_some() && self.parts.clock.monotonic().saturating_sub(self.marked) >= MARK_EVERY
+            || self.held.signed.is_some() && self.parts.clock.monotonic().saturating_sub(self.marked) >= MARK_INTERVAL
     }
 
     /// Writes the mark if it is due. The mark must record the wall time even if the edge is without a control plane for days.

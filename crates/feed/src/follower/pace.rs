@@ -28,7 +28,7 @@ const SLOWEST_FACTOR: u32 = 8;
 /// This many bytes may count as progress before any of them are verified.
 const UNVERIFIED_BYTES_MAX: u64 = wire::FEED_MESSAGE_BYTES_MAX as u64;
 /// The offset is reviewed this often.
-const REVIEW_EVERY: Duration = Duration::from_secs(60);
+const REVIEW_INTERVAL: Duration = Duration::from_secs(60);
 /// The clocks may drift apart by this much between two reviews.
 const DRIFT_MS: i64 = 30;
 
@@ -48,7 +48,7 @@ impl Offset {
     }
 
     pub(super) fn review_if_due(&mut self, now: Duration, wall: impl FnOnce() -> UnixMillis) {
-        if now >= self.reviewed + REVIEW_EVERY {
+        if now >= self.reviewed + REVIEW_INTERVAL {
             *self = Self { least_ms: difference_ms(now, wall()).min(self.least_ms + DRIFT_MS), slack_ms: 0, reviewed: now };
         }
     }

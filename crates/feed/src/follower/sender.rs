@@ -8,7 +8,7 @@ use super::{FollowerCore, HandleOutcome};
 use crate::{Fault, Relay, SnapshotBuilder};
 
 /// The progress of a snapshot is logged this often.
-const LOG_EVERY: Duration = Duration::from_secs(5);
+const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The progress of an edge that needs a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,7 +84,7 @@ impl FollowerCore {
     pub(super) fn log_progress(&mut self) {
         let Some(progress) = self.progress() else { return };
         let now = self.parts.clock.monotonic();
-        if self.sender.logged.is_none_or(|logged| now.saturating_sub(logged) >= LOG_EVERY) {
+        if self.sender.logged.is_none_or(|logged| now.saturating_sub(logged) >= LOG_INTERVAL) {
             self.sender.logged = Some(now);
             tracing::info!("{progress}");
         }

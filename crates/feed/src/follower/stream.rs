@@ -19,7 +19,7 @@ use super::{
 use crate::FeedError;
 
 /// A follower whose disk has failed waits at most this long until its report has arrived.
-const LAST_REPORT_WITHIN: Duration = Duration::from_secs(3);
+const LAST_REPORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Messages that wait are handled together, up to this many bytes.
 const MERGE_BYTES_MAX: usize = 4 << 20;
 /// Each message counts for at least this much there, so that empty ones count too.
@@ -196,11 +196,11 @@ impl Follower {
     /// Tells the upstream that the disk has failed. Without a standby, this is the last chance.
     async fn report_failed_disk(&mut self, mut link: UpstreamLink) {
         let Some(report) = self.upward.reporter.report_failed_disk() else { return };
-        if self.send(&mut link, report, LAST_REPORT_WITHIN).await.is_ok() {
+        if self.send(&mut link, report, LAST_REPORT_TIMEOUT).await.is_ok() {
             // Dropping both halves at once could discard the report. The other side ends the stream when it has read everything.
             let Link { sender, mut receiver, .. } = link;
             drop(sender);
-            timeout(&*self.parts.clock, LAST_REPORT_WITHIN, async move { while receiver.recv().await.is_ok() {} }).await;
+            timeout(&*self.parts.clock, LAST_REPORT_TIMEOUT, async move { while receiver.recv().await.is_ok() {} }).await;
         }
     }
 

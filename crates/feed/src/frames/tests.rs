@@ -36,11 +36,11 @@ async fn subscriber_keeps_its_stream_only_while_it_listens() {
     let (mut edge, server) = connect(&clock);
     let mut link = server.link("edge".into());
     for _ in 0..2 * SILENT_PERIODS_MAX {
-        clock.advance(HEARTBEAT_EVERY);
+        clock.advance(HEARTBEAT_INTERVAL);
         assert!(edge.receiver.recv().now_or_never().is_none() && link.receiver.recv().now_or_never().is_none());
     }
     let ended = (0..=SILENT_PERIODS_MAX).find_map(|_| {
-        clock.advance(HEARTBEAT_EVERY);
+        clock.advance(HEARTBEAT_INTERVAL);
         link.receiver.recv().now_or_never()
     });
     assert_eq!(ended.unwrap().unwrap_err().reason, "the subscriber has sent no heartbeat");

@@ -33,7 +33,7 @@ pub(crate) const NODES_BELOW_MAX: usize = 100_000;
 const NODE_BYTES_MAX: usize = 128 << 10;
 /// A node without a stream stays in the list for this long.
 const IDLE_MAX: Duration = Duration::from_secs(24 * 3600);
-const SWEEP_EVERY: Duration = Duration::from_secs(600);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(600);
 /// The whole file is written each time, so the pause between two writes grows by this much with each node.
 const PAUSE_PER_NODE: Duration = Duration::from_millis(5);
 
@@ -190,7 +190,7 @@ impl Relay {
     pub(super) fn tend_keys(self: &Arc<Self>) {
         let (now, mut list) = (self.fanout.clock.monotonic(), self.below.list.lock());
         if now >= list.next_sweep {
-            list.next_sweep = now + SWEEP_EVERY;
+            list.next_sweep = now + SWEEP_INTERVAL;
             let is_gone = |listed: &Listed| listed.streams == 0 && now.saturating_sub(listed.idle_since) > IDLE_MAX;
             let gone: Vec<NodeId> = list.nodes.iter().filter(|(_, listed)| is_gone(listed)).map(|(node, _)| *node).collect();
             for node in gone {

@@ -23,7 +23,7 @@ use tokio::sync::Notify;
 use types::{NodeId, Position};
 use wire::internal as proto;
 
-use super::{BadReports, CHALLENGE_VALID, Known, ROLL_CALL_EVERY, VERIFIED_IN_ONE_TURN, VerifyReport, read_report, verify_report};
+use super::{BadReports, CHALLENGE_VALID, Known, ROLL_CALL_INTERVAL, VERIFIED_IN_ONE_TURN, VerifyReport, read_report, verify_report};
 use crate::{
     Acks,
     acks::{Carrier, RelayedReport},
@@ -82,7 +82,7 @@ impl Intake {
         let mut inner = self.inner.lock();
         let roll_call = inner.next_roll_call.is_some_and(|next| next <= now);
         if roll_call {
-            (inner.next_roll_call, inner.asked) = (Some(now + ROLL_CALL_EVERY), inner.asked.max(head));
+            (inner.next_roll_call, inner.asked) = (Some(now + ROLL_CALL_INTERVAL), inner.asked.max(head));
             self.forget_silent(&mut inner);
         }
         let pause = PAUSE_PER_NODE.saturating_mul(u32::try_from(self.acks.count_relayed_here()).unwrap_or(u32::MAX));

@@ -278,7 +278,7 @@ fn hidden_edge_counts_as_long_as_one_that_is_cut_off() {
     let (inbox, roll_call) = ground.connect_relay(&control);
     ground.deliver(&inbox, answer(&mut ground.start(EDGE, 1), &roll_call).unwrap()).unwrap();
     for is_connected in [true, false] {
-        ground.clock.advance(ROLL_CALL_EVERY);
+        ground.clock.advance(ROLL_CALL_INTERVAL);
         assert!(ask(&inbox).unwrap().roll_call);
         assert_eq!(control.row(EDGE).unwrap().connected, is_connected);
     }
@@ -371,7 +371,7 @@ fn two_machines_with_one_identity_raise_the_alarm_at_the_next_roll_call() {
         }
         assert!(!first.has_raised_alarm(EDGE), "so far it could be a restart");
         for _ in 0..2 {
-            ground.clock.advance(ROLL_CALL_EVERY);
+            ground.clock.advance(ROLL_CALL_INTERVAL);
             for ((inbox, _), machine) in &mut machines {
                 ground.deliver(inbox, answer(machine, &ask(inbox).unwrap()).unwrap()).unwrap();
             }

@@ -25,10 +25,10 @@ use crate::{
 };
 
 /// A relay waits this long for the record of a node that has just joined.
-const RECORD_WITHIN: Duration = Duration::from_secs(2);
+const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 /// A relay waits this long to reach a subscriber that is ahead. That is normal after a change between relays, or after a relay has passed
 /// on a batch and crashed before its own sync.
-const LEVEL_WITHIN: Duration = Duration::from_millis(500);
+const LEVEL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The position and history that a subscriber presents in its hello.
 pub(super) struct Greeting {
@@ -89,7 +89,7 @@ pub(super) async fn receive_hello(
     fanout: &Fanout,
     session: &Session,
 ) -> Result<proto::Hello, ServeEnd> {
-    let first = timeout(&*fanout.clock, session.hello_within, receiver.recv()).await;
+    let first = timeout(&*fanout.clock, session.hello_timeout, receiver.recv()).await;
     let first = first.ok_or_else(|| reject(RefusedKind::TooSlow, "no hello was received"))?.map_err(ServeEnd::Closed)?;
     let Some(Up::Hello(hello)) = first.message else {
         return Err(reject(RefusedKind::Protocol, "the first message must be a hello"));
@@ -114,10 +114,10 @@ pub(super) async fn check_subscriber(sender: &mut Sender, source: &Source, sessi
         Source::Control(publisher) => publisher.release_now(),
         Source::Relay(relay) => {
             let is_known = || relay.find_proof(node).is_some() || !matches!(fanout.state().node(node), Ok(None));
-            source.wait_until(RECORD_WITHIN, is_known).await;
+            source.wait_until(RECORD_TIMEOUT, is_known).await;
             fanout.check_may_serve()?;
             check_registered_key(fanout, session)?;
-            source.wait_until(LEVEL_WITHIN, || greeting.is_probe || greeting.position() <= Some(fanout.head())).await;
+            source.wait_until(LEVEL_TIMEOUT, || greeting.is_probe || greeting.position() <= Some(fanout.head())).await;
         }
     }
     check_feature_level(fanout, greeting.level)?;

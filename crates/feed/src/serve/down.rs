@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// A subscriber in the queue is told its place this often.
-const PLACE_EVERY: Duration = Duration::from_millis(800);
+const PLACE_INTERVAL: Duration = Duration::from_millis(800);
 /// After this time, a stream goes on with its snapshot, but the next one in the queue begins too.
 const TURN_MAX: Duration = Duration::from_secs(30);
 
@@ -229,7 +229,7 @@ impl<'a> Downward<'a> {
                 self.sender.send_holding(frame, &mut ticket).await?;
             }
             if let Some(ticket) = &ticket {
-                timeout(&*fanout.clock, PLACE_EVERY, ticket.called()).await;
+                timeout(&*fanout.clock, PLACE_INTERVAL, ticket.called()).await;
             }
         }
         Ok(ticket)

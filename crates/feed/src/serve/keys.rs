@@ -38,7 +38,7 @@ const STRANGERS_AT_RELAY_MAX: usize = 64;
 /// A relay may name one node in this time on average, and as many at once as fit into a second.
 const TIME_PER_NODE: Duration = Duration::from_micros(100);
 /// A relay waits this long for the keys of a new subscriber before it sends changes that may need them.
-const KEYS_WITHIN: Duration = Duration::from_secs(1);
+const KEYS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The nodes whose keys one stream needs. A relay asks its own upstream for them.
 pub(super) struct Wanted<'a> {
@@ -134,7 +134,7 @@ impl<'a> Wanted<'a> {
         edges.retain(|node| state.node(*node).ok().flatten().is_some_and(holds_keys));
         drop(state);
         let has_all = || relay.has_keys(edges.iter().copied());
-        self.source.wait_until(KEYS_WITHIN, || !relay.has_upstream() || has_all()).await;
+        self.source.wait_until(KEYS_TIMEOUT, || !relay.has_upstream() || has_all()).await;
         if lacks_epoch && greeting.held.is_some() && !has_all() {
             return Err(reject(RefusedKind::Unavailable, "this relay cannot fetch the node's wrapped KEKs: use another upstream"));
         }

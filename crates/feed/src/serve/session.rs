@@ -16,14 +16,14 @@ pub struct Session {
     /// The stream lasts only while the registry has this key for the node.
     pub public_key: Option<Vec<u8>>,
     /// The first message must come within this time.
-    pub hello_within: Duration,
+    pub hello_timeout: Duration,
     /// A send may wait this long for a subscriber that does not read.
-    pub send_within: Duration,
+    pub send_timeout: Duration,
 }
 
 impl Session {
     pub const fn new(node: NodeId) -> Self {
-        Self { node, public_key: None, hello_within: Duration::from_secs(10), send_within: Duration::from_secs(60) }
+        Self { node, public_key: None, hello_timeout: Duration::from_secs(10), send_timeout: Duration::from_secs(60) }
     }
 }
 

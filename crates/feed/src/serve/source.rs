@@ -13,7 +13,7 @@ use wire::internal as proto;
 use crate::{Publisher, Relay, fanout::Fanout, relay::Child, sign::level_in_force};
 
 /// A relay waits this long for its upstream to send the proof of a revocation.
-const PROOF_WITHIN: Duration = Duration::from_secs(2);
+const PROOF_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The node that serves a stream.
 #[derive(Clone)]
@@ -117,7 +117,7 @@ impl Source {
         match self {
             Self::Control(publisher) => Some(publisher.prove_revocation(node)),
             Self::Relay(relay) => {
-                self.wait_until(PROOF_WITHIN, || relay.find_proof(node).is_some() || !relay.has_upstream()).await;
+                self.wait_until(PROOF_TIMEOUT, || relay.find_proof(node).is_some() || !relay.has_upstream()).await;
                 relay.find_proof(node)
             }
         }

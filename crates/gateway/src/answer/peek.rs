@@ -12,7 +12,7 @@ use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 
 const PEEKED_BYTES_MAX: usize = 16 << 10;
-const PEEK_WITHIN: Duration = Duration::from_secs(2);
+const PEEK_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) struct PeekedBody {
     peeked: VecDeque<Result<Frame<Bytes>, hyper::Error>>,
@@ -33,7 +33,7 @@ impl PeekedBody {
                 self.peeked.push_back(frame);
             }
         };
-        let _ = tokio::time::timeout(PEEK_WITHIN, reading).await;
+        let _ = tokio::time::timeout(PEEK_TIMEOUT, reading).await;
         self.list_chunks().flatten().copied().take(PEEKED_BYTES_MAX).collect()
     }
 

@@ -24,7 +24,7 @@ use wire::{ErrorKind, PublicError, frames, v1};
 use zeroize::{Zeroize, Zeroizing};
 
 /// An edge that restarts behind a socket that systemd holds answers within this time.
-pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(10);
+pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 const TRIES: usize = 3;
 /// At most this many questions wait for the task, and as many for the edge.
 const WAITING_MAX: usize = 1024;
@@ -54,7 +54,7 @@ impl Link {
             }
             self.ask_once(request).await
         };
-        timeout(ANSWER_WITHIN, asking).await.unwrap_or_else(|_| Err(report_loss("timed out")))
+        timeout(RESPONSE_TIMEOUT, asking).await.unwrap_or_else(|_| Err(report_loss("timed out")))
     }
 
     async fn ask_once(&self, request: v1::StreamRequest) -> Reply {

@@ -6,7 +6,7 @@ use client::{Client, ClientError, Config, Token};
 use tokio::sync::Semaphore;
 use wire::{ErrorKind, PublicError, ReaderKind, v1};
 
-use super::link::{ANSWER_WITHIN, read_token};
+use super::link::{RESPONSE_TIMEOUT, read_token};
 use crate::GatewayConfig;
 
 /// An edge allows a consumer 256 open streams, which several gateways may share.
@@ -30,14 +30,14 @@ impl RemoteLink {
         let edges = Config::edges(client::parse_edge_urls(urls)?, move || fs::read_to_string(&ca_file));
         let instance = format!("{}:{port}", rustix::system::uname().nodename().to_string_lossy());
         let edges = edges.map_err(|error| format!("cannot read the CA certificate: {error}"))?.reader(ReaderKind::Requests, instance);
-        let client = Client::new(edges.timeout(ANSWER_WITHIN)).map_err(|error| types::with_causes(&error))?;
+        let client = Client::new(edges.timeout(RESPONSE_TIMEOUT)).map_err(|error| types::with_causes(&error))?;
         Ok(Some(Arc::new(Self { client, token_file, calls: Semaphore::new(CALLS_MAX) })))
     }
 
     /// Reads the token each time, which costs little next to the round trip.
     pub(super) async fn ask(&self, request: v1::StreamRequest) -> Result<v1::StreamReply, PublicError> {
         let busy = |_| PublicError::new(ErrorKind::Unavailable, "too many requests are waiting for the edge");
-        let _permit = tokio::time::timeout(ANSWER_WITHIN, self.calls.acquire()).await.map_err(busy)?;
+        let _permit = tokio::time::timeout(RESPONSE_TIMEOUT, self.calls.acquire()).await.map_err(busy)?;
         let token =
             Token::for_edge(&read_token(&self.token_file)?).map_err(|message| PublicError::new(ErrorKind::Unauthenticated, message))?;
         let (client, result, get) = (self.client.token(token), request.result(), request.get.unwrap_or_default());

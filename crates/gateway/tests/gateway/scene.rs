@@ -22,7 +22,7 @@ pub(crate) const CHUNKED: &str = "transfer-encoding: chunked\r\n";
 pub(crate) const CANDIDATE: &str = "sk-candidate-Zr8mWq3T";
 /// Once the stand-in has served this value, it replaces it with [`KEY`] in all secrets, as one change.
 pub(crate) const OUTGOING: &str = "sk-outgoing-Lm4xT9";
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 type Secrets = Arc<Mutex<HashMap<String, String>>>;
 
@@ -75,7 +75,7 @@ impl Scene {
 
     /// Returns the upstream's end of the next request, and the head of that request.
     pub(crate) async fn accept(&self) -> (Wire, String) {
-        let mut upstream = Wire::new(timeout(PATIENCE, self.upstream.accept()).await.expect("a request").unwrap().0);
+        let mut upstream = Wire::new(timeout(TIMEOUT, self.upstream.accept()).await.expect("a request").unwrap().0);
         let head = upstream.read_through("\r\n\r\n").await;
         (upstream, head)
     }
@@ -136,7 +136,7 @@ impl Wire {
     pub(crate) async fn read_through(&mut self, end: &str) -> String {
         let mut read = String::new();
         while !read.ends_with(end) {
-            let byte = timeout(PATIENCE, self.0.read_u8()).await.ok().and_then(Result::ok);
+            let byte = timeout(TIMEOUT, self.0.read_u8()).await.ok().and_then(Result::ok);
             read.push(byte.unwrap_or_else(|| panic!("{end:?} did not come after {read:?}")).into());
         }
         read
@@ -145,7 +145,7 @@ impl Wire {
     /// Waits until the other side has closed or reset the connection.
     pub(crate) async fn read_to_end(mut self) -> String {
         let mut read = Vec::new();
-        let _ = timeout(PATIENCE, self.0.read_to_end(&mut read)).await.expect("the connection ends");
+        let _ = timeout(TIMEOUT, self.0.read_to_end(&mut read)).await.expect("the connection ends");
         String::from_utf8(read).unwrap()
     }
 

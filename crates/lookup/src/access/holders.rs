@@ -23,7 +23,7 @@ const HOLDINGS_MAX: usize = 100_000;
 /// Beyond this, the uncertain holders that were seen longest ago lose their names and addresses. Most of them are deleted pods.
 const UNCERTAIN_MAX: usize = 1000;
 const REPORT_VALID_FOR: Duration = Duration::from_secs(30);
-const PRUNE_EVERY: Duration = Duration::from_secs(10);
+const PRUNE_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy)]
 pub(crate) struct Moment {
@@ -231,7 +231,7 @@ impl Holders {
     /// Forgets the uncertain holders of destroyed versions, and enforces the limits.
     pub(super) fn prune(&mut self, state: &Propagated, mut has_lost: bool, now: Moment) {
         if now.monotonic >= self.prune_at {
-            self.prune_at = now.monotonic + PRUNE_EVERY;
+            self.prune_at = now.monotonic + PRUNE_INTERVAL;
 
             let mut uncertain = Vec::new();
             for (key, holder) in self.instances.iter_mut().filter(|(key, holder)| !holder.is_certain(key, now.monotonic)) {

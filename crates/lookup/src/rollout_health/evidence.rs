@@ -26,7 +26,7 @@ use crate::access::{
 /// A single error may be the fault of its request, so a series needs this many.
 pub(super) const ERRORS_MIN: u32 = 3;
 /// A client that rereads counts as following for this long after its last read, or for the soak time.
-const REREADS_WITHIN: Duration = Duration::from_secs(30);
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// A process that exited longer ago than a monthly job would have is no reader any more.
 const IDLE_MAX: Duration = Duration::from_hours(35 * 24);
 
@@ -82,7 +82,7 @@ impl Soak {
             // A process that is older than this node counts from the node's start.
             let (survival, is_candidate) = (self.judge(holding.working_since.unwrap_or_default(), now), Some(holding.tag) == self.tag);
             all.has_service |= is_exec && !is_candidate && survival == ReaderState::Proven;
-            all.rereads |= holding.reread_at.is_some_and(|at| now < at + self.length.max(REREADS_WITHIN));
+            all.rereads |= holding.reread_at.is_some_and(|at| now < at + self.length.max(RELOAD_TIMEOUT));
             let is_recent = key.origin.instance.is_some() || self.now.wall.since(holding.last_seen) < IDLE_MAX;
             let states = [
                 (is_exec && is_candidate, survival),

@@ -4,7 +4,7 @@ use wire::{ReaderKind, v1};
 
 use crate::{AccessOutcome, Authenticator, Caller, LookupTarget, ProvenPeer, VersionChoice, world::*};
 
-const EVERY: Duration = Duration::from_secs(600);
+const INTERVAL: Duration = Duration::from_secs(600);
 
 pub(super) fn process(pid: i32, kind: ReaderKind, instance: Option<&str>) -> Caller {
     let peer = ProvenPeer { identity: Some(consumer("worker/web")), pid: Some(pid), ..ProvenPeer::default() };
@@ -65,10 +65,10 @@ fn first_read_is_due_at_once_and_repeats_are_summed_up() {
     let world = World::new();
     let read_and_take = |reads: usize| {
         (0..reads).for_each(|_| drop(world.get()));
-        world.serving.take_access_events(EVERY).0.iter().map(|event| event.count).collect::<Vec<_>>()
+        world.serving.take_access_events(INTERVAL).0.iter().map(|event| event.count).collect::<Vec<_>>()
     };
     assert_eq!([read_and_take(1), read_and_take(5)], [vec![1], vec![]]);
-    world.advance(EVERY);
+    world.advance(INTERVAL);
     assert_eq!(read_and_take(2), [7]);
 }
 
@@ -79,14 +79,14 @@ fn flood_of_denials_is_counted_within_bounds_and_pushes_out_no_read() {
         assert!(world.lookup.get(&certified(&format!("worker/w{number}")), &wanted("hunter2"), unbounded()).is_err());
         read(&world, &process(number, ReaderKind::Unmarked, None));
     }
-    let (events, lost) = world.serving.take_access_events(EVERY);
+    let (events, lost) = world.serving.take_access_events(INTERVAL);
     let (reads, denials): (Vec<_>, Vec<_>) = events.iter().partition(|event| matches!(event.access.outcome, AccessOutcome::Read(_)));
     assert_eq!((reads.iter().map(|event| event.count).sum::<u64>(), reads.len(), denials.len(), lost), (3000, 1025, 1000, 2000));
     assert!(denials.iter().all(|event| event.binding.is_none() && event.secret.is_none()));
-    world.advance(EVERY);
-    world.serving.take_access_events(EVERY);
+    world.advance(INTERVAL);
+    world.serving.take_access_events(INTERVAL);
     assert!(world.lookup.get(&certified("worker/web"), &wanted("SECRET"), unbounded()).is_err());
-    assert_eq!(world.serving.take_access_events(EVERY).0.len(), 1, "idle rows have made room");
+    assert_eq!(world.serving.take_access_events(INTERVAL).0.len(), 1, "idle rows have made room");
 }
 
 #[test]

@@ -25,7 +25,7 @@ use super::files::Sink;
 /// `doctor` shows a loss for this long.
 const LOSS_SHOWN_FOR: Duration = Duration::from_mins(5);
 /// Losses are summed up for this long, so that their own lines do not flood the log.
-const LOSSES_EVERY: Duration = Duration::from_secs(10);
+const LOSSES_INTERVAL: Duration = Duration::from_secs(10);
 
 type Fields = Vec<(&'static str, Value)>;
 
@@ -103,7 +103,7 @@ impl Writer {
             let written = self.write_lines(events.iter().map(describe_event));
             self.losses.add("write_failed", events[written..].iter().map(|event| event.count).sum());
             if (now >= losses_at || last.is_some()) && self.write_losses() {
-                losses_at = now + LOSSES_EVERY;
+                losses_at = now + LOSSES_INTERVAL;
             }
             if last.is_some() {
                 self.write_marker("stop");

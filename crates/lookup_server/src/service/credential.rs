@@ -66,7 +66,7 @@ impl Credential {
     /// Returns how long the call may wait for a position. If the call has a
     /// deadline, it is nine tenths of that, which leaves time for the reply.
     pub(crate) fn patience(&self, options: &ServiceOptions) -> Duration {
-        self.timeout.map_or(options.patience, |timeout| timeout - timeout / 10).min(options.patience_max)
+        self.timeout.map_or(options.patience, |timeout| timeout - timeout / 10).min(options.timeout_max)
     }
 }
 

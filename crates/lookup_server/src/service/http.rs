@@ -44,7 +44,7 @@ use super::{
 /// The longest time that a request may wait for another value.
 const WAIT_MAX: Duration = Duration::from_secs(25);
 /// The time between two checks of a waiting caller without a new state. Its token may have expired.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The parsed path and query of a request.
 #[derive(Debug, Default)]
@@ -101,7 +101,7 @@ impl Service {
     }
 
     pub(super) fn choose_time_limit(&self, headers: &HeaderMap) -> Duration {
-        wire::read_grpc_timeout(headers).map_or(Duration::MAX, |timeout| timeout / 2).min(self.options.patience_max)
+        wire::read_grpc_timeout(headers).map_or(Duration::MAX, |timeout| timeout / 2).min(self.options.timeout_max)
     }
 
     async fn try_answer(
@@ -129,7 +129,7 @@ impl Service {
         let caller = self.find_http_caller(&credential, &target).await?;
         if let Some(wait) = target.wait.filter(|_| headers.contains_key(header::IF_NONE_MATCH)) {
             // Leave time to wait for the position before, and to read the value after.
-            let limit = self.options.patience_max;
+            let limit = self.options.timeout_max;
             let wait = wait.min(limit - self.options.patience.min(limit / 10));
             let deny = |error| self.lookup.deny(&caller, Some(wanted), error);
             let reader = self.lookup.identify_reader(&caller, target.freshness).map_err(deny)?;
@@ -141,7 +141,7 @@ impl Service {
                 self.confirm_caller(&caller)?;
                 self.lookup.peek(&query).map(|(.., tag)| matches_etag(headers, tag)).map_err(deny)
             };
-            self.wait_while(wait, LOOK_EVERY, is_unchanged).await?;
+            self.wait_while(wait, POLL_INTERVAL, is_unchanged).await?;
         }
         let found = self.lookup.fetch(&caller, wanted, target.freshness).await?;
         if matches_etag(headers, found.tag) {

@@ -12,7 +12,7 @@ use wire::{
 use super::Service;
 
 /// The time between two attempts without a new state. A key may have arrived, or the clock may be right again.
-const TRY_EVERY: Duration = Duration::from_secs(1);
+const TRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Service {
     /// Returns the current value for a consumer that the transport has proved. It waits at most `patience` while the error is temporary.
@@ -27,7 +27,7 @@ impl Service {
         let caller = self.authenticator.verify_caller(&connection, None, None)?.with_mark(ReaderKind::Unmarked, Some(unit.into()));
         let query = Query { caller: &caller, wanted, freshness: FreshnessTarget::default() };
         let is_temporary = |error: LookupError| error.kind().retryable() && !error.is_final();
-        self.wait_while(patience, TRY_EVERY, || Ok(self.lookup.peek(&query).is_err_and(is_temporary))).await?;
+        self.wait_while(patience, TRY_INTERVAL, || Ok(self.lookup.peek(&query).is_err_and(is_temporary))).await?;
         self.lookup.fetch(&caller, wanted, query.freshness).await
     }
 

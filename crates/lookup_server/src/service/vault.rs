@@ -34,7 +34,7 @@ const BODY_BYTES_MAX: usize = wire::frames::TOKEN_BYTES_MAX + 1024;
 /// Bounds the memory for bodies, which arrive before their sender is authenticated.
 const BODIES_MAX: usize = 4096;
 /// After this time, 404 is returned even without the control plane, because Spring needs it to start.
-const CATCH_UP_WITHIN: Duration = Duration::from_secs(60);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
 
 struct VaultApi {
     service: Service,
@@ -72,7 +72,7 @@ impl VaultApi {
 
     fn is_catching_up(&self) -> bool {
         let serving = self.service.lookup.serving();
-        !serving.has_caught_up() && serving.clock().monotonic().saturating_sub(self.started) < CATCH_UP_WITHIN
+        !serving.has_caught_up() && serving.clock().monotonic().saturating_sub(self.started) < CATCH_UP_TIMEOUT
     }
 
     fn is_ready(&self) -> bool {

@@ -128,7 +128,7 @@ impl Default for ControlLookups {
             grpc: None,
             pipelined_max: super::edge::LOOKUPS_PIPELINED_MAX,
             watches_max: super::edge::WATCHES_MAX,
-            reads_every: super::edge::READS_EVERY,
+            reads_every: super::edge::READS_INTERVAL,
         }
     }
 }

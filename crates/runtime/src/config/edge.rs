@@ -159,9 +159,9 @@ pub(super) const LOOKUPS_PIPELINED_MAX: usize = 256;
 /// Each watch costs a task and an entry in the list of waiters that a new state wakes.
 pub(super) const WATCHES_MAX: usize = 4096;
 /// One minute. The control plane records reads only by the day.
-pub(super) const READS_EVERY: DurationOrNever = DurationOrNever::after(Duration::from_secs(60));
+pub(super) const READS_INTERVAL: DurationOrNever = DurationOrNever::after(Duration::from_secs(60));
 /// Each report costs a connection or a command. Without a pause, a node would do nothing else.
-const READS_EVERY_MIN_MS: u128 = 100;
+const READS_INTERVAL_MIN_MS: u128 = 100;
 /// Checkpoints come once a second, so the edge must wait longer than that.
 const SILENCE_MIN_MS: u128 = 1500;
 const GRPC_PORT: u16 = 7500;
@@ -237,7 +237,7 @@ impl Default for ControlPlane {
             reconnect_max: Duration::from_secs(10),
             // 3 s, the time of three missed checkpoints.
             silence_max: Duration::from_secs(3),
-            reads_every: READS_EVERY,
+            reads_every: READS_INTERVAL,
         }
     }
 }
@@ -338,7 +338,7 @@ impl Checks for EdgeConfig {
 
 /// Checks how often a node reports who read which secrets.
 pub(super) fn check_reads_every(key: &'static str, every: DurationOrNever) -> Result<(), Fault> {
-    every.duration().map_or(Ok(()), |every| check_range_ms(key, every, READS_EVERY_MIN_MS, MAX_WAIT_MS))
+    every.duration().map_or(Ok(()), |every| check_range_ms(key, every, READS_INTERVAL_MIN_MS, MAX_WAIT_MS))
 }
 
 impl EdgeConfig {

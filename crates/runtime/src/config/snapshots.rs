@@ -24,8 +24,8 @@ pub struct SnapshotsConfig {
 /// Two weeks, with one archive a day.
 const KEEP: u32 = 14;
 /// With a shorter interval, the leader would save archives without a pause.
-const EVERY_MIN_MS: u128 = 1000;
-const EVERY_MAX_MS: u128 = 366 * 86_400_000;
+const INTERVAL_MIN_MS: u128 = 1000;
+const INTERVAL_MAX_MS: u128 = 366 * 86_400_000;
 
 impl Default for SnapshotsConfig {
     fn default() -> Self {
@@ -36,7 +36,7 @@ impl Default for SnapshotsConfig {
 impl SnapshotsConfig {
     pub(super) fn check(&self) -> Result<(), Fault> {
         if let Some(every) = self.every.duration() {
-            check_range_ms("snapshots.every", every, EVERY_MIN_MS, EVERY_MAX_MS)?;
+            check_range_ms("snapshots.every", every, INTERVAL_MIN_MS, INTERVAL_MAX_MS)?;
             if !self.folder.is_absolute() {
                 return Err(("snapshots.folder", "must be an absolute path, such as \"/var/backups/cinnabar\"".into()));
             }

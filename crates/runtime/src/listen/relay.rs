@@ -56,10 +56,10 @@ const HELLO_BYTES_MAX: usize = 16 << 10;
 /// Each direction of a tunnel has a buffer of this size.
 const BUFFER_BYTES: usize = 8 << 10;
 /// An upstream must answer within this time, unless it is the last one to try. A client waits for 5 s in all.
-const ANSWER_WITHIN: Duration = Duration::from_millis(1500);
-const LAST_ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
+const LAST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A tunnel is looked at this often, and closed if nothing has passed since the last look. Our own clients send a probe every second.
-const IDLE_LOOK_EVERY: Duration = Duration::from_secs(60);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// A loop brings a ClientHello back long before this many others have come.
 const HELLOS_REMEMBERED: usize = 16_384;
 
@@ -127,7 +127,7 @@ impl RelayPort {
         let passing = async {
             let Some(mut upstream) = self.find_upstream(hello).await else { return };
             if self.tunnels.nodes_only
-                && !matches!(timeout(LAST_ANSWER_WITHIN, pass_server_hello(&mut upstream, &mut client)).await, Ok(Ok(())))
+                && !matches!(timeout(LAST_RESPONSE_TIMEOUT, pass_server_hello(&mut upstream, &mut client)).await, Ok(Ok(())))
             {
                 return count_tunnel("denied");
             }
@@ -145,7 +145,7 @@ impl RelayPort {
     async fn find_upstream(&self, hello: Vec<u8>) -> Option<TcpStream> {
         let (upstreams, mut attempts) = ((self.tunnels.list_upstreams)(), Vec::new());
         for (number, to) in upstreams.iter().enumerate() {
-            let within = if number + 1 == upstreams.len() { LAST_ANSWER_WITHIN } else { ANSWER_WITHIN };
+            let within = if number + 1 == upstreams.len() { LAST_RESPONSE_TIMEOUT } else { RESPONSE_TIMEOUT };
             match timeout(within, send_hello(to, &hello)).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
                 Ok(upstream) => {
                     count_tunnel("opened");
@@ -219,7 +219,7 @@ async fn pass_both_ways(client: &mut TcpStream, upstream: &mut TcpStream) -> io:
     let passing = futures::future::try_join(pass_on(from_client, to_upstream, &has_moved), pass_on(from_upstream, to_client, &has_moved));
     let mut passing = std::pin::pin!(passing);
     while has_moved.swap(false, Ordering::Relaxed) {
-        if let Ok(ended) = timeout(IDLE_LOOK_EVERY, &mut passing).await {
+        if let Ok(ended) = timeout(IDLE_POLL_INTERVAL, &mut passing).await {
             return ended.map(drop);
         }
     }

@@ -89,7 +89,7 @@ impl UnixSocket {
 }
 
 /// How often the server checks that the file still exists.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Binds a socket with the configured mode. It replaces a file that a dead server left, but not one on which a server answers.
 ///
@@ -191,7 +191,7 @@ pub fn accept_unix(socket: UnixSocket, limits: &AcceptLimits, tasks: &TokioSpawn
         // Move the whole socket into the task, not only its listener. So its file is removed when the loop ends.
         let mut socket = socket;
         while let Some(Ok(permit)) = cancel.run_until_cancelled(ready.reserve()).await {
-            let next = tokio::time::timeout(LOOK_EVERY, accept_with_retries(&cancel, &slots, || socket.listener.accept())).await;
+            let next = tokio::time::timeout(POLL_INTERVAL, accept_with_retries(&cancel, &slots, || socket.listener.accept())).await;
             let stream = match next {
                 Ok(Some((stream, _))) => stream,
                 Ok(None) => break,

@@ -173,22 +173,22 @@ impl ClientTls {
     pub async fn connect(&self, to: &HostPort) -> Result<ClientTlsStream, ConnectError> {
         if self.is_nodes_only {
             let unknown = Error::AlertReceived(rustls::AlertDescription::NoApplicationProtocol);
-            match self.connect_within(to, &[ALPN_NODE], CONNECT_TIMEOUT).await {
+            match self.connect_timeout(to, &[ALPN_NODE], CONNECT_TIMEOUT).await {
                 // The control node runs an older release.
                 Err(ConnectError::Handshake { source, .. })
                     if source.get_ref().and_then(|inner| inner.downcast_ref()) == Some(&unknown) => {}
                 result => return result,
             }
         }
-        self.connect_within(to, &[ALPN_H2], CONNECT_TIMEOUT).await
+        self.connect_timeout(to, &[ALPN_H2], CONNECT_TIMEOUT).await
     }
 
     /// Opens a connection for the feed. The server chooses [`ALPN_FEED`], or gRPC if it is an older control node.
     pub async fn connect_for_feed(&self, to: &HostPort, limit: Duration) -> Result<ClientTlsStream, ConnectError> {
-        self.connect_within(to, &[ALPN_FEED, ALPN_H2], limit).await
+        self.connect_timeout(to, &[ALPN_FEED, ALPN_H2], limit).await
     }
 
-    async fn connect_within(&self, to: &HostPort, protocols: &[&[u8]], limit: Duration) -> Result<ClientTlsStream, ConnectError> {
+    async fn connect_timeout(&self, to: &HostPort, protocols: &[&[u8]], limit: Duration) -> Result<ClientTlsStream, ConnectError> {
         let timed_out = |_| ConnectError::Timeout { address: to.to_string(), limit };
         tokio::time::timeout(limit, self.dial(to, protocols)).await.map_err(timed_out)?
     }

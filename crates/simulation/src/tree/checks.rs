@@ -8,7 +8,7 @@ use types::{NodeId, Position};
 use crate::{HEAL_MAX, World, clock::until, edge::Edge, keys::domain};
 
 /// A report that a relay has dropped is made up for at the next roll call.
-const RECEIPT_MAX: Duration = HEAL_MAX.saturating_add(feed::ROLL_CALL_EVERY);
+const RECEIPT_MAX: Duration = HEAL_MAX.saturating_add(feed::ROLL_CALL_INTERVAL);
 
 impl World {
     /// Returns the nodes that relay.

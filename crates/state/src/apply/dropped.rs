@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     Reason, ReplyBody, key,
-    limits::ROTATE_EVERY_MAX_MS,
+    limits::ROTATE_INTERVAL_MAX_MS,
     record::{DroppedRecord, RolloutEnd, RolloutPlan},
 };
 
@@ -25,7 +25,7 @@ const PURGED_PER_COMMAND_MAX: usize = 300;
 pub(super) fn retain(view: &mut View<'_>, at: SecretRef, version: Version) -> Result<bool, Halt> {
     let (state, window) = (view.state, Duration::from_millis(view.state.limits(at.account)?.undelete_window_ms));
     // Edges forget the uncertain holders of a destroyed version, so only retirement may destroy a rotated one.
-    let window = if view.has(key::Rotated { secret: at.secret }) { Duration::from_millis(ROTATE_EVERY_MAX_MS) } else { window };
+    let window = if view.has(key::Rotated { secret: at.secret }) { Duration::from_millis(ROTATE_INTERVAL_MAX_MS) } else { window };
     if view.level()? < rollouts::EVIDENCE_LEVEL || window.is_zero() {
         return Ok(false);
     }

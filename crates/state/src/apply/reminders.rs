@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{Halt, Verdict, View, reject, secrets::SecretRef};
 use crate::{
     Reason, Reminder, ReminderKind, key,
-    limits::{ROTATE_EVERY_MAX_MS, ROTATE_EVERY_MIN_MS},
+    limits::{ROTATE_INTERVAL_MAX_MS, ROTATE_INTERVAL_MIN_MS},
     record::{ReminderRecord, SecretRecord},
 };
 
@@ -45,7 +45,7 @@ pub(super) fn edit(view: &mut View<'_>, at: SecretRef, secret: &SecretRecord, ch
 
 pub(super) fn check_interval(rotate_every_ms: Option<u64>) -> Verdict<()> {
     match rotate_every_ms {
-        Some(every) if !(ROTATE_EVERY_MIN_MS..=ROTATE_EVERY_MAX_MS).contains(&every) => reject(Reason::RotationOutOfRange),
+        Some(every) if !(ROTATE_INTERVAL_MIN_MS..=ROTATE_INTERVAL_MAX_MS).contains(&every) => reject(Reason::RotationOutOfRange),
         _ => Ok(()),
     }
 }

@@ -6,7 +6,7 @@ use types::{FeatureLevel, KekEpoch, KeyDomain};
 use super::{Halt, Verdict, View, reject, reseal};
 use crate::{
     CommandKind, KeyEdit, Keyspace, Prefix, Reason, ReplyBody, key,
-    limits::{KEK_EVERY_MAX_DAYS, KEK_EVERY_MIN_DAYS},
+    limits::{KEK_INTERVAL_MAX_DAYS, KEK_INTERVAL_MIN_DAYS},
     record::KekRotationRecord,
 };
 
@@ -19,8 +19,8 @@ pub(super) fn change_settings(view: &mut View<'_>, edits: &[KeyEdit]) -> Verdict
     let mut settings = view.read(key::KeySettings)?.unwrap_or_default();
     for edit in edits {
         match *edit {
-            KeyEdit::KekEvery(Some(every)) if !(KEK_EVERY_MIN_DAYS * DAY_MS..=KEK_EVERY_MAX_DAYS * DAY_MS).contains(&every) => {
-                return reject(Reason::KekInterval { min_days: KEK_EVERY_MIN_DAYS, max_days: KEK_EVERY_MAX_DAYS });
+            KeyEdit::KekEvery(Some(every)) if !(KEK_INTERVAL_MIN_DAYS * DAY_MS..=KEK_INTERVAL_MAX_DAYS * DAY_MS).contains(&every) => {
+                return reject(Reason::KekInterval { min_days: KEK_INTERVAL_MIN_DAYS, max_days: KEK_INTERVAL_MAX_DAYS });
             }
             KeyEdit::KekEvery(every) => settings.kek_every_ms = every,
             KeyEdit::ResealAfterRotation(reseal) => settings.reseal_after_rotation = reseal,

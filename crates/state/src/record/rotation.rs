@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 use types::{KekEpoch, KeyDomain, LogIndex, SecretId, StoreId, UnixMillis};
 
-use crate::{format::stored, limits::KEK_EVERY_USUAL_MS};
+use crate::{format::stored, limits::KEK_INTERVAL_DEFAULT_MS};
 
 /// The settings of key rotation, one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,7 +17,7 @@ stored!(KeySettingsRecord, "a key settings record");
 
 impl Default for KeySettingsRecord {
     fn default() -> Self {
-        Self { kek_every_ms: Some(KEK_EVERY_USUAL_MS), reseal_after_rotation: false }
+        Self { kek_every_ms: Some(KEK_INTERVAL_DEFAULT_MS), reseal_after_rotation: false }
     }
 }
 

@@ -30,7 +30,7 @@ use crate::{
 };
 
 /// A stage waits this long for the reports of edges on which no reader is known. Later ones still count until the stage is over.
-const FIRST_REPORTS_WITHIN: Duration = Duration::from_secs(3);
+const FIRST_REPORTS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How one consumer on one edge uses a secret. Reports carry the position in [`ReaderState::ALL`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -338,7 +338,7 @@ impl State {
             edges.push(SurveyedEdge { id, name: node.name, place: reach.place_of(id), stage, is_in_plan, failed_consumer, report });
         }
         let has_selected = selection.edges.values().any(|stage| *stage == reach.stage());
-        let is_early = evidence.is_recovering || !has_selected && now.since(record.stage_began) < FIRST_REPORTS_WITHIN;
+        let is_early = evidence.is_recovering || !has_selected && now.since(record.stage_began) < FIRST_REPORTS_TIMEOUT;
         let had_readers = |edge: NodeId| evidence.edges.get(&edge).is_some_and(|report| !report.readers.is_empty());
         let is_gathering = edges.iter().any(|edge| edge.report.is_none() && (is_early || had_readers(edge.id)));
         let secrets = record.secrets.iter().map(|(secret, _)| self.survey_secret(*secret, record, &edges)).collect::<Result<_, _>>()?;

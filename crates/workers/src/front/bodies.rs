@@ -16,7 +16,7 @@ use super::Target;
 
 /// At most this much of a body that nobody wants is read, for at most this long.
 const REST_BYTES_MAX: usize = 100 << 20;
-const REST_WITHIN: Duration = Duration::from_secs(10);
+const REST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The body of a request. When it is dropped, its rest is read and thrown away.
 ///
@@ -45,7 +45,7 @@ impl Drop for Upload {
         let (mut rest, clock) = (Limited::new(body, REST_BYTES_MAX), self.clock.clone());
         // Outside of the runtime, the process is ending anyway.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
-            runtime.spawn(async move { timeout(&*clock, REST_WITHIN, async { while let Some(Ok(_)) = rest.frame().await {} }).await });
+            runtime.spawn(async move { timeout(&*clock, REST_TIMEOUT, async { while let Some(Ok(_)) = rest.frame().await {} }).await });
         }
     }
 }

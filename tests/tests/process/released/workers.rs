@@ -12,7 +12,7 @@ use std::{
 };
 
 use serde_json::Value;
-use tests::process::PATIENCE;
+use tests::process::TIMEOUT;
 
 use super::Release;
 
@@ -63,7 +63,7 @@ fn elements(list: &Value) -> impl Iterator<Item = &Value> {
 pub(crate) fn fetch(socket: &Path, path: &str) -> Result<String, String> {
     let exchange = || -> io::Result<String> {
         let (mut stream, mut answer) = (UnixStream::connect(socket)?, String::new());
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(TIMEOUT))?;
         stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: edge\r\nconnection: close\r\n\r\n").as_bytes())?;
         stream.read_to_string(&mut answer)?;
         Ok(answer)

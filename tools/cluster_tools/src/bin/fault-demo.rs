@@ -21,7 +21,7 @@ use tests::process::{Extra, Fleet, Operator, Reader, Role};
 use types::Position;
 
 /// The pause between two looks at the cluster.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// In the tour, a node is repaired after so many writes have succeeded without it.
 const WRITES_AFTER: u64 = 20;
 /// The secret that the writer writes and the readers read.
@@ -196,7 +196,7 @@ async fn live(fleet: &mut Fleet, view: &View, mut keyboard: Keyboard) {
         let pressed = tokio::select! {
             biased;
             key = keyboard.next_key() => Some(key),
-            () = view.clock.sleep(LOOK_EVERY) => None,
+            () = view.clock.sleep(POLL_INTERVAL) => None,
         };
         let name = names[chosen].clone();
         match pressed {

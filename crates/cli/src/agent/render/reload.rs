@@ -7,7 +7,7 @@ use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tokio::{process::Command, time::timeout};
 
 /// A command that is over its limit gets this long to end after SIGTERM.
-const END_WITHIN: Duration = Duration::from_secs(2);
+const END_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs the command, and returns why it failed. Dropping the future sends it SIGTERM.
 ///
@@ -24,7 +24,7 @@ pub(super) async fn run_command(words: &[String], limit: Duration, keeps_termina
     let ended = timeout(limit, child.wait()).await;
     if ended.is_err() {
         running.send(Signal::TERM);
-        let has_ended = timeout(END_WITHIN, child.wait()).await.is_ok();
+        let has_ended = timeout(END_TIMEOUT, child.wait()).await.is_ok();
         if running.is_group || !has_ended {
             running.send(Signal::KILL);
         }

@@ -2,7 +2,7 @@
 
 use std::{collections::hash_map::RandomState, hash::BuildHasher, time::Duration};
 
-use super::{LOOK_EVERY, rollout_health::RolloutHealth, tree};
+use super::{POLL_INTERVAL, rollout_health::RolloutHealth, tree};
 use crate::{
     ExecArgs, Failure, Output,
     agent::{
@@ -95,7 +95,7 @@ async fn keep_reading(
 async fn read_launch(edge: &EdgeReader, arguments: &ExecArgs, held: &[Variable], health: &RolloutHealth) -> Result<Launch, Failure> {
     // A job that was suspended with Ctrl-Z must not begin to run again by itself.
     while tree::is_parent_stopped() {
-        pause(LOOK_EVERY).await;
+        pause(POLL_INTERVAL).await;
     }
     Launch::read_again(edge, arguments, held, &health.failed).await
 }

@@ -4,7 +4,7 @@
 //! the descendants that `/proc` shows, and it is empty when there is no child left to wait for.
 //!
 //! The tree ends from the top, because a server must be able to let its workers finish their jobs. The child gets SIGTERM first. Any other
-//! process gets it when its parent has ended, or after [`PARENTS_GRACE`]. None gets it twice. SIGKILL follows after [`END_WITHIN`].
+//! process gets it when its parent has ended, or after [`PARENTS_GRACE`]. None gets it twice. SIGKILL follows after [`END_TIMEOUT`].
 
 use std::{
     collections::{BTreeMap, HashSet},
@@ -25,11 +25,11 @@ use tokio::{
 use crate::Output;
 
 /// The tree gets this long to end after the first SIGTERM.
-pub(super) const END_WITHIN: Duration = Duration::from_secs(30);
+pub(super) const END_TIMEOUT: Duration = Duration::from_secs(30);
 /// Parents get this long to end their own children. A script with a trap never does: it waits for its program before it runs the trap.
 const PARENTS_GRACE: Duration = Duration::from_secs(20);
 /// While the tree ends, look for new orphans this often. The kernel does not announce them.
-const SWEEP_EVERY: Duration = Duration::from_millis(200);
+const SWEEP_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(super) struct ProcessTree {
     exits: unix::Signal,
@@ -90,7 +90,7 @@ impl ProcessTree {
             self.run.grace_end.get_or_insert(Instant::now() + PARENTS_GRACE);
             self.terminate();
         }
-        self.run.next_sweep = Some(Instant::now() + SWEEP_EVERY);
+        self.run.next_sweep = Some(Instant::now() + SWEEP_INTERVAL);
     }
 
     /// Begins to end all processes.
@@ -113,8 +113,8 @@ impl ProcessTree {
 
     fn set_deadline(&mut self) {
         self.run.grace_end.get_or_insert(Instant::now() + PARENTS_GRACE);
-        self.run.deadline.get_or_insert(Instant::now() + END_WITHIN);
-        self.run.next_sweep = Some(Instant::now() + SWEEP_EVERY);
+        self.run.deadline.get_or_insert(Instant::now() + END_TIMEOUT);
+        self.run.next_sweep = Some(Instant::now() + SWEEP_INTERVAL);
     }
 
     /// Waits for all children that have ended. Returns whether none is left.
@@ -134,13 +134,13 @@ impl ProcessTree {
 
     /// Tells new orphans to end, or kills all processes after the deadline. Returns whether all that are left are out of reach.
     fn sweep(&mut self) -> bool {
-        self.run.next_sweep = Some(Instant::now() + SWEEP_EVERY);
+        self.run.next_sweep = Some(Instant::now() + SWEEP_INTERVAL);
         if self.run.deadline.is_none_or(|deadline| Instant::now() < deadline) {
             self.terminate();
             return false;
         }
         if !std::mem::replace(&mut self.run.is_killing, true) {
-            self.out.warn(&format!("the command's processes did not exit within {} s; killing them", END_WITHIN.as_secs()));
+            self.out.warn(&format!("the command's processes did not exit within {} s; killing them", END_TIMEOUT.as_secs()));
         }
         let living = list_descendants().into_iter().filter(|one| one.state != 'Z' || one.has_threads).map(|one| one.id);
         let killed = living.chain(self.run.child).filter(|id| process::kill_process(*id, Signal::KILL).is_ok()).count();

@@ -23,7 +23,7 @@ use crate::{
 };
 
 /// Something that was created a moment ago gets this long to reach the edge.
-const REPLICATES_WITHIN: Duration = Duration::from_secs(3);
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(3);
 
 pub(super) struct LocalEdge<'a> {
     session: &'a Session,
@@ -67,7 +67,7 @@ impl<'a> LocalEdge<'a> {
                 view.accounts.iter().filter(|(id, name)| wanted.is_none_or(|wanted| wanted == name || *wanted == id.to_string()));
             accounts.map(|(id, _)| *id).collect()
         };
-        match select(&self.poll(app, REPLICATES_WITHIN, |view| !select(view).is_empty()).await?)[..] {
+        match select(&self.poll(app, REPLICATION_TIMEOUT, |view| !select(view).is_empty()).await?)[..] {
             [account] => Ok(account),
             [] => {
                 Err(Failure::with_kind(ErrorKind::NotFound, format!("this edge does not know {app}: create it with `cinnabar app create`")))
@@ -78,7 +78,7 @@ impl<'a> LocalEdge<'a> {
 
     pub(super) async fn check_can_allow(&self, account: AccountId) -> Result<(), Failure> {
         let knows = |view: &LocalView| view.accounts.iter().any(|(id, _)| *id == account);
-        if !knows(&self.poll(&ConsumerPattern::Any, REPLICATES_WITHIN, knows).await?) {
+        if !knows(&self.poll(&ConsumerPattern::Any, REPLICATION_TIMEOUT, knows).await?) {
             return Err(Failure::usage("this machine's edge does not know the context's account: it is behind, or in another cluster"));
         }
         self.add_rules(account).map(drop)

@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// A rotation waits some seconds for the nodes, so a job may stand still for this long, whatever --timeout says.
-const PATIENCE_MIN: Duration = Duration::from_secs(20);
+const TIMEOUT_MIN: Duration = Duration::from_secs(20);
 
 #[derive(Serialize)]
 pub(super) struct RotationReport {
@@ -174,7 +174,7 @@ async fn follow_reseal(session: &Session, store_id: Option<&str>) -> Result<Rota
 
 /// Follows a job for as long as it moves. Its size has no limit, so --timeout only limits how long it may stand still.
 async fn follow(session: &Session, what: &str, judge: impl Fn(&RotationReport) -> Progress) -> Result<RotationReport, Failure> {
-    let patience = session.global.timeout.max(PATIENCE_MIN);
+    let patience = session.global.timeout.max(TIMEOUT_MIN);
     let mut moved = (Instant::now(), Vec::new());
     let ask = async || {
         let (epochs, report) = read_status(session).await?;

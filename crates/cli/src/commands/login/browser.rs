@@ -28,7 +28,7 @@ use crate::{Failure, LoginArgs, Output, failed};
 const USUAL_REDIRECT_URI: &str = "http://127.0.0.1/callback";
 /// Browsers open connections in advance, and may never use them. So several are read at once, each for a limited time.
 const CONNECTIONS_MAX: usize = 32;
-const REQUEST_WITHIN: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 type Answer = Result<v1::LoginRequest, SignInError>;
 
@@ -142,6 +142,6 @@ async fn serve_request(stream: TcpStream, read_answer: impl Fn(&str) -> Answer) 
     };
     let serving = http1::Builder::new().keep_alive(false).serve_connection(TokioIo::new(stream), service_fn(respond));
     // The sign-in does not depend on the page.
-    let _ = timeout(REQUEST_WITHIN, serving).await;
+    let _ = timeout(REQUEST_TIMEOUT, serving).await;
     brought.into_inner()
 }

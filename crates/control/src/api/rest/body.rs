@@ -17,7 +17,7 @@ use zeroize::Zeroizing;
 use crate::core::Core;
 
 /// A body must arrive within this time. A slower client can send less at once.
-const WITHIN: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Makes the error for a body that cannot be parsed.
 pub(super) fn malformed(reason: impl std::fmt::Display) -> PublicError {
@@ -29,29 +29,29 @@ const DROPPED_MAX: usize = 64 << 20;
 /// At most this much is read of a body for which there is no handler.
 const PASSED_MAX: usize = 64 << 10;
 /// Reading the rest of a body that is too large takes at most this time.
-const DROPPED_WITHIN: Duration = Duration::from_secs(5);
+const DROPPED_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Reads a whole body, within the limits of time and size. The copy is wiped on drop.
 pub(super) async fn read(core: &Arc<Core>, mut body: Body, most: usize) -> Result<Zeroizing<Vec<u8>>, PublicError> {
-    let Some(read) = timeout(&*core.clock, WITHIN, collect_body(&mut body, most)).await else {
+    let Some(read) = timeout(&*core.clock, TIMEOUT, collect_body(&mut body, most)).await else {
         let message =
-            format!("the request body was not received within {WITHIN:?}, so nothing was changed: try again, or send a smaller request");
+            format!("the request body was not received within {TIMEOUT:?}, so nothing was changed: try again, or send a smaller request");
         return Err(PublicError::new(ErrorKind::DeadlineExceeded, message));
     };
     if read.as_ref().is_err_and(|error| error.kind == ErrorKind::TooLarge) {
-        timeout(&*core.clock, DROPPED_WITHIN, drop_rest(&mut body, DROPPED_MAX)).await;
+        timeout(&*core.clock, DROPPED_TIMEOUT, drop_rest(&mut body, DROPPED_MAX)).await;
     }
     read
 }
 
 /// Discards the body of a request that has no handler. Its sender is unknown, so only a little is read.
 pub(super) async fn discard(core: &Core, mut body: Body) {
-    timeout(&*core.clock, DROPPED_WITHIN, drop_rest(&mut body, PASSED_MAX)).await;
+    timeout(&*core.clock, DROPPED_TIMEOUT, drop_rest(&mut body, PASSED_MAX)).await;
 }
 
 /// Discards the body of an upload that is rejected. Its sender is known.
 pub(super) async fn discard_large(core: &Core, mut body: Body) {
-    timeout(&*core.clock, DROPPED_WITHIN, drop_rest(&mut body, DROPPED_MAX)).await;
+    timeout(&*core.clock, DROPPED_TIMEOUT, drop_rest(&mut body, DROPPED_MAX)).await;
 }
 
 /// Reads on without keeping anything. Many clients report a broken connection if the answer comes while they still send.

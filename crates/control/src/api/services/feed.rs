@@ -24,9 +24,9 @@ use super::Services;
 use crate::{api::admission::check_open, cluster::peers::GrpcReceiver, cluster::subscribers::identify_subscriber, core::Core};
 
 /// A subscriber must send its first message within this time.
-const HELLO_WITHIN: Duration = Duration::from_secs(10);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
 /// A subscriber that leaves a frame unread for this long loses its stream. It can resume from where it was.
-const SEND_WITHIN: Duration = Duration::from_secs(30);
+const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 /// This many messages wait for the gRPC call of one subscriber. When the queue is full the sender waits, so a slow edge falls behind but
 /// takes no more memory.
 const MESSAGES_MAX: usize = 4;
@@ -85,7 +85,7 @@ async fn admit(core: &Arc<Core>, peer: Option<&Peer>) -> Result<(Session, UnixMi
     check_open(core)?;
     let (node, key, ends) = identify_subscriber(core, peer).await?;
     core.standings.record_certificate(node, Some(ends));
-    Ok((Session { node, public_key: Some(key), hello_within: HELLO_WITHIN, send_within: SEND_WITHIN }, ends))
+    Ok((Session { node, public_key: Some(key), hello_timeout: HELLO_TIMEOUT, send_timeout: SEND_TIMEOUT }, ends))
 }
 
 /// A subscriber that has renewed its certificate goes on with a new stream.
@@ -113,7 +113,7 @@ mod tests {
 
     use super::*;
 
-    const LOOK_EVERY: Duration = Duration::from_secs(10);
+    const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
     #[test]
     fn stream_ends_with_its_certificate_also_when_the_clock_is_set_meanwhile() {
@@ -121,10 +121,10 @@ mod tests {
         let day = UnixMillis::new(24 * 3600 * 1000);
         let mut end = Box::pin(sleep_until(&clock, || clock.wall(), day));
         assert!(end.as_mut().now_or_never().is_none());
-        clock.advance(LOOK_EVERY);
+        clock.advance(POLL_INTERVAL);
         assert!(end.as_mut().now_or_never().is_none(), "most of the day is left");
         clock.set_wall(day);
-        clock.advance(LOOK_EVERY);
+        clock.advance(POLL_INTERVAL);
         assert!(end.as_mut().now_or_never().is_some());
     }
 }

@@ -14,7 +14,7 @@ use super::expiry::ExpiringTokens;
 /// A node is behind if it lacks something that is this old. A number of entries would not do, because it depends on the load.
 pub(super) const BEHIND_AFTER: Duration = Duration::from_secs(10);
 /// A node behind a relay reports a change that nobody has asked for only at the next roll call.
-const BEHIND_RELAY_AFTER: Duration = feed::ROLL_CALL_EVERY.saturating_add(Duration::from_secs(15));
+const BEHIND_RELAY_AFTER: Duration = feed::ROLL_CALL_INTERVAL.saturating_add(Duration::from_secs(15));
 
 #[derive(Default)]
 pub(crate) struct Memory {

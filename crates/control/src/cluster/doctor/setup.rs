@@ -16,10 +16,10 @@ use wire::internal::SetupReport;
 use super::expiry::NOTICE_MAX;
 use crate::{core::Core, keys::run_blocking};
 
-const CHECK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn watch(core: &Arc<Core>, config: Arc<ControlConfig>) {
-    core.jobs.start(Job { delay: CHECK_EVERY, ..Job::new("check_setup", CHECK_EVERY) }, (core.clone(), config), |shared| {
+    core.jobs.start(Job { delay: CHECK_INTERVAL, ..Job::new("check_setup", CHECK_INTERVAL) }, (core.clone(), config), |shared| {
         let (core, config) = shared.clone();
         // Backups often go to a network mount, which can hang.
         step(run_blocking(move || *core.doctor.setup.lock() = Some(check_setup(&core, &config))))

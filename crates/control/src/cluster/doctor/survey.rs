@@ -108,7 +108,7 @@ impl Node {
 }
 
 /// A new edge has this long to connect.
-const JOINS_WITHIN: Duration = Duration::from_secs(10);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Core {
     /// Returns a node's last report about its program and machine.
@@ -249,7 +249,7 @@ impl Surveyor<'_> {
         (node.keepers, node.relay) = (acks.keepers(id), row.and_then(|row| row.relay));
         node.is_diverged = row.is_some_and(|row| row.is_diverged);
         node.is_cloned = row.is_some_and(|row| row.is_cloned);
-        let is_new = self.now.since(joined) < JOINS_WITHIN;
+        let is_new = self.now.since(joined) < JOIN_TIMEOUT;
         match row {
             Some(row) if row.connected => {
                 node.level = row.level;

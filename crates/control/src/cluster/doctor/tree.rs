@@ -11,7 +11,7 @@ use super::survey::{Contact, Node};
 use crate::cluster::live::DEPTH_MAX;
 
 /// A node that fell silent this much earlier than its relay has a reason of its own.
-const TOGETHER_WITHIN: Duration = Duration::from_secs(30);
+const TOGETHER_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(super) struct Blame {
@@ -38,7 +38,7 @@ pub(super) fn assign_blame(nodes: &[Node]) -> Blame {
 
 fn shares_trouble(node: &Node, relay: &Node) -> bool {
     match (node.contact, relay.contact) {
-        (Contact::Silent(Some(own)), Contact::Silent(Some(above))) => own <= above + TOGETHER_WITHIN,
+        (Contact::Silent(Some(own)), Contact::Silent(Some(above))) => own <= above + TOGETHER_TIMEOUT,
         (Contact::Silent(_), Contact::Silent(_)) => true,
         (Contact::Heard, _) if node.lag.is_none() => node.machine.stale && relay.machine.stale,
         _ => node.lag.is_some() && relay.lag.is_some(),

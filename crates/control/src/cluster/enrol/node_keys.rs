@@ -19,9 +19,9 @@ use crate::{
 };
 
 /// The node's own connections with its old key are gone after this time.
-const RECONNECTED_WITHIN: Duration = Duration::from_secs(10);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The use of an old key is recorded at most this often for each node.
-const NOTE_EVERY: Duration = Duration::from_secs(3600);
+const NOTE_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Registers the new keys of the calling edge or relay.
 pub(crate) async fn register(core: &Arc<Core>, call: &Call, peer: Option<&Peer>, envelope_key: &[u8]) -> Result<(), PublicError> {
@@ -57,7 +57,7 @@ pub(crate) fn report_old_key(core: &Arc<Core>, certificate: &PeerCertificate, pe
     let (state, Some(node)) = (core.consensus.local_state(), certificate.identity.node()) else { return };
     let (Ok(Some(replaced)), Ok(Some(record))) = (state.replaced_keys(node), state.node(node)) else { return };
     let now = keys::now(core, &state);
-    let is_recent = now.since(replaced.at) < RECONNECTED_WITHIN || replaced.old_key_seen.is_some_and(|seen| now.since(seen) < NOTE_EVERY);
+    let is_recent = now.since(replaced.at) < RECONNECT_TIMEOUT || replaced.old_key_seen.is_some_and(|seen| now.since(seen) < NOTE_INTERVAL);
     if is_recent || record.revoked.is_some() || certificate.continues(&record.public_key) {
         return;
     }

@@ -14,7 +14,7 @@ use wire::{
 use crate::{api::call::Call, core::Core, error::corrupt};
 
 /// The signature may be this old, or this far in the future, by the node's clock. So a copied signature soon becomes useless.
-const SIGNED_WITHIN: Duration = Duration::from_secs(300);
+const SIGNED_TIMEOUT: Duration = Duration::from_secs(300);
 /// The longest lifetime of such a token. It is long enough to make a permanent one.
 const LIFETIME_MAX: Duration = Duration::from_secs(86_400);
 
@@ -35,13 +35,13 @@ pub(crate) async fn recover(core: &Core, call: &Call, message: RecoverRequest) -
         return reject(ErrorKind::Unauthenticated, "this is not the recovery key of this cluster");
     }
     let now = core.now();
-    if now.since(statement.signed).max(statement.signed.since(now)) > SIGNED_WITHIN {
+    if now.since(statement.signed).max(statement.signed.since(now)) > SIGNED_TIMEOUT {
         return reject(
             ErrorKind::Unauthenticated,
             "your machine's clock and the cluster's differ by more than five minutes: correct whichever is wrong",
         );
     }
-    if statement.expires.since(now) > LIFETIME_MAX + SIGNED_WITHIN {
+    if statement.expires.since(now) > LIFETIME_MAX + SIGNED_TIMEOUT {
         let message = "a recovery token is valid for at most one day: use it to create a permanent token";
         return Err(PublicError::new(ErrorKind::InvalidArgument, message).with_reason(reason::RECOVERY_TOKEN_TOO_LONG));
     }

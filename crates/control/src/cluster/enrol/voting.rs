@@ -21,7 +21,7 @@ use wire::{
 use super::renew::identify_member;
 use crate::{api::call::Call, core::Core, error::corrupt, operations::cluster};
 
-const RESPONDS_WITHIN: Duration = Duration::from_secs(15);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(crate) fn start_job(core: &Arc<Core>, told: Peers, check: Check) {
     // Each failed promotion leaves audit entries.
@@ -51,7 +51,7 @@ async fn request_next_role(core: &Core, told: &Peers, check: &Check, was_voter: 
         let mut client = EnrolClient::new(core.transport.channel(node, &address)?);
         match seams::timeout(
             &*core.clock,
-            RESPONDS_WITHIN,
+            RESPONSE_TIMEOUT,
             client.become_member(BecomeMemberRequest { voter, address: core.advertised.clone() }),
         )
         .await
@@ -62,7 +62,7 @@ async fn request_next_role(core: &Core, told: &Peers, check: &Check, was_voter: 
                     core.advertised
                 ));
                 // Requests are rate limited, and another one would not help if a firewall blocks the leader.
-                let deadline = core.clock.monotonic() + RESPONDS_WITHIN;
+                let deadline = core.clock.monotonic() + RESPONSE_TIMEOUT;
                 while !core.is_open() && core.clock.monotonic() < deadline {
                     core.clock.sleep(Duration::from_millis(100)).await;
                 }

@@ -18,9 +18,9 @@ use wire::{ErrorKind, PublicError, parse::FieldError, v1};
 
 use crate::{core::Core, keys::client_secrets};
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(4);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 /// A code works only once, and a provider may query a directory for the token and for userinfo.
-const REDEEM_WITHIN: Duration = Duration::from_secs(15);
+const REDEEM_TIMEOUT: Duration = Duration::from_secs(15);
 const ANSWER_BYTES_MAX: usize = 256 << 10;
 
 pub(crate) struct FetchError {
@@ -101,7 +101,7 @@ pub(crate) async fn redeem_code(
         let Some(url) = discovery.userinfo_endpoint().map_err(|error| report_failure(&issuer.settings.url, error))? else {
             return Ok(None);
         };
-        provider.get_within(url, Some(&access_token), REDEEM_WITHIN).await.map(Some)
+        provider.get_within(url, Some(&access_token), REDEEM_TIMEOUT).await.map(Some)
     };
     Ok(Redeemed { id_token, userinfo: userinfo.await })
 }
@@ -149,7 +149,7 @@ impl<'a> Provider<'a> {
                 Some(secret) => (request, format!("{form}&client_id={client_id}&client_secret={}", encode(secret))),
                 None => (request, format!("{form}&client_id={client_id}")),
             };
-            let (status, response) = self.send(url, request, form.into(), REDEEM_WITHIN).await?;
+            let (status, response) = self.send(url, request, form.into(), REDEEM_TIMEOUT).await?;
             // An error is shown to an unauthenticated client, and some providers quote the request.
             let echoes = secret
                 .into_iter()
@@ -178,7 +178,7 @@ impl<'a> Provider<'a> {
     }
 
     async fn get(&self, url: &str, token: Option<&str>) -> Result<Bytes, PublicError> {
-        self.get_within(url, token, ANSWER_WITHIN).await
+        self.get_within(url, token, RESPONSE_TIMEOUT).await
     }
 
     async fn get_within(&self, url: &str, token: Option<&str>, within: Duration) -> Result<Bytes, PublicError> {

@@ -31,9 +31,9 @@ use super::{
 };
 
 /// After it has forwarded a write, a node asks for every commit at once for this long. The writer waits until the entry is applied here.
-const FORWARDS_WITHIN: Duration = Duration::from_secs(10);
+const FORWARDS_TIMEOUT: Duration = Duration::from_secs(10);
 /// After this long, Raft's own timeout is about to find a dead leader.
-const PROBE_WITHIN: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Calls of the same lane share a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -139,7 +139,7 @@ impl Transport {
     }
 
     pub(super) fn has_forwarded_lately(&self) -> bool {
-        self.0.forwarded_at.lock().is_some_and(|at| self.0.clock.monotonic() < at + FORWARDS_WITHIN)
+        self.0.forwarded_at.lock().is_some_and(|at| self.0.clock.monotonic() < at + FORWARDS_TIMEOUT)
     }
 
     fn read_reply(&self, from: NodeId, reply: RaftReply) -> Bytes {
@@ -184,7 +184,7 @@ impl Transport {
     pub(super) async fn probe(&self, to: NodeId, address: &str) -> Probe {
         let Ok(mut client) = self.client(to, address, PeerRpc::Clock) else { return Probe::Unclear };
         let is_rejection = |cause: &(dyn Error + 'static)| matches!(cause.downcast_ref(), Some(ConnectError::Tcp { source, .. }) if source.kind() == io::ErrorKind::ConnectionRefused);
-        match timeout(&*self.0.clock, PROBE_WITHIN, client.call(self.request(to, PeerRpc::Clock, Bytes::new()))).await {
+        match timeout(&*self.0.clock, PROBE_TIMEOUT, client.call(self.request(to, PeerRpc::Clock, Bytes::new()))).await {
             Some(Ok(_)) => Probe::Responded,
             Some(Err(status)) if types::list_causes(&status).any(is_rejection) => Probe::Refused,
             _ => Probe::Unclear,

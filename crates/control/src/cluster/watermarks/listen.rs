@@ -10,9 +10,9 @@ use types::{Backoff, NodeId, jitter_between};
 use super::{Exchange, PeerCalls, SILENCE_MAX};
 
 /// Look this often for control nodes that came or went.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Opening a stream must not take longer than this.
-const OPEN_WITHIN: Duration = Duration::from_secs(5);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first and the longest pause before a stream is opened again. Jitter shortens a pause by up to a half.
 const RETRY_FIRST: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(2);
@@ -46,7 +46,7 @@ pub(crate) async fn listen(exchange: Arc<Exchange>, calls: Arc<dyn PeerCalls>, e
             Some(ended) = streams.next(), if !streams.is_empty() => {
                 listening.remove(&ended);
             }
-            () = exchange.clock.sleep(LOOK_EVERY) => {}
+            () = exchange.clock.sleep(POLL_INTERVAL) => {}
         }
     }
 }
@@ -92,7 +92,7 @@ impl PeerListener {
     async fn read_stream(&self) -> StreamEnd {
         let clock = &self.exchange.clock;
         let mut any = false;
-        let mut stream = match timeout(&**clock, OPEN_WITHIN, self.calls.watermarks(self.node)).await {
+        let mut stream = match timeout(&**clock, OPEN_TIMEOUT, self.calls.watermarks(self.node)).await {
             Some(Ok(stream)) => stream,
             Some(Err(error)) => return StreamEnd { any, end: format!("{error}: {}", error.source) },
             None => return StreamEnd { any, end: "no response".to_owned() },

@@ -20,15 +20,15 @@ use super::{Exchange, PeerCalls, ROWS_MAX};
 
 /// After this time, every running edge has reconnected. An edge retries after ten seconds at most, unless it was told to wait longer, and
 /// it may have to try all control nodes.
-const BACK_WITHIN: Duration = Duration::from_secs(30);
+const BACK_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause between two rounds of questions.
-const EVERY: Duration = Duration::from_secs(2);
+const INTERVAL: Duration = Duration::from_secs(2);
 /// Each node must answer within this time.
-const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Asks until no edge is expected any more. This always ends, because an edge is expected only for a limited time.
 pub(crate) async fn recall(exchange: Arc<Exchange>, calls: Arc<dyn PeerCalls>) {
-    exchange.clock.sleep(BACK_WITHIN).await;
+    exchange.clock.sleep(BACK_TIMEOUT).await;
     loop {
         let expected = exchange.acks.expected();
         if expected.is_empty() {
@@ -40,7 +40,7 @@ pub(crate) async fn recall(exchange: Arc<Exchange>, calls: Arc<dyn PeerCalls>) {
                 ask_about_edges(&exchange, &*calls, nodes).await;
             }
         }
-        exchange.clock.sleep(EVERY).await;
+        exchange.clock.sleep(INTERVAL).await;
     }
 }
 
@@ -48,7 +48,7 @@ pub(crate) async fn recall(exchange: Arc<Exchange>, calls: Arc<dyn PeerCalls>) {
 async fn ask_about_edges(exchange: &Exchange, calls: &dyn PeerCalls, nodes: &[NodeId]) {
     let mut known = vec![LastSeen { ago: None, unsure: true }; nodes.len()];
     for other in calls.other_members().into_iter().filter(|other| exchange.standings.is_heard(*other)) {
-        let told = timeout(&*exchange.clock, ANSWER_WITHIN, calls.ask_last_seen(other, nodes.to_vec())).await;
+        let told = timeout(&*exchange.clock, RESPONSE_TIMEOUT, calls.ask_last_seen(other, nodes.to_vec())).await;
         let told = told.ok_or_else(|| "no response".to_owned()).and_then(|told| told.map_err(|error| types::with_causes(&error)));
         match told {
             Ok(sights) => known.iter_mut().zip(sights).for_each(|(known, told)| *known = more_recent(*known, told)),

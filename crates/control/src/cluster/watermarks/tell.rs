@@ -6,7 +6,7 @@ use feed::Changes;
 use seams::timeout;
 use wire::internal::WatermarksReply;
 
-use super::{EVERY, EVERY_IN_DEMAND, Exchange, HEARTBEAT, ROWS_MAX};
+use super::{INTERVAL, INTERVAL_IN_DEMAND, Exchange, HEARTBEAT, ROWS_MAX};
 
 /// The reports for one listener: first all rows, then those that have changed.
 pub(crate) struct Reporter {
@@ -63,7 +63,7 @@ impl Reporter {
         let (acks, clock) = (&self.exchange.acks, &self.exchange.clock);
         let mut demand = acks.subscribe_demand();
         loop {
-            let pause = if acks.is_in_demand() { EVERY_IN_DEMAND } else { EVERY };
+            let pause = if acks.is_in_demand() { INTERVAL_IN_DEMAND } else { INTERVAL };
             let rest = (last + pause).saturating_sub(clock.monotonic());
             if rest.is_zero() || timeout(&**clock, rest, demand.changed()).await.is_none() {
                 return;

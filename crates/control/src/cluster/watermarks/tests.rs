@@ -147,7 +147,7 @@ async fn watermarks_of_one_node_are_known_to_all_within_a_tenth_of_a_second() {
     plane.acknowledge(A, EDGE, 5);
     let all = || [A, B, C].iter().all(|node| plane.acks(*node).count_live(at(5), |_| true) == Liveness { live: 1, of: 1 });
     let took = plane.until("the edge counts everywhere", Duration::from_secs(2), all).await;
-    assert!(took <= EVERY, "{took:?}");
+    assert!(took <= INTERVAL, "{took:?}");
     assert_eq!(plane.acks(B).row(EDGE).map(|row| row.via), Some(Via::Node(A)));
     assert_eq!(plane.exchanges[&C].standings.last_report(B).map(|known| known.standing.applied), Some(at(2)));
     stop.cancel();
@@ -178,7 +178,7 @@ async fn demand_reaches_all_nodes_without_the_usual_pause_and_is_guessed_for_an_
     plane.acknowledge(A, NodeId::new(100), 4);
     plane.until("A has just reported", Duration::from_secs(5), || [B, C].iter().all(|node| !plane.acks(*node).rows().is_empty())).await;
     plane.acks(A).want(at(5));
-    plane.until("all ask their relays", EVERY / 5, || [B, C].iter().all(|node| plane.acks(*node).wanted() == at(5))).await;
+    plane.until("all ask their relays", INTERVAL / 5, || [B, C].iter().all(|node| plane.acks(*node).wanted() == at(5))).await;
     assert_eq!(plane.acks(B).wanted_here(), Position::default(), "a demand is not passed on");
 
     let older = internal::ControlStanding { applied: Some(at(9).into()), wanted: None, ..Default::default() };
@@ -278,7 +278,7 @@ async fn telling_comes_in_portions_at_once_then_with_changes_and_heartbeats() {
     (0..3).for_each(|number| plane.acknowledge(A, NodeId::new(1000 + number), 2));
     plane.until("a change and a heartbeat", Duration::from_secs(5), || next.is_finished()).await;
     let told = next.await.unwrap();
-    assert_eq!(told, [(EVERY, 3), (EVERY + HEARTBEAT, 0)]);
+    assert_eq!(told, [(INTERVAL, 3), (INTERVAL + HEARTBEAT, 0)]);
 }
 
 #[tokio::test]

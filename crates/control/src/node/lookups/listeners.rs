@@ -20,7 +20,7 @@ use super::Lookups;
 use crate::{audit::reads, cluster::usage, core::Core};
 
 /// Readiness and metrics are updated this often, because ticks come this often.
-const WATCH_EVERY: Duration = Duration::from_secs(1);
+const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// If no majority was found in time, the node pauses for this long and then tries again.
 const RECOVERY_PAUSE: Duration = Duration::from_secs(1);
 
@@ -58,7 +58,7 @@ pub(crate) fn open(
         let state = (core.clone(), lookup.clone(), Vec::new());
         core.jobs.start(Job::new("report_reads", every), state, |(core, lookup, waiting)| step(report_reads(core, lookup, waiting)));
         let state = (core.clone(), HolderReports::new(serving.clone(), every));
-        core.jobs.start(Job::new("report_holders", WATCH_EVERY), state, |(core, reports)| {
+        core.jobs.start(Job::new("report_holders", WATCH_INTERVAL), state, |(core, reports)| {
             step(reports.send_if_due(|report| usage::publish(core, core.node, report).map_err(|error| error.message)))
         });
     }
@@ -123,7 +123,7 @@ async fn watch(core: Arc<Core>, lookups: Arc<Lookups>, entrance: Entrance, ready
         tokio::select! {
             biased;
             () = core.tasks.token().cancelled() => return,
-            () = core.clock.sleep(WATCH_EVERY) => {}
+            () = core.clock.sleep(WATCH_INTERVAL) => {}
             // Until the node serves, react at once to the first state and the first tick.
             Ok(()) = positions.changed(), if !(synced && fresh) => {}
         }

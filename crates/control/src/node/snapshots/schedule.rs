@@ -32,7 +32,7 @@ use super::{draft_backup, note_saved};
 use crate::{core::Core, error::corrupt, keys::run_blocking};
 
 /// The node checks this often whether a backup is due.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// After a failure, the next attempt waits at most this long, or for the interval of the schedule if that is shorter.
 const AGAIN_AFTER: Duration = Duration::from_secs(300);
 
@@ -86,16 +86,16 @@ pub(crate) fn start_jobs(core: &Arc<Core>, config: SnapshotsConfig) {
     }
     let (core, newest, retry) = (core.clone(), Arc::<Mutex<_>>::default(), AGAIN_AFTER.min(every));
     let job = Job {
-        delay: LOOK_EVERY,
+        delay: POLL_INTERVAL,
         backoff: Backoff::new(retry / 8, retry),
         hung_after: Duration::from_secs(600),
         writes_files: true,
-        ..Job::new("backup", LOOK_EVERY)
+        ..Job::new("backup", POLL_INTERVAL)
     };
     let schedule = Schedule { core: core.clone(), config, every, covered, rest_until: Duration::ZERO, warned, newest: newest.clone() };
     core.leader_jobs().start(job, schedule, |schedule| step(schedule.save_if_due()));
     // The directory may go away or hang. The age of the last backup that was seen there must grow all the same.
-    core.jobs.clone().watch(Job::new("backup_age", LOOK_EVERY), move || {
+    core.jobs.clone().watch(Job::new("backup_age", POLL_INTERVAL), move || {
         if let Some(saved) = *newest.lock() {
             let age = if core.is_leader() { core.clock.wall().since(saved).as_secs_f64() } else { f64::NAN };
             metrics::gauge!("cinnabar_control_snapshot_age_seconds").set(age);

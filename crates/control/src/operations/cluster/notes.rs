@@ -23,7 +23,7 @@ use crate::{
 const REASON_BYTES_MAX: usize = 255;
 
 /// The answer waits at most this long for the note that follows the change.
-const NOTED_WITHIN: Duration = Duration::from_secs(3);
+const NOTED_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs `work` between its two notes. It runs to its end even if the caller hangs up.
 pub(super) async fn note_change<T: Send + 'static>(
@@ -75,7 +75,7 @@ async fn run_between_notes<T>(
     // The change may have taken all the time that the caller has, and the note must be written all the same. But do not wait for long: a node
     // that has just removed itself hears from no majority any more.
     let unhurried = Call { deadline: None, ..call.clone() };
-    match timeout(&*core.clock, NOTED_WITHIN, propose_note(core, &unhurried, by_node, MemberNote { phase, ..asked })).await {
+    match timeout(&*core.clock, NOTED_TIMEOUT, propose_note(core, &unhurried, by_node, MemberNote { phase, ..asked })).await {
         Some(Ok(())) => {}
         Some(Err(error)) => tracing::warn!(
             kind = error.kind.name(),

@@ -15,7 +15,7 @@ use wire::{
     v1,
 };
 
-use crate::harness::{CLUSTER, Cluster, PATIENCE, create, item, show, until, with_store};
+use crate::harness::{CLUSTER, Cluster, TIMEOUT, create, item, show, until, with_store};
 
 const EDGES: [u64; 2] = [101, 102];
 
@@ -145,7 +145,7 @@ async fn receipt_is_the_same_at_every_node_wherever_edges_are_and_whichever_cont
     one.acknowledge(first, hash).await;
     two.acknowledge(first, hash).await;
     for client in &all {
-        let reply = client.wait_live(first, PATIENCE).await.unwrap();
+        let reply = client.wait_live(first, TIMEOUT).await.unwrap();
         assert_eq!((reply.edges_live, reply.edges_known, reply.behind.len()), (2, 2, 0));
         assert_eq!(status(client, "FIRST").await, v1::SecretStatus::Active);
     }
@@ -182,7 +182,7 @@ async fn receipt_is_the_same_at_every_node_wherever_edges_are_and_whichever_cont
     let two = Edge::subscribe(&cluster, EDGES[1], 2).await;
     two.acknowledge(third, hash).await;
     for client in left {
-        let reply = client.wait_live(third, PATIENCE).await.unwrap();
+        let reply = client.wait_live(third, TIMEOUT).await.unwrap();
         assert_eq!((reply.edges_live, reply.edges_known), (2, 2), "it is one edge, as before");
         until_connected(client, EDGES[1], "control-2").await;
         assert_eq!(status(client, "THIRD").await, v1::SecretStatus::Active);
@@ -213,7 +213,7 @@ async fn receipt_is_the_same_at_every_node_wherever_edges_are_and_whichever_cont
     assert!(!waits.is_everywhere() && waits.unheard == ["control-3"], "{waits:?}");
 
     // When no node hears node 3, it delays no receipt, and a caller who is waiting gets an answer.
-    let waiting = all[0].wait_live(third, PATIENCE);
+    let waiting = all[0].wait_live(third, TIMEOUT);
     let (waited, ()) = tokio::join!(waiting, async { drop(fake) });
     assert!(waited.unwrap().is_everywhere());
     assert_eq!(status(&all[0], "THIRD").await, v1::SecretStatus::Active);

@@ -29,7 +29,7 @@ use tonic::transport::Channel;
 use types::{FeatureLevel, NodeId, Position, UnixMillis};
 use wire::v1;
 
-use super::{CLUSTER, Ground, Node, PATIENCE, metrics, node::reaching, pause};
+use super::{CLUSTER, Ground, Node, TIMEOUT, metrics, node::reaching, pause};
 
 /// The files of all nodes, and the faults that a test has set for each. Nodes count from 1.
 pub(crate) struct Cluster {
@@ -342,7 +342,7 @@ impl Cluster {
         };
         let threads = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
         let serving = threads.spawn(async move {
-            let listener = tokio::time::timeout(PATIENCE, bind).await.expect("the port is given back");
+            let listener = tokio::time::timeout(TIMEOUT, bind).await.expect("the port is given back");
             let tasks = TokioSpawn::new(Handle::current(), CancellationToken::new());
             let incoming = accept_tls(listener, tls, AcceptLimits::from(&ConnectionLimits::default()), &tasks);
             tokio::spawn(tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming));

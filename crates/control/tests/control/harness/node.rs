@@ -10,7 +10,7 @@ use runtime::{
 use tokio::runtime::Runtime;
 use tonic::transport::Channel;
 
-use super::{CLUSTER, CONTROL, Ground, PATIENCE};
+use super::{CLUSTER, CONTROL, Ground, TIMEOUT};
 
 pub(crate) struct Node<'a> {
     pub(crate) control: Control,
@@ -50,11 +50,11 @@ impl<'a> Node<'a> {
     }
 
     pub(crate) async fn ready(&self) {
-        tokio::time::timeout(PATIENCE, self.control.ready()).await.expect("it gets ready").unwrap();
+        tokio::time::timeout(TIMEOUT, self.control.ready()).await.expect("it gets ready").unwrap();
     }
 
     pub(crate) async fn stop(self) {
-        assert!(self.control.shutdown(PATIENCE).await, "everything ends in time");
+        assert!(self.control.shutdown(TIMEOUT).await, "everything ends in time");
     }
 
     /// Drops the node's tasks in the middle of their work and closes its sockets. It hands nothing over and tells nobody.
@@ -74,5 +74,5 @@ impl Drop for Node<'_> {
 pub(crate) fn reaching(pki: &TestPki, addresses: impl IntoIterator<Item = String>, token: &str) -> Config {
     let ca_pem = std::fs::read_to_string(pki.ca()).unwrap();
     let config = Config::tls(addresses, Tls { ca_pem, ..Tls::default() });
-    config.token(Token::new(token.to_owned()).unwrap()).timeout(PATIENCE)
+    config.token(Token::new(token.to_owned()).unwrap()).timeout(TIMEOUT)
 }

@@ -29,7 +29,7 @@ async fn large_value_on_a_stalled_disk_is_no_empty_secret_over_http() {
     stalled.await.unwrap();
     let answer = tokio::spawn(async move { service.answer_http(&request, &|| {}).await });
     while !answer.is_finished() {
-        grpc.world.advance(ServiceOptions::default().patience_max);
+        grpc.world.advance(ServiceOptions::default().timeout_max);
         tokio::task::yield_now().await;
     }
     assert_eq!(answer.await.unwrap().status(), http::StatusCode::GATEWAY_TIMEOUT);

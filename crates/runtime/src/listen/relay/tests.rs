@@ -37,13 +37,13 @@ async fn relays_that_name_each_other_pass_a_call_on_once_and_end_tls_only_for_th
     let served = calls.next().await.unwrap().unwrap();
     assert_eq!((name_server(&call), served.peer().identity().unwrap().node()), (1, Some(NodeId::new(4))));
 
-    let feed = edge.connect_for_feed(&first, LAST_ANSWER_WITHIN).await.unwrap();
+    let feed = edge.connect_for_feed(&first, LAST_RESPONSE_TIMEOUT).await.unwrap();
     assert_eq!((name_server(&feed), subscribers.next().await.unwrap().is_feed()), (2, true));
 
     // There is room for one tunnel, so the next call ends the first.
     let _next = edge.connect(&first).await.unwrap();
     assert!(call.read_u8().await.is_err());
-    tasks.drain(LAST_ANSWER_WITHIN).await.unwrap();
+    tasks.drain(LAST_RESPONSE_TIMEOUT).await.unwrap();
 }
 
 #[tokio::test]
