@@ -2,7 +2,7 @@
 //!
 //! - [`Cluster`] starts a control node and edges from a directory that `cinnabar dev --prepare` has written. Each is a [`Server`], which can
 //!   be killed, stopped and started again.
-//! - [`Fleet`] grows a cluster as an operator does: a command founds it, and further nodes join with tokens. Its connections can be cut
+//! - [`Fleet`] grows a cluster as an operator does: a command bootstraps it, and further nodes join with tokens. Its connections can be cut
 //!   ([`Net`]) or lose packets ([`Wires`]), and its disks can forget what was not synced ([`Disks`]).
 //! - [`Writers`] and [`Readers`] are clients that remember what they saw.
 //! - [`Cli`] runs operator commands as a shell does. [`Operator`] and [`Reader`] are typed clients. [`raw`] sends requests that no

@@ -23,7 +23,7 @@ use crate::{ground::Ground, records::random_bytes};
 
 const NODE: NodeId = NodeId::new(1);
 /// All commands name this feature level. The founding command cannot name a higher one, because no level is in force yet.
-const FOUNDING_LEVEL: FeatureLevel = FeatureLevel::new(1);
+const BOOTSTRAP_LEVEL: FeatureLevel = FeatureLevel::new(1);
 /// The hash of the operator's token.
 const OPERATOR: [u8; 32] = [7; 32];
 /// Keys, wrapped keys and envelopes have the lengths of real ones.
@@ -75,7 +75,7 @@ impl BareVoter {
             dek: DekId::from_bytes(OsEntropy.id()),
             value_bytes: value_bytes as usize,
         };
-        bare.found_cluster().await?;
+        bare.bootstrap_cluster().await?;
         bare.fill().await?;
         Ok(Arc::new(bare))
     }
@@ -104,7 +104,7 @@ impl BareVoter {
 
     async fn propose(&self, principal: Principal, request: Option<RequestKey>, body: CommandBody) -> Result<()> {
         let command = Command {
-            level: FOUNDING_LEVEL,
+            level: BOOTSTRAP_LEVEL,
             principal,
             stamp: self.clock.wall(),
             request,
@@ -115,7 +115,7 @@ impl BareVoter {
         self.consensus.propose(command).await.map(drop).context("a proposal was not applied")
     }
 
-    async fn found_cluster(&self) -> Result<()> {
+    async fn bootstrap_cluster(&self) -> Result<()> {
         let cluster = ClusterId::from_bytes(OsEntropy.id());
         let node = NewNode {
             id: NODE,

@@ -1,4 +1,4 @@
-//! A cluster of separate processes, built as an operator builds one: `cluster init` founds it, and the other nodes join with tokens. Each
+//! A cluster of separate processes, built as an operator builds one: `cluster init` bootstraps it, and the other nodes join with tokens. Each
 //! node has its own data directory below the fleet's. All of them share this machine and one disk. The nodes may be of another version than this
 //! program.
 //!
@@ -89,7 +89,7 @@ impl Fleet {
             account: AccountId::from_bytes(OsEntropy.id()).to_string(),
             operator: None,
         };
-        fleet.found_cluster().await?;
+        fleet.bootstrap_cluster().await?;
         for number in 2..=voters {
             fleet.add_voter(format!("control-{number}")).await?;
         }
@@ -101,7 +101,7 @@ impl Fleet {
         &self.account
     }
 
-    async fn found_cluster(&mut self) -> Result<()> {
+    async fn bootstrap_cluster(&mut self) -> Result<()> {
         let name = self.assign_ports("control-1".to_owned(), Role::Control)?;
         self.configure_voter(&name, None)?;
         let (config, recovery) = (self.path(&name, "toml"), self.dir.path().join("recovery.key"));

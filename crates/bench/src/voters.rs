@@ -1,4 +1,4 @@
-//! Runs `cinnabar bench write --voters N`, which measures writes to a cluster of separate processes. Each write is durable on a majority
+//! Runs `cinnabar bench write --voters N`, which measures writes to a cluster of separate processes. Each write is durable on a quorum
 //! before it is answered.
 //!
 //! The writers run in this process. The figures of the nodes come from their own metrics, and their processor time from the system.

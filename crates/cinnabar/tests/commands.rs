@@ -93,7 +93,7 @@ fn reader_that_has_enough_ends_a_command_without_a_word() {
         let output = command.stderr(std::process::Stdio::piped()).spawn().unwrap().wait_with_output().unwrap();
         assert_eq!((output.status.code(), text(&output.stderr).as_str()), (Some(141), ""), "{arguments:?}");
     }
-    // The command is not undone when nobody reads its output: the cluster is founded all the same.
+    // The command is not undone when nobody reads its output: the cluster is bootstrapped all the same.
     let at = |name: &str| dir.path().join(name);
     fs::write(at("control.toml"), format!("[node]\nname = \"control-1\"\ndata_dir = {:?}\n", at("data"))).unwrap();
     let (reader, writer) = std::io::pipe().unwrap();

@@ -29,7 +29,7 @@ impl Failure {
         if !advice.is_empty() {
             text = format!("{text}\n  {advice}");
         }
-        // A control node without a majority answers like this. An edge needs no majority.
+        // A control node without a quorum answers like this. An edge needs no quorum.
         if public.kind == ErrorKind::DeadlineExceeded && !error.call.starts_with("lookup.") {
             text += "\n  Writes require a quorum: `cinnabar fleet` shows when each voter was last seen.";
         }

@@ -7,7 +7,7 @@
 //! 1. A leader makes one change at a time.
 //! 2. A learner becomes a voter only once its log reaches the point where the leader's log ended when the promotion began.
 //! 3. A change counts as done only once its entry is committed. An entry that only the leader has may be lost with that leader.
-//! 4. A removal that would leave no reachable majority is rejected, unless it is forced. The last voter is never removed.
+//! 4. A removal that would leave no reachable quorum is rejected, unless it is forced. The last voter is never removed.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -253,9 +253,9 @@ impl<R: Runtime> Voter<R> {
         if force {
             return Ok(());
         }
-        let is_majority = |reachable: &BTreeSet<NodeId>| left.iter().filter(|voter| reachable.contains(voter)).count() > left.len() / 2;
-        let reachable = self.find_reachable(deadline, is_majority).await?;
-        if !is_majority(&reachable) {
+        let is_quorum = |reachable: &BTreeSet<NodeId>| left.iter().filter(|voter| reachable.contains(voter)).count() > left.len() / 2;
+        let reachable = self.find_reachable(deadline, is_quorum).await?;
+        if !is_quorum(&reachable) {
             let dead: Vec<String> = left.iter().filter(|voter| !reachable.contains(voter)).map(ToString::to_string).collect();
             return Err(LeaderAnswer::Rejected(format!(
                 "removing node {id} would lose quorum: {} of the other {} voters are unreachable (nodes {}). Recover or remove them \

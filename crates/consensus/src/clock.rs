@@ -2,21 +2,21 @@
 //!
 //! `apply` takes the later of a command's stamp and log time, and knows nothing but the log. A stamp that is an hour ahead would therefore
 //! stay for good, so no node may give one. Once a second, every node asks the voters what their wall clocks show ([`PeerRpc::Clock`]), and
-//! judges its own clock by a majority of them ([`judge::judge_clock`]). The leader, or a node that has become the leader since, stamps a command
+//! judges its own clock by a quorum of them ([`judge::judge_clock`]). The leader, or a node that has become the leader since, stamps a command
 //! in one of three ways ([`Voter::stamp`]):
 //!
 //! | the node's own clock | the stamp |
 //! |---|---|
-//! | agrees with a majority of the voters | the time that it shows |
-//! | differs, and a majority agrees without it | the time that the middle clock of that majority shows |
-//! | cannot be judged: no majority agrees, or too few clocks are known | the last log time, plus the monotonic time since |
+//! | agrees with a quorum of the voters | the time that it shows |
+//! | differs, and a quorum agrees without it | the time that the middle clock of that quorum shows |
+//! | cannot be judged: no quorum agrees, or too few clocks are known | the last log time, plus the monotonic time since |
 //!
-//! A leader whose clock a majority contradicts hands leadership to a voter of that majority. It may be elected again, because it may be the
+//! A leader whose clock a quorum contradicts hands leadership to a voter of that quorum. It may be elected again, because it may be the
 //! only voter with the whole log. It does no harm meanwhile, since its own clock is not used.
 //!
 //! **Invariants**
-//! 1. A stamp is ahead of a clock in some majority by at most [`judge::TOLERANCE`] and half of the round trip that read this clock.
-//! 2. The stamps of a node never stand still. If log time is ahead of the majority, it runs more slowly until they meet.
+//! 1. A stamp is ahead of a clock in some quorum by at most [`judge::TOLERANCE`] and half of the round trip that read this clock.
+//! 2. The stamps of a node never stand still. If log time is ahead of the quorum, it runs more slowly until they meet.
 //! 3. A node sees a step of its own clock at the next stamp, and a step of another clock within about a second. After a step of its own
 //!    clock, only later readings can confirm it. Otherwise it could agree with what another clock showed a moment ago.
 //!
@@ -24,7 +24,7 @@
 //! clock: a machine that slept looks the same as one whose clock went wrong. Log time jumps ahead with the clock. If the clock steps back,
 //! log time slows down until they meet.
 //!
-//! **Left out**: If a majority of clocks is wrong in the same way, it is believed. Followers do not judge stamps: they must take what a
+//! **Left out**: If a quorum of clocks is wrong in the same way, it is believed. Followers do not judge stamps: they must take what a
 //! leader has appended, and `apply` may not ask a clock.
 
 pub(crate) mod judge;
@@ -62,15 +62,15 @@ const KNOWN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The verdict on this node's wall clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClockStanding {
-    /// It agrees with the clocks of a majority of the voters.
+pub enum ClockStatus {
+    /// It agrees with the clocks of a quorum of the voters.
     Agrees,
-    /// The clocks of a majority agree with each other, but not with this one.
+    /// The clocks of a quorum agree with each other, but not with this one.
     Differs {
         /// How many milliseconds this clock is ahead of them. The number is negative when it is behind.
         ahead_ms: i64,
     },
-    /// No majority of clocks agrees.
+    /// No quorum of clocks agrees.
     Split,
     /// Too few clocks are known because voters do not answer, or this clock was set within the last second.
     Unknown,
@@ -80,9 +80,9 @@ pub enum ClockStanding {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Clocks {
     /// The verdict on this node's own clock.
-    pub standing: ClockStanding,
+    pub standing: ClockStatus,
     /// The members whose clocks are known, including this node, and how many milliseconds each clock is ahead. They are compared with the
-    /// time that the majority agrees on, or with this node's clock if no majority agrees.
+    /// time that the quorum agrees on, or with this node's clock if no quorum agrees.
     pub ahead_ms: Vec<(NodeId, i64)>,
 }
 
@@ -131,7 +131,7 @@ impl<R: Runtime> Voter<R> {
         stamps.follow_log(log_time, now);
         let agreed = match known.judge_own_clock(offset(wall, now)) {
             Verdict::Agrees => Some(wall),
-            Verdict::Differs { majority } => Some(wall_time(majority, now)),
+            Verdict::Differs { quorum } => Some(wall_time(quorum, now)),
             // The log is empty, so it has no time to go on from.
             Verdict::Split | Verdict::Unknown => Some(wall).filter(|_| stamps.is_empty()),
         };
@@ -152,7 +152,7 @@ impl<R: Runtime> Voter<R> {
         if !alone {
             return verdict;
         }
-        // The first membership, or new voters, may have come only a moment ago. A node that is no longer alone is not its own majority.
+        // The first membership, or new voters, may have come only a moment ago. A node that is no longer alone is not its own quorum.
         let members = self.members();
         let mut known = self.clocks.lock();
         if known.nodes.is_empty() {
@@ -172,7 +172,7 @@ impl<R: Runtime> Voter<R> {
         let known = self.clocks.lock();
         let base = match verdict {
             Verdict::Agrees => median_offset(own, &known.others),
-            Verdict::Differs { majority } => majority,
+            Verdict::Differs { quorum } => quorum,
             Verdict::Split | Verdict::Unknown => own,
         };
         let others = known.nodes.iter().zip(&known.others).filter_map(|(node, read)| Some((*node, (*read)?.offset)));
@@ -180,12 +180,12 @@ impl<R: Runtime> Voter<R> {
         Clocks { standing: self.convert_verdict(verdict), ahead_ms }
     }
 
-    pub(crate) fn convert_verdict(&self, verdict: Verdict) -> ClockStanding {
+    pub(crate) fn convert_verdict(&self, verdict: Verdict) -> ClockStatus {
         match verdict {
-            Verdict::Agrees => ClockStanding::Agrees,
-            Verdict::Differs { majority } => ClockStanding::Differs { ahead_ms: self.own_offset().0.saturating_sub(majority) },
-            Verdict::Split => ClockStanding::Split,
-            Verdict::Unknown => ClockStanding::Unknown,
+            Verdict::Agrees => ClockStatus::Agrees,
+            Verdict::Differs { quorum } => ClockStatus::Differs { ahead_ms: self.own_offset().0.saturating_sub(quorum) },
+            Verdict::Split => ClockStatus::Split,
+            Verdict::Unknown => ClockStatus::Unknown,
         }
     }
 
@@ -196,8 +196,8 @@ impl<R: Runtime> Voter<R> {
             self.read_clocks().await;
             let verdict = self.verdict();
             self.report_verdict(verdict);
-            if let Verdict::Differs { majority } = verdict {
-                self.give_way(majority).await;
+            if let Verdict::Differs { quorum } = verdict {
+                self.give_way(quorum).await;
             }
             self.step_down_if_unreachable().await;
             pause = if verdict == Verdict::Unknown { (pause * 2).min(INTERVAL) } else { INTERVAL };
@@ -231,7 +231,7 @@ impl<R: Runtime> Voter<R> {
         let (own, now) = self.own_offset();
         let mut known = self.clocks.lock();
         let wrong = matches!(verdict, Verdict::Differs { .. } | Verdict::Split);
-        let base = if let Verdict::Differs { majority } = verdict { majority } else { median_offset(own, &known.others) };
+        let base = if let Verdict::Differs { quorum } = verdict { quorum } else { median_offset(own, &known.others) };
         metrics::gauge!("cinnabar_consensus_clock_agrees").set(if wrong { 0.0 } else { 1.0 });
         metrics::gauge!("cinnabar_consensus_clock_ahead_seconds").set(own.saturating_sub(base) as f64 / 1e3);
         if wrong {
@@ -247,8 +247,8 @@ impl<R: Runtime> Voter<R> {
         known.told = lasting;
         drop(known);
         match verdict {
-            Verdict::Differs { majority } => {
-                let ahead_ms = own.saturating_sub(majority);
+            Verdict::Differs { quorum } => {
+                let ahead_ms = own.saturating_sub(quorum);
                 tracing::error!(
                     ahead_ms,
                     "this node's clock is wrong; ignoring it and giving up leadership. Check time synchronisation on this machine"
@@ -263,8 +263,8 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    /// Hands leadership to a voter whose clock agrees with the majority, once this node's clock has been wrong for a while.
-    async fn give_way(&self, majority: i64) {
+    /// Hands leadership to a voter whose clock agrees with the quorum, once this node's clock has been wrong for a while.
+    async fn give_way(&self, quorum: i64) {
         let now = self.clock.monotonic();
         let able = {
             let mut known = self.clocks.lock();
@@ -274,7 +274,7 @@ impl<R: Runtime> Voter<R> {
                 return;
             }
             known.handed_over_at = Some(now);
-            known.agreeing_voters(majority)
+            known.agreeing_voters(quorum)
         };
         // Skip this round while a membership change is running, and retry after the next reading.
         let Ok(_alone) = self.changing.try_lock() else { return };

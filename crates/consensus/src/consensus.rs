@@ -69,7 +69,7 @@ impl Consensus {
         self.engine.change(Change::Promote { node: node.get() }).await.map(|_| ())
     }
 
-    /// Removes a member. The last voter cannot be removed. Without `force`, neither can a voter without which no majority would be
+    /// Removes a member. The last voter cannot be removed. Without `force`, neither can a voter without which no quorum would be
     /// reachable. A leader hands over its leadership before it is removed.
     pub async fn remove(&self, node: NodeId, force: bool) -> Result<(), ChangeError> {
         self.engine.change(Change::Remove { node: node.get(), force }).await.map(|_| ())

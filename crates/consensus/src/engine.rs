@@ -13,7 +13,7 @@ use types::{LogIndex, NodeId, UnixMillis};
 
 use crate::{
     Runtime,
-    clock::{ClockStanding, Clocks},
+    clock::{ClockStatus, Clocks},
     error::{ProposeError, ReadError, StopReason},
     format::FormatError,
     health::Health,
@@ -39,7 +39,7 @@ pub trait Engine: Send + Sync + 'static {
     /// asks the leader how far it must have applied the log. The call waits for an election within the deadline.
     ///
     /// # Errors
-    /// [`ReadError`] if no majority confirms a leader, or if this node is too far behind the leader.
+    /// [`ReadError`] if no quorum confirms a leader, or if this node is too far behind the leader.
     fn linearizable(&self) -> BoxFuture<'_, Result<State, ReadError>>;
 
     /// Returns the state as applied here, which may be behind. It never goes back while the process lives.
@@ -49,7 +49,7 @@ pub trait Engine: Send + Sync + 'static {
     /// any state that this voter showed before a restart, even if its own disk did not have the last entries yet.
     ///
     /// # Errors
-    /// [`ReadError::Unavailable`] if no majority was found within the deadline, or [`ReadError::Stopped`].
+    /// [`ReadError::Unavailable`] if no quorum was found within the deadline, or [`ReadError::Stopped`].
     fn recovered(&self) -> BoxFuture<'_, Result<(), ReadError>>;
 
     /// Answers a call of another voter. This is the receiving half of [`PeerTransport`](crate::PeerTransport). The caller must have checked
@@ -90,10 +90,10 @@ pub trait Engine: Send + Sync + 'static {
     fn clocks(&self) -> Clocks;
 
     /// Returns only the verdict on this node's clock, which is cheap enough for every call.
-    fn clock_standing(&self) -> ClockStanding;
+    fn clock_status(&self) -> ClockStatus;
 
-    /// Returns the time that a command would be stamped with if this node led. That is the time of its wall clock if a majority agrees with
-    /// it, else the majority's time, else the last log time plus the time that has passed since.
+    /// Returns the time that a command would be stamped with if this node led. That is the time of its wall clock if a quorum agrees with
+    /// it, else the quorum's time, else the last log time plus the time that has passed since.
     fn time(&self) -> UnixMillis;
 
     fn status(&self) -> Status;
@@ -108,7 +108,7 @@ pub trait Engine: Send + Sync + 'static {
     fn compare_history(&self, member: NodeId) -> BoxFuture<'_, ()>;
 
     /// Returns the leader if it has shown itself within [`Timing::election_max`](crate::Timing::election_max): by a call to this node, or,
-    /// if this node leads, by answers from a majority. Returns none without a majority, and for a moment during an election.
+    /// if this node leads, by answers from a quorum. Returns none without a quorum, and for a moment during an election.
     fn confirmed_leader(&self) -> BoxFuture<'_, Option<NodeId>>;
 
     /// Waits until the voter has stopped, and returns the reason. If it stopped by itself, the process should end: a voter that failed to
@@ -149,7 +149,7 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
 
     fn recovered(&self) -> BoxFuture<'_, Result<(), ReadError>> {
         Box::pin(async move {
-            // It is not enough to replay the log on this disk. This node may have shown entries that only a majority of the others had on
+            // It is not enough to replay the log on this disk. This node may have shown entries that only a quorum of the others had on
             // disk, and a new leader knows less of what is committed than this node once did. The leader's read index lies past all of
             // these entries.
             let read = self.read().await;
@@ -235,7 +235,7 @@ impl<R: Runtime> Engine for Arc<Voter<R>> {
         self.clocks_now()
     }
 
-    fn clock_standing(&self) -> ClockStanding {
+    fn clock_status(&self) -> ClockStatus {
         self.convert_verdict(self.verdict())
     }
 

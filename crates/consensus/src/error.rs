@@ -31,7 +31,7 @@ pub enum ProposeError {
 /// The reason why a read could not return the newest state.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ReadError {
-    /// No majority confirmed a leader within the deadline, or this node is too far behind the leader.
+    /// No quorum confirmed a leader within the deadline, or this node is too far behind the leader.
     #[error("cannot read the latest state: {reason}; try again")]
     Unavailable { reason: String },
     /// The voter has stopped or is stopping. Try another one.

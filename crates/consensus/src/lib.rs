@@ -69,7 +69,7 @@ mod write;
 mod tests;
 
 pub use audit::{AuditCut, AuditFault, AuditLog, AuditOptions, AuditSink, CutSignature, CutSigner, audit_head_signing_bytes};
-pub use clock::{ClockStanding, Clocks};
+pub use clock::{ClockStatus, Clocks};
 pub use consensus::Consensus;
 pub use engine::Engine;
 pub use error::{ProposeError, ReadError, StartError, StopReason};

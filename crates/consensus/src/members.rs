@@ -43,7 +43,7 @@ pub struct Status {
     pub node: NodeId,
     /// The term of this voter, which may be behind that of the others.
     pub term: u64,
-    /// The leader of the term, if it is known. It may have lost its majority, or be gone: see
+    /// The leader of the term, if it is known. It may have lost its quorum, or be gone: see
     /// [`Engine::confirmed_leader`](crate::Engine::confirmed_leader).
     pub leader: Option<NodeId>,
     /// The voters and their addresses.
@@ -113,7 +113,7 @@ pub enum ChangeError {
         /// The leader's last entry.
         last: Option<LogIndex>,
     },
-    /// Nothing was changed, because no leader or no majority was found within the deadline.
+    /// Nothing was changed, because no leader or no quorum was found within the deadline.
     #[error("nothing was changed: {reason}. Try again")]
     Unavailable { reason: String },
     /// The change may have been made, or be halfway done. The same command again finishes it.

@@ -1,7 +1,7 @@
 //! Reads the newest state, wherever the leader is.
 //!
 //! The node asks the leader how far it must have applied the log ([`PeerRpc::ReadIndex`]), and waits for that. The question costs a round
-//! of heartbeats to a majority.
+//! of heartbeats to a quorum.
 
 use std::time::Duration;
 
@@ -69,7 +69,7 @@ impl<R: Runtime> Voter<R> {
         self.while_it_leads(leader.0, self.ask_leader(&leader, PeerRpc::ReadIndex, request, within)).await
     }
 
-    /// Has a majority confirm that this node leads, and returns the index that a reader must wait for.
+    /// Has a quorum confirm that this node leads, and returns the index that a reader must wait for.
     pub(crate) async fn read_index_here(&self, within: Duration) -> LeaderAnswer<u64> {
         let deadline = R::Instant::now() + within;
         let mut backoff = RETRIES;

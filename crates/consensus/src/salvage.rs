@@ -1,4 +1,4 @@
-//! Reads the state out of the directory of a voter that does not run, when its majority is lost for good.
+//! Reads the state out of the directory of a voter that does not run, when its quorum is lost for good.
 //!
 //! A start applies the log only up to the committed hint, and waits for a leader to say more. But the hint lags: the leader may have
 //! acknowledged an entry that this voter holds and has never heard to be committed. So all entries are applied here. Some of the last ones

@@ -255,7 +255,7 @@ fn config(timing: &Timing, limits: &Limits) -> Result<Config, StartError> {
         enable_leader_restore: Some(false),
         // A voter that was cut off must not raise the term when it comes back.
         enable_pre_vote: Some(true),
-        // A leader without a majority must not keep the voters that it still reaches from electing another one. openraft demands at least
+        // A leader without a quorum must not keep the voters that it still reaches from electing another one. openraft demands at least
         // the length of a lease and an election.
         quorum_loss_probe_interval: Some(2 * to_millis(timing.election_max)),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(limits.snapshot_entries),

@@ -188,7 +188,7 @@ impl<R: Runtime> Voter<R> {
             let mut backoff = RETRIES;
             loop {
                 match self.append_command(bytes.clone(), &room, deadline.end()).await {
-                    // No majority has confirmed this leader yet. That takes a few milliseconds after an election.
+                    // No quorum has confirmed this leader yet. That takes a few milliseconds after an election.
                     LeaderAnswer::NotLeader(None) if self.leads() && !deadline.time_left().is_zero() && !self.gives_up() => {}
                     answer => return answer,
                 }

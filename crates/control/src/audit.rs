@@ -27,15 +27,15 @@ use storage::LogError;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use wire::{ErrorKind, PublicError};
 
-use crate::{api::limits::take_place, core::Core};
+use crate::{api::limits::acquire_permit, core::Core};
 pub(crate) use filter::{Filter, Sight};
 pub(crate) use notes::{Spool, note_denied_sign_in, note_read, note_rejection, note_start_by_recovery_key, write_notes};
 pub(crate) use scan::{Page, Span, scan};
 pub(crate) use search::{SearchResult, search};
 pub use show::exported;
 
-pub(crate) fn take_reader_place(places: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, PublicError> {
-    take_place(places, "too many clients are reading this node's audit log: try again in a moment", Duration::from_millis(250))
+pub(crate) fn acquire_reader_permit(places: &Arc<Semaphore>) -> Result<OwnedSemaphorePermit, PublicError> {
+    acquire_permit(places, "too many clients are reading this node's audit log: try again in a moment", Duration::from_millis(250))
 }
 
 /// Makes the answer of a node that cannot read its copy of the log.
@@ -49,7 +49,7 @@ pub(crate) async fn read_log<T: Send + 'static>(
     core: &Arc<Core>,
     work: impl FnOnce(&AuditLog) -> Result<T, Arc<LogError>> + Send + 'static,
 ) -> Result<T, PublicError> {
-    read_log_at(core, take_reader_place(&core.audit.readers)?, work).await
+    read_log_at(core, acquire_reader_permit(&core.audit.readers)?, work).await
 }
 
 /// Reads the log at a place that the caller holds already. The place stays taken until the work is done, because the caller may have gone

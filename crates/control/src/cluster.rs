@@ -1,4 +1,4 @@
-//! This module connects the node to others. It founds clusters, enrols nodes, carries Raft calls, keeps the
+//! This module connects the node to others. It bootstraps clusters, enrols nodes, carries Raft calls, keeps the
 //! scripts of workers at several nodes, collects the positions of edges, and calls the issuers of signed identities.
 
 pub(crate) mod bootstrap;
@@ -10,7 +10,7 @@ pub(crate) mod holders;
 pub(crate) mod integrity;
 pub(crate) mod issuers;
 pub(crate) mod live;
-pub(crate) mod majority;
+pub(crate) mod quorum;
 pub(crate) mod membership;
 pub(crate) mod peers;
 pub(crate) mod progress;

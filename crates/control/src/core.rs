@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use consensus::{ClockStanding, Consensus};
+use consensus::{ClockStatus, Consensus};
 use feed::Publisher;
 use runtime::{TokioSpawn, jobs::Jobs, listen::Peer, tls::PeerCertificate};
 use seal::KeyRing;
@@ -97,13 +97,13 @@ impl Core {
     }
 
     /// Returns the time by which certificates and tokens are judged and dated. This is the node's wall clock, corrected if it is known to
-    /// differ from the clocks of a majority of the voters. Log time would be wrong here: it stands still without a majority, so after days
+    /// differ from the clocks of a quorum of the voters. Log time would be wrong here: it stands still without a quorum, so after days
     /// of downtime it would be days behind.
     pub(crate) fn now(&self) -> UnixMillis {
         let wall = self.clock.wall();
-        match self.consensus.clock_standing() {
-            ClockStanding::Differs { ahead_ms } => UnixMillis::new(wall.get().saturating_add_signed(ahead_ms.saturating_neg())),
-            ClockStanding::Agrees | ClockStanding::Split | ClockStanding::Unknown => wall,
+        match self.consensus.clock_status() {
+            ClockStatus::Differs { ahead_ms } => UnixMillis::new(wall.get().saturating_add_signed(ahead_ms.saturating_neg())),
+            ClockStatus::Agrees | ClockStatus::Split | ClockStatus::Unknown => wall,
         }
     }
 

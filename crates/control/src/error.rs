@@ -34,7 +34,7 @@ pub(crate) fn from_rejection(rejection: Rejection) -> PublicError {
 }
 
 /// Reports that nothing was done, because there is no leader or too few control nodes answer.
-pub(crate) fn no_majority(message: impl Into<String>) -> PublicError {
+pub(crate) fn no_quorum(message: impl Into<String>) -> PublicError {
     PublicError::new(ErrorKind::Unavailable, message).with_reason(reason::NO_MAJORITY)
 }
 
@@ -47,18 +47,18 @@ pub(crate) fn level_needed(kind: ErrorKind, what: &str, needed: FeatureLevel) ->
 pub(crate) fn not_proposed(error: ProposeError) -> PublicError {
     match error {
         ProposeError::Rejected(rejection) => from_rejection(rejection),
-        ProposeError::Unavailable { .. } => no_majority(error.to_string()),
+        ProposeError::Unavailable { .. } => no_quorum(error.to_string()),
         ProposeError::Unknown { .. } => PublicError::new(ErrorKind::DeadlineExceeded, error.to_string()),
         ProposeError::TooLarge { .. } => PublicError::new(ErrorKind::TooLarge, error.to_string()),
         ProposeError::Stopped(_) => PublicError::new(ErrorKind::Unavailable, STOPPED),
     }
 }
 
-/// Converts the error of a read of the newest state. It is never "not found", because a node without a majority cannot know that something
+/// Converts the error of a read of the newest state. It is never "not found", because a node without a quorum cannot know that something
 /// is absent.
 pub(crate) fn not_read(error: ReadError) -> PublicError {
     match error {
-        ReadError::Unavailable { .. } => no_majority(error.to_string()),
+        ReadError::Unavailable { .. } => no_quorum(error.to_string()),
         ReadError::Stopped(_) => PublicError::new(ErrorKind::Unavailable, STOPPED),
     }
 }

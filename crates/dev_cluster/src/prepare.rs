@@ -1,7 +1,7 @@
 //! The directory of a development cluster, with its keys, certificates and configuration files. They are made once and kept.
 //!
 //! `dev` runs the cluster from the same files that `cinnabar control --config` and `cinnabar edge --config` read. So a cluster that was
-//! tried in one process can be split into several. It is founded like any other cluster, and its nodes renew their own certificates.
+//! tried in one process can be split into several. It is bootstrapped like any other cluster, and its nodes renew their own certificates.
 
 use std::{
     cell::RefCell,
@@ -16,7 +16,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use enrol::{AUTHORITY_LIFETIME, CertifiedRole, Issuer, Layout, Leaf, NodeKey, Validity, certificates_pem};
 use keeper::KeyFiles;
-use node_admin::identity::{FIRST_NODE, found_cluster};
+use node_admin::identity::{FIRST_NODE, bootstrap_cluster};
 use runtime::{
     OsEntropy, RealClock, RealDisk,
     config::{
@@ -55,7 +55,7 @@ pub struct Prepared {
     pub relays: Vec<PathBuf>,
     pub edges: Vec<PathBuf>,
     pub ca: PathBuf,
-    /// The first operator's token is in this file once the cluster was founded.
+    /// The first operator's token is in this file once the cluster was bootstrapped.
     pub operator_token: PathBuf,
 }
 
@@ -151,15 +151,15 @@ impl Dir<'_> {
         Ok(control)
     }
 
-    /// Founds the cluster, and keeps in files what `cluster init` gives to the operator. The token is written last. So if there is neither
+    /// Bootstraps the cluster, and keeps in files what `cluster init` gives to the operator. The token is written last. So if there is neither
     /// a token nor a log, this was interrupted and starts over.
     fn found_once(&self, control: &ControlConfig) -> Result<()> {
         if self.path.join(OPERATOR_TOKEN).exists() || control.node.data_dir.join("raft").exists() {
             return Ok(());
         }
-        let new = found_cluster(control)?;
+        let new = bootstrap_cluster(control)?;
         let write_line = |name: &str, text: &str| write_secret_file(&self.path.join(name), format!("{}\n", text.trim_end()).as_bytes());
-        write_line(CA_KEY, &pem::encode(&pem::Pem::new("PRIVATE KEY", new.founding.authority_key.as_slice())))?;
+        write_line(CA_KEY, &pem::encode(&pem::Pem::new("PRIVATE KEY", new.bootstrap.authority_key.as_slice())))?;
         write_line("keys/signers", &new.signers.to_string())?;
         write_line("keys/recovery.key", new.recovery.text().expose())?;
         KeyFiles::control(control).write_clear(&new.keys)?;

@@ -3,7 +3,7 @@
 //! The replicated registry identifies a node by its public key. Its certificate is a short lease on that identity, one day by default.
 //! [`Layout`] holds the node's file paths. [`join()`] exchanges a [`Proof`] for a registry entry and the first certificate. [`Renewal`]
 //! replaces each certificate at two thirds of its lifetime and triggers a reload. [`Issuer`] signs certificates with the CA key. It is used
-//! by control nodes and by `cluster init`, which writes a [`Founding`] file to bootstrap the first node. [`KeyUpkeep`] tests a running
+//! by control nodes and by `cluster init`, which writes a [`BootstrapData`] file to bootstrap the first node. [`KeyUpkeep`] tests a running
 //! node's keepers and applies root rotations. [`KeyReplacement`] rotates the node's keys. [`leave()`] removes the node from the cluster.
 //!
 //! **Invariants**
@@ -17,7 +17,7 @@
 mod attempt;
 mod condition;
 mod error;
-mod founding;
+mod bootstrap;
 mod join;
 mod keys;
 mod layout;
@@ -31,7 +31,7 @@ mod upkeep;
 
 pub use condition::{OPERATOR_TOKEN_FILE, measure_condition};
 pub use error::EnrolError;
-pub use founding::{Founding, RecoveryKeys};
+pub use bootstrap::{BootstrapData, RecoveryKeys};
 pub use join::{JoinOptions, Joined, describe_token, envelope_key, join, read_token};
 pub use keys::{CertificateRequest, NodeKey};
 pub use layout::Layout;

@@ -377,7 +377,7 @@ impl Trust {
 }
 
 /// Returns the anchor for somebody who has only the recovery key. The key must have signed the beginning of the state's generation. In the
-/// first generation it must have signed the first signer set, which happens when a cluster is founded.
+/// first generation it must have signed the first signer set, which happens when a cluster is bootstrapped.
 ///
 /// # Errors
 /// [`Fault::UntrustedGeneration`] or [`Fault::UntrustedSignerSet`] if the key has signed neither. Anybody could have made up such a state.

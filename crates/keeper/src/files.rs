@@ -36,7 +36,7 @@ impl KeyFiles {
             (KeyName::Identity, config.tls.key.clone()),
             (KeyName::Envelope, config.keys.node.clone()),
             (KeyName::Signing, config.keys.signing.clone()),
-            (KeyName::Founding, data.join(KeyName::Founding.to_string())),
+            (KeyName::Bootstrap, data.join(KeyName::Bootstrap.to_string())),
         ];
         Self::new(data, clear.into())
     }
@@ -64,7 +64,7 @@ impl KeyFiles {
 
     /// Returns a key that this node cannot run without, and that is not among `keys`.
     pub(crate) fn find_missing(&self, keys: &PrivateKeys) -> Option<KeyName> {
-        self.clear.keys().copied().find(|name| *name != KeyName::Founding && keys.get(*name).is_none())
+        self.clear.keys().copied().find(|name| *name != KeyName::Bootstrap && keys.get(*name).is_none())
     }
 
     pub(crate) fn read_locked(&self) -> Result<Option<LockedFile>, KeeperError> {

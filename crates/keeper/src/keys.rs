@@ -15,7 +15,7 @@ pub enum KeyName {
     /// A control node signs the feed with this key.
     Signing,
     /// `cluster init` leaves the CA's key for the first start.
-    Founding,
+    Bootstrap,
 }
 
 impl fmt::Display for KeyName {
@@ -24,7 +24,7 @@ impl fmt::Display for KeyName {
             Self::Identity => "node.key",
             Self::Envelope => "envelope.key",
             Self::Signing => "signing.key",
-            Self::Founding => "founding",
+            Self::Bootstrap => "founding",
         })
     }
 }

@@ -40,4 +40,4 @@ pub use files::KeyFiles;
 pub use format::{Context, Locked, LockedFile};
 pub use keys::{KeyName, PrivateKeys};
 pub use node::{KeeperReport, NodeKeys, Report};
-pub use store::{KeyStore, Trial};
+pub use store::{KeyStore, KeeperTestResult};

@@ -200,15 +200,15 @@ impl NodeKeys {
     }
 
     /// Removes the founding from the disk and from memory. It is no error if there is none.
-    pub async fn forget_founding(&self) -> Result<(), KeeperError> {
+    pub async fn forget_bootstrap(&self) -> Result<(), KeeperError> {
         let (mut current, files) = (self.0.turn.lock().await, &self.0.files);
         match &mut current.held {
             Held::Clear { keys, .. } => {
-                files.remove(files.clear(KeyName::Founding))?;
-                keys.0.remove(&KeyName::Founding);
+                files.remove(files.clear(KeyName::Bootstrap))?;
+                keys.0.remove(&KeyName::Bootstrap);
             }
             Held::Locked(open) => {
-                if open.content.keys.0.remove(&KeyName::Founding).is_some() {
+                if open.content.keys.0.remove(&KeyName::Bootstrap).is_some() {
                     self.rewrite(&mut current)?;
                 }
             }

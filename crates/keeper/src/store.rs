@@ -35,7 +35,7 @@ pub struct KeyStore {
 
 /// The result of [`KeyStore::try_keepers`] for one keeper.
 #[derive(Clone, Debug)]
-pub struct Trial {
+pub struct KeeperTestResult {
     pub name: String,
     pub kind: KeeperKind,
     /// True if it wraps a new key, and unwraps it again.
@@ -131,7 +131,7 @@ impl KeyStore {
     }
 
     /// Has each keeper open the locked file, if there is one, and wrap and unwrap a key that is then thrown away. It writes nothing.
-    pub async fn try_keepers(&self) -> Result<Vec<Trial>, KeeperError> {
+    pub async fn try_keepers(&self) -> Result<Vec<KeeperTestResult>, KeeperError> {
         let (file, entropy, mut trials) = (self.files.read_locked()?, &*self.keepers.entropy, Vec::new());
         for config in &self.keepers.configs {
             let opened = match &file {
@@ -144,7 +144,7 @@ impl KeyStore {
             let new_slot = self.keepers.make_slot(config, Context(entropy.id()), &LockKey::generate(entropy)).await.err();
             let (works, opens_file) = (new_slot.is_none(), opened.map(|opened| opened.is_ok()));
             let problem = new_slot.map(|problem| problem.to_string()).or(old_slot);
-            trials.push(Trial { name: config.name.clone(), kind: config.kind, works, opens_file, problem });
+            trials.push(KeeperTestResult { name: config.name.clone(), kind: config.kind, works, opens_file, problem });
         }
         Ok(trials)
     }

@@ -24,7 +24,7 @@ use state::{
 use types::{ConsumerRef, Position, SecretId, escape_invisible};
 use wire::ReaderKind;
 
-use self::evidence::{ERRORS_MIN, Trial};
+use self::evidence::{ERRORS_MIN, CandidateUse};
 use crate::{
     LookupError, Serving,
     access::{Reader, holders::Moment},
@@ -62,7 +62,7 @@ pub(crate) struct RolloutHealth(Mutex<BTreeMap<Position, Notes>>);
 struct Notes {
     /// The stage of the rollout, and the time when this edge first saw it there.
     stage: Option<(u32, Duration)>,
-    trials: BTreeMap<ConsumerRef, BTreeMap<SecretId, Trial>>,
+    trials: BTreeMap<ConsumerRef, BTreeMap<SecretId, CandidateUse>>,
     /// The time when the newest of the readers first got a candidate.
     last_new_reader: Option<Duration>,
     failure: Option<HealthOutcome>,
@@ -106,7 +106,7 @@ impl RolloutHealth {
                 trial.failing_since = if trial.errors == 0 { now } else { trial.failing_since };
                 (trial.errors, trial.last_error) = (ERRORS_MAX.min(trial.errors + 1), now);
             }
-            CandidateResult::Suspect(_) => *trial = Trial { needs_proof: true, ..Trial::default() },
+            CandidateResult::Suspect(_) => *trial = CandidateUse { needs_proof: true, ..CandidateUse::default() },
             CandidateResult::Failure(reason) => notes.fail(consumer.clone(), reason),
         }
         Some(())
@@ -127,7 +127,7 @@ impl Notes {
 
     /// A candidate that has worked before gets the whole soak time to recover, for example from a rate limit.
     fn check_errors(&mut self, soak: Duration) {
-        let has_failed = |trial: &Trial| {
+        let has_failed = |trial: &CandidateUse| {
             let patience = if trial.succeeded_at.is_some() { soak } else { soak.min(ERRORS_LAST_MIN) };
             trial.errors >= ERRORS_MIN && trial.last_error >= trial.failing_since + patience
         };

@@ -1,10 +1,10 @@
 //! Makes the keys and certificates that are needed before any control node runs. `cluster init` and `dev` found their clusters with
-//! [`found_cluster`], and `snapshot restore` uses the same parts.
+//! [`bootstrap_cluster`], and `snapshot restore` uses the same parts.
 
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use enrol::{AUTHORITY_LIFETIME, CertifiedRole, Founding, Issuer, Layout, Leaf, NodeKey, RecoveryKeys, Validity, certificates_pem};
+use enrol::{AUTHORITY_LIFETIME, CertifiedRole, BootstrapData, Issuer, Layout, Leaf, NodeKey, RecoveryKeys, Validity, certificates_pem};
 use feed::SigningKey;
 use keeper::{KeyName, KeyStore, PrivateKeys};
 use runtime::{OsEntropy, RealClock, RealDisk, config::ControlConfig, tls::PeerIdentity};
@@ -20,7 +20,7 @@ pub const FIRST_NODE: NodeId = NodeId::new(1);
 pub struct NewCluster {
     /// The node's private keys, and the founding.
     pub keys: PrivateKeys,
-    pub founding: Founding,
+    pub bootstrap: BootstrapData,
     pub node: NodeId,
     /// The hash of the first signer set.
     pub signers: Hash,
@@ -29,7 +29,7 @@ pub struct NewCluster {
 }
 
 /// Makes a new cluster's CA and the keys of its first control node, and writes those files of the node that are not secret.
-pub fn found_cluster(config: &ControlConfig) -> Result<NewCluster> {
+pub fn bootstrap_cluster(config: &ControlConfig) -> Result<NewCluster> {
     let cluster = config.node.cluster.unwrap_or_else(|| ClusterId::from_bytes(OsEntropy.id()));
     let node = config.node.id.unwrap_or(FIRST_NODE);
     let layout = Layout::control(config);
@@ -49,7 +49,7 @@ pub fn found_cluster(config: &ControlConfig) -> Result<NewCluster> {
 
     let (recovery, operator) = (RecoveryKey::generate(&OsEntropy)?, OperatorToken::generate(&OsEntropy));
     let public = recovery.public();
-    let founding = Founding {
+    let bootstrap = BootstrapData {
         cluster,
         operator_token: operator.hash(),
         authority_certificate: authority.issuer.certificate().to_vec(),
@@ -61,8 +61,8 @@ pub fn found_cluster(config: &ControlConfig) -> Result<NewCluster> {
             first_set: recovery.sign(&first_set.signing_bytes(cluster)).to_vec(),
         },
     };
-    let keys = own.encode_for_control().with(KeyName::Founding, &founding.encode()?);
-    Ok(NewCluster { keys, founding, node, signers, recovery, operator })
+    let keys = own.encode_for_control().with(KeyName::Bootstrap, &bootstrap.encode()?);
+    Ok(NewCluster { keys, bootstrap, node, signers, recovery, operator })
 }
 
 /// New private keys for one node.

@@ -1,6 +1,6 @@
 //! Runs `cluster init`, which makes the keys and the identity of a new cluster's first control node before anything runs.
 //!
-//! The node's keys and the founding ([`enrol::Founding`]) are written last, when the operator has the recovery key and the context. So
+//! The node's keys and the founding ([`enrol::BootstrapData`]) are written last, when the operator has the recovery key and the context. So
 //! no cluster can begin whose keys nobody has. After an interruption, empty the data directory and start over.
 
 use std::io::{self, IsTerminal};
@@ -12,7 +12,7 @@ use keeper::KeyStore;
 use runtime::config::{self, ControlConfig};
 use seal::{OperatorToken, RecoveryKey};
 
-use crate::identity::{NewCluster, describe_keepers, found_cluster, require_working_keepers};
+use crate::identity::{NewCluster, describe_keepers, bootstrap_cluster, require_working_keepers};
 
 /// The name of the context if the operator gives none.
 const CONTEXT: &str = "default";
@@ -75,16 +75,16 @@ impl Plan<'_> {
 
     async fn carry_out(&self, store: KeyStore, out: Output) -> Result<()> {
         let had_root = self.config.keys.root.exists();
-        let new = found_cluster(self.config)?;
+        let new = bootstrap_cluster(self.config)?;
         self.hand_out_recovery_key(&new.recovery, out)?;
-        let in_force = self.save_context(&new.operator, certificates_pem([new.founding.authority_certificate.as_slice()]))?;
+        let in_force = self.save_context(&new.operator, certificates_pem([new.bootstrap.authority_certificate.as_slice()]))?;
         let store = store.with_new_keys(new.keys.clone()).with_recovery_slot(new.recovery.public().opening);
         if let Err(error) = store.open().await {
             // Remove the context again. It belongs to no cluster, and would block the next attempt.
             let _ = self.forget_context();
             return Err(error.into());
         }
-        // The cluster is founded now. A reader who has gone away must not turn this into a failure.
+        // The cluster is bootstrapped now. A reader who has gone away must not turn this into a failure.
         let _ = self.print_summary(out, &new, had_root, in_force);
         Ok(())
     }
@@ -126,7 +126,7 @@ impl Plan<'_> {
     }
 
     fn print_summary(&self, out: Output, new: &NewCluster, had_root: bool, in_force: bool) -> Result<()> {
-        let (config, cluster, node) = (self.config, new.founding.cluster, new.node);
+        let (config, cluster, node) = (self.config, new.bootstrap.cluster, new.node);
         let root = config.keys.root.display();
         out.line(&format!("cluster    {cluster}"))?;
         out.line(&format!("node       {node} ({}), reachable at {}", config.node.name, config.advertise()))?;

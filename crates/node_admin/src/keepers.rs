@@ -7,7 +7,7 @@ use std::{
 };
 
 use cli::{Failure, Global, KeeperCommand, KeeperPkcs11, Output, failed, misused};
-use keeper::{CallError, EXIT_REJECTED, KeeperError, KeyStore, Trial, pkcs11::HsmKey};
+use keeper::{CallError, EXIT_REJECTED, KeeperError, KeyStore, KeeperTestResult, pkcs11::HsmKey};
 use runtime::{
     DataLock,
     config::{self, ConfigError, ControlConfig, EdgeConfig},
@@ -43,7 +43,7 @@ async fn test(global: &Global, config: &Path) -> Result<(), Failure> {
     }
     let trials = unless_interrupted(store.try_keepers()).await?.into_iter();
     let rows: Vec<_> = trials
-        .map(|Trial { name, kind, works, opens_file, problem }| Tested { name, kind: kind.to_string(), works, opens_file, problem })
+        .map(|KeeperTestResult { name, kind, works, opens_file, problem }| Tested { name, kind: kind.to_string(), works, opens_file, problem })
         .collect();
     let (out, file) = (Output::new(global), store.files().locked().display());
     out.rows(&["keeper", "kind", "works", "decrypts the file"], &rows, |row| {

@@ -1,4 +1,4 @@
-//! Reads the data directory of a control node that does not run. When the majority is lost for good, that directory may be the last copy of the
+//! Reads the data directory of a control node that does not run. When the quorum is lost for good, that directory may be the last copy of the
 //! cluster, and is newer than any backup.
 //!
 //! **Invariants**

@@ -17,7 +17,7 @@ use client::{Client, Config, Tls, Token};
 use control::{Control, ControlOptions};
 use enrol::{Layout, Proof, certificates_pem};
 use keeper::KeyStore;
-use node_admin::identity::{found_cluster, require_working_keepers};
+use node_admin::identity::{bootstrap_cluster, require_working_keepers};
 use runtime::{
     DataLock, RealDisk,
     config::{ControlConfig, DurationOrNever, EdgeConfig, IDENTITY_DIR},
@@ -169,7 +169,7 @@ impl<'a> Init<'a> {
     }
 
     async fn bootstrap(&self, recovery: &Destination) -> Result<(), Failure> {
-        let new = found_cluster(&self.control).map_err(failed)?;
+        let new = bootstrap_cluster(&self.control).map_err(failed)?;
         let (key, mut file) = (format!("{}\n", new.recovery.text().expose()), recovery.open()?);
         runtime::write_secret_file(self.machine.locate("init.bootstrap").as_ref(), runtime::sha256(key.as_bytes()).as_bytes())
             .map_err(failed)?;
@@ -178,7 +178,7 @@ impl<'a> Init<'a> {
         let edge = EdgeContext { name: self.edge.node.name.to_string(), socket: self.edge.listen.unix.path.clone() };
         let context = Context {
             control: self.control.advertise().to_string(),
-            ca: certificates_pem([new.founding.authority_certificate.as_slice()]),
+            ca: certificates_pem([new.bootstrap.authority_certificate.as_slice()]),
             token: new.operator.text().expose().to_owned(),
             account: Some(self.account.to_string()),
             edges: vec![edge],

@@ -1,4 +1,4 @@
-//! The operator of a run founds the cluster, changes its members one by one, rotates keys, and revokes tokens and edges.
+//! The operator of a run bootstraps the cluster, changes its members one by one, rotates keys, and revokes tokens and edges.
 //!
 //! The faults leave a list of steps that change the members. The operator tries each step until it is done, at whichever voter answers,
 //! like a person who reads the errors. So a change goes on after the voter that made it has died.

@@ -137,7 +137,7 @@ impl Stager {
         let judge = |edge: &Arc<Edge>| Some((edge.node, edge.lookup()?.serving().judge_rollouts().expect("a sound copy")));
         let reports: Vec<_> = self.edges.iter().filter_map(judge).collect();
         for (node, report) in reports.iter().filter(|(_, report)| !report.health.is_empty()) {
-            leader.report(CommandBody::NoteTrials { node: *node, trials: report.health.clone() }).await;
+            leader.report(CommandBody::RecordRolloutHealth { node: *node, trials: report.health.clone() }).await;
         }
         let Some(state) = leader.shared.fleet.somebody(self.client.draw(u64::MAX)).and_then(|voter| voter.local_state()) else { return };
         let Some(record) = state.rollout(ACCOUNT, rollout).expect("a rollout") else { return };

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use seams::Entropy;
-use state::{CommandBody, KekStep, NewSecret, RejectionKind, ResealPlace, ResealStep, ResealedValue, State, limits::PAGE_MAX};
+use state::{CommandBody, KekStep, NewSecret, RejectionKind, ResealCursor, ResealStep, ResealedValue, State, limits::PAGE_MAX};
 use types::{Comment, SecretId, SecretName, ValueId};
 
 use super::{
@@ -62,7 +62,7 @@ pub(super) async fn rotate_and_reseal(world: &World, operator: &Client) {
 /// Plans the step for the next store. Returns none when the job has ended.
 fn plan_step(client: &Client, state: &State) -> Option<CommandBody> {
     let (_, job) = state.reseals().expect("jobs").pop().filter(|(_, job)| job.ended.is_none())?;
-    let from = ResealPlace { job: None, id: job.id, cursor: job.cursor };
+    let from = ResealCursor { job: None, id: job.id, cursor: job.cursor };
     let Some(first) = state.next_kept_secret(None, job.cursor).expect("secrets") else { return Some(CommandBody::FinishReseal(from)) };
     let store = first.record.store;
     let next = |last: &state::KeptSecret| state.next_kept_secret(Some(store), Some((store, last.id))).expect("secrets");

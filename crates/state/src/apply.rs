@@ -268,7 +268,7 @@ fn call_handler(view: &mut View<'_>, identity: &Identity, body: &CommandBody) ->
             rotator_guard::confirm_served_users(view, at).map(|()| reply)
         }
         CommandBody::PurgeCandidates => dropped::purge(view),
-        CommandBody::NoteTrials { node, trials } => rollouts::note_trials(view, *node, trials),
+        CommandBody::RecordRolloutHealth { node, trials } => rollouts::record_rollout_health(view, *node, trials),
         CommandBody::LabelNode { node, set, remove } => nodes::label(view, *node, set, remove),
         CommandBody::EditSecret { account, store, secret, scopes, comment } => {
             let at = secrets::SecretRef { account: *account, store: *store, secret: *secret };

@@ -39,7 +39,7 @@ pub use identity::{Admission, IssuerEdit, NewLogin, RuleMatch};
 pub use kind::CommandKind;
 pub use modifier::Modifier;
 pub use rollouts::{HealthReport, RolloutAction, RolloutDecision};
-pub use rotation::{KeyEdit, ResealPlace, ResealStep, ResealedValue};
+pub use rotation::{KeyEdit, ResealCursor, ResealStep, ResealedValue};
 pub use rotators::{RotatorChange, RotatorStep, UserSurvey};
 pub use secret_edit::{ReminderEdit, SecretEdit};
 pub use workers::{BindingSource, NewBinding, WorkerCode, WorkerEdit, WorkerUpload};

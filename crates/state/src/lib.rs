@@ -55,7 +55,7 @@ pub use command::{
     AccountEdit, Admission, AuthorityShare, BindingSource, ChangePhase, Command, CommandBody, CommandError, CommandKind, CopiedSecret,
     EnrolNode, HealthReport, InitCluster, IssuerEdit, KekStep, KeyEdit, LimitsEdit, MemberChange, MemberNote, Modifier, NewBinding, NewDek,
     NewDeployment, NewEpoch, NewJoinToken, NewLogin, NewNode, NewSecret, NewSignerSet, NewValue, NodeEnvelope, Origin, PointerMove,
-    Principal, Reminder, ReminderEdit, ReportedRead, RequestKey, ResealPlace, ResealStep, ResealedValue, Rewrap, RolloutAction,
+    Principal, Reminder, ReminderEdit, ReportedRead, RequestKey, ResealCursor, ResealStep, ResealedValue, Rewrap, RolloutAction,
     RolloutDecision, RotateAuthority, RotatorChange, RotatorStep, RuleMatch, SealedInput, SecretEdit, Stage, TokenHolder, UserSurvey,
     WorkerCode, WorkerEdit, WorkerLimitsEdit, WorkerUpload,
 };

@@ -40,7 +40,7 @@ pub use readers::{ReaderRecord, ReadersRecord, ReadersSinceRecord};
 pub use registry::{Departure, DeparturesRecord, FormerNodeRecord, LastRevokedRecord, NodeKeyRecord, RegistryRecord, ReplacedKeysRecord};
 pub use rollouts::{
     DroppedRecord, Failures, HealthOutcome, PlanStage, Reach, ReachedStage, RolloutEnd, RolloutEvent, RolloutPlan, RolloutRecord,
-    SelectionRecord, StagedRecord, TrialRecord,
+    SelectionRecord, StagedRecord, RolloutHealthRecord,
 };
 pub use rotation::{KekRotationRecord, KeySettingsRecord, OriginRecord, ResealRecord};
 pub use rotators::{LostHolders, RotatedUser, RotatorRecord, RotatorSchedule, Urgency, UserState};

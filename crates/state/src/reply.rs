@@ -161,7 +161,7 @@ pub enum ReplyBody {
     /// The rollout was paused, resumed or ended, or has reached another stage.
     RolloutChanged { rollout: Position },
     /// The reports that were new are recorded.
-    TrialsNoted,
+    RolloutHealthRecorded,
     /// An issuer or a rule was added, changed or deleted.
     IssuersChanged,
     /// The login is valid until this time.

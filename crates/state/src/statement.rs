@@ -225,7 +225,7 @@ impl Statement for RevocationStatement {
 }
 
 /// States that the holder of a token may administer the cluster. The offline recovery key signs this when nobody can get into the
-/// cluster any more. It is sent, but never stored. It does not name the cluster, because each cluster is founded with its own
+/// cluster any more. It is sent, but never stored. It does not name the cluster, because each cluster is bootstrapped with its own
 /// recovery key. Only a restored copy of a cluster has the same key, and accepts the same statements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AccessStatement {

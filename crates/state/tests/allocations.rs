@@ -31,7 +31,7 @@ fn make_value(world: &mut World) -> SealedInput {
     sealed(ValueId::from_bytes(mix(u128::from_be_bytes(*world.value_id().as_bytes()))), dek("k"), VALUE_BYTES)
 }
 
-fn found_cluster() -> World {
+fn bootstrap_cluster() -> World {
     let (mut world, mut init) = (World::empty(), world::init());
     init.settings.feature_level = FEATURE_LEVEL_MAX;
     init.settings.quota = Quota { secrets: u32::MAX, ..Quota::default() };
@@ -94,7 +94,7 @@ fn count_write(world: &mut World, secret: u128) -> [Stats; 2] {
 
 #[test]
 fn write_allocates_little_and_secret_takes_little_memory() {
-    let mut world = found_cluster();
+    let mut world = bootstrap_cluster();
     for first in (0..SECRETS).step_by(1000) {
         let body = create_secrets(&mut world, first..first + 1000);
         world.root(body).result.unwrap();

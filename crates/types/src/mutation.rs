@@ -52,7 +52,7 @@ pub enum Mutation {
     ReachIgnored,
     /// `apply` accepts more secrets than the account's quota allows.
     QuotaIgnored,
-    /// A voter, leader or not, ticks every second by its own clock, without waiting for a majority to commit the tick.
+    /// A voter, leader or not, ticks every second by its own clock, without waiting for a quorum to commit the tick.
     TickUncommitted,
     /// A leader stamps commands by its own clock, whatever the clocks of the others say.
     OwnClockBelieved,

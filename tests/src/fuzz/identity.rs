@@ -106,7 +106,7 @@ fn file(bytes: &[u8]) -> Seen {
         return keeper::LockedFile::decode(path, bytes)
             .map_or_else(|error| Seen::Rejected(error.to_string()), |_| Seen::Read("locked keys".into()));
     } else {
-        enrol::Founding::decode(path, bytes).map(|_| "founding".to_owned())
+        enrol::BootstrapData::decode(path, bytes).map(|_| "founding".to_owned())
     };
     match read {
         Ok(text) => Seen::Read(text),

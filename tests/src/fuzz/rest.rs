@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use control::{Control, ControlOptions, RestForm, RestRead, rest_forms};
-use enrol::{Founding, RecoveryKeys};
+use enrol::{BootstrapData, RecoveryKeys};
 use feed::SigningKey;
 use runtime::{OsEntropy, RealClock, RealDisk, config::ControlConfig, test_pki::TestPki};
 use seal::{FileRoot, NodeKeyPair, OperatorToken, RecoveryKey};
@@ -272,8 +272,8 @@ impl Node {
         let recovery = RecoveryKey::generate(&OsEntropy).expect("a recovery key").public();
         let recovery = RecoveryKeys { signing: recovery.signing, envelope: recovery.opening.encode(), first_set: Vec::new() };
         std::fs::create_dir_all(at("data")).expect("a folder");
-        let founding = Founding { cluster, operator_token: token.hash(), authority_certificate, authority_key, recovery };
-        write("data/founding", &founding.encode().expect("the founding"));
+        let bootstrap = BootstrapData { cluster, operator_token: token.hash(), authority_certificate, authority_key, recovery };
+        write("data/founding", &bootstrap.encode().expect("the founding"));
         let mut config = ControlConfig::default();
         (config.node.id, config.node.cluster, config.node.data_dir) = (Some(id), Some(cluster), at("data"));
         config.listen.grpc = "127.0.0.1:0".parse().expect("an address");

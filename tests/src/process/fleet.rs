@@ -1,4 +1,4 @@
-//! A cluster of real processes that grows as an operator grows it: `cluster init` founds it, and each further node joins with a token.
+//! A cluster of real processes that grows as an operator grows it: `cluster init` bootstraps it, and each further node joins with a token.
 //!
 //! Most of an operator's commands are sent by a client in this process, because that takes a tenth of the time. If a test wants the
 //! commands to be shown, the command line runs them instead.
@@ -133,7 +133,7 @@ impl Fleet {
 
     /// Like [`start`](Self::start), with other settings.
     pub async fn start_with(controls: usize, edges: usize, extra: Extra) -> Self {
-        let mut fleet = Self::founded(extra, &[], false).await;
+        let mut fleet = Self::bootstrapped(extra, &[], false).await;
         let voters: Vec<_> = (2..=controls).map(|number| format!("control-{number}")).collect();
         let edges: Vec<_> = (1..=edges).map(|number| format!("edge-{number}")).collect();
         fleet.add_all(&voters, &edges).await;
@@ -169,9 +169,9 @@ impl Fleet {
         contexts.save(&file).expect("the context can be written");
     }
 
-    /// Founds a cluster of one voter, and waits until it is ready. It holds nothing but the [`Canary`]. All servers get the variables in
+    /// Bootstraps a cluster of one voter, and waits until it is ready. It holds nothing but the [`Canary`]. All servers get the variables in
     /// `environment`. With `shown`, operator commands and their results are printed.
-    pub async fn founded(extra: Extra, environment: &[(&str, &str)], shown: bool) -> Self {
+    pub async fn bootstrapped(extra: Extra, environment: &[(&str, &str)], shown: bool) -> Self {
         let dir = TempDir::with_prefix("cinnabar-").expect("a temporary folder");
         for name in ["logs", "cli"] {
             fs::create_dir(dir.path().join(name)).expect("a folder");
@@ -196,7 +196,7 @@ impl Fleet {
         fleet
     }
 
-    /// The marked value of this cluster. It is written when the cluster is founded, and searched for when it is dropped.
+    /// The marked value of this cluster. It is written when the cluster is bootstrapped, and searched for when it is dropped.
     pub fn canary(&self) -> &Canary {
         &self.canary
     }

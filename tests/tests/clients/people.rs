@@ -74,7 +74,7 @@ async fn confidential_client_signs_in_through_a_proxy_after_a_key_rotation_and_l
     let config = format!("Listen 127.0.0.1\nPort {}\nBasicAuth node letmein\nLogLevel Connect\n", address.port());
     let proxy = Daemon::start_proxy("tinyproxy", &["-d"], &config, address, home.path()).await;
     let environment = [("https_proxy", &*format!("http://node:letmein@{address}")), ("no_proxy", ".internal,127.0.0.1")];
-    let fleet = Fleet::founded(Extra { direct: true, ..Default::default() }, &environment, false).await;
+    let fleet = Fleet::bootstrapped(Extra { direct: true, ..Default::default() }, &environment, false).await;
 
     let ([cert, key], cinnabar, control) =
         (make_certificate(home.path()), binary().display().to_string(), fleet.address("control-1").to_string());

@@ -17,7 +17,7 @@ async fn start(voters: &[String]) -> (TempDir, WallClock, Fleet) {
     let clock = WallClock::new(dir.path(), "all");
     let variables = clock.environment();
     let environment = variables.each_ref().map(|(name, value)| (*name, value.as_str()));
-    let mut fleet = Fleet::founded(Extra { direct: true, ..Extra::default() }, &environment, false).await;
+    let mut fleet = Fleet::bootstrapped(Extra { direct: true, ..Extra::default() }, &environment, false).await;
     fleet.cli.set_environment(&environment);
     fleet.add_all(voters, &[]).await;
     fleet.operator().found().await;

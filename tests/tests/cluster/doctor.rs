@@ -74,7 +74,7 @@ async fn doctor_names_each_failing_node_until_no_control_node_is_left() {
     fleet.kill(&leader);
     until_diagnosed(&fleet, &[("no_majority", &survivor), ("control_silent", &leader)]).await;
 
-    // A node that starts without a majority accepts no token, like one whose lease is over.
+    // A node that starts without a quorum accepts no token, like one whose lease is over.
     fleet.kill(&survivor);
     fleet.launch(&survivor);
     let addresses: BTreeMap<_, _> = fleet.names(Role::Control).into_iter().zip(fleet.endpoints()).collect();

@@ -19,7 +19,7 @@ async fn heavy_voter_that_slept_while_all_its_peers_were_replaced_hears_those_th
     fleet.start_node("control-3").await;
     let woken = fleet.operator_at(&["control-3"]);
     woken.create_bound("B", b"at the sleeper").await;
-    // One of the new nodes is gone, so the majority needs this node's vote.
+    // One of the new nodes is gone, so the quorum needs this node's vote.
     fleet.kill("control-5");
     woken.create_bound("C", b"with its vote").await;
 }

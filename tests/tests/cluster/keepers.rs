@@ -43,7 +43,7 @@ async fn open_keys(fleet: &Fleet, node: &str) -> Vec<Vec<u8>> {
         Role::Edge => KeyStore::edge(&config::load::<EdgeConfig>(&fleet.config(node)).unwrap()),
     };
     let keys = store.read().await.unwrap();
-    assert!(keys.get(KeyName::Founding).is_none(), "{node} still has the CA's key");
+    assert!(keys.get(KeyName::Bootstrap).is_none(), "{node} still has the CA's key");
     [KeyName::Identity, KeyName::Envelope, KeyName::Signing].iter().filter_map(|name| Some(keys.get(*name)?.expose().to_vec())).collect()
 }
 
@@ -127,7 +127,7 @@ async fn stolen_directories_open_nothing_and_a_lost_root_leaves_the_recovery_key
     let reader = fleet.reader("edge-1");
     assert_eq!(until("the edge to serve", async || reader.get("DB").await.map_err(|error| format!("{error:?}"))).await.value, b"kept");
 
-    // A node waits for the right PIN. Another has lost its root, and the recovery key opens it. Together they are a majority.
+    // A node waits for the right PIN. Another has lost its root, and the recovery key opens it. Together they are a quorum.
     hsms[0].write_pin(Some("000000"));
     starts_waiting(&mut fleet, "control-1", "not retrying until the PIN file changes").await;
     until_all_unreachable(&fleet).await;

@@ -103,7 +103,7 @@ async fn voter_with_a_deleted_log_costs_no_acknowledged_write() {
     fleet.launch(&lagging);
     fleet.launch(&wiped);
 
-    // These two are a majority, but neither has the write.
+    // These two are a quorum, but neither has the write.
     until("the repair to wait for a leader", async || {
         assert!(!matches!(fleet.server(&lagging).health("/readyz"), Ok((200, _))), "a leader without the write was elected");
         let log = log(&fleet, &wiped);
@@ -225,10 +225,10 @@ async fn running_voter_rewrites_its_deleted_files_from_memory() {
 #[tokio::test(flavor = "multi_thread")]
 async fn founder_started_from_its_days_as_the_only_voter_stops() {
     let mut fleet = start_cluster(1, 0, "").await;
-    let founder = "control-1";
-    fleet.stop(founder).await;
-    save_disk_image(&fleet, founder);
-    fleet.start_node(founder).await;
+    let first_node = "control-1";
+    fleet.stop(first_node).await;
+    save_disk_image(&fleet, first_node);
+    fleet.start_node(first_node).await;
     fleet.add_all(&["control-2".to_owned(), "control-3".to_owned()], &[]).await;
     for number in 0..30 {
         fleet.operator().set("DB", &[b'A' + number]).await;
@@ -237,11 +237,11 @@ async fn founder_started_from_its_days_as_the_only_voter_stops() {
     fleet.stop("control-2").await;
     fleet.start_node("control-2").await;
 
-    restore_disk_image(&mut fleet, founder);
-    fleet.launch(founder);
-    assert_eq!(fleet.server(founder).ended().await.code(), Some(1));
+    restore_disk_image(&mut fleet, first_node);
+    fleet.launch(first_node);
+    assert_eq!(fleet.server(first_node).ended().await.code(), Some(1));
     // The founder may have told only one of them.
-    for node in others(&fleet, founder) {
+    for node in others(&fleet, first_node) {
         let series = r#"cinnabar_control_findings{kind="control_diverged",grade="fault"}"#;
         until(&format!("{node} to report the divergence"), async || match metric(&fleet, &node, series) {
             Some(1.0) => Ok(()),
@@ -249,7 +249,7 @@ async fn founder_started_from_its_days_as_the_only_voter_stops() {
         })
         .await;
     }
-    until_diagnosed(&fleet, &[("control_diverged", founder)]).await;
+    until_diagnosed(&fleet, &[("control_diverged", first_node)]).await;
     assert_eq!(read_version(&fleet, "control-2").await, 31);
 }
 

@@ -89,7 +89,7 @@ async fn heavy_voter_repairs_itself_from_a_leader_of_the_last_release() {
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_every_node_is_updated_in_turn_under_load_and_the_level_is_raised_with_no_request_lost() {
     let extra = Extra { held_sockets: true, release: Some(find_release()), ..Extra::default() };
-    let mut fleet = Fleet::founded(extra, &[("CINNABAR_LEVEL_MAX", &OLDER.to_string())], false).await;
+    let mut fleet = Fleet::bootstrapped(extra, &[("CINNABAR_LEVEL_MAX", &OLDER.to_string())], false).await;
     for voter in ["control-2", "control-3"] {
         fleet.add_voter(voter).await;
     }

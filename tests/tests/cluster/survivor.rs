@@ -1,4 +1,4 @@
-//! The majority is lost for good. One node's directory gives a backup and the audit log, and the restore revives no revoked access.
+//! The quorum is lost for good. One node's directory gives a backup and the audit log, and the restore revives no revoked access.
 
 use std::{
     fs,

@@ -1,4 +1,4 @@
-//! A cluster made in the way of an operator: founded by `cluster init` and joined with tokens. Its certificates are renewed while it runs.
+//! A cluster made in the way of an operator: bootstrapped by `cluster init` and joined with tokens. Its certificates are renewed while it runs.
 
 use std::{
     fs,
@@ -190,7 +190,7 @@ fn join_section(token: &Path) -> String {
 }
 
 #[tokio::test]
-async fn cluster_founded_by_init_takes_an_edge_in_by_token_which_stays_without_it() {
+async fn cluster_bootstrapped_by_init_takes_an_edge_in_by_token_which_stays_without_it() {
     let mut ground = Ground::new("");
     let init = ground.init().await;
     assert_eq!(init.code, 0, "{init:?}");

@@ -1,7 +1,7 @@
 //! Runs `doctor`. A control node makes the findings, and this adds the commands that mend them.
 //!
 //! All control nodes of the context are asked at once, because the first one may be the one that is cut off. If none gives a diagnosis,
-//! their rejections and their silence are the findings. That happens after the lease, when a node without a majority accepts no token.
+//! their rejections and their silence are the findings. That happens after the lease, when a node without a quorum accepts no token.
 
 use std::{collections::BTreeMap, fmt, time::Duration};
 
@@ -16,7 +16,7 @@ use wire::{ErrorKind, reason, v1};
 use super::{Session, fetch};
 use crate::Failure;
 
-/// A node without a majority needs up to 3 s to be sure of that.
+/// A node without a quorum needs up to 3 s to be sure of that.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
 /// A finding shows this many cases, unless `--all` is given.
 const CASES_SHOWN: usize = 3;

@@ -343,7 +343,7 @@ async fn revoke(session: &Session, node: String, keep_authority: bool, yes: bool
              on other machines may need `cinnabar context ca`",
         );
     }
-    if row.node_id == FOUNDER {
+    if row.node_id == FIRST_NODE {
         warn_of_first_token(session, &client).await;
     }
     snapshots::ask_for_backup(session, &client, "restoring an older one would undo the revocation").await;
@@ -366,7 +366,7 @@ async fn warn_of_followers(session: &Session, client: &client::Client, gone: &No
 }
 
 /// `cluster init` gives its node this number.
-const FOUNDER: u64 = 1;
+const FIRST_NODE: u64 = 1;
 
 /// `cluster init` leaves the first operator's token on the founding node's machine. Whoever has that machine may have the token.
 async fn warn_of_first_token(session: &Session, client: &client::Client) {

@@ -11,7 +11,7 @@ use types::{UnixMillis, to_millis};
 /// Two clocks agree if they differ by at most this, plus half of the round trip of a reading. `feed` has the same limit for the ticks that
 /// a voter signs.
 pub(crate) const TOLERANCE: Duration = Duration::from_secs(1);
-/// When log time is ahead of the majority, it runs this many times more slowly until they meet. It never stands still, so that a grace
+/// When log time is ahead of the quorum, it runs this many times more slowly until they meet. It never stands still, so that a grace
 /// period always ends. They still meet nearly as soon as if it stood still.
 const SLOW: u32 = 10;
 
@@ -55,11 +55,11 @@ impl Reading {
 /// The verdict on this node's clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// It agrees with a majority, which includes this node if it votes.
+    /// It agrees with a quorum, which includes this node if it votes.
     Agrees,
-    /// A majority agrees on this offset, without this node's clock.
-    Differs { majority: Offset },
-    /// Enough clocks are known for a majority, but no majority agrees.
+    /// A quorum agrees on this offset, without this node's clock.
+    Differs { quorum: Offset },
+    /// Enough clocks are known for a quorum, but no quorum agrees.
     Split,
     /// The clocks of too few voters are known.
     Unknown,
@@ -69,13 +69,13 @@ pub(crate) enum Verdict {
 /// clock could not be read lately.
 pub(crate) fn judge_clock(own: Offset, votes: bool, others: &[Option<Reading>]) -> Verdict {
     let voters = others.len() + usize::from(votes);
-    let quorum = voters / 2 + 1;
+    let quorum_size = voters / 2 + 1;
     let known = others.iter().flatten();
     let agreeing = known.clone().filter(|reading| reading.agrees_with(own, Duration::ZERO)).count() + usize::from(votes);
-    if voters > 0 && agreeing >= quorum {
+    if voters > 0 && agreeing >= quorum_size {
         return Verdict::Agrees;
     }
-    if voters == 0 || known.clone().count() + usize::from(votes) < quorum {
+    if voters == 0 || known.clone().count() + usize::from(votes) < quorum_size {
         return Verdict::Unknown;
     }
     let mut known: Vec<Reading> = known.copied().collect();
@@ -85,9 +85,9 @@ pub(crate) fn judge_clock(own: Offset, votes: bool, others: &[Option<Reading>]) 
         let later = known[nth..].iter().filter(|reading| reading.agrees_with(first.offset, first.unsure));
         later.map(|reading| reading.offset).collect::<Vec<_>>()
     };
-    let largest = known.iter().enumerate().map(group).max_by_key(Vec::len).filter(|group| group.len() >= quorum);
+    let largest = known.iter().enumerate().map(group).max_by_key(Vec::len).filter(|group| group.len() >= quorum_size);
     match largest {
-        Some(group) => Verdict::Differs { majority: group[(group.len() - 1) / 2] },
+        Some(group) => Verdict::Differs { quorum: group[(group.len() - 1) / 2] },
         None => Verdict::Split,
     }
 }
@@ -133,7 +133,7 @@ impl Stamps {
         self.last == UnixMillis::new(0)
     }
 
-    /// Returns the stamp of this moment. `agreed` is the time that a majority agrees on, if one does.
+    /// Returns the stamp of this moment. `agreed` is the time that a quorum agrees on, if one does.
     pub(crate) fn next(&mut self, agreed: Option<UnixMillis>, now: Duration) -> UnixMillis {
         let elapsed = now.saturating_sub(self.at);
         match agreed {
@@ -164,8 +164,8 @@ mod tests {
     }
 
     #[test]
-    fn own_clock_is_judged_by_a_majority_of_the_voters() {
-        let differs = |majority| Verdict::Differs { majority };
+    fn own_clock_is_judged_by_a_quorum_of_the_voters() {
+        let differs = |quorum| Verdict::Differs { quorum };
         for (situation, own, votes, others, verdict) in [
             ("alone", YEAR, true, vec![], Verdict::Agrees),
             ("no member of anything yet", 0, false, vec![], Verdict::Unknown),
@@ -208,7 +208,7 @@ mod tests {
         let far = offset(UnixMillis::new(u64::MAX), Duration::ZERO);
         assert_eq!(wall_time(far, Duration::from_secs(1)), UnixMillis::new(i64::MAX as u64));
         assert_eq!(wall_time(-5, Duration::ZERO), UnixMillis::new(0));
-        assert_eq!(judge_clock(far, true, &[read(-1), read(0)]), Verdict::Differs { majority: -1 });
+        assert_eq!(judge_clock(far, true, &[read(-1), read(0)]), Verdict::Differs { quorum: -1 });
     }
 
     fn at(seconds: u64) -> Duration {

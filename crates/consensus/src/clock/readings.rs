@@ -84,7 +84,7 @@ mod tests {
         known.store(ME, &members(&[1]), &[]);
         assert_eq!(known.judge_own_clock(0), Verdict::Agrees, "alone");
         known.store(ME, &members(&[1, 2, 3]), &[read(2, 0), read(3, 10)]);
-        assert_eq!(known.judge_own_clock(9_000), Verdict::Differs { majority: 0 });
+        assert_eq!(known.judge_own_clock(9_000), Verdict::Differs { quorum: 0 });
         assert_eq!(known.agreeing_voters(0), [NodeId::new(2), NodeId::new(3)]);
         known.store(ME, &members(&[1, 2, 3]), &[(NodeId::new(2), None), read(3, 10)]);
         assert_eq!(known.judge_own_clock(0), Verdict::Agrees);
@@ -92,7 +92,7 @@ mod tests {
         known.store(ME, &members(&[1, 2]), &[read(3, 10)]);
         assert_eq!(known.judge_own_clock(0), Verdict::Unknown);
         known.store(ME, &members(&[2]), &[read(2, 0)]);
-        assert_eq!(known.judge_own_clock(9_000), Verdict::Differs { majority: 0 }, "a learner");
+        assert_eq!(known.judge_own_clock(9_000), Verdict::Differs { quorum: 0 }, "a learner");
     }
 
     #[test]

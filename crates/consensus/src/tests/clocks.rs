@@ -1,4 +1,4 @@
-//! Tests clocks that step while a cluster runs. Log time stays with the majority, a leader with a wrong clock gives up leadership, and
+//! Tests clocks that step while a cluster runs. Log time stays with the quorum, a leader with a wrong clock gives up leadership, and
 //! writes go on.
 
 use std::time::Duration;
@@ -13,7 +13,7 @@ use super::{
     commands::{create_account, create_account_once, init},
     rig::{Rig, SimClock, simulate},
 };
-use crate::{ClockStanding, Consensus, Runtime};
+use crate::{ClockStatus, Consensus, Runtime};
 
 const HOUR: i64 = 3_600_000;
 const WEEK: i64 = 7 * 24 * HOUR;
@@ -65,7 +65,7 @@ async fn leads(cluster: &Cluster, index: usize) -> bool {
     cluster.leader().await == index
 }
 
-fn standing(voter: &Consensus) -> ClockStanding {
+fn standing(voter: &Consensus) -> ClockStatus {
     voter.clocks().standing
 }
 
@@ -102,16 +102,16 @@ async fn leader_steps(seed: u64, step: i64) {
     watched(&cluster, BEHIND_MAX_MS, async {
         let wrong = cluster.leader().await;
         let (node, voter) = (cluster.nodes()[wrong], &cluster.voters[wrong]);
-        within(5, "the clocks are known", async || cluster.voters.iter().all(|voter| standing(voter) == ClockStanding::Agrees)).await;
+        within(5, "the clocks are known", async || cluster.voters.iter().all(|voter| standing(voter) == ClockStatus::Agrees)).await;
         cluster.rigs[wrong].skew.set(step);
         for number in 1..=20 {
             assert!(cluster.write(number).await, "writes go on");
         }
         within(10, "leadership leaves it", async || !leads(&cluster, wrong).await).await;
-        assert!(matches!(standing(voter), ClockStanding::Differs { ahead_ms } if ahead_ms.abs_diff(step) < 10), "{:?}", standing(voter));
+        assert!(matches!(standing(voter), ClockStatus::Differs { ahead_ms } if ahead_ms.abs_diff(step) < 10), "{:?}", standing(voter));
         let others = cluster.voters.iter().filter(|other| !std::ptr::eq(*other, voter));
         // If an answer is lost, a right clock and the wrong one look like a split for a second.
-        within(5, "the others are right", async || others.clone().all(|other| standing(other) == ClockStanding::Agrees)).await;
+        within(5, "the others are right", async || others.clone().all(|other| standing(other) == ClockStatus::Agrees)).await;
         within(5, "the others know of it", async || {
             others.clone().all(|other| other.clocks().ahead_ms.iter().any(|row| row.0 == node && row.1.abs_diff(step) < 10))
         })
@@ -120,7 +120,7 @@ async fn leader_steps(seed: u64, step: i64) {
         voter.propose(create_account_once(21)).await.unwrap();
         // Once its clock is right, the voter may lead again, and keeps leadership.
         cluster.rigs[wrong].skew.set(0);
-        within(2, "it is seen to be right", async || standing(voter) == ClockStanding::Agrees).await;
+        within(2, "it is seen to be right", async || standing(voter) == ClockStatus::Agrees).await;
         let led = voter.transfer(Some(node)).await.unwrap();
         assert_eq!(led, node);
         SimRuntime::sleep(Duration::from_secs(5)).await;
@@ -140,7 +140,7 @@ pub(super) fn leader_whose_clock_steps_spoils_no_log_time_and_gives_up_leadershi
 
 /// Clocks step one at a time, also while a voter is cut off. The clocks that are right differ by some tenths of a second.
 #[test]
-fn log_time_stays_with_the_majority_whichever_clock_steps() {
+fn log_time_stays_with_the_quorum_whichever_clock_steps() {
     let seed = 0;
     simulate(seed, async {
         let entropy = SimEntropy::new(seed);
@@ -168,7 +168,7 @@ fn log_time_stays_with_the_majority_whichever_clock_steps() {
         cluster.net.cut.lock().clear();
         cluster.rigs.iter().for_each(|rig| rig.skew.set(0));
         watched(&cluster, u64::MAX / 2, async {
-            within(20, "all agree again", async || cluster.voters.iter().all(|voter| standing(voter) == ClockStanding::Agrees)).await;
+            within(20, "all agree again", async || cluster.voters.iter().all(|voter| standing(voter) == ClockStatus::Agrees)).await;
             assert!(cluster.write(100).await);
         })
         .await;
@@ -177,7 +177,7 @@ fn log_time_stays_with_the_majority_whichever_clock_steps() {
 }
 
 #[test]
-fn cluster_is_founded_in_the_majoritys_time_though_one_clock_is_wrong() {
+fn cluster_is_bootstrapped_in_the_majoritys_time_though_one_clock_is_wrong() {
     for (seed, step) in STEPS.into_iter().enumerate() {
         simulate(seed as u64, async {
             for wrong in 0..VOTERS.len() {
@@ -198,7 +198,7 @@ fn cluster_is_founded_in_the_majoritys_time_though_one_clock_is_wrong() {
 }
 
 #[test]
-fn without_a_majority_of_clocks_log_time_goes_on_from_the_last_stamp() {
+fn without_a_quorum_of_clocks_log_time_goes_on_from_the_last_stamp() {
     for (seed, step) in BOTH_WAYS.into_iter().enumerate() {
         simulate(seed as u64, async {
             let cluster = Cluster::start(seed as u64, 0).await;
@@ -210,7 +210,7 @@ fn without_a_majority_of_clocks_log_time_goes_on_from_the_last_stamp() {
             SimRuntime::sleep(Duration::from_secs(3)).await;
             watched(&cluster, BEHIND_MAX_MS, async {
                 cluster.rigs[leader].skew.set(step);
-                assert_eq!(standing(&cluster.voters[leader]), ClockStanding::Split);
+                assert_eq!(standing(&cluster.voters[leader]), ClockStatus::Split);
                 SimRuntime::sleep(Duration::from_secs(10)).await;
                 assert!(cluster.voters[leader].propose(create_account_once(1)).await.is_ok());
                 assert_eq!(cluster.voters[leader].status().leader, Some(cluster.nodes()[leader]), "nobody is known to be better");

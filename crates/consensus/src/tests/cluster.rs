@@ -1,4 +1,4 @@
-//! Tests three voters in one thread under a seed: without a majority, after a power cut, and with a voter that is far behind.
+//! Tests three voters in one thread under a seed: without a quorum, after a power cut, and with a voter that is far behind.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -151,7 +151,7 @@ impl Cluster {
         self.rigs.iter().map(|rig| rig.node).collect()
     }
 
-    /// Returns the voter that a majority follows.
+    /// Returns the voter that a quorum follows.
     pub(super) async fn leader(&self) -> usize {
         loop {
             let leaders: Vec<_> = self.voters.iter().filter_map(|voter| voter.status().leader).collect();
@@ -244,7 +244,7 @@ fn leader_that_restarts_reads_what_it_acknowledged() {
 }
 
 #[test]
-pub(super) fn leader_without_majority_neither_acknowledges_nor_reads() {
+pub(super) fn leader_without_quorum_neither_acknowledges_nor_reads() {
     simulate(5, async {
         let cluster = Cluster::start(5, 0).await;
         assert!(cluster.write(0).await);

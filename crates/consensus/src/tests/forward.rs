@@ -57,7 +57,7 @@ fn write_and_read_during_an_election_wait_for_it() {
 }
 
 #[test]
-fn follower_without_majority_rejects_to_read_and_to_write() {
+fn follower_without_quorum_rejects_to_read_and_to_write() {
     simulate(22, async {
         let cluster = cluster_of(3, 22, 0).await;
         assert!(cluster.write(0).await);

@@ -217,7 +217,7 @@ fn removal_right_after_an_election_waits_until_the_voters_have_answered() {
 }
 
 #[test]
-fn removal_that_costs_the_majority_is_rejected_unless_forced() {
+fn removal_that_costs_the_quorum_is_rejected_unless_forced() {
     simulate(72, async {
         let cluster = Cluster::start(72, 0).await;
         assert!(cluster.write(0).await);
@@ -229,7 +229,7 @@ fn removal_that_costs_the_majority_is_rejected_unless_forced() {
         let (voter, alive) = (&cluster.voters[leader], cluster.nodes()[alive]);
         let rejected = voter.remove(alive, false).await.unwrap_err();
         assert!(matches!(&rejected, ChangeError::Rejected { reason } if reason.contains("would lose quorum")), "{rejected}");
-        // The dead voter may go. Then the other one may go too, because the last voter is a majority by itself.
+        // The dead voter may go. Then the other one may go too, because the last voter is a quorum by itself.
         voter.remove(cluster.nodes()[dead], false).await.unwrap();
         voter.remove(alive, true).await.unwrap();
         let last = voter.remove(cluster.nodes()[leader], true).await.unwrap_err();

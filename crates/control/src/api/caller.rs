@@ -250,7 +250,7 @@ impl Caller {
 
 impl Core {
     /// Identifies the caller and runs `find`. The local state comes first, because everything in it is committed. If that rejects the
-    /// request, the newest state decides, because something may be missing only here. A node without a majority does not know the newest
+    /// request, the newest state decides, because something may be missing only here. A node without a quorum does not know the newest
     /// state, and says so.
     ///
     /// The future is boxed, like all futures that operations await here. The compiler must prove for each operation that its future can
@@ -303,7 +303,7 @@ impl Core {
         Ok((caller, state))
     }
 
-    /// Identifies a caller who asks about this node itself. If a leader with a majority is heard, this needs the newest state: while the
+    /// Identifies a caller who asks about this node itself. If a leader with a quorum is heard, this needs the newest state: while the
     /// node is behind, the caller waits, because a revocation may be on its way. Without such a leader, the state that this node last heard
     /// of will do, but for no longer than the lease ([`Core::state_within_lease`]).
     pub(crate) async fn identify_here(&self, call: &Call) -> Result<(Caller, State), PublicError> {

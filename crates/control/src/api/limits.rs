@@ -88,8 +88,8 @@ impl RateLimits {
         self.places.try_acquire().ok()
     }
 
-    pub(crate) fn take_place_to_sign_in(&self) -> Result<OwnedSemaphorePermit, PublicError> {
-        take_place(&self.sign_ins, "too many sign-ins are waiting for the identity provider: try again", Duration::from_secs(1))
+    pub(crate) fn acquire_sign_in_permit(&self) -> Result<OwnedSemaphorePermit, PublicError> {
+        acquire_permit(&self.sign_ins, "too many sign-ins are waiting for the identity provider: try again", Duration::from_secs(1))
     }
 
     /// Waits until no other unknown key makes this node fetch keys.
@@ -120,7 +120,7 @@ impl RateLimits {
 }
 
 /// Takes one of a limited number of places, or rejects the call as busy.
-pub(crate) fn take_place(places: &Arc<Semaphore>, busy: &str, retry_after: Duration) -> Result<OwnedSemaphorePermit, PublicError> {
+pub(crate) fn acquire_permit(places: &Arc<Semaphore>, busy: &str, retry_after: Duration) -> Result<OwnedSemaphorePermit, PublicError> {
     places.clone().try_acquire_owned().map_err(|_| PublicError::new(ErrorKind::Busy, busy).with_retry_after(retry_after))
 }
 

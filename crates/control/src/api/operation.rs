@@ -25,7 +25,7 @@ pub(crate) use crate::api::need::Need;
 use crate::{
     api::{
         call::{Call, IdempotentRequest},
-        limits::take_place,
+        limits::acquire_permit,
     },
     audit,
     cluster::hand_over::hand_over,
@@ -218,7 +218,7 @@ async fn run_change<M: Change, R: Message + Default>(
         let (id, key_use) = (call.request_id.take().or(in_message), (operation.key_use)(&message));
         call.sent = id.map(|id| encode_request(id, name, &mut message, operation.map_field, key_use));
         let busy = "this node is busy with too many concurrent changes: try again in a moment";
-        let place = take_place(&core.changes, busy, Duration::from_millis(50))?;
+        let place = acquire_permit(&core.changes, busy, Duration::from_millis(50))?;
         // A call that was handed over is not handed on, so that it cannot go in circles.
         let work = if key_use.needs_keys && !call.handed_over && keys::lacks_active_epoch(&core) {
             // Send the id along, so that the other node recognises a retry as this one would.

@@ -122,9 +122,9 @@ fn build_routes(core: &Arc<Core>, raft: RaftService, peers: PeersService, readin
     let for_all = routes()
         .add_service(peers.into_server())
         // Strangers with a join token or the recovery key come here, and nodes whose certificate has expired. This answers before the node
-        // is up, if there is a majority.
+        // is up, if there is a quorum.
         .add_service(EnrolServer::new(services()).max_decoding_message_size(JOIN_BYTES_MAX))
-        // This answers before the node is up, because no majority can form without it.
+        // This answers before the node is up, because no quorum can form without it.
         .add_service(raft.into_server())
         .add_service(lookup_server::HealthService::build_server(service_names, readiness, core.tasks.token().clone()));
     let guard = |access, routes: Routes| guard_routes(core, access, routes.into_axum_router());

@@ -80,7 +80,7 @@ pub(crate) fn note_rejection(core: &Core, call: &Call, operation: &'static str, 
     }
 }
 
-/// Notes that the recovery key has opened this node's keys. A command would not do, because it needs a majority at this moment, and a
+/// Notes that the recovery key has opened this node's keys. A command would not do, because it needs a quorum at this moment, and a
 /// feature level that clusters reach only after they got their keepers.
 pub(crate) fn note_start_by_recovery_key(core: &Core) {
     let row = (NotedPrincipal::Node { node: core.node }, "nodes.start_by_recovery_key", None, None, None);

@@ -16,7 +16,7 @@ use wire::{ErrorKind, PublicError};
 use super::{
     read_log, read_log_at,
     scan::{Page, Span, scan},
-    take_reader_place,
+    acquire_reader_permit,
 };
 use crate::{api::call::Call, core::Core};
 
@@ -53,7 +53,7 @@ pub(crate) async fn search<T: Send + 'static>(
             return Ok(found);
         }
         if places.is_none() {
-            places = Some(Arc::new((take_reader_place(&core.audit.long)?, take_reader_place(&core.audit.readers)?)));
+            places = Some(Arc::new((acquire_reader_permit(&core.audit.long)?, acquire_reader_permit(&core.audit.readers)?)));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Founds a cluster with the first command in its log, and registers the nodes that this node's configuration names.
+//! Bootstraps a cluster with the first command in its log, and registers the nodes that this node's configuration names.
 
 use crate::{
     api::call::own_call,
@@ -11,7 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use ::enrol::Founding;
+use ::enrol::BootstrapData;
 use keeper::{KeeperError, KeyName};
 use runtime::{
     config::{ControlConfig, Registered, RegisteredRole},
@@ -74,7 +74,7 @@ pub(crate) fn list_configured_nodes(
 pub(crate) const LOG_DIR: &str = "raft";
 pub(crate) const FIRST_OPERATOR: &str = "first-operator";
 
-/// The reason why a cluster was not founded, or a node was not registered.
+/// The reason why a cluster was not bootstrapped, or a node was not registered.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
     #[error("could not {what}: {message}")]
@@ -98,19 +98,19 @@ pub enum BootstrapError {
          To join a cluster, configure a join token. To create a new cluster, run `cinnabar cluster init`",
         path.display()
     )]
-    NotFounded {
-        /// The data directory, in which both the log and the file `founding` would be.
+    NotBootstrapped {
+        /// The data directory, in which both the log and the file `bootstrap` would be.
         path: PathBuf,
     },
-    #[error("{} is for cluster {founding}, but this node's certificate is for cluster {own}: run `cinnabar cluster init` again", path.display())]
-    OtherFounding {
+    #[error("{} is for cluster {bootstrap}, but this node's certificate is for cluster {own}: run `cinnabar cluster init` again", path.display())]
+    OtherBootstrap {
         path: PathBuf,
-        founding: ClusterId,
+        bootstrap: ClusterId,
         /// The cluster that this node's certificate names.
         own: ClusterId,
     },
     #[error("cannot use the files written by `cinnabar cluster init`")]
-    Founding(#[from] ::enrol::EnrolError),
+    BootstrapData(#[from] ::enrol::EnrolError),
     #[error("the certificate {} is for {names}, not node {node}", path.display())]
     Certificate {
         path: PathBuf,
@@ -127,7 +127,7 @@ fn rejection_for(what: &'static str) -> impl Fn(PublicError) -> BootstrapError {
 }
 
 /// Everything that founding a cluster needs, apart from the file that `cluster init` left.
-pub(crate) struct FoundingOptions<'a> {
+pub(crate) struct BootstrapOptions<'a> {
     pub(crate) signing_key: [u8; 32],
     pub(crate) settings: SettingsRecord,
     pub(crate) root: Option<&'a dyn RootProvider>,
@@ -137,25 +137,25 @@ pub(crate) struct FoundingOptions<'a> {
     pub(crate) data: &'a Path,
 }
 
-/// Refuses to begin a new log. Only a node that founds or joins a cluster may do that.
+/// Refuses to begin a new log. Only a node that bootstraps or joins a cluster may do that.
 pub(crate) fn require_log(data: &Path) -> Result<(), BootstrapError> {
-    if data.join(LOG_DIR).exists() { Ok(()) } else { Err(BootstrapError::NotFounded { path: data.to_owned() }) }
+    if data.join(LOG_DIR).exists() { Ok(()) } else { Err(BootstrapError::NotBootstrapped { path: data.to_owned() }) }
 }
 
-/// Proposes the command that founds the cluster. It contains the settings, the signer set, the nodes, the certificate authority, key epoch
+/// Proposes the command that bootstraps the cluster. It contains the settings, the signer set, the nodes, the certificate authority, key epoch
 /// 1 and the first operator. Once the log has it, the file from `cluster init` is removed, because it holds the certificate authority's
 /// private key in plaintext. If the node crashes in between, the next start removes the file.
 ///
 /// Without that file, an empty log never becomes a new cluster. The disk may be lost or not mounted, or the node should join an existing
 /// cluster. Otherwise two clusters with the same name could both accept writes.
-pub(crate) async fn found_cluster(core: &Core, ground: FoundingOptions<'_>) -> Result<(), BootstrapError> {
-    let bytes = core.node_keys.get(KeyName::Founding).map_err(|_| BootstrapError::NotFounded { path: ground.data.to_owned() })?;
-    let path = core.node_keys.path(KeyName::Founding);
-    let founding = Founding::decode(&path, bytes.expose())?;
-    if founding.cluster != core.cluster {
-        return Err(BootstrapError::OtherFounding { path, founding: founding.cluster, own: core.cluster });
+pub(crate) async fn bootstrap_cluster(core: &Core, ground: BootstrapOptions<'_>) -> Result<(), BootstrapError> {
+    let bytes = core.node_keys.get(KeyName::Bootstrap).map_err(|_| BootstrapError::NotBootstrapped { path: ground.data.to_owned() })?;
+    let path = core.node_keys.path(KeyName::Bootstrap);
+    let bootstrap = BootstrapData::decode(&path, bytes.expose())?;
+    if bootstrap.cluster != core.cluster {
+        return Err(BootstrapError::OtherBootstrap { path, bootstrap: bootstrap.cluster, own: core.cluster });
     }
-    let recovery_key = NodePublicKey::decode(&founding.recovery.envelope)?;
+    let recovery_key = NodePublicKey::decode(&bootstrap.recovery.envelope)?;
     let holders = ground.nodes.iter().filter(|node| node.role != NodeRole::Relay);
     let recipients = holders.map(|node| Ok((node.id.into(), NodePublicKey::decode(&node.envelope_key)?)));
     let recovery = std::iter::once(Ok((seal::Recipient::Recovery, recovery_key.clone())));
@@ -168,37 +168,37 @@ pub(crate) async fn found_cluster(core: &Core, ground: FoundingOptions<'_>) -> R
         settings: ground.settings,
         signers: vec![MemberKey { node: core.node, key: ground.signing_key }],
         threshold: 1,
-        operator_token: founding.operator_token,
+        operator_token: bootstrap.operator_token,
         operator_token_id: TokenId::from_bytes(core.entropy.id()),
         operator: PrincipalName::new(FIRST_OPERATOR)?,
         domain,
         commitment: epoch.commitment,
         envelopes: epoch.envelopes,
         nodes: ground.nodes.to_vec(),
-        authority: build_authority_record(core, &founding, &recovery_key)?,
+        authority: build_authority_record(core, &bootstrap, &recovery_key)?,
         recovery: Some(RecoveryRecord {
-            signing_key: founding.recovery.signing,
-            envelope_key: founding.recovery.envelope.clone(),
-            first_set: founding.recovery.first_set.clone(),
+            signing_key: bootstrap.recovery.signing,
+            envelope_key: bootstrap.recovery.envelope.clone(),
+            first_set: bootstrap.recovery.first_set.clone(),
         }),
     };
     core.propose(&own_call(core), Principal::System, CommandBody::InitCluster(Box::new(init)))
         .await
         .map_err(rejection_for("bootstrap the cluster"))?;
-    core.node_keys.forget_founding().await?;
+    core.node_keys.forget_bootstrap().await?;
     tracing::info!(cluster = %core.cluster, "bootstrapped a new cluster");
     Ok(())
 }
 
 /// Builds the record of the certificate authority. Its key is sealed for this node and for the recovery key.
-fn build_authority_record(core: &Core, founding: &Founding, recovery: &NodePublicKey) -> Result<AuthorityRecord, BootstrapError> {
+fn build_authority_record(core: &Core, bootstrap: &BootstrapData, recovery: &NodePublicKey) -> Result<AuthorityRecord, BootstrapError> {
     let sealed = |recipient: seal::Recipient, key: &NodePublicKey| {
-        let bytes = seal_authority(&*core.entropy, core.cluster, recipient, key, &founding.authority_key)?;
+        let bytes = seal_authority(&*core.entropy, core.cluster, recipient, key, &bootstrap.authority_key)?;
         Ok::<_, SealError>((stored_recipient(recipient), EnvelopeRecord { bytes }))
     };
     let own = sealed(core.node.into(), core.enrolment.envelope_key().public())?;
     let envelopes = vec![own, sealed(seal::Recipient::Recovery, recovery)?];
-    Ok(AuthorityRecord { certificate: founding.authority_certificate.clone(), envelopes })
+    Ok(AuthorityRecord { certificate: bootstrap.authority_certificate.clone(), envelopes })
 }
 
 /// Registers the nodes that the log does not know yet. [`epochs`](crate::keys::epochs) adds the envelopes that they lack, as for every

@@ -4,7 +4,7 @@
 //! [`rules`] turns that into findings.
 //!
 //! **Invariants**
-//! 1. A diagnosis uses the reports that nodes have sent, so it works without a majority and never waits.
+//! 1. A diagnosis uses the reports that nodes have sent, so it works without a quorum and never waits.
 //! 2. Nothing in the cluster acts on a finding.
 
 pub(crate) mod expiry;

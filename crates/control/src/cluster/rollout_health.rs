@@ -26,7 +26,7 @@ pub(crate) async fn note(core: &Core, node: NodeId, report: TrialsReport) -> Res
         }
     }
     if !trials.is_empty() {
-        core.propose_own(CommandBody::NoteTrials { node, trials }).await?;
+        core.propose_own(CommandBody::RecordRolloutHealth { node, trials }).await?;
     }
     Ok(())
 }

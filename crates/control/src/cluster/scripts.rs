@@ -1,7 +1,7 @@
 //! The files of workers' scripts at control nodes.
 //!
 //! The log and the state name a script by its hash, because their memory is for secrets. The node that takes an upload keeps the files, and has a
-//! majority of the voters keep them, before it proposes the command that names them. So a version that is in the state can always be fetched.
+//! quorum of the voters keep them, before it proposes the command that names them. So a version that is in the state can always be fetched.
 //!
 //! **Failure**: a node that missed a file fetches it from another one: when somebody asks for it, and by itself every few seconds. Files that no
 //! version names are removed after an hour, because an upload that is still under way may need them.
@@ -58,7 +58,7 @@ impl Scripts {
 }
 
 impl Core {
-    /// Keeps the files of an upload at a majority of the voters.
+    /// Keeps the files of an upload at a quorum of the voters.
     pub(crate) async fn replicate_scripts(&self, contents: Vec<Bytes>) -> Result<(), PublicError> {
         for content in &contents {
             self.scripts.store(content.clone()).await?;
@@ -73,7 +73,7 @@ impl Core {
                 Some(Ok(())) => needed -= 1,
                 Some(Err(error)) => tracing::debug!(reason = error.message, "could not replicate a script to a control node"),
                 None => {
-                    return Err(crate::error::no_majority(
+                    return Err(crate::error::no_quorum(
                         "too few control nodes could store the script: deploy again when more are reachable",
                     ));
                 }

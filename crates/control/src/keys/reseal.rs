@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use state::{
-    CommandBody, KeptSecret, ReplyBody, ResealPlace, ResealStep, ResealedValue, State,
+    CommandBody, KeptSecret, ReplyBody, ResealCursor, ResealStep, ResealedValue, State,
     record::{ResealRecord, ValueRecord},
 };
 use types::{KeyDomain, StoreId, ValueId};
@@ -40,7 +40,7 @@ pub(super) async fn propose_next_step(core: &Arc<Core>) -> Result<bool, PublicEr
 }
 
 fn plan_step(core: &Core, state: &State, within: Option<StoreId>, job: &ResealRecord) -> Result<CommandBody, PublicError> {
-    let from = ResealPlace { job: within, id: job.id, cursor: job.cursor };
+    let from = ResealCursor { job: within, id: job.id, cursor: job.cursor };
     let Some(mut secret) = state.next_kept_secret(within, job.cursor).map_err(corrupt)? else { return Ok(CommandBody::FinishReseal(from)) };
     let (account, store) = (secret.record.account, secret.record.store);
     let domain = state.domain_of_store(store).map_err(corrupt)?;

@@ -1,4 +1,4 @@
-//! Brings a node from an open port to service. It waits for the log, founds or recognises the cluster, unlocks the keys, and registers
+//! Brings a node from an open port to service. It waits for the log, bootstraps or recognises the cluster, unlocks the keys, and registers
 //! nodes.
 //!
 //! The port is open before that. A voter needs the others to confirm its log, so they must reach it. And a node that waits to be added must
@@ -22,8 +22,8 @@ use types::NodeId;
 
 use crate::{
     cluster::{
-        bootstrap::{self, FoundingOptions},
-        former, integrity, issuers, majority, membership, progress, rollouts,
+        bootstrap::{self, BootstrapOptions},
+        former, integrity, issuers, quorum, membership, progress, rollouts,
     },
     core::Core,
     keys::{self, epochs},
@@ -46,7 +46,7 @@ pub(crate) struct Startup {
 /// `/readyz` shows these conditions.
 pub(crate) struct Checks {
     pub(crate) member: Check,
-    pub(crate) majority: Check,
+    pub(crate) quorum: Check,
     pub(crate) progress: Check,
     pub(crate) clock: Check,
     pub(crate) accepting: (Check, Entrance),
@@ -59,9 +59,9 @@ pub(crate) struct Checks {
 /// Brings the node up. This takes as long as others need to answer. It returns an error only if waiting cannot help.
 pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), ControlError> {
     let Startup { config, root, signing_key, register, checks } = parts;
-    let Checks { member, majority, progress, clock, accepting, snapshot_file, replayed, unlocked, serving } = checks;
+    let Checks { member, quorum, progress, clock, accepting, snapshot_file, replayed, unlocked, serving } = checks;
     membership::watch(core, member.clone());
-    majority::watch(core, majority.clone());
+    quorum::watch(core, quorum.clone());
     progress::watch(core, progress);
     clock::watch(core.clone(), clock);
     watch_trouble(core.clone(), accepting, snapshot_file);
@@ -72,9 +72,9 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
             Err(error @ ReadError::Stopped(_)) => return Err(error.into()),
         }
     }
-    // A majority has just confirmed a leader.
+    // A quorum has just confirmed a leader.
     replayed.ready();
-    majority.ready();
+    quorum.ready();
     if core.consensus.membership().is_member(core.node) {
         member.ready();
     }
@@ -87,7 +87,7 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
             for (key, in_force) in list_ignored_settings(&config.cluster, &settings) {
                 tracing::warn!(key, in_force, "this setting is ignored: it applies only when a cluster is created");
             }
-            core.node_keys.forget_founding().await?;
+            core.node_keys.forget_bootstrap().await?;
         }
         None => {
             let settings = SettingsRecord {
@@ -99,7 +99,7 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
                 ..SettingsRecord::defaults(core.cluster)
             };
             let (root, data) = (root.as_ref().map(|root| root as &dyn RootProvider), &config.node.data_dir);
-            bootstrap::found_cluster(core, FoundingOptions { signing_key, settings, root, nodes: &register, data }).await?;
+            bootstrap::bootstrap_cluster(core, BootstrapOptions { signing_key, settings, root, nodes: &register, data }).await?;
         }
     }
     add_recovery_slot(core).await;

@@ -1,12 +1,12 @@
-//! Compares this node's wall clock with those of a majority of the voters, for `/readyz`.
+//! Compares this node's wall clock with those of a quorum of the voters, for `/readyz`.
 //!
 //! A wrong clock harms neither the log ([`consensus::Clocks`]) nor the judgement of tokens and the certificates that this node issues
 //! ([`Core::now`]). But handshakes and the age of what it serves depend on the node's own clock. So callers should ask another node until
-//! the clock is right. If no majority agrees, nobody knows who is wrong. Then all nodes stay ready, and a metric and the log report it.
+//! the clock is right. If no quorum agrees, nobody knows who is wrong. Then all nodes stay ready, and a metric and the log report it.
 
 use std::{sync::Arc, time::Duration};
 
-use consensus::ClockStanding;
+use consensus::ClockStatus;
 use runtime::{health::Check, jobs::Job};
 use state::State;
 use types::roughly;
@@ -40,13 +40,13 @@ pub(crate) fn watch(core: Arc<Core>, check: Check) {
     check.ready();
     core.jobs.clone().watch(Job::new("check_clock", POLL_INTERVAL), move || {
         match core.consensus.clocks().standing {
-            ClockStanding::Differs { ahead_ms } => {
+            ClockStatus::Differs { ahead_ms } => {
                 wrong += 1;
                 if wrong >= LOOKS {
                     check.not_ready(describe_skew(ahead_ms));
                 }
             }
-            ClockStanding::Agrees | ClockStanding::Split => {
+            ClockStatus::Agrees | ClockStatus::Split => {
                 wrong = 0;
                 // The node stays ready, because the fix must get through a load balancer.
                 match core.describe_time_lead(&core.consensus.local_state()) {
@@ -55,7 +55,7 @@ pub(crate) fn watch(core: Arc<Core>, check: Check) {
                 }
             }
             // Nothing new is known, so the check stays as it is.
-            ClockStanding::Unknown => {}
+            ClockStatus::Unknown => {}
         }
     });
 }

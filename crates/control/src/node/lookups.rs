@@ -2,11 +2,11 @@
 //!
 //! An edge serves only what a verified signature covers. A control node has judged its state itself, so it serves what it has applied, with
 //! its own keys. The age of the state counts from the last tick that was applied, as an edge counts from a checkpoint. Ticks are commands,
-//! so a node that is cut off from its majority applies none. Its state grows old, and the node obeys `max_age` and `edge_offline_max` like
+//! so a node that is cut off from its quorum applies none. Its state grows old, and the node obeys `max_age` and `edge_offline_max` like
 //! any edge (P5, P7).
 //!
 //! **Invariants**
-//! 1. Nothing is served before the log is replayed and a majority has confirmed it (`open_when_recovered`). From then on the state is at
+//! 1. Nothing is served before the log is replayed and a quorum has confirmed it (`open_when_recovered`). From then on the state is at
 //!    least as new as before the restart, so the position that readers see never goes back (P3). Until then the answer is "not synced".
 //! 2. The age is unknown until the first tick after that, because a replayed tick says nothing about now.
 //! 3. A control node that applies its own revocation serves nothing more.
@@ -15,7 +15,7 @@
 //!
 //! **Failure**: a locked node answers "unavailable". An error at one listener ends only that listener, and the log names it.
 //!
-//! **Left out**: an edge can serve after a restart without a majority, but a control node cannot. Before the restart it may have shown a
+//! **Left out**: an edge can serve after a restart without a quorum, but a control node cannot. Before the restart it may have shown a
 //! newer state than its log is known to have committed.
 
 mod listeners;

@@ -163,10 +163,10 @@ impl Control {
         let (address, listener) = listen(config.listen.grpc, "gRPC").await?;
         let told = Peers::read(&data.join(IDENTITY_DIR).join("peers"))?;
         // A node that knows others waits to be added or repaired. Any other node needs a log, or must bootstrap the cluster.
-        let founds = node_keys.get(KeyName::Founding).is_ok();
+        let bootstraps = node_keys.get(KeyName::Bootstrap).is_ok();
         let saved_peers = integrity::read_saved_peers(&config, &told);
         let integrity = integrity::build_options(&config, node, &saved_peers, &audit);
-        if integrity.peers.is_empty() && !founds {
+        if integrity.peers.is_empty() && !bootstraps {
             bootstrap::require_log(data)?;
         }
         // If the system chose the port, it is known only now.
@@ -183,7 +183,7 @@ impl Control {
             transport: Arc::new(transport.clone()),
             applied: Arc::new(AppliedFanOut { publisher: publisher.clone(), recent: recent.clone(), lookups: lookups.clone(), observer }),
             audit: audit.clone(),
-            bootstrap: founds.then(|| Bootstrap::alone(node, advertised.clone())),
+            bootstrap: bootstraps.then(|| Bootstrap::alone(node, advertised.clone())),
             integrity,
             timing: Timing { heartbeat, election_min: heartbeat * ELECTION.0, election_max: heartbeat * ELECTION.1, ..Timing::default() },
             limits: Limits {
@@ -276,7 +276,7 @@ impl Control {
         core.spawn("watch the voter", watch_voter(core.clone(), serving.clone()));
         let checks = Checks {
             member: readiness.check("member of the cluster"),
-            majority: readiness.check("majority"),
+            quorum: readiness.check("majority"),
             progress: readiness.check("progress"),
             clock: readiness.check("clock"),
             accepting: (readiness.check("accepting"), entrance),
@@ -290,7 +290,7 @@ impl Control {
         let (failure, failed) = watch::channel(None);
         let voters = core.consensus.membership().voters;
         // The founding node is the only voter, even if its log does not say so yet.
-        let alone = founds || !voters.is_empty() && voters.iter().all(|(voter, _)| *voter == node);
+        let alone = bootstraps || !voters.is_empty() && voters.iter().all(|(voter, _)| *voter == node);
         if alone && core.consensus.is_intact() {
             if let Err(error) = bring_up(&core, parts).await {
                 // All tasks must end before the lock on the data directory is released.

@@ -1,7 +1,7 @@
 //! The members of the Raft cluster: who votes, who leads, and how to change that. Any node answers, and the leader makes the changes.
 //!
 //! The membership consists of Raft's own entries and is not in the state. So the caller's grants are checked here, on the newest state if
-//! there is a majority. The audit log gets each change through two separate commands ([`note_change`]), and `apply` checks the grants again
+//! there is a quorum. The audit log gets each change through two separate commands ([`note_change`]), and `apply` checks the grants again
 //! with the first one.
 
 mod notes;
@@ -36,7 +36,7 @@ fn not_changed(error: ChangeError) -> PublicError {
     match error {
         ChangeError::Rejected { .. } => PublicError::new(ErrorKind::Precondition, message).with_reason(reason::MEMBERSHIP_REFUSED),
         ChangeError::Behind { .. } => PublicError::new(ErrorKind::Unavailable, message),
-        ChangeError::Unavailable { .. } => crate::error::no_majority(message),
+        ChangeError::Unavailable { .. } => crate::error::no_quorum(message),
         ChangeError::Unknown { .. } => PublicError::new(ErrorKind::DeadlineExceeded, message),
     }
 }
@@ -121,7 +121,7 @@ pub(crate) static MEMBERS: Operation<v1::ClusterMembersRequest, v1::ClusterMembe
     Operation::read("cluster.members", Need::Everywhere(Right::ReadCluster), &members);
 
 async fn members(core: Arc<Core>, call: Call, _: v1::ClusterMembersRequest) -> Result<v1::ClusterMembersReply, PublicError> {
-    // Use this node's own view: the command is needed most when there is no majority.
+    // Use this node's own view: the command is needed most when there is no quorum.
     let (caller, state) = core.identify_here(&call).await?;
     caller.require(GrantScope::Cluster)?;
     let (members, leader) = (core.consensus.membership(), core.leader().await);

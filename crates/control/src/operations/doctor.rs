@@ -18,7 +18,7 @@ pub(crate) static DIAGNOSE: Operation<v1::DiagnoseRequest, v1::DiagnoseReply> =
     Operation::read("doctor.diagnose", Need::Everywhere(Right::ReadCluster), &diagnose).polled();
 
 async fn diagnose(core: Arc<Core>, call: Call, _: v1::DiagnoseRequest) -> Result<v1::DiagnoseReply, PublicError> {
-    // Use this node's own view: the command is needed most when there is no majority.
+    // Use this node's own view: the command is needed most when there is no quorum.
     let (caller, state) = core.identify_here(&call).await?;
     caller.require(GrantScope::Cluster)?;
     // A node that the others have left behind would report that there is no leader.

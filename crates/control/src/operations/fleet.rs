@@ -28,7 +28,7 @@ pub(crate) static LIST: Operation<v1::ListFleetRequest, v1::ListFleetReply> =
 
 async fn list(core: Arc<Core>, call: Call, message: v1::ListFleetRequest) -> Result<v1::ListFleetReply, PublicError> {
     let (after, size) = parse_page(message.page)?;
-    // Use this node's own view, which works without a majority, too. The command is needed most then.
+    // Use this node's own view, which works without a quorum, too. The command is needed most then.
     let (caller, state) = core.identify_here(&call).await?;
     caller.require(GrantScope::Cluster)?;
     core.refresh_receipts(state.position()).await;

@@ -33,7 +33,7 @@ pub(crate) static STATUS: Operation<v1::KeyStatusRequest, v1::KeyStatusReply> =
     Operation::read("keys.status", Need::Everywhere(Right::ReadCluster), &status).polled();
 
 async fn status(core: Arc<Core>, call: Call, message: v1::KeyStatusRequest) -> Result<v1::KeyStatusReply, PublicError> {
-    // Use this node's own view, which works without a majority. A dead keeper may be the reason why there is none.
+    // Use this node's own view, which works without a quorum. A dead keeper may be the reason why there is none.
     let (caller, state) = if message.newest { core.identify_on_newest(&call).await? } else { core.identify_here(&call).await? };
     caller.require(GrantScope::Cluster)?;
     let keepers = keepers::take_overview(&core, &state, message.all_nodes).await?;

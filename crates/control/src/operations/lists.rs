@@ -28,7 +28,7 @@ use wire::{
 
 use super::bindings::BindingOwner;
 use crate::{
-    api::{call::Call, caller::Caller, limits::take_place},
+    api::{call::Call, caller::Caller, limits::acquire_permit},
     cluster::live::find_counted_domain,
     core::Core,
     error::corrupt,
@@ -199,7 +199,7 @@ pub(super) async fn run_aside<T: Send + 'static>(list: impl FnOnce() -> Result<T
     static SCANS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(SCANS_MAX)));
     let busy = "this node is busy with other searches and sorted lists: try again in a moment, or list by name without a search";
     let ended = || PublicError::new(ErrorKind::Unavailable, "the node is shutting down: try another node");
-    let asked = take_place(&ASKED, busy, Duration::from_secs(1))?;
+    let asked = acquire_permit(&ASKED, busy, Duration::from_secs(1))?;
     let scan = SCANS.clone().acquire_owned().await.map_err(|_| ended())?;
     let list = move || {
         let _place = (asked, scan);

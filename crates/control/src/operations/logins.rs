@@ -17,7 +17,7 @@ use crate::{
     api::{
         call::Call,
         caller::Caller,
-        limits::take_place,
+        limits::acquire_permit,
         operation::{Need, Operation},
     },
     cluster::issuers::{Identified, identify_holder, name_login, provider},
@@ -102,7 +102,7 @@ async fn identify_person(core: &Arc<Core>, call: &Call, sign_in: &v1::LoginReque
     let record = record.ok_or_else(|| PublicError::new(ErrorKind::NotFound, format!("no issuer {issuer}")))?;
     // The caller is a stranger until the provider has answered.
     core.limits.count_unknown_token(call.address)?;
-    let place = core.limits.take_place_to_sign_in()?;
+    let place = core.limits.acquire_sign_in_permit()?;
     let options = core.consensus.local_state().issuer_options(&issuer).map_err(corrupt)?;
     let log_denial = |error: &PublicError| tracing::warn!(%issuer, peer = call.origin.peer, reason = error.message, "sign-in denied");
     let redeemed = provider::redeem_code(core, (&issuer, &record), &options, sign_in).await.inspect_err(log_denial)?;
@@ -148,7 +148,7 @@ fn complete_claims<'a>(token: &mut ValidToken, redeemed: &'a provider::Redeemed)
 /// A login above the limits of its rule is rejected here already, so that it adds nothing to the log.
 async fn propose_login(core: &Core, call: &Call, login: NewLogin) -> Result<ReplyBody, PublicError> {
     let (principal, body) = (Principal::Node { node: core.node }, CommandBody::LogIn(Box::new(login)));
-    let _place = take_place(&core.changes, "this node is busy with too many concurrent changes: try again", Duration::from_millis(50))?;
+    let _place = acquire_permit(&core.changes, "this node is busy with too many concurrent changes: try again", Duration::from_millis(50))?;
     let state = core.consensus.local_state();
     write::convert_judgement(state.rehearse_modified(principal, &body, &call.modifiers, keys::now(core, &state)))?;
     drop(state);

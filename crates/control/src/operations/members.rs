@@ -190,7 +190,7 @@ async fn delete(core: Arc<Core>, call: Call, message: v1::DeleteMemberRequest) -
 pub(crate) static ALLOWED: Operation<v1::ListAllowedRequest, v1::ListAllowedReply> =
     Operation::read("members.allowed", Need::Known, &allowed).polled();
 
-/// Lists the operations whose declared need the caller meets at a place, or anywhere if the request names none. This needs no majority, so
+/// Lists the operations whose declared need the caller meets at a place, or anywhere if the request names none. This needs no quorum, so
 /// that the dashboard can still show the fleet when there is none.
 async fn allowed(core: Arc<Core>, call: Call, message: v1::ListAllowedRequest) -> Result<v1::ListAllowedReply, PublicError> {
     let account = AccountTarget::parse_optional("account", message.account)?;

@@ -15,7 +15,7 @@ use crate::{
     api::{
         call::Call,
         caller::Caller,
-        limits::take_place,
+        limits::acquire_permit,
         operation::{Need, Operation},
     },
     core::Core,
@@ -40,7 +40,7 @@ async fn save(core: Arc<Core>, call: Call, message: v1::SaveSnapshotRequest) -> 
     // Log this before the transfer starts: a caller who receives only a part of the state matters, too.
     tracing::info!(principal = caller.name(), peer = call.origin.peer, request = call.origin.request, position = %state.position(), "saving a backup");
     let busy = "this node has reached its limit of concurrent backups: try again later";
-    let place = take_place(&core.saves, busy, Duration::from_secs(1))?;
+    let place = acquire_permit(&core.saves, busy, Duration::from_secs(1))?;
     let label = call.origin.request.clone();
     let (send, receive) = mpsc::channel(PARTS_WAITING);
     tokio::task::spawn_blocking(move || {

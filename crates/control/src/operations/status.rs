@@ -62,7 +62,7 @@ pub(super) fn last_seen_ms(core: &Core, row: &feed::AckRow) -> u64 {
 pub(crate) static SHOW: Operation<v1::ShowStatusRequest, v1::NodeStatus> = Operation::read("status.show", Need::Known, &show).polled();
 
 async fn show(core: Arc<Core>, call: Call, _: v1::ShowStatusRequest) -> Result<v1::NodeStatus, PublicError> {
-    // Use this node's own view, which works without a majority, too.
+    // Use this node's own view, which works without a quorum, too.
     let (caller, state) = core.identify_here(&call).await?;
     let edges = if caller.may(Right::ReadMetadata, GrantScope::Cluster) {
         core.refresh_receipts(state.position()).await;
@@ -107,7 +107,7 @@ pub(crate) static WHO_AM_I: Operation<v1::WhoAmIRequest, v1::WhoAmIReply> =
     Operation::read("status.who_am_i", Need::Known, &who_am_i).polled();
 
 async fn who_am_i(core: Arc<Core>, call: Call, _: v1::WhoAmIRequest) -> Result<v1::WhoAmIReply, PublicError> {
-    // Every page of the dashboard asks this, and the one about the fleet is needed most when there is no majority.
+    // Every page of the dashboard asks this, and the one about the fleet is needed most when there is no quorum.
     let (caller, state) = &if call.session().is_some() { core.identify_here(&call).await? } else { core.identify_on_newest(&call).await? };
     let accounts: Option<BTreeSet<AccountId>> = caller.grants().iter().map(|grant| grant.scope.account()).collect();
     let roles: BTreeSet<&str> = caller.grants().iter().map(|grant| grant.role.name()).collect();

@@ -68,7 +68,7 @@ pub(crate) async fn commit_confirmed<T: Send>(
         let Some((target, principal, state)) = found else {
             let Some(reply) = core.first_answer(call).await? else { continue };
             return match core.find(call, &find).await {
-                // Without a majority, nobody knows whether the target is gone. Let the caller ask again.
+                // Without a quorum, nobody knows whether the target is gone. Let the caller ask again.
                 Err(error) if error.kind.retryable() => Err(error),
                 found => Ok((found.ok(), reply)),
             };

@@ -3,7 +3,7 @@
 
 mod audit;
 mod clocks;
-mod majority;
+mod quorum;
 mod members;
 mod receipts;
 mod scopes;

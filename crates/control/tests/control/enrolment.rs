@@ -392,7 +392,7 @@ async fn node_is_revoked_where_as_many_key_epochs_are_open_as_can_be() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holder_of_the_recovery_key_gets_in_when_no_token_does_and_nobody_else() {
     let ground = Ground::new();
-    let recovery = ground.write_founding([7; 32]);
+    let recovery = ground.write_bootstrap([7; 32]);
     let node = ground.start().await;
     let (entropy, now) = (runtime::OsEntropy, runtime::RealClock::new().wall());
     let token = seal::OperatorToken::generate(&entropy);

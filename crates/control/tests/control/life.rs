@@ -1,4 +1,4 @@
-//! Tests how a node is founded, restarts, gets the wrong root key, and ends.
+//! Tests how a node is bootstrapped, restarts, gets the wrong root key, and ends.
 
 use std::time::Duration;
 
@@ -42,7 +42,7 @@ async fn restarted_node_is_the_same_cluster_with_the_same_data() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn empty_data_without_a_founding_founds_no_second_cluster() {
+async fn empty_data_without_a_bootstrap_bootstraps_no_second_cluster() {
     let ground = Ground::new();
     ground.start().await.stop().await;
     std::fs::rename(ground.data(), ground.at("unmounted")).unwrap();
@@ -60,7 +60,7 @@ async fn empty_data_without_a_founding_founds_no_second_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn founding_leaves_nothing_of_the_authoritys_key_also_after_a_crash() {
+async fn bootstrap_leaves_nothing_of_the_authoritys_key_also_after_a_crash() {
     let ground = Ground::new();
     let file = ground.data().join("founding");
     assert!(file.exists());
@@ -68,7 +68,7 @@ async fn founding_leaves_nothing_of_the_authoritys_key_also_after_a_crash() {
     assert!(!file.exists());
     // The node crashed after it had written the log and before it removed the file. Now the file has no effect, and is removed.
     let other = seal::OperatorToken::generate(&runtime::OsEntropy);
-    ground.write_founding(other.hash());
+    ground.write_bootstrap(other.hash());
     let node = ground.start().await;
     assert!(!file.exists());
     assert_eq!(node.operator().who_am_i(v1::WhoAmIRequest {}).await.unwrap().name, "first-operator");

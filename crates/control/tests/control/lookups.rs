@@ -26,7 +26,7 @@ use wire::{
 
 use crate::harness::{CLUSTER, CONTROL, Ground, TIMEOUT, bind, create, create_consumer, item, metrics, set, until, with_store, worker};
 
-/// A clock that a test can advance. When it is frozen, no sleep of a second ends, so the voter proposes no tick, as if it had no majority.
+/// A clock that a test can advance. When it is frozen, no sleep of a second ends, so the voter proposes no tick, as if it had no quorum.
 struct Warped {
     real: RealClock,
     ahead_ms: AtomicU64,

@@ -32,7 +32,7 @@ pub(crate) async fn open_quota(visit: &Visit) -> Answer {
 
 async fn open(visit: &Visit, rest: &str) -> Answer {
     let accounts = match fetch_all(visit).await {
-        // Without a majority, only the fleet can be shown, and it says why.
+        // Without a quorum, only the fleet can be shown, and it says why.
         Err(problem) if problem.kind.retryable() && rest.is_empty() && visit.may("fleet.list") => {
             return Ok(Redirect::to(&visit.url("/fleet")).into_response());
         }

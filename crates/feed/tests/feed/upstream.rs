@@ -173,18 +173,18 @@ async fn upstreams_that_are_all_behind_are_waited_for() {
 }
 
 #[tokio::test]
-async fn upstream_that_is_cut_off_from_its_majority_keeps_nobody_fresh_and_is_left_for_another() {
+async fn upstream_that_is_cut_off_from_its_quorum_keeps_nobody_fresh_and_is_left_for_another() {
     let mut plane = Plane::new();
     plane.write(3);
-    let (majority, alone) = (plane.publisher.clone(), plane.lagging(4));
+    let (quorum, alone) = (plane.publisher.clone(), plane.lagging(4));
     let edge = Edge::new(&plane.clock);
-    let nodes = Nodes::of(&[("alone", &alone), ("majority", &majority)]);
+    let nodes = Nodes::of(&[("alone", &alone), ("majority", &quorum)]);
     let mut running = start(&plane, &edge, &nodes);
     tick(&mut plane, &[&alone]);
     running.until(&plane, "a checkpoint", |status| status.checkpoint.is_some()).await;
     running.until(&plane, "the first", follows("alone")).await;
     let vouched = edge.seen.checkpoint().unwrap().time;
-    // From here on only the majority applies ticks. The stream to the other node stays open, but brings nothing.
+    // From here on only the quorum applies ticks. The stream to the other node stays open, but brings nothing.
     plane.write(2);
     let left = running.until(&plane, "the other", follows("majority")).await;
     assert!((Duration::from_secs(2)..Duration::from_secs(4)).contains(&left), "after {left:?}");

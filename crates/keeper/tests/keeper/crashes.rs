@@ -123,7 +123,7 @@ async fn locking_killed_at_any_step_loses_no_key() {
 async fn relocking_killed_at_any_step_loses_no_key() {
     let relock = async |ground: &Ground, store: KeyStore| {
         let keys = store.open().await?;
-        keys.forget_founding().await?;
+        keys.forget_bootstrap().await?;
         keys.add_recovery_slot(recovery_key(1).public().opening).await?;
         ground.configure(&ground.file_keeper("new"));
         keys.relock(1).await

@@ -21,7 +21,7 @@ const FILES: [(KeyName, &str); 4] = [
     (KeyName::Identity, "/data/identity/node.key"),
     (KeyName::Envelope, "/data/identity/envelope.key"),
     (KeyName::Signing, "/data/identity/signing.key"),
-    (KeyName::Founding, "/data/founding"),
+    (KeyName::Bootstrap, "/data/founding"),
 ];
 
 pub(crate) fn keys() -> PrivateKeys {

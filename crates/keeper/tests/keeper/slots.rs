@@ -144,14 +144,14 @@ async fn corruption_never_opens_as_other_keys_and_a_running_node_mends_it() {
 }
 
 #[tokio::test]
-async fn founding_is_gone_from_the_file_once_it_is_forgotten() {
+async fn bootstrap_is_gone_from_the_file_once_it_is_forgotten() {
     let ground = Ground::new();
     for keepers in [String::new(), ground.file_keeper("a")] {
-        let store = ground.store(&keepers).with_new_keys(PrivateKeys::default().with(KeyName::Founding, b"the CA's key"));
+        let store = ground.store(&keepers).with_new_keys(PrivateKeys::default().with(KeyName::Bootstrap, b"the CA's key"));
         let running = store.open().await.unwrap();
-        assert!(running.get(KeyName::Founding).is_ok());
-        running.forget_founding().await.unwrap();
-        assert!(running.get(KeyName::Founding).is_err() && store.read().await.unwrap().get(KeyName::Founding).is_none());
+        assert!(running.get(KeyName::Bootstrap).is_ok());
+        running.forget_bootstrap().await.unwrap();
+        assert!(running.get(KeyName::Bootstrap).is_err() && store.read().await.unwrap().get(KeyName::Bootstrap).is_none());
     }
 }
 
@@ -164,5 +164,5 @@ async fn file_of_format_1_opens_with_its_keeper_and_with_the_recovery_key() {
     let by_keeper = ground.store(&ground.file_keeper("a")).read().await.unwrap();
     assert!(by_keeper == ground.store("").with_recovery_key(Some(recovery)).read().await.unwrap());
     assert!(by_keeper.get(KeyName::Identity).unwrap().expose().starts_with(b"-----BEGIN PRIVATE KEY"));
-    assert!(by_keeper.get(KeyName::Founding).unwrap().expose().starts_with(b"CBN-FND"));
+    assert!(by_keeper.get(KeyName::Bootstrap).unwrap().expose().starts_with(b"CBN-FND"));
 }

@@ -54,7 +54,7 @@ pub struct Holders {
     /// The key of a single instance has no token, because that may be replaced.
     pub(crate) instances: BTreeMap<Reader, Holder>,
     /// What running rollouts must not forget when the node restarts.
-    pub(crate) rollouts: BTreeMap<Position, BTreeMap<(SecretId, ConsumerRef), TrialHistory>>,
+    pub(crate) rollouts: BTreeMap<Position, BTreeMap<(SecretId, ConsumerRef), CandidateHistory>>,
     /// Holders of versions created up to this cluster time may be missing.
     pub incomplete_until: UnixMillis,
     /// Rises with each change that is worth saving and reporting.
@@ -99,7 +99,7 @@ pub(crate) struct Holding {
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct TrialHistory {
+pub(crate) struct CandidateHistory {
     /// The consumer got the candidate, and must show that it works.
     pub(crate) needs_proof: bool,
     /// Its plain `exec` was seen running with the old value for the soak time. So an early exit is a crash, and not the end of a job.

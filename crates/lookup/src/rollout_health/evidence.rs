@@ -20,7 +20,7 @@ use wire::ReaderKind;
 
 use crate::access::{
     Reader,
-    holders::{Holder, Holders, Holding, Moment, TrialHistory},
+    holders::{Holder, Holders, Holding, Moment, CandidateHistory},
 };
 
 /// A single error may be the fault of its request, so a series needs this many.
@@ -32,7 +32,7 @@ const IDLE_MAX: Duration = Duration::from_hours(35 * 24);
 
 /// What one consumer has done with one candidate.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Trial {
+pub(super) struct CandidateUse {
     /// The first read by a client of which nothing more can be known.
     pub(super) read_at: Option<Duration>,
     /// A client has read it that reports whether it works.
@@ -94,7 +94,7 @@ impl Soak {
         }
     }
 
-    fn judge_consumer(&self, instances: &Instances, trial: Trial, history: &mut TrialHistory) -> Option<ReaderState> {
+    fn judge_consumer(&self, instances: &Instances, trial: CandidateUse, history: &mut CandidateHistory) -> Option<ReaderState> {
         history.needs_proof |= trial.needs_proof;
         // A long job that has outlived the soak time with the candidate may finish.
         history.is_service = (history.is_service || instances.has_service) && instances.best != Some(ReaderState::Proven);
@@ -113,7 +113,7 @@ pub(super) fn gather(
     state: &Propagated,
     holders: &mut Holders,
     secrets: &[(SecretId, StagedRecord)],
-    trials: &BTreeMap<ConsumerRef, BTreeMap<SecretId, Trial>>,
+    trials: &BTreeMap<ConsumerRef, BTreeMap<SecretId, CandidateUse>>,
     now: Moment,
 ) -> Result<EdgeEvidence, RecordError> {
     let mut evidence = EdgeEvidence::default();

@@ -34,7 +34,7 @@ pub(super) fn append_audit_entry(
         (
             CommandBody::Tick
                 | CommandBody::NoteReads { .. }
-                | CommandBody::NoteTrials { .. }
+                | CommandBody::RecordRolloutHealth { .. }
                 | CommandBody::NoteBackup { .. }
                 | CommandBody::StepRotator { step: RotatorStep::Survey(_) | RotatorStep::ReportCheck { .. }, .. }
                 | CommandBody::ResealValues(_)
@@ -377,7 +377,7 @@ fn describe_target(body: &CommandBody) -> AuditTarget {
         | CommandBody::RequestNodeKeys { node }
         | CommandBody::ReplaceNodeKeys { node, .. }
         | CommandBody::NoteOldNodeKey { node }
-        | CommandBody::NoteTrials { node, .. }
+        | CommandBody::RecordRolloutHealth { node, .. }
         | CommandBody::NoteCertificate { node, .. } => AuditTarget { node: Some(*node), ..none },
         CommandBody::NoteMembership(note) => {
             AuditTarget { node: note.node, member: Some((note.change.clone(), note.phase.clone())), ..none }

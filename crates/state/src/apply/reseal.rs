@@ -12,7 +12,7 @@ use types::{SecretId, StoreId, ValueId};
 
 use super::{Halt, Verdict, View, deks, reject};
 use crate::{
-    Reason, ReplyBody, ResealPlace, ResealStep, ResealedValue, key,
+    Reason, ReplyBody, ResealCursor, ResealStep, ResealedValue, key,
     limits::ITEMS_MAX,
     record::{ResealRecord, SecretRecord, ValueRecord},
 };
@@ -48,7 +48,7 @@ fn put_new_job(view: &mut View<'_>, store: Option<StoreId>, era: u32) {
 }
 
 /// Finds the job, if it is at the place where the proposer saw it.
-fn find_job(view: &View<'_>, place: ResealPlace) -> Verdict<ResealRecord> {
+fn find_job(view: &View<'_>, place: ResealCursor) -> Verdict<ResealRecord> {
     match view.read(key::Reseal { store: place.job })? {
         Some(job) if (job.id, job.cursor, job.ended) == (place.id, place.cursor, None) => Ok(job),
         _ => reject(Reason::ResealMovedOn),
@@ -111,7 +111,7 @@ fn find_owner(view: &View<'_>, store: StoreId, secret: SecretId, value: ValueId)
 }
 
 /// Deletes the data keys that a job has freed, and ends the job when none is left.
-pub(super) fn finish(view: &mut View<'_>, place: ResealPlace) -> Verdict<ReplyBody> {
+pub(super) fn finish(view: &mut View<'_>, place: ResealCursor) -> Verdict<ReplyBody> {
     let job = find_job(view, place)?;
     let deleted = delete_unused(view)?;
     // There may be more. The leader proposes this command again, so that nobody hears of the end while old keys are left.

@@ -30,7 +30,7 @@ use crate::{
     },
     record::{
         Failures, HealthOutcome, PlanStage, Reach, ReachedStage, RolloutEnd, RolloutEvent, RolloutPlan, RolloutRecord, SelectionRecord,
-        StagedRecord, TrialRecord,
+        StagedRecord, RolloutHealthRecord,
     },
 };
 
@@ -294,7 +294,7 @@ pub(super) fn step(view: &mut View<'_>, at: key::Rollout) -> Verdict<ReplyBody> 
 }
 
 /// Records the reports that are new, and skips the others.
-pub(super) fn note_trials(view: &mut View<'_>, node: NodeId, trials: &[HealthReport]) -> Verdict<ReplyBody> {
+pub(super) fn record_rollout_health(view: &mut View<'_>, node: NodeId, trials: &[HealthReport]) -> Verdict<ReplyBody> {
     if trials.len() > HEALTH_REPORTS_MAX {
         return reject(Reason::TooManyTrials { count: trials.len(), max: HEALTH_REPORTS_MAX });
     }
@@ -315,9 +315,9 @@ pub(super) fn note_trials(view: &mut View<'_>, node: NodeId, trials: &[HealthRep
                 view.update(key::Selection { rollout }, |selection| selection.failed.extend([node]))?;
             }
         }
-        view.put(key::Trial { rollout, node }, &TrialRecord { stage, outcome });
+        view.put(key::RolloutHealth { rollout, node }, &RolloutHealthRecord { stage, outcome });
     }
-    Ok(ReplyBody::TrialsNoted)
+    Ok(ReplyBody::RolloutHealthRecorded)
 }
 
 /// Terminals show these texts, so control characters are left out.

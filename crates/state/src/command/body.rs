@@ -10,7 +10,7 @@ use types::{
 };
 
 use super::{
-    AccountEdit, Admission, HealthReport, KeyEdit, NewLogin, ReminderEdit, ResealPlace, ResealStep, RolloutAction, RolloutDecision,
+    AccountEdit, Admission, HealthReport, KeyEdit, NewLogin, ReminderEdit, ResealCursor, ResealStep, RolloutAction, RolloutDecision,
     SecretEdit, WorkerEdit, WorkerUpload,
     rotators::{RotatorChange, RotatorStep},
 };
@@ -285,7 +285,7 @@ pub enum MemberChange {
     Promote,
     /// Removes a learner or voter.
     Remove {
-        /// Removes the node even if no majority is reachable afterwards.
+        /// Removes the node even if no quorum is reachable afterwards.
         force: bool,
     },
     /// Hands leadership to the named node, or to one that the leader chooses.
@@ -601,7 +601,7 @@ pub enum CommandBody {
     /// Takes one step of a reseal.
     ResealValues(Box<ResealStep>),
     /// Ends a reseal after its last step.
-    FinishReseal(ResealPlace),
+    FinishReseal(ResealCursor),
     /// Deletes data keys that no value needs.
     DeleteUnusedDeks,
     /// Records that the state at this index of the log was saved to a backup. A note that succeeds is not in the audit log.
@@ -634,7 +634,7 @@ pub enum CommandBody {
     /// Takes the step that [`State::find_rollout_step`](crate::State::find_rollout_step) finds when the command is applied.
     StepRollout { account: AccountId, rollout: Position },
     /// Records an edge's reports about rollouts. The proposer has them from that edge itself. They are not in the audit log.
-    NoteTrials { node: NodeId, trials: Vec<HealthReport> },
+    RecordRolloutHealth { node: NodeId, trials: Vec<HealthReport> },
     /// Removes labels of a node, and then sets others.
     LabelNode { node: NodeId, set: BTreeMap<String, String>, remove: Vec<String> },
     /// Adds an issuer of signed identities. With `replace`, an issuer of this name gets other keys and settings, and keeps its rules.

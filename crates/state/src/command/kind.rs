@@ -155,7 +155,7 @@ kinds! {
     SetDefaultPlan = 121, "set-default-plan", level 8, needs ManageStores;
     SteerRollout = 122, "steer-rollout", level 8, needs ManageSecrets;
     StepRollout = 123, "step-rollout", level 8, needs Housekeep;
-    NoteTrials = 124, "note-trials", level 8, needs Housekeep;
+    RecordRolloutHealth = 124, "note-trials", level 8, needs Housekeep;
     LabelNode = 125, "label-node", level 8, needs ManageNodes;
     ResetTime = 130, "reset-time", level 9, needs ManageMembership;
     ContinueTimeReset = 131, "continue-time-reset", level 9, needs Housekeep;

@@ -16,7 +16,7 @@ pub enum KeyEdit {
 
 /// The job that a step belongs to, and the place from which the step continues it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ResealPlace {
+pub struct ResealCursor {
     /// The store whose job this is; `None` for the job that covers all values.
     pub job: Option<StoreId>,
     pub id: LogIndex,
@@ -26,7 +26,7 @@ pub struct ResealPlace {
 /// One step of a reseal. All its values belong to one store, so that one data key seals them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResealStep {
-    pub from: ResealPlace,
+    pub from: ResealCursor,
     pub account: AccountId,
     pub store: StoreId,
     pub new_dek: Option<NewDek>,

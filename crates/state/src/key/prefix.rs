@@ -136,7 +136,7 @@ impl Prefix {
 
     /// All reports about a rollout.
     pub fn trials(rollout: Position) -> Self {
-        Self(Writer::new(Keyspace::Trial).part(&rollout).end_prefix())
+        Self(Writer::new(Keyspace::RolloutHealth).part(&rollout).end_prefix())
     }
 
     /// All rules of an issuer.

@@ -313,7 +313,7 @@ keyspaces! {
     /// The last rollouts of an account that have ended.
     0xe1 => EndedRollout { account: AccountId, rollout: Position }: record::RolloutRecord,
     /// The reports of edges about running rollouts.
-    0xe2 => Trial { rollout: Position, node: NodeId }: record::TrialRecord,
+    0xe2 => RolloutHealth { rollout: Position, node: NodeId }: record::RolloutHealthRecord,
     /// The default plans of stores. A deleted store keeps its plan while it can be undeleted.
     0xe3 => DefaultPlan { store: StoreId }: record::RolloutPlan,
     /// Secrets that ignore their store's default plan. A deleted secret keeps this while it can be undeleted.

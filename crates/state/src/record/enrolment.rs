@@ -53,7 +53,7 @@ pub struct TrustRecord {
 stored!(TrustRecord, "a trust record");
 
 impl TrustRecord {
-    /// The trust of a new cluster, in the authority that it was founded with.
+    /// The trust of a new cluster, in the authority that it was bootstrapped with.
     pub const fn first(certificate: Vec<u8>) -> Self {
         Self { version: 0, issuing: 1, certificate, since: UnixMillis::new(0), former: Vec::new(), exposed: None }
     }
@@ -122,7 +122,7 @@ pub struct RecoveryRecord {
     #[serde(with = "crate::packed::vec")]
     pub envelope_key: Vec<u8>,
     /// The recovery key's Ed25519 signature over the cluster's first signer set
-    /// ([`SignerSetRecord::signing_bytes`](super::SignerSetRecord::signing_bytes)), made when the cluster was founded. It proves to the
+    /// ([`SignerSetRecord::signing_bytes`](super::SignerSetRecord::signing_bytes)), made when the cluster was bootstrapped. It proves to the
     /// holder of the key that a backup comes from the key's own cluster. It is empty if the key has signed no set.
     #[serde(with = "crate::packed::vec")]
     pub first_set: Vec<u8>,

@@ -19,7 +19,7 @@ pub struct SettingsRecord {
     pub feature_level: FeatureLevel,
     /// An edge serves for this time without the control plane. `None` means for ever.
     pub edge_offline_max_ms: Option<u64>,
-    /// A control node without a majority accepts operators' tokens for this time. After that it might have missed a revocation.
+    /// A control node without a quorum accepts operators' tokens for this time. After that it might have missed a revocation.
     pub lease_ms: u64,
     /// The quota of accounts that have none of their own.
     pub quota: Quota,

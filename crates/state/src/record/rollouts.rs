@@ -208,11 +208,11 @@ impl RolloutEnd {
 
 /// The last report of an edge about a running rollout, stored under the ids of both.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TrialRecord {
+pub struct RolloutHealthRecord {
     pub stage: u32,
     pub outcome: HealthOutcome,
 }
-stored!(TrialRecord, "a trial record");
+stored!(RolloutHealthRecord, "a trial record");
 
 /// An edge reports a failure at once. It reports the other outcomes when it has been at a stage for the soak time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -330,7 +330,7 @@ impl State {
             let stage = reach.match_stages(id, &node.labels, &selection).position(|has_edge| has_edge);
             let may_include = |later: &PlanStage| !matches!(later, PlanStage::Label { key, value } if node.labels.get(key) != Some(value));
             let is_in_plan = stage.is_some() || record.plan.stages.iter().skip(reach.stages.len() - 1).any(may_include);
-            let failed_consumer = match self.read_control(key::Trial { rollout, node: id })?.map(|trial| trial.outcome) {
+            let failed_consumer = match self.read_control(key::RolloutHealth { rollout, node: id })?.map(|trial| trial.outcome) {
                 Some(HealthOutcome::Failed { consumer, .. }) => Some(consumer.to_string()),
                 _ => None,
             };

@@ -154,7 +154,7 @@ impl State {
     pub fn is_new_health_report(&self, node: NodeId, trial: &HealthReport) -> Result<bool, RecordError> {
         let HealthReport { account, rollout, stage, outcome } = trial;
         let Some(record) = self.read_control(key::Rollout { account: *account, rollout: *rollout })? else { return Ok(false) };
-        let known = self.read_control(key::Trial { rollout: *rollout, node })?;
+        let known = self.read_control(key::RolloutHealth { rollout: *rollout, node })?;
         let is_new = match (known.as_ref().map(|known| (known.stage, &known.outcome)), outcome) {
             (Some((_, HealthOutcome::Failed { .. })), _) => false,
             (_, HealthOutcome::Failed { .. }) => true,
@@ -200,7 +200,7 @@ impl State {
             survey.edges += 1;
             let matches: Vec<bool> = reach.match_stages(node, &edge.labels, &selection).collect();
             let Some((count, _)) = survey.stages.iter_mut().zip(&matches).find(|(_, has_edge)| **has_edge) else { continue };
-            let trial = self.read_control(key::Trial { rollout, node })?;
+            let trial = self.read_control(key::RolloutHealth { rollout, node })?;
             let has_failed = trial.as_ref().is_some_and(|trial| matches!(trial.outcome, HealthOutcome::Failed { .. }));
             count.edges += 1;
             count.failed += u32::from(has_failed);

@@ -2,7 +2,7 @@
 //!
 //! | log | contents |
 //! |---|---|
-//! | `founded-at-4` | a cluster as the first release founds it, with every kind of command that its log can hold |
+//! | `founded-at-4` | a cluster as the first release bootstraps it, with every kind of command that its log can hold |
 //! | `level-1` to `level-4` | clusters of the first release, begun at level 1 (with `CINNABAR_LEVEL_MAX`), that rise to that level |
 //! | `level-5` to `level-8` | clusters that begin one level lower and rise to that level, with each command that is new there |
 //! | `level-8-workers` | the commands of the script `worker_changes`: workers of level 7 rise to level 8, and change there |

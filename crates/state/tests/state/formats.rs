@@ -111,7 +111,7 @@ prop_compose! {
             Keyspace::Staged => TypedKey::Staged { secret },
             Keyspace::Rollout => TypedKey::Rollout { account, rollout },
             Keyspace::EndedRollout => TypedKey::EndedRollout { account, rollout },
-            Keyspace::Trial => TypedKey::Trial { rollout, node: NodeId::new(large) },
+            Keyspace::RolloutHealth => TypedKey::RolloutHealth { rollout, node: NodeId::new(large) },
             Keyspace::DefaultPlan => TypedKey::DefaultPlan { store },
             Keyspace::StoreDomain => TypedKey::StoreDomain { store },
             Keyspace::AccountDomain => TypedKey::AccountDomain { account },

@@ -18,7 +18,7 @@ fn replace(world: &mut World, node: NodeId, (old, new): (u8, u8), signer_set: Op
 }
 
 fn replace_both() -> World {
-    let mut world = World::founded_at(9);
+    let mut world = World::bootstrapped_at(9);
     world.root(CommandBody::RequestNodeKeys { node: EDGE }).result.unwrap();
     replace(&mut world, EDGE, (2, 20), None).unwrap();
     world.own(CommandBody::NoteOldNodeKey { node: EDGE }).result.unwrap();
@@ -50,5 +50,5 @@ fn replacement_needs_the_current_key_and_an_unused_one_and_keeps_the_alert() {
     assert!(world.state.replaced_keys(EDGE).unwrap().unwrap().old_key_seen.is_some());
     world.root(CommandBody::RemoveNode { node: EDGE }).result.unwrap();
     assert_eq!(replace(&mut world, EDGE, (21, 22), None), Err(RejectionKind::Precondition));
-    assert!(replace(&mut World::founded_at(8), EDGE, (2, 20), None).is_err());
+    assert!(replace(&mut World::bootstrapped_at(8), EDGE, (2, 20), None).is_err());
 }

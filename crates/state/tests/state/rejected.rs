@@ -335,9 +335,9 @@ fn epoch_more_than_a_node_can_hold_is_rejected_before_any_node_meets_it() {
 
 #[test]
 fn reseal_ends_only_when_all_the_keys_that_it_has_freed_are_gone() {
-    let (mut world, mut founding, acme) = (World::empty(), super::world::init(), account("acme"));
-    founding.settings.feature_level = FEATURE_LEVEL_MAX;
-    world.apply(Principal::System, None, CommandBody::InitCluster(Box::new(founding))).result.unwrap();
+    let (mut world, mut bootstrap, acme) = (World::empty(), super::world::init(), account("acme"));
+    bootstrap.settings.feature_level = FEATURE_LEVEL_MAX;
+    world.apply(Principal::System, None, CommandBody::InitCluster(Box::new(bootstrap))).result.unwrap();
     world.root(CommandBody::CreateAccount { account: acme, name: "acme".parse().unwrap() }).result.unwrap();
     for number in 0..=state::limits::ITEMS_MAX {
         let new = new_dek(dek(&format!("k{number}")), KekEpoch::new(1), world.current_dek(acme));
@@ -345,7 +345,7 @@ fn reseal_ends_only_when_all_the_keys_that_it_has_freed_are_gone() {
     }
     world.root(CommandBody::StartReseal).result.unwrap();
     let mut finish = || {
-        let place = state::ResealPlace { job: None, id: world.state.reseals().unwrap()[0].1.id, cursor: None };
+        let place = state::ResealCursor { job: None, id: world.state.reseals().unwrap()[0].1.id, cursor: None };
         world.apply(Principal::Node { node: types::NodeId::new(1) }, None, CommandBody::FinishReseal(place)).result.unwrap();
         let keys_left = world.state.epoch_uses(&types::KeyDomain::global(), KekEpoch::new(1)).unwrap();
         (keys_left, world.state.reseals().unwrap()[0].1.ended.is_some())

@@ -83,7 +83,7 @@ fn list_reached(world: &World, name: &str) -> Vec<u64> {
 fn report(world: &mut World, rollout: Position, stage: u32, edges: &[u64], outcome: &HealthOutcome) {
     for edge in edges {
         let trials = vec![HealthReport { account: account("acme"), rollout, stage, outcome: outcome.clone() }];
-        world.apply(LEADER, None, CommandBody::NoteTrials { node: NodeId::new(*edge), trials }).result.unwrap();
+        world.apply(LEADER, None, CommandBody::RecordRolloutHealth { node: NodeId::new(*edge), trials }).result.unwrap();
     }
 }
 
@@ -110,8 +110,8 @@ fn read_versions(world: &World, name: &str) -> (u64, usize) {
 
 /// Returns why a rollout has ended, and checks that nothing of it still runs.
 fn read_end(world: &World, rollout: Position) -> RolloutEnd {
-    use Keyspace::{Rollout, Selection, Staged, Trial};
-    assert!(!world.state.records().any(|(key, _)| matches!(key.keyspace(), Some(Rollout | Selection | Staged | Trial))));
+    use Keyspace::{Rollout, Selection, Staged, RolloutHealth};
+    assert!(!world.state.records().any(|(key, _)| matches!(key.keyspace(), Some(Rollout | Selection | Staged | RolloutHealth))));
     world.state.rollout(account("acme"), rollout).unwrap().unwrap().end.unwrap().1
 }
 

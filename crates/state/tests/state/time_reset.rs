@@ -29,7 +29,7 @@ fn roll(world: &mut World, name: &str, grace_days: u64) {
 
 /// A cluster that has been used before and while its clocks were ahead.
 fn run_ahead() -> World {
-    let mut world = World::founded_at(9);
+    let mut world = World::bootstrapped_at(9);
     for (name, days) in [("ana", 90), ("expired", 1), ("revoked", 900), ("rolled-before", 900), ("rolled-since", 900)] {
         create_token(&mut world, name, days);
     }

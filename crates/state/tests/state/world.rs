@@ -138,14 +138,14 @@ impl World {
         Self { state: State::empty(), follower: Propagated::empty(), log: Vec::new(), sets: Vec::new(), clock: 1000, values: 0 }
     }
 
-    /// A world whose cluster has been founded.
+    /// A world whose cluster has been bootstrapped.
     pub(crate) fn new() -> Self {
         let mut world = Self::empty();
         world.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init()))).result.unwrap();
         world
     }
 
-    pub(crate) fn founded_at(level: u32) -> Self {
+    pub(crate) fn bootstrapped_at(level: u32) -> Self {
         let (mut world, mut init) = (Self::empty(), init());
         init.settings.feature_level = FeatureLevel::new(level);
         world.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();

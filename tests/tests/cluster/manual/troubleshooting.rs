@@ -34,7 +34,7 @@ async fn heavy_fixing_what_doctor_reports() {
 async fn heavy_waiting_out_outages() {
     let mut site = Site::start(2, Extra::default()).await;
     site.run("A control node is down", start_lost_leader).await;
-    site.run("No majority", start_lost_majority).await;
+    site.run("No majority", start_lost_quorum).await;
     site.run("An edge is disconnected, and waiting for it times out", connect_edge).await;
     site.run("A node does not start", mend_mode_of_key).await;
     site.run("Find a call in the logs", find_call).await;
@@ -60,7 +60,7 @@ async fn heavy_fixing_keepers_and_addresses() {
     };
     site.run("A keeper fails", mend_keeper).await;
     let mut ports = Ports::default();
-    site.run_with_edge_restarts("Control nodes have new addresses", async |site| move_majority(site, &mut ports).await).await;
+    site.run_with_edge_restarts("Control nodes have new addresses", async |site| move_quorum(site, &mut ports).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -159,7 +159,7 @@ async fn start_lost_leader(site: &mut Site) {
     until_no_fault(&site.fleet).await;
 }
 
-async fn start_lost_majority(site: &mut Site) {
+async fn start_lost_quorum(site: &mut Site) {
     let fleet = &mut site.fleet;
     let left = fleet.leader().await;
     let lost = others(fleet, &left);
@@ -203,7 +203,7 @@ async fn find_call(site: &mut Site) {
     assert!(found.stdout.contains("set-value"), "{found:?}");
 }
 
-async fn move_majority(site: &mut Site, ports: &mut Ports) {
+async fn move_quorum(site: &mut Site, ports: &mut Ports) {
     let moves = ["control-2", "control-3"].map(|node| (node, site.fleet.address(node).to_string(), ports.claim().unwrap().to_string()));
     let rewrite = |file: String| moves.iter().fold(file, |file, (_, old, new)| file.replace(old, new));
     let controls = site.fleet.names(Role::Control);

@@ -1,6 +1,6 @@
 //! `scripts/cluster`: three control nodes and two edges on this machine, each a process of its own, to watch and to break.
 //!
-//! The nodes are founded, joined and added with the commands that an operator types, and each command is shown. Then the program shows the
+//! The nodes are bootstrapped, joined and added with the commands that an operator types, and each command is shown. Then the program shows the
 //! state of the cluster, and single keys kill, freeze, cut off and repair nodes. A writer and a reader at each edge work all the time, so
 //! that one can see the cost of a fault. With `--once`, or without a terminal, the program breaks nodes by itself and then ends.
 #![allow(clippy::print_stdout, clippy::expect_used, clippy::panic, reason = "this is a demonstration on a terminal")]
@@ -36,7 +36,7 @@ fn main() {
 async fn run(once: bool) {
     runtime::tls::install_provider();
     println!("Three control nodes and two edges, each a process of its own on loopback. What an operator types is shown.\n");
-    let mut fleet = Fleet::founded(Extra::default(), &[], true).await;
+    let mut fleet = Fleet::bootstrapped(Extra::default(), &[], true).await;
     for name in ["control-2", "control-3"] {
         fleet.add_voter(name).await;
     }

@@ -49,7 +49,7 @@ pub(super) fn judge(survey: &Survey) -> Vec<v1::Finding> {
         // Everything else that this node knows is out of date.
         cases.add(FindingKind::Removed, &survey.own, "is not a member of the cluster");
     } else {
-        judge_majority(survey, &mut cases);
+        judge_quorum(survey, &mut cases);
         survey.time_lead.iter().for_each(|lead| cases.add(FindingKind::TimeAhead, "", lead));
         let blame = assign_blame(&survey.nodes);
         for node in &survey.nodes {
@@ -114,13 +114,13 @@ fn count_nodes(survey: &Survey, place: Place) -> (u32, u32) {
     (nodes().count() as u32, nodes().filter(follows).count() as u32)
 }
 
-/// Returns none if there is no working majority.
+/// Returns none if there is no working quorum.
 fn count_spare_voters(survey: &Survey) -> Option<u32> {
     let (voters, up_to_date) = count_nodes(survey, Place::Voter);
     up_to_date.checked_sub(voters / 2 + 1).filter(|_| survey.leader.is_some())
 }
 
-fn judge_majority(survey: &Survey, cases: &mut Cases) {
+fn judge_quorum(survey: &Survey, cases: &mut Cases) {
     if let Some((leader, health)) = survey.leader.as_ref().zip(survey.stall.as_ref()) {
         let cause = if health.is_transferring { "; a large transfer is making progress" } else { "" };
         return cases.add(

@@ -47,15 +47,15 @@ impl Default for Visitors {
 impl Visitors {
     /// Admits a request. The caller keeps the permit until the answer is ready.
     pub(crate) fn enter(&self, from: Option<IpAddr>, now: Duration) -> Result<OwnedSemaphorePermit, PublicError> {
-        self.take_place(from.is_some_and(|address| self.recent.count(network(address), now).is_err()))
+        self.acquire_permit(from.is_some_and(|address| self.recent.count(network(address), now).is_err()))
     }
 
     /// Admits a request that shows the usable join token with this hash.
     pub(crate) fn enter_with_token(&self, token: [u8; 32], now: Duration) -> Result<OwnedSemaphorePermit, PublicError> {
-        self.take_place(self.tokens.count(token, now).is_err())
+        self.acquire_permit(self.tokens.count(token, now).is_err())
     }
 
-    fn take_place(&self, is_over_limit: bool) -> Result<OwnedSemaphorePermit, PublicError> {
+    fn acquire_permit(&self, is_over_limit: bool) -> Result<OwnedSemaphorePermit, PublicError> {
         let busy =
             |wait| PublicError::new(ErrorKind::Busy, "too many nodes are trying to join: wait, then try again").with_retry_after(wait);
         if is_over_limit {

@@ -38,7 +38,7 @@ pub(crate) enum Standing {
 pub(crate) struct Registry {
     cluster: ClusterId,
     told: Peers,
-    /// The operator names these new addresses of nodes that moved while there was no majority to record it (`[voters] moved`).
+    /// The operator names these new addresses of nodes that moved while there was no quorum to record it (`[voters] moved`).
     moved: BTreeMap<NodeName, HostPort>,
     /// For each of these nodes, the address that the log had when the node was first called.
     left: Mutex<BTreeMap<NodeId, String>>,
@@ -136,7 +136,7 @@ impl Registry {
         let name = consensus.local_state().node(node).ok().flatten().map(|record| record.name);
         let Some(moved) = name.and_then(|name| self.moved.get(&name)) else { return Some(known) };
         let mut left = self.left.lock();
-        // Once there is a majority again, each node reports its new address. From then on, the address in the log counts.
+        // Once there is a quorum again, each node reports its new address. From then on, the address in the log counts.
         let has_told = *left.entry(node).or_insert_with(|| known.clone()) != known;
         Some(if has_told { known } else { moved.to_string() })
     }

@@ -21,7 +21,7 @@ use crate::{audit::reads, cluster::usage, core::Core};
 
 /// Readiness and metrics are updated this often, because ticks come this often.
 const WATCH_INTERVAL: Duration = Duration::from_secs(1);
-/// If no majority was found in time, the node pauses for this long and then tries again.
+/// If no quorum was found in time, the node pauses for this long and then tries again.
 const RECOVERY_PAUSE: Duration = Duration::from_secs(1);
 
 /// Binds the sockets in the configuration.
@@ -85,7 +85,7 @@ async fn report_reads(core: &Core, lookup: &Arc<Lookup>, waiting: &mut Vec<Secre
     Ok(())
 }
 
-/// Shows the state once the log is replayed and confirmed, however long there is no majority.
+/// Shows the state once the log is replayed and confirmed, however long there is no quorum.
 async fn open_when_recovered(core: Arc<Core>, lookups: Arc<Lookups>) {
     let stop = core.tasks.token().clone();
     loop {

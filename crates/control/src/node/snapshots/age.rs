@@ -27,7 +27,7 @@ pub(crate) fn note_saved(core: &Arc<Core>, index: LogIndex) {
     });
 }
 
-/// Describes the newest backup that this node knows of. It needs no majority.
+/// Describes the newest backup that this node knows of. It needs no quorum.
 pub(crate) fn describe(core: &Core, state: &State) -> Result<v1::ArchiveStatus, PublicError> {
     let backups = &core.backups;
     let known = [state.last_backup().map_err(corrupt)?, backups.last_own().filter(|own| own.saved <= core.now().plus(SCHEDULED_AGE_MIN))];

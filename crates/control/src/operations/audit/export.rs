@@ -21,7 +21,7 @@ use crate::{
         caller::Caller,
         operation::{Need, Operation},
     },
-    audit::{filter::reach, peers::fetch_entries, prepare_log, show, take_reader_place, unread},
+    audit::{filter::reach, peers::fetch_entries, prepare_log, show, acquire_reader_permit, unread},
     core::Core,
     error::corrupt,
     operations::send_part,
@@ -72,7 +72,7 @@ pub(crate) static EXPORT: Operation<v1::ExportAuditRequest, Parts> =
 /// or expires, or loses a right to read the log, it ends with the next read of the log.
 async fn export(core: Arc<Core>, call: Call, message: v1::ExportAuditRequest) -> Result<Parts, PublicError> {
     let asked = resolve_query(&core, &call, message.filter).await?;
-    let places = (take_reader_place(&core.audit.long)?, take_reader_place(&core.audit.readers)?);
+    let places = (acquire_reader_permit(&core.audit.long)?, acquire_reader_permit(&core.audit.readers)?);
     tracing::info!(request = call.origin.request, peer = call.origin.peer, "exporting the audit log");
     let (send, receive) = mpsc::channel(PARTS_WAITING);
     tokio::task::spawn_blocking(move || {

@@ -2,7 +2,7 @@
 //!
 //! Members are Raft's own entries, which carry no audit entry. So two commands enclose each change that an operator asks for. The first
 //! says who asked for what, and without it the change is not made. The second says how the change ended. If the second is missing, for
-//! example because the node died or the change cost the majority, the audit log shows only the request.
+//! example because the node died or the change cost the quorum, the audit log shows only the request.
 //!
 //! **Left out**: changes that nodes make on their own. A leader hands over leadership when it stops. A member also reports its new address,
 //! but the registry has its own audit entry for that.
@@ -73,7 +73,7 @@ async fn run_between_notes<T>(
         }
     };
     // The change may have taken all the time that the caller has, and the note must be written all the same. But do not wait for long: a node
-    // that has just removed itself hears from no majority any more.
+    // that has just removed itself hears from no quorum any more.
     let unhurried = Call { deadline: None, ..call.clone() };
     match timeout(&*core.clock, NOTED_TIMEOUT, propose_note(core, &unhurried, by_node, MemberNote { phase, ..asked })).await {
         Some(Ok(())) => {}

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use consensus::ClockStanding;
+use consensus::ClockStatus;
 use state::{CommandBody, CommandKind, ReplyBody};
 use wire::{ErrorKind, PublicError, v1};
 
@@ -22,7 +22,7 @@ async fn reset_time(core: Arc<Core>, call: Call, _: v1::ResetTimeRequest) -> Res
     let (caller, state) = core.require_everywhere(&call).await?;
     let reply = match core.first_answer(&call).await? {
         Some(reply) => reply,
-        None if matches!(core.consensus.clock_standing(), ClockStanding::Split | ClockStanding::Unknown) => {
+        None if matches!(core.consensus.clock_status(), ClockStatus::Split | ClockStatus::Unknown) => {
             let message = "no quorum of control nodes agrees on the time: correct their clocks, and try again";
             return Err(PublicError::new(ErrorKind::Unavailable, message));
         }

@@ -151,7 +151,7 @@ pub(super) fn list_gone_named(state: &State, name: &NodeName) -> Result<Vec<Node
     Ok(found)
 }
 
-/// Refuses to revoke a control node that is still a member. If it votes, it would still count for majorities, but never answer.
+/// Refuses to revoke a control node that is still a member. If it votes, it would still count for quorums, but never answer.
 fn check_revocable(core: &Core, node: NodeId, record: &NodeRecord) -> Result<(), PublicError> {
     if record.role == NodeRole::Control && core.consensus.membership().is_member(node) {
         let name = &record.name;

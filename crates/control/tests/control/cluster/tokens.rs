@@ -8,7 +8,7 @@ use runtime::RealClock;
 use seams::Clock;
 use wire::{ErrorKind, v1};
 
-use super::{create_secret, majority::own_view};
+use super::{create_secret, quorum::own_view};
 use crate::harness::{Cluster, leader, show, with_store};
 
 /// Longer than a node takes to reject an unknown token.

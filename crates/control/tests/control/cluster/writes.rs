@@ -134,7 +134,7 @@ async fn values_written_at_a_locked_node_are_sealed_by_one_that_has_the_keys() {
     let edges = PeersClient::new(cluster.channel(9, 1)).hand_over(request).await.unwrap_err();
     assert_eq!(wire::PublicError::from_status(&edges).kind, ErrorKind::Denied, "{edges:?}");
 
-    // The node with the keys is gone. The other two are a majority, and say what is missing.
+    // The node with the keys is gone. The other two are a quorum, and say what is missing.
     nodes.remove(0).stop().await;
     leader(&cluster.client(&[2, 3])).await;
     let message = rejected(there.create_secrets(create(vec![item("B", "b")])).await, ErrorKind::Locked);

@@ -1,4 +1,4 @@
-//! Several control nodes in one process. The first founds the cluster. The others have joined and wait to be added as members.
+//! Several control nodes in one process. The first bootstraps the cluster. The others have joined and wait to be added as members.
 
 use std::{
     net::{SocketAddr, TcpListener},
@@ -99,7 +99,7 @@ impl Clock for Shared {
 }
 
 impl Cluster {
-    /// Founds a cluster at node 1. All nodes are registered and sign the feed, as they would after joining.
+    /// Bootstraps a cluster at node 1. All nodes are registered and sign the feed, as they would after joining.
     pub(crate) async fn new(nodes: u64) -> Self {
         Self::at_level(nodes, state::FEATURE_LEVEL_MAX).await
     }

@@ -9,7 +9,7 @@ use std::{
 
 use consensus::{AuditLog, AuditOptions, Bootstrap, Consensus, Limits, Options, Timing, Unconnected};
 use control::{Control, ControlError, ControlOptions};
-use enrol::{Founding, Peer, Peers, RecoveryKeys};
+use enrol::{BootstrapData, Peer, Peers, RecoveryKeys};
 use feed::SigningKey;
 use runtime::{
     OsEntropy, RealClock, RealDisk,
@@ -42,7 +42,7 @@ pub(crate) struct Ground {
 }
 
 impl Ground {
-    /// Makes files with which node 1 founds a cluster when it starts.
+    /// Makes files with which node 1 bootstraps a cluster when it starts.
     pub(crate) fn new() -> Self {
         let dir = Arc::new(tempfile::tempdir().unwrap());
         let pki = TestPki::ensure(&dir.path().join("pki"), CLUSTER, RealClock::new().wall()).unwrap();
@@ -52,7 +52,7 @@ impl Ground {
         ground.make_keys();
         let token = OperatorToken::generate(&OsEntropy);
         runtime::write_secret_file(&ground.at("operator.token"), token.text().expose().as_bytes()).unwrap();
-        ground.write_founding(token.hash());
+        ground.write_bootstrap(token.hash());
         ground
     }
 
@@ -74,14 +74,14 @@ impl Ground {
     }
 
     /// Writes the file that `cluster init` leaves for the first start, and returns the recovery key that the operator keeps.
-    pub(crate) fn write_founding(&self, operator_token: [u8; 32]) -> RecoveryKey {
+    pub(crate) fn write_bootstrap(&self, operator_token: [u8; 32]) -> RecoveryKey {
         std::fs::create_dir_all(self.data()).unwrap();
         let (authority_certificate, authority_key) = self.pki.authority().unwrap();
         let key = RecoveryKey::generate(&OsEntropy).unwrap();
         let recovery = key.public();
         let recovery = RecoveryKeys { signing: recovery.signing, envelope: recovery.opening.encode(), first_set: Vec::new() };
-        let founding = Founding { cluster: CLUSTER, operator_token, authority_certificate, authority_key, recovery };
-        runtime::write_secret_file(&self.data().join("founding"), &founding.encode().unwrap()).unwrap();
+        let bootstrap = BootstrapData { cluster: CLUSTER, operator_token, authority_certificate, authority_key, recovery };
+        runtime::write_secret_file(&self.data().join("founding"), &bootstrap.encode().unwrap()).unwrap();
         key
     }
 
@@ -197,7 +197,7 @@ impl Ground {
         Log { consensus: Consensus::start(options).await.unwrap(), clock }
     }
 
-    /// Founds the cluster as a node does, but with other settings, because the configuration cannot change them.
+    /// Bootstraps the cluster as a node does, but with other settings, because the configuration cannot change them.
     pub(crate) async fn found_with(&self, settings: SettingsRecord) {
         let root = FileRoot::open(&RealDisk, &self.at("root.key")).unwrap();
         let (domain, epoch) = (KeyDomain::global(), KekEpoch::new(1));

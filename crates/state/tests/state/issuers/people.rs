@@ -25,7 +25,7 @@ impl World {
 
 #[test]
 fn upgrade_and_replacement_give_an_existing_issuer_no_more_roles_or_claims() {
-    let mut world = World::founded_at(8);
+    let mut world = World::bootstrapped_at(8);
     world.put_issuer("old", Preset::Generic, Some("app"));
     assert_eq!([world.try_claims("old", "memberOf=ops"), world.try_claims("old", "sub=1 ref=v*")], ["rule_too_wide", "claims_malformed"]);
     for node in [1, 2].map(NodeId::new) {

@@ -1,6 +1,6 @@
 //! Parses the commands that rotate keys and seal values again, and shows their records.
 
-use state::{CommandBody, KeyEdit, ResealPlace, ResealStep, ResealedValue};
+use state::{CommandBody, KeyEdit, ResealCursor, ResealStep, ResealedValue};
 use types::LogIndex;
 
 use super::{Args, Failure, Script, duration};
@@ -22,16 +22,16 @@ impl Script {
             "finish-rotation" => CommandBody::FinishKekRotation,
             "start-reseal" => CommandBody::StartReseal,
             "step" => self.reseal_step(args)?,
-            "finish-reseal" => CommandBody::FinishReseal(self.reseal_place(args)?),
+            "finish-reseal" => CommandBody::FinishReseal(self.reseal_cursor(args)?),
             "delete-unused" => CommandBody::DeleteUnusedDeks,
             _ => return Err("unknown verb".into()),
         })
     }
 
     /// The place of the job for all values. `id=` names another job.
-    fn reseal_place(&self, args: &mut Args<'_>) -> Result<ResealPlace, Failure> {
+    fn reseal_cursor(&self, args: &mut Args<'_>) -> Result<ResealCursor, Failure> {
         let (_, job) = self.world.state.reseals()?.into_iter().next().ok_or("no reseal")?;
-        Ok(ResealPlace { job: None, id: args.number("id")?.map_or(job.id, LogIndex::new), cursor: job.cursor })
+        Ok(ResealCursor { job: None, id: args.number("id")?.map_or(job.id, LogIndex::new), cursor: job.cursor })
     }
 
     /// Parses `keys step ACCOUNT STORE SECRET from=DEK to=DEK [bytes=] [id=]`, which seals all values of one secret again.
@@ -41,7 +41,7 @@ impl Script {
         let bytes = args.number("bytes")?.unwrap_or(8) as usize;
         let kept = self.list_kept(store)?.into_iter().find(|kept| kept.id == id).ok_or("no such secret")?;
         let values = kept.values.keys().map(|value| ResealedValue { secret: id, replaces, value: sealed(*value, to, bytes) }).collect();
-        let (from, last_done) = (self.reseal_place(args)?, Some(id));
+        let (from, last_done) = (self.reseal_cursor(args)?, Some(id));
         let step = ResealStep { from, account, store, new_dek: None, values, last_done, secrets_done: 1, values_unreadable: 0 };
         Ok(CommandBody::ResealValues(Box::new(step)))
     }

@@ -1,4 +1,4 @@
-//! A control node without a majority: which leader it names, which questions it still answers, and for how long.
+//! A control node without a quorum: which leader it names, which questions it still answers, and for how long.
 
 use std::time::Duration;
 
@@ -47,7 +47,7 @@ async fn reporter(operator: &Client, name: &str) -> String {
     operator.create_token(v1::CreateTokenRequest { name: name.into(), grants: vec![grant], ..Default::default() }).await.unwrap().token
 }
 
-/// Waits until a call of this principal is on the node's disk. The node keeps it there for the audit log, because no majority can write now.
+/// Waits until a call of this principal is on the node's disk. The node keeps it there for the audit log, because no quorum can write now.
 async fn until_noted(cluster: &Cluster, node: u64, principal: &str) {
     let dir = cluster.ground(node).data().join("notes");
     let holds = |(_, content): &(_, Vec<u8>)| content.windows(principal.len()).any(|part| part == principal.as_bytes());
@@ -75,7 +75,7 @@ async fn until_reported(node: &Node<'_>, text: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn node_without_a_majority_names_no_leader_and_answers_from_its_own_view_until_its_lease_is_over() {
+async fn node_without_a_quorum_names_no_leader_and_answers_from_its_own_view_until_its_lease_is_over() {
     let cluster = Cluster::new(4).await;
     let mut nodes: Vec<Option<Node<'_>>> = cluster.three().await.into_iter().map(Some).collect();
     with_store(&cluster.client(&[1])).await;
@@ -145,7 +145,7 @@ async fn node_without_a_majority_names_no_leader_and_answers_from_its_own_view_u
         until_audited(&cluster.client(&[1, 2, 3]), name, "cluster.members").await;
     }
 
-    // Two of four are no majority either, though the follower still hears the leader.
+    // Two of four are no quorum either, though the follower still hears the leader.
     nodes.push(Some(cluster.start(4).await));
     let operator = cluster.client(&[1]);
     if leader(&operator).await != 1 {

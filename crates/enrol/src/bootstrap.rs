@@ -5,7 +5,7 @@
 //! offset  bytes  content
 //! 0       8      magic "CBN-FND\0"
 //! 8       1      format: 1
-//! 9              postcard of `Founding`: cluster, operator token's hash, CA certificate, CA key, recovery keys
+//! 9              postcard of `BootstrapData`: cluster, operator token's hash, CA certificate, CA key, recovery keys
 //! ```
 //!
 //! It holds the CA's private key in plaintext. The first start removes it, once the log has the key in sealed form.
@@ -21,10 +21,10 @@ use crate::EnrolError;
 const MAGIC: &[u8; 8] = b"CBN-FND\0";
 const FORMAT: u8 = 1;
 
-/// Everything on which a cluster is founded, except the root key and the node's own identity. The CA's key is wiped when this is dropped.
+/// Everything on which a cluster is bootstrapped, except the root key and the node's own identity. The CA's key is wiped when this is dropped.
 /// There is no `Debug`, so it cannot get into a log.
 #[derive(Serialize, Deserialize)]
-pub struct Founding {
+pub struct BootstrapData {
     pub cluster: ClusterId,
     /// The hash of the first operator's token.
     pub operator_token: [u8; 32],
@@ -47,7 +47,7 @@ pub struct RecoveryKeys {
     pub first_set: Vec<u8>,
 }
 
-impl Founding {
+impl BootstrapData {
     /// Returns the bytes of the file.
     pub fn encode(&self) -> Result<Zeroizing<Vec<u8>>, postcard::Error> {
         let body = Zeroizing::new(postcard::to_stdvec(self)?);
@@ -65,7 +65,7 @@ impl Founding {
     }
 }
 
-impl Drop for Founding {
+impl Drop for BootstrapData {
     fn drop(&mut self) {
         self.authority_key.zeroize();
     }
@@ -76,23 +76,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn founding_round_trips() {
-        let founding = Founding {
+    fn bootstrap_round_trips() {
+        let bootstrap = BootstrapData {
             cluster: ClusterId::from_bytes([1; 16]),
             operator_token: [2; 32],
             authority_certificate: vec![3; 300],
             authority_key: vec![4; 100],
             recovery: RecoveryKeys { signing: [5; 32], envelope: vec![6; 1218], first_set: vec![7; 64] },
         };
-        let read = Founding::decode(Path::new("founding"), &founding.encode().unwrap()).unwrap();
-        assert_eq!((read.cluster, read.operator_token, &read.recovery), (founding.cluster, [2; 32], &founding.recovery));
-        assert_eq!((&read.authority_certificate, &read.authority_key), (&founding.authority_certificate, &founding.authority_key));
+        let read = BootstrapData::decode(Path::new("founding"), &bootstrap.encode().unwrap()).unwrap();
+        assert_eq!((read.cluster, read.operator_token, &read.recovery), (bootstrap.cluster, [2; 32], &bootstrap.recovery));
+        assert_eq!((&read.authority_certificate, &read.authority_key), (&bootstrap.authority_certificate, &bootstrap.authority_key));
     }
 
     #[test]
-    fn founding_corrupt_or_newer_is_rejected_by_the_file_name() {
+    fn bootstrap_corrupt_or_newer_is_rejected_by_the_file_name() {
         for bytes in [&b""[..], b"nonsense", b"CBN-FND\0", b"CBN-FND\0\x01\x10\x01", b"CBN-FND\0\x02whatever"] {
-            let error = Founding::decode(Path::new("founding"), bytes).err().unwrap().to_string();
+            let error = BootstrapData::decode(Path::new("founding"), bytes).err().unwrap().to_string();
             assert!(error.contains("founding is corrupt"), "{error}");
         }
     }

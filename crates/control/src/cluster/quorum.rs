@@ -1,4 +1,4 @@
-//! Finds out whether there is a leader with a majority, for `/readyz`, for a metric, and for what operators see.
+//! Finds out whether there is a leader with a quorum, for `/readyz`, for a metric, and for what operators see.
 
 use std::{sync::Arc, time::Duration};
 
@@ -26,9 +26,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const NO_MEMBER: &str = "not a member of the cluster, so this node has no leader";
 
 impl Core {
-    /// Returns true if this node hears a leader that has a majority. Heartbeats alone do not prove that, because the leader and this node
+    /// Returns true if this node hears a leader that has a quorum. Heartbeats alone do not prove that, because the leader and this node
     /// may be cut off together. So this asks the leader which members it hears. A leader that does not answer is assumed to have a
-    /// majority. A node whose disk has stalled cannot follow any leader.
+    /// quorum. A node whose disk has stalled cannot follow any leader.
     pub(crate) async fn is_led(&self) -> bool {
         if is_disk_stalled(&self.consensus.health()) || self.leader().await.is_none() {
             return false;
@@ -40,10 +40,10 @@ impl Core {
         heard > members.voters.len() / 2
     }
 
-    /// Returns this node's own state, if it is not older than the lease. A node that is cut off from its majority does not learn of
+    /// Returns this node's own state, if it is not older than the lease. A node that is cut off from its quorum does not learn of
     /// revocations, so it must not identify callers by an older state.
     ///
-    /// As on an edge, the age is the time since the last tick that a majority accepted, by the wall clock. It is at least as long as there
+    /// As on an edge, the age is the time since the last tick that a quorum accepted, by the wall clock. It is at least as long as there
     /// has been no leader. Otherwise a clock that was set back would make the state look young. If the clock is behind the last tick, for
     /// example after a restart with a wrong clock, the age is unknown, and the state is not used.
     pub(crate) fn state_within_lease(&self) -> Result<State, PublicError> {
@@ -73,7 +73,7 @@ impl Core {
     }
 }
 
-/// Reports in `/readyz` and in a metric whether there is a leader with a majority. An ordinary election is not reported.
+/// Reports in `/readyz` and in a metric whether there is a leader with a quorum. An ordinary election is not reported.
 pub(crate) fn watch(core: &Arc<Core>, check: Check) {
     core.jobs.start(Job::new("check_quorum", POLL_INTERVAL), (core.clone(), check), |(core, check)| step(check_quorum(core, check)));
 }
