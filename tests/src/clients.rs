@@ -6,7 +6,7 @@
 //! - [`Pages`] does the same at the dashboard.
 //! - [`Pipeline`] runs the recipes in `deploy/ci`.
 //! - [`Provider`] and [`Signer`] hand out signed identities.
-//! - [`Gate`] stands between clients and a control node. It records their requests, and can lose an answer.
+//! - [`Gate`] stands between clients and a control node. It records their requests, and can lose a response.
 #![allow(clippy::expect_used, clippy::unwrap_used, clippy::panic, reason = "this is a test: it fails where it stands, and says so")]
 
 mod devices;
@@ -24,5 +24,5 @@ pub use issuers::{Provider, Signer};
 pub use pages::Pages;
 pub use programs::{Programs, Wrangler, installed, promtool, redocly, workerd};
 pub use recipes::Pipeline;
-pub use rest::{Answer, Rest};
+pub use rest::{RestResponse, Rest};
 pub use servers::{Daemon, make_certificate};

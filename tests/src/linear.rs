@@ -1,11 +1,11 @@
-//! Checks whether a correct store could have given the answers that concurrent clients received.
+//! Checks whether a correct store could have given the responses that concurrent clients received.
 //!
-//! A [`Recorder`] writes down when each request began and when its answer came. All clients share one counter as their clock, so an
+//! A [`Recorder`] writes down when each request began and when its response came. All clients share one counter as their clock, so an
 //! operation that ended before another began really came first. Two independent checks then judge the [`History`]:
 //!
 //! - [`History::linearizable`] looks at each key alone. It searches for an order of all operations, each between its beginning and its end,
 //!   that explains every answer. The search is exact (Wing and Gong 1993, with Lowe's memory of tried states, 2017). Its cost grows with
-//!   the number of operations that overlap, and up to eight clients on one key are affordable. An operation without an answer may have
+//!   the number of operations that overlap, and up to eight clients on one key are affordable. An operation without a response may have
 //!   happened at any time after its beginning, or never.
 //! - [`History::ordered`] looks at all keys together and takes little more time than sorting. Every value is unique and every write has a
 //!   position, so the order of the writes is known. This order must agree with real time and with each key's versions. An edge must show
@@ -54,7 +54,7 @@ pub enum Op {
     Read,
 }
 
-/// The answer of a control node.
+/// The response of a control node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Written {
@@ -75,7 +75,7 @@ pub enum Outcome {
     Exists,
     /// The check-and-set expected a version that is not the current one.
     Mismatch,
-    /// No answer came, or the answer leaves open whether the operation happened.
+    /// No response came, or the response leaves open whether the operation happened.
     Unknown,
 }
 
@@ -91,7 +91,7 @@ pub struct Call {
     pub ended: u64,
 }
 
-/// The answer of an edge.
+/// The response of an edge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shown {
     Value {
@@ -161,7 +161,7 @@ impl History {
         })
     }
 
-    /// Checks that positions, versions, real time and the answers of edges agree. The error names operations that contradict each other.
+    /// Checks that positions, versions, real time and the responses of edges agree. The error names operations that contradict each other.
     pub fn ordered(&self) -> Result<(), Violation> {
         order::check(self)
     }
@@ -184,13 +184,13 @@ impl Recorder {
         self.now.fetch_add(1, Ordering::SeqCst)
     }
 
-    /// Records the answer of a control node, or that none came.
+    /// Records the response of a control node, or that none came.
     pub fn answered(&self, client: u32, key: u32, op: Op, Began(began): Began, outcome: Outcome) {
         let ended = if outcome == Outcome::Unknown { NEVER } else { self.tick() };
         self.with(|history| history.calls.push(Call { client, key, op, outcome, began, ended }));
     }
 
-    /// Records the answer of an edge.
+    /// Records the response of an edge.
     pub fn shown(&self, edge: u32, key: u32, demanded: Option<Position>, Began(began): Began, shown: Shown) {
         let ended = self.tick();
         self.with(|history| history.lookups.push(Lookup { edge, key, demanded, shown, began, ended }));

@@ -25,8 +25,8 @@ pub struct Entrance {
 impl Entrance {
     /// Creates a join token for this many nodes, and writes it to the file `token`.
     pub(crate) async fn open(operator: &Client, control: SocketAddr, role: v1::NodeRole, uses: u32, token: PathBuf) -> Result<Self> {
-        let request = v1::CreateJoinTokenRequest { role: role.into(), uses, ..Default::default() };
-        let text = zeroize::Zeroizing::new(operator.create_join_token(request).await.context("cannot create a join token")?.token);
+        let http_request = v1::CreateJoinTokenRequest { role: role.into(), uses, ..Default::default() };
+        let text = zeroize::Zeroizing::new(operator.create_join_token(http_request).await.context("cannot create a join token")?.token);
         runtime::write_secret_file(&token, text.as_bytes())?;
         Ok(Self { token, proxy: Proxy::open(control, Duration::ZERO).await? })
     }

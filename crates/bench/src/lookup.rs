@@ -76,7 +76,7 @@ pub(crate) async fn run(ground: &Ground, arguments: &BenchLookup) -> Result<Repo
         for &callers in &arguments.callers {
             let connections = callers.min(arguments.connections) as usize;
             let client = ground.callers().client(|| cluster::consumer(&socket, connections))?;
-            wait_for_first_answer(ground, &client, &records, cluster.control.position()).await?;
+            wait_for_first_response(ground, &client, &records, cluster.control.position()).await?;
             let with_tokens = tokens.map(|(kind, token)| Transport::HttpWithToken { kind, token });
             for transport in [&TRANSPORTS[..], &with_tokens[..]].concat() {
                 rows.push(measure_transport(ground, arguments, (&client, &socket), &records, (transport, callers)).await?);
@@ -119,12 +119,12 @@ enum Transport<'a> {
 }
 
 const TRANSPORTS: [Transport<'static>; 5] = [Transport::Unary, Transport::Http, Transport::Frames, Transport::Stream, Transport::Many];
-/// A lookup in frames fails if it gets no answer for this long.
+/// A lookup in frames fails if it gets no response for this long.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Opens the connections, and waits for the edge's first checkpoint, before which the edge does not know how old its copy is. A lookup that
 /// demands a position waits for that.
-async fn wait_for_first_answer(ground: &Ground, client: &Client, records: &Records, position: types::Position) -> Result<()> {
+async fn wait_for_first_response(ground: &Ground, client: &Client, records: &Records, position: types::Position) -> Result<()> {
     let (client, records) = (client.clone(), records.clone());
     let freshness = v1::Freshness { min_position: Some(position.into()), max_age_ms: None };
     let ask = move |_| {
@@ -223,9 +223,9 @@ impl SocketCaller {
                 request.headers_mut().insert(AUTHORIZATION, bearer.clone());
             }
             let began = self.clock.monotonic();
-            let answer = sender.send_request(request).await?;
-            ensure!(answer.status().is_success(), "a lookup returned {}", answer.status());
-            answer.into_body().collect().await?;
+            let response = sender.send_request(request).await?;
+            ensure!(response.status().is_success(), "a lookup returned {}", response.status());
+            response.into_body().collect().await?;
             if !tally.ended(began) {
                 return Ok(tally);
             }

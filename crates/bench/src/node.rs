@@ -53,12 +53,12 @@ impl Process {
     pub(crate) async fn poll_for_ok(&mut self, path: &str, pause: Duration) -> Result<Duration> {
         let deadline = self.clock.monotonic() + TIMEOUT;
         loop {
-            let answer = self.health(path).await;
+            let response = self.health(path).await;
             let now = self.clock.monotonic();
             if let Some(status) = self.server.child.try_wait()? {
                 bail!("a node exited with {status}:\n{}", self.server.read_tail(TAIL_LINES));
             }
-            match answer {
+            match response {
                 Ok((200, _)) => return Ok(now - self.started),
                 Ok((_, body)) if now > deadline => bail!("a node did not become ready:\n{body}\n{}", self.server.read_tail(TAIL_LINES)),
                 Err(error) if now > deadline => bail!("a node is not responding: {error}\n{}", self.server.read_tail(TAIL_LINES)),

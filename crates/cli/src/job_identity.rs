@@ -13,12 +13,12 @@ use crate::{Failure, value::check_signed_token};
 
 /// Any CI system may put the job's token here.
 const TOKEN_VARIABLE: &str = "CINNABAR_ID_TOKEN";
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 /// GitHub's service fails or stalls now and then, and that must not end a job.
 const RETRY: types::Backoff = types::Backoff::new(Duration::from_millis(500), Duration::from_secs(4));
 
 #[derive(Deserialize)]
-struct GitHubAnswer {
+struct GitHubResponse {
     value: String,
 }
 
@@ -91,9 +91,9 @@ async fn ask_github(url: &str, credential: &str, audience: &str) -> Result<Strin
     if !response.status().is_success() {
         return Err(format!("the server returned {}", response.status()).into());
     }
-    let body = Limited::new(response.into_body(), ANSWER_BYTES_MAX).collect().await?.to_bytes();
-    // The library's error may quote the answer.
-    let answer: GitHubAnswer = serde_json::from_slice(&body).map_err(|_| "the response has no token")?;
+    let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await?.to_bytes();
+    // The library's error may quote the response.
+    let answer: GitHubResponse = serde_json::from_slice(&body).map_err(|_| "the response has no token")?;
     Ok(answer.value)
 }
 

@@ -104,9 +104,9 @@ impl Session {
         let context = self.context()?;
         let addresses = context.addresses();
         for address in addresses.iter().filter(|_| addresses.len() > 1) {
-            let answer = make_quick_client(&context, vec![address.clone()])?.who_am_i(v1::WhoAmIRequest {}).await;
-            // A rejection is an answer, too.
-            if !answer.is_err_and(|error| matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::DeadlineExceeded)) {
+            let response = make_quick_client(&context, vec![address.clone()])?.who_am_i(v1::WhoAmIRequest {}).await;
+            // A rejection is a response, too.
+            if !response.is_err_and(|error| matches!(error.kind(), ErrorKind::Unavailable | ErrorKind::DeadlineExceeded)) {
                 return Ok(address.clone());
             }
         }
@@ -281,10 +281,10 @@ impl Session {
         if !std::io::stdin().is_terminal() {
             return Err(Failure::usage(format!("{what}: add --yes to confirm")));
         }
-        let mut answer = String::new();
-        let asked = write!(std::io::stderr(), "{what}. Continue? [y/N] ").and_then(|()| std::io::stdin().lock().read_line(&mut answer));
+        let mut response = String::new();
+        let asked = write!(std::io::stderr(), "{what}. Continue? [y/N] ").and_then(|()| std::io::stdin().lock().read_line(&mut response));
         match asked {
-            Ok(_) if matches!(answer.trim(), "y" | "Y" | "yes") => Ok(()),
+            Ok(_) if matches!(response.trim(), "y" | "Y" | "yes") => Ok(()),
             _ => Err(Failure::failed("nothing was done")),
         }
     }

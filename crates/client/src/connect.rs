@@ -34,7 +34,7 @@ use crate::{
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The client probes a connection that has calls but was silent for this long. It would not notice a cut without a reset otherwise.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// The client closes the connection if a probe has no answer after this time.
+/// The client closes the connection if a probe has no response after this time.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same on a connection for uploads, where the probe waits behind the upload's data.
 const UPLOAD_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -23,7 +23,7 @@ use crate::{
     error::ReadError,
     integrity::DataFault,
     members::{ChangeError, Membership, Overview, Progress},
-    network::{self, Change, LeaderAnswer, Timed, encode_forward},
+    network::{self, Change, LeaderResponse, Timed, encode_forward},
     options::{ADDRESS_BYTES_MAX, MEMBERS_MAX},
     peer::PeerRpc,
     voter::{RETRIES, Voter, back_off, describe_unconfirmed},
@@ -32,8 +32,8 @@ use crate::{
 /// A member that answered within this time counts as reachable. The time is several times that of an election, so that a busy member does
 /// not count as dead.
 const REACHABLE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The leader stops waiting this long before the deadline, so that its answer still arrives.
-const ANSWER_MARGIN: Duration = Duration::from_millis(500);
+/// The leader stops waiting this long before the deadline, so that its response still arrives.
+const RESPONSE_MARGIN: Duration = Duration::from_millis(500);
 /// How long a handover of leadership may take.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a handover may take when the node is about to end. Without it, the others elect a leader in little more time.
@@ -41,8 +41,8 @@ const LAST_TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause between two checks, for example whether a learner has caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// An answer that ends a change before it is done.
-type Unfinished = LeaderAnswer<u64>;
+/// A response that ends a change before it is done.
+type Unfinished = LeaderResponse<u64>;
 
 impl<R: Runtime> Voter<R> {
     /// Tells whether the newest membership in this node's log is applied, and so committed.
@@ -56,10 +56,10 @@ impl<R: Runtime> Voter<R> {
     async fn await_membership_committed(&self, deadline: R::Instant) -> Result<(), Unfinished> {
         while !self.is_membership_committed() {
             if !self.leads() {
-                return Err(LeaderAnswer::NotLeader(None));
+                return Err(LeaderResponse::NotLeader(None));
             }
-            if R::Instant::now() + ANSWER_MARGIN >= deadline {
-                return Err(LeaderAnswer::Unknown("a quorum has not confirmed the previous membership change yet".to_owned()));
+            if R::Instant::now() + RESPONSE_MARGIN >= deadline {
+                return Err(LeaderResponse::Unknown("a quorum has not confirmed the previous membership change yet".to_owned()));
             }
             R::sleep(POLL_INTERVAL).await;
         }
@@ -73,30 +73,30 @@ impl<R: Runtime> Voter<R> {
         loop {
             self.check_running().map_err(|reason| ChangeError::Unavailable { reason: format!("this node has stopped: {reason}") })?;
             let left = deadline - R::Instant::now();
-            let mut answer = match self.leader_elsewhere().or_else(|| self.pick_member_to_ask(attempts)) {
+            let mut response = match self.leader_elsewhere().or_else(|| self.pick_member_to_ask(attempts)) {
                 Some(leader) => self.ask_for_change(leader, &change, left).await,
                 None => self.change_tracked(change.clone(), left).await,
             };
             // This may be a leader that this node does not hear from, for example because the leader looks for it at an old address.
-            if let LeaderAnswer::NotLeader(Some((leader, address))) = &answer
+            if let LeaderResponse::NotLeader(Some((leader, address))) = &response
                 && *leader != self.node.get()
             {
-                answer = self.ask_for_change((NodeId::new(*leader), address.clone()), &change, deadline - R::Instant::now()).await;
+                response = self.ask_for_change((NodeId::new(*leader), address.clone()), &change, deadline - R::Instant::now()).await;
             }
             attempts += 1;
-            let reason = match answer {
-                LeaderAnswer::Done(node) => return Ok(NodeId::new(node)),
+            let reason = match response {
+                LeaderResponse::Done(node) => return Ok(NodeId::new(node)),
                 // An earlier attempt whose answer was lost may have made the change.
-                LeaderAnswer::Rejected(_) if unknown && self.is_done(&change) => return Ok(self.node),
-                LeaderAnswer::Rejected(reason) => return Err(ChangeError::Rejected { reason }),
-                LeaderAnswer::Behind { matched, last } => {
+                LeaderResponse::Rejected(_) if unknown && self.is_done(&change) => return Ok(self.node),
+                LeaderResponse::Rejected(reason) => return Err(ChangeError::Rejected { reason }),
+                LeaderResponse::Behind { matched, last } => {
                     return Err(ChangeError::Behind { matched: matched.map(LogIndex::new), last: last.map(LogIndex::new) });
                 }
-                LeaderAnswer::Unknown(reason) => {
+                LeaderResponse::Unknown(reason) => {
                     unknown = true;
                     reason
                 }
-                other @ (LeaderAnswer::NotLeader(_) | LeaderAnswer::NotDone(_)) => other.into_reason(),
+                other @ (LeaderResponse::NotLeader(_) | LeaderResponse::NotDone(_)) => other.into_reason(),
             };
             if R::Instant::now() + POLL_INTERVAL * 4 >= deadline || self.gives_up() {
                 return Err(if unknown { ChangeError::Unknown { reason } } else { ChangeError::Unavailable { reason } });
@@ -127,26 +127,26 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    pub(crate) async fn ask_for_change(&self, leader: (NodeId, String), change: &Change, within: Duration) -> LeaderAnswer<u64> {
+    pub(crate) async fn ask_for_change(&self, leader: (NodeId, String), change: &Change, within: Duration) -> LeaderResponse<u64> {
         self.ask_leader(&leader, PeerRpc::Change, encode_forward(&Timed::new(within, change.clone())), within).await
     }
 
     /// Makes the change in a task of its own, so that a caller that goes away does not leave it halfway.
-    pub(crate) async fn change_tracked(self: &Arc<Self>, change: Change, within: Duration) -> LeaderAnswer<u64> {
+    pub(crate) async fn change_tracked(self: &Arc<Self>, change: Change, within: Duration) -> LeaderResponse<u64> {
         let room = match self.take_room(0) {
             Ok(room) => room,
-            Err(answer) => return answer,
+            Err(response) => return response,
         };
         let (voter, deadline) = (self.clone(), R::Instant::now() + within);
         // Shutdown waits for the room, and so for this task.
         let work = R::spawn(async move {
             let _room = room;
-            voter.change_here(change, deadline).await.map_or_else(|answer| answer, LeaderAnswer::Done)
+            voter.change_here(change, deadline).await.map_or_else(|response| response, LeaderResponse::Done)
         });
         match R::timeout(self.add_grace(within), work).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(_)) => LeaderAnswer::Unknown("this node is shutting down".to_owned()),
-            Err(_) => LeaderAnswer::Unknown(describe_unconfirmed(within)),
+            Ok(Ok(response)) => response,
+            Ok(Err(_)) => LeaderResponse::Unknown("this node is shutting down".to_owned()),
+            Err(_) => LeaderResponse::Unknown(describe_unconfirmed(within)),
         }
     }
 
@@ -155,7 +155,7 @@ impl<R: Runtime> Voter<R> {
         if !self.leads() {
             return Err(self.point_to_leader());
         }
-        let busy = |_| LeaderAnswer::NotDone("another membership change is in progress".to_owned());
+        let busy = |_| LeaderResponse::NotDone("another membership change is in progress".to_owned());
         let _alone = R::timeout(deadline - R::Instant::now(), self.changing.lock()).await.map_err(busy)?;
         self.await_membership_committed(deadline).await?;
         let interrupted = self.members().joint;
@@ -178,10 +178,10 @@ impl<R: Runtime> Voter<R> {
             return Ok(node);
         }
         if address.is_empty() || address.len() > ADDRESS_BYTES_MAX {
-            return Err(LeaderAnswer::Rejected(format!("the address must be HOST:PORT and at most {ADDRESS_BYTES_MAX} bytes long")));
+            return Err(LeaderResponse::Rejected(format!("the address must be HOST:PORT and at most {ADDRESS_BYTES_MAX} bytes long")));
         }
         if known.is_none() && members.voters.len() + members.learners.len() >= MEMBERS_MAX {
-            return Err(LeaderAnswer::Rejected(format!("cluster member limit reached ({MEMBERS_MAX})")));
+            return Err(LeaderResponse::Rejected(format!("cluster member limit reached ({MEMBERS_MAX})")));
         }
         let moved = known.is_some();
         let rows = [(node, BasicNode { addr: address })].into();
@@ -198,7 +198,7 @@ impl<R: Runtime> Voter<R> {
             return Ok(node);
         }
         if !members.is_member(NodeId::new(node)) {
-            return Err(LeaderAnswer::Rejected(format!("node {node} is not a member of the cluster: add it first")));
+            return Err(LeaderResponse::Rejected(format!("node {node} is not a member of the cluster: add it first")));
         }
         self.await_caught_up(node, deadline).await?;
         self.commit_membership(ChangeMembers::AddVoterIds([node].into()), true, deadline).await?;
@@ -210,15 +210,15 @@ impl<R: Runtime> Voter<R> {
         let target = self.raft.metrics().borrow_watched().last_log_index;
         loop {
             if !self.leads() {
-                return Err(LeaderAnswer::NotLeader(None));
+                return Err(LeaderResponse::NotLeader(None));
             }
             let found = self.progress().into_iter().find(|row| row.node.get() == node);
             let matched = found.and_then(|row| row.matched).map(LogIndex::get);
             if matched >= target && self.find_voting_fault(NodeId::new(node)).is_none() {
                 return Ok(());
             }
-            if R::Instant::now() + ANSWER_MARGIN >= deadline {
-                return Err(LeaderAnswer::Behind { matched, last: target });
+            if R::Instant::now() + RESPONSE_MARGIN >= deadline {
+                return Err(LeaderResponse::Behind { matched, last: target });
             }
             R::sleep(POLL_INTERVAL).await;
         }
@@ -228,7 +228,7 @@ impl<R: Runtime> Voter<R> {
         let (members, id) = (self.members(), NodeId::new(node));
         if !members.is_member(id) {
             // The interrupted change may have been this removal.
-            return if interrupted { Ok(node) } else { Err(LeaderAnswer::Rejected(format!("node {node} is not a member of the cluster"))) };
+            return if interrupted { Ok(node) } else { Err(LeaderResponse::Rejected(format!("node {node} is not a member of the cluster"))) };
         }
         if !members.votes(id) {
             self.commit_membership(ChangeMembers::RemoveNodes([node].into()), true, deadline).await?;
@@ -238,7 +238,7 @@ impl<R: Runtime> Voter<R> {
         self.check_quorum_without(id, &members, force, deadline).await?;
         if id == self.node {
             let leader = self.hand_over(None, deadline).await?;
-            return Err(LeaderAnswer::NotLeader(members.address(NodeId::new(leader)).map(|address| (leader, address.to_owned()))));
+            return Err(LeaderResponse::NotLeader(members.address(NodeId::new(leader)).map(|address| (leader, address.to_owned()))));
         }
         self.commit_membership(ChangeMembers::RemoveVoters([node].into()), false, deadline).await?;
         tracing::info!(node, force, "a voter was removed");
@@ -248,7 +248,7 @@ impl<R: Runtime> Voter<R> {
     async fn check_quorum_without(&self, id: NodeId, members: &Membership, force: bool, deadline: R::Instant) -> Result<(), Unfinished> {
         let left: Vec<NodeId> = members.voters.iter().map(|(voter, _)| *voter).filter(|voter| *voter != id).collect();
         if left.is_empty() {
-            return Err(LeaderAnswer::Rejected(format!("node {id} is the last voter. Promote another node first")));
+            return Err(LeaderResponse::Rejected(format!("node {id} is the last voter. Promote another node first")));
         }
         if force {
             return Ok(());
@@ -257,7 +257,7 @@ impl<R: Runtime> Voter<R> {
         let reachable = self.find_reachable(deadline, is_quorum).await?;
         if !is_quorum(&reachable) {
             let dead: Vec<String> = left.iter().filter(|voter| !reachable.contains(voter)).map(ToString::to_string).collect();
-            return Err(LeaderAnswer::Rejected(format!(
+            return Err(LeaderResponse::Rejected(format!(
                 "removing node {id} would lose quorum: {} of the other {} voters are unreachable (nodes {}). Recover or remove them \
                  first, or use force",
                 dead.len(),
@@ -284,13 +284,13 @@ impl<R: Runtime> Voter<R> {
         loop {
             let rows = self.progress();
             if rows.is_empty() {
-                return Err(LeaderAnswer::NotLeader(None));
+                return Err(LeaderResponse::NotLeader(None));
             }
             let is_new = rows.iter().any(|row| row.contact.is_none());
             let answered = rows.into_iter().filter(|row| row.contact.is_some_and(|contact| contact <= REACHABLE_TIMEOUT));
             let reachable = answered.map(|row| row.node).filter(|node| self.find_voting_fault(*node).is_none()).collect();
             let now = R::Instant::now();
-            if enough(&reachable) || !is_new || now - begun >= REACHABLE_TIMEOUT || now + ANSWER_MARGIN >= deadline {
+            if enough(&reachable) || !is_new || now - begun >= REACHABLE_TIMEOUT || now + RESPONSE_MARGIN >= deadline {
                 return Ok(reachable);
             }
             R::sleep(POLL_INTERVAL).await;
@@ -302,10 +302,10 @@ impl<R: Runtime> Voter<R> {
         let able: Vec<NodeId> = match to {
             Some(to) if to == self.node => return Ok(to.get()),
             Some(to) if !members.votes(to) => {
-                return Err(LeaderAnswer::Rejected(format!("node {to} is not a voter, so it cannot become the leader")));
+                return Err(LeaderResponse::Rejected(format!("node {to} is not a voter, so it cannot become the leader")));
             }
             Some(to) => match self.find_voting_fault(to) {
-                Some(fault) => return Err(LeaderAnswer::Rejected(format!("node {to} {fault}"))),
+                Some(fault) => return Err(LeaderResponse::Rejected(format!("node {to} {fault}"))),
                 None => vec![to],
             },
             None => members.voters.iter().map(|(voter, _)| *voter).filter(|voter| *voter != self.node).collect(),
@@ -314,11 +314,11 @@ impl<R: Runtime> Voter<R> {
         let rows = self.progress().into_iter().filter(|row| able.contains(&row.node) && reachable.contains(&row.node));
         let best = rows.max_by_key(|row| (row.matched, std::cmp::Reverse(row.node)));
         let nobody = || match to {
-            Some(to) => LeaderAnswer::Rejected(format!("node {to} is unreachable")),
-            None => LeaderAnswer::Rejected("no other voter is reachable to take over leadership".to_owned()),
+            Some(to) => LeaderResponse::Rejected(format!("node {to} is unreachable")),
+            None => LeaderResponse::Rejected("no other voter is reachable to take over leadership".to_owned()),
         };
         let to = best.ok_or_else(nobody)?.node;
-        let failed = |fatal: crate::raft::Fatal<R>| LeaderAnswer::NotDone(fatal.to_string());
+        let failed = |fatal: crate::raft::Fatal<R>| LeaderResponse::NotDone(fatal.to_string());
         self.raft.trigger().transfer_leader(to.get()).await.map_err(failed)?;
         let wait = self.raft.wait(Some(TRANSFER_TIMEOUT));
         let node = self.node.get();
@@ -328,7 +328,7 @@ impl<R: Runtime> Voter<R> {
                 tracing::info!(leader, "transferred leadership");
                 Ok(leader)
             }
-            None => Err(LeaderAnswer::NotDone(format!("node {to} did not become the leader within {TRANSFER_TIMEOUT:?}"))),
+            None => Err(LeaderResponse::NotDone(format!("node {to} did not become the leader within {TRANSFER_TIMEOUT:?}"))),
         }
     }
 
@@ -351,21 +351,21 @@ impl<R: Runtime> Voter<R> {
     /// Commits a new membership before the deadline. With `retain`, a voter that loses its vote stays as a learner.
     async fn commit_membership(&self, change: ChangeMembers<u64, BasicNode>, retain: bool, deadline: R::Instant) -> Result<(), Unfinished> {
         match R::timeout(deadline - R::Instant::now(), self.raft.change_membership(change, retain)).await {
-            Err(_) => Err(LeaderAnswer::Unknown("timed out waiting for a quorum to confirm the change".to_owned())),
+            Err(_) => Err(LeaderResponse::Unknown("timed out waiting for a quorum to confirm the change".to_owned())),
             Ok(Ok(_)) => Ok(()),
             Ok(Err(RaftError::Fatal(fatal))) => {
                 self.record_fatal(&fatal);
-                Err(LeaderAnswer::Unknown(fatal.to_string()))
+                Err(LeaderResponse::Unknown(fatal.to_string()))
             }
             Ok(Err(RaftError::APIError(error))) => Err(match error {
-                ClientWriteError::ForwardToLeader(_) => LeaderAnswer::NotLeader(None),
-                ClientWriteError::LogEntryDiscarded(_) => LeaderAnswer::Unknown("the leader changed".to_owned()),
+                ClientWriteError::ForwardToLeader(_) => LeaderResponse::NotLeader(None),
+                ClientWriteError::LogEntryDiscarded(_) => LeaderResponse::Unknown("the leader changed".to_owned()),
                 ClientWriteError::ChangeMembershipError(
                     error @ (ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_)),
-                ) => LeaderAnswer::NotDone(error.to_string()),
-                ClientWriteError::ChangeMembershipError(error) => LeaderAnswer::Rejected(error.to_string()),
+                ) => LeaderResponse::NotDone(error.to_string()),
+                ClientWriteError::ChangeMembershipError(error) => LeaderResponse::Rejected(error.to_string()),
                 // The second step was rejected. The joint membership is in force, and the next attempt finishes the change.
-                ClientWriteError::PreconditionFailed(error) => LeaderAnswer::Unknown(error.to_string()),
+                ClientWriteError::PreconditionFailed(error) => LeaderResponse::Unknown(error.to_string()),
             }),
         }
     }
@@ -385,7 +385,7 @@ impl<R: Runtime> Voter<R> {
                 None => self.overview_here(),
             };
             let reason = match found {
-                LeaderAnswer::Done(overview) => return Ok(overview.into()),
+                LeaderResponse::Done(overview) => return Ok(overview.into()),
                 other => other.into_reason(),
             };
             if R::Instant::now() + POLL_INTERVAL * 4 >= deadline || self.gives_up() {
@@ -396,7 +396,7 @@ impl<R: Runtime> Voter<R> {
     }
 
     /// Answers [`PeerRpc::Progress`].
-    pub(crate) fn overview_here(&self) -> LeaderAnswer<network::EncodedOverview> {
+    pub(crate) fn overview_here(&self) -> LeaderResponse<network::EncodedOverview> {
         let (term, last_log) = {
             let metrics = self.raft.metrics();
             let metrics = metrics.borrow_watched();
@@ -407,7 +407,7 @@ impl<R: Runtime> Voter<R> {
             return self.point_to_leader();
         }
         let row = |row: Progress| (row.node.get(), row.matched.map(LogIndex::get), row.contact.map(to_millis));
-        LeaderAnswer::Done(network::EncodedOverview {
+        LeaderResponse::Done(network::EncodedOverview {
             leader: self.node.get(),
             term,
             last_log,

@@ -50,7 +50,7 @@ use crate::{
 /// The pause between two readings of the other clocks, and the first pause while too few are known.
 const INTERVAL: Duration = Duration::from_secs(1);
 const FIRST_INTERVAL: Duration = Duration::from_millis(100);
-/// How long an answer may take. A slower one says too little about the moment.
+/// How long a response may take. A slower one says too little about the moment.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a clock must be contradicted before the node reports it and hands leadership over. This is enough for two readings of each
 /// clock.
@@ -221,8 +221,8 @@ impl<R: Runtime> Voter<R> {
     async fn read_clock(&self, node: NodeId, address: &str) -> Option<Reading> {
         let asked = self.clock.monotonic();
         let call = self.transport.call(node, address, PeerRpc::Clock, encode_forward(&()), REQUEST_TIMEOUT);
-        let answer = R::timeout(REQUEST_TIMEOUT, call).await.ok()?.ok()?;
-        let wall = decode_forward("clock response", answer).ok()?;
+        let response = R::timeout(REQUEST_TIMEOUT, call).await.ok()?.ok()?;
+        let wall = decode_forward("clock response", response).ok()?;
         Some(Reading::between(UnixMillis::new(wall), asked, self.clock.monotonic()))
     }
 

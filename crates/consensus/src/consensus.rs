@@ -49,7 +49,7 @@ impl Consensus {
     /// Proposes a command and waits until it is applied. A node that does not lead sends the command to the leader. The leader replaces the
     /// command's stamp with its own. While there is no leader, the call retries until the deadline.
     ///
-    /// If an answer is lost, a command with a request key is sent again, because `apply` then returns the first reply. A command without
+    /// If a response is lost, a command with a request key is sent again, because `apply` then returns the first reply. A command without
     /// one is sent again only if it certainly did not arrive. If the future is dropped, the command may still be applied.
     pub async fn propose(&self, command: Command) -> Result<Reply, ProposeError> {
         self.engine.propose_within(command, Duration::MAX).await

@@ -13,7 +13,7 @@ use crate::{
     Runtime,
     clock::judge::Verdict,
     error::StopReason,
-    network::{EncodedOverview, LeaderAnswer, Timed, decode_forward, encode_forward},
+    network::{EncodedOverview, LeaderResponse, Timed, decode_forward, encode_forward},
     options::Timing,
     peer::{PeerRpc, call_within},
     raft::{Fatal, Vote},
@@ -64,7 +64,7 @@ impl<R: Runtime> Voter<R> {
             return false;
         };
 
-        matches!(decode_forward::<LeaderAnswer<EncodedOverview>>("progress response", response), Ok(LeaderAnswer::Done(_)))
+        matches!(decode_forward::<LeaderResponse<EncodedOverview>>("progress response", response), Ok(LeaderResponse::Done(_)))
     }
 
     /// openraft ends a lease only for a transfer of leadership. One to the old leader itself makes nobody a candidate. Reads and writes do
@@ -133,7 +133,7 @@ impl<R: Runtime> Voter<R> {
         let _alone = self.changing.try_lock().map_err(|_| "a membership change is in progress")?;
         match self.hand_over(Some(to), R::Instant::now()).await {
             // The transfer has begun, but the successor cannot call this node to confirm it. If it expires, this node campaigns again.
-            Ok(_) | Err(LeaderAnswer::NotDone(_)) => Ok(to),
+            Ok(_) | Err(LeaderResponse::NotDone(_)) => Ok(to),
             Err(failure) => Err(failure.into_reason()),
         }
     }
@@ -148,8 +148,8 @@ impl<R: Runtime> Voter<R> {
     async fn find_successor(&self) -> Option<NodeId> {
         for (voter, address) in self.members().voters.into_iter().filter(|(voter, _)| *voter != self.node) {
             let within = self.timing.election_max;
-            let answer = R::timeout(within, self.transport.call(voter, &address, PeerRpc::Reach, encode_forward(&()), within)).await;
-            if answer.is_ok_and(|answer| answer.is_ok_and(|answer| decode_forward("reach response", answer).unwrap_or(false))) {
+            let response = R::timeout(within, self.transport.call(voter, &address, PeerRpc::Reach, encode_forward(&()), within)).await;
+            if response.is_ok_and(|response| response.is_ok_and(|response| decode_forward("reach response", response).unwrap_or(false))) {
                 return Some(voter);
             }
         }

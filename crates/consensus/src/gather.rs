@@ -1,7 +1,7 @@
 //! Collects waiting proposals, so that they enter the log together.
 //!
 //! One more entry costs little, at the leader and at every follower. One more group of entries costs much more: a message to each follower
-//! and its answer, an fdatasync, copies of the shown nodes of the state, and the tasks that all of this wakes. So at most [`GROUPS_MAX`]
+//! and its response, an fdatasync, copies of the shown nodes of the state, and the tasks that all of this wakes. So at most [`GROUPS_MAX`]
 //! groups are on their way from proposal to reply, and the second leaves only if it is as large as the first. Without that rule, a few
 //! early proposals would take the second place, and 16 writers would form groups of four. Meanwhile new proposals gather here. If nothing
 //! is on its way, a proposal leaves at once.
@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 
 use crate::{
     Runtime,
-    network::{AppliedEntry, LeaderAnswer},
+    network::{AppliedEntry, LeaderResponse},
     voter::Room,
 };
 
@@ -46,10 +46,10 @@ impl<R: Runtime> Inner<R> {
 
 pub(crate) struct Waiting<R: Runtime> {
     pub(crate) command: Bytes,
-    /// The proposal counts as in flight until it has its answer, even if its caller has gone.
+    /// The proposal counts as in flight until it has its response, even if its caller has gone.
     pub(crate) room: Room,
     pub(crate) until: R::Instant,
-    pub(crate) answer: oneshot::Sender<LeaderAnswer<AppliedEntry>>,
+    pub(crate) response: oneshot::Sender<LeaderResponse<AppliedEntry>>,
 }
 
 impl<R: Runtime> Gather<R> {
@@ -101,7 +101,7 @@ mod tests {
         SimRuntime::with_seed(1).block_on(async {
             let gather = Gather::<SimRuntime>::new();
             let waiting =
-                || Waiting { command: Bytes::new(), room: Room::default(), until: SimInstant::now(), answer: oneshot::channel().0 };
+                || Waiting { command: Bytes::new(), room: Room::default(), until: SimInstant::now(), response: oneshot::channel().0 };
             let push = || gather.push(waiting());
             let take = |finished| gather.take_group(finished).map(|group| group.len());
             assert_eq!([push(), push(), push()], [true, true, false]);

@@ -11,7 +11,7 @@ use crate::{Runtime, voter::Voter};
 
 impl<R: Runtime> Voter<R> {
     /// Returns the leader if its last contact is at most `election_max` ago, the longest time that a follower waits before it asks for
-    /// votes. If this node leads, the contact is an answer from a quorum. Otherwise it is a call from the leader.
+    /// votes. If this node leads, the contact is a response from a quorum. Otherwise it is a call from the leader.
     pub(crate) async fn confirm_leader(&self) -> Option<NodeId> {
         self.check_running().ok()?;
         let (leader, alone, acknowledged) = {

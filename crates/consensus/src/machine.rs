@@ -43,7 +43,7 @@ use crate::{
     integrity::{Integrity, hashes},
     offload::Offload,
     options::Applied,
-    raft::{Answer, EntryResponder, Proposal, Snapshot, SnapshotMeta, StoredMembership, Types},
+    raft::{ApplyOutcome, EntryResponder, Proposal, Snapshot, SnapshotMeta, StoredMembership, Types},
     replay::{Replay, Retention},
     snapshot::{LogPosition, SnapshotFile, Snapshots},
     store::scrub_handle::ScrubHandle,
@@ -141,7 +141,7 @@ pub(crate) struct Machine<R> {
 struct Batch<R: Runtime> {
     entries: usize,
     bytes: usize,
-    answers: Vec<(openraft::storage::ApplyResponder<Types<R>>, Answer)>,
+    responses: Vec<(openraft::storage::ApplyResponder<Types<R>>, ApplyOutcome)>,
     sets: Vec<Arc<ChangeSet>>,
     audit: Vec<AuditEntry>,
     tick: Option<UnixMillis>,
@@ -149,7 +149,7 @@ struct Batch<R: Runtime> {
 
 impl<R: Runtime> Batch<R> {
     fn new() -> Self {
-        Self { entries: 0, bytes: 0, answers: Vec::new(), sets: Vec::new(), audit: Vec::new(), tick: None }
+        Self { entries: 0, bytes: 0, responses: Vec::new(), sets: Vec::new(), audit: Vec::new(), tick: None }
     }
 }
 
@@ -167,11 +167,11 @@ impl<R: Runtime> Machine<R> {
 
     /// Applies one entry to the working copy.
     fn apply_entry(&mut self, (entry, responder): EntryResponder<R>, batch: &mut Batch<R>) -> Result<(), StopReason> {
-        let answer = match entry.payload {
-            EntryPayload::Blank => Answer(None),
+        let response = match entry.payload {
+            EntryPayload::Blank => ApplyOutcome(None),
             EntryPayload::Membership(membership) => {
                 self.standing.membership = StoredMembership::new(Some(entry.log_id), membership);
-                Answer(None)
+                ApplyOutcome(None)
             }
             EntryPayload::Normal(command) => {
                 if mutation::is_on(Mutation::AppliedTwice) {
@@ -183,12 +183,12 @@ impl<R: Runtime> Machine<R> {
         self.standing.applied = Some(entry.log_id);
         batch.entries += 1;
         if let Some(responder) = responder {
-            batch.answers.push((responder, answer));
+            batch.responses.push((responder, response));
         }
         Ok(())
     }
 
-    fn apply_command(&mut self, index: u64, Proposal(bytes): &Proposal, batch: &mut Batch<R>) -> Result<Answer, StopReason> {
+    fn apply_command(&mut self, index: u64, Proposal(bytes): &Proposal, batch: &mut Batch<R>) -> Result<ApplyOutcome, StopReason> {
         let stop = |error: &dyn std::error::Error| StopReason(format!("cannot apply log entry {index}: {error}"));
         let command = Command::decode(bytes).map_err(|error| stop(&error))?;
         let index = LogIndex::new(index);
@@ -209,7 +209,7 @@ impl<R: Runtime> Machine<R> {
             CommandBody::ResetTime { .. } => batch.tick = None,
             _ => {}
         }
-        Ok(Answer(Some(outcome.result)))
+        Ok(ApplyOutcome(Some(outcome.result)))
     }
 
     /// Shows the results of a batch, in the order that the module header gives.
@@ -222,8 +222,8 @@ impl<R: Runtime> Machine<R> {
             .map_err(|error| StopReason(format!("could not write to the audit log: {}", types::with_causes(&error))))?;
         *self.core.shown.lock() = self.state.clone();
         self.core.vitals.record_applied();
-        for (responder, answer) in batch.answers {
-            responder.send(answer);
+        for (responder, response) in batch.responses {
+            responder.send(response);
         }
         self.core.applied.applied(&batch.sets, &self.state);
         if let Some(time) = batch.tick {

@@ -70,7 +70,7 @@ pub struct Status {
     pub data_fault: Option<DataFault>,
     /// The other members whose data is lost, or differs from this node's.
     pub peer_faults: BTreeMap<NodeId, DataFault>,
-    /// How many proposals were made here and have no answer yet.
+    /// How many proposals were made here and have no response yet.
     pub in_flight: usize,
 }
 

@@ -1,7 +1,7 @@
 //! Carries openraft's calls between voters as bytes, over any [`PeerTransport`].
 //!
 //! Each request and each answer is one form of `format`. An entry travels as its log record, so a follower appends exactly the bytes that
-//! the leader has. A snapshot travels as its file, in chunks. The answer to each chunk says how many bytes have arrived so far.
+//! the leader has. A snapshot travels as its file, in chunks. The response to each chunk says how many bytes have arrived so far.
 //! A large entry is sent ahead in parts (`upload`).
 //!
 //! **Invariants**
@@ -26,7 +26,7 @@ pub(crate) use calls::encode_append;
 #[cfg(feature = "fuzz")]
 pub use forms::{Form, forms};
 pub use forwards::Change;
-pub(crate) use forwards::{AppliedEntry, EncodedOverview, LeaderAnswer, ProposeCall, Timed, decode_forward, encode_forward};
+pub(crate) use forwards::{AppliedEntry, EncodedOverview, LeaderResponse, ProposeCall, Timed, decode_forward, encode_forward};
 use futures::{
     Stream, StreamExt,
     channel::oneshot,
@@ -178,8 +178,8 @@ impl<R: Runtime> Peer<R> {
     ) -> Result<T, PeerError> {
         self.core.integrity.admit(rpc).await?;
         self.check_may_send(rpc)?;
-        let answer = call_within::<R>(&*self.transport, self.to, &self.address, rpc, request, deadline).await?;
-        decode(answer).map_err(|error| PeerError::Failed { to: self.to, reason: error.to_string() })
+        let response = call_within::<R>(&*self.transport, self.to, &self.address, rpc, request, deadline).await?;
+        decode(response).map_err(|error| PeerError::Failed { to: self.to, reason: error.to_string() })
     }
 
     async fn request_vote(
@@ -188,7 +188,7 @@ impl<R: Runtime> Peer<R> {
         request: &VoteRequest<Types<R>>,
         timeout: Duration,
     ) -> Result<VoteResponse<Types<R>>, PeerError> {
-        let response = self.exchange(rpc, calls::encode_vote_request(request), timeout, calls::decode_vote_answer).await?;
+        let response = self.exchange(rpc, calls::encode_vote_request(request), timeout, calls::decode_vote_response).await?;
         if response.vote_granted
             && self.core.integrity.reports.lock().is_rolled_back(self.to.get(), response.last_log_id.map(|id| id.index))
         {
@@ -210,7 +210,7 @@ impl<R: Runtime> Peer<R> {
         // An interrupted transfer goes on where it stopped. An empty chunk asks how much of this very file the peer has.
         let ask = calls::SnapshotChunk { vote: *vote, meta: meta.clone(), length, offset: length, bytes: Bytes::new() };
         let asked = R::Instant::now();
-        let held = self.exchange(PeerRpc::Snapshot, ask.encode(), deadline, calls::SnapshotAnswer::decode).await?;
+        let held = self.exchange(PeerRpc::Snapshot, ask.encode(), deadline, calls::SnapshotResponse::decode).await?;
         let mut size = PartSize::new(&self.timing);
         size.adjust(0, R::Instant::now() - asked);
 
@@ -222,21 +222,21 @@ impl<R: Runtime> Peer<R> {
             let last = offset + wanted as u64 == length;
             let request = calls::SnapshotChunk { vote: *vote, meta: meta.clone(), length, offset, bytes };
             let sent = R::Instant::now();
-            let answer = self.exchange(PeerRpc::Snapshot, request.encode(), deadline, calls::SnapshotAnswer::decode).await;
+            let response = self.exchange(PeerRpc::Snapshot, request.encode(), deadline, calls::SnapshotResponse::decode).await;
             size.adjust(wanted, R::Instant::now() - sent);
-            if last && answer.is_err() {
+            if last && response.is_err() {
                 // The peer verifies the file after the last chunk, so this node's copy may be corrupt.
                 self.core.scrub.request_pass();
             }
-            let answer = answer?;
-            if answer.vote > *vote {
-                return Ok(answer.vote);
+            let response = response?;
+            if response.vote > *vote {
+                return Ok(response.vote);
             }
-            if answer.received > offset {
+            if response.received > offset {
                 self.core.vitals.record_transfer(Some(self.to));
             }
-            match answer.received {
-                received if last && received == length => return Ok(answer.vote),
+            match response.received {
+                received if last && received == length => return Ok(response.vote),
                 // The peer lost what it had, because it restarted or another leader sent a file. Go on from where it is now.
                 received if received <= length && received != offset => offset = received,
                 received => {
@@ -264,7 +264,7 @@ fn check_replication<R: Runtime>(core: &Shared, to: NodeId, result: AppendResult
     Ok(result)
 }
 
-/// The answers to a stream of appends, in the form that openraft takes.
+/// The responses to a stream of appends, in the form that openraft takes.
 type Answers<'s, R> = BoxStream<'s, Result<AppendResult<Types<R>>, RPCError<Types<R>>>>;
 
 impl<R: Runtime> RaftNetworkV2<Types<R>> for Peer<R> {
@@ -278,7 +278,7 @@ impl<R: Runtime> RaftNetworkV2<Types<R>> for Peer<R> {
         // openraft suggests one heartbeat interval. On a congested link responses take longer, and still extend the lease.
         let deadline = if self.append == PeerRpc::Heartbeat { self.timing.election_min } else { self.timing.stall() };
         let request = self.prepare_append(&rpc).await.map_err(rpc_error)?;
-        let response = self.exchange(self.append, request, deadline, calls::decode_append_answer).await.map_err(rpc_error)?;
+        let response = self.exchange(self.append, request, deadline, calls::decode_append_response).await.map_err(rpc_error)?;
 
         let invalid = || PeerError::Failed { to: self.to, reason: "the peer reported a conflict before the first log entry".to_owned() };
         let result = response.into_result(&rpc).ok_or_else(invalid).map_err(rpc_error)?;
@@ -300,16 +300,16 @@ impl<R: Runtime> RaftNetworkV2<Types<R>> for Peer<R> {
         let to = self.to;
         let transport = self.transport.clone();
         let merged = commits::merge_commits::<R>(input, move || transport.commit_may_wait(to));
-        let answers = stream::once(self.clone().pipeline_appends(merged.boxed())).flatten();
+        let responses = stream::once(self.clone().pipeline_appends(merged.boxed())).flatten();
 
         let core = self.core.clone();
-        let decode = move |answer: Result<Bytes, PeerError>| {
-            let decoded = answer.and_then(|bytes| {
-                calls::decode_streamed_answer(bytes).map_err(|error| PeerError::Failed { to, reason: error.to_string() })
+        let decode = move |response: Result<Bytes, PeerError>| {
+            let decoded = response.and_then(|bytes| {
+                calls::decode_streamed_response(bytes).map_err(|error| PeerError::Failed { to, reason: error.to_string() })
             });
             decoded.and_then(|result| check_replication(&core, to, result)).map_err(rpc_error)
         };
-        Box::pin(async move { Ok(answers.map(decode).boxed()) })
+        Box::pin(async move { Ok(responses.map(decode).boxed()) })
     }
 
     async fn vote(&mut self, rpc: VoteRequest<Types<R>>, option: RPCOption) -> Result<VoteResponse<Types<R>>, RPCError<Types<R>>> {
@@ -341,7 +341,7 @@ impl<R: Runtime> RaftNetworkV2<Types<R>> for Peer<R> {
         option: RPCOption,
     ) -> Result<openraft::raft::TransferLeaderResponse<Types<R>>, RPCError<Types<R>>> {
         let bytes = calls::encode_transfer(&request);
-        self.exchange(PeerRpc::Transfer, bytes, option.hard_ttl(), calls::decode_transfer_answer).await.map_err(rpc_error)
+        self.exchange(PeerRpc::Transfer, bytes, option.hard_ttl(), calls::decode_transfer_response).await.map_err(rpc_error)
     }
 }
 
@@ -403,14 +403,14 @@ mod tests {
         let option = || RPCOption::new(Duration::from_secs(1));
         {
             let opened = peer.stream_append(stream::pending(), option());
-            let mut answers = opened.now_or_never().unwrap().unwrap();
-            assert!(answers.next().now_or_never().is_none(), "it waits for a request");
+            let mut responses = opened.now_or_never().unwrap().unwrap();
+            assert!(responses.next().now_or_never().is_none(), "it waits for a request");
             assert_eq!(down.0.load(Ordering::Relaxed), 0);
         }
         let request = AppendEntriesRequest { vote: Vote::new(1, 1), prev_log_id: None, entries: Vec::new(), leader_commit: None };
         let opened = peer.stream_append(stream::iter([request]), option());
-        let mut answers = opened.now_or_never().unwrap().unwrap();
-        assert!(matches!(answers.next().now_or_never(), Some(Some(Err(RPCError::Unreachable(_))))));
+        let mut responses = opened.now_or_never().unwrap().unwrap();
+        assert!(matches!(responses.next().now_or_never(), Some(Some(Err(RPCError::Unreachable(_))))));
         assert_eq!(down.0.load(Ordering::Relaxed), 1);
     }
 }

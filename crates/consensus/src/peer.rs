@@ -67,13 +67,13 @@ impl PeerRpc {
     }
 }
 
-/// The reason why a call brought no answer. It never counts as a grant or as an acknowledgement.
+/// The reason why a call brought no response. It never counts as a grant or as an acknowledgement.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum PeerError {
     /// There was no connection, so the call did not arrive. The next call waits longer.
     #[error("node {to} is unreachable: {reason}")]
     Unreachable { to: NodeId, reason: String },
-    /// The call may have arrived, but no answer came back.
+    /// The call may have arrived, but no response came back.
     #[error("request to node {to} failed: {reason}")]
     Failed { to: NodeId, reason: String },
     /// The bytes are not a request of this protocol.
@@ -90,7 +90,7 @@ pub enum PeerError {
 /// Calls other voters. The receiving side checks by the connection that the caller is a control node of this cluster. Then it gives the
 /// bytes to [`Engine::handle`](crate::Engine::handle), and sends back the result.
 pub trait PeerTransport: Send + Sync + 'static {
-    /// Sends `request` and waits for the answer, but no longer than `deadline`. A call that hangs would hold up replication, so this crate
+    /// Sends `request` and waits for the response, but no longer than `deadline`. A call that hangs would hold up replication, so this crate
     /// also enforces the deadline from outside. Dropping the future gives the call up.
     ///
     /// # Errors
@@ -115,13 +115,13 @@ pub trait PeerTransport: Send + Sync + 'static {
     }
 
     /// Tells whether the peer has said that nobody waits there for commits. In a stream of appends, a commit then waits a moment for the
-    /// next entries, which saves a message and its answer, and lets the peer apply them together.
+    /// next entries, which saves a message and its response, and lets the peer apply them together.
     fn commit_may_wait(&self, _to: NodeId) -> bool {
         false
     }
 
-    /// Sends requests of [`PeerRpc::Append`] one after the other without waiting for answers, and returns the answers in the same order.
-    /// The receiving side is [`Engine::handle_appends`](crate::Engine::handle_appends). The stream ends with the first error. An answer
+    /// Sends requests of [`PeerRpc::Append`] one after the other without waiting for answers, and returns the responses in the same order.
+    /// The receiving side is [`Engine::handle_appends`](crate::Engine::handle_appends). The stream ends with the first error. A response
     /// that takes longer than `deadline` is an error, because a lost answer must not hold up what follows it. Dropping the stream gives up
     /// what is under way.
     fn appends(
@@ -162,6 +162,6 @@ pub(crate) async fn call_within<R: Runtime>(
     request: Bytes,
     within: Duration,
 ) -> Result<Bytes, PeerError> {
-    let answer = R::timeout(within, transport.call(to, address, rpc, request, within)).await;
-    answer.unwrap_or_else(|_| Err(PeerError::Failed { to, reason: format!("no response within {within:?}") }))
+    let response = R::timeout(within, transport.call(to, address, rpc, request, within)).await;
+    response.unwrap_or_else(|_| Err(PeerError::Failed { to, reason: format!("no response within {within:?}") }))
 }

@@ -13,7 +13,7 @@ pub(crate) struct Types<R>(PhantomData<fn() -> R>);
 
 impl<R: Runtime> RaftTypeConfig for Types<R> {
     type D = Proposal;
-    type R = Answer;
+    type R = ApplyOutcome;
     type NodeId = u64;
     type Node = openraft::BasicNode;
     type Term = u64;
@@ -89,9 +89,9 @@ impl fmt::Display for Proposal {
 
 /// The outcome of `apply`, or `None` for an entry that is no command.
 #[derive(Clone)]
-pub(crate) struct Answer(pub(crate) Option<Result<Reply, Rejection>>);
+pub(crate) struct ApplyOutcome(pub(crate) Option<Result<Reply, Rejection>>);
 
-impl fmt::Debug for Answer {
+impl fmt::Debug for ApplyOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self.0 {
             None => "no response",

@@ -16,7 +16,7 @@ use types::NodeId;
 use crate::{
     Runtime,
     error::ReadError,
-    network::{LeaderAnswer, Timed, encode_forward},
+    network::{LeaderResponse, Timed, encode_forward},
     peer::PeerRpc,
     voter::{ATTEMPT, RETRIES, RETRY_MAX, Voter, back_off},
 };
@@ -33,16 +33,16 @@ impl<R: Runtime> Voter<R> {
             self.check_running().map_err(ReadError::Stopped)?;
             self.core.vitals.check_serving().map_err(|reason| ReadError::Unavailable { reason })?;
             let left = deadline - R::Instant::now();
-            let answer = match self.core.integrity.own_fault() {
-                Some(fault) => LeaderAnswer::NotDone(format!("this node {fault}")),
+            let response = match self.core.integrity.own_fault() {
+                Some(fault) => LeaderResponse::NotDone(format!("this node {fault}")),
                 None => self.read_index(left.min(ATTEMPT)).await,
             };
-            let is_led = matches!(answer, LeaderAnswer::Done(_));
-            let reason = match answer {
-                LeaderAnswer::Done(index) if self.await_applied(index, deadline - R::Instant::now()).await => {
+            let is_led = matches!(response, LeaderResponse::Done(_));
+            let reason = match response {
+                LeaderResponse::Done(index) if self.await_applied(index, deadline - R::Instant::now()).await => {
                     return Ok(self.core.shown_state());
                 }
-                LeaderAnswer::Done(index) => format!("this node has not applied entry {index} yet"),
+                LeaderResponse::Done(index) => format!("this node has not applied entry {index} yet"),
                 other => other.into_reason(),
             };
             if let Some(reason) = self.explain_if_no_member(self.timing.deadline.saturating_sub(left)) {
@@ -57,12 +57,12 @@ impl<R: Runtime> Voter<R> {
         }
     }
 
-    async fn read_index(&self, within: Duration) -> LeaderAnswer<u64> {
+    async fn read_index(&self, within: Duration) -> LeaderResponse<u64> {
         let leader = match self.leader_elsewhere() {
             Some(leader) => leader,
             None => match self.read_index_here(within).await {
-                LeaderAnswer::NotLeader(Some((leader, address))) => (NodeId::new(leader), address),
-                answer => return answer,
+                LeaderResponse::NotLeader(Some((leader, address))) => (NodeId::new(leader), address),
+                response => return response,
             },
         };
         let request = encode_forward(&Timed::new(within, ()));
@@ -70,27 +70,27 @@ impl<R: Runtime> Voter<R> {
     }
 
     /// Has a quorum confirm that this node leads, and returns the index that a reader must wait for.
-    pub(crate) async fn read_index_here(&self, within: Duration) -> LeaderAnswer<u64> {
+    pub(crate) async fn read_index_here(&self, within: Duration) -> LeaderResponse<u64> {
         let deadline = R::Instant::now() + within;
         let mut backoff = RETRIES;
         loop {
             let left = deadline - R::Instant::now();
             match R::timeout(left, self.raft.get_read_linearizer(ReadPolicy::ReadIndex)).await {
-                Ok(Ok(linearizer)) => return LeaderAnswer::Done(linearizer.read_log_id().index()),
+                Ok(Ok(linearizer)) => return LeaderResponse::Done(linearizer.read_log_id().index()),
                 Ok(Err(RaftError::Fatal(fatal))) => {
                     self.record_fatal(&fatal);
-                    return LeaderAnswer::NotDone(fatal.to_string());
+                    return LeaderResponse::NotDone(fatal.to_string());
                 }
                 Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(forward)))) => {
                     if let Some(leader) = self.leader_named_by(forward) {
-                        return LeaderAnswer::NotLeader(Some(leader));
+                        return LeaderResponse::NotLeader(Some(leader));
                     }
                     if !self.leads() {
-                        return LeaderAnswer::NotLeader(None);
+                        return LeaderResponse::NotLeader(None);
                     }
                 }
                 Ok(Err(RaftError::APIError(LinearizableReadError::QuorumNotEnough(_)))) => {}
-                Err(_) => return LeaderAnswer::NotDone("the leader is not confirmed by a quorum".to_owned()),
+                Err(_) => return LeaderResponse::NotDone("the leader is not confirmed by a quorum".to_owned()),
             }
             back_off::<R>(&mut backoff).await;
         }

@@ -27,7 +27,7 @@ use crate::{
     integrity::{DataFault, marker::MarkerFile},
     machine::Shared,
     members::{Membership, Progress},
-    network::{LeaderAnswer, Server, decode_forward},
+    network::{LeaderResponse, Server, decode_forward},
     offload::Offload,
     options::{Limits, Timing},
     peer::{PeerError, PeerRpc, PeerTransport, call_within},
@@ -187,8 +187,8 @@ impl<R: Runtime> Voter<R> {
     }
 
     /// Says that this node does not lead, and names the leader if it is known.
-    pub(crate) fn point_to_leader<T>(&self) -> LeaderAnswer<T> {
-        LeaderAnswer::NotLeader(self.leader_elsewhere().map(|(leader, address)| (leader.get(), address)))
+    pub(crate) fn point_to_leader<T>(&self) -> LeaderResponse<T> {
+        LeaderResponse::NotLeader(self.leader_elsewhere().map(|(leader, address)| (leader.get(), address)))
     }
 
     /// Returns the leader that openraft names in a rejection, unless it is this node.
@@ -203,34 +203,34 @@ impl<R: Runtime> Voter<R> {
         rpc: PeerRpc,
         request: Bytes,
         within: Duration,
-    ) -> LeaderAnswer<T> {
+    ) -> LeaderResponse<T> {
         metrics::counter!("cinnabar_consensus_forwards_total", "call" => rpc.name()).increment(1);
         match call_within::<R>(&*self.transport, *leader, address, rpc, request, within).await {
-            Ok(answer) => decode_forward("leader response", answer).unwrap_or_else(|error| LeaderAnswer::Unknown(error.to_string())),
-            Err(error @ PeerError::Unreachable { .. }) => LeaderAnswer::NotDone(error.to_string()),
-            Err(error) => LeaderAnswer::Unknown(error.to_string()),
+            Ok(response) => decode_forward("leader response", response).unwrap_or_else(|error| LeaderResponse::Unknown(error.to_string())),
+            Err(error @ PeerError::Unreachable { .. }) => LeaderResponse::NotDone(error.to_string()),
+            Err(error) => LeaderResponse::Unknown(error.to_string()),
         }
     }
 
-    /// Waits for the answer to a request that may be repeated. This gives up as soon as this node hears of another leader, or of none.
-    pub(crate) async fn while_it_leads<T>(&self, leader: NodeId, answer: impl Future<Output = LeaderAnswer<T>>) -> LeaderAnswer<T> {
+    /// Waits for the response to a request that may be repeated. This gives up as soon as this node hears of another leader, or of none.
+    pub(crate) async fn while_it_leads<T>(&self, leader: NodeId, response: impl Future<Output = LeaderResponse<T>>) -> LeaderResponse<T> {
         let deposed = async {
             let mut server = self.raft.server_metrics();
             while server.borrow_watched().current_leader == Some(leader.get()) && server.changed().await.is_ok() {}
-            LeaderAnswer::Unknown(PeerError::Failed { to: leader, reason: "it is no longer the leader".to_owned() }.to_string())
+            LeaderResponse::Unknown(PeerError::Failed { to: leader, reason: "it is no longer the leader".to_owned() }.to_string())
         };
-        select(pin!(answer), pin!(deposed)).await.factor_first().0
+        select(pin!(response), pin!(deposed)).await.factor_first().0
     }
 
     /// Takes room for a proposal of this many bytes. A voter that shuts down answers that it does not lead.
-    pub(crate) fn take_room<T>(&self, bytes: usize) -> Result<Room, LeaderAnswer<T>> {
+    pub(crate) fn take_room<T>(&self, bytes: usize) -> Result<Room, LeaderResponse<T>> {
         let slot = self.slots.clone().try_acquire_owned().map_err(|error| match error {
-            TryAcquireError::Closed => LeaderAnswer::NotLeader(None),
-            TryAcquireError::NoPermits => LeaderAnswer::NotDone(format!("{} proposals are in flight", self.limits.proposals_max)),
+            TryAcquireError::Closed => LeaderResponse::NotLeader(None),
+            TryAcquireError::NoPermits => LeaderResponse::NotDone(format!("{} proposals are in flight", self.limits.proposals_max)),
         })?;
         let weight = self.bytes.clone().try_acquire_many_owned(bytes.min(self.limits.proposal_bytes_max) as u32);
         let weight =
-            weight.map_err(|_| LeaderAnswer::NotDone(format!("{} bytes of proposals are in flight", self.limits.proposal_bytes_max)))?;
+            weight.map_err(|_| LeaderResponse::NotDone(format!("{} bytes of proposals are in flight", self.limits.proposal_bytes_max)))?;
         Ok(Room { _permits: Some(Arc::new([slot, weight])) })
     }
 

@@ -27,7 +27,7 @@ use crate::{
     error::{ProposeError, StopReason},
     gather::Waiting,
     integrity::DataFault,
-    network::{AppliedEntry, LeaderAnswer, ProposeCall},
+    network::{AppliedEntry, LeaderResponse, ProposeCall},
     peer::{PeerError, PeerRpc},
     raft::Proposal,
     upload::{INLINE_BYTES_MAX, Uploader},
@@ -48,8 +48,8 @@ impl<R: Runtime> Voter<R> {
         let may_repeat = command.request.is_some();
         let stamp = self.stamp(deadline.end()).await.ok_or_else(|| ProposeError::Unavailable { reason: CLOCKS_UNKNOWN.to_owned() })?;
         let bytes = encode(&Command { stamp, ..command })?;
-        let room = self.take_room::<()>(bytes.len()).map_err(|answer| match answer {
-            LeaderAnswer::NotDone(reason) => ProposeError::Unavailable { reason },
+        let room = self.take_room::<()>(bytes.len()).map_err(|response| match response {
+            LeaderResponse::NotDone(reason) => ProposeError::Unavailable { reason },
             _ => ProposeError::Stopped(StopReason("shutting down".to_owned())),
         })?;
 
@@ -78,12 +78,12 @@ impl<R: Runtime> Voter<R> {
             }
 
             let reason = match self.send_to_leader(&bytes, room, may_repeat, deadline).await {
-                LeaderAnswer::Done((_, result)) => return result.map_err(ProposeError::Rejected),
-                LeaderAnswer::Rejected(reason) => break reason,
-                answer @ (LeaderAnswer::NotLeader(_) | LeaderAnswer::NotDone(_)) => answer.into_reason(),
-                answer @ (LeaderAnswer::Unknown(_) | LeaderAnswer::Behind { .. }) => {
+                LeaderResponse::Done((_, result)) => return result.map_err(ProposeError::Rejected),
+                LeaderResponse::Rejected(reason) => break reason,
+                response @ (LeaderResponse::NotLeader(_) | LeaderResponse::NotDone(_)) => response.into_reason(),
+                response @ (LeaderResponse::Unknown(_) | LeaderResponse::Behind { .. }) => {
                     lost = true;
-                    answer.into_reason()
+                    response.into_reason()
                 }
             };
             if lost && !may_repeat && !mutation::is_on(Mutation::LostProposalRepeated) {
@@ -108,12 +108,12 @@ impl<R: Runtime> Voter<R> {
         room: &Room,
         may_repeat: bool,
         deadline: &Deadline<'_, R>,
-    ) -> LeaderAnswer<AppliedEntry> {
+    ) -> LeaderResponse<AppliedEntry> {
         let leader = match self.leader_elsewhere() {
             Some(leader) => leader,
             None => match self.append_command(bytes.clone(), room, deadline.end()).await {
-                LeaderAnswer::NotLeader(Some((leader, address))) => (NodeId::new(leader), address),
-                answer => return answer,
+                LeaderResponse::NotLeader(Some((leader, address))) => (NodeId::new(leader), address),
+                response => return response,
             },
         };
         // The box keeps this large future out of every proposal at the leader.
@@ -126,7 +126,7 @@ impl<R: Runtime> Voter<R> {
         bytes: &Bytes,
         may_repeat: bool,
         deadline: &Deadline<'_, R>,
-    ) -> LeaderAnswer<AppliedEntry> {
+    ) -> LeaderResponse<AppliedEntry> {
         let is_cheap_to_repeat = may_repeat && bytes.len() <= INLINE_BYTES_MAX;
         let within = if is_cheap_to_repeat { deadline.time_left().min(ATTEMPT) } else { deadline.time_until_limit() };
 
@@ -136,36 +136,36 @@ impl<R: Runtime> Voter<R> {
         }
 
         let call = self.send_proposal(&leader, ProposeCall { within, command: bytes.clone() });
-        let answer = if may_repeat { self.while_it_leads(leader.0, call).await } else { call.await };
-        match answer {
-            LeaderAnswer::Done((index, _)) => {
+        let response = if may_repeat { self.while_it_leads(leader.0, call).await } else { call.await };
+        match response {
+            LeaderResponse::Done((index, _)) => {
                 if is_watched {
                     self.core.vitals.end_forwarding();
                 }
                 // The command is committed, even if this node does not have it yet, so its reply stands. The caller may read here next, so
                 // wait for the entry in the time that is left. A linearizable read asks the leader anyway.
                 self.await_applied(index, deadline.time_left()).await;
-                answer
+                response
             }
-            LeaderAnswer::NotLeader(_) => LeaderAnswer::NotDone(format!("node {} is no longer the leader", leader.0)),
-            answer => answer,
+            LeaderResponse::NotLeader(_) => LeaderResponse::NotDone(format!("node {} is no longer the leader", leader.0)),
+            response => response,
         }
     }
 
-    async fn send_proposal(&self, leader: &(NodeId, String), call: ProposeCall) -> LeaderAnswer<AppliedEntry> {
+    async fn send_proposal(&self, leader: &(NodeId, String), call: ProposeCall) -> LeaderResponse<AppliedEntry> {
         let (to, address) = leader;
         let uploader = Uploader { transport: &*self.transport, to: *to, address, timing: &self.timing, vitals: &self.core.vitals };
         match uploader.upload_if_large::<R>(call.encode(), ProposeCall::HEADER_BYTES).await {
             Ok(request) => self.ask_leader(leader, PeerRpc::Propose, request, call.within).await,
-            Err(error) => LeaderAnswer::NotDone(error.to_string()),
+            Err(error) => LeaderResponse::NotDone(error.to_string()),
         }
     }
 
     /// Answers [`PeerRpc::Propose`].
-    pub(crate) async fn answer_proposal(self: &Arc<Self>, request: Bytes) -> Result<LeaderAnswer<AppliedEntry>, PeerError> {
+    pub(crate) async fn answer_proposal(self: &Arc<Self>, request: Bytes) -> Result<LeaderResponse<AppliedEntry>, PeerError> {
         let malformed = |detail: String| PeerError::Malformed { rpc: PeerRpc::Propose, detail };
         let Some(request) = self.server.uploads.lock().restore_request(request) else {
-            return Ok(LeaderAnswer::NotDone("the leader no longer has the uploaded command".to_owned()));
+            return Ok(LeaderResponse::NotDone("the leader no longer has the uploaded command".to_owned()));
         };
         let call = ProposeCall::decode(request).map_err(|error| malformed(error.to_string()))?;
         let deadline = Deadline::new(self, call.within);
@@ -175,44 +175,44 @@ impl<R: Runtime> Voter<R> {
             Ok(command) => command,
             Err(error) => {
                 let reason = format!("the leader cannot read this request, perhaps because it runs an older version: {error}");
-                return Ok(LeaderAnswer::Rejected(reason));
+                return Ok(LeaderResponse::Rejected(reason));
             }
         };
-        let Some(stamp) = self.stamp(deadline.end()).await else { return Ok(LeaderAnswer::NotDone(CLOCKS_UNKNOWN.to_owned())) };
+        let Some(stamp) = self.stamp(deadline.end()).await else { return Ok(LeaderResponse::NotDone(CLOCKS_UNKNOWN.to_owned())) };
         let bytes = encode(&Command { stamp, ..command }).map_err(|error| malformed(error.to_string()))?;
         let room = match self.take_room(bytes.len()) {
             Ok(room) => room,
-            Err(answer) => return Ok(answer),
+            Err(response) => return Ok(response),
         };
         let append = async {
             let mut backoff = RETRIES;
             loop {
                 match self.append_command(bytes.clone(), &room, deadline.end()).await {
                     // No quorum has confirmed this leader yet. That takes a few milliseconds after an election.
-                    LeaderAnswer::NotLeader(None) if self.leads() && !deadline.time_left().is_zero() && !self.gives_up() => {}
-                    answer => return answer,
+                    LeaderResponse::NotLeader(None) if self.leads() && !deadline.time_left().is_zero() && !self.gives_up() => {}
+                    response => return response,
                 }
                 back_off::<R>(&mut backoff).await;
             }
         };
-        Ok(deadline.run(append).await.unwrap_or_else(|| LeaderAnswer::Unknown(describe_unconfirmed(deadline.elapsed()))))
+        Ok(deadline.run(append).await.unwrap_or_else(|| LeaderResponse::Unknown(describe_unconfirmed(deadline.elapsed()))))
     }
 
     /// Appends a command with the next group if this node leads, but not after `until`. Returns when it is applied.
-    async fn append_command(self: &Arc<Self>, command: Bytes, room: &Room, until: R::Instant) -> LeaderAnswer<AppliedEntry> {
+    async fn append_command(self: &Arc<Self>, command: Bytes, room: &Room, until: R::Instant) -> LeaderResponse<AppliedEntry> {
         // A sole voter commits without any message that could be fenced.
         if let Some(fault @ DataFault::Diverged(_)) = self.core.integrity.own_fault() {
-            return LeaderAnswer::NotDone(format!("node {} {fault}", self.node));
+            return LeaderResponse::NotDone(format!("node {} {fault}", self.node));
         }
         if self.core.vitals.is_resigning() {
-            return LeaderAnswer::NotDone(format!("node {} is giving up leadership", self.node));
+            return LeaderResponse::NotDone(format!("node {} is giving up leadership", self.node));
         }
 
-        let (answer, answered) = oneshot::channel();
+        let (response, answered) = oneshot::channel();
         let mut answered = answered.shared();
         if let Some(earlier) = self.large_proposals.join_or_register(&command, &answered) {
             answered = earlier;
-        } else if self.gather.push(Waiting { command, room: room.clone(), until, answer }) {
+        } else if self.gather.push(Waiting { command, room: room.clone(), until, response }) {
             let voter = self.clone();
             // Nobody joins this carrier. It ends when no group is due.
             drop(R::spawn(async move {
@@ -223,13 +223,13 @@ impl<R: Runtime> Voter<R> {
                 }
             }));
         }
-        answered.await.unwrap_or_else(|_| LeaderAnswer::Unknown("this node is shutting down".to_owned()))
+        answered.await.unwrap_or_else(|_| LeaderResponse::Unknown("this node is shutting down".to_owned()))
     }
 
     async fn append_group(&self, group: Vec<Waiting<R>>) {
         let now = R::Instant::now();
         let (group, late): (Vec<_>, Vec<_>) = group.into_iter().partition(|waiting| now < waiting.until);
-        late.into_iter().for_each(|waiting| drop(waiting.answer.send(LeaderAnswer::NotDone(OVERLOADED.to_owned()))));
+        late.into_iter().for_each(|waiting| drop(waiting.response.send(LeaderResponse::NotDone(OVERLOADED.to_owned()))));
         if group.is_empty() {
             return;
         }
@@ -242,27 +242,27 @@ impl<R: Runtime> Voter<R> {
                 self.record_fatal(&fatal);
                 group
                     .into_iter()
-                    .for_each(|waiting| drop(waiting.answer.send(LeaderAnswer::Unknown(format!("the voter stopped: {fatal}")))));
+                    .for_each(|waiting| drop(waiting.response.send(LeaderResponse::Unknown(format!("the voter stopped: {fatal}")))));
                 return;
             }
         };
-        for Waiting { room, answer, .. } in group {
+        for Waiting { room, response, .. } in group {
             let outcome = match written.next().await {
                 Some(Ok(Ok(written))) => match written.response.0 {
-                    Some(judged) => LeaderAnswer::Done((written.log_id.index, judged)),
-                    None => LeaderAnswer::Unknown("the entry was applied without a reply".to_owned()),
+                    Some(judged) => LeaderResponse::Done((written.log_id.index, judged)),
+                    None => LeaderResponse::Unknown("the entry was applied without a reply".to_owned()),
                 },
-                Some(Ok(Err(ClientWriteError::ForwardToLeader(forward)))) => LeaderAnswer::NotLeader(self.leader_named_by(forward)),
-                Some(Ok(Err(error))) => LeaderAnswer::Unknown(format!("the leader changed: {error}")),
+                Some(Ok(Err(ClientWriteError::ForwardToLeader(forward)))) => LeaderResponse::NotLeader(self.leader_named_by(forward)),
+                Some(Ok(Err(error))) => LeaderResponse::Unknown(format!("the leader changed: {error}")),
                 Some(Err(fatal)) => {
                     self.record_fatal(&fatal);
-                    LeaderAnswer::Unknown(format!("the voter stopped: {fatal}"))
+                    LeaderResponse::Unknown(format!("the voter stopped: {fatal}"))
                 }
-                None => LeaderAnswer::Unknown("this node is shutting down".to_owned()),
+                None => LeaderResponse::Unknown("this node is shutting down".to_owned()),
             };
             drop(room);
             // The caller may have gone.
-            drop(answer.send(outcome));
+            drop(response.send(outcome));
         }
     }
 }

@@ -1,7 +1,7 @@
 //! This node's copy of the audit log. It is scanned and filtered here for `operations::audit`, and it gets notes of reads and rejections.
 //!
 //! A control node answers from its own copy, which is complete up to what the node has applied. The caller is first identified on the
-//! newest state. So the answer includes everything that was acknowledged before the question. A caller sees an entry if it has the right
+//! newest state. So the response includes everything that was acknowledged before the question. A caller sees an entry if it has the right
 //! [`state::Right::ReadAudit`] for what the entry is about ([`filter::reach`]).
 //!
 //! **Invariants**
@@ -38,7 +38,7 @@ pub(crate) fn acquire_reader_permit(places: &Arc<Semaphore>) -> Result<OwnedSema
     acquire_permit(places, "too many clients are reading this node's audit log: try again in a moment", Duration::from_millis(250))
 }
 
-/// Makes the answer of a node that cannot read its copy of the log.
+/// Makes the response of a node that cannot read its copy of the log.
 pub(crate) fn unread(error: &LogError) -> PublicError {
     tracing::error!(error = error as &dyn std::error::Error, "cannot read this node's audit log");
     PublicError::new(ErrorKind::Unavailable, "this node cannot read its audit log: use another control node, and check this node's log")

@@ -20,7 +20,7 @@ use crate::{
     routes::{Route, routes},
     site::{ACCOUNT_COOKIE, SESSION_COOKIE, Site},
     ui::frame,
-    visit::{Visit, add_query},
+    request::{PageRequest, add_query},
 };
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; form-action 'self'; \
@@ -58,7 +58,7 @@ pub fn router(origin: &str, operations: Router) -> Router {
     let base = if site.is_secure { "" } else { "/s/{scope}" };
     for route in routes() {
         let method = if route.method == Method::POST { MethodFilter::POST } else { MethodFilter::GET };
-        let handler = move |State(site), params, request| Box::pin(serve_page(site, route, params, request));
+        let handler = move |State(site), params, http_request| Box::pin(serve_page(site, route, params, http_request));
         router = router.route(&format!("{base}{}", route.path), on(method, handler));
     }
     if !site.is_secure {
@@ -68,10 +68,10 @@ pub fn router(origin: &str, operations: Router) -> Router {
     router.fallback(unknown).layer(middleware::from_fn_with_state(site.clone(), guard)).with_state(site)
 }
 
-async fn guard(State(site): State<Arc<Site>>, request: Request, next: Next) -> Response {
-    let is_from_script = request.headers().contains_key(FROM_SCRIPT);
-    let mut response = match site.check_sender(&request) {
-        Ok(()) => next.run(request).await,
+async fn guard(State(site): State<Arc<Site>>, http_request: Request, next: Next) -> Response {
+    let is_from_script = http_request.headers().contains_key(FROM_SCRIPT);
+    let mut response = match site.check_sender(&http_request) {
+        Ok(()) => next.run(http_request).await,
         Err(problem) => frame::reject_stranger(&problem),
     };
     if is_from_script && response.status() == StatusCode::SEE_OTHER {
@@ -81,10 +81,10 @@ async fn guard(State(site): State<Arc<Site>>, request: Request, next: Next) -> R
     response
 }
 
-async fn serve_page(site: Arc<Site>, route: &'static Route, params: RawPathParams, request: Request) -> Response {
-    let (head, body) = request.into_parts();
+async fn serve_page(site: Arc<Site>, route: &'static Route, params: RawPathParams, http_request: Request) -> Response {
+    let (head, body) = http_request.into_parts();
     let params = Fields::from_pairs(params.iter());
-    let base = if site.is_secure { String::new() } else { format!("/s/{}", crate::visit::encode(&params.text("scope"))) };
+    let base = if site.is_secure { String::new() } else { format!("/s/{}", crate::request::encode(&params.text("scope"))) };
     let send_to_sign_in = || {
         // A form stays where it is, so that nothing typed is lost.
         if head.method == Method::POST || head.headers.contains_key(FROM_SCRIPT) {
@@ -99,21 +99,21 @@ async fn serve_page(site: Arc<Site>, route: &'static Route, params: RawPathParam
     let Some(session) = site.read_cookie(&head.headers, SESSION_COOKIE) else { return send_to_sign_in() };
     let api = site.open_api(&head.extensions).with_credential(session);
     let last_account = site.read_cookie(&head.headers, ACCOUNT_COOKIE).unwrap_or_default();
-    let mut visit = match Visit::begin(site.clone(), api, base.clone(), &head.uri, params, last_account).await {
-        Ok(visit) => visit,
+    let mut request = match PageRequest::begin(site.clone(), api, base.clone(), &head.uri, params, last_account).await {
+        Ok(request) => request,
         Err(error) if matches!(error.kind, ErrorKind::Unauthenticated | ErrorKind::Revoked) => return send_to_sign_in(),
         Err(error) => return frame::reject_stranger(&error.into()),
     };
     let answer = async {
-        visit.admit(route.needs).await?;
+        request.admit(route.needs).await?;
         if head.method == Method::POST {
-            visit.form = Fields::from_body(&head.headers, body, route.bytes_max).await?;
+            request.form = Fields::from_body(&head.headers, body, route.bytes_max).await?;
         }
-        (route.page)(&visit).await
+        (route.page)(&request).await
     };
-    let mut response = answer.await.unwrap_or_else(|problem| frame::reject(&visit, &problem));
-    if let Some(account) = visit.account.as_ref().filter(|account| account.id != last_account) {
-        site.set_cookie(&mut response, &visit.base, ACCOUNT_COOKIE, &account.id, None);
+    let mut response = answer.await.unwrap_or_else(|problem| frame::reject(&request, &problem));
+    if let Some(account) = request.account.as_ref().filter(|account| account.id != last_account) {
+        site.set_cookie(&mut response, &request.base, ACCOUNT_COOKIE, &account.id, None);
     }
     response
 }

@@ -9,7 +9,7 @@
 //! | `serve` | connections are accepted, with or without TLS |
 //! | `entrance`, `site` | a request is checked for host and origin, and gets its session from a cookie |
 //! | `routes` | each URL maps to a page and the permission it requires |
-//! | `visit` | the request context: the user, their permissions and their input |
+//! | `request` | the request context: the user, their permissions and their input |
 //! | `pages` | one module for each group of pages |
 //! | `ui` | the frame of a page, and the parts that pages are made of |
 //!
@@ -29,7 +29,7 @@ mod routes;
 mod serve;
 mod site;
 mod ui;
-mod visit;
+mod request;
 
 pub use entrance::router;
 pub use routes::{Route, routes};

@@ -8,7 +8,7 @@ use crate::{
         accounts, apps, audit, binding, compare, consumers, deletion, fleet, import, issuers, live, members, quota, rollouts, search,
         secret, secret_forms, secrets, selection, services, sign_in, stores, tokens, workers,
     },
-    visit::{Answer, Visit},
+    request::{PageResult, PageRequest},
 };
 
 /// A form has room for the longest value twice over, since a text and a file may both be sent.
@@ -24,7 +24,7 @@ pub struct Route {
     /// Only visitors whom the node allows this operation get the page. `None` admits every session.
     pub needs: Option<&'static str>,
     pub(crate) bytes_max: usize,
-    pub(crate) page: for<'a> fn(&'a Visit) -> BoxFuture<'a, Answer>,
+    pub(crate) page: for<'a> fn(&'a PageRequest) -> BoxFuture<'a, PageResult>,
 }
 
 /// Lists all addresses that need a session.
@@ -39,7 +39,7 @@ macro_rules! list_routes {
             path: $path,
             needs: list_routes!(@or None $(, Some($needs))?),
             bytes_max: list_routes!(@or FORM_BYTES_MAX $(, $bytes)?),
-            page: |visit| Box::pin($page(visit)),
+            page: |request| Box::pin($page(request)),
         }),*]
     };
     (@or $usual:expr) => { $usual };

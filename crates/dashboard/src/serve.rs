@@ -103,14 +103,14 @@ impl Server {
 
 async fn serve_browser(connection: BrowserConnection, pages: Router, limits: ConnectionLimits, stop: CancellationToken) {
     let (peer, within) = (connection.peer().clone(), limits.request_timeout);
-    let answer = service_fn(move |mut request: http::Request<Incoming>| {
+    let response = service_fn(move |mut request: http::Request<Incoming>| {
         request.extensions_mut().insert(peer.clone());
         pages.clone().oneshot(request.map(|body| limit_arrival(Body::new(body), within)))
     });
     let mut builder = http1::Builder::new();
     // The time for the head also ends a connection that stays idle.
     builder.timer(TokioTimer::new()).header_read_timeout(within).max_buf_size(BUFFER_BYTES_MAX);
-    let mut serving = pin!(builder.serve_connection(TokioIo::new(connection), answer));
+    let mut serving = pin!(builder.serve_connection(TokioIo::new(connection), response));
     // Errors are not logged: browsers hang up all the time, and strangers must not fill the log.
     if !matches!(stop.run_until_cancelled(timeout(limits.connection_age_max, &mut serving)).await, Some(Ok(_))) {
         serving.as_mut().graceful_shutdown();

@@ -83,7 +83,7 @@ impl Cluster {
         loop {
             match operator.who_am_i(v1::WhoAmIRequest::default()).await {
                 Err(error) if error.kind().retryable() && clock.monotonic() < deadline => clock.sleep(PAUSE).await,
-                answer => return answer.map(drop).context("the control node is not responding"),
+                response => return response.map(drop).context("the control node is not responding"),
             }
         }
     }

@@ -39,7 +39,7 @@ use workers::{AccountPlan, BindingPlan, ModulePlan, Plan, Report, SharePlan, Ver
 
 use crate::reporter::runners::RunnerReports;
 
-/// The longest time that an answer may wait for a change.
+/// The longest time that a response may wait for a change.
 const WAIT_MAX: Duration = Duration::from_secs(25);
 /// Changes that come together are looked at together.
 const DEBOUNCE: Duration = Duration::from_millis(20);
@@ -126,8 +126,8 @@ impl Workers {
     async fn fetch(&self, endpoint: &HostPort, hash: Hash) -> Result<Bytes, PublicError> {
         let most = usize::try_from(WORKER_VERSION_BYTES_MAX).unwrap_or(usize::MAX).saturating_add(4096);
         let mut client = ScriptsClient::new(self.tls.channel(endpoint)).max_decoding_message_size(most);
-        let answer = client.fetch(FetchScriptRequest { hash: Bytes::copy_from_slice(hash.as_bytes()) }).await;
-        let content = answer.map_err(|status| PublicError::from_status(&status))?.into_inner().content;
+        let response = client.fetch(FetchScriptRequest { hash: Bytes::copy_from_slice(hash.as_bytes()) }).await;
+        let content = response.map_err(|status| PublicError::from_status(&status))?.into_inner().content;
         if hash_of_script(&content) == hash {
             return Ok(content);
         }

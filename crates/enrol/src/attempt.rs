@@ -30,10 +30,10 @@ impl AttemptError {
 }
 
 /// Waits for an endpoint's answer, and sorts its failure.
-pub(crate) async fn await_answer<T>(clock: &dyn Clock, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, AttemptError> {
+pub(crate) async fn await_response<T>(clock: &dyn Clock, call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, AttemptError> {
     let late = || AttemptError::Later(format!("no response within {ATTEMPT_TIMEOUT:?}"));
-    let answer = timeout(clock, ATTEMPT_TIMEOUT, call).await.ok_or_else(late)?;
-    answer.map(Response::into_inner).map_err(|status| classify_failure(&status))
+    let response = timeout(clock, ATTEMPT_TIMEOUT, call).await.ok_or_else(late)?;
+    response.map(Response::into_inner).map_err(|status| classify_failure(&status))
 }
 
 fn classify_failure(status: &Status) -> AttemptError {

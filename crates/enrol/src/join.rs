@@ -1,7 +1,7 @@
 //! Joining: a node trades a token for a place in the registry and its first certificate.
 //!
-//! The caller has made the keys and stored them. The control plane remembers which key used which token. So if an answer is lost, the node asks again
-//! with the same key and gets the same number. The answer is checked against the token and the key before anything is written. The
+//! The caller has made the keys and stored them. The control plane remembers which key used which token. So if a response is lost, the node asks again
+//! with the same key and gets the same number. The response is checked against the token and the key before anything is written. The
 //! certificate is written last.
 
 use std::{io, time::Duration};
@@ -24,7 +24,7 @@ use zeroize::Zeroizing;
 
 use crate::{
     EnrolError, Layout, NodeKey, Peer, Peers, Proof,
-    attempt::{AttemptError, await_answer, jittered},
+    attempt::{AttemptError, await_response, jittered},
 };
 
 /// The first wait when no endpoint could be reached. It doubles each time.
@@ -94,7 +94,7 @@ pub fn envelope_key(path: &std::path::Path, entropy: &dyn Entropy) -> Result<Nod
 ///
 /// # Errors
 /// [`EnrolError::Rejected`] if the control plane rejects the node, [`EnrolError::Nowhere`] if every endpoint shows another CA or cluster
-/// than the token, and [`EnrolError::Reply`] if an answer does not fit. Reading or writing files can fail, too.
+/// than the token, and [`EnrolError::Reply`] if a response does not fit. Reading or writing files can fail, too.
 pub async fn join(options: &JoinOptions<'_>) -> Result<Joined, EnrolError> {
     let layout = options.layout;
     layout.make_dirs(options.disk)?;
@@ -132,7 +132,7 @@ pub async fn describe_token(
         let (mut attempts, mut may_pass) = (Vec::new(), false);
         for endpoint in endpoints {
             let request = DescribeJoinRequest { token: token.expose_secret().to_vec() };
-            match await_answer(clock, EnrolClient::new(tls.channel(endpoint)).describe(request)).await {
+            match await_response(clock, EnrolClient::new(tls.channel(endpoint)).describe(request)).await {
                 Ok(reply) => return Ok((endpoint.clone(), reply)),
                 Err(AttemptError::Rejected(_, message)) => return Err(EnrolError::Rejected { endpoint: endpoint.to_string(), message }),
                 Err(failed) => {
@@ -160,7 +160,7 @@ async fn ask_until_admitted<'a>(
         let (mut attempts, mut believed) = (Vec::new(), options.endpoints.is_empty());
         for endpoint in options.endpoints {
             let mut client = EnrolClient::new(tls.channel(endpoint));
-            match await_answer(options.clock, client.join(request.clone())).await {
+            match await_response(options.clock, client.join(request.clone())).await {
                 Ok(reply) => return Ok((endpoint, reply)),
                 Err(AttemptError::Rejected(_, message)) => return Err(EnrolError::Rejected { endpoint: endpoint.to_string(), message }),
                 Err(failed) => {
@@ -192,7 +192,7 @@ const fn encode_role(role: NodeRole) -> EnrolledRole {
     }
 }
 
-/// An answer that has passed every check.
+/// A response that has passed every check.
 struct CheckedReply {
     joined: Joined,
     authority: Vec<u8>,
@@ -248,7 +248,7 @@ const fn describe_role(role: EnrolledRole) -> &'static str {
     }
 }
 
-/// Reads a control node from an answer.
+/// Reads a control node from a response.
 pub(crate) fn to_peer(node: &ControlNode) -> Peer {
     Peer { node: NodeId::new(node.node), address: node.address.clone(), public_key: node.public_key.to_vec() }
 }
@@ -294,7 +294,7 @@ mod tests {
     const DAY: Duration = Duration::from_secs(86_400);
     const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
 
-    /// Makes the answer of a control plane that has this CA.
+    /// Makes the response of a control plane that has this CA.
     fn reply(issuer: &Issuer, key: &NodeKey, cluster: ClusterId, certified: u64, at: UnixMillis) -> JoinReply {
         let identity = PeerIdentity::Node { cluster, node: NodeId::new(certified) };
         let leaf = Leaf { identity: &identity, role: None, public_key: &key.public_key(), names: &[], validity: Validity::lease(at, DAY) };

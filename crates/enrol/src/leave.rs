@@ -13,7 +13,7 @@ use wire::internal::{LeaveRequest, enrol_client::EnrolClient};
 
 use crate::{
     EnrolError, Layout, Peers,
-    attempt::{AttemptError, await_answer},
+    attempt::{AttemptError, await_response},
 };
 
 /// The first wait when no endpoint could be reached. It doubles each time.
@@ -40,7 +40,7 @@ pub async fn leave(
         let mut attempts = Vec::new();
         for endpoint in endpoints {
             let mut client = EnrolClient::new(tls.channel(endpoint));
-            match timeout(clock, ATTEMPT_TIMEOUT.min(within), await_answer(clock, client.leave(LeaveRequest {}))).await {
+            match timeout(clock, ATTEMPT_TIMEOUT.min(within), await_response(clock, client.leave(LeaveRequest {}))).await {
                 Some(Ok(reply)) => return Ok(reply.name),
                 Some(Err(AttemptError::Rejected(_, message))) => {
                     return Err(EnrolError::Rejected { endpoint: endpoint.to_string(), message });

@@ -30,7 +30,7 @@ use wire::internal::{RegisterKeysRequest, RenewRequest, enrol_client::EnrolClien
 
 use crate::{
     EnrolError, KeyReplacement, Layout, NodeKey, Peers, Trust,
-    attempt::{AttemptError, await_answer, jittered},
+    attempt::{AttemptError, await_response, jittered},
     join::{check_clock, to_peer, write_certificates},
     replacement::ReplacementStep,
 };
@@ -110,7 +110,7 @@ impl Remote {
     {
         let mut attempts = Vec::new();
         for (endpoint, channel) in (self.channels)() {
-            match await_answer(&*self.clock, call(EnrolClient::new(channel))).await {
+            match await_response(&*self.clock, call(EnrolClient::new(channel))).await {
                 Ok(reply) => return Ok(reply),
                 Err(AttemptError::Rejected(kind, message)) => {
                     if kind == wire::ErrorKind::Revoked {

@@ -63,7 +63,7 @@ impl Default for AcksOptions {
     }
 }
 
-/// The answer of a receipt: the change is live on `live` of `of` edges.
+/// The response of a receipt: the change is live on `live` of `of` edges.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Liveness {
     /// The nodes that count and have the position on their disk.

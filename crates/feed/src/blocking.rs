@@ -77,7 +77,7 @@ mod tests {
         while has_budget_remaining() {
             consume_budget().await;
         }
-        let mut answer = run_blocking(&Inline, || 7);
-        assert_eq!(block_on(poll_fn(|context| Poll::Ready(Pin::new(&mut answer).poll(context)))), Poll::Ready(Ok(7)));
+        let mut response = run_blocking(&Inline, || 7);
+        assert_eq!(block_on(poll_fn(|context| Poll::Ready(Pin::new(&mut response).poll(context)))), Poll::Ready(Ok(7)));
     }
 }

@@ -47,7 +47,7 @@ use crate::{is_valid_signature, messages::hash_from_bytes};
 
 /// A control node asks all nodes behind its relays for a report this often.
 pub const ROLL_CALL_INTERVAL: Duration = Duration::from_secs(30);
-/// An answer to an older challenge is ignored, and a node whose last answer is older counts as cut off.
+/// A response to an older challenge is ignored, and a node whose last answer is older counts as cut off.
 const CHALLENGE_VALID: Duration = Duration::from_secs(45);
 
 /// The node's key also signs TLS handshakes and requests for certificates. Neither can begin with these bytes.

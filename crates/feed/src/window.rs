@@ -58,7 +58,7 @@ impl Default for WindowLimits {
     }
 }
 
-/// The answer to a subscriber that stands at some position.
+/// The response to a subscriber that stands at some position.
 pub(crate) enum After {
     /// The change sets that follow. They end at the newest point where a batch can be signed and that the byte limit allows.
     Tail(Tail),

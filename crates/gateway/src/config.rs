@@ -159,7 +159,7 @@ impl Default for GatewayLimits {
             requests_per_minute: 6000,
             // Providers take images and audio of 25 to 50 MB.
             body_max: ByteSize::from_mib(64),
-            // The official SDKs wait as long for an answer.
+            // The official SDKs wait as long for a response.
             idle_timeout: Duration::from_secs(600),
             // Each takes two of the 65,536 file descriptors that the systemd unit allows.
             connections_max: 16_384,

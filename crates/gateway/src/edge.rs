@@ -12,7 +12,7 @@ use wire::{ErrorKind, PublicError, frames::TOKEN_BYTES_MAX, parse, v1};
 use zeroize::Zeroizing;
 
 use self::{link::Link, remote::RemoteLink};
-use crate::{GatewayConfig, answer::RequestError, key::Key};
+use crate::{GatewayConfig, response::RequestError, key::Key};
 
 /// The lookups of a request are pipelined, so a change rarely falls between them twice in a row.
 const READ_ATTEMPTS_MAX: usize = 16;

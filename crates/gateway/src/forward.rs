@@ -1,4 +1,4 @@
-//! The path of a request. [`Gateway::forward`] has its steps: identify the caller, route, admit, add the keys, send, and filter the answer.
+//! The path of a request. [`Gateway::forward`] has its steps: identify the caller, route, admit, add the keys, send, and filter the response.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -17,7 +17,7 @@ use runtime::{http::PooledClient, listen::Peer};
 use crate::{
     GatewayConfig, GatewayLimits,
     activity::Activity,
-    answer::{Download, Filtered, PeekedBody, RequestError, filter_answer},
+    response::{Download, Filtered, PeekedBody, RequestError, filter_response},
     edge::Edge,
     key::Key,
     record::Record,
@@ -100,7 +100,7 @@ impl Gateway {
         let answer = send_once(&self.client, &self.limits, Request::from_parts(head, body), &origin.activity, record).await?;
         let mut answer = answer.map(PeekedBody::new);
         self.report_to_rollouts(&upstream, &keys, &mut answer).await;
-        filter_answer(answer, keys, record).await
+        filter_response(answer, keys, record).await
     }
 
     async fn report_to_rollouts(&self, upstream: &Upstream, keys: &[Key], answer: &mut Response<PeekedBody>) {

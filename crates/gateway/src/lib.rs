@@ -17,7 +17,7 @@
 //! | `request` | the incoming request: URL, headers, limits and body |
 //! | `edge` | the edge connection, for validating tokens and reading keys |
 //! | `send` | the upstream request and its errors |
-//! | `answer` | the response: key masking, streaming and the gateway's own errors |
+//! | `response` | the response: key masking, streaming and the gateway's own errors |
 //! | `run`, `threads` | listeners, threads, health, reloading and draining |
 //!
 //! **Invariants**
@@ -29,7 +29,7 @@
 //! 6. A response never reveals whether the caller's input matches part of a key.
 
 mod activity;
-mod answer;
+mod response;
 mod config;
 mod edge;
 mod forward;

@@ -27,7 +27,7 @@ pub(crate) struct Record {
     /// Says why the upstream failed, or which request `allow` lacks.
     pub(crate) cause: Option<String>,
     pub(crate) has_masked: bool,
-    /// The upload shares it, because that may go on after the answer.
+    /// The upload shares it, because that may go on after the response.
     pub(crate) place: Option<Arc<OpenRequest>>,
     /// This clock began with the request.
     clock: RealClock,
@@ -54,7 +54,7 @@ impl Record {
         self.cause = Some(segments.collect::<Vec<_>>().join("/"));
     }
 
-    /// Notes that the upstream has begun its answer.
+    /// Notes that the upstream has begun its response.
     pub(crate) fn note_first_byte(&self) {
         let upstream = self.upstream.clone().unwrap_or_default();
         metrics::histogram!("cinnabar_gateway_first_byte_seconds", "upstream" => upstream).record(self.clock.monotonic());

@@ -14,7 +14,7 @@ use seams::Clock;
 use crate::{
     GatewayLimits,
     activity::Activity,
-    answer::RequestError,
+    response::RequestError,
     record::Record,
     request::{Upload, UploadError},
 };
@@ -40,24 +40,24 @@ pub(crate) async fn send_once(
         sent = client.request(request) => sent,
         () = activity.wait_until_idle(limits.idle_timeout) => return Err(RequestError::Idle),
     };
-    let answer = sent.map_err(|error| match find_cause::<UploadError>(&error) {
+    let response = sent.map_err(|error| match find_cause::<UploadError>(&error) {
         Some(UploadError::TooLarge) => RequestError::TooLarge { max: limits.body_max },
         Some(UploadError::Broken) => RequestError::BadBody,
         None => {
             record.cause = Some(types::with_causes(&error));
             match find_cause::<rustls::Error>(&error) {
                 Some(rustls::Error::InvalidCertificate(_)) => RequestError::BadCertificate,
-                // An upstream that rejects a body may close without an answer.
+                // An upstream that rejects a body may close without a response.
                 _ if is_midway.load(Ordering::Relaxed) => RequestError::UploadCut,
                 _ => RequestError::Unreachable,
             }
         }
     })?;
     record.note_first_byte();
-    if let Some(seconds) = read_keep_alive(answer.headers()).filter(|seconds| *seconds <= POOL_IDLE_SECONDS) {
+    if let Some(seconds) = read_keep_alive(response.headers()).filter(|seconds| *seconds <= POOL_IDLE_SECONDS) {
         retire_connection(connection, Duration::from_secs(seconds.saturating_sub(1)));
     }
-    Ok(answer)
+    Ok(response)
 }
 
 fn find_cause<'a, E: Error + 'static>(error: &'a (dyn Error + 'static)) -> Option<&'a E> {

@@ -23,7 +23,7 @@ pub(crate) struct Keepers {
     pub(crate) configs: Vec<KeeperConfig>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) entropy: Arc<dyn Entropy>,
-    /// The answer to each set of credentials that was rejected. Clones share it, so that it outlasts a change of the configuration.
+    /// The response to each set of credentials that was rejected. Clones share it, so that it outlasts a change of the configuration.
     rejected: Arc<Mutex<HashMap<Credentials, CallError>>>,
 }
 
@@ -116,8 +116,8 @@ impl Keepers {
                 }
             })
         };
-        let answer = seams::timeout(&*self.clock, config.timeout, unless_rejected).await;
-        answer.unwrap_or_else(|| Err(CallError::Failed(format!("timed out after {:?}", config.timeout))))
+        let response = seams::timeout(&*self.clock, config.timeout, unless_rejected).await;
+        response.unwrap_or_else(|| Err(CallError::Failed(format!("timed out after {:?}", config.timeout))))
     }
 }
 

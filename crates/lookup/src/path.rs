@@ -267,7 +267,7 @@ impl Lookup {
         identify_caller(&self.serving, view.as_deref().ok_or(LookupError::NotSynced)?, caller, freshness)
     }
 
-    /// Like [`Lookup::identify_reader`], for an answer that others rely on. So it also fails if this node may not serve lookups now, because
+    /// Like [`Lookup::identify_reader`], for a response that others rely on. So it also fails if this node may not serve lookups now, because
     /// it was revoked or its copy is too old.
     pub fn vouch_for(&self, caller: &Caller) -> Result<ConsumerRef, LookupError> {
         if self.serving.is_revoked() {

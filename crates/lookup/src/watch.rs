@@ -1,9 +1,9 @@
-//! A watch follows one binding. It returns the current value, and then each later change of the answer.
+//! A watch follows one binding. It returns the current value, and then each later change of the response.
 //!
 //! A watch remembers only the last answer that it returned. If several changes happen while its reader is busy, the next call returns the
 //! newest one. So it needs no queue, and a slow reader costs no memory.
 //!
-//! **Concurrency**: one task reads a watch. [`Watch::next`] is safe to cancel, because an answer counts as seen only when it is returned.
+//! **Concurrency**: one task reads a watch. [`Watch::next`] is safe to cancel, because a response counts as seen only when it is returned.
 
 use std::{
     mem::{Discriminant, discriminant},
@@ -17,7 +17,7 @@ use wire::parse::{FreshnessTarget, LookupTarget};
 
 use crate::{Allowed, Caller, Lookup, LookupError, OpenedValue, access::table::Row, prepare::Query};
 
-/// The time between two checks without a new state. The age, an expired token or a new key can change the answer without one.
+/// The time between two checks without a new state. The age, an expired token or a new key can change the response without one.
 const RECHECK: Duration = Duration::from_secs(2);
 
 /// Tells answers apart. For a value it holds the version and not the id, because encrypting the same value again must not wake readers.
@@ -36,7 +36,7 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Watches the answer that a lookup with the same arguments would get.
+    /// Watches the response that a lookup with the same arguments would get.
     pub fn new(lookup: Arc<Lookup>, caller: Caller, wanted: LookupTarget, freshness: FreshnessTarget) -> Self {
         let positions = lookup.serving().watch_position();
         Self { lookup, caller, wanted, freshness, positions, last: None, row: None }
@@ -46,7 +46,7 @@ impl Watch {
         &self.caller
     }
 
-    /// Returns the current answer at the first call. Each later call waits until the answer has changed.
+    /// Returns the current answer at the first call. Each later call waits until the response has changed.
     ///
     /// # Errors
     /// Returns [`LookupError`] if that is the current answer. A later change may resolve most of them. After an error for which
@@ -68,7 +68,7 @@ impl Watch {
         }
     }
 
-    /// Returns the answer if it differs from the last one. It first checks without opening the value, because most states change something
+    /// Returns the response if it differs from the last one. It first checks without opening the value, because most states change something
     /// else.
     async fn check_for_change(&mut self) -> Option<Result<OpenedValue, LookupError>> {
         let peeked = self.lookup.peek(&Query { caller: &self.caller, wanted: &self.wanted, freshness: self.freshness });
@@ -79,8 +79,8 @@ impl Watch {
         // This lookup may read a newer state than the check above, so its own answer is compared again.
         let allowed = self.lookup.allow(&Query { caller: &self.caller, wanted: &self.wanted, freshness: self.freshness }).await;
         self.row = allowed.as_ref().ok().and_then(Allowed::row);
-        let answer = allowed.and_then(|allowed| self.lookup.open(&allowed));
-        let fingerprint = answer.as_ref().map(|found| (found.secret, found.version, found.position.generation)).map_err(discriminant);
-        (self.last.replace(fingerprint) != Some(fingerprint)).then_some(answer)
+        let response = allowed.and_then(|allowed| self.lookup.open(&allowed));
+        let fingerprint = response.as_ref().map(|found| (found.secret, found.version, found.position.generation)).map_err(discriminant);
+        (self.last.replace(fingerprint) != Some(fingerprint)).then_some(response)
     }
 }

@@ -34,7 +34,7 @@ const CONNECTIONS_END_TIMEOUT: Duration = Duration::from_secs(3);
 pub(crate) const LINGER: Duration = Duration::from_millis(250);
 /// A silent connection is probed after this time. Otherwise the watches of clients that are gone would keep their permits.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(20);
-/// The connection is closed if a probe has no answer after this time.
+/// The connection is closed if a probe has no response after this time.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A connection that can be cut from outside.

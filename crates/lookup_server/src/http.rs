@@ -26,8 +26,8 @@ pub(crate) fn router(service: Service) -> Router {
                     peer.keep_slot_of(request.headers().get(header::AUTHORIZATION).map(HeaderValue::as_bytes));
                 }
             };
-            let answer: Response<tonic::body::Body> = service.answer_http(&request, &keep_slot).await;
-            answer.map(Body::new)
+            let response: Response<tonic::body::Body> = service.answer_http(&request, &keep_slot).await;
+            response.map(Body::new)
         }
     })
 }

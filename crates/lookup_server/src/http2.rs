@@ -280,7 +280,7 @@ mod tests {
     /// Returns the authorities that a server sees if it reads `sent` in pieces of this size.
     async fn seen(sent: &[u8], piece: usize) -> Vec<String> {
         let (client, server) = tokio::io::duplex(piece);
-        let (mut answers, mut client) = tokio::io::split(client);
+        let (mut responses, mut client) = tokio::io::split(client);
         let (first, rest) = sent.split_at(4);
         let connection = AnyAuthority::new(first, server);
         let serving = async {
@@ -292,7 +292,7 @@ mod tests {
             seen
         };
         let mut nowhere = tokio::io::sink();
-        tokio::join!(serving, client.write_all(rest), tokio::io::copy(&mut answers, &mut nowhere)).0
+        tokio::join!(serving, client.write_all(rest), tokio::io::copy(&mut responses, &mut nowhere)).0
     }
 
     #[tokio::test]

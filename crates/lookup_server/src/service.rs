@@ -313,13 +313,13 @@ impl Watching {
         if self.ended {
             return None;
         }
-        let answer = self.wait_for_answer().await;
-        self.ended = answer.as_ref().is_err_and(LookupError::is_final);
-        let reply = v1::WatchReply { outcome: Some(self.service.encode_outcome(answer)) };
+        let response = self.wait_for_response().await;
+        self.ended = response.as_ref().is_err_and(LookupError::is_final);
+        let reply = v1::WatchReply { outcome: Some(self.service.encode_outcome(response)) };
         Some((Ok(reply), self))
     }
 
-    async fn wait_for_answer(&mut self) -> Result<OpenedValue, LookupError> {
+    async fn wait_for_response(&mut self) -> Result<OpenedValue, LookupError> {
         let mut rules = self.service.authenticator.watch_rules();
         loop {
             self.service.confirm_caller(self.watch.caller())?;
@@ -327,7 +327,7 @@ impl Watching {
                 biased;
                 () = self.service.stop.cancelled() => return Err(LookupError::Stopping),
                 Ok(()) = rules.changed() => {}
-                answer = self.watch.next() => return answer,
+                response = self.watch.next() => return response,
             }
         }
     }

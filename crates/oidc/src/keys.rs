@@ -1,4 +1,4 @@
-//! Reads the documents that an issuer's server sends: its description, its keys, and its answer to the code of a sign-in.
+//! Reads the documents that an issuer's server sends: its description, its keys, and its response to the code of a sign-in.
 
 use std::net::IpAddr;
 
@@ -134,10 +134,10 @@ fn read_key(key: &Value) -> Option<IssuerKey> {
 
 /// Returns the ID token and the access token in the response of a token endpoint.
 pub fn read_tokens(document: &[u8]) -> Result<(String, String), DocumentError> {
-    let answer: Value = serde_json::from_slice(document).unwrap_or_default();
-    match (answer["id_token"].as_str(), answer["error"].as_str()) {
+    let response: Value = serde_json::from_slice(document).unwrap_or_default();
+    match (response["id_token"].as_str(), response["error"].as_str()) {
         (_, Some(code)) => {
-            let detail = answer["error_description"].as_str().map(|text| format!(" ({text})")).unwrap_or_default();
+            let detail = response["error_description"].as_str().map(|text| format!(" ({text})")).unwrap_or_default();
             let reason = show(&format!("{code}{detail}"));
             Err(if ["invalid_client", "unauthorized_client", "invalid_request"].contains(&code) {
                 DocumentError::Client { reason }
@@ -145,7 +145,7 @@ pub fn read_tokens(document: &[u8]) -> Result<(String, String), DocumentError> {
                 DocumentError::Rejected { reason }
             })
         }
-        (Some(token), None) => Ok((token.to_owned(), answer["access_token"].as_str().unwrap_or_default().to_owned())),
+        (Some(token), None) => Ok((token.to_owned(), response["access_token"].as_str().unwrap_or_default().to_owned())),
         (None, None) => Err(DocumentError::Malformed { what: "a response with an ID token" }),
     }
 }

@@ -68,7 +68,7 @@ impl SignIn {
     }
 
     /// Turns the query with which the browser has come back into the request for a login.
-    pub fn read_answer(&self, provider: &v1::LoginProvider, redirect_uri: &str, query: &str) -> Result<v1::LoginRequest, SignInError> {
+    pub fn read_response(&self, provider: &v1::LoginProvider, redirect_uri: &str, query: &str) -> Result<v1::LoginRequest, SignInError> {
         let find = |name: &str| form_urlencoded::parse(query.as_bytes()).find(|(key, _)| key == name).map(|(_, value)| value.into_owned());
         if find("state") != Some(self.derive("state")) {
             return Err(SignInError::NotOurs);
@@ -110,7 +110,7 @@ mod tests {
         let (ours, theirs) = (SignIn::begin(), SignIn::begin());
         let read = |attempt: &SignIn, rest: &str| {
             let query = format!("state={}&{rest}", attempt.derive("state"));
-            SignIn::resume(ours.expose()).unwrap().read_answer(&provider, "", &query)
+            SignIn::resume(ours.expose()).unwrap().read_response(&provider, "", &query)
         };
         let request = read(&ours, "code=c&iss=https%3A%2F%2Fid.example").unwrap();
         assert_eq!(request.code, "c");

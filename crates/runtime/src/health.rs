@@ -289,8 +289,8 @@ mod tests {
         let (disk, feed) = (readiness.check("disk"), readiness.check("feed"));
         assert!(request(address, "/livez").await.starts_with("HTTP/1.1 200"));
         disk.ready();
-        let answer = request(address, "/readyz").await;
-        assert!(answer.starts_with("HTTP/1.1 503") && answer.ends_with("[+] disk ready\n[-] feed not ready: starting\n"), "{answer}");
+        let response = request(address, "/readyz").await;
+        assert!(response.starts_with("HTTP/1.1 503") && response.ends_with("[+] disk ready\n[-] feed not ready: starting\n"), "{response}");
         feed.ready();
         assert!(request(address, "/readyz").await.starts_with("HTTP/1.1 200"));
         feed.not_ready("not synced yet");

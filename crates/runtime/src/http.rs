@@ -47,7 +47,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const IDLE_MAX: Duration = Duration::from_secs(30);
 /// Without probes, a NAT forgets a connection on which a slow answer is awaited.
 const PROBE_AFTER: Duration = Duration::from_secs(30);
-/// This bounds the memory of a connection, and with it the head of an answer.
+/// This bounds the memory of a connection, and with it the head of a response.
 pub const BUFFER_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Debug, thiserror::Error)]
@@ -185,7 +185,7 @@ impl tower::Service<Uri> for SocketConnector {
 
 /// A connection that drops what is written after the server has closed it.
 ///
-/// The answer may be waiting to be read, and hyper would give up on it at the failed write. If there is none, the read fails instead.
+/// The response may be waiting to be read, and hyper would give up on it at the failed write. If there is none, the read fails instead.
 pub struct AnswerFirst<S>(S);
 
 impl<S> Connection for AnswerFirst<S> {

@@ -82,7 +82,7 @@ pub trait DiskFile: Send + Sync {
         Ok(self.len()? == 0)
     }
 
-    /// True if only the owner may read or write the file. This checks the open file, not its path, so that the answer stays valid for what
+    /// True if only the owner may read or write the file. This checks the open file, not its path, so that the response stays valid for what
     /// is read. A disk without permissions returns true.
     fn is_private(&self) -> io::Result<bool> {
         Ok(true)

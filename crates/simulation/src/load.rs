@@ -34,7 +34,7 @@ use super::{
     net::Network,
     oracle::{Fate, Oracle, Wish, WriteId},
     runtime::lock,
-    voter::{Answer, Voter},
+    voter::{CommandOutcome, Voter},
 };
 
 /// The hash of the only operator's token.
@@ -52,7 +52,7 @@ pub(super) struct Clients {
     pub(super) fleet: Fleet,
     /// The network, which delays their messages.
     pub(super) network: Network,
-    /// The oracle, which they tell about each request and its answer.
+    /// The oracle, which they tell about each request and its response.
     pub(super) oracle: Oracle,
     /// The history, which counts their actions.
     pub(super) history: History,
@@ -468,7 +468,7 @@ impl Client {
         let items = vec![item; bytes.div_ceil(PADDING_BYTES).max(1)];
         let body = CommandBody::CreateSecrets { account: ACCOUNT, store, items, new_dek: None };
         let command = self.command(&body, Some(RequestId::from_bytes(self.entropy.id())), UnixMillis::default());
-        while !matches!(voter.propose(command.clone()).await, Answer::Replied(Err(ProposeError::Rejected(_)))) {
+        while !matches!(voter.propose(command.clone()).await, CommandOutcome::Replied(Err(ProposeError::Rejected(_)))) {
             self.pause(PAUSE).await;
         }
     }
@@ -478,22 +478,22 @@ impl Client {
         SimRuntime::sleep(self.shared.network.delay()).await;
         let Some(voter) = self.shared.fleet.somebody(self.entropy.number()) else { return Tried::NotDone };
         let Some(stamp) = voter.wall() else { return Tried::NotDone };
-        let answer = voter.propose(self.command(body, request, stamp)).await;
+        let response = voter.propose(self.command(body, request, stamp)).await;
         SimRuntime::sleep(self.shared.network.delay()).await;
         if self.draw(100) < 2 {
-            // Lose the answer on its way, whatever it was.
+            // Lose the response on its way, whatever it was.
             self.shared.history.count("answers lost");
-            return if matches!(answer, Answer::NotSent) { Tried::NotDone } else { Tried::Unknown };
+            return if matches!(response, CommandOutcome::NotSent) { Tried::NotDone } else { Tried::Unknown };
         }
-        match answer {
-            Answer::NotSent => Tried::NotDone,
-            Answer::Lost | Answer::Replied(Err(ProposeError::Unknown { .. })) => {
+        match response {
+            CommandOutcome::NotSent => Tried::NotDone,
+            CommandOutcome::Lost | CommandOutcome::Replied(Err(ProposeError::Unknown { .. })) => {
                 self.shared.history.count("outcomes unknown");
                 Tried::Unknown
             }
-            Answer::Replied(Ok(reply)) => Tried::Done(reply),
-            Answer::Replied(Err(ProposeError::Rejected(rejection))) => Tried::Rejected(rejection.kind, rejection.to_string()),
-            Answer::Replied(Err(_)) => {
+            CommandOutcome::Replied(Ok(reply)) => Tried::Done(reply),
+            CommandOutcome::Replied(Err(ProposeError::Rejected(rejection))) => Tried::Rejected(rejection.kind, rejection.to_string()),
+            CommandOutcome::Replied(Err(_)) => {
                 self.shared.history.count("not proposed");
                 Tried::NotDone
             }

@@ -474,7 +474,7 @@ impl Network {
         percent > 0 && self.draw(100) < percent
     }
 
-    /// Draws whether a chunk of a snapshot file, or its answer, gets lost.
+    /// Draws whether a chunk of a snapshot file, or its response, gets lost.
     pub(super) fn loses_chunk(&self, percent: u64) -> bool {
         !lock(&self.0.state).healed && self.draw(100) < percent
     }

@@ -7,7 +7,7 @@
 //!   their own writes: it shows all that was acknowledged up to its position, and nothing that was acknowledged at a later one.
 //! - P4: Each state that an edge shows has a signed statement over exactly this state. The signer is in the signer set in force, and the
 //!   first set vouches for it.
-//! - P5 to P7: These are about the answers of lookups. See `lookups`. Also, no voter or relay sends an edge a state in which it is revoked.
+//! - P5 to P7: These are about the responses of lookups. See `lookups`. Also, no voter or relay sends an edge a state in which it is revoked.
 //! - P8: After any crash, an edge shows at once what it has acknowledged as durable. If it comes back with less, on an older disk or on
 //!   none, a voter that knows of the acknowledgement raises an alarm. No voter raises one at any other time. See `faults`.
 //! - Log time: A tick is not later than log time, and log time does not follow a single wrong clock.
@@ -59,7 +59,7 @@ pub(super) enum Wish {
 /// The outcome of a write, as its client knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Fate {
-    /// The write is under way, or was given up without an answer. It may have been done, or may still be done.
+    /// The write is under way, or was given up without a response. It may have been done, or may still be done.
     Open,
     /// The write was acknowledged at this position, with the version that it made.
     Acknowledged(Position, Option<Version>),
@@ -232,7 +232,7 @@ impl Oracle {
         WriteId(id)
     }
 
-    /// Checks the answer that a client got for a write.
+    /// Checks the response that a client got for a write.
     pub(super) fn answered(&self, id: WriteId, fate: Fate) {
         let mut books = lock(&self.books);
         self.history.event(format_args!("write {} {fate:?}", id.0));

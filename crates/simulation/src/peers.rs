@@ -1,7 +1,7 @@
 //! Carries calls between voters. Each call takes its own time, so calls overtake each other. Some get lost, and some come late.
 //!
 //! The task that carries a call belongs to no process, as packets belong to nobody. So a call arrives even if its caller has given up or
-//! died, and the peer works on it even if nobody waits for the answer. Across a cut, a call fails at once or hangs, because some routers
+//! died, and the peer works on it even if nobody waits for the response. Across a cut, a call fails at once or hangs, because some routers
 //! answer for the dead and others do not.
 
 use std::time::Duration;
@@ -50,12 +50,12 @@ impl PeerTransport for Port {
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         let (network, from) = (self.network.clone(), self.from);
         Box::pin(async move {
-            let (done, answer) = oneshot::channel();
+            let (done, response) = oneshot::channel();
             drop(SimRuntime::spawn(async move {
                 // The caller may have gone.
                 let _ = done.send(carry(&network, (from, to), rpc, request, deadline).await);
             }));
-            answer.await.unwrap_or_else(|_| Err(failed(to, "it was lost")))
+            response.await.unwrap_or_else(|_| Err(failed(to, "it was lost")))
         })
     }
 
@@ -86,13 +86,13 @@ impl PeerTransport for Port {
 }
 
 /// A stream of appends as its caller sees it. It behaves like one over a real transport: requests go out without waiting, answers come in
-/// order, an answer that takes too long ends the stream, and a stream with nothing under way ends without an error.
+/// order, a response that takes too long ends the stream, and a stream with nothing under way ends without an error.
 struct Appends {
     to: NodeId,
     requests: BoxStream<'static, Bytes>,
     /// None after the last request was sent.
     send: Option<mpsc::Sender<Bytes>>,
-    answers: mpsc::Receiver<Result<Bytes, PeerError>>,
+    responses: mpsc::Receiver<Result<Bytes, PeerError>>,
     under_way: usize,
     deadline: Duration,
     ended: bool,
@@ -101,7 +101,7 @@ struct Appends {
 /// The next event in a stream of appends.
 enum Event {
     Request(Option<Bytes>),
-    Answer(Option<Result<Bytes, PeerError>>),
+    Response(Option<Result<Bytes, PeerError>>),
     Late,
 }
 
@@ -111,8 +111,8 @@ impl Appends {
         let peer = network.endpoint(to)?;
         let (send, mut sent) = mpsc::channel::<Bytes>(UNDER_WAY);
         let (arrive, arrived) = mpsc::channel::<Bytes>(UNDER_WAY);
-        let (answer, mut answered) = mpsc::channel::<Result<Bytes, PeerError>>(UNDER_WAY);
-        let (back, answers) = mpsc::channel::<Result<Bytes, PeerError>>(UNDER_WAY);
+        let (response, mut answered) = mpsc::channel::<Result<Bytes, PeerError>>(UNDER_WAY);
+        let (back, responses) = mpsc::channel::<Result<Bytes, PeerError>>(UNDER_WAY);
         let there = network.clone();
         drop(SimRuntime::spawn(async move {
             while let Some(request) = sent.recv().await {
@@ -125,7 +125,7 @@ impl Appends {
         peer.process.spawn(async move {
             let mut answered = consensus.handle_appends(ReceiverStream::new(arrived).boxed());
             while let Some(one) = answered.next().await {
-                if answer.send(one).await.is_err() {
+                if response.send(one).await.is_err() {
                     return;
                 }
             }
@@ -139,7 +139,7 @@ impl Appends {
                 }
             }
         }));
-        Some(Self { to, requests, send: Some(send), answers, under_way: 0, deadline, ended: false })
+        Some(Self { to, requests, send: Some(send), responses, under_way: 0, deadline, ended: false })
     }
 
     async fn next(mut self) -> Option<(Result<Bytes, PeerError>, Self)> {
@@ -147,11 +147,11 @@ impl Appends {
             let room = self.send.is_some() && self.under_way < UNDER_WAY;
             let event = tokio::select! {
                 biased;
-                answer = self.answers.recv() => Event::Answer(answer),
+                response = self.responses.recv() => Event::Response(response),
                 request = self.requests.next(), if room => Event::Request(request),
                 () = SimRuntime::sleep(self.deadline), if self.under_way > 0 => Event::Late,
             };
-            let answer = match event {
+            let response = match event {
                 Event::Request(Some(request)) => {
                     let sent = self.send.as_ref().is_some_and(|send| send.try_send(request).is_ok());
                     self.under_way += usize::from(sent);
@@ -162,20 +162,20 @@ impl Appends {
                     self.ended = self.under_way == 0;
                     continue;
                 }
-                Event::Answer(None) if self.under_way == 0 => return None,
-                Event::Answer(None) => Err(failed(self.to, "the peer has ended the stream")),
-                Event::Answer(Some(answer)) => answer,
+                Event::Response(None) if self.under_way == 0 => return None,
+                Event::Response(None) => Err(failed(self.to, "the peer has ended the stream")),
+                Event::Response(Some(response)) => response,
                 Event::Late => Err(failed(self.to, "no answer")),
             };
             self.under_way = self.under_way.saturating_sub(1);
-            self.ended = answer.is_err() || self.send.is_none() && self.under_way == 0;
-            return Some((answer, self));
+            self.ended = response.is_err() || self.send.is_none() && self.under_way == 0;
+            return Some((response, self));
         }
         None
     }
 }
 
-/// Carries a call and its answer.
+/// Carries a call and its response.
 async fn carry(
     network: &Network,
     (from, to): (NodeId, NodeId),
@@ -195,13 +195,13 @@ async fn carry(
         network.snapshot_arrived(to);
     }
     let answered = peer.process.call(async move { peer.consensus.handle(rpc, request).await }).await;
-    let answer = answered.unwrap_or_else(|| Err(failed(to, "the process died")))?;
-    travel(network, to, from, answer.len(), deadline).await.map_err(|reason| failed(to, reason))?;
+    let response = answered.unwrap_or_else(|| Err(failed(to, "the process died")))?;
+    travel(network, to, from, response.len(), deadline).await.map_err(|reason| failed(to, reason))?;
     if chunk && network.loses_chunk(CHUNKS_LOST) {
         network.history().count("chunks of snapshots lost");
         return Err(failed(to, "the answer to a chunk was lost"));
     }
-    Ok(answer)
+    Ok(response)
 }
 
 async fn travel(network: &Network, from: NodeId, to: NodeId, bytes: usize, deadline: Duration) -> Result<(), &'static str> {

@@ -116,10 +116,10 @@ struct Running {
 }
 
 /// The outcome of a command, as the client who sent it sees it.
-pub(super) enum Answer {
+pub(super) enum CommandOutcome {
     /// Nobody listened, so nothing was proposed.
     NotSent,
-    /// The connection broke before the answer came.
+    /// The connection broke before the response came.
     Lost,
     /// The voter's own answer.
     Replied(Result<Reply, ProposeError>),
@@ -291,12 +291,12 @@ impl Voter {
         self.now().map(|running| running.clock.wall())
     }
 
-    /// Sends a command and waits for its answer, which is lost if the process dies first.
-    pub(super) async fn propose(&self, command: Command) -> Answer {
-        let Some(Running { process, consensus, .. }) = self.now() else { return Answer::NotSent };
+    /// Sends a command and waits for its response, which is lost if the process dies first.
+    pub(super) async fn propose(&self, command: Command) -> CommandOutcome {
+        let Some(Running { process, consensus, .. }) = self.now() else { return CommandOutcome::NotSent };
         match process.call(async move { consensus.propose(command).await }).await {
-            Some(answer) => Answer::Replied(answer),
-            None => Answer::Lost,
+            Some(response) => CommandOutcome::Replied(response),
+            None => CommandOutcome::Lost,
         }
     }
 

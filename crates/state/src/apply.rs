@@ -107,11 +107,11 @@ impl State {
         let mut is_retry = false;
         let (result, change_set) = match &identity {
             Err(rejection) => (Err(rejection.clone()), None),
-            Ok(identity) => match split_outcome(&view, requests::recall_answer(&view, identity, command))? {
+            Ok(identity) => match split_outcome(&view, requests::recall_response(&view, identity, command))? {
                 Err(id_reused) => (Err(id_reused), None),
-                Ok(Some(first_answer)) => {
+                Ok(Some(first_response)) => {
                     is_retry = true;
-                    (first_answer, None)
+                    (first_response, None)
                 }
                 Ok(None) => run_command(&mut view, identity, command)?,
             },
@@ -199,7 +199,7 @@ fn split_outcome<T>(view: &View<'_>, result: Verdict<T>) -> Result<Result<T, Rej
 
 type Decision = (Result<Reply, Rejection>, Option<Arc<ChangeSet>>);
 
-/// Checks permissions, runs the handler, builds the change set and remembers the answer.
+/// Checks permissions, runs the handler, builds the change set and remembers the response.
 fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> Result<Decision, Halt> {
     if let Err(rejection) = split_outcome(view, gate::permit_body(view, identity, &command.body))?
         && !mutation::is_on(Mutation::StaleGrantAccepted)
@@ -227,7 +227,7 @@ fn run_command(view: &mut View<'_>, identity: &Identity, command: &Command) -> R
             (Err(rejection), None)
         }
     };
-    requests::remember_answer(view, identity, command, &result)?;
+    requests::remember_response(view, identity, command, &result)?;
     Ok((result, change_set))
 }
 

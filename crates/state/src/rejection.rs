@@ -38,7 +38,7 @@ const WORKER_BINDING: &str = "worker_binding";
 /// The arguments of a reason, by name. They hold names, ids and numbers, but never values.
 pub type Arguments = BTreeMap<String, String>;
 
-/// The answer to a command that was not carried out. No part of the command has taken effect. `Display` words it for people.
+/// The response to a command that was not carried out. No part of the command has taken effect. `Display` words it for people.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rejection {
     pub kind: RejectionKind,

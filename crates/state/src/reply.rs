@@ -1,11 +1,11 @@
-//! The answer to a command that succeeded. It is part of the replicated result, so every node gives the same one.
+//! The response to a command that succeeded. It is part of the replicated result, so every node gives the same one.
 
 use serde::{Deserialize, Serialize};
 use types::{AccountId, DekId, NodeId, Position, SecretId, StoreId, TokenId, UnixMillis, Version, WorkerVersionId};
 
 use crate::{JobId, record::BindingTarget};
 
-/// The answer to a command that succeeded. A retry with the same request id gets the same answer.
+/// The response to a command that succeeded. A retry with the same request id gets the same answer.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reply {
     /// The position at which the effect is in force. Wait until an edge has reached it to see the effect there.

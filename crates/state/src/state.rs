@@ -278,7 +278,7 @@ impl State {
         }
     }
 
-    /// The answer that a request got the first time; `None` if it is not remembered.
+    /// The response that a request got the first time; `None` if it is not remembered.
     pub fn request(&self, owner: RequestOwner, request: RequestId) -> Result<Option<RequestRecord>, RecordError> {
         self.read_control(key::Request { owner, request })
     }

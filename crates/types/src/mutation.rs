@@ -1,6 +1,6 @@
 //! A mutation is a deliberate bug that a test must catch. Each one stands for a class of bug that would break a promise of the product.
 //!
-//! The product asks `if mutation::is_on(Mutation::X)` at the place of the bug. Without this crate's feature `sim` the answer is a constant,
+//! The product asks `if mutation::is_on(Mutation::X)` at the place of the bug. Without this crate's feature `sim` the response is a constant,
 //! so a release contains none of these bugs. With the feature, a test turns one mutation on for its own thread (see `with`).
 //!
 //! This module is here, and not beside the simulated clock and disk in `seams`, because `state` may not use `seams`. All other crates

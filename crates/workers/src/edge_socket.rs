@@ -69,7 +69,7 @@ impl Cause for SocketError {
     }
 }
 
-pub struct Answer {
+pub struct EdgeResponse {
     /// Send this with the next request to wait for a change.
     pub etag: Option<String>,
     pub body: Bytes,
@@ -89,14 +89,14 @@ impl EdgeSocket {
     }
 
     pub async fn get(&self, path: &str) -> Result<Bytes, SocketError> {
-        self.get_if_changed(path, None, Duration::ZERO).await.map(|answer| answer.map(|answer| answer.body).unwrap_or_default())
+        self.get_if_changed(path, None, Duration::ZERO).await.map(|response| response.map(|response| response.body).unwrap_or_default())
     }
 
     /// Returns none if the resource still has the tag `known` after `wait`.
-    pub async fn get_if_changed(&self, path: &str, known: Option<&str>, wait: Duration) -> Result<Option<Answer>, SocketError> {
+    pub async fn get_if_changed(&self, path: &str, known: Option<&str>, wait: Duration) -> Result<Option<EdgeResponse>, SocketError> {
         let request = known.into_iter().fold(Request::builder(), |request, known| request.header(IF_NONE_MATCH, known));
-        let (status, answer) = self.send(path, request, Bytes::new(), wait).await?;
-        Ok((status != StatusCode::NOT_MODIFIED).then_some(answer))
+        let (status, response) = self.send(path, request, Bytes::new(), wait).await?;
+        Ok((status != StatusCode::NOT_MODIFIED).then_some(response))
     }
 
     pub(crate) async fn post_json(&self, path: &str, json: Vec<u8>) -> Result<(), SocketError> {
@@ -105,13 +105,13 @@ impl EdgeSocket {
             .map(drop)
     }
 
-    async fn send(&self, path: &str, request: Builder, body: Bytes, wait: Duration) -> Result<(StatusCode, Answer), SocketError> {
-        let answer = timeout(&*self.clock, wait + RESPONSE_TIMEOUT, self.exchange(request.uri(format!("http://edge{path}")), body)).await;
-        let (status, answer) = answer.unwrap_or_else(|| Err("timed out".into())).map_err(|source| self.unreachable(source))?;
+    async fn send(&self, path: &str, request: Builder, body: Bytes, wait: Duration) -> Result<(StatusCode, EdgeResponse), SocketError> {
+        let response = timeout(&*self.clock, wait + RESPONSE_TIMEOUT, self.exchange(request.uri(format!("http://edge{path}")), body)).await;
+        let (status, response) = response.unwrap_or_else(|| Err("timed out".into())).map_err(|source| self.unreachable(source))?;
         if status.is_success() || status == StatusCode::NOT_MODIFIED {
-            Ok((status, answer))
+            Ok((status, response))
         } else {
-            Err(read_rejection(path, status, &answer.body))
+            Err(read_rejection(path, status, &response.body))
         }
     }
 
@@ -119,11 +119,11 @@ impl EdgeSocket {
         SocketError::Unreachable { socket: self.path.to_path_buf(), source }
     }
 
-    async fn exchange(&self, request: Builder, body: Bytes) -> Result<(StatusCode, Answer), BoxError> {
+    async fn exchange(&self, request: Builder, body: Bytes) -> Result<(StatusCode, EdgeResponse), BoxError> {
         let response = self.client.request(request.body(Full::new(body))?).await?;
         let etag = response.headers().get(ETAG).and_then(|tag| tag.to_str().ok()).map(str::to_owned);
         let (status, body) = (response.status(), response.into_body().collect().await?.to_bytes());
-        Ok((status, Answer { etag, body }))
+        Ok((status, EdgeResponse { etag, body }))
     }
 }
 

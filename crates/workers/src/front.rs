@@ -88,7 +88,7 @@ pub(crate) struct Front {
     next: AtomicU32,
 }
 
-/// An answer of the front itself.
+/// A response of the front itself.
 struct ErrorResponse(StatusCode, String);
 
 impl Front {

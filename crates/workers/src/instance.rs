@@ -148,11 +148,11 @@ impl Life {
             }
             let mut probe = std::pin::pin!(traffic.probe());
             // Count rounds, not time: a machine that was suspended must not look like a hang.
-            let (mut answers, mut silent, mut is_busy) = (traffic.count_answers(), Duration::ZERO, false);
+            let (mut responses, mut silent, mut is_busy) = (traffic.count_responses(), Duration::ZERO, false);
             while timeout(clock, BUSY_AFTER, &mut probe).await.is_none() {
                 // Under load the probe waits behind callers. That is no hang as long as they get answers.
-                let before = std::mem::replace(&mut answers, traffic.count_answers());
-                silent = if answers == before { silent + BUSY_AFTER } else { Duration::ZERO };
+                let before = std::mem::replace(&mut responses, traffic.count_responses());
+                silent = if responses == before { silent + BUSY_AFTER } else { Duration::ZERO };
                 if silent >= self.starter.config.limits.busy_max {
                     return;
                 }

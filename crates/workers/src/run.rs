@@ -101,7 +101,7 @@ async fn follow_plans(edge: EdgeSocket, clock: Arc<dyn Clock>, plans: watch::Sen
 /// Returns the plan's tag, and the plan if its tag is not `known`.
 async fn read_plan(edge: &EdgeSocket, known: Option<String>) -> Result<(Option<String>, Option<Plan>), SocketError> {
     match edge.get_if_changed(&format!("/v1/workers?wait={}s", WAIT.as_secs()), known.as_deref(), WAIT).await? {
-        Some(answer) => Ok((answer.etag, Some(serde_json::from_slice(&answer.body)?))),
+        Some(response) => Ok((response.etag, Some(serde_json::from_slice(&response.body)?))),
         None => Ok((known, None)),
     }
 }

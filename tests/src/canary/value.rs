@@ -1,7 +1,7 @@
 //! The canary of one cluster: a value that is written when the cluster begins to take writes, and searched for when it ends.
 //!
 //! It has an account of its own, so that it disturbs no test. It is written over TLS, and read at an edge's socket. When the search begins,
-//! everybody who wrote or read it has hung up. It must then be in nothing that was printed or logged, in no answer that rejected something,
+//! everybody who wrote or read it has hung up. It must then be in nothing that was printed or logged, in no response that rejected something,
 //! on no page of a health port, in no file, and in no node's arguments, environment or memory.
 //!
 //! **Left out**: Without root, the kernel shows neither the memory nor the environment of a hardened process. The search at the end of a
@@ -30,7 +30,7 @@ const ACCOUNT: &str = "canary";
 const NAME: &str = "CANARY";
 /// A process may take this long to free the buffers of closed connections, because the machine is busy.
 const FREED_TIMEOUT: Duration = Duration::from_secs(10);
-/// The deadline for an answer during the search. A node answers at once, or is in no state to answer.
+/// The deadline for a response during the search. A node answers at once, or is in no state to answer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Returns random letters and digits.
@@ -41,7 +41,7 @@ pub fn letters(count: usize) -> String {
     bytes.iter().map(|byte| char::from(LETTERS[usize::from(*byte) % LETTERS.len()])).collect()
 }
 
-/// Everything that clients in this process were told: the output of commands and of other people's programs, and the answers of servers.
+/// Everything that clients in this process were told: the output of commands and of other people's programs, and the responses of servers.
 static HEARD: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 /// Keeps what a client was told, so that every [`Canary`] of this process is searched for in it.

@@ -74,9 +74,9 @@ impl Gate {
         format!("http://{}/client/v4", self.address)
     }
 
-    /// Loses this many of the next answers. The node does what the client asked, but the connection ends without an answer.
-    pub fn lose(&self, answers: usize) {
-        self.losing.store(answers, Ordering::SeqCst);
+    /// Loses this many of the next answers. The node does what the client asked, but the connection ends without a response.
+    pub fn lose(&self, responses: usize) {
+        self.losing.store(responses, Ordering::SeqCst);
     }
 
     /// Returns the requests that came since the last call.
@@ -90,18 +90,18 @@ async fn pass(mut client: BufStream<TcpStream>, mut rest: Rest, seen: &Mutex<Vec
         let mut request = read_request(&mut client).await?;
         let headers: Vec<_> = request.headers.iter().filter(|(name, _)| !OF_CONNECTION.contains(&name.as_str())).cloned().collect();
         let headers: Vec<_> = headers.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-        let answer = rest.send(&request.method, &request.path, &headers, &request.body).await?;
-        request.status = answer.status;
+        let response = rest.send(&request.method, &request.path, &headers, &request.body).await?;
+        request.status = response.status;
         seen.lock().unwrap_or_else(PoisonError::into_inner).push(request);
         if losing.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok() {
             return Ok(());
         }
-        let mut head = format!("HTTP/1.1 {} Answer\r\ncontent-length: {}\r\n", answer.status, answer.body.len());
-        for (name, value) in answer.headers.iter().filter(|(name, _)| !OF_CONNECTION.contains(&name.as_str())) {
+        let mut head = format!("HTTP/1.1 {} Answer\r\ncontent-length: {}\r\n", response.status, response.body.len());
+        for (name, value) in response.headers.iter().filter(|(name, _)| !OF_CONNECTION.contains(&name.as_str())) {
             head += &format!("{name}: {value}\r\n");
         }
         client.write_all(format!("{head}\r\n").as_bytes()).await?;
-        client.write_all(&answer.body).await?;
+        client.write_all(&response.body).await?;
         client.flush().await?;
     }
 }

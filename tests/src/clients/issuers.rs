@@ -75,7 +75,7 @@ impl Signer {
     pub async fn serve_as_github(&self, claims: Value) -> SocketAddr {
         let (listener, signer) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), self.clone());
         let address = listener.local_addr().unwrap();
-        let answer = service_fn(move |request: Request<Incoming>| {
+        let response = service_fn(move |request: Request<Incoming>| {
             assert_eq!(request.headers()["authorization"], format!("Bearer {}", Self::RUNNER_TOKEN));
             let audience = request.uri().query().and_then(|query| query.split_once("&audience=")).expect("an audience").1;
             let body = json!({ "value": signer.sign(&audience.replace("%3A", ":"), &claims) }).to_string();
@@ -85,7 +85,7 @@ impl Signer {
             // The first request fails, so the job has to ask again.
             drop(listener.accept().await);
             while let Ok((stream, _)) = listener.accept().await {
-                tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), answer.clone()));
+                tokio::spawn(http1::Builder::new().serve_connection(TokioIo::new(stream), response.clone()));
             }
         });
         address

@@ -8,7 +8,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::rest::{RESPONSE_TIMEOUT, Answer, read_answer};
+use super::rest::{RESPONSE_TIMEOUT, RestResponse, read_response};
 
 /// A session at the dashboard. Each request has a connection of its own.
 #[derive(Clone)]
@@ -29,10 +29,10 @@ impl Pages {
     /// Pastes a token into the form for signing in.
     pub async fn sign_in(address: SocketAddr, origin: &str, token: &str) -> Self {
         let stranger = Self::stranger(address, origin);
-        let answer = stranger.post("/sign-in", &[("token", token)]).await;
-        assert_eq!(answer.status, 303, "{}", answer.text());
-        let cookie = answer.header("set-cookie").and_then(|line| line.split(';').next()).expect("a cookie").to_owned();
-        Self { base: answer.header("location").expect("a first page").trim_end_matches('/').to_owned(), cookie, ..stranger }
+        let response = stranger.post("/sign-in", &[("token", token)]).await;
+        assert_eq!(response.status, 303, "{}", response.text());
+        let cookie = response.header("set-cookie").and_then(|line| line.split(';').next()).expect("a cookie").to_owned();
+        Self { base: response.header("location").expect("a first page").trim_end_matches('/').to_owned(), cookie, ..stranger }
     }
 
     /// Returns the same session at another node.
@@ -41,11 +41,11 @@ impl Pages {
         Self { address, ..self.clone() }
     }
 
-    pub async fn get(&self, path: &str) -> Answer {
+    pub async fn get(&self, path: &str) -> RestResponse {
         self.send("GET", path, &[("Host", self.host())], &[]).await
     }
 
-    pub async fn post(&self, path: &str, fields: &[(&str, &str)]) -> Answer {
+    pub async fn post(&self, path: &str, fields: &[(&str, &str)]) -> RestResponse {
         self.send("POST", path, &[("Host", self.host()), ("Origin", &self.origin)], fields).await
     }
 
@@ -54,7 +54,7 @@ impl Pages {
     }
 
     /// Sends the session's cookie and a form, and no other headers than these.
-    pub async fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], fields: &[(&str, &str)]) -> Answer {
+    pub async fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], fields: &[(&str, &str)]) -> RestResponse {
         let encode = |text: &str| text.bytes().map(|byte| format!("%{byte:02X}")).collect::<Vec<_>>().concat();
         let body = fields.iter().map(|(name, value)| format!("{name}={}", encode(value))).collect::<Vec<_>>().join("&");
         let length = body.len().to_string();
@@ -65,7 +65,7 @@ impl Pages {
             let mut stream = BufStream::new(TcpStream::connect(self.address).await?);
             stream.write_all(request.as_bytes()).await?;
             stream.flush().await?;
-            read_answer(&mut stream, false).await
+            read_response(&mut stream, false).await
         };
         timeout(RESPONSE_TIMEOUT, exchange).await.expect("an answer in time").unwrap_or_else(|error| panic!("{method} {path}: {error}"))
     }

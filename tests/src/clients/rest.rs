@@ -17,20 +17,20 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use crate::canary::hear;
 
-/// An answer may take this long, because a failover may come in between.
+/// A response may take this long, because a failover may come in between.
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A longer answer is an error.
-const ANSWER_BYTES_MAX: u64 = 16 << 20;
+const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Clone, Debug)]
-pub struct Answer {
+pub struct RestResponse {
     pub status: u16,
     /// The names are in lower case, and the headers in the order in which they came.
     pub headers: Vec<(String, String)>,
     pub body: Vec<u8>,
 }
 
-impl Answer {
+impl RestResponse {
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(header, _)| header == name).map(|(_, value)| value.as_str())
     }
@@ -39,7 +39,7 @@ impl Answer {
         String::from_utf8_lossy(&self.body).into_owned()
     }
 
-    /// Returns the envelope of the answer. It panics if the body is no valid envelope, or contradicts the status.
+    /// Returns the envelope of the response. It panics if the body is no valid envelope, or contradicts the status.
     pub fn envelope(&self) -> Value {
         let text = String::from_utf8_lossy(&self.body);
         let envelope: Value = serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {}: {text}", self.status));
@@ -114,14 +114,14 @@ impl Rest {
         Self { address, ..self.clone() }
     }
 
-    /// Sends a GET request. It panics if no answer comes.
-    pub async fn get(&mut self, path: &str) -> Answer {
+    /// Sends a GET request. It panics if no response comes.
+    pub async fn get(&mut self, path: &str) -> RestResponse {
         self.drop_closed_connection();
         self.send("GET", path, &[], b"").await.unwrap_or_else(|error| panic!("GET {path}: {error}"))
     }
 
-    /// Sends a request with a JSON body. It panics if no answer comes.
-    pub async fn ask(&mut self, method: &str, path: &str, body: &Value) -> Answer {
+    /// Sends a request with a JSON body. It panics if no response comes.
+    pub async fn ask(&mut self, method: &str, path: &str, body: &Value) -> RestResponse {
         self.drop_closed_connection();
         let sent = self.send(method, path, &[("Content-Type", "application/json")], body.to_string().as_bytes()).await;
         sent.unwrap_or_else(|error| panic!("{method} {path}: {error}"))
@@ -133,12 +133,12 @@ impl Rest {
     }
 
     /// Sends the request at most once. The error says why no complete answer came.
-    pub async fn send(&mut self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> io::Result<Answer> {
+    pub async fn send(&mut self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> io::Result<RestResponse> {
         self.send_bytes(method.as_bytes(), path.as_bytes(), headers, body).await
     }
 
     /// Does the same as `send`, but method and path need not be UTF-8.
-    pub async fn send_bytes(&mut self, method: &[u8], path: &[u8], headers: &[(&str, &str)], body: &[u8]) -> io::Result<Answer> {
+    pub async fn send_bytes(&mut self, method: &[u8], path: &[u8], headers: &[(&str, &str)], body: &[u8]) -> io::Result<RestResponse> {
         let mut request = [method, b" ", path, b" HTTP/1.1\r\nHost: "].concat();
         request.extend_from_slice(format!("{}\r\n", self.address).as_bytes());
         let own = self.credentials.iter().map(|(name, value)| (name.as_str(), value.as_str()));
@@ -159,16 +159,16 @@ impl Rest {
             };
             stream.write_all(&request).await?;
             stream.flush().await?;
-            let answer = read_answer(&mut stream, method == b"HEAD").await?;
-            Ok::<_, io::Error>((answer, stream))
+            let response = read_response(&mut stream, method == b"HEAD").await?;
+            Ok::<_, io::Error>((response, stream))
         };
-        let (answer, stream) = timeout(RESPONSE_TIMEOUT, exchange).await.map_err(io::Error::other)??;
-        if answer.status >= 400 {
-            hear(&format!("{:?} {}", answer.headers, String::from_utf8_lossy(&answer.body)));
+        let (response, stream) = timeout(RESPONSE_TIMEOUT, exchange).await.map_err(io::Error::other)??;
+        if response.status >= 400 {
+            hear(&format!("{:?} {}", response.headers, String::from_utf8_lossy(&response.body)));
         }
-        let closes = answer.header("connection").is_some_and(|value| value.eq_ignore_ascii_case("close"));
+        let closes = response.header("connection").is_some_and(|value| value.eq_ignore_ascii_case("close"));
         self.stream = (!closes).then_some(stream);
-        Ok(answer)
+        Ok(response)
     }
 
     async fn connect(&self) -> io::Result<BufStream<TlsStream<TcpStream>>> {
@@ -179,41 +179,41 @@ impl Rest {
     }
 }
 
-/// Reads the head and the body of an answer. With `bare` there is no body, whatever the head says.
-pub(super) async fn read_answer(stream: &mut (impl AsyncBufRead + Unpin), bare: bool) -> io::Result<Answer> {
+/// Reads the head and the body of a response. With `bare` there is no body, whatever the head says.
+pub(super) async fn read_response(stream: &mut (impl AsyncBufRead + Unpin), bare: bool) -> io::Result<RestResponse> {
     let broken = |what: &str| io::Error::other(what.to_owned());
     let line = read_line(stream).await?;
     let status = line.split(' ').nth(1).and_then(|status| status.parse().ok()).ok_or_else(|| broken(&format!("no answer: {line:?}")))?;
-    let mut answer = Answer { status, headers: Vec::new(), body: Vec::new() };
+    let mut response = RestResponse { status, headers: Vec::new(), body: Vec::new() };
     loop {
         let line = read_line(stream).await?;
         let Some((name, value)) = line.split_once(':') else { break };
-        answer.headers.push((name.to_ascii_lowercase(), value.trim().to_owned()));
+        response.headers.push((name.to_ascii_lowercase(), value.trim().to_owned()));
     }
     if bare || status == 204 {
-        return Ok(answer);
+        return Ok(response);
     }
-    if let Some(length) = answer.header("content-length") {
+    if let Some(length) = response.header("content-length") {
         let length: u64 = length.parse().map_err(io::Error::other)?;
-        read_exactly(stream, length, &mut answer.body).await?;
-    } else if answer.header("transfer-encoding") == Some("chunked") {
+        read_exactly(stream, length, &mut response.body).await?;
+    } else if response.header("transfer-encoding") == Some("chunked") {
         loop {
             let length = u64::from_str_radix(&read_line(stream).await?, 16).map_err(io::Error::other)?;
-            read_exactly(stream, length, &mut answer.body).await?;
+            read_exactly(stream, length, &mut response.body).await?;
             read_line(stream).await?;
             if length == 0 {
                 break;
             }
         }
     } else {
-        stream.take(ANSWER_BYTES_MAX).read_to_end(&mut answer.body).await?;
-        answer.headers.push(("connection".to_owned(), "close".to_owned()));
+        stream.take(RESPONSE_BYTES_MAX).read_to_end(&mut response.body).await?;
+        response.headers.push(("connection".to_owned(), "close".to_owned()));
     }
-    Ok(answer)
+    Ok(response)
 }
 
 async fn read_exactly(stream: &mut (impl AsyncBufRead + Unpin), length: u64, into: &mut Vec<u8>) -> io::Result<()> {
-    if length > ANSWER_BYTES_MAX {
+    if length > RESPONSE_BYTES_MAX {
         return Err(io::Error::other(format!("an answer of {length} bytes")));
     }
     let read = stream.take(length).read_to_end(into).await?;

@@ -2,8 +2,8 @@
 //! The other one sends whole requests to a control node in this process, without a connection.
 //!
 //! **Invariants** of each whole request, beside those of all targets
-//! 1. It gets an answer, and never 500 or 503. The answer is in the envelope, and its `success` agrees with the status.
-//! 2. If the request has a value only as the value of a secret, the answer does not repeat it.
+//! 1. It gets a response, and never 500 or 503. The response is in the envelope, and its `success` agrees with the status.
+//! 2. If the request has a value only as the value of a secret, the response does not repeat it.
 //! 3. A created secret looks the same when it is read by its id or its name as it did in the first answer.
 
 use std::sync::{Arc, Mutex, PoisonError};
@@ -29,7 +29,7 @@ pub(super) const TARGETS: &[Target] = &[
     Target::new("rest_request", FILES, requests, whole).with_words(WORDS).up_to(8 << 10, 96 << 20).suite_inputs(200),
 ];
 
-/// The value of all secrets here. No answer may show it.
+/// The value of all secrets here. No response may show it.
 const CANARY: &str = "s3cr3t-that-nobody-shows";
 const ACCOUNTS: &str = "/client/v4/accounts";
 
@@ -143,7 +143,7 @@ fn parts() -> Vec<Vec<u8>> {
     of.iter().enumerate().flat_map(one).collect()
 }
 
-/// The first byte selects the part. If a client sends back what an answer shows of it, that must read as the same.
+/// The first byte selects the part. If a client sends back what a response shows of it, that must read as the same.
 fn part(bytes: &[u8]) -> Seen {
     let Some((which, bytes)) = bytes.split_first() else { return Seen::Rejected("empty".into()) };
     let RestForm { name, read } = &rest_forms()[usize::from(*which) % rest_forms().len()];
@@ -230,7 +230,7 @@ pub fn end_node() {
     drop(NODE.lock().unwrap_or_else(PoisonError::into_inner).take());
 }
 
-struct Answer {
+struct RestResponse {
     status: StatusCode,
     body: Value,
 }
@@ -289,7 +289,7 @@ impl Node {
         Self { runtime, answering, token: token.text().expose().to_owned(), control, dir }
     }
 
-    fn answer(&self, request: Request<Bytes>) -> Answer {
+    fn answer(&self, request: Request<Bytes>) -> RestResponse {
         let what = format!("{} {}", request.method(), request.uri());
         let response = self.runtime.block_on((self.answering)(request));
         let (status, headers) = (response.status(), response.headers());
@@ -297,7 +297,7 @@ impl Node {
         assert!(headers.contains_key("cf-ray"), "{what}: no label");
         let grpc = headers.get("content-type").is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
         if what.starts_with("HEAD ") || grpc {
-            return Answer { status, body: Value::Null };
+            return RestResponse { status, body: Value::Null };
         }
         let body: Value = serde_json::from_slice(response.body()).unwrap_or_else(|error| panic!("{what}: no JSON: {error}"));
         if body.get("openapi").is_none() {
@@ -308,10 +308,10 @@ impl Node {
             let shown = body["result"].as_array().map_or(0, Vec::len);
             assert!(shown <= 4000, "{what}: {shown} entries");
         }
-        Answer { status, body }
+        RestResponse { status, body }
     }
 
-    fn send(&self, text: &str) -> Answer {
+    fn send(&self, text: &str) -> RestResponse {
         self.answer(request(text.as_bytes(), &self.token).expect("a request"))
     }
 
@@ -367,14 +367,14 @@ fn whole(bytes: &[u8]) -> Seen {
     Seen::Read(format!("{method} {} {code} {} {entries}", answer.status, message.as_str().unwrap_or_default()))
 }
 
-/// Returns true if the mark stands only where the body gives the value of a secret. An answer may repeat other parts of a request.
+/// Returns true if the mark stands only where the body gives the value of a secret. A response may repeat other parts of a request.
 fn only_as_a_value(request: &Request<Bytes>) -> bool {
     let Ok(body) = std::str::from_utf8(request.body()) else { return false };
     let head = format!("{} {:?}", request.uri(), request.headers());
     !head.contains(CANARY) && body.matches(CANARY).count() == body.matches(&format!("\"value\":\"{CANARY}\"")).count()
 }
 
-fn same_when_shown(node: &Node, path: &str, made: &Answer) {
+fn same_when_shown(node: &Node, path: &str, made: &RestResponse) {
     let result = &made.body["result"];
     let all = result.as_array().cloned().unwrap_or_else(|| vec![result.clone()]);
     // Skip deleted secrets. A repeated request gets its first answer again, even if the secret has been deleted since.

@@ -1,4 +1,4 @@
-//! Checks that positions, versions, real time and the answers of edges agree.
+//! Checks that positions, versions, real time and the responses of edges agree.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -180,7 +180,7 @@ fn look(
     }
 }
 
-/// Checks an answer that says "absent". It is right until the key is bound, and again once a deletion has begun.
+/// Checks a response that says "absent". It is right until the key is bound, and again once a deletion has begun.
 fn absent(lookup: &Lookup, history: &History, changes: &[Change]) -> Result<(), Violation> {
     let bound = history.bound.get(lookup.key as usize).is_some_and(|bound| lookup.demanded >= Some(*bound));
     let deletion = |call: &&Call| call.key == lookup.key && call.op == Op::Delete && call.began < lookup.ended;

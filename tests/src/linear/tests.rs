@@ -210,7 +210,7 @@ fn answer(key: &mut Option<u64>, op: Op, revision: u64) -> Outcome {
     }
 }
 
-/// Tries every order of the calls, and returns true if one explains all answers. Calls without an answer may be left out.
+/// Tries every order of the calls, and returns true if one explains all answers. Calls without a response may be left out.
 fn by_force(calls: &[Call], key: Option<u64>, left: &mut Vec<usize>) -> bool {
     if left.iter().all(|number| calls[*number].outcome == Outcome::Unknown) {
         return true;

@@ -14,7 +14,7 @@ type Key = Option<u64>;
 
 const FIRST: u64 = 1;
 
-/// Returns the state after an operation, or none if its answer is wrong in the state `key`. An operation without an answer that would
+/// Returns the state after an operation, or none if its response is wrong in the state `key`. An operation without a response that would
 /// change nothing also gives none, because the search can leave it out.
 fn step(key: Key, call: &Call) -> Option<Key> {
     let written = |version: u64| match call.outcome {
@@ -87,7 +87,7 @@ fn list(calls: &[Call]) -> (List, Vec<Option<usize>>) {
 
 /// Succeeds if some order explains all answers. Otherwise the error is the call at which the longest attempt got stuck.
 pub(super) fn check(calls: &[Call]) -> Result<(), Call> {
-    // A read without an answer says nothing.
+    // A read without a response says nothing.
     let calls: Vec<Call> = calls.iter().filter(|call| call.outcome != Outcome::Unknown || call.op != Op::Read).copied().collect();
     let (mut list, ends) = list(&calls);
     let mut left = ends.iter().flatten().count();
@@ -127,7 +127,7 @@ pub(super) fn check(calls: &[Call]) -> Result<(), Call> {
                 taken[last / 64] &= !(1 << (last % 64));
                 (key, place) = (before, at);
             }
-            // Only operations without an answer can be left here, and they need no explanation.
+            // Only operations without a response can be left here, and they need no explanation.
             None => return Ok(()),
         }
     }

@@ -407,11 +407,11 @@ impl Fleet {
     pub async fn until_health(&mut self, name: &str, path: &str, status: u16) {
         let server = self.server(name);
         until(&format!("{name} to answer {status} to {path}"), async || {
-            let answer = server.health(path);
+            let response = server.health(path);
             if let Some(ended) = server.exited() {
                 panic!("{name} ended with {ended}:\n{}", server.log());
             }
-            match answer {
+            match response {
                 Ok((got, _)) if got == status => Ok(()),
                 other => Err(format!("{other:?}")),
             }

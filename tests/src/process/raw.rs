@@ -22,9 +22,9 @@ use tonic::{
 
 use crate::canary::hear;
 
-/// The end of an answer.
+/// The end of a response.
 #[derive(Debug)]
-pub struct Answer {
+pub struct RawResponse {
     /// The number of the gRPC status, or -1 if there is none.
     pub code: i32,
     /// The error that travels with the status.
@@ -67,12 +67,12 @@ pub fn connect_unix(path: &std::path::Path) -> Channel {
 /// Sends `body` as it is. The caller also writes the five bytes that gRPC has before each message.
 ///
 /// The test fails if the connection breaks, because a server must answer even what it does not understand.
-pub async fn call(channel: &mut Channel, path: &str, token: Option<&str>, body: Vec<u8>) -> Answer {
+pub async fn call(channel: &mut Channel, path: &str, token: Option<&str>, body: Vec<u8>) -> RawResponse {
     try_call(channel, path, token, body).await.expect("an answer")
 }
 
 /// Like [`call`], but the server may also close the connection.
-pub async fn try_call(channel: &mut Channel, path: &str, token: Option<&str>, body: Vec<u8>) -> Result<Answer, String> {
+pub async fn try_call(channel: &mut Channel, path: &str, token: Option<&str>, body: Vec<u8>) -> Result<RawResponse, String> {
     let (head, body) = send(channel, path, token, body).await?.into_parts();
     let trailers = match body.collect().await {
         Ok(body) => body.trailers().cloned().unwrap_or_default(),
@@ -82,15 +82,15 @@ pub async fn try_call(channel: &mut Channel, path: &str, token: Option<&str>, bo
     let code = headers.get("grpc-status").and_then(|code| code.to_str().ok()?.parse().ok()).unwrap_or(-1);
     let status = tonic::Status::from_header_map(&headers).unwrap_or_else(|| tonic::Status::unknown("no status"));
     hear(&format!("{headers:?} {status:?}"));
-    Ok(Answer { code, error: wire::PublicError::from_status(&status) })
+    Ok(RawResponse { code, error: wire::PublicError::from_status(&status) })
 }
 
-/// Sends a request, and returns when the head of the answer is there. The caller may read the body, or leave it.
+/// Sends a request, and returns when the head of the response is there. The caller may read the body, or leave it.
 pub async fn begin(channel: &mut Channel, path: &str, body: Vec<u8>) -> Result<Response<Body>, String> {
     send(channel, path, None, body).await
 }
 
-/// Sends the first bytes of a request that never ends, and returns when the head of the answer is there.
+/// Sends the first bytes of a request that never ends, and returns when the head of the response is there.
 pub async fn begin_only(channel: &mut Channel, path: &str, token: Option<&str>, first: Vec<u8>) -> Result<Response<Body>, String> {
     let first = stream::iter(Full::new(bytes::Bytes::from(first)).frame().await);
     send_body(channel, path, token, "application/grpc", Body::new(StreamBody::new(first.chain(stream::pending())))).await

@@ -85,10 +85,10 @@ impl Runner {
         Visitor { sender, host: host.to_owned() }
     }
 
-    /// Sends one request over a connection of its own, and returns the status and body of the answer.
+    /// Sends one request over a connection of its own, and returns the status and body of the response.
     pub async fn get(&self, host: &str, path: &str) -> (u16, String) {
-        let answer = self.visitor(host).await.ask(path, &[], "").await;
-        (answer.status, answer.body)
+        let response = self.visitor(host).await.ask(path, &[], "").await;
+        (response.status, response.body)
     }
 
     /// Waits until a worker answers with this text.
@@ -127,10 +127,10 @@ impl Visitor {
         }
         let request = request.body(Full::new(Bytes::copy_from_slice(body.as_bytes()))).expect("a request");
         self.sender.ready().await.expect("the connection is open");
-        let answer = self.sender.send_request(request).await.expect("an answer");
-        let version = answer.headers().get("cinnabar-worker-version").and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
-        let status = answer.status().as_u16();
-        let body = answer.into_body().collect().await.expect("a whole answer").to_bytes();
+        let response = self.sender.send_request(request).await.expect("an answer");
+        let version = response.headers().get("cinnabar-worker-version").and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
+        let status = response.status().as_u16();
+        let body = response.into_body().collect().await.expect("a whole answer").to_bytes();
         Visited { status, version, body: String::from_utf8_lossy(&body).into_owned() }
     }
 }

@@ -66,12 +66,12 @@ impl Server {
         let health = self.health.expect("a server has a health port");
         let name = self.name.clone();
         until(&format!("{name} to be ready"), async || {
-            let answer = http(health, "/readyz");
-            // Ask this after the answer has come. It is from this process only if the process still lives.
+            let response = http(health, "/readyz");
+            // Ask this after the response has come. It is from this process only if the process still lives.
             if let Some(status) = self.exited() {
                 panic!("{name} ended with {status}:\n{}", self.log());
             }
-            match answer {
+            match response {
                 Ok((200, _)) => Ok(()),
                 other => Err(format!("/readyz answers {other:?}")),
             }
@@ -165,7 +165,7 @@ pub(super) fn bare(words: &[&str], environment: &[(&str, &str)]) -> Command {
     command
 }
 
-/// Sends a GET request over plain HTTP/1, and returns the status and body of the answer.
+/// Sends a GET request over plain HTTP/1, and returns the status and body of the response.
 pub fn http(address: SocketAddr, path: &str) -> std::io::Result<(u16, String)> {
     fetch_page(address, path, RESPONSE_TIMEOUT)
 }

@@ -24,7 +24,7 @@ use super::{Operator, Reader, until};
 /// The pause of a client between two requests. Clients without it would take the cores from the nodes, and from tests that run meanwhile.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// For each value that a writer has sent, the version that the server gave it, or none while there is no answer.
+/// For each value that a writer has sent, the version that the server gave it, or none while there is no response.
 type Sent = Arc<Mutex<BTreeMap<String, Option<u64>>>>;
 
 /// Writers, each with a secret of its own.

@@ -63,7 +63,7 @@ async fn dashboard_protects_every_answer_and_takes_forms_only_from_itself_and_on
     let (address, pages) = (fleet.dashboard("control-1"), sign_in(&fleet, &fleet.credentials().1).await);
     let (stranger, path) = (Pages::stranger(address, &pages.origin), in_account("/stores/default/secrets/TAKEN/value"));
     let form = [("source", "generate"), ("length", "40"), ("request_id", "0123456789abcdef0123456789abcdef")];
-    let mut answers = vec![
+    let mut responses = vec![
         (200, stranger.get("/sign-in").await),
         (200, stranger.get("/assets/script.js").await),
         (404, stranger.get("/nothing").await),
@@ -75,21 +75,21 @@ async fn dashboard_protects_every_answer_and_takes_forms_only_from_itself_and_on
     let (other_port, longer) = (format!("http://{}", fleet.address("control-1")), format!("{}.example", pages.origin));
     for origin in [other_port.as_str(), &longer, &format!("https://{address}"), "http://other.example", "null", ""] {
         let headers = [("Host", pages.host()), ("Origin", origin)];
-        answers.push((403, pages.send("POST", &path, &headers, &form).await));
-        answers.push((403, stranger.send("POST", "/sign-in", &headers, &[("token", &fleet.credentials().1)]).await));
+        responses.push((403, pages.send("POST", &path, &headers, &form).await));
+        responses.push((403, stranger.send("POST", "/sign-in", &headers, &[("token", &fleet.credentials().1)]).await));
     }
     assert_eq!(count_versions(&fleet).await, 1, "a refused form was obeyed");
 
     // A generated value differs each time, so the node must not write a second one, whatever it answers to the repetition.
-    answers.push((303, pages.post(&path, &form).await));
+    responses.push((303, pages.post(&path, &form).await));
     pages.post(&path, &form).await;
     let typed = [("value", "typed"), ("expect_version", "2"), ("request_id", "fedcba9876543210fedcba9876543210")];
-    answers.extend(join_all([pages.post(&path, &typed), pages.post(&path, &typed)]).await.into_iter().map(|answer| (303, answer)));
+    responses.extend(join_all([pages.post(&path, &typed), pages.post(&path, &typed)]).await.into_iter().map(|response| (303, response)));
     assert_eq!(count_versions(&fleet).await, 3, "two forms were sent twice each");
 
-    for (place, (status, answer)) in answers.iter().enumerate() {
-        assert_eq!(answer.status, *status, "answer {place}: {}", answer.text());
-        let header = |name| answer.header(name).unwrap_or_default();
+    for (place, (status, response)) in responses.iter().enumerate() {
+        assert_eq!(response.status, *status, "answer {place}: {}", response.text());
+        let header = |name| response.header(name).unwrap_or_default();
         assert_eq!(["cache-control", "x-content-type-options", "referrer-policy"].map(header), ["no-store", "nosniff", "same-origin"]);
         let policy = header("content-security-policy");
         assert!(
@@ -148,8 +148,8 @@ async fn dashboard_loses_no_binding_of_people_at_different_nodes_and_no_session_
         let variables = [0, 1, 2].map(|number| format!("{prefix}_{number}"));
         let bind = async |(node, variable): (_, &String)| {
             let form = [("variable", variable.as_str()), ("store", "default"), ("secret", TAKEN), ("save_version", save_version)];
-            let answer = pages.at(node).post(&path, &form).await;
-            assert_eq!(answer.status, 303, "{}", answer.text());
+            let response = pages.at(node).post(&path, &form).await;
+            assert_eq!(response.status, 303, "{}", response.text());
         };
         join_all(nodes.into_iter().zip(&variables).map(bind)).await;
         expected.extend(variables);
@@ -167,9 +167,9 @@ async fn dashboard_loses_no_binding_of_people_at_different_nodes_and_no_session_
     fleet.kill("control-1");
     let (pages, path) = (pages.at(nodes[1]), in_account("/stores/default/secrets/TAKEN/value"));
     until("the session to go on at another node", async || {
-        let answer = pages.post(&path, &[("value", "new"), ("request_id", "0123456789abcdef0123456789abcdef")]).await;
-        assert_ne!(answer.status, 401, "the session is no longer valid");
-        if answer.status == 303 { Ok(()) } else { Err(answer.text()) }
+        let response = pages.post(&path, &[("value", "new"), ("request_id", "0123456789abcdef0123456789abcdef")]).await;
+        assert_ne!(response.status, 401, "the session is no longer valid");
+        if response.status == 303 { Ok(()) } else { Err(response.text()) }
     })
     .await;
     assert_eq!(count_versions(&fleet).await, 2);
@@ -184,8 +184,8 @@ async fn dashboard_loses_no_binding_of_people_at_different_nodes_and_no_session_
     let pages = Pages::sign_in(nodes[1], URL, &fleet.credentials().1).await;
     fleet.kill("control-3");
     until("the page of the fleet to say that there is no leader", async || {
-        let answer = pages.get("/fleet").await;
-        if answer.status == 200 && answer.text().contains("cannot reach a leader") { Ok(()) } else { Err(answer.text()) }
+        let response = pages.get("/fleet").await;
+        if response.status == 200 && response.text().contains("cannot reach a leader") { Ok(()) } else { Err(response.text()) }
     })
     .await;
 }

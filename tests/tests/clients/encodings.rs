@@ -1,7 +1,7 @@
 //! No spelling of a path may reach another account, store or route than the one that it names.
 
 use serde_json::{Value, json};
-use tests::clients::{Answer, Rest};
+use tests::clients::{RestResponse, Rest};
 
 use super::ground::{Ground, text};
 
@@ -142,20 +142,20 @@ fn full_width(c: char) -> char {
     char::from_u32(u32::from(c) + 0xfee0).unwrap()
 }
 
-/// The answer must show nothing of the other account. It must have REST's usual JSON envelope, unless the request was not even valid HTTP.
-fn tells_nothing(answer: &Answer, way: &str, theirs: &Tenant) {
-    let body = String::from_utf8_lossy(&answer.body);
+/// The response must show nothing of the other account. It must have REST's usual JSON envelope, unless the request was not even valid HTTP.
+fn tells_nothing(response: &RestResponse, way: &str, theirs: &Tenant) {
+    let body = String::from_utf8_lossy(&response.body);
     let shown = body.replace(way.split('?').next().unwrap_or_default(), "");
     for secret in ["theirs-store", "theirs_SECRET", "theirs only"] {
         assert!(!shown.contains(secret), "{way} tells {secret}: {body}");
     }
-    let done = (200..300).contains(&answer.status);
-    assert!(done || (400..500).contains(&answer.status), "{way}: {}: {body}", answer.status);
-    if answer.body.is_empty() {
-        assert!([400, 414, 431].contains(&answer.status), "{way}: {}", answer.status);
+    let done = (200..300).contains(&response.status);
+    assert!(done || (400..500).contains(&response.status), "{way}: {}: {body}", response.status);
+    if response.body.is_empty() {
+        assert!([400, 414, 431].contains(&response.status), "{way}: {}", response.status);
         return;
     }
-    let envelope = answer.envelope();
+    let envelope = response.envelope();
     assert!(!done || !envelope["result"].to_string().contains(&theirs.secret), "{way}: {envelope}");
 }
 
@@ -191,13 +191,13 @@ async fn paths_are_read_in_one_way(ground: &Ground, (mine, theirs): &(Tenant, Te
             }
             asked += 1;
             match rest.send_bytes(method.as_bytes(), &way, &[], body.as_bytes()).await {
-                Ok(answer) if method == "HEAD" => assert_eq!(answer.status, read, "HEAD {shown}: {answer:?}"),
-                Ok(answer) => {
-                    tells_nothing(&answer, &shown, theirs);
+                Ok(response) if method == "HEAD" => assert_eq!(response.status, read, "HEAD {shown}: {response:?}"),
+                Ok(response) => {
+                    tells_nothing(&response, &shown, theirs);
                     if method == "GET" {
-                        read = answer.status;
+                        read = response.status;
                     }
-                    rejected += usize::from(answer.status >= 400);
+                    rejected += usize::from(response.status >= 400);
                 }
                 // The server may close the connection when the bytes are no HTTP request.
                 Err(_) => assert!(way.iter().any(|byte| *byte <= b' ' || *byte >= 0x7f) || way.len() > 8000, "{method} {shown}"),
@@ -226,14 +226,14 @@ async fn headers_that_proxies_obey_change_nothing(ground: &Ground, (mine, theirs
         ("X-Account-Id", &theirs.account),
         ("X-Forwarded-For", "127.0.0.1"),
     ] {
-        let answer = rest.send("GET", &mine.path(), &[header], b"").await.unwrap();
-        assert_eq!(answer.result(), plain, "{header:?}");
+        let response = rest.send("GET", &mine.path(), &[header], b"").await.unwrap();
+        assert_eq!(response.result(), plain, "{header:?}");
     }
     // With two credentials in one request, the bearer token must win, whichever of them comes first.
     let (_, everywhere) = ground.fleet.credentials();
     let key = [("X-Auth-Key", everywhere.as_str()), ("X-Auth-Email", "root@example.com")];
-    let answer = rest.send("GET", &theirs.path(), &key, b"").await.unwrap();
-    assert_eq!(answer.rejection().0, 403, "a bearer's token is who asks");
+    let response = rest.send("GET", &theirs.path(), &key, b"").await.unwrap();
+    assert_eq!(response.rejection().0, 403, "a bearer's token is who asks");
     assert_eq!(root.get(&mine.path()).await.result(), plain);
 }
 
@@ -263,15 +263,15 @@ async fn ids_of_another_account_are_answered_as_unknown_ones(ground: &Ground, (m
             ] {
                 let [theirs, nobodys] = [&other, &unknown].map(|path| format!("{path}{tail}"));
                 let said = [rest.ask(method, &theirs, &body).await, rest.ask(method, &nobodys, &body).await];
-                // An answer may repeat the ids from the path. They are replaced here, and everything else must be equal.
+                // A response may repeat the ids from the path. They are replaced here, and everything else must be equal.
                 let parts = |path: &str| path.split('/').map(str::to_owned).collect::<Vec<_>>();
                 let asked = [parts(&theirs), parts(&nobodys)];
-                let mut told = said.into_iter().zip(&asked).map(|(answer, asked)| {
-                    let mut errors = answer.envelope()["errors"].to_string();
+                let mut told = said.into_iter().zip(&asked).map(|(response, asked)| {
+                    let mut errors = response.envelope()["errors"].to_string();
                     for index in [4, 7, 9] {
                         errors = errors.replace(&asked[index], &format!("<{index}>"));
                     }
-                    (answer.status, header_names(&answer), errors)
+                    (response.status, header_names(&response), errors)
                 });
                 let (one, two) = (told.next().unwrap(), told.next().unwrap());
                 assert_eq!(one, two, "{role}: {method} {theirs}");
@@ -286,6 +286,6 @@ async fn ids_of_another_account_are_answered_as_unknown_ones(ground: &Ground, (m
     assert_eq!(root.get(&theirs.path()).await.status, 200);
 }
 
-fn header_names(answer: &Answer) -> Vec<String> {
-    answer.headers.iter().map(|(name, _)| name.clone()).collect()
+fn header_names(response: &RestResponse) -> Vec<String> {
+    response.headers.iter().map(|(name, _)| name.clone()).collect()
 }

@@ -15,7 +15,7 @@ use runtime::RealClock;
 use seams::Clock;
 use serde_json::{Value, json};
 use tests::{
-    clients::{Answer, Rest},
+    clients::{RestResponse, Rest},
     drill_number,
     process::{Fleet, Role, until},
 };
@@ -34,7 +34,7 @@ const WRITES: usize = 4;
 const CREATE_INTERVAL: usize = 10;
 /// Pause of a reader between two rounds.
 const READS_INTERVAL: Duration = Duration::from_millis(50);
-/// Pause before a request is repeated that got no answer.
+/// Pause before a request is repeated that got no response.
 const RETRIES_INTERVAL: Duration = Duration::from_millis(50);
 
 /// An account, and what all of its clients know.
@@ -59,13 +59,13 @@ struct Roaming {
 
 impl Roaming {
     /// Repeats the request at one node after another until one of them answers it.
-    async fn ask(&mut self, method: &str, path: &str, key: Option<&str>, body: &Value) -> Answer {
+    async fn ask(&mut self, method: &str, path: &str, key: Option<&str>, body: &Value) -> RestResponse {
         let headers: Vec<_> = key.into_iter().map(|key| ("Idempotency-Key", key)).collect();
         let body = if body.is_null() { String::new() } else { body.to_string() };
         loop {
             match self.rest.send(method, path, &headers, body.as_bytes()).await {
-                Ok(answer) if ![429, 503].contains(&answer.status) => return answer,
-                Ok(answer) => assert!(answer.header("retry-after").is_some(), "{answer:?}"),
+                Ok(response) if ![429, 503].contains(&response.status) => return response,
+                Ok(response) => assert!(response.header("retry-after").is_some(), "{response:?}"),
                 Err(_) => {}
             }
             self.at += 1;
@@ -75,7 +75,7 @@ impl Roaming {
     }
 }
 
-/// The answers that a writer got.
+/// The responses that a writer got.
 #[derive(Default)]
 struct Told {
     /// The ids of the secrets that it created, by name.
@@ -130,9 +130,9 @@ impl Load {
                 } else {
                     let value = format!("{number}-{count}");
                     let path = format!("{secrets}/{id}");
-                    let answer = client.ask("PATCH", &path, Some(&key), &json!({ "value": value })).await.result();
+                    let response = client.ask("PATCH", &path, Some(&key), &json!({ "value": value })).await.result();
                     let mut told = locked(&told);
-                    told.versions.push(answer["version"].as_u64().unwrap());
+                    told.versions.push(response["version"].as_u64().unwrap());
                     told.last = value;
                 }
                 acknowledged.fetch_add(1, Ordering::Relaxed);
@@ -172,8 +172,8 @@ impl Load {
                 let other = locked(&foreign).made.get(&next).cloned();
                 if let Some(id) = other {
                     for (path, status) in [(format!("{}/{id}", theirs.secrets()), 403), (format!("{}/{id}", mine.secrets()), 404)] {
-                        let answer = client.ask("GET", &path, None, &Value::Null).await;
-                        assert_eq!(answer.rejection().0, status, "{path}");
+                        let response = client.ask("GET", &path, None, &Value::Null).await;
+                        assert_eq!(response.rejection().0, status, "{path}");
                     }
                 }
                 read.fetch_add(1, Ordering::Relaxed);

@@ -259,34 +259,34 @@ async fn wrong_calls(fleet: &Fleet, tenant: &Tenant, callers: &[Caller], select:
             let fresh = calls::fresh(fleet, tenant, call.fresh).await;
             let message = (call.message)(tenant, &fresh);
             let named = message.windows(tenant.account.len()).any(|part| part == tenant.account.as_bytes());
-            let answer = raw::call(&mut channel, &call.path(), Some(&caller.token), raw::framed(&message)).await;
-            let got = verdict(&answer);
+            let response = raw::call(&mut channel, &call.path(), Some(&caller.token), raw::framed(&message)).await;
+            let got = verdict(&response);
             let expected = caller.expected(need, &tenant.account, named);
             if got != expected {
                 let of = if own { "own" } else { "other" };
                 let (name, caller) = (call.name, caller.shown());
-                wrong.push(format!("{name} of the {of} account as {caller}: {got:?}, not {expected:?}: {:?}", answer.error));
+                wrong.push(format!("{name} of the {of} account as {caller}: {got:?}, not {expected:?}: {:?}", response.error));
             }
         }
         let fresh = calls::fresh(fleet, tenant, call.fresh).await;
         let body = (call.message)(tenant, &fresh);
         for token in [None, Some("nobody")] {
-            let answer = raw::call(&mut channel, &call.path(), token, raw::framed(&body)).await;
-            assert_eq!(verdict(&answer), Verdict::Stranger, "{}: {answer:?}", call.name);
+            let response = raw::call(&mut channel, &call.path(), token, raw::framed(&body)).await;
+            assert_eq!(verdict(&response), Verdict::Stranger, "{}: {response:?}", call.name);
         }
     }
     wrong
 }
 
-fn verdict(answer: &raw::Answer) -> Verdict {
+fn verdict(response: &raw::RawResponse) -> Verdict {
     let unseen = |error: &wire::PublicError| error.subject == "account" || error.message.starts_with("no token ");
-    match (answer.code, answer.error.kind) {
+    match (response.code, response.error.kind) {
         (0, _) => Verdict::Allowed,
         (_, ErrorKind::Denied) => Verdict::Rejected,
         (_, ErrorKind::Unauthenticated) => Verdict::Stranger,
-        (_, ErrorKind::NotFound) if unseen(&answer.error) => Verdict::Hidden,
+        (_, ErrorKind::NotFound) if unseen(&response.error) => Verdict::Hidden,
         (_, ErrorKind::Unsupported) => Verdict::Missing,
-        (_, ErrorKind::Internal | ErrorKind::Unavailable | ErrorKind::Busy) => panic!("{answer:?}"),
+        (_, ErrorKind::Internal | ErrorKind::Unavailable | ErrorKind::Busy) => panic!("{response:?}"),
         _ => Verdict::Allowed,
     }
 }
@@ -322,20 +322,20 @@ async fn check_routes(select: Select) {
         for (tenant, own) in tenants.iter().zip([true, false]) {
             for caller in callers.iter().filter(|caller| select(caller, own)) {
                 let path = route.path(tenant, &calls::fresh(&fleet, tenant, route.fresh).await);
-                let answer = route.ask(&mut root.token(&caller.token), &path, tenant).await;
-                let got = routes::verdict(&answer);
+                let response = route.ask(&mut root.token(&caller.token), &path, tenant).await;
+                let got = routes::verdict(&response);
                 let expected = match caller.expected(need, &tenant.account, route.path.contains("{account_id}")) {
                     Verdict::Allowed if route.also.is_some_and(|also| !caller.has(also)) => Verdict::Rejected,
                     expected => expected,
                 };
                 if got != expected {
-                    let body = String::from_utf8_lossy(&answer.body);
+                    let body = String::from_utf8_lossy(&response.body);
                     wrong.push(format!("{} {path} as {}: {got:?}, not {expected:?}: {body}", route.method, caller.shown()));
                 }
             }
             let path = route.path(tenant, "BOUND");
-            let answer = route.ask(&mut root.showing(&[]), &path, tenant).await;
-            assert_eq!(routes::verdict(&answer), Verdict::Stranger, "{} {path}: {answer:?}", route.method);
+            let response = route.ask(&mut root.showing(&[]), &path, tenant).await;
+            assert_eq!(routes::verdict(&response), Verdict::Stranger, "{} {path}: {response:?}", route.method);
         }
     }
     assert!(wrong.is_empty(), "{} are wrong:\n{}", wrong.len(), wrong.join("\n"));

@@ -175,7 +175,7 @@ async fn worker_has_a_cache_and_a_log_and_may_answer_early_but_cannot_reach_this
     stage.runner.get("all.localhost", "/after").await;
     stage.runner.until_logs(r#"at {\"path\":\"/after\"}"#).await;
 
-    // The whole body is sent before the answer is read, and the connection is used again.
+    // The whole body is sent before the response is read, and the connection is used again.
     let mut stream = TcpStream::connect(stage.runner.http).await.unwrap();
     for bytes in [5 << 20, 100 << 10, 10].repeat(5) {
         let head = format!("POST / HTTP/1.1\r\nHost: all.localhost\r\nContent-Length: {bytes}\r\n\r\n");
@@ -234,9 +234,9 @@ async fn deploy_in_a_row(changes: u32) {
     let callers = join_all(["api.localhost", "web.localhost"].repeat(4).into_iter().map(async |host| {
         let (mut visitor, mut versions) = (runner.visitor(host).await, Vec::new());
         while !is_done.load(Ordering::Relaxed) {
-            let answer = visitor.ask("/", &[], ["", "a body"][versions.len() % 2]).await;
-            assert_eq!(answer.status, 200, "{host}: {answer:?}");
-            versions.push(answer.body);
+            let response = visitor.ask("/", &[], ["", "a body"][versions.len() % 2]).await;
+            assert_eq!(response.status, 200, "{host}: {response:?}");
+            versions.push(response.body);
         }
         versions
     }));
@@ -252,9 +252,9 @@ async fn deploy_in_a_row(changes: u32) {
         }
         is_done.store(true, Ordering::Relaxed);
     };
-    let mut answers = tokio::join!(callers, changes).0.concat();
-    let requests = answers.len();
-    answers.sort_unstable();
-    answers.dedup();
-    println!("{} changes, {requests} requests, answered by {} versions", 2 * rounds, answers.len());
+    let mut responses = tokio::join!(callers, changes).0.concat();
+    let requests = responses.len();
+    responses.sort_unstable();
+    responses.dedup();
+    println!("{} changes, {requests} requests, answered by {} versions", 2 * rounds, responses.len());
 }

@@ -1,4 +1,4 @@
-//! Cloudflare's client libraries. Their calls must work, and so must the repetitions that they make by themselves when an answer is lost.
+//! Cloudflare's client libraries. Their calls must work, and so must the repetitions that they make by themselves when a response is lost.
 
 use serde_json::{Value, json};
 use tests::{
@@ -12,7 +12,7 @@ use super::ground::{Ground, text};
 const PYTHON: &str = "5.11.0";
 const PYTHON_OLD: &str = "4.3.1";
 
-/// Creates one secret and prints its id. The library repeats a request by itself when it gets no answer.
+/// Creates one secret and prints its id. The library repeats a request by itself when it gets no response.
 const CREATE_PYTHON: &str = r#"
 import os
 from cloudflare import Cloudflare
@@ -51,11 +51,11 @@ async fn libraries_do_all_that_they_offer_and_get_the_first_answer_when_it_was_l
     good(&old.python(PYTHON_OLD, include_str!("sdk_old.py")).await);
     let (node, _) = library_user(&ground, "node").await;
     good(&node.node(include_str!("sdk.mjs")).await);
-    lost_answers(&ground).await;
+    lost_responses(&ground).await;
 }
 
-/// The library repeats a request that got no answer, and must then get the first answer. A conflict is not repeated.
-async fn lost_answers(ground: &Ground) {
+/// The library repeats a request that got no response, and must then get the first answer. A conflict is not repeated.
+async fn lost_responses(ground: &Ground) {
     let (user, account) = library_user(ground, "lossy").await;
     let mut rest = ground.rest("control-1");
     let stores = format!("/client/v4/accounts/{account}/secrets_store/stores");

@@ -178,9 +178,9 @@ async fn curl_shows_credentials_in_two_ways(ground: &Ground) {
         let script = script.replace("https://api.cloudflare.com/client/v4", &base);
         let run = user.shell(&(binary(), Vec::new()), b"", &script).await;
         assert_eq!(run.code, 0, "{run:?}");
-        let answer: Value = serde_json::from_str(&run.stdout).unwrap_or_else(|error| panic!("{error}: {run:?}"));
-        assert_eq!(answer["success"], true, "{answer}");
-        assert!(answer["result"].is_array(), "{answer}");
+        let response: Value = serde_json::from_str(&run.stdout).unwrap_or_else(|error| panic!("{error}: {run:?}"));
+        assert_eq!(response["success"], true, "{response}");
+        assert!(response["result"].is_array(), "{response}");
     }
 }
 

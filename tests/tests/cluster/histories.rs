@@ -36,7 +36,7 @@ const READERS: u32 = 2;
 const PHASE: usize = 60;
 /// Pause of a reader between two lookups.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// Time that a client waits for an answer. It is longer than an election and shorter than a cut of the network.
+/// Time that a client waits for a response. It is longer than an election and shorter than a cut of the network.
 const PATIENT: Duration = Duration::from_secs(3);
 
 fn name(key: u32) -> String {

@@ -88,7 +88,7 @@ async fn heavy_rollout_survives_a_new_leader_an_outage_a_restore_and_an_edge_tha
     until_read(&fleet, "edge-3", "new").await;
 }
 
-/// Returns the status of the answer.
+/// Returns the status of the response.
 fn post_failure(fleet: &Fleet, consumer: &str) -> String {
     let url = format!("http://edge/v1/accounts/{}/consumers/worker/{consumer}/secrets/DB?failure=login+refused", Fleet::ACCOUNT);
     let mut curl = Command::new("curl");

@@ -7,7 +7,7 @@ use tests::process::{Extra, Fleet, Tier, until};
 use super::ground::{find_seen, metric, until_diagnosed};
 
 const CONTROLS: [&str; 3] = ["control-1", "control-2", "control-3"];
-/// This is too short for a roll call to bring the answer by chance, three times in a row.
+/// This is too short for a roll call to bring the response by chance, three times in a row.
 const RECEIPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread")]

@@ -224,7 +224,7 @@ async fn get(reader: &Reader, request: v1::GetRequest) -> Result<(), ClientError
     reader.client.get(request).await.map(drop)
 }
 
-/// Sends bytes that no client of ours would send. gRPC defines the codes of the answers. This test only demands that each is answered, and
+/// Sends bytes that no client of ours would send. gRPC defines the codes of the responses. This test only demands that each is answered, and
 /// that the same connection then answers a good message.
 async fn broken_messages_are_answered_and_the_connection_serves_on(cluster: &Cluster) {
     let operator = cluster.operator();
@@ -255,15 +255,15 @@ async fn broken_messages_are_answered_and_the_connection_serves_on(cluster: &Clu
         cases.push(("a field of the wrong kind".into(), raw::framed(&[1 << 3, 5])));
         cases.push(("groups in groups in groups".into(), raw::framed(&[3 << 3 | 3; 512])));
         for (what, body) in cases {
-            let answer = raw::call(&mut channel, path, Some(token), body).await;
+            let response = raw::call(&mut channel, path, Some(token), body).await;
             // These may succeed. A message that is cut between two fields is still a valid message with fewer fields.
             let may_stand = what.starts_with("a message cut") || what == "two messages";
-            assert!(answer.code != 0 || may_stand, "{what} to {path}: {answer:?}");
-            assert_ne!(answer.error.kind, ErrorKind::Unavailable, "{what} to {path}: {answer:?}");
-            assert!(!answer.error.message.contains("lost"), "{what} to {path} repeats the value: {answer:?}");
+            assert!(response.code != 0 || may_stand, "{what} to {path}: {response:?}");
+            assert_ne!(response.error.kind, ErrorKind::Unavailable, "{what} to {path}: {response:?}");
+            assert!(!response.error.message.contains("lost"), "{what} to {path} repeats the value: {response:?}");
         }
-        let answer = raw::call(&mut channel, path, Some(token), raw::framed(message)).await;
-        assert_eq!(answer.code, 0, "{path} answers the whole message on the same connection: {answer:?}");
+        let response = raw::call(&mut channel, path, Some(token), raw::framed(message)).await;
+        assert_eq!(response.code, 0, "{path} answers the whole message on the same connection: {response:?}");
     }
     assert!(cluster.reader(1).get("API_KEY").await.is_ok());
 }

@@ -48,9 +48,9 @@ impl Said {
         self.0.push(format!("{error} {error:?} {} {:?}", error.error, error.error));
     }
 
-    fn raw(&mut self, what: &str, answer: &raw::Answer) {
-        assert_ne!(answer.code, 0, "{what} was not refused");
-        self.0.push(format!("{answer:?} {}", answer.error));
+    fn raw(&mut self, what: &str, response: &raw::RawResponse) {
+        assert_ne!(response.code, 0, "{what} was not refused");
+        self.0.push(format!("{response:?} {}", response.error));
     }
 
     fn run(&mut self, run: Run, code: i32) {
@@ -340,12 +340,12 @@ async fn rejected(cluster: &Cluster, operator: &Operator, canaries: &Canaries, s
         [raw::field(2, value), vec![5 << 3 | 2, 32], canaries.word.as_bytes()[..16].to_vec()].concat(),
         [raw::field(2, value), vec![0xff; 12]].concat(),
     ] {
-        let answer = raw::call(&mut channel, "/cinnabar.v1.Secrets/SetValue", Some(&token), raw::framed(&message)).await;
-        said.raw("a broken message", &answer);
+        let response = raw::call(&mut channel, "/cinnabar.v1.Secrets/SetValue", Some(&token), raw::framed(&message)).await;
+        said.raw("a broken message", &response);
     }
     let cut = raw::framed(&raw::field(2, value));
-    let answer = raw::call(&mut channel, "/cinnabar.v1.Secrets/SetValue", Some(&token), cut[..cut.len() - 9].to_vec()).await;
-    said.raw("a cut frame", &answer);
+    let response = raw::call(&mut channel, "/cinnabar.v1.Secrets/SetValue", Some(&token), cut[..cut.len() - 9].to_vec()).await;
+    said.raw("a cut frame", &response);
 }
 
 /// Gives values to the command line through a pipe, in commands that succeed and in commands that are rejected.

@@ -96,7 +96,7 @@ impl Scene {
 
     async fn expect_rejection(&mut self, token: &str, status: u16, words: &str) {
         tokio::select! {
-            answer = self.call(token) => assert!(answer.as_ref().is_ok_and(|(got, text)| *got == status && text.contains(words)), "{answer:?}"),
+            response = self.call(token) => assert!(response.as_ref().is_ok_and(|(got, text)| *got == status && text.contains(words)), "{response:?}"),
             _ = self.arrivals.recv() => panic!("the request has reached the upstream"),
         }
     }
@@ -104,7 +104,7 @@ impl Scene {
     async fn expect_key(&mut self, token: &str, key: &str) {
         let mut call = self.call(token);
         tokio::select! {
-            answer = &mut call => panic!("the gateway refused: {answer:?}"),
+            response = &mut call => panic!("the gateway refused: {response:?}"),
             arrival = self.arrivals.recv() => assert_eq!(arrival.unwrap().0, format!("Bearer {key}")),
         }
         assert_eq!(call.await.unwrap(), (200, format!("Bearer {}", "*".repeat(key.len()))));

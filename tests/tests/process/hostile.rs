@@ -150,8 +150,8 @@ async fn floods_and_slow_writers_are_survived(cluster: &Cluster) {
             while !over.load(Ordering::Relaxed) {
                 // One full handshake, and a call that is rejected.
                 let mut channel = raw::connect(address, &ca, None);
-                let answer = raw::try_call(&mut channel, "/cinnabar.v1.Secrets/List", None, raw::framed(b"")).await;
-                made += usize::from(answer.is_ok_and(|answer| answer.code != 0));
+                let response = raw::try_call(&mut channel, "/cinnabar.v1.Secrets/List", None, raw::framed(b"")).await;
+                made += usize::from(response.is_ok_and(|response| response.code != 0));
             }
             made
         });
@@ -197,7 +197,7 @@ async fn readers_that_never_read_are_held_to_their_share(cluster: &Cluster) {
     for _ in 0..4 {
         let mut channel = raw::connect_unix(&socket);
         for _ in 0..15 {
-            // The head of the answer arrives. Its body is never read.
+            // The head of the response arrives. Its body is never read.
             if let Ok(response) = raw::begin(&mut channel, "/cinnabar.v1.Lookup/GetMany", message.clone()).await {
                 unread.push(response);
             }
@@ -302,8 +302,8 @@ async fn announced_messages_take_no_room(cluster: &Cluster) {
             let (mut channel, announced) = (channel.clone(), announced.clone());
             async move { raw::begin_only(&mut channel, path, None, announced).await.unwrap() }
         });
-        for answer in futures::future::join_all(calls).await {
-            let status = tonic::Status::from_header_map(answer.headers()).expect("a refusal");
+        for response in futures::future::join_all(calls).await {
+            let status = tonic::Status::from_header_map(response.headers()).expect("a refusal");
             assert_ne!(status.code(), tonic::Code::Ok, "{path}");
         }
     }
@@ -339,13 +339,13 @@ async fn garbage_and_oversize_are_answered_or_closed(cluster: &Cluster) {
             ("messages ten thousand deep", raw::framed(&nested(10_000))),
         ] {
             let mut channel = raw::connect(address, &cluster.ca_pem(), None);
-            let answer = raw::try_call(&mut channel, path, None, body).await;
-            assert!(answer.as_ref().map_or(true, |answer| answer.code != 0), "{what} to {path}: {answer:?}");
+            let response = raw::try_call(&mut channel, path, None, body).await;
+            assert!(response.as_ref().map_or(true, |response| response.code != 0), "{what} to {path}: {response:?}");
         }
         // A token of 200,000 bytes, far too long for a header.
         let mut channel = raw::connect(address, &cluster.ca_pem(), None);
-        let answer = raw::try_call(&mut channel, path, Some(&"t".repeat(200_000)), raw::framed(b"")).await;
-        assert!(answer.as_ref().map_or(true, |answer| answer.code != 0), "{path}: {answer:?}");
+        let response = raw::try_call(&mut channel, path, Some(&"t".repeat(200_000)), raw::framed(b"")).await;
+        assert!(response.as_ref().map_or(true, |response| response.code != 0), "{path}: {response:?}");
     }
     let mut local = UnixStream::connect(&socket).await.unwrap();
     local.write_all(&[0xff; 4096]).await.unwrap();

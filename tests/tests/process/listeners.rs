@@ -54,9 +54,9 @@ async fn doors_between_control_nodes_are_shut_to_others(cluster: &Cluster) {
             match raw::try_call(&mut channel, path, None, raw::framed(message)).await {
                 // A certificate of another CA ends the handshake.
                 Err(error) => assert!(whose.contains("another CA"), "{whose} to {path}: {error}"),
-                Ok(answer) => {
-                    assert!([7, 16].contains(&answer.code), "{whose} to {path}: {answer:?}");
-                    assert!(!answer.error.message.is_empty(), "{whose} to {path}: {answer:?}");
+                Ok(response) => {
+                    assert!([7, 16].contains(&response.code), "{whose} to {path}: {response:?}");
+                    assert!(!response.error.message.is_empty(), "{whose} to {path}: {response:?}");
                 }
             }
         }
@@ -64,10 +64,10 @@ async fn doors_between_control_nodes_are_shut_to_others(cluster: &Cluster) {
         // memory is held for it.
         for path in ["/cinnabar.internal.v1.Raft/Call", "/cinnabar.internal.v1.Peers/HandOver", "/cinnabar.internal.v1.Peers/Watermarks"] {
             let mut channel = raw::connect(address, &cluster.ca_pem(), files.as_ref());
-            let answer = raw::begin_only(&mut channel, path, None, vec![0, 0, 0x7f, 0, 0]).await;
-            let code = answer.as_ref().ok().and_then(|answer| answer.headers().get("grpc-status")?.to_str().ok()?.parse().ok());
+            let response = raw::begin_only(&mut channel, path, None, vec![0, 0, 0x7f, 0, 0]).await;
+            let code = response.as_ref().ok().and_then(|response| response.headers().get("grpc-status")?.to_str().ok()?.parse().ok());
             let rejected = code.is_some_and(|code: i32| [7, 16].contains(&code));
-            assert!(rejected || whose.contains("another CA"), "{whose} to {path}: {answer:?}");
+            assert!(rejected || whose.contains("another CA"), "{whose} to {path}: {response:?}");
         }
     }
 }
@@ -130,9 +130,9 @@ async fn message_that_never_comes_ends_its_call(cluster: &Cluster) {
             async move { raw::begin_only(&mut channel, "/cinnabar.v1.Secrets/SetValue", Some(&token), vec![0, 0, 0x7f, 0, 0]).await },
         );
     }
-    while let Some(answer) = calls.join_next().await {
-        let answer = answer.unwrap().unwrap();
-        assert_eq!(answer.headers().get("grpc-status").unwrap(), "4", "the time is over: {answer:?}");
+    while let Some(response) = calls.join_next().await {
+        let response = response.unwrap().unwrap();
+        assert_eq!(response.headers().get("grpc-status").unwrap(), "4", "the time is over: {response:?}");
     }
     let stranger = raw::begin_as_text(&mut channel, "/cinnabar.internal.v1.Enrol/Join").await.unwrap();
     assert_eq!(stranger.headers().get("grpc-status").unwrap(), "4", "another content type buys no time: {stranger:?}");

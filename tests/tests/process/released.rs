@@ -3,7 +3,7 @@
 //!
 //! `tests/released` has a directory for each release. The README there says what the files are, and how the next release adds its own.
 
-mod answers;
+mod responses;
 mod cluster;
 mod surface;
 pub(crate) mod workers;
@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 use tests::process::{Ports, until};
 
 use self::{
-    answers::parse_answers,
+    responses::parse_responses,
     cluster::{Cluster, RELEASED_KEEPER},
     workers::check_workers,
 };
@@ -75,7 +75,7 @@ async fn data_of_every_release_is_opened_and_clients_see_the_same() {
     for release in releases() {
         let cluster = Cluster::unpack(&release);
         let (control, _edge) = (cluster.start_control().await, cluster.start_edge().await);
-        compare_answers(&release, &cluster).await;
+        compare_responses(&release, &cluster).await;
         write_and_undelete(&cluster).await;
 
         // The backup is older than this write. The edge must follow the restored control node, and show the older value.
@@ -93,12 +93,12 @@ async fn data_of_every_release_rises_to_the_highest_level_and_clients_see_the_sa
         let cluster = Cluster::unpack(&release);
         let (control, edge) = (cluster.start_control().await, cluster.start_edge().await);
         cluster.raise_to_highest_level().await;
-        compare_answers(&release, &cluster).await;
+        compare_responses(&release, &cluster).await;
 
         edge.kill();
         control.kill();
         let (control, _edge) = (cluster.start_control().await, cluster.start_edge().await);
-        compare_answers(&release, &cluster).await;
+        compare_responses(&release, &cluster).await;
         write_and_undelete(&cluster).await;
 
         // The backup of the release takes the cluster back to the old level, and the edge has to follow.
@@ -160,7 +160,7 @@ async fn add_keeper_and_rotate(releases: impl IntoIterator<Item = Release>) {
             fs::remove_file(cluster.path(old_root)).unwrap();
         }
         let (control, _edge) = (cluster.start_control().await, cluster.start_edge().await);
-        compare_answers(&release, &cluster).await;
+        compare_responses(&release, &cluster).await;
         write_and_undelete(&cluster).await;
 
         control.kill();
@@ -181,10 +181,10 @@ async fn wait_for_keys(cluster: &Cluster, is_done: impl Fn(&Value) -> bool) -> V
     .await
 }
 
-async fn compare_answers(release: &Release, cluster: &Cluster) {
+async fn compare_responses(release: &Release, cluster: &Cluster) {
     let mut differences = String::new();
-    for answer in parse_answers(&release.read("answers.txt")) {
-        differences.extend(answer.check(&cluster.cli).await.err());
+    for response in parse_responses(&release.read("answers.txt")) {
+        differences.extend(response.check(&cluster.cli).await.err());
     }
     differences.extend(check_workers(release, &cluster.socket()).err());
     assert!(differences.is_empty(), "clients see something else than before:{differences}");
@@ -198,7 +198,7 @@ async fn write_and_undelete(cluster: &Cluster) {
 }
 
 async fn wait_for_old_values(release: &Release, cluster: &Cluster) {
-    for lookup in parse_answers(&release.read("answers.txt")).iter().filter(|answer| answer.is_lookup()) {
+    for lookup in parse_responses(&release.read("answers.txt")).iter().filter(|response| response.is_lookup()) {
         until("the edge to show what the archive holds", async || lookup.check(&cluster.cli).await).await;
     }
     until("the edge to show the workers of the archive", async || check_workers(release, &cluster.socket())).await;

@@ -58,8 +58,8 @@ async fn connect(socket: &Path) -> Result<Http, String> {
 
 async fn ask(http: &mut Http) -> Result<Vec<u8>, String> {
     let request = Request::get("/v1/secrets/DB").header("host", "edge").body(Empty::new()).unwrap();
-    let answer = http.send_request(request).await.map_err(|error| format!("{error:?}"))?;
-    Ok(answer.into_body().collect().await.map_err(|error| format!("{error:?}"))?.to_bytes().to_vec())
+    let response = http.send_request(request).await.map_err(|error| format!("{error:?}"))?;
+    Ok(response.into_body().collect().await.map_err(|error| format!("{error:?}"))?.to_bytes().to_vec())
 }
 
 /// The outcomes of one kind of client.

@@ -127,7 +127,7 @@ async fn measure_program(run: &Run<'_>, program: &Path, troubles: &[Trouble]) ->
 
 struct Write {
     sent: Duration,
-    /// The commit came just before this, by the way of the answer over loopback.
+    /// The commit came just before this, by the way of the response over loopback.
     answered: Duration,
     position: Position,
 }
@@ -246,7 +246,7 @@ async fn read_edge(client: Client, request: v1::GetRequest, clock: RealClock) ->
     }
 }
 
-/// Returns the position of an answer, unless it is before the last one.
+/// Returns the position of a response, unless it is before the last one.
 fn check_order(last: Position, found: &v1::Found) -> Result<Position> {
     match found.position.map(Position::from) {
         Some(position) if position >= last => Ok(position),

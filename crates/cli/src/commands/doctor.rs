@@ -116,11 +116,11 @@ pub(super) async fn run(session: &Session, all: bool) -> Result<(), Failure> {
 /// Prefers the diagnosis of a node that has a leader, and then that of a node that is still a member.
 async fn fetch_diagnosis(session: &Session) -> Result<Diagnosis, Failure> {
     let ask = async |(address, client): (String, client::Client)| (address, client.diagnose(v1::DiagnoseRequest {}).await);
-    let mut answers: FuturesUnordered<_> = session.each_control(RESPONSE_TIMEOUT)?.into_iter().map(ask).collect();
+    let mut responses: FuturesUnordered<_> = session.each_control(RESPONSE_TIMEOUT)?.into_iter().map(ask).collect();
     let (mut leaderless, mut errors) = (Vec::new(), BTreeMap::new());
     let is_removed = |reply: &v1::DiagnoseReply| reply.findings.iter().any(|finding| finding.kind() == v1::FindingKind::Removed);
-    while let Some((address, answer)) = answers.next().await {
-        match answer {
+    while let Some((address, response)) = responses.next().await {
+        match response {
             Ok(reply) => match reply.summary.as_ref().filter(|summary| !summary.leader.is_empty() && !is_removed(&reply)) {
                 Some(summary) => {
                     session.remember_members(summary.member_addresses.iter().cloned());

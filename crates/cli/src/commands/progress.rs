@@ -30,10 +30,10 @@ pub(super) async fn follow_job<T>(
     });
     let (started, mut last_line) = (Instant::now(), None::<(Instant, u64)>);
     loop {
-        let (progress, answer) = ask().await.inspect_err(|_| bar.finish_and_clear())?;
+        let (progress, response) = ask().await.inspect_err(|_| bar.finish_and_clear())?;
         if progress.is_finished || within.is_some_and(|within| started.elapsed() >= within) {
             bar.finish_and_clear();
-            return Ok((progress, answer));
+            return Ok((progress, response));
         }
         bar.set_length(progress.total);
         bar.set_position(progress.done);

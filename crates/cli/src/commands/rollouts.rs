@@ -159,7 +159,7 @@ async fn steer(session: &Session, client: &Client, action: RolloutAction, argume
     let secret = Some(session.secret(&arguments.secret)?);
     let request = v1::SteerRolloutRequest { secret, action: action.into(), reason: arguments.reason, ..Default::default() };
     let reply = client.steer_rollout(request).await.map_err(|error| fetch::explain_old_node(error, "support rollouts"))?;
-    // The answer to a repeated request has only the receipt.
+    // The response to a repeated request has only the receipt.
     let Some(rollout) = reply.rollout else { return session.wait_if(arguments.wait, client, reply.receipt).await };
     let store = Some(session.store(&rollout.store_id)?);
     print_rollout(session, rollout)?;
@@ -315,7 +315,7 @@ async fn ask_through_outages(
                 }
                 pause().await;
             }
-            answer => return answer,
+            response => return response,
         }
     }
 }

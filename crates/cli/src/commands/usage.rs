@@ -144,7 +144,7 @@ async fn warn_or_ask(session: &Session, client: &Client, preview: Result<v1::Los
     describe_loss(session, client, preview).await.map_or(Ok(()), |warning| confirm_loss(session, &warning, false))
 }
 
-/// Asks a person at a terminal whether to go on, unless the answer is known. Everybody else gets a warning.
+/// Asks a person at a terminal whether to go on, unless the response is known. Everybody else gets a warning.
 pub(super) fn confirm_loss(session: &Session, warning: &str, is_confirmed: bool) -> Result<(), Failure> {
     if std::io::stdin().is_terminal() && !is_confirmed {
         return session.ask(warning, false);

@@ -33,7 +33,7 @@ const HTTPS: u16 = 443;
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(crate) struct RemoteSecret {
     pub(crate) name: String,
-    /// If the answer has no scopes, or null, the secret follows its store.
+    /// If the response has no scopes, or null, the secret follows its store.
     pub(crate) scopes: Option<Vec<String>>,
     pub(crate) comment: Option<String>,
 }

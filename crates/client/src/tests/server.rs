@@ -80,8 +80,8 @@ impl Script {
             v1::ShowAuthorityReply { version, authorities: authorities.iter().map(authority).collect(), ..Default::default() };
     }
 
-    /// Creates an answer that names the version of the list.
-    fn labelled<T>(&self, reply: T) -> Answer<T> {
+    /// Creates a response that names the version of the list.
+    fn labelled<T>(&self, reply: T) -> RpcResult<T> {
         let mut response = Response::new(reply);
         let version = self.trust.lock().unwrap().version;
         if version > 0 {
@@ -305,133 +305,133 @@ impl Authority {
     }
 }
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
-fn not_here<T>() -> Answer<T> {
+fn not_here<T>() -> RpcResult<T> {
     Err(PublicError::new(ErrorKind::Unsupported, "not in this test").into())
 }
 
 #[tonic::async_trait]
 impl v1::stores_server::Stores for Script {
-    async fn create(&self, request: Request<v1::CreateStoreRequest>) -> Answer<v1::CreateStoreReply> {
+    async fn create(&self, request: Request<v1::CreateStoreRequest>) -> RpcResult<v1::CreateStoreReply> {
         self.note(&request, &request.get_ref().request_id, None).await?;
         let store = v1::Store { name: request.into_inner().name, ..Default::default() };
         self.labelled(v1::CreateStoreReply { store: Some(store), receipt: None })
     }
-    async fn show(&self, request: Request<v1::ShowStoreRequest>) -> Answer<v1::Store> {
+    async fn show(&self, request: Request<v1::ShowStoreRequest>) -> RpcResult<v1::Store> {
         self.note(&request, "", None).await?;
         Ok(Response::new(v1::Store::default()))
     }
-    async fn list(&self, _: Request<v1::ListStoresRequest>) -> Answer<v1::ListStoresReply> {
+    async fn list(&self, _: Request<v1::ListStoresRequest>) -> RpcResult<v1::ListStoresReply> {
         not_here()
     }
-    async fn compare(&self, _: Request<v1::CompareStoresRequest>) -> Answer<v1::CompareStoresReply> {
+    async fn compare(&self, _: Request<v1::CompareStoresRequest>) -> RpcResult<v1::CompareStoresReply> {
         not_here()
     }
-    async fn compare_many(&self, _: Request<v1::CompareManyStoresRequest>) -> Answer<v1::CompareManyStoresReply> {
+    async fn compare_many(&self, _: Request<v1::CompareManyStoresRequest>) -> RpcResult<v1::CompareManyStoresReply> {
         not_here()
     }
-    async fn edit(&self, _: Request<v1::EditStoreRequest>) -> Answer<v1::EditStoreReply> {
+    async fn edit(&self, _: Request<v1::EditStoreRequest>) -> RpcResult<v1::EditStoreReply> {
         not_here()
     }
-    async fn change_domain(&self, _: Request<v1::MoveStoreRequest>) -> Answer<v1::MoveStoreReply> {
+    async fn change_domain(&self, _: Request<v1::MoveStoreRequest>) -> RpcResult<v1::MoveStoreReply> {
         not_here()
     }
-    async fn delete(&self, _: Request<v1::DeleteStoreRequest>) -> Answer<v1::DeleteStoreReply> {
+    async fn delete(&self, _: Request<v1::DeleteStoreRequest>) -> RpcResult<v1::DeleteStoreReply> {
         not_here()
     }
-    async fn preview_edit(&self, _: Request<v1::PreviewStoreEditRequest>) -> Answer<v1::LostAccess> {
+    async fn preview_edit(&self, _: Request<v1::PreviewStoreEditRequest>) -> RpcResult<v1::LostAccess> {
         not_here()
     }
-    async fn preview_delete(&self, _: Request<v1::PreviewDeleteRequest>) -> Answer<v1::PreviewDeleteReply> {
+    async fn preview_delete(&self, _: Request<v1::PreviewDeleteRequest>) -> RpcResult<v1::PreviewDeleteReply> {
         not_here()
     }
-    async fn list_deleted(&self, _: Request<v1::ListDeletedStoresRequest>) -> Answer<v1::ListStoresReply> {
+    async fn list_deleted(&self, _: Request<v1::ListDeletedStoresRequest>) -> RpcResult<v1::ListStoresReply> {
         not_here()
     }
-    async fn undelete(&self, _: Request<v1::UndeleteStoreRequest>) -> Answer<v1::UndeleteStoreReply> {
+    async fn undelete(&self, _: Request<v1::UndeleteStoreRequest>) -> RpcResult<v1::UndeleteStoreReply> {
         not_here()
     }
 }
 
 #[tonic::async_trait]
 impl v1::consumers_server::Consumers for Script {
-    async fn create_token(&self, request: Request<v1::CreateConsumerTokenRequest>) -> Answer<v1::ConsumerTokenReply> {
+    async fn create_token(&self, request: Request<v1::CreateConsumerTokenRequest>) -> RpcResult<v1::ConsumerTokenReply> {
         self.note(&request, &request.get_ref().request_id, None).await?;
         let token = if self.has_shown_token { "" } else { "cbc_made" };
         Ok(Response::new(v1::ConsumerTokenReply { token: token.into(), token_id: "70ce".into(), ..Default::default() }))
     }
-    async fn create(&self, _: Request<v1::CreateConsumerRequest>) -> Answer<v1::CreateConsumerReply> {
+    async fn create(&self, _: Request<v1::CreateConsumerRequest>) -> RpcResult<v1::CreateConsumerReply> {
         not_here()
     }
-    async fn list(&self, _: Request<v1::ListConsumersRequest>) -> Answer<v1::ListConsumersReply> {
+    async fn list(&self, _: Request<v1::ListConsumersRequest>) -> RpcResult<v1::ListConsumersReply> {
         not_here()
     }
-    async fn delete(&self, _: Request<v1::DeleteConsumerRequest>) -> Answer<v1::DeleteConsumerReply> {
+    async fn delete(&self, _: Request<v1::DeleteConsumerRequest>) -> RpcResult<v1::DeleteConsumerReply> {
         not_here()
     }
-    async fn roll_token(&self, _: Request<v1::RollConsumerTokenRequest>) -> Answer<v1::ConsumerTokenReply> {
+    async fn roll_token(&self, _: Request<v1::RollConsumerTokenRequest>) -> RpcResult<v1::ConsumerTokenReply> {
         not_here()
     }
-    async fn revoke_token(&self, _: Request<v1::RevokeConsumerTokenRequest>) -> Answer<v1::RevokeConsumerTokenReply> {
+    async fn revoke_token(&self, _: Request<v1::RevokeConsumerTokenRequest>) -> RpcResult<v1::RevokeConsumerTokenReply> {
         not_here()
     }
-    async fn list_tokens(&self, _: Request<v1::ListConsumerTokensRequest>) -> Answer<v1::ListConsumerTokensReply> {
+    async fn list_tokens(&self, _: Request<v1::ListConsumerTokensRequest>) -> RpcResult<v1::ListConsumerTokensReply> {
         not_here()
     }
-    async fn create_grant(&self, _: Request<v1::CreateReadGrantRequest>) -> Answer<v1::ReadGrantReply> {
+    async fn create_grant(&self, _: Request<v1::CreateReadGrantRequest>) -> RpcResult<v1::ReadGrantReply> {
         not_here()
     }
-    async fn revoke_grant(&self, _: Request<v1::RevokeReadGrantRequest>) -> Answer<v1::ReadGrantReply> {
+    async fn revoke_grant(&self, _: Request<v1::RevokeReadGrantRequest>) -> RpcResult<v1::ReadGrantReply> {
         not_here()
     }
-    async fn list_grants(&self, _: Request<v1::ListReadGrantsRequest>) -> Answer<v1::ListReadGrantsReply> {
+    async fn list_grants(&self, _: Request<v1::ListReadGrantsRequest>) -> RpcResult<v1::ListReadGrantsReply> {
         not_here()
     }
-    async fn create_read_token(&self, _: Request<v1::CreateReadTokenRequest>) -> Answer<v1::ReadTokenReply> {
+    async fn create_read_token(&self, _: Request<v1::CreateReadTokenRequest>) -> RpcResult<v1::ReadTokenReply> {
         not_here()
     }
 }
 
 #[tonic::async_trait]
 impl v1::cluster_server::Cluster for Script {
-    async fn show_authority(&self, _: Request<v1::ShowAuthorityRequest>) -> Answer<v1::ShowAuthorityReply> {
+    async fn show_authority(&self, _: Request<v1::ShowAuthorityRequest>) -> RpcResult<v1::ShowAuthorityReply> {
         self.asked.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let told = self.trust.lock().unwrap().clone();
         self.labelled(told)
     }
-    async fn rotate_authority(&self, _: Request<v1::RotateAuthorityRequest>) -> Answer<v1::ShowAuthorityReply> {
+    async fn rotate_authority(&self, _: Request<v1::RotateAuthorityRequest>) -> RpcResult<v1::ShowAuthorityReply> {
         not_here()
     }
-    async fn reset_time(&self, _: Request<v1::ResetTimeRequest>) -> Answer<v1::ResetTimeReply> {
+    async fn reset_time(&self, _: Request<v1::ResetTimeRequest>) -> RpcResult<v1::ResetTimeReply> {
         not_here()
     }
-    async fn finish_authority(&self, _: Request<v1::FinishAuthorityRequest>) -> Answer<v1::ShowAuthorityReply> {
+    async fn finish_authority(&self, _: Request<v1::FinishAuthorityRequest>) -> RpcResult<v1::ShowAuthorityReply> {
         not_here()
     }
-    async fn members(&self, _: Request<v1::ClusterMembersRequest>) -> Answer<v1::ClusterMembersReply> {
+    async fn members(&self, _: Request<v1::ClusterMembersRequest>) -> RpcResult<v1::ClusterMembersReply> {
         not_here()
     }
-    async fn status(&self, _: Request<v1::ClusterStatusRequest>) -> Answer<v1::ClusterStatusReply> {
+    async fn status(&self, _: Request<v1::ClusterStatusRequest>) -> RpcResult<v1::ClusterStatusReply> {
         not_here()
     }
-    async fn add(&self, _: Request<v1::ClusterAddRequest>) -> Answer<v1::ClusterChangeReply> {
+    async fn add(&self, _: Request<v1::ClusterAddRequest>) -> RpcResult<v1::ClusterChangeReply> {
         not_here()
     }
-    async fn promote(&self, _: Request<v1::ClusterPromoteRequest>) -> Answer<v1::ClusterChangeReply> {
+    async fn promote(&self, _: Request<v1::ClusterPromoteRequest>) -> RpcResult<v1::ClusterChangeReply> {
         not_here()
     }
-    async fn remove(&self, _: Request<v1::ClusterRemoveRequest>) -> Answer<v1::ClusterChangeReply> {
+    async fn remove(&self, _: Request<v1::ClusterRemoveRequest>) -> RpcResult<v1::ClusterChangeReply> {
         not_here()
     }
-    async fn transfer(&self, _: Request<v1::ClusterTransferRequest>) -> Answer<v1::ClusterChangeReply> {
+    async fn transfer(&self, _: Request<v1::ClusterTransferRequest>) -> RpcResult<v1::ClusterChangeReply> {
         not_here()
     }
 }
 
 #[tonic::async_trait]
 impl v1::receipts_server::Receipts for Script {
-    async fn wait_live(&self, request: Request<v1::WaitLiveRequest>) -> Answer<v1::WaitLiveReply> {
+    async fn wait_live(&self, request: Request<v1::WaitLiveRequest>) -> RpcResult<v1::WaitLiveReply> {
         let calls = self.note(&request, "", None).await?;
         let position = request.into_inner().position;
         Ok(Response::new(v1::WaitLiveReply { position, edges_live: if calls == 1 { 1 } else { 2 }, edges_known: 2, ..Default::default() }))
@@ -457,29 +457,29 @@ impl v1::lookup_server::Lookup for Script {
     type WatchStream = tokio_stream::Once<Result<v1::WatchReply, Status>>;
     type StreamStream = Pin<Box<dyn Stream<Item = Result<v1::StreamReply, Status>> + Send>>;
 
-    async fn get(&self, request: Request<v1::GetRequest>) -> Answer<v1::Found> {
+    async fn get(&self, request: Request<v1::GetRequest>) -> RpcResult<v1::Found> {
         self.note(&request, "", None).await?;
         Ok(Response::new(look_up(request.into_inner().wanted)?))
     }
 
-    async fn list(&self, _: Request<v1::ListBoundRequest>) -> Answer<v1::ListBoundReply> {
+    async fn list(&self, _: Request<v1::ListBoundRequest>) -> RpcResult<v1::ListBoundReply> {
         not_here()
     }
 
-    async fn get_many(&self, request: Request<v1::GetManyRequest>) -> Answer<v1::GetManyReply> {
+    async fn get_many(&self, request: Request<v1::GetManyRequest>) -> RpcResult<v1::GetManyReply> {
         self.note(&request, "", None).await?;
         let outcomes = request.into_inner().wanted.into_iter().map(|wanted| look_up(Some(wanted)).into()).collect();
         Ok(Response::new(v1::GetManyReply { outcomes }))
     }
 
-    async fn watch(&self, request: Request<v1::GetRequest>) -> Answer<Self::WatchStream> {
+    async fn watch(&self, request: Request<v1::GetRequest>) -> RpcResult<Self::WatchStream> {
         let calls = self.note(&request, "", request.get_ref().freshness.as_ref()).await?;
         let position = Some(v1::Position { generation: 0, revision: calls });
         let found = look_up(request.into_inner().wanted).map(|found| v1::Found { version: calls, position, ..found });
         Ok(Response::new(tokio_stream::once(Ok(v1::WatchReply { outcome: Some(found.into()) }))))
     }
 
-    async fn stream(&self, request: Request<Streaming<v1::StreamRequest>>) -> Answer<Self::StreamStream> {
+    async fn stream(&self, request: Request<Streaming<v1::StreamRequest>>) -> RpcResult<Self::StreamStream> {
         self.note(&request, "", None).await?;
         let reply = |request: v1::StreamRequest| {
             let outcome = look_up(request.get.and_then(|get| get.wanted));
@@ -491,10 +491,10 @@ impl v1::lookup_server::Lookup for Script {
 
 #[tonic::async_trait]
 impl v1::status_server::Status for Script {
-    async fn show(&self, _: Request<v1::ShowStatusRequest>) -> Answer<v1::NodeStatus> {
+    async fn show(&self, _: Request<v1::ShowStatusRequest>) -> RpcResult<v1::NodeStatus> {
         not_here()
     }
-    async fn who_am_i(&self, _: Request<v1::WhoAmIRequest>) -> Answer<v1::WhoAmIReply> {
+    async fn who_am_i(&self, _: Request<v1::WhoAmIRequest>) -> RpcResult<v1::WhoAmIReply> {
         match &self.unhealthy {
             Some(status) => Err(status.clone()),
             None if self.silent => std::future::pending().await,

@@ -20,7 +20,7 @@ use crate::{
     Runtime,
     error::{StartError, StopReason},
     members::{Overview, Progress},
-    network::{Change, EncodedOverview, LeaderAnswer, Timed, encode_forward},
+    network::{Change, EncodedOverview, LeaderResponse, Timed, encode_forward},
     peer::PeerRpc,
     raft::{Vote, log_id},
     voter::{ATTEMPT, Voter},
@@ -206,7 +206,7 @@ impl<R: Runtime> Voter<R> {
         let mut reasons = Vec::new();
         for mut peer in self.list_peers() {
             let mut response = self.query::<u64>(&peer, PeerRpc::ReadIndex).await;
-            if let LeaderAnswer::NotLeader(Some((leader, address))) = &response
+            if let LeaderResponse::NotLeader(Some((leader, address))) = &response
                 && *leader != self.node.get()
             {
                 peer = (NodeId::new(*leader), address.clone());
@@ -214,7 +214,7 @@ impl<R: Runtime> Voter<R> {
             }
 
             match response {
-                LeaderAnswer::Done(_) => return Ok(peer),
+                LeaderResponse::Done(_) => return Ok(peer),
                 other => reasons.push(other.into_reason()),
             }
         }
@@ -223,7 +223,7 @@ impl<R: Runtime> Voter<R> {
 
     async fn fetch_overview(&self, leader: &Leader) -> Result<Overview, Blocked> {
         match self.query::<EncodedOverview>(leader, PeerRpc::Progress).await {
-            LeaderAnswer::Done(overview) => Ok(overview.into()),
+            LeaderResponse::Done(overview) => Ok(overview.into()),
             other => Err(Blocked::NoLeader(other.into_reason())),
         }
     }
@@ -233,8 +233,8 @@ impl<R: Runtime> Voter<R> {
         let deadline = R::Instant::now() + self.timing.deadline;
         while R::Instant::now() < deadline {
             match self.query::<u64>(leader, PeerRpc::ReadIndex).await {
-                LeaderAnswer::Done(committed) if committed >= index => return Ok(()),
-                LeaderAnswer::Done(_) => R::sleep(POLL_INTERVAL).await,
+                LeaderResponse::Done(committed) if committed >= index => return Ok(()),
+                LeaderResponse::Done(_) => R::sleep(POLL_INTERVAL).await,
                 other => return Err(Blocked::NoLeader(other.into_reason())),
             }
         }
@@ -249,14 +249,14 @@ impl<R: Runtime> Voter<R> {
             }
 
             let transfer = Change::Transfer { to: Some(member.node.get()) };
-            if !matches!(self.ask_for_change(leader.clone(), &transfer, self.timing.deadline).await, LeaderAnswer::Rejected(_)) {
+            if !matches!(self.ask_for_change(leader.clone(), &transfer, self.timing.deadline).await, LeaderResponse::Rejected(_)) {
                 return true;
             }
         }
         false
     }
 
-    async fn query<T: DeserializeOwned>(&self, peer: &Leader, rpc: PeerRpc) -> LeaderAnswer<T> {
+    async fn query<T: DeserializeOwned>(&self, peer: &Leader, rpc: PeerRpc) -> LeaderResponse<T> {
         self.ask_leader(peer, rpc, encode_forward(&Timed::new(ATTEMPT, ())), ATTEMPT).await
     }
 

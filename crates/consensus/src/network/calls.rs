@@ -97,9 +97,9 @@ impl AppendResponse {
     }
 }
 
-pub(super) fn encode_append_answer(answer: &AppendResponse) -> Bytes {
+pub(super) fn encode_append_response(response: &AppendResponse) -> Bytes {
     let mut out = format::begin(20);
-    match answer {
+    match response {
         AppendResponse::Success => out.put_u8(0),
         AppendResponse::PartialSuccess(id) => {
             out.put_u8(1);
@@ -114,21 +114,21 @@ pub(super) fn encode_append_answer(answer: &AppendResponse) -> Bytes {
     out.freeze()
 }
 
-pub(super) fn decode_append_answer(bytes: Bytes) -> Result<AppendResponse, FormatError> {
+pub(super) fn decode_append_response(bytes: Bytes) -> Result<AppendResponse, FormatError> {
     let mut reader = Reader::new("append response", bytes)?;
-    let answer = match reader.u8()? {
+    let response = match reader.u8()? {
         0 => AppendResponse::Success,
         1 => AppendResponse::PartialSuccess(reader.log_id_option()?),
         2 => AppendResponse::Conflict,
         3 => AppendResponse::HigherVote(reader.vote()?),
         _ => return Err(reader.malformed("unknown response type")),
     };
-    reader.end().map(|()| answer)
+    reader.end().map(|()| response)
 }
 
-pub(super) fn encode_streamed_answer<R: Runtime>(answer: &AppendResult<Types<R>>) -> Bytes {
+pub(super) fn encode_streamed_response<R: Runtime>(response: &AppendResult<Types<R>>) -> Bytes {
     let mut out = format::begin(20);
-    match answer {
+    match response {
         Ok(durable) => {
             out.put_u8(0);
             format::put_log_id_option(&mut out, durable.as_ref());
@@ -145,15 +145,15 @@ pub(super) fn encode_streamed_answer<R: Runtime>(answer: &AppendResult<Types<R>>
     out.freeze()
 }
 
-pub(super) fn decode_streamed_answer<R: Runtime>(bytes: Bytes) -> Result<AppendResult<Types<R>>, FormatError> {
+pub(super) fn decode_streamed_response<R: Runtime>(bytes: Bytes) -> Result<AppendResult<Types<R>>, FormatError> {
     let mut reader = Reader::new("append stream response", bytes)?;
-    let answer = match reader.u8()? {
+    let response = match reader.u8()? {
         0 => Ok(reader.log_id_option()?),
         1 => Err(AppendError::Conflict { log_id: reader.log_id()?, hint: None }),
         2 => Err(AppendError::HigherVote(reader.vote()?)),
         _ => return Err(reader.malformed("unknown response type")),
     };
-    reader.end().map(|()| answer)
+    reader.end().map(|()| response)
 }
 
 pub(super) fn encode_vote_request<R: Runtime>(request: &VoteRequest<Types<R>>) -> Bytes {
@@ -174,19 +174,19 @@ pub(super) fn decode_vote_request<R: Runtime>(bytes: Bytes) -> Result<VoteReques
     reader.end().map(|()| request)
 }
 
-pub(super) fn encode_vote_answer<R: Runtime>(answer: &VoteResponse<Types<R>>) -> Bytes {
+pub(super) fn encode_vote_response<R: Runtime>(response: &VoteResponse<Types<R>>) -> Bytes {
     let mut out = format::begin(36);
-    format::put_vote(&mut out, &answer.vote);
-    out.put_u8(u8::from(answer.vote_granted));
-    format::put_log_id_option(&mut out, answer.last_log_id.as_ref());
+    format::put_vote(&mut out, &response.vote);
+    out.put_u8(u8::from(response.vote_granted));
+    format::put_log_id_option(&mut out, response.last_log_id.as_ref());
     out.freeze()
 }
 
-pub(super) fn decode_vote_answer<R: Runtime>(bytes: Bytes) -> Result<VoteResponse<Types<R>>, FormatError> {
+pub(super) fn decode_vote_response<R: Runtime>(bytes: Bytes) -> Result<VoteResponse<Types<R>>, FormatError> {
     let mut reader = Reader::new("vote response", bytes)?;
     let (vote, granted) = (reader.vote()?, reader.flag()?);
-    let answer = VoteResponse::new(vote, reader.log_id_option()?, granted);
-    reader.end().map(|()| answer)
+    let response = VoteResponse::new(vote, reader.log_id_option()?, granted);
+    reader.end().map(|()| response)
 }
 
 /// A chunk of a snapshot file.
@@ -219,12 +219,12 @@ impl SnapshotChunk {
 }
 
 /// How many bytes of a snapshot file have arrived.
-pub(super) struct SnapshotAnswer {
+pub(super) struct SnapshotResponse {
     pub(super) vote: Vote,
     pub(super) received: u64,
 }
 
-impl SnapshotAnswer {
+impl SnapshotResponse {
     pub(super) fn encode(&self) -> Bytes {
         let mut out = format::begin(25);
         format::put_vote(&mut out, &self.vote);
@@ -234,8 +234,8 @@ impl SnapshotAnswer {
 
     pub(super) fn decode(bytes: Bytes) -> Result<Self, FormatError> {
         let mut reader = Reader::new("snapshot response", bytes)?;
-        let answer = Self { vote: reader.vote()?, received: reader.u64()? };
-        reader.end().map(|()| answer)
+        let response = Self { vote: reader.vote()?, received: reader.u64()? };
+        reader.end().map(|()| response)
     }
 }
 
@@ -253,9 +253,9 @@ pub(super) fn decode_transfer<R: Runtime>(bytes: Bytes) -> Result<TransferLeader
     reader.end().map(|()| request)
 }
 
-pub(super) fn encode_transfer_answer<R: Runtime>(answer: &TransferLeaderResponse<Types<R>>) -> Bytes {
+pub(super) fn encode_transfer_response<R: Runtime>(response: &TransferLeaderResponse<Types<R>>) -> Bytes {
     let mut out = format::begin(36);
-    match answer {
+    match response {
         Ok(()) => out.put_u8(0),
         Err(TransferLeaderError::VoteChanged { expected, actual }) => {
             out.put_u8(1);
@@ -271,13 +271,13 @@ pub(super) fn encode_transfer_answer<R: Runtime>(answer: &TransferLeaderResponse
     out.freeze()
 }
 
-pub(super) fn decode_transfer_answer<R: Runtime>(bytes: Bytes) -> Result<TransferLeaderResponse<Types<R>>, FormatError> {
+pub(super) fn decode_transfer_response<R: Runtime>(bytes: Bytes) -> Result<TransferLeaderResponse<Types<R>>, FormatError> {
     let mut reader = Reader::new("transfer response", bytes)?;
-    let answer = match reader.u8()? {
+    let response = match reader.u8()? {
         0 => Ok(()),
         1 => Err(TransferLeaderError::VoteChanged { expected: reader.vote()?, actual: reader.vote()? }),
         2 => Err(TransferLeaderError::LogNotFlushed { expected: reader.log_id_option()?, actual: reader.log_id_option()? }),
         _ => return Err(reader.malformed("unknown response type")),
     };
-    reader.end().map(|()| answer)
+    reader.end().map(|()| response)
 }

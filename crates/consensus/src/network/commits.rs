@@ -1,7 +1,7 @@
 //! Lets a commit travel with the next entry.
 //!
 //! After each commit, openraft sends every follower an append without entries, which is answered. That doubles the messages of a lone
-//! write. The next append carries the commit too, so the empty one is dropped if another follows at once. openraft counts an answer for
+//! write. The next append carries the commit too, so the empty one is dropped if another follows at once. openraft counts a response for
 //! all earlier appends as well.
 //!
 //! While appends follow each other closely, they name a new commit only every few entries. The follower then applies those entries together,

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use super::{AppliedEntry, Change, EncodedOverview, LeaderAnswer, ProposeCall, Timed, calls, decode_forward, encode_forward};
+use super::{AppliedEntry, Change, EncodedOverview, LeaderResponse, ProposeCall, Timed, calls, decode_forward, encode_forward};
 use crate::{
     Runtime,
     format::{self, FormatError},
@@ -45,21 +45,21 @@ pub fn forms<R: Runtime>() -> Vec<Form> {
         "log id slot": format::decode_log_id, format::encode_log_id;
         "state label": Label::decode, Label::encode;
         "append call": calls::decode_append::<R>, calls::encode_append::<R>;
-        "append answer": calls::decode_append_answer, calls::encode_append_answer;
-        "answer in a stream of appends": calls::decode_streamed_answer::<R>, calls::encode_streamed_answer::<R>;
+        "append answer": calls::decode_append_response, calls::encode_append_response;
+        "answer in a stream of appends": calls::decode_streamed_response::<R>, calls::encode_streamed_response::<R>;
         "vote call": calls::decode_vote_request::<R>, calls::encode_vote_request::<R>;
-        "vote answer": calls::decode_vote_answer::<R>, calls::encode_vote_answer::<R>;
+        "vote answer": calls::decode_vote_response::<R>, calls::encode_vote_response::<R>;
         "snapshot call": calls::SnapshotChunk::decode, calls::SnapshotChunk::encode;
-        "snapshot answer": calls::SnapshotAnswer::decode, calls::SnapshotAnswer::encode;
+        "snapshot answer": calls::SnapshotResponse::decode, calls::SnapshotResponse::encode;
         "transfer call": calls::decode_transfer::<R>, calls::encode_transfer::<R>;
-        "transfer answer": calls::decode_transfer_answer::<R>, calls::encode_transfer_answer::<R>;
+        "transfer answer": calls::decode_transfer_response::<R>, calls::encode_transfer_response::<R>;
         "propose call": ProposeCall::decode, ProposeCall::encode;
     };
     forms.push(Form { name: "change call", reread: forward::<Timed<Change>> });
     forms.push(Form { name: "question", reread: forward::<Timed<()>> });
-    forms.push(Form { name: "answer to a proposal", reread: forward::<LeaderAnswer<AppliedEntry>> });
-    forms.push(Form { name: "answer to a change or a read", reread: forward::<LeaderAnswer<u64>> });
-    forms.push(Form { name: "answer about the members", reread: forward::<LeaderAnswer<EncodedOverview>> });
+    forms.push(Form { name: "answer to a proposal", reread: forward::<LeaderResponse<AppliedEntry>> });
+    forms.push(Form { name: "answer to a change or a read", reread: forward::<LeaderResponse<u64>> });
+    forms.push(Form { name: "answer about the members", reread: forward::<LeaderResponse<EncodedOverview>> });
     forms.push(Form { name: "report", reread: forward::<Report> });
     forms
 }

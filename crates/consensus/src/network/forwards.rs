@@ -43,7 +43,7 @@ impl ProposeCall {
     }
 }
 
-/// A question, and how many milliseconds the caller waits for the answer.
+/// A question, and how many milliseconds the caller waits for the response.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Timed<T> {
     within_ms: u32,
@@ -69,9 +69,9 @@ pub enum Change {
     Transfer { to: Option<u64> },
 }
 
-/// The answer of the leader, or of a node that was taken for the leader.
+/// The response of the leader, or of a node that was taken for the leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum LeaderAnswer<T> {
+pub(crate) enum LeaderResponse<T> {
     /// It was done.
     Done(T),
     /// Nothing was done here. The named node leads, if one is known.
@@ -86,8 +86,8 @@ pub(crate) enum LeaderAnswer<T> {
     Behind { matched: Option<u64>, last: Option<u64> },
 }
 
-impl<T> LeaderAnswer<T> {
-    /// Describes the answer for people.
+impl<T> LeaderResponse<T> {
+    /// Describes the response for people.
     pub(crate) fn into_reason(self) -> String {
         match self {
             Self::Done(_) => "done".to_owned(),
@@ -99,7 +99,7 @@ impl<T> LeaderAnswer<T> {
     }
 }
 
-/// The answer to a proposal: the index of its entry, and what `apply` returned.
+/// The response to a proposal: the index of its entry, and what `apply` returned.
 pub(crate) type AppliedEntry = (u64, Result<Reply, Rejection>);
 
 /// The members as the leader sees them.

@@ -14,7 +14,7 @@ use openraft::{
 use parking_lot::Mutex;
 
 use super::{
-    calls::{self, AppendResponse, SnapshotAnswer, SnapshotChunk},
+    calls::{self, AppendResponse, SnapshotResponse, SnapshotChunk},
     leader_check::LeaderCheck,
 };
 use crate::{
@@ -62,33 +62,33 @@ impl<R: Runtime> Server<R> {
 
                 // A heartbeat names the last entry that this node has acknowledged to that leader, so it can conflict only after a loss.
                 let names_acknowledged = rpc == PeerRpc::Heartbeat && request.prev_log_id.is_some();
-                let answer = self.raft.append_entries(request).await.map(AppendResponse::from_result).map_err(|_| PeerError::Stopped)?;
-                if names_acknowledged && matches!(answer, AppendResponse::Conflict) {
+                let response = self.raft.append_entries(request).await.map(AppendResponse::from_result).map_err(|_| PeerError::Stopped)?;
+                if names_acknowledged && matches!(response, AppendResponse::Conflict) {
                     self.core
                         .integrity
                         .fence("its Raft log was rolled back, and lacks entries that it acknowledged to the leader".to_owned());
                     self.core.integrity.check(rpc)?;
                 }
-                Ok(calls::encode_append_answer(&answer))
+                Ok(calls::encode_append_response(&response))
             }
             PeerRpc::Vote => {
                 let request = calls::decode_vote_request(request).map_err(malformed)?;
                 self.check_candidate(&request)?;
-                let answer = self.raft.vote(self.resolve_transfer(request).await?).await;
-                answer.map(|answer| calls::encode_vote_answer(&answer)).map_err(|_| PeerError::Stopped)
+                let response = self.raft.vote(self.resolve_transfer(request).await?).await;
+                response.map(|response| calls::encode_vote_response(&response)).map_err(|_| PeerError::Stopped)
             }
             PeerRpc::PreVote => {
                 let request = calls::decode_vote_request(request).map_err(malformed)?;
                 self.check_candidate(&request)?;
-                let answer = self.raft.pre_vote(request).await.map_err(|_| PeerError::Stopped)?;
-                if answer.vote_granted {
+                let response = self.raft.pre_vote(request).await.map_err(|_| PeerError::Stopped)?;
+                if response.vote_granted {
                     *self.pre_vote_granted.lock() = Some(R::Instant::now());
                 }
-                Ok(calls::encode_vote_answer(&answer))
+                Ok(calls::encode_vote_response(&response))
             }
             PeerRpc::Transfer => {
-                let answer = self.raft.handle_transfer_leader(calls::decode_transfer(request).map_err(malformed)?).await;
-                answer.map(|answer| calls::encode_transfer_answer(&answer)).map_err(|_| PeerError::Stopped)
+                let response = self.raft.handle_transfer_leader(calls::decode_transfer(request).map_err(malformed)?).await;
+                response.map(|response| calls::encode_transfer_response(&response)).map_err(|_| PeerError::Stopped)
             }
             PeerRpc::Snapshot => self.receive_chunk(SnapshotChunk::decode(request).map_err(malformed)?).await,
             PeerRpc::Propose
@@ -125,8 +125,8 @@ impl<R: Runtime> Server<R> {
     }
 
     pub(crate) async fn reject_pre_vote(&self) -> Result<Bytes, PeerError> {
-        let answer = self.raft.with_raft_state(|state| VoteResponse::new(state.vote_ref(), None, false)).await;
-        answer.map(|answer| calls::encode_vote_answer::<R>(&answer)).map_err(|_| PeerError::Stopped)
+        let response = self.raft.with_raft_state(|state| VoteResponse::new(state.vote_ref(), None, false)).await;
+        response.map(|response| calls::encode_vote_response::<R>(&response)).map_err(|_| PeerError::Stopped)
     }
 
     /// Answers a stream of appends, in order. The stream ends after the first answer that is not a success, as openraft's does, and at a
@@ -144,13 +144,13 @@ impl<R: Runtime> Server<R> {
         self.leader_check.check(&chunk.vote, chunk.meta.last_log_id)?;
         let own = self.own_vote().await?;
         if own > chunk.vote {
-            return Ok(SnapshotAnswer { vote: own, received: 0 }.encode());
+            return Ok(SnapshotResponse { vote: own, received: 0 }.encode());
         }
         let vote = chunk.vote;
         let Some(mut transfer) = self.transfer_for(&chunk).await else {
             // This is not the next chunk of the running transfer. Tell the leader where to go on.
             let received = self.incoming.lock().as_ref().filter(|transfer| transfer.is_of(&chunk)).map_or(0, |held| held.file.received);
-            return Ok(SnapshotAnswer { vote, received }.encode());
+            return Ok(SnapshotResponse { vote, received }.encode());
         };
         let (bytes, length, meta) = (chunk.bytes, chunk.length, chunk.meta);
         let snapshots = self.snapshots.clone();
@@ -169,7 +169,7 @@ impl<R: Runtime> Server<R> {
             // Another transfer may have begun while this chunk was written. Discard that one, with its file.
             let given_up = self.incoming.lock().replace(transfer);
             self.discard(given_up).await;
-            return Ok(SnapshotAnswer { vote, received }.encode());
+            return Ok(SnapshotResponse { vote, received }.encode());
         }
         let (snapshots, wanted) = (self.snapshots.clone(), meta.clone());
         let finished = self.offload.run(move || snapshots.finish(transfer.file, &wanted)).await;
@@ -181,13 +181,13 @@ impl<R: Runtime> Server<R> {
         // Verifying a large file takes a while.
         self.leader_check.check(&vote, meta.last_log_id)?;
         let path = snapshot.path.clone();
-        let answer = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await.map_err(|_| PeerError::Stopped)?;
+        let response = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot }).await.map_err(|_| PeerError::Stopped)?;
         // An installed file has moved away. The file is still here if Raft had no use for it, because its entries were applied meanwhile or
         // the vote is old.
         let snapshots = self.snapshots.clone();
         let removed = self.offload.run(move || snapshots.remove_if_there(&path)).await;
         removed.map_err(|error| rejected(format!("the received file cannot be removed: {error}")))?;
-        Ok(SnapshotAnswer { vote: answer.vote, received }.encode())
+        Ok(SnapshotResponse { vote: response.vote, received }.encode())
     }
 
     /// Takes the transfer that `chunk` continues, or starts a new one if this is a first chunk. An empty chunk only asks.
@@ -241,7 +241,7 @@ async fn stream_appends<R: Runtime>(
         ready(request.filter(|request| check.check_append(request).is_ok()))
     });
     let responses = leader_check.raft.stream_append(admitted);
-    responses.map(|response| response.map(|result| calls::encode_streamed_answer(&result)).map_err(|_| PeerError::Stopped)).boxed()
+    responses.map(|response| response.map(|result| calls::encode_streamed_response(&result)).map_err(|_| PeerError::Stopped)).boxed()
 }
 
 impl Transfer {

@@ -110,7 +110,7 @@ async fn leader_steps(seed: u64, step: i64) {
         within(10, "leadership leaves it", async || !leads(&cluster, wrong).await).await;
         assert!(matches!(standing(voter), ClockStatus::Differs { ahead_ms } if ahead_ms.abs_diff(step) < 10), "{:?}", standing(voter));
         let others = cluster.voters.iter().filter(|other| !std::ptr::eq(*other, voter));
-        // If an answer is lost, a right clock and the wrong one look like a split for a second.
+        // If a response is lost, a right clock and the wrong one look like a split for a second.
         within(5, "the others are right", async || others.clone().all(|other| standing(other) == ClockStatus::Agrees)).await;
         within(5, "the others know of it", async || {
             others.clone().all(|other| other.clocks().ahead_ms.iter().any(|row| row.0 == node && row.1.abs_diff(step) < 10))

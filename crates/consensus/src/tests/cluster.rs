@@ -64,9 +64,9 @@ impl PeerTransport for Port {
             if net.hung.lock().contains(&to) {
                 std::future::pending::<()>().await;
             }
-            let answer = peer.handle(rpc, request).await?;
+            let response = peer.handle(rpc, request).await?;
             net.travel(to, from).await.map_err(|_| PeerError::Failed { to, reason: "the answer was lost".to_owned() })?;
-            Ok(answer)
+            Ok(response)
         })
     }
 }
@@ -467,8 +467,8 @@ fn snapshot_that_comes_twice_or_corrupt_leaves_no_file_behind() {
                 if let Some(last) = part.last_mut().filter(|_| corrupt) {
                     *last ^= 1;
                 }
-                let answer = cluster.voters[behind].handle(PeerRpc::Snapshot, part.into()).await;
-                assert!(answer.is_ok() || corrupt, "{answer:?}");
+                let response = cluster.voters[behind].handle(PeerRpc::Snapshot, part.into()).await;
+                assert!(response.is_ok() || corrupt, "{response:?}");
             }
             assert!(left().is_empty(), "damaged {corrupt}: {:?}", left());
         }

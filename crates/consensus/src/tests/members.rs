@@ -167,8 +167,8 @@ fn change_that_only_the_leader_has_is_not_done_however_often_it_is_asked_for() {
         let leader = cluster.leader().await;
         cluster.net.isolate(cluster.nodes()[leader], &cluster.nodes());
         for _ in 0..2 {
-            let answer = cluster.voters[leader].add_learner(NodeId::new(4), "voter-4").await;
-            assert!(matches!(answer, Err(ChangeError::Unknown { .. } | ChangeError::Unavailable { .. })), "{answer:?}");
+            let response = cluster.voters[leader].add_learner(NodeId::new(4), "voter-4").await;
+            assert!(matches!(response, Err(ChangeError::Unknown { .. } | ChangeError::Unavailable { .. })), "{response:?}");
         }
         assert!(cluster.voters[leader].membership().is_member(NodeId::new(4)), "it is in the leader's log, and nowhere else");
         let other = &cluster.voters[(leader + 1) % 3];

@@ -7,11 +7,11 @@ use parking_lot::Mutex;
 use state::{Command, Principal, RequestKey};
 
 use crate::{
-    network::{AppliedEntry, LeaderAnswer},
+    network::{AppliedEntry, LeaderResponse},
     upload::INLINE_BYTES_MAX,
 };
 
-type Outcome = Shared<oneshot::Receiver<LeaderAnswer<AppliedEntry>>>;
+type Outcome = Shared<oneshot::Receiver<LeaderResponse<AppliedEntry>>>;
 
 #[derive(Default)]
 pub(crate) struct LargeProposals(Mutex<Vec<LargeProposal>>);

@@ -1,4 +1,4 @@
-//! A [`Call`] says who calls, from where, how long the caller waits, and which label the answer gets. All of this is known before any state
+//! A [`Call`] says who calls, from where, how long the caller waits, and which label the response gets. All of this is known before any state
 //! is read.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
@@ -70,7 +70,7 @@ pub(crate) struct Call {
     pub(crate) handed_over: bool,
     /// Clones of the call and its `Caller` share this.
     pub(crate) trace: Arc<Mutex<Trace>>,
-    /// This is known to be the first attempt. An answer that is recorded under its id then belongs to another request.
+    /// This is known to be the first attempt. A response that is recorded under its id then belongs to another request.
     pub(crate) first_try: bool,
     /// The call moves cluster time back, so only the clocks decide whether its token has expired.
     pub(crate) resets_time: bool,
@@ -175,13 +175,13 @@ impl Call {
     }
 }
 
-/// The node keeps a tenth of the caller's time for sending the answer, but no more than this.
-const ANSWER_MARGIN_MAX: Duration = Duration::from_millis(100);
+/// The node keeps a tenth of the caller's time for sending the response, but no more than this.
+const RESPONSE_MARGIN_MAX: Duration = Duration::from_millis(100);
 
-/// Reads how long the caller waits, and subtracts the time for sending the answer.
+/// Reads how long the caller waits, and subtracts the time for sending the response.
 fn read_timeout(headers: &HeaderMap) -> Option<Duration> {
     let told = wire::read_grpc_timeout(headers)?;
-    Some(told - (told / 10).min(ANSWER_MARGIN_MAX))
+    Some(told - (told / 10).min(RESPONSE_MARGIN_MAX))
 }
 
 fn read_credential(core: &Core, headers: &HeaderMap, peer: Option<&Peer>) -> Credential {

@@ -1,4 +1,4 @@
-//! Identifies callers, on a state that is new enough for the answer. Only [`Caller::identify`] makes a [`Caller`], so code that has
+//! Identifies callers, on a state that is new enough for the response. Only [`Caller::identify`] makes a [`Caller`], so code that has
 //! one knows that it was authenticated.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
@@ -99,7 +99,7 @@ impl Caller {
         }
     }
 
-    /// Makes the answer to a node whose certificate has expired.
+    /// Makes the response to a node whose certificate has expired.
     pub(crate) fn expired() -> PublicError {
         let message = "the client certificate has expired. Nodes renew their certificates automatically: check the node's log for renewal \
             errors, and check its clock";
@@ -118,7 +118,7 @@ impl Caller {
         PublicError::new(ErrorKind::Unauthenticated, message)
     }
 
-    /// Makes the answer to a caller who cannot be identified.
+    /// Makes the response to a caller who cannot be identified.
     pub(crate) fn unknown() -> PublicError {
         PublicError::new(
             ErrorKind::Unauthenticated,

@@ -179,12 +179,12 @@ impl<K: Ord + Clone> StateStore for Buckets<K> {
     {
         let mut cells = self.cells.lock();
         let before = cells.get(key).copied();
-        let (answer, after) = decide(before)?;
+        let (response, after) = decide(before)?;
         if before.is_none() && cells.len() >= self.most {
             forget_half(&mut cells);
         }
         cells.insert(key.clone(), after);
-        Ok(answer)
+        Ok(response)
     }
 }
 

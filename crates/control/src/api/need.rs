@@ -6,7 +6,7 @@
 
 use state::Right;
 
-/// Says what a caller must have. If the caller may not know about an account, the answer is always "not found".
+/// Says what a caller must have. If the caller may not know about an account, the response is always "not found".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
     /// The caller needs this right within reach of what is touched.

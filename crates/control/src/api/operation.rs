@@ -261,9 +261,9 @@ pub(crate) async fn run_detached<R: Send + 'static>(
     name: &'static str,
     work: BoxFuture<'static, Result<R, PublicError>>,
 ) -> Result<R, PublicError> {
-    let (send, answer) = tokio::sync::oneshot::channel();
+    let (send, response) = tokio::sync::oneshot::channel();
     core.tasks.spawn(name, Box::pin(async move { drop(send.send(work.await)) }));
-    answer.await.unwrap_or_else(|_| Err(PublicError::new(ErrorKind::Unavailable, "the node is shutting down: try another node")))
+    response.await.unwrap_or_else(|_| Err(PublicError::new(ErrorKind::Unavailable, "the node is shutting down: try another node")))
 }
 
 /// Records the duration and the outcome of a call, and labels its error.

@@ -13,8 +13,8 @@
 //! **Failure**: the size of a request and the time to send it are limited. What exceeds a limit is rejected before it is parsed.
 
 mod advice;
-mod answer;
-mod ask;
+mod response;
+mod request;
 mod audit;
 mod bindings;
 mod body;
@@ -49,7 +49,7 @@ use http_body_util::{BodyExt, Collected};
 use tower::ServiceExt;
 use utoipa_axum::{router::OpenApiRouter, routes};
 
-use self::answer::Failure;
+use self::response::Failure;
 use crate::{
     api::{
         admission::{Access, guard_routes},
@@ -107,14 +107,14 @@ pub(crate) fn router(core: &Arc<Core>) -> Router {
         }
         routes.clone().oneshot(request)
     });
-    // `Ask` checks the caller, so that a rejection comes in an envelope.
+    // `RestRequest` checks the caller, so that a rejection comes in an envelope.
     guard_routes(core, Access::Rest, routes)
 }
 
 /// Answers a request that came by no connection.
 pub(crate) async fn answer_in_memory(router: Router, request: http::Request<Bytes>) -> http::Response<Bytes> {
-    let Ok(answer) = router.oneshot(request.map(Body::from)).await;
-    let (head, body) = answer.into_parts();
+    let Ok(response) = router.oneshot(request.map(Body::from)).await;
+    let (head, body) = response.into_parts();
     // The whole body is in memory already, so reading it cannot fail.
     let body = body.collect().await.map(Collected::to_bytes).unwrap_or_default();
     http::Response::from_parts(head, body)
@@ -144,7 +144,7 @@ fn normalize_slashes(uri: &Uri) -> Option<Uri> {
     Uri::from_parts(parts).ok()
 }
 
-/// Labels a request and its answer, and forbids caches to keep the answer.
+/// Labels a request and its response, and forbids caches to keep the response.
 async fn label_request(State(core): State<Arc<Core>>, mut request: Request, next: Next) -> Response {
     let call = Call::from_headers(&core, request.headers(), request.extensions().get());
     let label = HeaderValue::from_str(&call.origin.request).ok();

@@ -37,7 +37,7 @@ const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 4 << 20;
 /// When the node stops, open connections get this long to end by themselves. After that they are cut, even if a client keeps a stream open.
 const CONNECTIONS_END_TIMEOUT: Duration = Duration::from_secs(3);
-/// The server probes a connection that was silent for this long, and closes it if no answer comes in the same time. A dead connection must
+/// The server probes a connection that was silent for this long, and closes it if no response comes in the same time. A dead connection must
 /// end soon, because receipts wait for the edge behind it until it has connected elsewhere.
 const KEEPALIVE: Duration = Duration::from_secs(5);
 

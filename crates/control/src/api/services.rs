@@ -26,7 +26,7 @@ use crate::{
 #[derive(Clone)]
 pub(crate) struct Services(pub(crate) Arc<Core>);
 
-/// Runs the operation of a gRPC request, and labels the answer.
+/// Runs the operation of a gRPC request, and labels the response.
 async fn answer_grpc<M: Send, R: Send>(
     core: &Arc<Core>,
     operation: &'static Operation<M, R>,

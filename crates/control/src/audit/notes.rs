@@ -9,7 +9,7 @@
 //! 1. An unknown caller costs nothing here: no row, no note, and no entry in the Raft log.
 //! 2. The node proposes at most one such command a second, however many calls there were.
 //! 3. The table, the spool and a note are bounded. Calls for which there is no room are counted, and the next note says how many they were.
-//! 4. If an answer is lost and the note is proposed again, its request id shows that the log already has it.
+//! 4. If a response is lost and the note is proposed again, its request id shows that the log already has it.
 //!
 //! **Failure**: if the spool cannot be written, the node logs an error and goes on without notes. Changes do not depend on them.
 //!

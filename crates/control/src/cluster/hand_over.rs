@@ -1,7 +1,7 @@
 //! Hands a request over to another control node, if this node cannot do it itself. This is the case for writes whose keys it lacks, for its
 //! own removal from the cluster, and for edits of scopes that only the leader can put in order.
 //!
-//! The whole request goes to the other node over mutual TLS, including the plaintext, and the answer comes back. The caller is checked
+//! The whole request goes to the other node over mutual TLS, including the plaintext, and the response comes back. The caller is checked
 //! twice. This node checks it first. The other node gets only the hash of the caller's token, looks it up in its own state, and checks the
 //! caller again, as does `apply`. It accepts such requests only from registered control nodes, which it identifies by the certificate of
 //! the connection.
@@ -10,7 +10,7 @@
 //! 1. A request that was handed over is never handed on. If the other node lacks the keys, too, it says so, and the next one is asked.
 //! 2. If a node may have done a request, another node is asked only if doing it twice is safe. That is so for requests with an id, which
 //!    `apply` recognises, and for the removal of a node.
-//! 3. The copy of the request is wiped when the answer has come. Transport buffers are wiped when they are freed.
+//! 3. The copy of the request is wiped when the response has come. Transport buffers are wiped when they are freed.
 
 use std::{sync::Arc, time::Duration};
 
@@ -35,14 +35,14 @@ use crate::{
 /// A request grows by at most this much when it is handed over.
 const ENVELOPE_BYTES_MAX: usize = 4096;
 pub(crate) const MESSAGE_BYTES_MAX: usize = REQUEST_BYTES_MAX + ENVELOPE_BYTES_MAX;
-/// The answer waits at most this long until this node has applied the write, so that the caller can read it here.
+/// The response waits at most this long until this node has applied the write, so that the caller can read it here.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The reason why a node, or every node, has not done the request.
 enum HandOverError {
     /// Unless the node is only locked, its reason holds at every node.
     Rejected(PublicError),
-    /// The answer of this node was lost, so the request may have been done there.
+    /// The response of this node was lost, so the request may have been done there.
     Lost(NodeId, String),
     NotTaken,
 }
@@ -67,7 +67,7 @@ pub(crate) async fn hand_over<M: Message, R: Message + Default>(
             Ok(reply)
         }
         Err(HandOverError::Rejected(error)) => Err(error),
-        Err(HandOverError::Lost(node, reason)) => Err(explain_lost_answer(node, &reason)),
+        Err(HandOverError::Lost(node, reason)) => Err(explain_lost_response(node, &reason)),
         Err(HandOverError::NotTaken) => Err(PublicError::new(
             ErrorKind::Locked,
             "this node is locked and cannot reach an unlocked control node. If all are locked, install the root key on one, restart \
@@ -92,12 +92,12 @@ pub(crate) async fn hand_to_leader<M: Message, R: Message + Default>(
     let nodes = rank_members(core).into_iter().filter(|(node, _)| *node == leader).collect();
     ask_in_turn(core, call, token, nodes, operation, message, false).await.map_err(|undone| match undone {
         HandOverError::Rejected(error) => error,
-        HandOverError::Lost(node, reason) => explain_lost_answer(node, &reason),
+        HandOverError::Lost(node, reason) => explain_lost_response(node, &reason),
         HandOverError::NotTaken => PublicError::new(ErrorKind::Unavailable, "this node cannot reach the leader, so nothing was changed"),
     })
 }
 
-fn explain_lost_answer(node: NodeId, reason: &str) -> PublicError {
+fn explain_lost_response(node: NodeId, reason: &str) -> PublicError {
     let message = format!("the request was forwarded to node {node}, which did not respond ({reason}): it may have been applied");
     PublicError::new(ErrorKind::DeadlineExceeded, message)
 }
@@ -130,7 +130,7 @@ pub(crate) async fn remove_this_node(
     })
 }
 
-/// Asks one node after the other until one has done the request. If `again` is true, the next node is asked even if an answer was lost. Each
+/// Asks one node after the other until one has done the request. If `again` is true, the next node is asked even if a response was lost. Each
 /// node then gets only its share of the time that is left, so that a silent one does not use it up.
 async fn ask_in_turn<M: Message, R: Message + Default>(
     core: &Core,
@@ -199,8 +199,8 @@ async fn ask_node(core: &Core, node: NodeId, address: &str, request: HandOverReq
     let channel = core.transport.channel(node, address).map_err(|_| HandOverError::NotTaken)?;
     let mut client = PeersClient::new(channel).max_encoding_message_size(MESSAGE_BYTES_MAX);
     let late = || HandOverError::Lost(node, format!("no response within {} ms", within.as_millis()));
-    let answer = timeout(&*core.clock, within, client.hand_over(request)).await.ok_or_else(late)?;
-    match answer.map(|reply| reply.into_inner().outcome).map_err(|status| classify_failure(node, &status)) {
+    let response = timeout(&*core.clock, within, client.hand_over(request)).await.ok_or_else(late)?;
+    match response.map(|reply| reply.into_inner().outcome).map_err(|status| classify_failure(node, &status)) {
         Ok(Some(Outcome::Reply(reply))) => Ok(reply),
         Ok(Some(Outcome::Error(detail))) => {
             Err(HandOverError::Rejected(v1::ErrorDetail::decode(detail).map_or_else(|_| unreadable("error"), PublicError::from_detail)))

@@ -20,7 +20,7 @@ pub(crate) const DEPTH_MAX: usize = 64;
 
 impl Core {
     /// Call this before showing a status that depends on who holds `position`, because nodes report a change at once only when they
-    /// are asked. The answer to a write must not call it: each change would then cost an answer from each node.
+    /// are asked. The response to a write must not call it: each change would then cost a response from each node.
     pub(crate) async fn refresh_receipts(&self, position: Position) {
         self.publisher.acks().refresh(position).await;
     }

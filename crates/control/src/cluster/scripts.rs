@@ -118,8 +118,8 @@ impl Core {
 
     async fn fetch_script(&self, node: NodeId, address: &str, hash: Hash) -> Result<Bytes, PublicError> {
         let request = FetchScriptRequest { hash: Bytes::copy_from_slice(hash.as_bytes()) };
-        let answer = self.scripts_client(node, address)?.fetch(request).await;
-        let content = answer.map_err(|status| PublicError::from_status(&status))?.into_inner().content;
+        let response = self.scripts_client(node, address)?.fetch(request).await;
+        let content = response.map_err(|status| PublicError::from_status(&status))?.into_inner().content;
         if hash_of_script(&content) != hash {
             return Err(PublicError::new(ErrorKind::Internal, "the content does not match the requested hash"));
         }

@@ -70,7 +70,7 @@ pub(crate) trait PeerCalls: Send + Sync + 'static {
     /// Opens the stream of reports about `node`'s subscribers.
     fn watermarks(&self, node: NodeId) -> BoxFuture<'_, Result<Box<dyn RecvHalf<internal::WatermarksReply>>, DialError>>;
 
-    /// Asks `node` when it last saw these edges, at most [`ROWS_MAX`] of them. The answer has one entry for each edge, in the same order.
+    /// Asks `node` when it last saw these edges, at most [`ROWS_MAX`] of them. The response has one entry for each edge, in the same order.
     fn ask_last_seen(&self, node: NodeId, edges: Vec<NodeId>) -> BoxFuture<'_, Result<Vec<LastSeen>, DialError>>;
 }
 

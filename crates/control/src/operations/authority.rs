@@ -22,7 +22,7 @@ use crate::{
 
 /// By default, people and services have this long to switch to the new CA.
 const KEPT_USUALLY_MS: u64 = 7 * 24 * 60 * 60 * 1000;
-/// An answer names at most this many nodes.
+/// A response names at most this many nodes.
 const NAMED_MAX: usize = 1000;
 
 pub(crate) static SHOW_AUTHORITY: Operation<v1::ShowAuthorityRequest, v1::ShowAuthorityReply> =
@@ -37,7 +37,7 @@ pub(crate) static ROTATE_AUTHORITY: Operation<v1::RotateAuthorityRequest, v1::Sh
     Operation::change("cluster.rotate_authority", Need::Everywhere(CommandKind::RotateAuthority.right()), &rotate);
 
 async fn rotate(core: Arc<Core>, call: Call, message: v1::RotateAuthorityRequest) -> Result<v1::ShowAuthorityReply, PublicError> {
-    if core.first_answer(&call).await?.is_some() {
+    if core.first_response(&call).await?.is_some() {
         return show_authorities(&core.newest_state().await?, true);
     }
     let terms = Terms { keep_ms: message.keep_ms.unwrap_or(KEPT_USUALLY_MS), drop_after_ms: None };
@@ -63,7 +63,7 @@ async fn finish(core: Arc<Core>, call: Call, message: v1::FinishAuthorityRequest
     show_authorities(&core.newest_state().await?, true)
 }
 
-/// Shows the CAs. If `administers` is true, the answer also names the nodes that still need a new certificate.
+/// Shows the CAs. If `administers` is true, the response also names the nodes that still need a new certificate.
 fn show_authorities(state: &State, administers: bool) -> Result<v1::ShowAuthorityReply, PublicError> {
     let unavailable = || PublicError::new(ErrorKind::Unavailable, "the cluster is not initialised yet");
     let first = state.authority().map_err(corrupt)?.ok_or_else(unavailable)?.certificate;

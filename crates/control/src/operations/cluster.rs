@@ -107,7 +107,7 @@ async fn remove_member(core: &Core, call: &Call, node: NodeId, force: bool) -> R
         Err(error) => return Err(not_changed(error)),
     };
     let signed = signers::remove_signer(core, call, node).await?;
-    // A node hands its own removal over only while it still takes itself for a member. So if it is none any more, the answer to an earlier
+    // A node hands its own removal over only while it still takes itself for a member. So if it is none any more, the response to an earlier
     // attempt was lost.
     let done = signed || call.handed_over;
     rejected.filter(|_| !done).map_or(Ok(()), |error| Err(not_changed(error)))

@@ -104,7 +104,7 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateIssuerRequest) -
     // Only an administrator may make this node call a URL.
     let before = core.require_everywhere(&call).await?.1.issuer(&issuer).map_err(corrupt)?;
     // A retry must not depend on the provider being up.
-    if let Some(reply) = core.first_answer(&call).await? {
+    if let Some(reply) = core.first_response(&call).await? {
         return show_created(&core, &issuer, &reply);
     }
     let (published, supported) = if settings.fetches_keys {

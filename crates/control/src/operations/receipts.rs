@@ -20,7 +20,7 @@ use crate::{
     operations::resolve,
 };
 
-/// The wait ends this long before the request's time is over, so that the answer still arrives.
+/// The wait ends this long before the request's time is over, so that the response still arrives.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A reply names at most this many edges that are behind, and this many control nodes that are silent.
 const NAMES_MAX: usize = 100;

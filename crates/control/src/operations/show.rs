@@ -188,7 +188,7 @@ pub(crate) fn secret_at_version(
     Ok(v1::Secret { current_version: version.get(), tag, modified_ms, ..shown })
 }
 
-/// Shows a secret that was just created. If this node has not applied that yet, the answer is made from the request. Otherwise clients that
+/// Shows a secret that was just created. If this node has not applied that yet, the response is made from the request. Otherwise clients that
 /// manage resources, such as Terraform, would take the empty fields for the secret's.
 pub(crate) fn created(core: &Core, store: StoreId, new: &RequestedSecret<'_>, written: Position) -> Result<v1::Secret, PublicError> {
     let state = core.consensus.local_state();

@@ -266,7 +266,7 @@ async fn find_token(core: &Core, call: &Call, text: String) -> Result<Option<Tok
     let target: IdOrName<TokenId, PrincipalName> = IdOrName::parse("token_id", text)?;
     match (target.id, &target.name) {
         (Some(id), _) => Ok(Some(id)),
-        (None, _) if core.first_answer(call).await?.is_some() => Ok(None),
+        (None, _) if core.first_response(call).await?.is_some() => Ok(None),
         // Use the newest state: an older one may know only one of two tokens with this name.
         (None, Some(name)) => core.read(call, |state, caller| token_by_name(state, caller, name)).await.map(Some),
         (None, None) => Err(FieldError::new("token_id", "is missing").into()),

@@ -66,7 +66,7 @@ pub(crate) async fn commit_confirmed<T: Send>(
         }
         retry_of = None;
         let Some((target, principal, state)) = found else {
-            let Some(reply) = core.first_answer(call).await? else { continue };
+            let Some(reply) = core.first_response(call).await? else { continue };
             return match core.find(call, &find).await {
                 // Without a quorum, nobody knows whether the target is gone. Let the caller ask again.
                 Err(error) if error.kind.retryable() => Err(error),
@@ -182,7 +182,7 @@ impl Core {
     }
 
     /// Returns the first answer if a request with the same id and content was answered before.
-    pub(crate) fn first_answer<'a>(&'a self, call: &'a Call) -> BoxFuture<'a, Result<Option<Reply>, PublicError>> {
+    pub(crate) fn first_response<'a>(&'a self, call: &'a Call) -> BoxFuture<'a, Result<Option<Reply>, PublicError>> {
         Box::pin(async move {
             let Some(sent) = call.sent.as_ref().filter(|_| !call.first_try) else { return Ok(None) };
             let recorded = self.find(call, |state, caller| state.request(caller.owner(), sent.id).map_err(error::corrupt)).await?;

@@ -6,7 +6,7 @@ use wire::v1;
 
 use crate::{
     harness::{ACCOUNT, Ground, bind, create, create_consumer, item, with_store},
-    http::{Answer, Rest},
+    http::{HttpResponse, Rest},
 };
 
 const FIRST: &[(&str, &str)] = &[("x-stainless-retry-count", "0")];
@@ -29,9 +29,9 @@ async fn deletion_that_comes_again_gets_its_first_answer_as_long_as_it_is_true()
         made.result()[0]["id"].as_str().unwrap().to_owned()
     };
     let delete = async |rest: &Rest, path: &str, headers: &[(&str, &str)], body: &str| rest.send(Method::DELETE, path, headers, body).await;
-    let receipt = |answer: &Answer| {
-        assert!(answer.result().is_null());
-        answer.header("cinnabar-receipt").unwrap().to_owned()
+    let receipt = |response: &HttpResponse| {
+        assert!(response.result().is_null());
+        response.header("cinnabar-receipt").unwrap().to_owned()
     };
 
     let by_id = format!("{secrets}/{}", make("A").await);
@@ -103,7 +103,7 @@ async fn rollback_that_comes_again_is_done_once() {
     assert_eq!(back(FIRST).await.result()["version"], 2);
     assert_eq!(back(FIRST).await.result()["version"], 1);
 
-    // The answer to a first try was lost, and meanwhile somebody has set a new value. The repetition must not take that value away.
+    // The response to a first try was lost, and meanwhile somebody has set a new value. The repetition must not take that value away.
     assert_eq!(set("better").await, 3);
     let late = back(AGAIN).await;
     assert_eq!((late.error().0, late.error().1), (409, 1003));
@@ -132,7 +132,7 @@ async fn undelete_and_destruction_that_come_again_get_their_first_answer() {
     rest.delete(&one).await.result();
     let send =
         async |last: &str, headers: &[(&str, &str)], body: &str| rest.send(Method::POST, &format!("{one}/{last}"), headers, body).await;
-    let receipt = |answer: &Answer| answer.header("cinnabar-receipt").unwrap().to_owned();
+    let receipt = |response: &HttpResponse| response.header("cinnabar-receipt").unwrap().to_owned();
 
     let first = send("undelete", FIRST, "").await;
     let again = send("undelete", AGAIN, "").await;
@@ -168,10 +168,10 @@ async fn bindings_are_paged_as_other_lists_are() {
     let rest = Rest::operator(&ground, &node);
     let bindings = format!("/accounts/{ACCOUNT}/secrets_store/bindings");
     let list = async |query: &str| {
-        let answer = rest.get(&format!("{bindings}{query}")).await;
+        let response = rest.get(&format!("{bindings}{query}")).await;
         let name = |one: &Value| format!("{}/{}", one["consumer"]["name"].as_str().unwrap(), one["name"].as_str().unwrap());
-        let names: Vec<String> = answer.result().as_array().unwrap().iter().map(name).collect();
-        let info = &answer.body["result_info"];
+        let names: Vec<String> = response.result().as_array().unwrap().iter().map(name).collect();
+        let info = &response.body["result_info"];
         assert_eq!(info["count"], names.len(), "{query}");
         (names, info["total_count"].as_u64().unwrap(), info["total_pages"].as_u64().unwrap())
     };
@@ -250,12 +250,12 @@ async fn what_a_path_or_binding_names_and_cannot_be_is_answered_as_what_is_not_t
         assert_eq!(rest.post(&bindings(ACCOUNT), &new("API_KEY", store, secret)).await.error(), denied, "{store} {secret}");
     }
     for account in ["nobody".to_owned(), "0".repeat(32)] {
-        let answer = rest.post(&bindings(&account), &new("API_KEY", "default", "KEY")).await;
-        assert_eq!((answer.error().0, answer.error().1), (404, 7003), "an account that is not there is told as everywhere");
+        let response = rest.post(&bindings(&account), &new("API_KEY", "default", "KEY")).await;
+        assert_eq!((response.error().0, response.error().1), (404, 7003), "an account that is not there is told as everywhere");
     }
-    let answer = rest.post(&bindings(ACCOUNT), &new("1st", "default", "KEY")).await;
-    assert_eq!((answer.error().0, answer.error().1), (400, 1001));
-    assert!(answer.error().2.contains("a binding name"), "{answer:?}");
+    let response = rest.post(&bindings(ACCOUNT), &new("1st", "default", "KEY")).await;
+    assert_eq!((response.error().0, response.error().1), (400, 1001));
+    assert!(response.error().2.contains("a binding name"), "{response:?}");
     for path in ["robot/shop/API_KEY", "worker/shop/1st", "worker/.shop/API_KEY", "worker/shop/API_KEY", "worker/none/API_KEY"] {
         assert_eq!(rest.delete(&format!("{}/{path}", bindings(ACCOUNT))).await.error(), (404, 1000, "not_found"), "{path}");
     }

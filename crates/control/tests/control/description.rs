@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::{
     harness::{ACCOUNT, Ground, create_consumer, with_store},
-    http::{Answer, Rest},
+    http::{HttpResponse, Rest},
 };
 
 /// The description as the node serves it.
@@ -32,9 +32,9 @@ impl Api {
         }
     }
 
-    /// Checks an answer against the description of its operation.
+    /// Checks a response against the description of its operation.
     #[track_caller]
-    fn hold(&self, method: &str, path: &str, answer: &Answer) {
+    fn hold(&self, method: &str, path: &str, answer: &HttpResponse) {
         let what = format!("{method} {path}: {}", answer.status);
         let responses = &self.0["paths"][path][method.to_lowercase()]["responses"];
         let response = responses.get(answer.status.as_str()).unwrap_or_else(|| panic!("{what} is not described: {}", answer.body));
@@ -276,10 +276,10 @@ async fn every_operation_answers_as_it_is_described() {
             Value::String(parts) => (&IN_PARTS[..], parts),
             body => (&[][..], body.to_string()),
         };
-        let answer = rest.send(method.parse().unwrap(), &format!("{}{query}", at(path)), headers, &sent).await;
-        assert_eq!(answer.status, status, "{method} {path}{query} {sent}: {}", answer.body);
-        api.hold(method, path, &answer);
-        if answer.status.is_success() {
+        let response = rest.send(method.parse().unwrap(), &format!("{}{query}", at(path)), headers, &sent).await;
+        assert_eq!(response.status, status, "{method} {path}{query} {sent}: {}", response.body);
+        api.hold(method, path, &response);
+        if response.status.is_success() {
             done.insert((method.to_owned(), path.to_owned()));
         }
     }

@@ -247,11 +247,11 @@ async fn certificate_is_renewed_for_the_registered_key_alone_and_not_after_a_rev
     assert!(renew(stranger, &other).await.is_err(), "a certificate of the CA that the registry does not know");
 
     // A node that renews too often must wait, and does not hold up other nodes. This one has already asked twice above.
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for _ in 0..19 {
-        answers.push(renew(channel(), &newcomer.key).await.map(drop).map_err(|error| error.kind));
+        responses.push(renew(channel(), &newcomer.key).await.map(drop).map_err(|error| error.kind));
     }
-    assert!(answers[..18].iter().all(Result::is_ok) && answers[18] == Err(ErrorKind::Busy), "{answers:?}");
+    assert!(responses[..18].iter().all(Result::is_ok) && responses[18] == Err(ErrorKind::Busy), "{responses:?}");
     let second = Newcomer::new();
     let joined_too = second.join(&node, &operator.edge_token().await, "edge-2").await.unwrap();
     renew(node.channel(Some(&second.files(&ground, &joined_too.certificates))), &second.key).await.unwrap();

@@ -113,7 +113,7 @@ pub(crate) async fn pause() {
     RealClock::new().sleep(Duration::from_millis(5)).await;
 }
 
-/// Repeats a question until there is an answer.
+/// Repeats a question until there is a response.
 pub(crate) async fn until<T>(what: &str, mut ask: impl AsyncFnMut() -> Option<T>) -> T {
     let search = async {
         loop {

@@ -21,13 +21,13 @@ use tokio_rustls::{TlsConnector, client::TlsStream};
 use crate::harness::{Ground, Node, TIMEOUT};
 
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct HttpResponse {
     pub(crate) status: StatusCode,
     pub(crate) headers: HeaderMap,
     pub(crate) body: Value,
 }
 
-impl Answer {
+impl HttpResponse {
     /// The result of a call that must have succeeded.
     #[track_caller]
     pub(crate) fn result(&self) -> &Value {
@@ -92,33 +92,33 @@ impl Rest {
         self.tls.connect(ServerName::try_from(self.host).unwrap(), stream).await.unwrap()
     }
 
-    pub(crate) async fn get(&self, path: &str) -> Answer {
+    pub(crate) async fn get(&self, path: &str) -> HttpResponse {
         self.send(Method::GET, path, &[], "").await
     }
 
-    pub(crate) async fn post(&self, path: &str, body: &Value) -> Answer {
+    pub(crate) async fn post(&self, path: &str, body: &Value) -> HttpResponse {
         self.send(Method::POST, path, &[], &body.to_string()).await
     }
 
-    pub(crate) async fn patch(&self, path: &str, body: &Value) -> Answer {
+    pub(crate) async fn patch(&self, path: &str, body: &Value) -> HttpResponse {
         self.send(Method::PATCH, path, &[], &body.to_string()).await
     }
 
-    pub(crate) async fn delete(&self, path: &str) -> Answer {
+    pub(crate) async fn delete(&self, path: &str) -> HttpResponse {
         self.send(Method::DELETE, path, &[], "").await
     }
 
     /// Sends a request to a path below `/client/v4`, on a connection of its own.
-    pub(crate) async fn send(&self, method: Method, path: &str, headers: &[(&str, &str)], body: &str) -> Answer {
+    pub(crate) async fn send(&self, method: Method, path: &str, headers: &[(&str, &str)], body: &str) -> HttpResponse {
         self.send_to(method, &format!("/client/v4{path}"), headers, body).await
     }
 
     /// Sends a request to any path.
-    pub(crate) async fn send_to(&self, method: Method, path: &str, headers: &[(&str, &str)], body: &str) -> Answer {
+    pub(crate) async fn send_to(&self, method: Method, path: &str, headers: &[(&str, &str)], body: &str) -> HttpResponse {
         tokio::time::timeout(TIMEOUT, self.ask(method, path, headers, body)).await.unwrap()
     }
 
-    async fn ask(&self, method: Method, path: &str, headers: &[(&str, &str)], body: &str) -> Answer {
+    async fn ask(&self, method: Method, path: &str, headers: &[(&str, &str)], body: &str) -> HttpResponse {
         let stream = self.connect().await;
         let h2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
         let uri = if h2 { format!("https://{}{path}", self.host) } else { path.to_owned() };
@@ -137,26 +137,26 @@ impl Rest {
             request = request.header(*name, *value);
         }
         let request = request.body(Full::new(Bytes::copy_from_slice(body.as_bytes()))).unwrap();
-        let answer = if h2 {
+        let response = if h2 {
             let (mut send, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
             let connection = tokio::spawn(connection);
-            let answer = send.send_request(request).await.unwrap();
-            let (head, body) = answer.into_parts();
+            let response = send.send_request(request).await.unwrap();
+            let (head, body) = response.into_parts();
             let body = body.collect().await.unwrap().to_bytes();
             connection.abort();
             (head, body)
         } else {
             let (mut send, connection) = http1::handshake(TokioIo::new(stream)).await.unwrap();
             let connection = tokio::spawn(connection);
-            let answer = send.send_request(request).await.unwrap();
-            let (head, body) = answer.into_parts();
+            let response = send.send_request(request).await.unwrap();
+            let (head, body) = response.into_parts();
             let body = body.collect().await.unwrap().to_bytes();
             connection.abort();
             (head, body)
         };
-        let (head, body) = answer;
+        let (head, body) = response;
         let text = String::from_utf8_lossy(&body);
         let body = serde_json::from_slice(&body).unwrap_or_else(|error| panic!("{} {path}: no JSON ({error}): {text:?}", head.status));
-        Answer { status: head.status, headers: head.headers, body }
+        HttpResponse { status: head.status, headers: head.headers, body }
     }
 }

@@ -46,7 +46,7 @@ struct Provider {
     url: String,
     keys: Mutex<Keys>,
     fetches: AtomicUsize,
-    /// The answer to the code `good` with the verifier `mine`.
+    /// The response to the code `good` with the verifier `mine`.
     id_token: Mutex<String>,
 }
 
@@ -103,8 +103,8 @@ impl Provider {
 
     fn answer_code(&self, form: &str) -> String {
         let is_right = form.contains("&code=good&code_verifier=mine&");
-        let answer = if is_right { json!({"id_token": self.id_token.lock().clone()}) } else { json!({"error": "invalid_grant"}) };
-        answer.to_string()
+        let response = if is_right { json!({"id_token": self.id_token.lock().clone()}) } else { json!({"error": "invalid_grant"}) };
+        response.to_string()
     }
 
     fn change_key(&self, id: &str) -> LocalIssuer {

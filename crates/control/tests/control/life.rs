@@ -209,8 +209,8 @@ async fn nothing_is_live_where_no_edge_is_known_or_none_has_spoken() {
         let position = receipt.position.unwrap();
         // A wait of 0 ms answers at once. A wait of 50 ms ends in time, though no edge reports anything.
         for deadline in [0, 50] {
-            let answer = tokio::time::timeout(TIMEOUT / 4, wait_live(&node, position, deadline)).await.expect("within its deadline");
-            let reply = answer.unwrap();
+            let response = tokio::time::timeout(TIMEOUT / 4, wait_live(&node, position, deadline)).await.expect("within its deadline");
+            let reply = response.unwrap();
             assert_eq!((reply.edges_live, reply.edges_known), (0, u32::from(with_edge)));
             assert_eq!(reply.behind.len(), usize::from(with_edge), "{:?}", reply.behind);
         }

@@ -35,8 +35,8 @@ async fn call(channel: Channel, path: PathAndQuery, authorization: Option<&str>)
         request.metadata_mut().insert("authorization", MetadataValue::try_from(text).unwrap());
     }
     let codec = tonic_prost::ProstCodec::<(), ()>::default();
-    let answer = tokio::time::timeout(TIMEOUT, grpc.streaming(request, path.clone(), codec)).await;
-    answer.unwrap_or_else(|_| panic!("{path} waits for the body")).map(drop)
+    let response = tokio::time::timeout(TIMEOUT, grpc.streaming(request, path.clone(), codec)).await;
+    response.unwrap_or_else(|_| panic!("{path} waits for the body")).map(drop)
 }
 
 async fn who(channel: Channel, authorization: Option<&str>) -> Result<v1::WhoAmIReply, PublicError> {

@@ -37,7 +37,7 @@ async fn retry_of_a_secrets_change_gets_the_first_answer_also_when_all_is_gone()
     rejected(show(&client, "A").await, ErrorKind::NotFound);
     assert_eq!(client.set_value(setting.clone()).await.unwrap().version, 2);
 
-    // The whole store is deleted. The answers stay, also over a restart.
+    // The whole store is deleted. The responses stay, also over a restart.
     let dropping = v1::DeleteStoreRequest { store: store("default"), force: true, request_id: id(5) };
     let dropped = client.delete_store(dropping.clone()).await.unwrap();
     node.stop().await;
@@ -81,7 +81,7 @@ async fn retry_of_other_changes_gets_the_first_answer() {
     let limited = client.set_quota(quota.clone()).await.unwrap();
     assert_eq!(client.set_quota(quota).await.unwrap(), limited);
 
-    // A rejection is an answer too, and is repeated even if the request would succeed by now. Only "not found" is not remembered, because a
+    // A rejection is a response too, and is repeated even if the request would succeed by now. Only "not found" is not remembered, because a
     // node that is behind may have looked the object up.
     let early = v1::BindRequest { request_id: id(7), ..bind("later", "DB", "A") };
     rejected(client.bind(early.clone()).await, ErrorKind::NotFound);

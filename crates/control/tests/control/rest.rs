@@ -6,7 +6,7 @@ use wire::v1;
 
 use crate::{
     harness::{ACCOUNT, Ground, with_store},
-    http::{Answer, Rest},
+    http::{HttpResponse, Rest},
 };
 
 #[tokio::test]
@@ -35,8 +35,8 @@ async fn secret_over_rest_is_made_shown_and_listed_without_its_value() {
     let shown = rest.get(&format!("{secrets}/{}", secret["id"].as_str().unwrap())).await;
     assert_eq!(shown.result(), secret);
     assert_eq!(rest.get(&secrets).await.result(), &json!([secret]));
-    for answer in [made, shown] {
-        assert!(!answer.body.to_string().contains("s3cr3t"));
+    for response in [made, shown] {
+        assert!(!response.body.to_string().contains("s3cr3t"));
     }
 
     let again = rest.post(&secrets, &json!([item])).await;
@@ -59,8 +59,8 @@ async fn rest_answers_over_both_protocols_at_each_name_of_the_server_and_to_eith
             let pair = [("x-auth-email", "a@example".to_owned()), ("x-auth-key", token.clone())];
             for headers in [&bearer[..], &pair] {
                 let headers: Vec<(&str, &str)> = headers.iter().map(|(name, value)| (*name, value.as_str())).collect();
-                let answer = rest.send_to(Method::GET, &path, &headers, "").await;
-                assert_eq!(answer.result()[0]["name"], "default", "{protocols:?} {host}");
+                let response = rest.send_to(Method::GET, &path, &headers, "").await;
+                assert_eq!(response.result()[0]["name"], "default", "{protocols:?} {host}");
             }
             let stranger = rest.send_to(Method::GET, &path, &[], "").await;
             assert_eq!(stranger.error(), (401, 10000, "Authentication error"));
@@ -81,8 +81,8 @@ pub(crate) fn new(name: &str) -> Value {
     json!({"name": name, "value": "v", "scopes": ["workers"]})
 }
 
-pub(crate) fn names(answer: &Answer) -> Vec<&str> {
-    answer.result().as_array().unwrap().iter().map(|one| one["name"].as_str().unwrap()).collect()
+pub(crate) fn names(response: &HttpResponse) -> Vec<&str> {
+    response.result().as_array().unwrap().iter().map(|one| one["name"].as_str().unwrap()).collect()
 }
 
 #[tokio::test]
@@ -231,9 +231,9 @@ async fn every_change_of_a_secret_says_where_it_can_be_awaited() {
     ];
     let mut last = 0;
     for (method, path, body) in steps {
-        let answer = rest.send(method.clone(), &path, &[], &body.to_string()).await;
-        answer.result();
-        let receipt = answer.header("cinnabar-receipt").unwrap_or_else(|| panic!("{method} {path} has no receipt: {answer:?}"));
+        let response = rest.send(method.clone(), &path, &[], &body.to_string()).await;
+        response.result();
+        let receipt = response.header("cinnabar-receipt").unwrap_or_else(|| panic!("{method} {path} has no receipt: {response:?}"));
         let revision: u64 = receipt.split_once('.').unwrap().1.parse().unwrap();
         assert!(revision > last, "{method} {path}: {receipt} after {last}");
         last = revision;
@@ -372,9 +372,9 @@ async fn wrong_secret_is_rejected_by_the_word_that_clients_know() {
         (json!("x"), "invalid_json_body"),
     ];
     for (body, word) in cases {
-        let answer = rest.post(&secrets, &body).await;
-        assert_eq!(answer.error(), (400, 1001, word));
-        assert!(!answer.body.to_string().contains("xxxx"), "no part of a value is shown");
+        let response = rest.post(&secrets, &body).await;
+        assert_eq!(response.error(), (400, 1001, word));
+        assert!(!response.body.to_string().contains("xxxx"), "no part of a value is shown");
     }
     rest.post(&secrets, &with("value", json!("é".repeat(32_768)))).await.result();
     let quota = format!("/accounts/{ACCOUNT}/secrets_store/quota");
@@ -428,10 +428,10 @@ async fn list_is_paged_sorted_searched_and_filtered() {
         ("?search=KEY&page=18446744073709551616", &[], 3),
     ];
     for (query, expected, total) in cases {
-        let answer = rest.get(&format!("{secrets}{query}")).await;
-        assert_eq!(names(&answer), expected, "{query}");
-        assert_eq!(answer.body["result_info"]["total_count"], total, "{query}");
-        assert_eq!(answer.body["result_info"]["count"], expected.len(), "{query}");
+        let response = rest.get(&format!("{secrets}{query}")).await;
+        assert_eq!(names(&response), expected, "{query}");
+        assert_eq!(response.body["result_info"]["total_count"], total, "{query}");
+        assert_eq!(response.body["result_info"]["count"], expected.len(), "{query}");
     }
     // The node remembers the order of a list for the next page. A change must show all the same.
     let second = format!("{secrets}?order=comment&per_page=1&page=2");
@@ -534,15 +534,15 @@ async fn unknown_path_method_and_account_are_told_in_the_envelope() {
     let (stores, _) = begun(&node).await;
     let rest = Rest::operator(&ground, &node);
     for path in ["/client/v4", "/client/v4/nothing", "/", "/client/v3/accounts", "/client/v4/accounts/x/../y/secrets_store/stores"] {
-        let answer = rest.send_to(Method::GET, path, &[], "").await;
-        assert_eq!((answer.error().0, answer.error().1), (404, 7003), "{path}");
-        assert!(answer.header("cf-ray").is_some());
+        let response = rest.send_to(Method::GET, path, &[], "").await;
+        assert_eq!((response.error().0, response.error().1), (404, 7003), "{path}");
+        assert!(response.header("cf-ray").is_some());
     }
     assert_eq!(rest.send(Method::PUT, &stores, &[], "").await.error().0, 405);
     for account in ["0".repeat(32), "nobody".to_owned(), "%00".to_owned(), "a%2Fb".to_owned()] {
-        let answer = rest.get(&format!("/accounts/{account}/secrets_store/stores")).await;
-        assert_ne!(answer.error().0, 500, "{account}");
-        assert_ne!(answer.error().0, 401, "{account}");
+        let response = rest.get(&format!("/accounts/{account}/secrets_store/stores")).await;
+        assert_ne!(response.error().0, 500, "{account}");
+        assert_ne!(response.error().0, 401, "{account}");
     }
     assert_eq!(rest.by_nobody().send_to(Method::GET, "/client/v4/openapi.json", &[], "").await.body["openapi"], "3.1.0");
     let labelled = rest.send(Method::GET, "/user", &[("cinnabar-request-id", "mine-1")], "").await;
@@ -588,7 +588,7 @@ async fn request_that_comes_again_gets_its_first_answer_and_an_equal_one_is_anot
     let set = rest.send(Method::PATCH, &secret, keyed, &value("two")).await;
     rest.send(Method::PATCH, &secret, &[], &value("three")).await.result();
     let again = rest.send(Method::PATCH, &secret, keyed, &value("two")).await;
-    let told = |answer: &Answer| ["version", "tag"].map(|field| answer.result()[field].clone());
+    let told = |response: &HttpResponse| ["version", "tag"].map(|field| response.result()[field].clone());
     assert_eq!(told(&again), told(&set), "and not the value that somebody has set since");
     assert_eq!(rest.get(&secret).await.result()["version"], 3);
     node.stop().await;

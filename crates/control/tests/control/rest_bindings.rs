@@ -32,9 +32,9 @@ async fn bindings_of_an_account_come_in_pages_of_what_the_caller_may_see() {
     let limited = rest.by(&operator.create_token(limited).await.unwrap().token);
     for (rest, expected) in [(&rest, &["ONE", "TWO", "THREE"][..]), (&limited, &["ONE", "THREE"])] {
         for page in 1..=4 {
-            let answer = rest.get(&format!("{bindings}?per_page=1&page={page}")).await;
-            assert_eq!(names(&answer), expected.get(page - 1).map_or(&[][..], std::slice::from_ref), "page {page}");
-            assert_eq!(answer.body["result_info"]["total_count"], expected.len());
+            let response = rest.get(&format!("{bindings}?per_page=1&page={page}")).await;
+            assert_eq!(names(&response), expected.get(page - 1).map_or(&[][..], std::slice::from_ref), "page {page}");
+            assert_eq!(response.body["result_info"]["total_count"], expected.len());
         }
     }
     node.stop().await;

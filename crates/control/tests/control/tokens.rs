@@ -55,14 +55,14 @@ async fn call_of_who_may_not_make_it_leaves_nothing_in_the_replicated_log() {
     let request = v1::CreateTokenRequest { name: "reader".into(), grants: vec![grant], permission: "read".into(), ..Default::default() };
     let reader = node.client(&operator.create_token(request).await.unwrap().token);
     let foreign = make(&operator, "foreign", "super-administrator", "").await;
-    let mut answers = Vec::new();
+    let mut responses = Vec::new();
     for token in ["0123456789abcdef0123456789abcdef", &foreign.token_id] {
         let said = rejected(reader.revoke_token(revoke(token)).await, ErrorKind::NotFound);
         let roll = v1::RollTokenRequest { token_id: token.to_owned(), ..Default::default() };
         assert_eq!(rejected(reader.roll_token(roll).await, ErrorKind::NotFound), said);
-        answers.push(said.replace(token, "ID"));
+        responses.push(said.replace(token, "ID"));
     }
-    assert_eq!(answers[0], answers[1], "a foreign token is as unknown as none");
+    assert_eq!(responses[0], responses[1], "a foreign token is as unknown as none");
     let filter = v1::AuditFilter { principal: "reader".into(), outcome: "refused".into(), ..Default::default() };
     let entries = operator.list_audit(v1::ListAuditRequest { filter: Some(filter), ..Default::default() }).await.unwrap().entries;
     assert_eq!(entries, [], "each of its own");

@@ -13,16 +13,16 @@ use wire::{
 
 use crate::{
     harness::{ACCOUNT, Cluster, Ground, item, metrics, rejected, store, until, with_store},
-    http::{Answer, Rest},
+    http::{HttpResponse, Rest},
 };
 
 /// Uploads a script and deploys it, in one request with this `Idempotency-Key`.
-async fn deploy(rest: &Rest, worker: &str, key: &str, script: &str) -> Answer {
+async fn deploy(rest: &Rest, worker: &str, key: &str, script: &str) -> HttpResponse {
     let metadata = json!({"main_module": "index.js", "compatibility_date": "2025-09-01"});
     send_upload(rest, worker, &metadata, script, &[("idempotency-key", key)]).await
 }
 
-async fn send_upload(rest: &Rest, worker: &str, metadata: &Value, script: &str, headers: &[(&str, &str)]) -> Answer {
+async fn send_upload(rest: &Rest, worker: &str, metadata: &Value, script: &str, headers: &[(&str, &str)]) -> HttpResponse {
     let body = format!(
         "--part\r\nContent-Disposition: form-data; name=\"metadata\"\r\n\r\n{metadata}\r\n\
          --part\r\nContent-Disposition: form-data; name=\"index.js\"; filename=\"index.js\"\r\n\
@@ -71,12 +71,12 @@ async fn script_that_a_node_lacks_is_fetched_also_while_nothing_is_written() {
 }
 
 /// Uploads a script with this metadata, and deploys it.
-async fn upload(rest: &Rest, worker: &str, mut metadata: Value, script: &str) -> Answer {
+async fn upload(rest: &Rest, worker: &str, mut metadata: Value, script: &str) -> HttpResponse {
     (metadata["main_module"], metadata["compatibility_date"]) = ("index.js".into(), "2025-09-01".into());
     send_upload(rest, worker, &metadata, script, &[]).await
 }
 
-async fn put_secret(rest: &Rest, worker: &str, name: &str, text: &str) -> Answer {
+async fn put_secret(rest: &Rest, worker: &str, name: &str, text: &str) -> HttpResponse {
     rest.send(Method::PUT, &format!("{worker}/secrets"), &[], &json!({"name": name, "text": text}).to_string()).await
 }
 
@@ -96,8 +96,8 @@ async fn secrets_that_are_set_at_once_at_all_nodes_are_all_deployed() {
     // The first secrets also race for the store and the data key, and each name is set twice.
     let names = ["A", "B", "C", "D", "E", "F"];
     let puts = names.iter().chain(names.iter().rev()).zip(rests.iter().cycle()).map(|(name, rest)| put_secret(rest, &worker, name, "v"));
-    for answer in futures::future::join_all(puts).await {
-        answer.result();
+    for response in futures::future::join_all(puts).await {
+        response.result();
     }
     assert_eq!(list_secrets(&rests[1], &worker).await, names);
     let versions = rests[2].get(&format!("{worker}/versions")).await.result()["items"].clone();

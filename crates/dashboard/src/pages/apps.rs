@@ -14,10 +14,10 @@ use crate::{
         Tone,
         form::{Form, checkbox, input, select},
     },
-    visit::{Answer, Visit, encode, finish, require},
+    request::{PageResult, PageRequest, encode, finish, require},
 };
 
-pub(crate) async fn show(visit: &Visit) -> Answer {
+pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let fields = html! {
         div.pair {
             (input("Name", "name").example("shop-staging").hint("Create one app for each environment.").required().first())
@@ -26,17 +26,17 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
         (import::render_fields(false))
     };
     let form =
-        Form::in_account(visit, visit.account_url("/new-app"), &format!("app create {{kind}}/{{name}} --from {{file}}{}", import::OPTIONS));
+        Form::in_account(request, request.account_url("/new-app"), &format!("app create {{kind}}/{{name}} --from {{file}}{}", import::OPTIONS));
     let lead = html! { "An app is a store with your file's values, and a service that reads the whole store." };
-    begin_page(visit, "Create app").lead(lead).show(form.card(fields, html! { button { "Preview" } }, &visit.account_url("/services")))
+    begin_page(request, "Create app").lead(lead).show(form.card(fields, html! { button { "Preview" } }, &request.account_url("/services")))
 }
 
-pub(crate) async fn send(visit: &Visit) -> Answer {
-    require("secrets.set_values", visit.may_within("secrets.set_values"))?;
-    let (form, entries) = (&visit.form, import::parse(visit)?);
+pub(crate) async fn send(request: &PageRequest) -> PageResult {
+    require("secrets.set_values", request.may_within("secrets.set_values"))?;
+    let (form, entries) = (&request.form, import::parse(request)?);
     let (kind, name, dry_run) = (form.text("kind"), form.text("name"), !form.has("confirm"));
-    let (consumer, store) = (Some(refer_to_consumer(visit, &kind, name.clone())?), visit.store_named(&name));
-    let app = visit.call(v1::CreateAppRequest { consumer, dry_run, reuse: form.has("reuse") }).await?;
+    let (consumer, store) = (Some(refer_to_consumer(request, &kind, name.clone())?), request.store_named(&name));
+    let app = request.call(v1::CreateAppRequest { consumer, dry_run, reuse: form.has("reuse") }).await?;
     if dry_run {
         let ending = html! {
             @if app.name_in_use {
@@ -44,8 +44,8 @@ pub(crate) async fn send(visit: &Visit) -> Answer {
             }
             (import::render_confirm("Create app"))
         };
-        return import::preview(visit, app.has_store.then_some(store), &entries, |_| ending).await;
+        return import::preview(request, app.has_store.then_some(store), &entries, |_| ending).await;
     }
-    let imported = import::write(visit, store, entries).await.map_err(|problem| problem.after("The app exists, but its import failed."))?;
-    finish(&visit.account_url(&format!("/consumers/{}/{}", encode(&kind), encode(&name))), "app-created", imported.receipt.or(app.receipt))
+    let imported = import::write(request, store, entries).await.map_err(|problem| problem.after("The app exists, but its import failed."))?;
+    finish(&request.account_url(&format!("/consumers/{}/{}", encode(&kind), encode(&name))), "app-created", imported.receipt.or(app.receipt))
 }

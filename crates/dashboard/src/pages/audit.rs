@@ -17,7 +17,7 @@ use crate::{
         form::{input, select},
         frame::{Page, Section},
     },
-    visit::{Answer, ROWS, Visit, quote},
+    request::{PageResult, ROWS, PageRequest, quote},
 };
 
 /// The fields of the filter. The command line has an option of the same name for each.
@@ -52,8 +52,8 @@ fn find_action(label: String) -> String {
         .map_or_else(|| label.to_lowercase().replace(' ', "-"), |(action, _)| (*action).to_owned())
 }
 
-fn read_filter(visit: &Visit) -> Result<v1::AuditFilter, Problem> {
-    let text = |name| visit.query.text(name);
+fn read_filter(request: &PageRequest) -> Result<v1::AuditFilter, Problem> {
+    let text = |name| request.query.text(name);
     let time = |name: &'static str| {
         let parsed = display::non_empty(text(name)).map_or(Ok(0), |text| parse_past_time(&text));
         parsed.map_err(|problem| Problem::invalid(name, format!("{} {problem}.", ui::capitalise(name))))
@@ -67,7 +67,7 @@ fn read_filter(visit: &Visit) -> Result<v1::AuditFilter, Problem> {
         principal: text("principal"),
         // The name of a store has a meaning only within an account.
         account: display::non_empty(text("account"))
-            .unwrap_or_else(|| if store.is_empty() { String::new() } else { visit.last_account.clone() }),
+            .unwrap_or_else(|| if store.is_empty() { String::new() } else { request.last_account.clone() }),
         store,
         secret,
         outcome: text("outcome"),
@@ -75,15 +75,15 @@ fn read_filter(visit: &Visit) -> Result<v1::AuditFilter, Problem> {
     })
 }
 
-async fn fetch_page(visit: &Visit) -> Result<v1::ListAuditReply, Problem> {
-    let filter = Some(read_filter(visit)?);
-    let mut page = v1::ListAuditReply { next_cursor: visit.query.text("after"), ..Default::default() };
+async fn fetch_page(request: &PageRequest) -> Result<v1::ListAuditReply, Problem> {
+    let filter = Some(read_filter(request)?);
+    let mut page = v1::ListAuditReply { next_cursor: request.query.text("after"), ..Default::default() };
     for _ in 0..CALLS_MAX {
         let (cursor, limit) = (std::mem::take(&mut page.next_cursor), ROWS - page.entries.len() as u32);
-        let reply = visit.call(v1::ListAuditRequest { filter: filter.clone(), oldest_first: false, cursor, limit }).await?;
+        let reply = request.call(v1::ListAuditRequest { filter: filter.clone(), oldest_first: false, cursor, limit }).await?;
         // Nodes note each read, also those of these pages. Such notes would bury the changes.
         let is_news = |entry: &v1::AuditEntry| entry.calls.is_empty() || entry.calls.iter().any(|call| !call.refusal.is_empty());
-        page.entries.extend(reply.entries.into_iter().filter(|entry| visit.query.has("outcome") || is_news(entry)));
+        page.entries.extend(reply.entries.into_iter().filter(|entry| request.query.has("outcome") || is_news(entry)));
         page.missing.extend(reply.missing);
         (page.next_cursor, page.held_from) = (reply.next_cursor, reply.held_from);
         if page.next_cursor.is_empty() || page.entries.len() >= ROWS as usize {
@@ -93,40 +93,40 @@ async fn fetch_page(visit: &Visit) -> Result<v1::ListAuditReply, Problem> {
     Ok(page)
 }
 
-pub(crate) async fn list(visit: &Visit) -> Answer {
-    let (found, accounts) = futures::join!(fetch_page(visit), accounts::fetch_all(visit));
+pub(crate) async fn list(request: &PageRequest) -> PageResult {
+    let (found, accounts) = futures::join!(fetch_page(request), accounts::fetch_all(request));
     let accounts = accounts.unwrap_or_default();
-    let field = |label, name, example| input(label, name).value(visit.query.text(name)).example(example);
+    let field = |label, name, example| input(label, name).value(request.query.text(name)).example(example);
     let places = std::iter::once(("", "All")).chain(accounts.iter().map(|account| (account.id.as_str(), account.name.as_str())));
     let outcomes = [("", "All except reads"), ("done", "Done"), ("refused", "Refused"), ("noted", "Reads only")];
     let filters = html! {
-        form.filters action=(visit.path) autocomplete="off" {
-            (select("Account", "account", places, &visit.query.text("account")))
+        form.filters action=(request.path) autocomplete="off" {
+            (select("Account", "account", places, &request.query.text("account")))
             (field("Store", "store", "production")) (field("Secret", "secret", "STORE/NAME")) (field("Action", "action", "set-value"))
             (field("Who", "principal", "token name"))
-            (select("Outcome", "outcome", outcomes, &visit.query.text("outcome")))
+            (select("Outcome", "outcome", outcomes, &request.query.text("outcome")))
             (field("Since", "since", "2h or 2030-01-31")) (field("Before", "before", "2h or 2030-01-31"))
-            div.actions { button { "Filter" } a.button.quiet href=(visit.path) { "Clear" } }
+            div.actions { button { "Filter" } a.button.quiet href=(request.path) { "Clear" } }
         }
     };
-    let given = FILTERS.iter().filter(|name| visit.query.has(name));
+    let given = FILTERS.iter().filter(|name| request.query.has(name));
     let options: String = given
         .map(|name| {
-            format!(" --{name} {}", quote(&if *name == "action" { find_action(visit.query.text(name)) } else { visit.query.text(name) }))
+            format!(" --{name} {}", quote(&if *name == "action" { find_action(request.query.text(name)) } else { request.query.text(name) }))
         })
         .collect();
-    let export = html! { a.button href=(visit.other_url_with(&visit.url("/audit/export"), &[("after", "")])) { "Export" } };
+    let export = html! { a.button href=(request.other_url_with(&request.url("/audit/export"), &[("after", "")])) { "Export" } };
     let lead = html! { "All changes and rejected requests, newest first. Entries never contain secret values." };
-    Page::new(visit, Section::Audit, "Audit").lead(lead).actions(export).command(format!("cinnabar audit list{options}")).show(html! {
+    Page::new(request, Section::Audit, "Audit").lead(lead).actions(export).command(format!("cinnabar audit list{options}")).show(html! {
         div.card {
             (filters)
             // A rejected filter stays in its fields.
-            @match found { Ok(page) => (render_entries(visit, page)), Err(problem) => div.fields { (problem.render()) } }
+            @match found { Ok(page) => (render_entries(request, page)), Err(problem) => div.fields { (problem.render()) } }
         }
     })
 }
 
-fn render_entries(visit: &Visit, page: v1::ListAuditReply) -> Markup {
+fn render_entries(request: &PageRequest, page: v1::ListAuditReply) -> Markup {
     let times: Vec<_> = page.entries.iter().map(|entry| entry.time_ms).collect();
     let entries: Vec<_> = page.entries.into_iter().map(AuditEntryLine::from).collect();
     let shared = find_shared_names(&entries);
@@ -156,12 +156,12 @@ fn render_entries(visit: &Visit, page: v1::ListAuditReply) -> Markup {
         }
         @for gap in &page.missing { p.pager { "This node is missing entries " (gap.first) " to " (gap.last) ". Another control node may have them." } }
         @if is_at_end && page.held_from > 1 { p.pager { "This node has no entries before " (page.held_from) "." } }
-        (ui::pager::by_token(visit, &page.next_cursor))
+        (ui::pager::by_token(request, &page.next_cursor))
     }
 }
 
-pub(crate) async fn export(visit: &Visit) -> Answer {
-    let parts = visit.api.export_audit(v1::ExportAuditRequest { filter: Some(read_filter(visit)?) }).await?;
+pub(crate) async fn export(request: &PageRequest) -> PageResult {
+    let parts = request.api.export_audit(v1::ExportAuditRequest { filter: Some(read_filter(request)?) }).await?;
     let headers = [(header::CONTENT_TYPE, "application/jsonl"), (header::CONTENT_DISPOSITION, "attachment; filename=\"audit.jsonl\"")];
     Ok((headers, Body::from_stream(futures::stream::try_unfold(Some(parts), write_next_line))).into_response())
 }

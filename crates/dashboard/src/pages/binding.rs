@@ -22,67 +22,67 @@ use crate::{
         frame::show_part,
         value::value_fields,
     },
-    visit::{Answer, Visit, add_query, finish},
+    request::{PageResult, PageRequest, add_query, finish},
 };
 
 /// The picker shows this many secrets. A search finds the others.
 const CHOICES: u32 = 8;
 
-fn is_worker(visit: &Visit) -> bool {
-    visit.params.has("worker")
+fn is_worker(request: &PageRequest) -> bool {
+    request.params.has("worker")
 }
 
 /// Returns the scope that the service in the path needs.
-fn find_scope(visit: &Visit) -> &'static str {
-    Scope::of_kind(visit.params.text("kind").parse().unwrap_or(ConsumerKind::Worker)).name()
+fn find_scope(request: &PageRequest) -> &'static str {
+    Scope::of_kind(request.params.text("kind").parse().unwrap_or(ConsumerKind::Worker)).name()
 }
 
-pub(super) fn render_add_button(visit: &Visit, is_allowed: bool) -> Markup {
+pub(super) fn render_add_button(request: &PageRequest, is_allowed: bool) -> Markup {
     html! {
-        @if is_allowed { a.button.small.primary href=(make_url(visit, "/bind")) { "Add" } }
+        @if is_allowed { a.button.small.primary href=(make_url(request, "/bind")) { "Add" } }
         @else { span.faint { "Adding a binding requires the Deployer role, with write access" } }
     }
 }
 
-pub(crate) async fn show(visit: &Visit) -> Answer {
-    let (service, back, command, buttons, note) = if is_worker(visit) {
-        let (worker, versions) = workers::fetch(visit).await?;
+pub(crate) async fn show(request: &PageRequest) -> PageResult {
+    let (service, back, command, buttons, note) = if is_worker(request) {
+        let (worker, versions) = workers::fetch(request).await?;
 
         let note = workers::warn_if_undeployed(&worker, &versions);
-        (worker.name, make_url(visit, "/settings"), "worker bind", workers::render_deploy_buttons(), note)
+        (worker.name, make_url(request, "/settings"), "worker bind", workers::render_deploy_buttons(), note)
     } else {
-        (consumers::name(visit), make_url(visit, ""), "bind[{replace=yes} --replace]", submit("Add binding"), html! {})
+        (consumers::name(request), make_url(request, ""), "bind[{replace=yes} --replace]", submit("Add binding"), html! {})
     };
-    let scope = find_scope(visit);
+    let scope = find_scope(request);
     let create = format!("[secret create {{store}}/{{name|NAME}}]{VALUE}{COMMENT}[{{target=new}} --scope {scope}{ACCOUNT} && cinnabar ]");
     let target = "[{target=existing}{variable|VARIABLE}={store}/{secret|NAME}][{variable|VARIABLE}={store}/{name|NAME}]\
         [{target=store}--store {store}]";
     let command = format!("{create}{command} {{service}} {target}");
-    let form = Form::in_account(visit, make_url(visit, "/bind"), &command).with("service", &service);
-    let page = begin_page(visit, "Add binding").below(service, back.clone()).lead(html! { "Bind a secret from the Secrets Store." });
-    let stores = stores::fetch_all(visit).await?;
-    let Some(first) = stores.iter().find(|store| store.name == visit.query.text("store")).or(stores.first()) else {
-        let action = html! { a.button href=(visit.account_url("/stores")) { "Go to Stores" } };
+    let form = Form::in_account(request, make_url(request, "/bind"), &command).with("service", &service);
+    let page = begin_page(request, "Add binding").below(service, back.clone()).lead(html! { "Bind a secret from the Secrets Store." });
+    let stores = stores::fetch_all(request).await?;
+    let Some(first) = stores.iter().find(|store| store.name == request.query.text("store")).or(stores.first()) else {
+        let action = html! { a.button href=(request.account_url("/stores")) { "Go to Stores" } };
         return page.show(html! { div.card { (ui::empty("No stores yet", "Secrets live in stores. Create one first.", action)) } });
     };
-    let choices = render_choices(visit, &first.name, &visit.query.text("search"), find_scope(visit)).await?;
+    let choices = render_choices(request, &first.name, &request.query.text("search"), find_scope(request)).await?;
     let existing = html! {
-        input type="search" name="search" value=(visit.query.text("search")) placeholder="Search, then press Enter" aria-label="Search secrets";
-        div data-choices=(add_query(&visit.account_url("/choices"), &[("scope", find_scope(visit))])) aria-live="polite" { (choices) }
+        input type="search" name="search" value=(request.query.text("search")) placeholder="Search, then press Enter" aria-label="Search secrets";
+        div data-choices=(add_query(&request.account_url("/choices"), &[("scope", find_scope(request))])) aria-live="polite" { (choices) }
     };
     let new = html! {
         (input("Name", "name").example("STRIPE_KEY"))
         (value_fields(false))
-        (input("Comment", "comment").hint(&format!("The secret gets the permission scope {}.", find_scope(visit))))
+        (input("Comment", "comment").hint(&format!("The secret gets the permission scope {}.", find_scope(request))))
     };
     let mut ways = vec![("existing", "Existing secret", existing)];
-    ways.extend(visit.may_within("secrets.create").then_some(("new", "Create secret", new)));
+    ways.extend(request.may_within("secrets.create").then_some(("new", "Create secret", new)));
     let whole = html! { p.hint { "The service reads every secret in the store that has the scope " (scope) ", under its own name. No variable name is needed." } };
-    ways.extend((!is_worker(visit)).then_some(("store", "Whole store", whole)));
+    ways.extend((!is_worker(request)).then_some(("store", "Whole store", whole)));
     let fields = html! {
         (note)
         div.pair {
-            (input("Variable name", "variable").value(visit.query.text("variable")).example("API_KEY").hint("The program reads the secret by this name.").first())
+            (input("Variable name", "variable").value(request.query.text("variable")).example("API_KEY").hint("The program reads the secret by this name.").first())
             (select("Store", "store", stores.iter().map(|store| (&store.name, &store.name)), &first.name))
         }
         (switch("Secret name", "target", "existing", &ways))
@@ -90,18 +90,18 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
     page.show(form.card(fields, buttons, &back))
 }
 
-pub(crate) async fn show_choices(visit: &Visit) -> Answer {
-    let query = &visit.query;
-    show_part(render_choices(visit, &query.text("store"), &query.text("search"), &query.text("scope")).await?)
+pub(crate) async fn show_choices(request: &PageRequest) -> PageResult {
+    let query = &request.query;
+    show_part(render_choices(request, &query.text("store"), &query.text("search"), &query.text("scope")).await?)
 }
 
-async fn render_choices(visit: &Visit, store: &str, search: &str, scope: &str) -> Result<Markup, Problem> {
-    let store = Some(v1::StoreRef { account: visit.account_id(), store: store.to_owned() });
+async fn render_choices(request: &PageRequest, store: &str, search: &str, scope: &str) -> Result<Markup, Problem> {
+    let store = Some(v1::StoreRef { account: request.account_id(), store: store.to_owned() });
     let filter = Some(v1::SecretFilter { search: search.to_owned(), unused_for_ms: None });
     let (found, exact) = futures::try_join!(
-        visit.call(v1::BrowseSecretsRequest { store: store.clone(), take: CHOICES, filter, ..Default::default() }),
+        request.call(v1::BrowseSecretsRequest { store: store.clone(), take: CHOICES, filter, ..Default::default() }),
         // The secret with exactly this name must be offered, however many others contain it.
-        visit.call(v1::BrowseSecretsRequest { store, take: 1, names: vec![search.to_owned()], ..Default::default() }),
+        request.call(v1::BrowseSecretsRequest { store, take: 1, names: vec![search.to_owned()], ..Default::default() }),
     )?;
     let is_other = |secret: &&v1::Secret| exact.secrets.iter().all(|exact| exact.id != secret.id);
     let secrets: Vec<_> = exact.secrets.iter().chain(found.secrets.iter().filter(is_other)).collect();
@@ -123,25 +123,25 @@ async fn render_choices(visit: &Visit, store: &str, search: &str, scope: &str) -
     })
 }
 
-pub(crate) async fn add(visit: &Visit) -> Answer {
-    let form = &visit.form;
+pub(crate) async fn add(request: &PageRequest) -> PageResult {
+    let form = &request.form;
     let (store, creates) = (form.text("store"), form.text("target") == "new");
     let secret = form.text(if creates { "name" } else { "secret" });
     // Creating and binding are two changes. If only the first one succeeds, the form remembers that, and its next attempt only binds.
     let path = format!("{store}/{secret}");
     let mut is_created = creates && form.text("created") == path;
     let steps = async {
-        let variable = check_binding(visit).await?;
+        let variable = check_binding(request).await?;
         if creates && !is_created {
-            let place = v1::StoreRef { account: visit.account_id(), store: store.clone() };
-            secret_forms::create_in(visit, place, vec![find_scope(visit).to_owned()]).await?;
+            let place = v1::StoreRef { account: request.account_id(), store: store.clone() };
+            secret_forms::create_in(request, place, vec![find_scope(request).to_owned()]).await?;
             is_created = true;
         } else if secret.is_empty() && form.text("target") != "store" {
             return Err(Problem::invalid("secret", "Choose a secret."));
         }
         let taken =
             Problem::new(ErrorKind::AlreadyExists, format!("The service already has a binding named {variable}.")).at_field("variable");
-        match bind(visit, variable, v1::SecretRef { account: visit.account_id(), store, secret }).await {
+        match bind(request, variable, v1::SecretRef { account: request.account_id(), store, secret }).await {
             Err(problem) if problem.kind == taken.kind => Err(taken.with_offer(checkbox("Replace that binding", "replace", "yes", false))),
             bound => bound,
         }
@@ -151,20 +151,20 @@ pub(crate) async fn add(visit: &Visit) -> Answer {
             let memory = html! { p { "Submit the form again to bind it." } input type="hidden" name="created" value=(path); };
             Err(problem.after("The secret was created, but binding it failed.").with_offer(memory))
         }
-        answer => answer,
+        response => response,
     }
 }
 
 /// Finds the usual mistakes before a secret is created, and returns the variable's name.
-async fn check_binding(visit: &Visit) -> Result<String, Problem> {
+async fn check_binding(request: &PageRequest) -> Result<String, Problem> {
     let reject = |error| Problem::invalid("variable", ui::capitalise(&format!("{error}.")));
-    let of_store = (visit.form.text("target") == "store").then(|| types::name_store_binding(&visit.form.text("store")));
-    let variable = BindingName::new(display::non_empty(visit.form.text("variable")).or(of_store).unwrap_or_default())
+    let of_store = (request.form.text("target") == "store").then(|| types::name_store_binding(&request.form.text("store")));
+    let variable = BindingName::new(display::non_empty(request.form.text("variable")).or(of_store).unwrap_or_default())
         .map_err(reject)?
         .as_str()
         .to_owned();
-    if is_worker(visit) && visit.form.text("target") == "new" && !visit.form.has("save_version") {
-        let (worker, versions) = workers::fetch(visit).await?;
+    if is_worker(request) && request.form.text("target") == "new" && !request.form.has("save_version") {
+        let (worker, versions) = workers::fetch(request).await?;
         if !workers::is_newest_deployed(&worker, &versions) {
             return Err(workers::reject_deploy());
         }
@@ -172,24 +172,24 @@ async fn check_binding(visit: &Visit) -> Result<String, Problem> {
     Ok(variable)
 }
 
-async fn bind(visit: &Visit, name: String, secret: v1::SecretRef) -> Answer {
-    let request_id = visit.form.second_request_id();
-    if is_worker(visit) && !visit.form.has("replace") {
-        let (worker, deploy) = (workers::refer(visit), !visit.form.has("save_version"));
+async fn bind(request: &PageRequest, name: String, secret: v1::SecretRef) -> PageResult {
+    let request_id = request.form.second_request_id();
+    if is_worker(request) && !request.form.has("replace") {
+        let (worker, deploy) = (workers::refer(request), !request.form.has("save_version"));
         return workers::finish_upload(
-            visit,
-            visit.api.call(v1::AddWorkerBindingRequest { worker, name, secret: Some(secret), deploy, request_id }).await,
+            request,
+            request.api.call(v1::AddWorkerBindingRequest { worker, name, secret: Some(secret), deploy, request_id }).await,
         );
     }
-    if is_worker(visit) {
+    if is_worker(request) {
         let binding = v1::WorkerBinding { name, target: Some(worker_binding::Target::Secret(secret)) };
-        return workers::patch(visit, vec![binding], Vec::new(), request_id).await;
+        return workers::patch(request, vec![binding], Vec::new(), request_id).await;
     }
-    let target = if visit.form.text("target") == "store" {
-        bind_request::Target::Store(visit.store_named(&secret.store))
+    let target = if request.form.text("target") == "store" {
+        bind_request::Target::Store(request.store_named(&secret.store))
     } else {
         bind_request::Target::Secret(secret)
     };
-    let (consumer, target, replace) = (consumers::refer(visit)?, Some(target), visit.form.has("replace"));
-    finish(&make_url(visit, ""), "bound", visit.call(v1::BindRequest { consumer, name, target, request_id, replace }).await?.receipt)
+    let (consumer, target, replace) = (consumers::refer(request)?, Some(target), request.form.has("replace"));
+    finish(&make_url(request, ""), "bound", request.call(v1::BindRequest { consumer, name, target, request_id, replace }).await?.receipt)
 }

@@ -12,27 +12,27 @@ use crate::{
         form::{Form, checkbox, select},
         frame::{Page, Section},
     },
-    visit::{Answer, ROWS, Visit, encode, quote},
+    request::{PageResult, ROWS, PageRequest, encode, quote},
 };
 
 const SHOWN_AT_FIRST: usize = 3;
 
-pub(crate) async fn show(visit: &Visit) -> Answer {
-    let all: Vec<_> = stores::fetch_all(visit).await?.into_iter().map(|store| store.name).collect();
-    let page = Page::new(visit, Section::Secrets, "Compare stores").below("Stores", visit.account_url("/stores"));
+pub(crate) async fn show(request: &PageRequest) -> PageResult {
+    let all: Vec<_> = stores::fetch_all(request).await?.into_iter().map(|store| store.name).collect();
+    let page = Page::new(request, Section::Secrets, "Compare stores").below("Stores", request.account_url("/stores"));
     if all.len() < 2 {
         return page.show(html! { div.card { (ui::empty("Nothing to compare", "Create a second store first.", html! {})) } });
     }
-    let (mut chosen, only_missing) = (["left", "right", "stores"].map(|name| visit.query.all(name)).concat(), visit.query.has("missing"));
+    let (mut chosen, only_missing) = (["left", "right", "stores"].map(|name| request.query.all(name)).concat(), request.query.has("missing"));
     if chosen.is_empty() {
         chosen.extend(all.iter().take(SHOWN_AT_FIRST).cloned());
     }
-    let body = render_names(visit, &chosen, only_missing).await.unwrap_or_else(|problem| html! { div.fields { (problem.render()) } });
+    let body = render_names(request, &chosen, only_missing).await.unwrap_or_else(|problem| html! { div.fields { (problem.render()) } });
     let words: Vec<_> = chosen.iter().map(|store| quote(store)).chain(only_missing.then(|| "--missing".to_owned())).collect();
     let page = page.lead(html! { "Secrets of the same name may have different values." });
-    page.command(visit.command(format!("store compare {}", words.join(" ")))).show(html! {
+    page.command(request.command(format!("store compare {}", words.join(" ")))).show(html! {
         div.card {
-            form.fields action=(visit.path) {
+            form.fields action=(request.path) {
                 fieldset {
                     legend { "Stores" }
                     div.checks { @for store in &all { (checkbox(store, "stores", store, chosen.contains(store))) } }
@@ -44,15 +44,15 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
     })
 }
 
-async fn render_names(visit: &Visit, stores: &[String], only_missing: bool) -> Result<Markup, Problem> {
-    let (account, skip) = (visit.account_id(), visit.count_skipped());
-    let reply = visit.call(v1::CompareManyStoresRequest { account, stores: stores.to_vec(), only_missing, skip, take: ROWS }).await?;
+async fn render_names(request: &PageRequest, stores: &[String], only_missing: bool) -> Result<Markup, Problem> {
+    let (account, skip) = (request.account_id(), request.count_skipped());
+    let reply = request.call(v1::CompareManyStoresRequest { account, stores: stores.to_vec(), only_missing, skip, take: ROWS }).await?;
     if reply.total == 0 {
         return Ok(ui::empty("Nothing is missing", "These stores have the same names.", html! {}));
     }
     let names = || reply.names.iter().map(|row| row.name.clone()).collect();
-    let values = futures::future::try_join_all(stores.iter().map(|store| variables::fetch(visit, store, names()))).await?;
-    let offers_copy = selection::may_copy(visit) && reply.names.iter().any(|row| row.versions.contains(&0));
+    let values = futures::future::try_join_all(stores.iter().map(|store| variables::fetch(request, store, names()))).await?;
+    let offers_copy = selection::may_copy(request) && reply.names.iter().any(|row| row.versions.contains(&0));
     let rows = html! {
         @for v1::NameInStores { name, versions } in &reply.names {
             tr {
@@ -61,13 +61,13 @@ async fn render_names(visit: &Visit, stores: &[String], only_missing: bool) -> R
                     span.name.mono { (name) }
                 }
                 @for ((store, version), values) in stores.iter().zip(versions).zip(&values) {
-                    td { span.narrow.faint { (store) " " } (render_cell(visit, store, name, *version > 0, values.get(name))) }
+                    td { span.narrow.faint { (store) " " } (render_cell(request, store, name, *version > 0, values.get(name))) }
                 }
             }
         }
     };
     let headings: Vec<_> = ["Name"].into_iter().chain(stores.iter().map(String::as_str)).collect();
-    let table = html! { div.scrolls { (ui::table(&headings, rows)) } (ui::pager::by_number(visit, reply.total)) };
+    let table = html! { div.scrolls { (ui::table(&headings, rows)) } (ui::pager::by_number(request, reply.total)) };
     let choose = |label, name, store: Option<&String>| {
         select(label, name, stores.iter().map(|store| (store, store)), store.map_or("", |store| store))
     };
@@ -78,15 +78,15 @@ async fn render_names(visit: &Visit, stores: &[String], only_missing: bool) -> R
         }
         div.outcome.fields {}
     };
-    let form = Form::new(visit.other_url_with(&visit.account_url("/copy"), &[]), "").with("back", "compare");
+    let form = Form::new(request.other_url_with(&request.account_url("/copy"), &[]), "").with("back", "compare");
     Ok(if offers_copy { form.wrap(&html! { (bar) (table) }) } else { table })
 }
 
-fn render_cell(visit: &Visit, store: &str, name: &str, is_set: bool, value: Option<&Vec<u8>>) -> Markup {
-    let create = visit.may_within("secrets.create").then(|| visit.account_url(&format!("/stores/{}/new?name={name}", encode(store))));
+fn render_cell(request: &PageRequest, store: &str, name: &str, is_set: bool, value: Option<&Vec<u8>>) -> Markup {
+    let create = request.may_within("secrets.create").then(|| request.account_url(&format!("/stores/{}/new?name={name}", encode(store))));
     html! {
         @if is_set {
-            a.name href=(visit.url_of_secret(store, name)) title={ (name) " in " (store) } {
+            a.name href=(request.url_of_secret(store, name)) title={ (name) " in " (store) } {
                 @if let Some(value) = value { (variables::render_short(value)) } @else { (ui::badge(Tone::Good, "Secret")) }
             }
         } @else {

@@ -12,51 +12,51 @@ use crate::{
         form::{Form, input, show_token, submit},
         frame::show_outcome,
     },
-    visit::{Answer, Visit, finish, quote},
+    request::{PageResult, PageRequest, finish, quote},
 };
 
 /// Returns the consumer in the path.
-pub(crate) fn refer(visit: &Visit) -> Result<Option<v1::ConsumerRef>, Problem> {
-    refer_to_consumer(visit, &visit.params.text("kind"), visit.params.text("name")).map(Some)
+pub(crate) fn refer(request: &PageRequest) -> Result<Option<v1::ConsumerRef>, Problem> {
+    refer_to_consumer(request, &request.params.text("kind"), request.params.text("name")).map(Some)
 }
 
-pub(crate) fn name(visit: &Visit) -> String {
-    format!("{}/{}", visit.params.text("kind"), visit.params.text("name"))
+pub(crate) fn name(request: &PageRequest) -> String {
+    format!("{}/{}", request.params.text("kind"), request.params.text("name"))
 }
 
-pub(crate) async fn show(visit: &Visit) -> Answer {
-    let (consumer, name) = (refer(visit)?, name(visit));
+pub(crate) async fn show(request: &PageRequest) -> PageResult {
+    let (consumer, name) = (refer(request)?, name(request));
     let bindings =
-        visit.call(v1::ListBindingsRequest { account: visit.account_id(), consumer: consumer.clone(), page: visit.select_page() }).await?;
+        request.call(v1::ListBindingsRequest { account: request.account_id(), consumer: consumer.clone(), page: request.select_page() }).await?;
     // A role for one store lets its holder see bindings, but not tokens.
     let tokens =
-        if visit.may("consumers.list_tokens") { Some(visit.call(v1::ListConsumerTokensRequest { consumer }).await?.tokens) } else { None };
-    let add = super::binding::render_add_button(visit, visit.may_within("bindings.bind"));
+        if request.may("consumers.list_tokens") { Some(request.call(v1::ListConsumerTokensRequest { consumer }).await?.tokens) } else { None };
+    let add = super::binding::render_add_button(request, request.may_within("bindings.bind"));
     let delete = html! {
-        @if visit.may("consumers.delete") {
-            @let form = Form::new(make_url(visit, "/delete"), visit.command(format!("consumer delete {name}")));
+        @if request.may("consumers.delete") {
+            @let form = Form::new(make_url(request, "/delete"), request.command(format!("consumer delete {name}")));
             @let text = html! { p { "This also deletes its bindings, tokens and issuer rules, so it loses access to all secrets. This cannot be undone." } };
             (form.dialog(("Delete", ""), &format!("Delete {name}?"), text, html! { button.danger { "Delete" } }))
         }
     };
-    begin_page(visit, &name).actions(delete).command(visit.command(format!("binding list {name}"))).show(html! {
-        (ui::card("Bindings", add, render_bindings(visit, &bindings)))
-        @if !bindings.bindings.is_empty() { (ui::card("Run it", html! {}, render_commands(visit, &name))) }
-        @if let Some(tokens) = tokens { (ui::card("Tokens", render_new_token(visit), render_tokens(visit, &tokens))) }
+    begin_page(request, &name).actions(delete).command(request.command(format!("binding list {name}"))).show(html! {
+        (ui::card("Bindings", add, render_bindings(request, &bindings)))
+        @if !bindings.bindings.is_empty() { (ui::card("Run it", html! {}, render_commands(request, &name))) }
+        @if let Some(tokens) = tokens { (ui::card("Tokens", render_new_token(request), render_tokens(request, &tokens))) }
     })
 }
 
-fn render_commands(visit: &Visit, name: &str) -> Markup {
+fn render_commands(request: &PageRequest, name: &str) -> Markup {
     html! {
         div.fields {
             p { "On each machine with an edge, allow the service's user once, and then start the program as that user." }
-            (ui::command(&format!("sudo {}", visit.command(format!("app allow {name} --user USER")))))
+            (ui::command(&format!("sudo {}", request.command(format!("app allow {name} --user USER")))))
             (ui::command(&format!("cinnabar exec {name} -- PROGRAM")))
         }
     }
 }
 
-fn render_bindings(visit: &Visit, reply: &v1::ListBindingsReply) -> Markup {
+fn render_bindings(request: &PageRequest, reply: &v1::ListBindingsReply) -> Markup {
     if reply.bindings.is_empty() {
         return ui::empty("No bindings yet", "Add one to give this service a secret under a variable name.", html! {});
     }
@@ -68,36 +68,36 @@ fn render_bindings(visit: &Visit, reply: &v1::ListBindingsReply) -> Markup {
                     @if binding.target_deleted {
                         (binding.store_name) "/" (binding.secret_name) " " (ui::badge(Tone::Bad, "Deleted"))
                     } @else if binding.secret_id.is_empty() {
-                        a href=(visit.account_url(&format!("/stores/{}", binding.store_name))) { (binding.store_name) } span.faint { " (whole store)" }
+                        a href=(request.account_url(&format!("/stores/{}", binding.store_name))) { (binding.store_name) } span.faint { " (whole store)" }
                         @if let Some(exclusion) = &binding.exclusion {
                             (ui::callout(Tone::Warn, html! { p { (ui::with_code(&ui::capitalise(&display::describe_exclusion(exclusion)))) } }))
                         }
                     } @else {
-                        a href=(visit.url_of_secret(&binding.store_name, &binding.secret_name)) { (binding.store_name) "/" (binding.secret_name) }
+                        a href=(request.url_of_secret(&binding.store_name, &binding.secret_name)) { (binding.store_name) "/" (binding.secret_name) }
                     }
                 }
                 td.wide { (ui::when(binding.created_ms)) }
                 td.buttons {
-                    @if visit.may_within("bindings.unbind") {
-                        @let form = Form::new(make_url(visit, "/unbind"), visit.command(format!("unbind {} {}", name(visit), quote(&binding.name))));
+                    @if request.may_within("bindings.unbind") {
+                        @let form = Form::new(make_url(request, "/unbind"), request.command(format!("unbind {} {}", name(request), quote(&binding.name))));
                         (form.with("variable", &binding.name).confirm("Remove", &format!("Remove {}?", binding.name), "The service can no longer read it."))
                     }
                 }
             }
         }
     };
-    html! { (ui::table(&["Variable name", "Secret name", "~Added", ""], rows)) (ui::pager::by_token(visit, &reply.next_page)) }
+    html! { (ui::table(&["Variable name", "Secret name", "~Added", ""], rows)) (ui::pager::by_token(request, &reply.next_page)) }
 }
 
-fn render_new_token(visit: &Visit) -> Markup {
+fn render_new_token(request: &PageRequest) -> Markup {
     let form =
-        Form::in_account(visit, make_url(visit, "/tokens"), &format!("consumer token create {}[ --expires-in {{lifetime}}]", name(visit)));
+        Form::in_account(request, make_url(request, "/tokens"), &format!("consumer token create {}[ --expires-in {{lifetime}}]", name(request)));
     let lifetime =
         html! { (input("Expires in", "lifetime").example("90d").hint("Leave this empty for a token that never expires.").first()) };
-    html! { @if visit.may("consumers.create_token") { (form.dialog(("Create token", "small"), "Create token", lifetime, submit("Create"))) } }
+    html! { @if request.may("consumers.create_token") { (form.dialog(("Create token", "small"), "Create token", lifetime, submit("Create"))) } }
 }
 
-fn render_tokens(visit: &Visit, tokens: &[v1::ConsumerToken]) -> Markup {
+fn render_tokens(request: &PageRequest, tokens: &[v1::ConsumerToken]) -> Markup {
     if tokens.is_empty() {
         return ui::empty("No tokens", "Create one, unless the edge authenticates this service by its UNIX user.", html! {});
     }
@@ -108,8 +108,8 @@ fn render_tokens(visit: &Visit, tokens: &[v1::ConsumerToken]) -> Markup {
                 td.wide { (ui::when(*created_ms)) }
                 td { (ui::when(*expires_ms)) }
                 td.buttons {
-                    @if visit.may("consumers.revoke_token") {
-                        @let form = Form::new(make_url(visit, "/revoke"), visit.command(format!("consumer token revoke {} {token_id}", name(visit))));
+                    @if request.may("consumers.revoke_token") {
+                        @let form = Form::new(make_url(request, "/revoke"), request.command(format!("consumer token revoke {} {token_id}", name(request))));
                         (form.with("token", token_id).confirm("Revoke", "Revoke this token?", "All edges will reject it."))
                     }
                 }
@@ -119,24 +119,24 @@ fn render_tokens(visit: &Visit, tokens: &[v1::ConsumerToken]) -> Markup {
     ui::table(&["Id", "~Created", "Expires", ""], rows)
 }
 
-pub(crate) async fn unbind(visit: &Visit) -> Answer {
-    let request = v1::UnbindRequest { consumer: refer(visit)?, name: visit.form.text("variable"), request_id: visit.form.request_id() };
-    finish(&make_url(visit, ""), "unbound", visit.call(request).await?.receipt)
+pub(crate) async fn unbind(request: &PageRequest) -> PageResult {
+    let message = v1::UnbindRequest { consumer: refer(request)?, name: request.form.text("variable"), request_id: request.form.request_id() };
+    finish(&make_url(request, ""), "unbound", request.call(message).await?.receipt)
 }
 
-pub(crate) async fn create_token(visit: &Visit) -> Answer {
-    let (lifetime_ms, request_id) = (visit.form.duration("lifetime")?, visit.form.request_id());
-    let reply = visit.call(v1::CreateConsumerTokenRequest { consumer: refer(visit)?, lifetime_ms, request_id }).await?;
-    show_outcome(visit, "New token", show_token(&reply.token))
+pub(crate) async fn create_token(request: &PageRequest) -> PageResult {
+    let (lifetime_ms, request_id) = (request.form.duration("lifetime")?, request.form.request_id());
+    let reply = request.call(v1::CreateConsumerTokenRequest { consumer: refer(request)?, lifetime_ms, request_id }).await?;
+    show_outcome(request, "New token", show_token(&reply.token))
 }
 
-pub(crate) async fn revoke_token(visit: &Visit) -> Answer {
-    let (token_id, request_id) = (visit.form.text("token"), visit.form.request_id());
-    let reply = visit.call(v1::RevokeConsumerTokenRequest { consumer: refer(visit)?, token_id, request_id }).await?;
-    finish(&make_url(visit, ""), "revoked", reply.receipt)
+pub(crate) async fn revoke_token(request: &PageRequest) -> PageResult {
+    let (token_id, request_id) = (request.form.text("token"), request.form.request_id());
+    let reply = request.call(v1::RevokeConsumerTokenRequest { consumer: refer(request)?, token_id, request_id }).await?;
+    finish(&make_url(request, ""), "revoked", reply.receipt)
 }
 
-pub(crate) async fn delete(visit: &Visit) -> Answer {
-    let reply = visit.call(v1::DeleteConsumerRequest { consumer: refer(visit)?, request_id: visit.form.request_id() }).await?;
-    finish(&visit.account_url("/services"), "service-deleted", reply.receipt)
+pub(crate) async fn delete(request: &PageRequest) -> PageResult {
+    let reply = request.call(v1::DeleteConsumerRequest { consumer: refer(request)?, request_id: request.form.request_id() }).await?;
+    finish(&request.account_url("/services"), "service-deleted", reply.receipt)
 }

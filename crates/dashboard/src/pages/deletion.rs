@@ -12,31 +12,31 @@ use crate::{
         form::{Form, checkbox, input},
         frame::Page,
     },
-    visit::{Answer, Visit, add_query, finish},
+    request::{PageResult, PageRequest, add_query, finish},
 };
 
-pub(crate) async fn show(visit: &Visit) -> Answer {
+pub(crate) async fn show(request: &PageRequest) -> PageResult {
     let (secret, preview, usage) = futures::try_join!(
-        visit.call(v1::ShowSecretRequest { secret: Some(visit.secret()) }),
-        visit.call(v1::PreviewDeleteRequest { store: Some(visit.store()), secrets: vec![visit.secret().secret] }),
-        visit.call(v1::ListUsageRequest { secret: Some(visit.secret()), page: visit.select_page() }),
+        request.call(v1::ShowSecretRequest { secret: Some(request.secret()) }),
+        request.call(v1::PreviewDeleteRequest { store: Some(request.store()), secrets: vec![request.secret().secret] }),
+        request.call(v1::ListUsageRequest { secret: Some(request.secret()), page: request.select_page() }),
     )?;
     let dependents = preview.dependents.clone().unwrap_or_default();
     let force = if dependents.bound { " --force" } else { "" };
-    let form = Form::new(visit.secret_url("/delete"), visit.command(format!("secret delete {}{force}", visit.secret_path())));
+    let form = Form::new(request.secret_url("/delete"), request.command(format!("secret delete {}{force}", request.secret_path())));
     let form = form.with("id", &secret.id).with("seen", dependents.tag).with("undo", if preview.kept > 0 { "yes" } else { "" });
     let fields = html! {
         @if dependents.count == 0 {
             (ui::callout(Tone::Good, html! { p { "No service can read this secret, so none will lose access." } }))
         } @else {
             (ui::callout(Tone::Warn, html! { p { "The services below lose access immediately." } }))
-            div.inset { (render_usage(visit, &usage, &[])) }
+            div.inset { (render_usage(request, &usage, &[])) }
         }
         (describe_retention(&preview))
         (input(&format!("Type {} to confirm", secret.name), "name").required().first())
     };
-    let page = Page::in_store(visit, format!("Delete {}", secret.name)).below(&secret.name, visit.secret_url(""));
-    page.show(form.card(fields, html! { button.danger { "Delete" } }, &visit.secret_url("")))
+    let page = Page::in_store(request, format!("Delete {}", secret.name)).below(&secret.name, request.secret_url(""));
+    page.show(form.card(fields, html! { button.danger { "Delete" } }, &request.secret_url("")))
 }
 
 pub(super) fn describe_retention(preview: &v1::PreviewDeleteReply) -> Markup {
@@ -48,19 +48,19 @@ pub(super) fn describe_retention(preview: &v1::PreviewDeleteReply) -> Markup {
     }
 }
 
-pub(crate) async fn delete(visit: &Visit) -> Answer {
-    let (form, name) = (&visit.form, visit.secret().secret);
+pub(crate) async fn delete(request: &PageRequest) -> PageResult {
+    let (form, name) = (&request.form, request.secret().secret);
     if form.text("name") != name {
         return Err(Problem::invalid("name", "That is not the name of this secret. Nothing was deleted."));
     }
     let id = display::non_empty(form.text("id")).unwrap_or(name);
-    let reply = delete_as_previewed(visit, vec![id.clone()]).await?;
-    finish(&add_query(&visit.store_url(""), &[("undo", if form.has("undo") { &id } else { "" })]), "deleted", reply.receipt)
+    let reply = delete_as_previewed(request, vec![id.clone()]).await?;
+    finish(&add_query(&request.store_url(""), &[("undo", if form.has("undo") { &id } else { "" })]), "deleted", reply.receipt)
 }
 
-pub(super) async fn delete_as_previewed(visit: &Visit, secrets: Vec<String>) -> Result<v1::DeleteSecretsReply, Problem> {
-    let (tag, request_id) = (visit.form.number("seen")?.unwrap_or(0), visit.form.request_id());
-    let deleted = visit.api.call(v1::DeleteAsPreviewedRequest { store: Some(visit.store()), secrets, tag, request_id }).await;
+pub(super) async fn delete_as_previewed(request: &PageRequest, secrets: Vec<String>) -> Result<v1::DeleteSecretsReply, Problem> {
+    let (tag, request_id) = (request.form.number("seen")?.unwrap_or(0), request.form.request_id());
+    let deleted = request.api.call(v1::DeleteAsPreviewedRequest { store: Some(request.store()), secrets, tag, request_id }).await;
     deleted.map_err(|error| match error.reason.as_str() {
         "lost_access_not_expected" => {
             Problem::invalid("", "The affected services have changed. Nothing was deleted. Reload this page to review them.")
@@ -69,19 +69,19 @@ pub(super) async fn delete_as_previewed(visit: &Visit, secrets: Vec<String>) -> 
     })
 }
 
-pub(crate) async fn undelete(visit: &Visit) -> Answer {
-    let reply = visit.call(v1::UndeleteSecretRequest { secret: Some(visit.secret()), request_id: visit.form.request_id() }).await?;
-    finish(&visit.url_of_secret(&visit.store().store, &reply.secret.unwrap_or_default().name), "restored", None)
+pub(crate) async fn undelete(request: &PageRequest) -> PageResult {
+    let reply = request.call(v1::UndeleteSecretRequest { secret: Some(request.secret()), request_id: request.form.request_id() }).await?;
+    finish(&request.url_of_secret(&request.store().store, &reply.secret.unwrap_or_default().name), "restored", None)
 }
 
-pub(crate) async fn destroy(visit: &Visit) -> Answer {
-    let form = &visit.form;
+pub(crate) async fn destroy(request: &PageRequest) -> PageResult {
+    let form = &request.form;
     let (version, force, request_id) = (form.number("version")?.unwrap_or(0), form.has("force"), form.request_id());
-    let destroyed = visit.api.call(v1::DestroySecretRequest { secret: visit.secret_in_form(), version, request_id, force }).await;
+    let destroyed = request.api.call(v1::DestroySecretRequest { secret: request.secret_in_form(), version, request_id, force }).await;
     let reply = destroyed.map_err(|error| match error.reason.as_str() {
         "secret_in_use" => Problem::from(error).with_offer(checkbox("Destroy it anyway", "force", "yes", false)),
         _ => error.into(),
     })?;
-    let next = if version == 0 { visit.store_url("?view=deleted") } else { visit.secret_url("") };
+    let next = if version == 0 { request.store_url("?view=deleted") } else { request.secret_url("") };
     finish(&next, "destroyed", reply.receipt)
 }

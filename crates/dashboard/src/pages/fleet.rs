@@ -16,7 +16,7 @@ use crate::{
         self, Tone,
         frame::{Page, Section},
     },
-    visit::{Answer, ROWS, Visit},
+    request::{PageResult, ROWS, PageRequest},
 };
 
 /// The wall has a tile for at most this many edges. Those with trouble come first.
@@ -30,11 +30,11 @@ const CASES_SHOWN: usize = 5;
 /// Control nodes hear each other several times a second.
 const SILENT_AFTER_MS: u64 = 10_000;
 
-fn frame(visit: &Visit, is_keys: bool) -> (Page<'_>, Markup) {
-    let tabs = ui::tabs("Fleet", &[("Nodes", visit.url("/fleet"), !is_keys), ("Keys", visit.url("/fleet/keys"), is_keys)]);
+fn frame(request: &PageRequest, is_keys: bool) -> (Page<'_>, Markup) {
+    let tabs = ui::tabs("Fleet", &[("Nodes", request.url("/fleet"), !is_keys), ("Keys", request.url("/fleet/keys"), is_keys)]);
     (
-        Page::new(visit, Section::Fleet, "Fleet"),
-        if visit.may("keys.status") {
+        Page::new(request, Section::Fleet, "Fleet"),
+        if request.may("keys.status") {
             tabs
         } else {
             html! {}
@@ -42,10 +42,10 @@ fn frame(visit: &Visit, is_keys: bool) -> (Page<'_>, Markup) {
     )
 }
 
-async fn fetch_nodes(visit: &Visit) -> Result<(Vec<v1::FleetNode>, Option<v1::Position>), Problem> {
+async fn fetch_nodes(request: &PageRequest) -> Result<(Vec<v1::FleetNode>, Option<v1::Position>), Problem> {
     let (mut nodes, mut newest, mut page) = (Vec::new(), None, super::whole_page());
     while let Some(v1::Page { size, .. }) = page {
-        let reply = visit.call(v1::ListFleetRequest { page }).await?;
+        let reply = request.call(v1::ListFleetRequest { page }).await?;
         nodes.extend(reply.nodes);
         newest = reply.position;
         page = display::non_empty(reply.next_page).map(|token| v1::Page { size, token });
@@ -65,21 +65,21 @@ fn judge(node: &v1::FleetNode) -> (Tone, &'static str) {
     }
 }
 
-pub(crate) async fn show(visit: &Visit) -> Answer {
-    let diagnosis = async { if visit.may("doctor.diagnose") { visit.call(v1::DiagnoseRequest {}).await.map(Some) } else { Ok(None) } };
-    let ((mut nodes, newest), diagnosis) = futures::try_join!(fetch_nodes(visit), diagnosis)?;
-    let search = visit.query.text("search").to_lowercase();
+pub(crate) async fn show(request: &PageRequest) -> PageResult {
+    let diagnosis = async { if request.may("doctor.diagnose") { request.call(v1::DiagnoseRequest {}).await.map(Some) } else { Ok(None) } };
+    let ((mut nodes, newest), diagnosis) = futures::try_join!(fetch_nodes(request), diagnosis)?;
+    let search = request.query.text("search").to_lowercase();
     nodes.sort_by_cached_key(|node| {
         (node.role() != NodeRole::Control, judge(node).0 != Tone::Bad, node.node_name.len(), node.node_name.clone())
     });
     let branches = tree::arrange(&nodes);
     let upstreams: BTreeMap<u64, &str> =
         branches.iter().filter_map(|branch| Some((branch.node.node_id, branches[branch.parent?].node.node_name.as_str()))).collect();
-    let follows = Some(visit.query.text("follows")).filter(|name| nodes.iter().any(|node| node.node_name == *name)).unwrap_or_default();
+    let follows = Some(request.query.text("follows")).filter(|name| nodes.iter().any(|node| node.node_name == *name)).unwrap_or_default();
     let is_below = |node: &v1::FleetNode| follows.is_empty() || upstreams.get(&node.node_id) == Some(&follows.as_str());
     let matching: Vec<_> = nodes.iter().filter(|node| node.node_name.contains(&search) && is_below(node)).collect();
     let rows = html! {
-        @for node in matching.iter().skip(visit.count_skipped() as usize).take(ROWS as usize) {
+        @for node in matching.iter().skip(request.count_skipped() as usize).take(ROWS as usize) {
             @let (tone, state) = judge(node);
             tr {
                 td { span.name { (node.node_name) } }
@@ -98,11 +98,11 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
             }
         }
     };
-    let (page, tabs) = frame(visit, false);
+    let (page, tabs) = frame(request, false);
     let title = if follows.is_empty() { "Nodes".to_owned() } else { format!("Nodes downstream of {follows}") };
     let find = html! {
-        @if !follows.is_empty() { a href=(visit.url_with(&[("follows", ""), ("page", "")])) { "Show all nodes" } }
-        form.search role="search" action=(visit.path) { input type="search" name="search" value=(search) placeholder="Search nodes" aria-label="Search nodes"; }
+        @if !follows.is_empty() { a href=(request.url_with(&[("follows", ""), ("page", "")])) { "Show all nodes" } }
+        form.search role="search" action=(request.path) { input type="search" name="search" value=(search) placeholder="Search nodes" aria-label="Search nodes"; }
     };
     let list = html! {
         div #nodes data-renewed {
@@ -111,7 +111,7 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
             } @else {
                 (ui::table(&["Node", "~Role", "~Follows", "~Position", "Lag", "~Version", "~Seen", "Status"], rows))
             }
-            (ui::pager::by_number(visit, matching.len() as u64))
+            (ui::pager::by_number(request, matching.len() as u64))
         }
     };
     page.command("cinnabar fleet".to_owned()).show(html! {
@@ -124,7 +124,7 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
             (render_wall(&nodes, newest))
         }
         @if let Some(diagnosis) = &diagnosis { div #findings data-renewed { (render_findings(diagnosis)) } }
-        div #tree data-renewed { (render_tree(visit, &branches)) }
+        div #tree data-renewed { (render_tree(request, &branches)) }
         (ui::card(&title, find, list))
     })
 }
@@ -184,7 +184,7 @@ fn render_wall(nodes: &[v1::FleetNode], newest: Option<v1::Position>) -> Markup 
 }
 
 /// Shows the nodes that feed others. Each links to the list of those that follow it. A fleet without relays needs no tree.
-fn render_tree(visit: &Visit, branches: &[Branch<'_>]) -> Markup {
+fn render_tree(request: &PageRequest, branches: &[Branch<'_>]) -> Markup {
     let feeders: Vec<_> = branches.iter().filter(|branch| branch.feeds()).collect();
     if feeders.iter().all(|branch| branch.node.role() == NodeRole::Control) {
         return html! {};
@@ -195,7 +195,7 @@ fn render_tree(visit: &Visit, branches: &[Branch<'_>]) -> Markup {
             tr {
                 td {
                     @if *depth > 0 { span.indent aria-hidden="true" { ("   ".repeat((*depth - 1).min(INDENT_MAX))) "└─ " } }
-                    a.name href=(visit.url_with(&[("follows", &node.node_name), ("search", ""), ("page", "")])) { (node.node_name) }
+                    a.name href=(request.url_with(&[("follows", &node.node_name), ("search", ""), ("page", "")])) { (node.node_name) }
                 }
                 td.wide { (display::role_name(node.role())) }
                 td.wide { (display::some_or_dash(node.lag_revisions.map(ui::number))) }
@@ -236,8 +236,8 @@ fn render_findings(diagnosis: &v1::DiagnoseReply) -> Markup {
     ui::card("Findings", html! { span.faint { code { "cinnabar doctor" } " at " (diagnosis.node) } }, list)
 }
 
-pub(crate) async fn show_keys(visit: &Visit) -> Answer {
-    let status = visit.call(v1::KeyStatusRequest::default()).await?;
+pub(crate) async fn show_keys(request: &PageRequest) -> PageResult {
+    let status = request.call(v1::KeyStatusRequest::default()).await?;
     let (rotation, root, keepers) =
         (status.rotation.unwrap_or_default(), status.root.unwrap_or_default(), status.keepers.unwrap_or_default());
     let epochs = html! {
@@ -269,7 +269,7 @@ pub(crate) async fn show_keys(visit: &Visit) -> Answer {
     let progress = |what: &str, done: u64, all: u64, noun| {
         html! { div.hero { p.name { (what) } div.live.warn { progress value=(done) max=(all.max(1)) aria-label=(what) {} span { (ui::number(done)) " of " (ui::count(all, noun)) } } } }
     };
-    let (page, tabs) = frame(visit, true);
+    let (page, tabs) = frame(request, true);
     page.command("cinnabar key status".to_owned()).show(html! {
         (tabs)
         div.card {

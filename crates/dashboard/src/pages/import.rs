@@ -16,7 +16,7 @@ use crate::{
         frame::{Page, show_outcome},
         value::{file, masked_text, read_text_or_file},
     },
-    visit::{Answer, Visit, finish},
+    request::{PageResult, PageRequest, finish},
 };
 
 /// One change holds this many secrets.
@@ -48,34 +48,34 @@ pub(super) fn render_fields(offers_update: bool) -> Markup {
     }
 }
 
-pub(crate) async fn show(visit: &Visit) -> Answer {
-    let (store, fields) = (visit.call(v1::ShowStoreRequest { store: Some(visit.store()) }).await?, render_fields(true));
-    let form = Form::in_account(visit, visit.store_url("/import"), &format!("secret import {} {{file}}{OPTIONS}", store.name));
+pub(crate) async fn show(request: &PageRequest) -> PageResult {
+    let (store, fields) = (request.call(v1::ShowStoreRequest { store: Some(request.store()) }).await?, render_fields(true));
+    let form = Form::in_account(request, request.store_url("/import"), &format!("secret import {} {{file}}{OPTIONS}", store.name));
     let lead = html! { "You can preview the names first. The import is atomic." };
-    Page::in_store(visit, "Import").lead(lead).show(form.card(fields, html! { button { "Preview" } }, &visit.store_url("")))
+    Page::in_store(request, "Import").lead(lead).show(form.card(fields, html! { button { "Preview" } }, &request.store_url("")))
 }
 
-pub(crate) async fn send(visit: &Visit) -> Answer {
-    let entries = parse(visit)?;
-    if visit.form.has("confirm") {
-        let reply = write(visit, visit.store(), entries).await?;
-        return finish(&visit.store_url(""), if reply.rollout.is_some() { "imported-staged" } else { "imported" }, reply.receipt);
+pub(crate) async fn send(request: &PageRequest) -> PageResult {
+    let entries = parse(request)?;
+    if request.form.has("confirm") {
+        let reply = write(request, request.store(), entries).await?;
+        return finish(&request.store_url(""), if reply.rollout.is_some() { "imported-staged" } else { "imported" }, reply.receipt);
     }
     let ending = |written| match written {
         0 => html! { p { "All of these exist. Tick \"Overwrite existing secrets\" to replace them." } },
         _ => render_confirm(&format!("Import {}", ui::count(written as u64, "secret"))),
     };
-    preview(visit, Some(visit.store()), &entries, ending).await
+    preview(request, Some(request.store()), &entries, ending).await
 }
 
 pub(super) fn render_confirm(label: &str) -> Markup {
     html! { div { button.primary type="button" data-confirm name="confirm" value="yes" { (label) } } }
 }
 
-pub(super) fn parse(visit: &Visit) -> Result<Vec<Entry>, Problem> {
-    let (text, format) = (read_text_or_file(&visit.form)?, visit.form.text("format"));
+pub(super) fn parse(request: &PageRequest) -> Result<Vec<Entry>, Problem> {
+    let (text, format) = (read_text_or_file(&request.form)?, request.form.text("format"));
     let form = FORMATS.iter().find(|(key, ..)| *key == format).and_then(|(.., form)| *form);
-    let entries = import_file::parse(&text, ReadOptions { form, skip_empty: visit.form.has("skip_empty") }).map_err(|faults| {
+    let entries = import_file::parse(&text, ReadOptions { form, skip_empty: request.form.has("skip_empty") }).map_err(|faults| {
         let message = locked::explain_locked_file(&text).unwrap_or_else(|| "The input is invalid. Nothing was imported.".to_owned());
         Problem::invalid("value", message).with_offer(render_faults(&faults))
     })?;
@@ -98,18 +98,18 @@ fn render_faults(faults: &[Fault]) -> Markup {
 }
 
 /// `store` is none if it does not exist yet. `ending` gets the number of values to write.
-pub(super) async fn preview(visit: &Visit, store: Option<v1::StoreRef>, entries: &[Entry], ending: impl FnOnce(usize) -> Markup) -> Answer {
+pub(super) async fn preview(request: &PageRequest, store: Option<v1::StoreRef>, entries: &[Entry], ending: impl FnOnce(usize) -> Markup) -> PageResult {
     let names = entries.iter().map(|entry| entry.name.clone()).collect();
-    let request = v1::BrowseSecretsRequest { store, take: SECRETS_MAX as u32, names, ..Default::default() };
-    let found = if request.store.is_some() { visit.call(request).await?.secrets } else { Vec::new() };
+    let message = v1::BrowseSecretsRequest { store, take: SECRETS_MAX as u32, names, ..Default::default() };
+    let found = if message.store.is_some() { request.call(message).await?.secrets } else { Vec::new() };
     let existing: BTreeMap<_, _> = found.into_iter().map(|secret| (secret.name.clone(), secret)).collect();
-    let updates = visit.form.has("update");
+    let updates = request.form.has("update");
     let written = entries.len() - if updates { 0 } else { existing.len() };
     let longest = entries.iter().filter(|entry| updates || !existing.contains_key(&entry.name)).map(|entry| entry.value.len()).max();
-    let (excess, plain) = (find_excess(visit, entries.len() - existing.len(), longest.unwrap_or(0)).await?, visit.form.all("plain"));
+    let (excess, plain) = (find_excess(request, entries.len() - existing.len(), longest.unwrap_or(0)).await?, request.form.all("plain"));
     let mut lost = BTreeMap::new();
     for entry in entries.iter().filter(|entry| updates && existing.contains_key(&entry.name)) {
-        lost.insert(&entry.name, count_lost_bindings(visit, entry).await?);
+        lost.insert(&entry.name, count_lost_bindings(request, entry).await?);
     }
     let rows = html! {
         @for Entry { name, line, scopes, .. } in entries {
@@ -151,24 +151,24 @@ pub(super) async fn preview(visit: &Visit, store: Option<v1::StoreRef>, entries:
             }
         }
     };
-    show_outcome(visit, "Import", outcome)
+    show_outcome(request, "Import", outcome)
 }
 
 /// A role in one store does not show the quota. The import itself then reports it.
-async fn find_excess(visit: &Visit, new: usize, longest: usize) -> Result<Option<String>, Problem> {
-    if !visit.sees_whole_account() {
+async fn find_excess(request: &PageRequest, new: usize, longest: usize) -> Result<Option<String>, Problem> {
+    if !request.sees_whole_account() {
         return Ok(None);
     }
-    let excess = display::describe_excess(&visit.call(v1::ShowQuotaRequest { account: visit.account_id() }).await?, new, longest);
+    let excess = display::describe_excess(&request.call(v1::ShowQuotaRequest { account: request.account_id() }).await?, new, longest);
     Ok(excess.map(|excess| format!("{}, or under Access.", ui::capitalise(&excess.replace('`', "")))))
 }
 
 /// A JSON file may give an existing secret other scopes.
-async fn count_lost_bindings(visit: &Visit, entry: &Entry) -> Result<u64, Problem> {
+async fn count_lost_bindings(request: &PageRequest, entry: &Entry) -> Result<u64, Problem> {
     let Some(scopes) = entry.scopes.clone() else { return Ok(0) };
-    let secret = Some(v1::SecretRef { secret: entry.name.clone(), ..visit.secret() });
+    let secret = Some(v1::SecretRef { secret: entry.name.clone(), ..request.secret() });
     let edits = vec![v1::SecretEdit { edit: Some(v1::secret_edit::Edit::Scopes(v1::ScopeList { scopes })) }];
-    Ok(visit.call(v1::PreviewSecretChangeRequest { secret, edits }).await?.count)
+    Ok(request.call(v1::PreviewSecretChangeRequest { secret, edits }).await?.count)
 }
 
 /// Reads `NAME=ID=VERSION`.
@@ -179,21 +179,21 @@ fn read_seen(text: &str) -> Option<(&str, (&str, u64))> {
 }
 
 /// Does exactly what the preview showed. The node rejects it all if a secret was created or changed since.
-pub(super) async fn write(visit: &Visit, store: v1::StoreRef, entries: Vec<Entry>) -> Result<v1::SetValuesReply, Problem> {
-    let seen = visit.form.text("seen");
+pub(super) async fn write(request: &PageRequest, store: v1::StoreRef, entries: Vec<Entry>) -> Result<v1::SetValuesReply, Problem> {
+    let seen = request.form.text("seen");
     let seen: BTreeMap<_, _> = seen.split(' ').filter_map(read_seen).collect();
-    let mut request = v1::SetValuesRequest { store: Some(store), request_id: visit.form.request_id(), ..Default::default() };
+    let mut message = v1::SetValuesRequest { store: Some(store), request_id: request.form.request_id(), ..Default::default() };
     for Entry { name, value, scopes, comment, .. } in entries {
         // In a request for a new secret, no scopes at all would mean those of the store.
         let scopes = scopes.map(|scopes| if scopes.is_empty() { vec![wire::parse::SCOPES_NONE.to_owned()] } else { scopes });
         match seen.get(name.as_str()) {
             None => {
                 let (scopes, comment) = (scopes.unwrap_or_default(), comment.unwrap_or_default());
-                request.create.push(v1::NewSecret { name, value: value.to_vec(), scopes, comment });
+                message.create.push(v1::NewSecret { name, value: value.to_vec(), scopes, comment });
             }
-            Some(&(id, version)) if visit.form.has("update") => {
+            Some(&(id, version)) if request.form.has("update") => {
                 let scopes = scopes.map(|scopes| v1::ScopeList { scopes });
-                request.values.push(v1::NewValue {
+                message.values.push(v1::NewValue {
                     secret: id.to_owned(),
                     value: value.to_vec(),
                     expect_version: Some(version),
@@ -204,9 +204,9 @@ pub(super) async fn write(visit: &Visit, store: v1::StoreRef, entries: Vec<Entry
             Some(_) => {}
         }
     }
-    match visit.form.all("plain") {
-        _ if request.create.is_empty() && request.values.is_empty() => Ok(v1::SetValuesReply::default()),
-        plain if plain.is_empty() => visit.call(request).await,
-        plain => visit.call(request.with_plain(plain)).await,
+    match request.form.all("plain") {
+        _ if message.create.is_empty() && message.values.is_empty() => Ok(v1::SetValuesReply::default()),
+        plain if plain.is_empty() => request.call(message).await,
+        plain => request.call(message.with_plain(plain)).await,
     }
 }

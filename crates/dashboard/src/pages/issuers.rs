@@ -17,34 +17,34 @@ use crate::{
         form::{Form, checkbox, input, select, submit, switch, text_area},
         frame::show_outcome,
     },
-    visit::{Answer, Visit, finish},
+    request::{PageResult, PageRequest, finish},
 };
 
 const PRESETS: [(&str, &str); 4] =
     [("github", "GitHub Actions"), ("gitlab", "GitLab CI"), ("kubernetes", "Kubernetes"), ("generic", "Another provider")];
 
-pub(crate) async fn list(visit: &Visit) -> Answer {
-    let rules = visit.call(v1::ListRulesRequest { issuer: String::new(), page: visit.select_page() });
-    let (listed, rules, accounts) = futures::try_join!(visit.call(v1::ListIssuersRequest {}), rules, accounts::fetch_all(visit))?;
+pub(crate) async fn list(request: &PageRequest) -> PageResult {
+    let rules = request.call(v1::ListRulesRequest { issuer: String::new(), page: request.select_page() });
+    let (listed, rules, accounts) = futures::try_join!(request.call(v1::ListIssuersRequest {}), rules, accounts::fetch_all(request))?;
     let copyable = |text: &str| html! { code { (text) } (ui::copy_button("the audience")) };
     let audiences = [
         ("Pipelines log in with", copyable(&listed.login_audience)),
         ("Pods read with", copyable(&listed.lookup_audience)),
         ("Edges join with", copyable(&listed.admission_audience)),
     ];
-    let (page, tabs) = frame(visit, "Issuers");
+    let (page, tabs) = frame(request, "Issuers");
     page.command("cinnabar issuer list".to_owned()).show(html! {
         (tabs)
-        (ui::card("Issuers", render_new_issuer(visit), render_issuers(visit, &listed.issuers)))
+        (ui::card("Issuers", render_new_issuer(request), render_issuers(request, &listed.issuers)))
         @if !listed.issuers.is_empty() {
-            @let actions = html! { (render_test(visit)) (render_new_rule(visit, &listed.issuers, &accounts)) };
-            (ui::card("Rules", actions, render_rules(visit, &rules)))
+            @let actions = html! { (render_test(request)) (render_new_rule(request, &listed.issuers, &accounts)) };
+            (ui::card("Rules", actions, render_rules(request, &rules)))
         }
         (ui::card("Audiences", html! {}, ui::facts(&audiences)))
     })
 }
 
-fn render_issuers(visit: &Visit, issuers: &[v1::Issuer]) -> Markup {
+fn render_issuers(request: &PageRequest, issuers: &[v1::Issuer]) -> Markup {
     if issuers.is_empty() {
         return ui::empty("No issuers yet", "Add an OIDC issuer to enable SSO, or workload identity for pipelines and pods.", html! {});
     }
@@ -55,9 +55,9 @@ fn render_issuers(visit: &Visit, issuers: &[v1::Issuer]) -> Markup {
                 td.wide { (issuer.preset) @if !issuer.client_id.is_empty() { ", SSO" } }
                 td.wide { (describe_keys(issuer)) }
                 td.buttons {
-                    @if visit.may("issuers.edit") && !issuer.client_id.is_empty() { (render_edit(visit, issuer)) }
-                    @if visit.may("issuers.delete") {
-                        @let form = Form::new(visit.url("/issuers/delete"), format!("cinnabar issuer delete {}", issuer.name));
+                    @if request.may("issuers.edit") && !issuer.client_id.is_empty() { (render_edit(request, issuer)) }
+                    @if request.may("issuers.delete") {
+                        @let form = Form::new(request.url("/issuers/delete"), format!("cinnabar issuer delete {}", issuer.name));
                         @let consequence = format!("This also deletes {} and revokes their logins.", ui::count(issuer.rules.into(), "rule"));
                         (form.with("issuer", &issuer.name).confirm("Delete", &format!("Delete {}?", issuer.name), consequence))
                     }
@@ -68,7 +68,7 @@ fn render_issuers(visit: &Visit, issuers: &[v1::Issuer]) -> Markup {
     ui::table(&["Issuer", "~Preset", "~Keys", ""], rows)
 }
 
-fn render_rules(visit: &Visit, reply: &v1::ListRulesReply) -> Markup {
+fn render_rules(request: &PageRequest, reply: &v1::ListRulesReply) -> Markup {
     if reply.rules.is_empty() {
         return ui::empty("No rules yet", "A JWT has no access until a rule matches it.", html! {});
     }
@@ -80,8 +80,8 @@ fn render_rules(visit: &Visit, reply: &v1::ListRulesReply) -> Markup {
                 td.top { (ui::user_text(&describe_result(rule))) }
                 td.wide { @if matches!(rule.gives, Some(Gives::Login(_))) { (ui::number(rule.logins.into())) } }
                 td.buttons {
-                    @if visit.may("issuers.delete_rule") {
-                        @let form = Form::new(visit.url("/issuers/rules/delete"), format!("cinnabar issuer rule delete {name}"));
+                    @if request.may("issuers.delete_rule") {
+                        @let form = Form::new(request.url("/issuers/rules/delete"), format!("cinnabar issuer rule delete {name}"));
                         @let form = form.with("issuer", &rule.issuer).with("name", &rule.name);
                         (form.confirm("Delete", &format!("Delete {name}?"), "Its logins are revoked and its pods lose access. Edges that joined through it are not affected."))
                     }
@@ -89,10 +89,10 @@ fn render_rules(visit: &Visit, reply: &v1::ListRulesReply) -> Markup {
             }
         }
     };
-    html! { (ui::table(&["Rule", "Gives", "~Logins", ""], rows)) (ui::pager::by_token(visit, &reply.next_page)) }
+    html! { (ui::table(&["Rule", "Gives", "~Logins", ""], rows)) (ui::pager::by_token(request, &reply.next_page)) }
 }
 
-fn render_new_issuer(visit: &Visit) -> Markup {
+fn render_new_issuer(request: &PageRequest) -> Markup {
     let fetched = html! {
         div.pair { (input("Client id", "client_id").hint("Enables SSO.")) (input("Scopes", "scopes").example("groups")) }
         (render_client_fields(""))
@@ -108,8 +108,8 @@ fn render_new_issuer(visit: &Visit) -> Markup {
     let command = "cinnabar issuer create {name}[{client_id=} --preset {preset}][ --url {url}][ --client-id {client_id}]\
         [ --scope {scopes:words}][ --client-secret-file {client_secret:file}][ --redirect-uri {redirect_uri}]\
         [ --ca {ca_pem:file}][{keys=given} --keys FILE][{replace=yes} --replace]";
-    let form = Form::from_template(visit.url("/issuers"), command);
-    html! { @if visit.may("issuers.create") { (form.dialog(("Add issuer", "small primary"), "Add issuer", fields, submit("Add"))) } }
+    let form = Form::from_template(request.url("/issuers"), command);
+    html! { @if request.may("issuers.create") { (form.dialog(("Add issuer", "small primary"), "Add issuer", fields, submit("Add"))) } }
 }
 
 fn render_client_fields(redirect_uri: &str) -> Markup {
@@ -121,7 +121,7 @@ fn render_client_fields(redirect_uri: &str) -> Markup {
     }
 }
 
-fn render_edit(visit: &Visit, issuer: &v1::Issuer) -> Markup {
+fn render_edit(request: &PageRequest, issuer: &v1::Issuer) -> Markup {
     let (matching, userinfo) = (if issuer.all_rules { "all" } else { "first" }, if issuer.userinfo { "on" } else { "off" });
     let fields = html! {
         (render_client_fields(&issuer.redirect_uri))
@@ -132,7 +132,7 @@ fn render_edit(visit: &Visit, issuer: &v1::Issuer) -> Markup {
     };
     let command = "cinnabar issuer edit {issuer}[ --client-secret-file {client_secret:file}][ --redirect-uri {redirect_uri|}]\
         [ --match {match}][ --userinfo {userinfo}]";
-    let form = Form::from_template(visit.url("/issuers/edit"), command).with("issuer", &issuer.name);
+    let form = Form::from_template(request.url("/issuers/edit"), command).with("issuer", &issuer.name);
     let form = form.with("old_redirect_uri", &issuer.redirect_uri).with("old_match", matching).with("old_userinfo", userinfo);
     form.dialog(("Edit", "small quiet"), &format!("Edit {}", issuer.name), fields, submit("Save"))
 }
@@ -150,19 +150,19 @@ fn read_options(form: &Fields, name: String) -> v1::EditIssuerRequest {
     }
 }
 
-pub(crate) async fn edit(visit: &Visit) -> Answer {
-    visit.call(read_options(&visit.form, visit.form.text("issuer"))).await?;
-    finish(&visit.url("/issuers"), "saved", None)
+pub(crate) async fn edit(request: &PageRequest) -> PageResult {
+    request.call(read_options(&request.form, request.form.text("issuer"))).await?;
+    finish(&request.url("/issuers"), "saved", None)
 }
 
-fn render_new_rule(visit: &Visit, issuers: &[v1::Issuer], accounts: &[v1::Account]) -> Markup {
+fn render_new_rule(request: &PageRequest, issuers: &[v1::Issuer], accounts: &[v1::Account]) -> Markup {
     let login = html! {
-        div.pair { (input("Member", "member")) (select_account(visit, "Belongs to", "home", accounts, "")) }
+        div.pair { (input("Member", "member")) (select_account(request, "Belongs to", "home", accounts, "")) }
         (input("Login lifetime", "lifetime").hint("The default is 15 minutes, or 8 hours for SSO."))
     };
     let account_options = accounts.iter().map(|account| (account.id.as_str(), account.name.as_str()));
     let lookup = html! {
-        div.pair { (input("Service", "consumer").example("container/shop")) (select("Account", "account", account_options, &visit.last_account)) }
+        div.pair { (input("Service", "consumer").example("container/shop")) (select("Account", "account", account_options, &request.last_account)) }
     };
     let admission = html! { (input("Key domains", "domains").example("global")) };
     let issuer_options = issuers.iter().map(|issuer| (issuer.name.as_str(), issuer.name.as_str()));
@@ -173,19 +173,19 @@ fn render_new_rule(visit: &Visit, issuers: &[v1::Issuer], accounts: &[v1::Accoun
     };
     let command = "cinnabar issuer rule create {issuer}/{name}[ --claim {claims:lines}][ --member {member|MEMBER}][ --account {home}]\
         [ --expires-in {lifetime}][ --consumer {consumer|KIND/NAME} --account {account}][{gives=admission} --edge][ --domain {domains:words}]";
-    let form = Form::from_template(visit.url("/issuers/rules"), command);
-    html! { @if visit.may("issuers.create_rule") { (form.dialog(("Add rule", "small primary"), "Add rule", fields, submit("Add"))) } }
+    let form = Form::from_template(request.url("/issuers/rules"), command);
+    html! { @if request.may("issuers.create_rule") { (form.dialog(("Add rule", "small primary"), "Add rule", fields, submit("Add"))) } }
 }
 
-fn render_test(visit: &Visit) -> Markup {
+fn render_test(request: &PageRequest) -> Markup {
     let token = html! { (input("Token", "token").kind("password").hint("The test grants no access and does not consume the token.").required().first()) };
-    let form = Form::new(visit.url("/issuers/test"), "cinnabar issuer test FILE");
-    html! { @if visit.may("issuers.test") { (form.dialog(("Test a token", "small"), "Test a token", token, submit("Test"))) } }
+    let form = Form::new(request.url("/issuers/test"), "cinnabar issuer test FILE");
+    html! { @if request.may("issuers.test") { (form.dialog(("Test a token", "small"), "Test a token", token, submit("Test"))) } }
 }
 
-pub(crate) async fn create(visit: &Visit) -> Answer {
-    let form = &visit.form;
-    let mut request = v1::CreateIssuerRequest {
+pub(crate) async fn create(request: &PageRequest) -> PageResult {
+    let form = &request.form;
+    let mut message = v1::CreateIssuerRequest {
         name: form.text("name"),
         url: form.text("url"),
         preset: form.text("preset"),
@@ -194,37 +194,37 @@ pub(crate) async fn create(visit: &Visit) -> Answer {
         ..Default::default()
     };
     if form.text("keys") == "given" {
-        request.keys_json =
+        message.keys_json =
             display::non_empty(form.text("keys_json")).ok_or_else(|| Problem::invalid("keys_json", "Paste the key set."))?;
     } else {
-        request.ca_pem = form.text("ca_pem");
-        request.client_id = form.text("client_id");
-        request.scopes = form.words("scopes");
+        message.ca_pem = form.text("ca_pem");
+        message.client_id = form.text("client_id");
+        message.scopes = form.words("scopes");
         // An issuer for people has only one preset, so nobody needs to choose it.
-        if !request.client_id.is_empty() {
-            request.preset.clear();
+        if !message.client_id.is_empty() {
+            message.preset.clear();
         }
     }
-    let reply = match read_options(form, request.name.clone()) {
-        edit if edit.has_options() => visit.call(v1::EditIssuerRequest { create: Some(request), ..edit }).await?,
-        _ => visit.call(request).await?,
+    let reply = match read_options(form, message.name.clone()) {
+        edit if edit.has_options() => request.call(v1::EditIssuerRequest { create: Some(message), ..edit }).await?,
+        _ => request.call(message).await?,
     };
-    finish(&visit.url("/issuers"), if reply.unlisted_scopes.is_empty() { "issuer-created" } else { "scope-unlisted" }, reply.receipt)
+    finish(&request.url("/issuers"), if reply.unlisted_scopes.is_empty() { "issuer-created" } else { "scope-unlisted" }, reply.receipt)
 }
 
-pub(crate) async fn delete(visit: &Visit) -> Answer {
-    let reply = visit.call(v1::DeleteIssuerRequest { name: visit.form.text("issuer"), request_id: visit.form.request_id() }).await?;
-    finish(&visit.url("/issuers"), "issuer-deleted", reply.receipt)
+pub(crate) async fn delete(request: &PageRequest) -> PageResult {
+    let reply = request.call(v1::DeleteIssuerRequest { name: request.form.text("issuer"), request_id: request.form.request_id() }).await?;
+    finish(&request.url("/issuers"), "issuer-deleted", reply.receipt)
 }
 
-pub(crate) async fn create_rule(visit: &Visit) -> Answer {
-    let (form, lines) = (&visit.form, visit.form.text("claims"));
+pub(crate) async fn create_rule(request: &PageRequest) -> PageResult {
+    let (form, lines) = (&request.form, request.form.text("claims"));
     let claims: Result<Vec<_>, _> = lines.lines().map(str::trim).filter(|line| !line.is_empty()).map(read_claim).collect();
     let claims = claims.map_err(|advice| Problem::invalid("claims", format!("{}.", ui::capitalise(advice))))?;
     let gives = Some(read_result(form)?);
     let rule = Some(v1::Rule { issuer: form.text("issuer"), name: form.text("name"), claims, gives, ..Default::default() });
-    let reply = visit.call(v1::CreateRuleRequest { rule, request_id: form.request_id() }).await?;
-    finish(&visit.url("/issuers"), "rule-created", reply.receipt)
+    let reply = request.call(v1::CreateRuleRequest { rule, request_id: form.request_id() }).await?;
+    finish(&request.url("/issuers"), "rule-created", reply.receipt)
 }
 
 fn read_result(form: &Fields) -> Result<Gives, Problem> {
@@ -243,14 +243,14 @@ fn read_result(form: &Fields) -> Result<Gives, Problem> {
     })
 }
 
-pub(crate) async fn delete_rule(visit: &Visit) -> Answer {
-    let form = &visit.form;
-    let request = v1::DeleteRuleRequest { issuer: form.text("issuer"), name: form.text("name"), request_id: form.request_id() };
-    finish(&visit.url("/issuers"), "rule-deleted", visit.call(request).await?.receipt)
+pub(crate) async fn delete_rule(request: &PageRequest) -> PageResult {
+    let form = &request.form;
+    let message = v1::DeleteRuleRequest { issuer: form.text("issuer"), name: form.text("name"), request_id: form.request_id() };
+    finish(&request.url("/issuers"), "rule-deleted", request.call(message).await?.receipt)
 }
 
-pub(crate) async fn test(visit: &Visit) -> Answer {
-    let reply = visit.call(v1::TestTokenRequest { token: visit.form.text("token") }).await?;
+pub(crate) async fn test(request: &PageRequest) -> PageResult {
+    let reply = request.call(v1::TestTokenRequest { token: request.form.text("token") }).await?;
     let has_match = reply.rules.iter().any(|verdict| verdict.mismatch.is_empty());
     let (tone, summary) = match reply.refusal.as_str() {
         "" if has_match => (Tone::Good, format!("The token is valid for {}.", reply.purpose)),
@@ -268,5 +268,5 @@ pub(crate) async fn test(visit: &Visit) -> Answer {
             }
         }
     };
-    show_outcome(visit, "Test a token", ui::callout(tone, outcome))
+    show_outcome(request, "Test a token", ui::callout(tone, outcome))
 }

@@ -8,22 +8,22 @@ use wire::v1;
 use crate::{
     problem::Problem,
     ui::{self, Tone, frame::show_part},
-    visit::{Answer, Visit},
+    request::{PageResult, PageRequest},
 };
 
 /// The node answers a poll as soon as the change is everywhere, or after this time.
 const WAIT_MS: u64 = 400;
 const NAMES_SHOWN: usize = 3;
 
-pub(crate) async fn show(visit: &Visit) -> Answer {
-    let position = visit.query.text("at").parse().map_err(|_| Problem::invalid("", "The URL has no valid position."))?;
-    let store = display::non_empty(visit.query.text("store")).map(|store| v1::StoreRef { account: visit.query.text("account"), store });
-    show_part(describe(visit, position, store, WAIT_MS).await?)
+pub(crate) async fn show(request: &PageRequest) -> PageResult {
+    let position = request.query.text("at").parse().map_err(|_| Problem::invalid("", "The URL has no valid position."))?;
+    let store = display::non_empty(request.query.text("store")).map(|store| v1::StoreRef { account: request.query.text("account"), store });
+    show_part(describe(request, position, store, WAIT_MS).await?)
 }
 
 /// With a store, only the edges that hold its key domain count.
-pub(crate) async fn describe(visit: &Visit, position: Position, store: Option<v1::StoreRef>, deadline_ms: u64) -> Result<Markup, Problem> {
-    let reply = visit.call(v1::WaitLiveRequest { position: Some(position.into()), deadline_ms, store: store.clone() }).await?;
+pub(crate) async fn describe(request: &PageRequest, position: Position, store: Option<v1::StoreRef>, deadline_ms: u64) -> Result<Markup, Problem> {
+    let reply = request.call(v1::WaitLiveRequest { position: Some(position.into()), deadline_ms, store: store.clone() }).await?;
     let v1::WaitLiveReply { edges_live, edges_known, controls_unheard, .. } = reply;
     let is_done = reply.is_everywhere() && edges_known > 0;
     let lagging = edges_known.saturating_sub(edges_live) as usize;
@@ -35,7 +35,7 @@ pub(crate) async fn describe(visit: &Visit, position: Position, store: Option<v1
         _ => join_first(&reply.behind, NAMES_SHOWN),
     };
     Ok(html! {
-        div.live.(if is_done { Tone::Good } else { Tone::Warn }.class()) data-poll=[(!is_done).then(|| visit.live_url(position, store))] {
+        div.live.(if is_done { Tone::Good } else { Tone::Warn }.class()) data-poll=[(!is_done).then(|| request.live_url(position, store))] {
             @if edges_known > 0 { progress value=(edges_live) max=(edges_known) aria-label="Edges that have the change" {} }
             span title="Edges that have been unreachable for 10 minutes are not counted." {
                 @if edges_known == 0 {

@@ -12,7 +12,7 @@ use crate::{
         form::{Form, input, select, submit},
         frame::{Page, Section},
     },
-    visit::{Answer, Visit, finish, quote},
+    request::{PageResult, PageRequest, finish, quote},
 };
 
 const ROLES: [(&str, &str); 6] = [
@@ -25,20 +25,20 @@ const ROLES: [(&str, &str); 6] = [
 ];
 
 /// Begins one of the pages below Access.
-pub(crate) fn frame<'a>(visit: &'a Visit, current: &str) -> (Page<'a>, Markup) {
-    let quota = if visit.account.is_some() { visit.account_url("/quota") } else { visit.url("/quota") };
+pub(crate) fn frame<'a>(request: &'a PageRequest, current: &str) -> (Page<'a>, Markup) {
+    let quota = if request.account.is_some() { request.account_url("/quota") } else { request.url("/quota") };
     let views = [
-        ("Members", visit.url("/members"), "members.list"),
-        ("Tokens", visit.url("/tokens"), "tokens.list"),
-        ("Issuers", visit.url("/issuers"), "issuers.list"),
+        ("Members", request.url("/members"), "members.list"),
+        ("Tokens", request.url("/tokens"), "tokens.list"),
+        ("Issuers", request.url("/issuers"), "issuers.list"),
         ("Quota", quota, "accounts.show_quota"),
     ];
     let views: Vec<_> = views
         .into_iter()
-        .filter(|(label, _, needs)| visit.may_anywhere(needs) && (*label != "Quota" || visit.sees_whole_account()))
+        .filter(|(label, _, needs)| request.may_anywhere(needs) && (*label != "Quota" || request.sees_whole_account()))
         .map(|(label, url, _)| (label, url, label == current))
         .collect();
-    (Page::new(visit, Section::Access, "Access"), ui::tabs("Access", &views))
+    (Page::new(request, Section::Access, "Access"), ui::tabs("Access", &views))
 }
 
 /// Writes a role as the command line does: `ROLE[@ACCOUNT[/STORE]]`.
@@ -53,16 +53,16 @@ pub(crate) fn describe_place(prefix: &str, parts: [(&String, &String); 2]) -> St
 }
 
 /// Offers the whole cluster last, and only to those who may give it away.
-pub(crate) fn select_account(visit: &Visit, label: &str, name: &str, accounts: &[v1::Account], chosen: &str) -> Markup {
-    let cluster = visit.who.all_accounts.then_some(("", "The whole cluster"));
+pub(crate) fn select_account(request: &PageRequest, label: &str, name: &str, accounts: &[v1::Account], chosen: &str) -> Markup {
+    let cluster = request.who.all_accounts.then_some(("", "The whole cluster"));
     select(label, name, accounts.iter().map(|account| (account.id.as_str(), account.name.as_str())).chain(cluster), chosen)
 }
 
-pub(crate) fn role_fields(visit: &Visit, accounts: &[v1::Account]) -> Markup {
-    let usual = accounts.iter().find(|account| account.id == visit.last_account).or(accounts.first()).map_or("", |account| &account.id);
+pub(crate) fn role_fields(request: &PageRequest, accounts: &[v1::Account]) -> Markup {
+    let usual = accounts.iter().find(|account| account.id == request.last_account).or(accounts.first()).map_or("", |account| &account.id);
     html! {
         (select("Role", "role", ROLES, "reporter"))
-        div.pair { (select_account(visit, "Applies to", "account", accounts, usual)) (input("Limit to store", "store").example("all stores")) }
+        div.pair { (select_account(request, "Applies to", "account", accounts, usual)) (input("Limit to store", "store").example("all stores")) }
     }
 }
 
@@ -80,11 +80,11 @@ fn describe_command(member: &v1::RoleMember, verb: &str, role: &str) -> String {
     format!("cinnabar role {verb} {}{role}{home}", quote(&member.name))
 }
 
-pub(crate) async fn list(visit: &Visit) -> Answer {
-    let request = v1::ListMembersRequest { account: String::new(), page: visit.select_page() };
-    let (reply, accounts) = futures::try_join!(visit.call(request), accounts::fetch_all(visit))?;
+pub(crate) async fn list(request: &PageRequest) -> PageResult {
+    let message = v1::ListMembersRequest { account: String::new(), page: request.select_page() };
+    let (reply, accounts) = futures::try_join!(request.call(message), accounts::fetch_all(request))?;
     let form = |member: &v1::RoleMember, action: &str, role: &str| {
-        Form::new(visit.url(action), describe_command(member, "revoke", role)).with("home", &member.account_id).with("member", &member.name)
+        Form::new(request.url(action), describe_command(member, "revoke", role)).with("home", &member.account_id).with("member", &member.name)
     };
     let rows = html! {
         @for member in &reply.members {
@@ -96,7 +96,7 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
                             @let role = describe_grant(grant);
                             div.chip {
                                 (role)
-                                @if visit.may("members.revoke") {
+                                @if request.may("members.revoke") {
                                     @let form = form(member, "/members/revoke", &format!(" {}", quote(&role)));
                                     @let form = form.with("role", &grant.role).with("account", &grant.account).with("store", &grant.store);
                                     (form.confirm("Remove", &format!("Remove {role}?"), "The member's tokens lose this role immediately."))
@@ -108,7 +108,7 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
                 }
                 td.wide { (member.token_ids.len()) }
                 td.buttons {
-                    @if visit.may("members.delete") {
+                    @if request.may("members.delete") {
                         @let consequence = format!("This also revokes {} and deletes the member's issuer rules.", ui::count(member.token_ids.len() as u64, "token"));
                         (form(member, "/members/delete", " --all").confirm("Delete", &format!("Delete {}?", types::escape_invisible(&member.name)), consequence))
                     }
@@ -117,17 +117,17 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
         }
     };
     let grant = html! {
-        @if visit.may("members.grant") && visit.sees_whole_account() {
+        @if request.may("members.grant") && request.sees_whole_account() {
             @let fields = html! {
                 (input("Member", "member").example("ana@example.com").hint("A person or a pipeline. A new name creates a member.").required().first())
-                (role_fields(visit, &accounts))
+                (role_fields(request, &accounts))
             };
-            @let home = if visit.who.all_accounts { "[  # if the member belongs to the account, add --account {account}]" } else { " --account {account}" };
-            @let form = Form::from_template(visit.url("/members/grant"), format!("cinnabar role grant {{member}} {{role}}{ROLE_TARGET}{home}"));
+            @let home = if request.who.all_accounts { "[  # if the member belongs to the account, add --account {account}]" } else { " --account {account}" };
+            @let form = Form::from_template(request.url("/members/grant"), format!("cinnabar role grant {{member}} {{role}}{ROLE_TARGET}{home}"));
             (form.dialog(("Grant role", "primary"), "Grant role", fields, submit("Grant")))
         }
     };
-    let (page, tabs) = frame(visit, "Members");
+    let (page, tabs) = frame(request, "Members");
     page.actions(grant).command("cinnabar role list".to_owned()).show(html! {
         (tabs)
         div.card {
@@ -136,36 +136,36 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
             } @else {
                 (ui::table(&["Member", "Roles", "~Tokens", ""], rows))
             }
-            (ui::pager::by_token(visit, &reply.next_page))
+            (ui::pager::by_token(request, &reply.next_page))
         }
     })
 }
 
 /// Finds the member among those of the role's account, and then among those of the cluster. A new member's home is the cluster, or the
 /// role's account if the visitor administers only accounts.
-pub(crate) async fn grant(visit: &Visit) -> Answer {
-    let (form, role) = (&visit.form, read_role(&visit.form));
+pub(crate) async fn grant(request: &PageRequest) -> PageResult {
+    let (form, role) = (&request.form, read_role(&request.form));
     let at = |home: &str| Some(v1::MemberRef { account: home.to_owned(), name: form.text("member") });
-    let usual_home = if visit.who.all_accounts { "" } else { &role.account };
+    let usual_home = if request.who.all_accounts { "" } else { &role.account };
     for member in [at(&role.account), at(usual_home)] {
-        match visit.call(v1::ShowMemberRequest { member: member.clone() }).await {
+        match request.call(v1::ShowMemberRequest { member: member.clone() }).await {
             Err(problem) if problem.kind == ErrorKind::NotFound => continue,
             found => found?,
         };
-        visit.call(v1::GrantRoleRequest { member, role: Some(role), request_id: form.request_id() }).await?;
-        return finish(&visit.url("/members"), "granted", None);
+        request.call(v1::GrantRoleRequest { member, role: Some(role), request_id: form.request_id() }).await?;
+        return finish(&request.url("/members"), "granted", None);
     }
-    visit.call(v1::CreateMemberRequest { member: at(usual_home), roles: vec![role], request_id: form.second_request_id() }).await?;
-    finish(&visit.url("/members"), "member-created", None)
+    request.call(v1::CreateMemberRequest { member: at(usual_home), roles: vec![role], request_id: form.second_request_id() }).await?;
+    finish(&request.url("/members"), "member-created", None)
 }
 
-pub(crate) async fn revoke(visit: &Visit) -> Answer {
-    let form = &visit.form;
-    visit.call(v1::RevokeRoleRequest { member: refer(form), role: Some(read_role(form)), request_id: form.request_id() }).await?;
-    finish(&visit.url("/members"), "role-revoked", None)
+pub(crate) async fn revoke(request: &PageRequest) -> PageResult {
+    let form = &request.form;
+    request.call(v1::RevokeRoleRequest { member: refer(form), role: Some(read_role(form)), request_id: form.request_id() }).await?;
+    finish(&request.url("/members"), "role-revoked", None)
 }
 
-pub(crate) async fn delete(visit: &Visit) -> Answer {
-    visit.call(v1::DeleteMemberRequest { member: refer(&visit.form), request_id: visit.form.request_id() }).await?;
-    finish(&visit.url("/members"), "member-deleted", None)
+pub(crate) async fn delete(request: &PageRequest) -> PageResult {
+    request.call(v1::DeleteMemberRequest { member: refer(&request.form), request_id: request.form.request_id() }).await?;
+    finish(&request.url("/members"), "member-deleted", None)
 }

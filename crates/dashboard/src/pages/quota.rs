@@ -9,11 +9,11 @@ use crate::{
         self, Tone,
         form::{Form, input, submit},
     },
-    visit::{Answer, Visit, finish},
+    request::{PageResult, PageRequest, finish},
 };
 
-pub(crate) async fn show(visit: &Visit) -> Answer {
-    let quota = visit.call(v1::ShowQuotaRequest { account: visit.account_id() }).await?;
+pub(crate) async fn show(request: &PageRequest) -> PageResult {
+    let quota = request.call(v1::ShowQuotaRequest { account: request.account_id() }).await?;
     let uses = [
         ("Secrets", quota.secrets, quota.secrets_max),
         ("Stores", quota.stores, quota.stores_max),
@@ -28,10 +28,10 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
     ];
     let command = "quota set[ --secrets {secrets_max}][ --stores {stores_max}][ --tokens {tokens_max}][ --value-bytes {value_bytes_max}]";
     let change = html! {
-        @if visit.may("accounts.set_quota") {
+        @if request.may("accounts.set_quota") {
             // The fields begin empty, so that a limit that the visitor leaves alone is not written.
             @let fields = html! { div.pair { @for (label, name, now) in limits { (input(label, name).kind("number").example(&now.to_string())) } } };
-            @let form = Form::in_account(visit, visit.account_url("/quota"), command);
+            @let form = Form::in_account(request, request.account_url("/quota"), command);
             (form.dialog(("Change quota", "primary"), "Change quota", html! { p { "Empty fields keep their current limit." } (fields) }, submit("Save")))
         }
     };
@@ -50,16 +50,16 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
             ("Deleted secrets are kept for", html! { (ui::span_of_time(quota.undelete_window_ms)) }),
         ]))
     };
-    let (page, tabs) = frame(visit, "Quota");
+    let (page, tabs) = frame(request, "Quota");
     page.actions(change)
-        .command(visit.command("quota show"))
-        .show(html! { (tabs) (ui::card(&format!("Quota of {}", visit.account_name()), html! {}, body)) })
+        .command(request.command("quota show"))
+        .show(html! { (tabs) (ui::card(&format!("Quota of {}", request.account_name()), html! {}, body)) })
 }
 
-pub(crate) async fn change(visit: &Visit) -> Answer {
-    let form = &visit.form;
-    let request = v1::SetQuotaRequest {
-        account: visit.account_id(),
+pub(crate) async fn change(request: &PageRequest) -> PageResult {
+    let form = &request.form;
+    let message = v1::SetQuotaRequest {
+        account: request.account_id(),
         secrets_max: form.number("secrets_max")?,
         stores_max: form.number("stores_max")?,
         tokens_max: form.number("tokens_max")?,
@@ -67,6 +67,6 @@ pub(crate) async fn change(visit: &Visit) -> Answer {
         request_id: form.request_id(),
         ..Default::default()
     };
-    visit.call(request).await?;
-    finish(&visit.account_url("/quota"), "saved", None)
+    request.call(message).await?;
+    finish(&request.account_url("/quota"), "saved", None)
 }

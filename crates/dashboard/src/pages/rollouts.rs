@@ -14,7 +14,7 @@ use crate::{
         form::{Form, input, submit},
         frame::{Page, Section},
     },
-    visit::{Answer, Visit, finish},
+    request::{PageResult, PageRequest, finish},
 };
 
 /// Each action has its word on the command line, and says what it does.
@@ -25,14 +25,14 @@ const ACTIONS: [(RolloutAction, &str, &str); 4] = [
     (RolloutAction::Abort, "abort", "All edges roll back to the old value. You can retry the new one later."),
 ];
 
-pub(crate) async fn list(visit: &Visit) -> Answer {
-    let request = v1::ListRolloutsRequest { account: visit.account_id(), only_running: false };
-    let v1::ListRolloutsReply { rollouts, left_out } = visit.call(request).await?;
+pub(crate) async fn list(request: &PageRequest) -> PageResult {
+    let message = v1::ListRolloutsRequest { account: request.account_id(), only_running: false };
+    let v1::ListRolloutsReply { rollouts, left_out } = request.call(message).await?;
     let rows = html! {
         @for rollout in &rollouts {
             @let first = rollout.secrets.first().map_or("", |secret| secret.name.as_str());
             tr {
-                td { a href=(visit.url_of_secret(&rollout.store_name, first)) { (name_secrets(rollout)) } }
+                td { a href=(request.url_of_secret(&rollout.store_name, first)) { (name_secrets(rollout)) } }
                 td { (render_state(rollout)) }
                 td { (ui::user_text(&describe_stage(rollout))) }
                 td.wide { (ui::when(rollout.began_ms)) }
@@ -41,7 +41,7 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
         }
     };
     let advice = ui::with_code("`cinnabar secret set STORE/NAME --stages 10%,50%` tests a new value on a few edges first.");
-    Page::new(visit, Section::Rollouts, "Rollouts").command(visit.command("rollout list")).show(html! {
+    Page::new(request, Section::Rollouts, "Rollouts").command(request.command("rollout list")).show(html! {
         @if left_out > 0 { (ui::callout(Tone::Plain, html! { p { (left_out) " older rollouts are not shown. See each secret's page." } })) }
         div.card #rollouts data-renewed[rollouts.iter().any(|rollout| rollout.ended_ms == 0)] {
             @if rollouts.is_empty() {
@@ -54,8 +54,8 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
 }
 
 /// Shows the newest rollout of the secret in the path, if it has had one.
-pub(crate) async fn render_card(visit: &Visit, secret_id: &str) -> Result<Markup, Problem> {
-    let rollout = match visit.api.call(v1::ShowRolloutRequest { secret: Some(visit.secret()), id: None }).await {
+pub(crate) async fn render_card(request: &PageRequest, secret_id: &str) -> Result<Markup, Problem> {
+    let rollout = match request.api.call(v1::ShowRolloutRequest { secret: Some(request.secret()), id: None }).await {
         Ok(rollout) => rollout,
         // A node that is older than rollouts may answer.
         Err(error) if matches!(error.kind, ErrorKind::NotFound | ErrorKind::Unsupported) => return Ok(Markup::default()),
@@ -64,11 +64,11 @@ pub(crate) async fn render_card(visit: &Visit, secret_id: &str) -> Result<Markup
     let is_running = rollout.ended_ms == 0;
     let needless = if rollout.state() == RolloutState::Paused { RolloutAction::Pause } else { RolloutAction::Resume };
     let actions = html! {
-        @if is_running && visit.may("rollouts.steer") {
+        @if is_running && request.may("rollouts.steer") {
             @for (_, word, effect) in ACTIONS.iter().filter(|(action, ..)| *action != needless) {
                 @let label = ui::capitalise(word);
-                @let command = format!("rollout {word} {}[ --reason={{reason}}]", visit.secret_path());
-                @let form = Form::in_account(visit, visit.secret_url("/rollout"), &command);
+                @let command = format!("rollout {word} {}[ --reason={{reason}}]", request.secret_path());
+                @let form = Form::in_account(request, request.secret_url("/rollout"), &command);
                 @let fields = html! { p { (effect) } (input("Reason", "reason").hint("Optional. Recorded in the audit log.")) };
                 (form.with("id", secret_id).with("rollout", display::format_position(rollout.id)).with("step", word).dialog((label.as_str(), "small"), &format!("{label} the rollout"), fields, submit(&label)))
             }
@@ -100,14 +100,14 @@ pub(crate) async fn render_card(visit: &Visit, secret_id: &str) -> Result<Markup
     Ok(html! { div #rollout data-renewed[is_running] { (ui::card("Rollout", actions, body)) } })
 }
 
-pub(crate) async fn steer(visit: &Visit) -> Answer {
-    let form = &visit.form;
+pub(crate) async fn steer(request: &PageRequest) -> PageResult {
+    let form = &request.form;
     let action = ACTIONS.iter().find(|(_, word, _)| *word == form.text("step")).map_or(RolloutAction::Unspecified, |(action, ..)| *action);
-    let (secret, reason, request_id) = (visit.secret_in_form(), form.text("reason"), form.request_id());
+    let (secret, reason, request_id) = (request.secret_in_form(), form.text("reason"), form.request_id());
     // The visitor has judged the rollout on the page, and must not promote a value that was written since.
     let id = form.text("rollout").parse::<types::Position>().ok().map(v1::Position::from);
-    let reply = visit.call(v1::SteerRolloutRequest { secret, action: action.into(), reason, request_id, id }).await?;
-    finish(&visit.secret_url(""), "saved", reply.receipt)
+    let reply = request.call(v1::SteerRolloutRequest { secret, action: action.into(), reason, request_id, id }).await?;
+    finish(&request.secret_url(""), "saved", reply.receipt)
 }
 
 fn render_state(rollout: &v1::Rollout) -> Markup {

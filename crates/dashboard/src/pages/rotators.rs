@@ -6,12 +6,12 @@ use wire::v1::{self, UserState};
 use crate::{
     problem::Problem,
     ui::{self, Tone},
-    visit::Visit,
+    request::PageRequest,
 };
 
-pub(super) async fn render_card(visit: &Visit) -> Result<Option<Markup>, Problem> {
-    let request = v1::ListRotatorsRequest { secret: Some(visit.secret()), ..Default::default() };
-    let Some(group) = visit.call(request).await?.rotators.pop() else { return Ok(None) };
+pub(super) async fn render_card(request: &PageRequest) -> Result<Option<Markup>, Problem> {
+    let message = v1::ListRotatorsRequest { secret: Some(request.secret()), ..Default::default() };
+    let Some(group) = request.call(message).await?.rotators.pop() else { return Ok(None) };
     let facts = [
         ("Secrets", ui::chips(&group.secrets, "")),
         ("Every", html! { (ui::span_of_time(group.schedule.unwrap_or_default().every_ms)) }),

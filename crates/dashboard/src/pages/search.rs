@@ -6,19 +6,19 @@ use wire::v1;
 use crate::{
     ui,
     ui::frame::{Page, Section},
-    visit::{Answer, ROWS, Visit, quote},
+    request::{PageResult, ROWS, PageRequest, quote},
 };
 
-pub(crate) async fn show(visit: &Visit) -> Answer {
-    let (search, store) = (visit.query.text("search"), Some(visit.store_named("")));
+pub(crate) async fn show(request: &PageRequest) -> PageResult {
+    let (search, store) = (request.query.text("search"), Some(request.store_named("")));
     let filter = Some(v1::SecretFilter { search: search.clone(), unused_for_ms: None });
     let found =
-        visit.call(v1::BrowseSecretsRequest { store, skip: visit.count_skipped(), take: ROWS, filter, ..Default::default() }).await?;
+        request.call(v1::BrowseSecretsRequest { store, skip: request.count_skipped(), take: ROWS, filter, ..Default::default() }).await?;
     let rows = html! {
         @for secret in &found.secrets {
             tr {
                 td.main {
-                    a.name.mono href=(visit.url_of_secret(&secret.store_name, &secret.name)) { (secret.name) }
+                    a.name.mono href=(request.url_of_secret(&secret.store_name, &secret.name)) { (secret.name) }
                     small { (ui::user_text(&ui::shorten(&secret.comment))) }
                 }
                 td { (secret.store_name) }
@@ -27,20 +27,20 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
             }
         }
     };
-    let page = Page::new(visit, Section::Secrets, "Search").below("Stores", visit.account_url("/stores")).actions(render_form(visit));
-    page.command(visit.command(format!("secret list --search {}", quote(&search)))).show(html! {
+    let page = Page::new(request, Section::Secrets, "Search").below("Stores", request.account_url("/stores")).actions(render_form(request));
+    page.command(request.command(format!("secret list --search {}", quote(&search)))).show(html! {
         div.card {
             @if found.total == 0 { (ui::empty("Nothing matches", "Try a shorter part of a name or a comment.", html! {})) }
             @else { (ui::table(&["Name", "Store", "~Type", "~Changed"], rows)) }
-            (ui::pager::by_number(visit, found.total))
+            (ui::pager::by_number(request, found.total))
         }
     })
 }
 
-pub(super) fn render_form(visit: &Visit) -> Markup {
+pub(super) fn render_form(request: &PageRequest) -> Markup {
     html! {
-        form.search role="search" action=(visit.account_url("/search")) autocomplete="off" {
-            input type="search" name="search" value=(visit.query.text("search")) placeholder="Search all stores" aria-label="Search all stores";
+        form.search role="search" action=(request.account_url("/search")) autocomplete="off" {
+            input type="search" name="search" value=(request.query.text("search")) placeholder="Search all stores" aria-label="Search all stores";
         }
     }
 }

@@ -14,30 +14,30 @@ use crate::{
         frame::Page,
         value::{read_scopes, scope_fields},
     },
-    visit::{Answer, Visit, finish},
+    request::{PageResult, PageRequest, finish},
 };
 
-pub(crate) async fn show(visit: &Visit) -> Answer {
-    let named = || Some(visit.secret());
+pub(crate) async fn show(request: &PageRequest) -> PageResult {
+    let named = || Some(request.secret());
     let (secret, store, versions, usage, readers) = futures::try_join!(
-        visit.call(v1::ShowSecretRequest { secret: named() }),
-        visit.call(v1::ShowStoreRequest { store: Some(visit.store()) }),
-        visit.call(v1::ListVersionsRequest { secret: named() }),
-        visit.call(v1::ListUsageRequest { secret: named(), page: visit.select_page() }),
-        visit.call(v1::ListReadersRequest { secret: named() }),
+        request.call(v1::ShowSecretRequest { secret: named() }),
+        request.call(v1::ShowStoreRequest { store: Some(request.store()) }),
+        request.call(v1::ListVersionsRequest { secret: named() }),
+        request.call(v1::ListUsageRequest { secret: named(), page: request.select_page() }),
+        request.call(v1::ListReadersRequest { secret: named() }),
     )?;
-    let live = live::describe(visit, secret.changed.unwrap_or_default().into(), Some(visit.store()), 0).await?;
-    let rollout = rollouts::render_card(visit, &secret.id).await?;
-    let holders = render_holders(visit).await?;
-    let value = variables::fetch_one(visit, &secret).await?;
-    let rotation = super::rotators::render_card(visit).await?;
-    let may_write = |operation| rotation.is_none() && visit.may(operation);
+    let live = live::describe(request, secret.changed.unwrap_or_default().into(), Some(request.store()), 0).await?;
+    let rollout = rollouts::render_card(request, &secret.id).await?;
+    let holders = render_holders(request).await?;
+    let value = variables::fetch_one(request, &secret).await?;
+    let rotation = super::rotators::render_card(request).await?;
+    let may_write = |operation| rotation.is_none() && request.may(operation);
     let has_candidate = secret.candidate_version != 0;
     let actions = html! {
-        @if may_write("secrets.delete") { a.button href=(visit.secret_url("/delete")) { "Delete" } }
-        @if may_write("secrets.duplicate") { (render_duplicate(visit, &secret, &store)) }
-        @if visit.may("secrets.change") { a.button href=(visit.secret_url("/edit")) { "Edit" } }
-        @if may_write("secrets.set_value") { a.button.primary href=(visit.secret_url("/value")) { "New value" } }
+        @if may_write("secrets.delete") { a.button href=(request.secret_url("/delete")) { "Delete" } }
+        @if may_write("secrets.duplicate") { (render_duplicate(request, &secret, &store)) }
+        @if request.may("secrets.change") { a.button href=(request.secret_url("/edit")) { "Edit" } }
+        @if may_write("secrets.set_value") { a.button.primary href=(request.secret_url("/value")) { "New value" } }
     };
     let mut facts = vec![
         (
@@ -52,14 +52,14 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
     facts.push(("Status", render_status(&secret)));
     let lead = html! { @if !secret.comment.is_empty() { (ui::user_text(&secret.comment)) } };
     let history = html! {
-        @if visit.may("audit.list") {
-            a.button.small.quiet href=(visit.url(&format!("/audit?account={}&secret={}", store.account_id, secret.id))) { "Audit log" }
+        @if request.may("audit.list") {
+            a.button.small.quiet href=(request.url(&format!("/audit?account={}&secret={}", store.account_id, secret.id))) { "Audit log" }
         }
     };
-    Page::in_store(visit, &secret.name)
+    Page::in_store(request, &secret.name)
         .lead(lead)
         .actions(actions)
-        .command(visit.command(format!("secret show {}", visit.secret_path())))
+        .command(request.command(format!("secret show {}", request.secret_path())))
         .show(html! {
             div.card {
                 div.hero { p.figure #version data-renewed[has_candidate] { "Version " (secret.current_version) } (live) }
@@ -68,14 +68,14 @@ pub(crate) async fn show(visit: &Visit) -> Answer {
             @if let Some(value) = &value { (variables::render_card(value)) }
             (rotation.unwrap_or_default())
             (rollout)
-            (ui::card("Used by", html! {}, render_usage(visit, &usage, &readers.readers)))
+            (ui::card("Used by", html! {}, render_usage(request, &usage, &readers.readers)))
             (holders)
-            div #versions data-renewed[has_candidate] { (ui::card("Versions", history, render_versions(visit, &secret.id, &versions.versions))) }
+            div #versions data-renewed[has_candidate] { (ui::card("Versions", history, render_versions(request, &secret.id, &versions.versions))) }
         })
 }
 
-async fn render_holders(visit: &Visit) -> Result<Markup, Problem> {
-    let reply = match visit.api.call(v1::ListHoldersRequest { secret: Some(visit.secret()), ..Default::default() }).await {
+async fn render_holders(request: &PageRequest) -> Result<Markup, Problem> {
+    let reply = match request.api.call(v1::ListHoldersRequest { secret: Some(request.secret()), ..Default::default() }).await {
         // A node of an earlier release may respond.
         Err(error) if error.kind == wire::ErrorKind::Unsupported => return Ok(Markup::default()),
         reply => reply?,
@@ -103,16 +103,16 @@ async fn render_holders(visit: &Visit) -> Result<Markup, Problem> {
     })
 }
 
-fn render_duplicate(visit: &Visit, secret: &v1::Secret, store: &v1::Store) -> Markup {
+fn render_duplicate(request: &PageRequest, secret: &v1::Secret, store: &v1::Store) -> Markup {
     let copy = format!("{}/{{name|NAME}}", store.name);
     let command =
-        format!("secret copy {} {copy}{SCOPES}[{ACCOUNT} && cinnabar secret edit {copy} --comment {{comment}}]", visit.secret_path());
+        format!("secret copy {} {copy}{SCOPES}[{ACCOUNT} && cinnabar secret edit {copy} --comment {{comment}}]", request.secret_path());
     let fields = html! {
         (input("Name", "name").hint("The copy gets the current value, in the same store.").required().first())
         (scope_fields(&store.scopes, (!secret.scopes_of_store).then_some(&secret.scopes)))
         (input("Comment", "comment"))
     };
-    Form::in_account(visit, visit.secret_url("/duplicate"), &command).with("id", &secret.id).dialog(
+    Form::in_account(request, request.secret_url("/duplicate"), &command).with("id", &secret.id).dialog(
         ("Duplicate", ""),
         &format!("Duplicate {}", secret.name),
         fields,
@@ -120,8 +120,8 @@ fn render_duplicate(visit: &Visit, secret: &v1::Secret, store: &v1::Store) -> Ma
     )
 }
 
-fn render_versions(visit: &Visit, id: &str, versions: &[v1::SecretVersion]) -> Markup {
-    let path = visit.secret_path();
+fn render_versions(request: &PageRequest, id: &str, versions: &[v1::SecretVersion]) -> Markup {
+    let path = request.secret_path();
     let rows = html! {
         @for v1::SecretVersion { version, created_ms, current, previous, candidate, dropped_until_ms, author, .. } in versions {
             tr {
@@ -135,13 +135,13 @@ fn render_versions(visit: &Visit, id: &str, versions: &[v1::SecretVersion]) -> M
                 td.wide { (ui::principal(author)) }
                 td.wide { (ui::when(*created_ms)) }
                 td.buttons {
-                    @if !current && !candidate && *dropped_until_ms == 0 && visit.may("secrets.move_pointer") {
-                        @let form = Form::new(visit.secret_url("/rollback"), visit.command(format!("secret rollback {path} {version}")));
+                    @if !current && !candidate && *dropped_until_ms == 0 && request.may("secrets.move_pointer") {
+                        @let form = Form::new(request.secret_url("/rollback"), request.command(format!("secret rollback {path} {version}")));
                         @let text = html! { p { "Every edge will serve the value of this version. The current one is kept." } };
                         (form.with("id", id).with("version", version).dialog(("Roll back", "small"), &format!("Roll back to version {version}?"), text, submit("Roll back")))
                     }
-                    @if !current && visit.may("secrets.destroy") {
-                        @let form = Form::new(visit.secret_url("/destroy"), visit.command(format!("secret destroy {path} --exact {version}")));
+                    @if !current && request.may("secrets.destroy") {
+                        @let form = Form::new(request.secret_url("/destroy"), request.command(format!("secret destroy {path} --exact {version}")));
                         (form.with("id", id).with("version", version).confirm("Destroy", &format!("Destroy version {version}?"), "You will not be able to roll back to it."))
                     }
                 }
@@ -152,20 +152,20 @@ fn render_versions(visit: &Visit, id: &str, versions: &[v1::SecretVersion]) -> M
 }
 
 /// Lists the bindings, and then those who have read the secret and have no binding any more.
-pub(crate) fn render_usage(visit: &Visit, usage: &v1::ListUsageReply, readers: &[v1::SecretReader]) -> Markup {
-    let is_whole = usage.next_page.is_empty() && !visit.query.has("after");
+pub(crate) fn render_usage(request: &PageRequest, usage: &v1::ListUsageReply, readers: &[v1::SecretReader]) -> Markup {
+    let is_whole = usage.next_page.is_empty() && !request.query.has("after");
     let is_bound = |reader: &v1::SecretReader| {
         usage.uses.iter().any(|used| (used.consumer_kind, &used.consumer_name) == (reader.consumer_kind, &reader.consumer_name))
     };
     let former: Vec<_> = readers.iter().filter(|reader| is_whole && !is_bound(reader)).collect();
     if usage.uses.is_empty() && former.is_empty() {
-        let services = html! { a.button href=(visit.account_url("/services")) { "Go to Services" } };
+        let services = html! { a.button href=(request.account_url("/services")) { "Go to Services" } };
         return ui::empty("No service can read this secret", "Open a service, and add a binding to the secret.", services);
     }
     let rows = html! {
         @for used in &usage.uses {
             tr {
-                td.top { (link_consumer(visit, used.consumer_kind, &used.consumer_name)) }
+                td.top { (link_consumer(request, used.consumer_kind, &used.consumer_name)) }
                 td {
                     code { (used.binding) } @if used.via_store { span.faint { " (whole store)" } }
                     @if !used.allowed { " " (ui::badge(Tone::Bad, format!("Needs the scope {}", used.scope))) }
@@ -183,20 +183,20 @@ pub(crate) fn render_usage(visit: &Visit, usage: &v1::ListUsageReply, readers: &
             }
         }
     };
-    html! { (ui::table(&["Service", "Variable name", "Last read", "~At"], rows)) (ui::pager::by_token(visit, &usage.next_page)) }
+    html! { (ui::table(&["Service", "Variable name", "Last read", "~At"], rows)) (ui::pager::by_token(request, &usage.next_page)) }
 }
 
-pub(crate) async fn duplicate(visit: &Visit) -> Answer {
-    let form = &visit.form;
+pub(crate) async fn duplicate(request: &PageRequest) -> PageResult {
+    let form = &request.form;
     let (name, scopes, comment, request_id) = (form.text("name"), read_scopes(form), form.text("comment"), form.request_id());
-    let reply = visit.call(v1::DuplicateSecretRequest { source: visit.secret_in_form(), name, scopes, comment, request_id }).await?;
-    finish(&visit.url_of_secret(&visit.store().store, &reply.secret.unwrap_or_default().name), "duplicated", None)
+    let reply = request.call(v1::DuplicateSecretRequest { source: request.secret_in_form(), name, scopes, comment, request_id }).await?;
+    finish(&request.url_of_secret(&request.store().store, &reply.secret.unwrap_or_default().name), "duplicated", None)
 }
 
-pub(crate) async fn roll_back(visit: &Visit) -> Answer {
-    let (version, request_id) = (visit.form.required_number("version")?, visit.form.request_id());
-    visit
-        .call(v1::MovePointerRequest { secret: visit.secret_in_form(), r#move: v1::PointerMove::Rollback.into(), version, request_id })
+pub(crate) async fn roll_back(request: &PageRequest) -> PageResult {
+    let (version, request_id) = (request.form.required_number("version")?, request.form.request_id());
+    request
+        .call(v1::MovePointerRequest { secret: request.secret_in_form(), r#move: v1::PointerMove::Rollback.into(), version, request_id })
         .await?;
-    finish(&visit.secret_url(""), "rolled-back", None)
+    finish(&request.secret_url(""), "rolled-back", None)
 }

@@ -15,16 +15,16 @@ use crate::{
         frame::Page,
         value::{read_scopes, read_value, scope_fields, value_fields},
     },
-    visit::{Answer, Visit, finish},
+    request::{PageResult, PageRequest, finish},
 };
 
-pub(crate) async fn show_create(visit: &Visit) -> Answer {
-    let store = visit.call(v1::ShowStoreRequest { store: Some(visit.store()) }).await?;
-    let name = input("Name", "name").value(visit.query.text("name")).example("STRIPE_KEY").required().first();
+pub(crate) async fn show_create(request: &PageRequest) -> PageResult {
+    let store = request.call(v1::ShowStoreRequest { store: Some(request.store()) }).await?;
+    let name = input("Name", "name").value(request.query.text("name")).example("STRIPE_KEY").required().first();
     let fields = html! {
         div data-name {
             (name.hint("Letters, digits, - and _. It cannot be changed later."))
-            p.hint data-pasted hidden { "This looks like a line of a .env file. " a href=(visit.store_url("/import")) { "Import" } " reads those." }
+            p.hint data-pasted hidden { "This looks like a line of a .env file. " a href=(request.store_url("/import")) { "Import" } " reads those." }
         }
         (value_fields(false))
         (checkbox("Plain variable: anyone with a role in this store can read it. This cannot be changed later.", "plain", "yes", false))
@@ -33,46 +33,46 @@ pub(crate) async fn show_create(visit: &Visit) -> Answer {
     };
     let buttons = html! { (submit("Save")) button name="again" value="yes" { "Save and add another" } };
     let form = Form::in_account(
-        visit,
-        visit.store_url("/new"),
+        request,
+        request.store_url("/new"),
         &format!("secret create {}/{{name}}{VALUE}{SCOPES}{COMMENT}[{{plain=yes}} --plain]", store.name),
     );
-    Page::in_store(visit, "Create secret").show(form.card(fields, buttons, &visit.store_url("")))
+    Page::in_store(request, "Create secret").show(form.card(fields, buttons, &request.store_url("")))
 }
 
 /// Creates the secret that a form describes.
-pub(crate) async fn create_in(visit: &Visit, store: v1::StoreRef, scopes: Vec<String>) -> Result<Option<v1::Receipt>, Problem> {
-    let form = &visit.form;
+pub(crate) async fn create_in(request: &PageRequest, store: v1::StoreRef, scopes: Vec<String>) -> Result<Option<v1::Receipt>, Problem> {
+    let form = &request.form;
     let secret = v1::NewSecret { name: form.text("name"), value: read_value(form)?, scopes, comment: form.text("comment") };
     let (store, names, request_id) = (Some(store), vec![secret.name.clone()], form.request_id());
     let created = if form.has("plain") {
-        visit
+        request
             .call(v1::SetValuesRequest { store, create: vec![secret], request_id, ..Default::default() }.with_plain(names))
             .await
             .map(|reply| reply.receipt)
     } else {
-        visit.call(v1::CreateSecretsRequest { store, secrets: vec![secret], request_id, reminder: None }).await.map(|reply| reply.receipt)
+        request.call(v1::CreateSecretsRequest { store, secrets: vec![secret], request_id, reminder: None }).await.map(|reply| reply.receipt)
     };
     created.map_err(|problem| if problem.kind == ErrorKind::AlreadyExists { problem.at_field("name") } else { problem })
 }
 
-pub(crate) async fn create(visit: &Visit) -> Answer {
-    let done = if visit.form.has("plain") { "variable" } else { "created" };
-    let receipt = create_in(visit, visit.store(), read_scopes(&visit.form)).await?;
-    if visit.form.has("again") {
-        return finish(&visit.store_url("/new"), done, receipt);
+pub(crate) async fn create(request: &PageRequest) -> PageResult {
+    let done = if request.form.has("plain") { "variable" } else { "created" };
+    let receipt = create_in(request, request.store(), read_scopes(&request.form)).await?;
+    if request.form.has("again") {
+        return finish(&request.store_url("/new"), done, receipt);
     }
-    finish(&visit.url_of_secret(&visit.store().store, &visit.form.text("name")), done, None)
+    finish(&request.url_of_secret(&request.store().store, &request.form.text("name")), done, None)
 }
 
-pub(crate) async fn show_value(visit: &Visit) -> Answer {
-    let secret = visit.call(v1::ShowSecretRequest { secret: Some(visit.secret()) }).await?;
+pub(crate) async fn show_value(request: &PageRequest) -> PageResult {
+    let secret = request.call(v1::ShowSecretRequest { secret: Some(request.secret()) }).await?;
     let replaced = secret.version_to_replace();
-    let current = variables::fetch_one(visit, &secret).await?;
+    let current = variables::fetch_one(request, &secret).await?;
     let options = "[{plain=yes} --plain][{rollout=now} --now][ --stages {stages:words}][ --soak {soak}]";
-    let command = format!("secret set {} --cas {replaced}{VALUE}{options}", visit.secret_path());
-    let form = Form::in_account(visit, visit.secret_url("/value"), &command).with("id", secret.id).with("expect_version", replaced);
-    let plan = visit.call(v1::ShowStoreRequest { store: Some(visit.store()) }).await?.default_plan;
+    let command = format!("secret set {} --cas {replaced}{VALUE}{options}", request.secret_path());
+    let form = Form::in_account(request, request.secret_url("/value"), &command).with("id", secret.id).with("expect_version", replaced);
+    let plan = request.call(v1::ShowStoreRequest { store: Some(request.store()) }).await?.default_plan;
     let stages = html! {
         div.pair {
             (input("Stages", "stages").example("canary=true, 10%, 50%"))
@@ -100,33 +100,33 @@ pub(crate) async fn show_value(visit: &Visit) -> Answer {
         "It replaces version " (secret.current_version) ". You can roll back afterwards."
         @if secret.staged_version != 0 { " It also aborts the rollout of version " (secret.staged_version) "." }
     };
-    let page = Page::in_store(visit, "New value").below(visit.secret().secret, visit.secret_url("")).lead(lead);
-    page.show(form.card(fields, submit(if secret.plain { "Save as plain" } else { "Save" }), &visit.secret_url("")))
+    let page = Page::in_store(request, "New value").below(request.secret().secret, request.secret_url("")).lead(lead);
+    page.show(form.card(fields, submit(if secret.plain { "Save as plain" } else { "Save" }), &request.secret_url("")))
 }
 
-pub(crate) async fn set_value(visit: &Visit) -> Answer {
-    let (secret, form) = (visit.secret_in_form(), &visit.form);
+pub(crate) async fn set_value(request: &PageRequest) -> PageResult {
+    let (secret, form) = (request.secret_in_form(), &request.form);
     let (value, expect_version, request_id) = (read_value(form)?, form.number("expect_version")?, form.request_id());
     let (plan, stage) = read_plan(form)?;
-    let request =
+    let message =
         v1::SetValueRequest { secret: secret.clone(), value, expect_version, request_id, plan, stage: stage.into(), ..Default::default() };
     let written = if form.has("plain") {
-        visit.api.call(request.with_plain(visit.secret().secret)).await.map(|reply| (reply.rollout, "variable"))
+        request.api.call(message.with_plain(request.secret().secret)).await.map(|reply| (reply.rollout, "variable"))
     } else {
-        visit.api.call(request).await.map(|reply| (reply.rollout, "value"))
+        request.api.call(message).await.map(|reply| (reply.rollout, "value"))
     };
     match written {
-        Ok((rollout, done)) => finish(&visit.secret_url(""), if rollout.is_some() { "staged" } else { done }, None),
+        Ok((rollout, done)) => finish(&request.secret_url(""), if rollout.is_some() { "staged" } else { done }, None),
         Err(error) if ["version_not_expected", "staged_version_not_expected"].contains(&error.reason.as_str()) => {
-            let secret = visit.call(v1::ShowSecretRequest { secret }).await?;
+            let secret = request.call(v1::ShowSecretRequest { secret }).await?;
             let version = secret.version_to_replace();
             let change = match secret.staged_version {
                 0 => format!("Version {version} has become current"),
                 _ => format!("Another user has started rolling out version {version}"),
             };
-            let message = format!("{change} since you opened this page. Your value was not saved.");
+            let explanation = format!("{change} since you opened this page. Your value was not saved.");
             let offer = checkbox(format!("Replace version {version} anyway"), "expect_version", version, false);
-            Err(Problem::new(error.kind, message).with_offer(offer))
+            Err(Problem::new(error.kind, explanation).with_offer(offer))
         }
         Err(error) if error.kind == ErrorKind::NotFound => {
             Err(Problem::new(error.kind, "This secret was deleted after you opened the page. Your value was not saved."))
@@ -147,10 +147,10 @@ fn read_plan(form: &Fields) -> Result<(Option<v1::RolloutPlan>, v1::Stage), Prob
 
 /// The form also sends what it showed at first. Only fields that differ from that become edits, so two people who edit different things
 /// at once both succeed.
-pub(crate) async fn show_edit(visit: &Visit) -> Answer {
+pub(crate) async fn show_edit(request: &PageRequest) -> PageResult {
     let (secret, store) = futures::try_join!(
-        visit.call(v1::ShowSecretRequest { secret: Some(visit.secret()) }),
-        visit.call(v1::ShowStoreRequest { store: Some(visit.store()) })
+        request.call(v1::ShowSecretRequest { secret: Some(request.secret()) }),
+        request.call(v1::ShowStoreRequest { store: Some(request.store()) })
     )?;
     let comment = secret.comment.replace(['\r', '\n'], " ");
     let expires = display::time_or_none(secret.expires_ms).and_then(|time| Some(time.split_once('T')?.0.to_owned())).unwrap_or_default();
@@ -165,7 +165,7 @@ pub(crate) async fn show_edit(visit: &Visit) -> Answer {
         }
     };
     let options = "[{scoping=store} --scope store][ --comment {comment|}][ --expires {expires|never}][ --rotate-every {rotate|never}]";
-    let form = Form::in_account(visit, visit.secret_url("/edit"), &format!("secret edit {}{SCOPES}{options}", visit.secret_path()));
+    let form = Form::in_account(request, request.secret_url("/edit"), &format!("secret edit {}{SCOPES}{options}", request.secret_path()));
     let form = form
         .with("id", &secret.id)
         .with("old_scopes", scopes)
@@ -173,30 +173,30 @@ pub(crate) async fn show_edit(visit: &Visit) -> Answer {
         .with("old_comment", comment)
         .with("old_expires", expires)
         .with("old_rotate", rotate);
-    Page::in_store(visit, "Edit").below(secret.name, visit.secret_url("")).show(form.card(fields, submit("Save"), &visit.secret_url("")))
+    Page::in_store(request, "Edit").below(secret.name, request.secret_url("")).show(form.card(fields, submit("Save"), &request.secret_url("")))
 }
 
-pub(crate) async fn edit(visit: &Visit) -> Answer {
-    let secret = visit.secret_in_form();
-    let edits: Vec<_> = list_edits(&visit.form)?.into_iter().map(|edit| v1::SecretEdit { edit: Some(edit) }).collect();
+pub(crate) async fn edit(request: &PageRequest) -> PageResult {
+    let secret = request.secret_in_form();
+    let edits: Vec<_> = list_edits(&request.form)?.into_iter().map(|edit| v1::SecretEdit { edit: Some(edit) }).collect();
     if edits.is_empty() {
-        return finish(&visit.secret_url(""), "", None);
+        return finish(&request.secret_url(""), "", None);
     }
-    let (tag, request_id) = (visit.form.number("cut_off")?.unwrap_or(0), visit.form.request_id());
-    match visit.api.call(v1::ChangeAsPreviewedRequest { secret: secret.clone(), edits: edits.clone(), tag, request_id }).await {
+    let (tag, request_id) = (request.form.number("cut_off")?.unwrap_or(0), request.form.request_id());
+    match request.api.call(v1::ChangeAsPreviewedRequest { secret: secret.clone(), edits: edits.clone(), tag, request_id }).await {
         Err(error) if error.reason == "lost_access_not_expected" => {
-            let lost = visit.call(v1::PreviewSecretChangeRequest { secret, edits }).await?;
+            let lost = request.call(v1::PreviewSecretChangeRequest { secret, edits }).await?;
             let message = format!("These scopes would remove access for {}. Nothing was saved.", ui::count(lost.count, "binding"));
-            Err(Problem::invalid("", message).with_offer(render_lost(visit, &lost)))
+            Err(Problem::invalid("", message).with_offer(render_lost(request, &lost)))
         }
         Err(error) => Err(error.into()),
-        Ok(_) => finish(&visit.secret_url(""), "saved", None),
+        Ok(_) => finish(&request.secret_url(""), "saved", None),
     }
 }
 
-fn render_lost(visit: &Visit, lost: &v1::LostAccess) -> Markup {
+fn render_lost(request: &PageRequest, lost: &v1::LostAccess) -> Markup {
     html! {
-        ul { @for used in &lost.first { li { (link_consumer(visit, used.consumer_kind, &used.consumer_name)) " as " code { (used.binding) } } } }
+        ul { @for used in &lost.first { li { (link_consumer(request, used.consumer_kind, &used.consumer_name)) " as " code { (used.binding) } } } }
         (checkbox("Remove their access", "cut_off", lost.tag, false))
     }
 }

@@ -15,7 +15,7 @@ use crate::{
         form::Form,
         frame::{Page, Section},
     },
-    visit::{Answer, ROWS, Visit, quote},
+    request::{PageResult, ROWS, PageRequest, quote},
 };
 
 /// A secret counts as due from this many days before its time.
@@ -32,10 +32,10 @@ enum View {
 }
 
 impl View {
-    fn from_query(visit: &Visit) -> Result<Self, Problem> {
-        Ok(match visit.query.text("view").as_str() {
+    fn from_query(request: &PageRequest) -> Result<Self, Problem> {
+        Ok(match request.query.text("view").as_str() {
             "due" => Self::Due,
-            "unused" => Self::Unused { days: visit.query.number::<u16>("days")?.map_or(UNUSED_DAYS[2], u64::from) },
+            "unused" => Self::Unused { days: request.query.number::<u16>("days")?.map_or(UNUSED_DAYS[2], u64::from) },
             "deleted" => Self::Deleted,
             _ => Self::All,
         })
@@ -51,12 +51,12 @@ impl View {
     }
 }
 
-pub(crate) async fn list(visit: &Visit) -> Answer {
-    let (view, search) = (View::from_query(visit)?, visit.query.text("search"));
+pub(crate) async fn list(request: &PageRequest) -> PageResult {
+    let (view, search) = (View::from_query(request)?, request.query.text("search"));
     let unused_for_ms = if let View::Unused { days } = view { Some(days * DAY_MS) } else { None };
-    let request = v1::BrowseSecretsRequest {
-        store: Some(visit.store()),
-        skip: visit.count_skipped(),
+    let message = v1::BrowseSecretsRequest {
+        store: Some(request.store()),
+        skip: request.count_skipped(),
         take: ROWS,
         filter: Some(v1::SecretFilter { search: search.clone(), unused_for_ms }),
         due_within_ms: (view == View::Due).then_some(DUE_SOON_DAYS * DAY_MS),
@@ -64,19 +64,19 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
         names: Vec::new(),
     };
     let (store, found, quota) = futures::join!(
-        visit.call(v1::ShowStoreRequest { store: Some(visit.store()) }),
-        visit.call(request),
+        request.call(v1::ShowStoreRequest { store: Some(request.store()) }),
+        request.call(message),
         // The audit log would note a rejection at each visit of somebody who has a role in this store only.
-        OptionFuture::from(visit.sees_whole_account().then(|| visit.call(v1::ShowQuotaRequest { account: visit.account_id() })))
+        OptionFuture::from(request.sees_whole_account().then(|| request.call(v1::ShowQuotaRequest { account: request.account_id() })))
     );
     let store = store?;
     let body = match found {
-        Ok(found) if found.total == 0 => render_empty(visit, view, &search),
-        Ok(found) if view == View::Deleted => html! { (render_deleted(visit, &found.secrets)) (ui::pager::by_number(visit, found.total)) },
+        Ok(found) if found.total == 0 => render_empty(request, view, &search),
+        Ok(found) if view == View::Deleted => html! { (render_deleted(request, &found.secrets)) (ui::pager::by_number(request, found.total)) },
         Ok(found) => {
             let plain = found.secrets.iter().filter(|secret| secret.plain).map(|secret| secret.id.clone()).collect();
-            let table = render_present(visit, view, &found.secrets, &variables::fetch(visit, &store.id, plain).await?);
-            html! { (selection::add_actions(visit, table)) (ui::pager::by_number(visit, found.total)) }
+            let table = render_present(request, view, &found.secrets, &variables::fetch(request, &store.id, plain).await?);
+            html! { (selection::add_actions(request, table)) (ui::pager::by_number(request, found.total)) }
         }
         // The filter is rejected, for example because reads have not been recorded for that long. The visitor can choose another.
         Err(problem) if matches!(problem.kind, ErrorKind::InvalidArgument | ErrorKind::Precondition | ErrorKind::Level) => {
@@ -89,32 +89,32 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
         @if let Some(Ok(quota)) = quota { span { "The account has " (ui::number(quota.secrets)) " of " (ui::count(quota.secrets_max, "secret")) } }
     };
     let actions = html! {
-        @if visit.may("stores.edit") { a.button href=(visit.store_url("/scopes")) { "Scopes" } }
-        @if visit.may("secrets.set_values") { a.button href=(visit.store_url("/import")) { "Import" } }
-        @if visit.may("secrets.create") { a.button.primary href=(visit.store_url("/new")) { "Create secret" } }
+        @if request.may("stores.edit") { a.button href=(request.store_url("/scopes")) { "Scopes" } }
+        @if request.may("secrets.set_values") { a.button href=(request.store_url("/import")) { "Import" } }
+        @if request.may("secrets.create") { a.button.primary href=(request.store_url("/new")) { "Create secret" } }
     };
-    let page = Page::new(visit, Section::Secrets, &store.name).below("Stores", visit.account_url("/stores")).lead(lead).actions(actions);
-    page.command(describe_command(visit, &store.name, view, &search))
-        .show(html! { div.card { (render_toolbar(visit, view, &search)) (body) } })
+    let page = Page::new(request, Section::Secrets, &store.name).below("Stores", request.account_url("/stores")).lead(lead).actions(actions);
+    page.command(describe_command(request, &store.name, view, &search))
+        .show(html! { div.card { (render_toolbar(request, view, &search)) (body) } })
 }
 
-fn describe_command(visit: &Visit, store: &str, view: View, search: &str) -> String {
+fn describe_command(request: &PageRequest, store: &str, view: View, search: &str) -> String {
     let search = if search.is_empty() { String::new() } else { format!(" --search {}", quote(search)) };
     let option = match view {
         View::Unused { days } => format!(" --unused-for {days}d"),
         View::Deleted => " --deleted".to_owned(),
-        View::Due => return visit.command(format!("secret list {store}{search}")) + "  # marks those that are overdue",
+        View::Due => return request.command(format!("secret list {store}{search}")) + "  # marks those that are overdue",
         View::All => String::new(),
     };
-    visit.command(format!("secret list {store}{search}{option}"))
+    request.command(format!("secret list {store}{search}{option}"))
 }
 
-fn render_toolbar(visit: &Visit, view: View, search: &str) -> Markup {
-    let tab = |label, key| (label, visit.url_with(&[("view", key), ("page", ""), ("days", "")]), view.key() == key);
+fn render_toolbar(request: &PageRequest, view: View, search: &str) -> Markup {
+    let tab = |label, key| (label, request.url_with(&[("view", key), ("page", ""), ("days", "")]), view.key() == key);
     html! {
         div.toolbar {
             (ui::tabs("Views", &[tab("All", ""), tab("Due", "due"), tab("Unused", "unused"), tab("Deleted", "deleted")]))
-            form.search role="search" action=(visit.path) {
+            form.search role="search" action=(request.path) {
                 @if view != View::All { input type="hidden" name="view" value=(view.key()); }
                 @if let View::Unused { days } = view {
                     select name="days" aria-label="Unused for" data-submit {
@@ -127,13 +127,13 @@ fn render_toolbar(visit: &Visit, view: View, search: &str) -> Markup {
     }
 }
 
-fn render_present(visit: &Visit, view: View, secrets: &[v1::Secret], values: &BTreeMap<String, Vec<u8>>) -> Markup {
+fn render_present(request: &PageRequest, view: View, secrets: &[v1::Secret], values: &BTreeMap<String, Vec<u8>>) -> Markup {
     let rows = html! {
         @for secret in secrets {
             tr {
-                td.main.selectable[selection::is_offered(visit)] {
-                    @if selection::is_offered(visit) { (selection::render_checkbox(&secret.name)) }
-                    a.name.mono href=(visit.url_of_secret(&secret.store_name, &secret.name)) { (secret.name) }
+                td.main.selectable[selection::is_offered(request)] {
+                    @if selection::is_offered(request) { (selection::render_checkbox(&secret.name)) }
+                    a.name.mono href=(request.url_of_secret(&secret.store_name, &secret.name)) { (secret.name) }
                     @if let Some(value) = values.get(&secret.name) { " " (variables::render_short(value)) }
                     @if !secret.comment.is_empty() { small { (ui::user_text(&ui::shorten(&secret.comment))) } }
                 }
@@ -159,11 +159,11 @@ pub(crate) fn render_status(secret: &v1::Secret) -> Markup {
     }
 }
 
-fn render_deleted(visit: &Visit, secrets: &[v1::Secret]) -> Markup {
+fn render_deleted(request: &PageRequest, secrets: &[v1::Secret]) -> Markup {
     // Several deleted secrets may have had one name, so these forms go by the id.
     let form = |secret: &v1::Secret, action: &str| {
-        let command = visit.command(format!("secret {action} {}/{}", secret.store_name, secret.id));
-        Form::new(visit.store_url(&format!("/secrets/{}/{action}", secret.id)), command)
+        let command = request.command(format!("secret {action} {}/{}", secret.store_name, secret.id));
+        Form::new(request.store_url(&format!("/secrets/{}/{action}", secret.id)), command)
     };
     let rows = html! {
         @for secret in secrets {
@@ -172,11 +172,11 @@ fn render_deleted(visit: &Visit, secrets: &[v1::Secret]) -> Markup {
                 td.wide { (ui::when(secret.deleted_ms)) }
                 td.wide { (ui::when(secret.undelete_until_ms)) }
                 td.buttons {
-                    @if visit.may("secrets.undelete") {
+                    @if request.may("secrets.undelete") {
                         @let text = html! { p { "This restores its versions and bindings." } };
                         (form(secret, "undelete").dialog(("Restore", "small"), &format!("Restore {}?", secret.name), text, ui::form::submit("Restore")))
                     }
-                    @if visit.may("secrets.destroy") {
+                    @if request.may("secrets.destroy") {
                         (form(secret, "destroy").confirm("Destroy", &format!("Destroy {}?", secret.name), "This cannot be undone."))
                     }
                 }
@@ -186,22 +186,22 @@ fn render_deleted(visit: &Visit, secrets: &[v1::Secret]) -> Markup {
     ui::table(&["Name", "~Deleted", "~Retained until", ""], rows)
 }
 
-fn render_empty(visit: &Visit, view: View, search: &str) -> Markup {
+fn render_empty(request: &PageRequest, view: View, search: &str) -> Markup {
     let (title, advice) = match view {
         _ if !search.is_empty() => ("Nothing matches", "Try a shorter part of a name or a comment."),
         View::Due => ("Nothing is due", "Edit a secret to give it an expiry date or a rotation interval. It shows here two weeks ahead."),
         View::Unused { .. } => ("Nothing is unused", "Every secret was read or changed in this time."),
         View::Deleted => ("No deleted secrets", "Deleted secrets can be restored from here during the retention period."),
-        View::All if visit.may("secrets.create") => ("No secrets yet", "Type a value, upload a file, or import a whole .env file."),
+        View::All if request.may("secrets.create") => ("No secrets yet", "Type a value, upload a file, or import a whole .env file."),
         View::All => ("No secrets yet", "Ask an Admin of this store to create one."),
     };
-    let store = visit.store().store;
+    let store = request.store().store;
     let action = html! {
-        @if view == View::All && search.is_empty() && visit.may("secrets.create") {
-            a.button href=(visit.store_url("/new")) { "Create the first secret" }
+        @if view == View::All && search.is_empty() && request.may("secrets.create") {
+            a.button href=(request.store_url("/new")) { "Create the first secret" }
         }
-        @if view == View::All && search.is_empty() && visit.may("stores.delete") {
-            @let form = Form::new(visit.store_url("/delete"), visit.command(format!("store delete {store}")));
+        @if view == View::All && search.is_empty() && request.may("stores.delete") {
+            @let form = Form::new(request.store_url("/delete"), request.command(format!("store delete {store}")));
             (form.confirm("Delete the store", &format!("Delete {store}?"), ui::with_code("Its roles and bindings stop working, and its deleted secrets are removed with it. `cinnabar store undelete` restores it during the retention period.")))
         }
     };

@@ -25,7 +25,7 @@ use crate::{
         form::{Form, input},
         frame,
     },
-    visit::{Answer, Visit, add_query, encode},
+    request::{PageResult, PageRequest, add_query, encode},
 };
 
 /// Strangers may send this form, so it is small.
@@ -60,12 +60,12 @@ pub(crate) async fn show(State(site): State<Arc<Site>>, head: Parts) -> Html<Str
     frame::show_to_stranger("Sign in", &body)
 }
 
-pub(crate) async fn start(State(site): State<Arc<Site>>, request: Request) -> Response {
-    start_session(&site, request).await.unwrap_or_else(|problem| frame::reject_stranger(&problem))
+pub(crate) async fn start(State(site): State<Arc<Site>>, message: Request) -> Response {
+    start_session(&site, message).await.unwrap_or_else(|problem| frame::reject_stranger(&problem))
 }
 
-async fn start_session(site: &Site, request: Request) -> Answer {
-    let (head, body) = request.into_parts();
+async fn start_session(site: &Site, message: Request) -> PageResult {
+    let (head, body) = message.into_parts();
     let form = Fields::from_body(&head.headers, body, FORM_BYTES_MAX).await?;
     let api = site.open_api(&head.extensions);
     let code = if form.has("token") {
@@ -108,15 +108,15 @@ pub(crate) async fn return_from_provider(State(site): State<Arc<Site>>, head: Pa
     Box::pin(complete_attempt(&site, &head)).await.unwrap_or_else(|problem| frame::reject_stranger(&problem))
 }
 
-async fn complete_attempt(site: &Site, head: &Parts) -> Answer {
+async fn complete_attempt(site: &Site, head: &Parts) -> PageResult {
     let reject = |error: SignInError| Problem::new(ErrorKind::Unauthenticated, format!("{}.", ui::capitalise(&error.to_string())));
     let mut kept = site.read_cookie(&head.headers, &name_cookie(&read_query(head).text("state"))).unwrap_or_default().splitn(4, '.');
     let attempt = kept.next().and_then(SignIn::resume).ok_or_else(|| reject(SignInError::NotOurs))?;
     let (issuer, rule) = (kept.next().unwrap_or_default(), kept.next().unwrap_or_default().to_owned());
     let api = site.open_api(&head.extensions);
     let provider = find_provider(&api, issuer).await?;
-    let request = attempt.read_answer(&provider, &make_redirect_uri(site), head.uri.query().unwrap_or_default()).map_err(reject)?;
-    let login = api.call(v1::LoginRequest { rule: rule.clone(), ..request }).await?;
+    let message = attempt.read_response(&provider, &make_redirect_uri(site), head.uri.query().unwrap_or_default()).map_err(reject)?;
+    let login = api.call(v1::LoginRequest { rule: rule.clone(), ..message }).await?;
     let code = api.with_credential(&login.token).call(v1::CreateSignInCodeRequest {}).await?.code;
     let next = kept.next().unwrap_or_default();
     let mut response = redeem_code(site, &api, code, next, explain_missing_roles(&login, &rule, next)).await?;
@@ -155,7 +155,7 @@ fn keep_attempt(site: &Site, response: &mut Response, attempt: &SignIn, kept: &s
 }
 
 /// Starts a session, and sends the browser to its first page. A `notice` is shown before that.
-async fn redeem_code(site: &Site, api: &Api, code: String, next: &str, notice: Option<Markup>) -> Answer {
+async fn redeem_code(site: &Site, api: &Api, code: String, next: &str, notice: Option<Markup>) -> PageResult {
     let started = api.call(v1::StartSessionRequest { code }).await.map_err(|error| match error.kind {
         ErrorKind::Unauthenticated => Problem::new(error.kind, "This link has expired or was already used.").with_offer(html! {
             p { (ui::with_code("`cinnabar dashboard` prints a new one. You can also ")) a href="/sign-in" { "sign in with a token" } "." }
@@ -174,8 +174,8 @@ async fn redeem_code(site: &Site, api: &Api, code: String, next: &str, notice: O
     Ok(response)
 }
 
-pub(crate) async fn end(visit: &Visit) -> Answer {
-    let mut response = match visit.call(v1::EndSessionRequest {}).await {
+pub(crate) async fn end(request: &PageRequest) -> PageResult {
+    let mut response = match request.call(v1::EndSessionRequest {}).await {
         Ok(_) => Redirect::to("/sign-in").into_response(),
         Err(problem) => {
             let message =
@@ -183,6 +183,6 @@ pub(crate) async fn end(visit: &Visit) -> Answer {
             frame::reject_stranger(&Problem::new(ErrorKind::Precondition, message).after(problem.message()))
         }
     };
-    visit.site.set_cookie(&mut response, &visit.base, SESSION_COOKIE, "", Some(0));
+    request.site.set_cookie(&mut response, &request.base, SESSION_COOKIE, "", Some(0));
     Ok(response)
 }

@@ -14,14 +14,14 @@ use crate::{
         form::{Form, checkbox, input, submit},
         frame::{Page, Section},
     },
-    visit::{Answer, ROWS, Visit, finish},
+    request::{PageResult, ROWS, PageRequest, finish},
 };
 
 /// Returns the stores that the visitor may see, by name.
-pub(crate) async fn fetch_all(visit: &Visit) -> Result<Vec<v1::Store>, Problem> {
+pub(crate) async fn fetch_all(request: &PageRequest) -> Result<Vec<v1::Store>, Problem> {
     let (mut stores, mut page) = (Vec::new(), super::whole_page());
     while let Some(v1::Page { size, .. }) = page {
-        let reply = visit.call(v1::ListStoresRequest { account: visit.account_id(), page }).await?;
+        let reply = request.call(v1::ListStoresRequest { account: request.account_id(), page }).await?;
         stores.extend(reply.stores);
         page = display::non_empty(reply.next_page).map(|token| v1::Page { size, token });
     }
@@ -30,26 +30,26 @@ pub(crate) async fn fetch_all(visit: &Visit) -> Result<Vec<v1::Store>, Problem> 
 }
 
 /// Leads into the store if there is only one.
-pub(crate) async fn open(visit: &Visit) -> Answer {
-    let path = match &fetch_all(visit).await?[..] {
+pub(crate) async fn open(request: &PageRequest) -> PageResult {
+    let path = match &fetch_all(request).await?[..] {
         [only] => format!("/stores/{}", only.name),
         _ => "/stores".to_owned(),
     };
-    Ok(Redirect::to(&visit.account_url(&path)).into_response())
+    Ok(Redirect::to(&request.account_url(&path)).into_response())
 }
 
-pub(crate) async fn list(visit: &Visit) -> Answer {
-    let stores = fetch_all(visit).await?;
-    let shown: Vec<_> = stores.iter().skip(visit.count_skipped() as usize).take(ROWS as usize).collect();
+pub(crate) async fn list(request: &PageRequest) -> PageResult {
+    let stores = fetch_all(request).await?;
+    let shown: Vec<_> = stores.iter().skip(request.count_skipped() as usize).take(ROWS as usize).collect();
     let counts = futures::future::try_join_all(shown.iter().map(|store| {
-        let store = Some(v1::StoreRef { account: visit.account_id(), store: store.id.clone() });
-        visit.call(v1::BrowseSecretsRequest { store, ..Default::default() })
+        let store = Some(v1::StoreRef { account: request.account_id(), store: store.id.clone() });
+        request.call(v1::BrowseSecretsRequest { store, ..Default::default() })
     }));
     let counts = counts.await?;
     let rows = html! {
         @for (store, counted) in shown.iter().zip(counts) {
             tr {
-                td { a.name href=(visit.account_url(&format!("/stores/{}", store.name))) { (store.name) } }
+                td { a.name href=(request.account_url(&format!("/stores/{}", store.name))) { (store.name) } }
                 td { (ui::number(counted.total)) }
                 td.wide { (ui::chips(&store.scopes, "none")) }
                 td.wide { (store.domain) }
@@ -58,56 +58,56 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
         }
     };
     let actions = html! {
-        @if stores.len() > 1 { (super::search::render_form(visit)) a.button href=(visit.account_url("/compare")) { "Compare stores" } }
-        @if visit.may("stores.create") {
+        @if stores.len() > 1 { (super::search::render_form(request)) a.button href=(request.account_url("/compare")) { "Compare stores" } }
+        @if request.may("stores.create") {
             @let name = html! { (input("Name", "name").example("production").required().first()) };
-            @let form = Form::in_account(visit, visit.account_url("/stores"), "store create {name}");
+            @let form = Form::in_account(request, request.account_url("/stores"), "store create {name}");
             (form.dialog(("Create store", "primary"), "Create store", name, submit("Create")))
         }
     };
-    let advice = if visit.may("stores.create") { "Create one first, such as production." } else { "Ask an Admin to create one." };
+    let advice = if request.may("stores.create") { "Create one first, such as production." } else { "Ask an Admin to create one." };
     let lead = html! { "A store groups secrets, such as those of one environment." };
-    Page::new(visit, Section::Secrets, "Stores").lead(lead).actions(actions).command(visit.command("store list")).show(html! {
+    Page::new(request, Section::Secrets, "Stores").lead(lead).actions(actions).command(request.command("store list")).show(html! {
         div.card {
             @if stores.is_empty() {
                 (ui::empty("No stores yet", advice, html! {}))
             } @else {
                 (ui::table(&["Name", "Secrets", "~Default scopes", "~Key domain", "Created"], rows))
             }
-            (ui::pager::by_number(visit, stores.len() as u64))
+            (ui::pager::by_number(request, stores.len() as u64))
         }
     })
 }
 
-pub(crate) async fn create(visit: &Visit) -> Answer {
-    let (account, name, request_id) = (visit.account_id(), visit.form.text("name"), visit.form.request_id());
-    let store = visit.call(v1::CreateStoreRequest { account, name, request_id, ..Default::default() }).await?.store.unwrap_or_default();
-    finish(&visit.account_url(&format!("/stores/{}", store.name)), "store-created", None)
+pub(crate) async fn create(request: &PageRequest) -> PageResult {
+    let (account, name, request_id) = (request.account_id(), request.form.text("name"), request.form.request_id());
+    let store = request.call(v1::CreateStoreRequest { account, name, request_id, ..Default::default() }).await?.store.unwrap_or_default();
+    finish(&request.account_url(&format!("/stores/{}", store.name)), "store-created", None)
 }
 
 /// The node rejects this if the store has secrets.
-pub(crate) async fn delete(visit: &Visit) -> Answer {
-    visit.call(v1::DeleteStoreRequest { store: Some(visit.store()), force: false, request_id: visit.form.request_id() }).await?;
-    finish(&visit.account_url("/stores"), "store-deleted", None)
+pub(crate) async fn delete(request: &PageRequest) -> PageResult {
+    request.call(v1::DeleteStoreRequest { store: Some(request.store()), force: false, request_id: request.form.request_id() }).await?;
+    finish(&request.account_url("/stores"), "store-deleted", None)
 }
 
-pub(crate) async fn show_scopes(visit: &Visit) -> Answer {
-    let (store, mut boxes) = (visit.call(v1::ShowStoreRequest { store: Some(visit.store()) }).await?, Vec::new());
+pub(crate) async fn show_scopes(request: &PageRequest) -> PageResult {
+    let (store, mut boxes) = (request.call(v1::ShowStoreRequest { store: Some(request.store()) }).await?, Vec::new());
     for scope in Scope::all() {
         let scopes: Vec<_> = store.scopes.iter().filter(|other| *other != scope.name()).cloned().collect();
         let is_set = scopes.len() < store.scopes.len();
-        let lost = if is_set { visit.call(v1::PreviewStoreEditRequest { store: Some(visit.store()), scopes }).await?.count } else { 0 };
+        let lost = if is_set { request.call(v1::PreviewStoreEditRequest { store: Some(request.store()), scopes }).await?.count } else { 0 };
         let label = html! { (ui::value::label_scope(scope)) @if lost > 0 { " " (ui::badge(Tone::Warn, "Bound services need this")) } };
         boxes.push(checkbox(label, "scopes", scope.name(), is_set));
     }
-    let form = Form::in_account(visit, visit.store_url("/scopes"), &format!("store edit {}{SCOPES}", store.name));
+    let form = Form::in_account(request, request.store_url("/scopes"), &format!("store edit {}{SCOPES}", store.name));
     let page =
-        Page::in_store(visit, "Default scopes").lead(html! { "These kinds of service can read secrets that have no scopes of their own." });
-    page.show(form.card(html! { div { @for one in boxes { (one) } } }, submit("Save"), &visit.store_url("")))
+        Page::in_store(request, "Default scopes").lead(html! { "These kinds of service can read secrets that have no scopes of their own." });
+    page.show(form.card(html! { div { @for one in boxes { (one) } } }, submit("Save"), &request.store_url("")))
 }
 
-pub(crate) async fn set_scopes(visit: &Visit) -> Answer {
-    let request =
-        v1::EditStoreRequest { store: Some(visit.store()), scopes: visit.form.all("scopes"), request_id: visit.form.request_id() };
-    finish(&visit.store_url(""), "saved", visit.call(request).await?.receipt)
+pub(crate) async fn set_scopes(request: &PageRequest) -> PageResult {
+    let message =
+        v1::EditStoreRequest { store: Some(request.store()), scopes: request.form.all("scopes"), request_id: request.form.request_id() };
+    finish(&request.store_url(""), "saved", request.call(message).await?.receipt)
 }

@@ -16,13 +16,13 @@ use crate::{
         form::{Form, checkbox, input, select, show_token, submit, switch},
         frame::show_outcome,
     },
-    visit::{Answer, Visit, finish},
+    request::{PageResult, PageRequest, finish},
 };
 
-pub(crate) async fn list(visit: &Visit) -> Answer {
-    let reply = visit.call(v1::ListTokensRequest { page: visit.select_page() }).await?;
-    let create = if visit.may("tokens.create") {
-        render_create(visit).await?
+pub(crate) async fn list(request: &PageRequest) -> PageResult {
+    let reply = request.call(v1::ListTokensRequest { page: request.select_page() }).await?;
+    let create = if request.may("tokens.create") {
+        render_create(request).await?
     } else {
         html! {}
     };
@@ -40,11 +40,11 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
                 td.wide { (ui::chips(&token.grants.iter().map(describe_grant).collect::<Vec<_>>(), "none")) }
                 td.wide { (ui::when(token.created_ms)) }
                 td.wide { @if is_expired(token) { (ui::badge(Tone::Bad, "Expired")) } @else { (ui::when(token.expires_ms)) } }
-                td.buttons { (render_buttons(visit, token)) }
+                td.buttons { (render_buttons(request, token)) }
             }
         }
     };
-    let (page, tabs) = frame(visit, "Tokens");
+    let (page, tabs) = frame(request, "Tokens");
     page.actions(create).command("cinnabar token list".to_owned()).show(html! {
         (tabs)
         div.card {
@@ -53,7 +53,7 @@ pub(crate) async fn list(visit: &Visit) -> Answer {
             } @else {
                 (ui::table(&["Name", "~Roles", "~Created", "~Expires", ""], rows))
             }
-            (ui::pager::by_token(visit, &reply.next_page))
+            (ui::pager::by_token(request, &reply.next_page))
         }
     })
 }
@@ -62,36 +62,36 @@ fn is_expired(token: &v1::OperatorToken) -> bool {
     (1..RealClock::wall_millis()).contains(&token.expires_ms)
 }
 
-fn render_buttons(visit: &Visit, token: &v1::OperatorToken) -> Markup {
+fn render_buttons(request: &PageRequest, token: &v1::OperatorToken) -> Markup {
     let (id, name) = (&token.token_id, types::escape_invisible(&token.name));
     let form = |verb| {
-        Form::from_template(visit.url(&format!("/tokens/{verb}")), format!("cinnabar token {verb} {id}[ --grace {{grace}}]"))
+        Form::from_template(request.url(&format!("/tokens/{verb}")), format!("cinnabar token {verb} {id}[ --grace {{grace}}]"))
             .with("token", id)
     };
     let grace = input("Grace period", "grace")
         .value("1h")
         .hint("How long the old token stays valid. If empty, it and its sessions expire immediately.");
-    let own = if token.name == visit.who.name { " If you signed in with it, you will be signed out." } else { "" };
+    let own = if token.name == request.who.name { " If you signed in with it, you will be signed out." } else { "" };
     html! {
-        @if visit.may("tokens.roll") && !is_expired(token) {
+        @if request.may("tokens.roll") && !is_expired(token) {
             (form("roll").dialog(("Roll", "small quiet"), &format!("Replace the token of {name}"), html! { (grace) }, submit("Roll")))
         }
-        @if visit.may("tokens.revoke") {
+        @if request.may("tokens.revoke") {
             (form("revoke").confirm("Revoke", &format!("Revoke the token of {name}?"), format!("It stops working immediately.{own}")))
         }
     }
 }
 
-async fn render_create(visit: &Visit) -> Result<Markup, Problem> {
-    let request = v1::ListMembersRequest { account: String::new(), page: super::whole_page() };
-    let (members, accounts) = futures::try_join!(visit.call(request), accounts::fetch_all(visit))?;
+async fn render_create(request: &PageRequest) -> Result<Markup, Problem> {
+    let message = v1::ListMembersRequest { account: String::new(), page: super::whole_page() };
+    let (members, accounts) = futures::try_join!(request.call(message), accounts::fetch_all(request))?;
     // An account's id has no slash, so the first one ends it.
     let options = members.members.iter().map(|member| {
         let home = if member.account_id.is_empty() { String::new() } else { format!(" of {}", member.account_name) };
         (format!("{}/{}", member.account_id, member.name), format!("{}{home}", member.name))
     });
     let mut ways =
-        vec![("own", "A specific role", html! { (input("Name", "name").example("deploy-pipeline")) (role_fields(visit, &accounts)) })];
+        vec![("own", "A specific role", html! { (input("Name", "name").example("deploy-pipeline")) (role_fields(request, &accounts)) })];
     if !members.members.is_empty() {
         ways.insert(0, ("member", "A member's roles", select("Member", "member", options, "")));
     }
@@ -102,33 +102,33 @@ async fn render_create(visit: &Visit) -> Result<Markup, Problem> {
     };
     let options = "[ --member {member:tail}][ --account {member:head}][ --expires-in {lifetime}][{read_only=yes} --permission read]";
     let form =
-        Form::from_template(visit.url("/tokens"), format!("cinnabar token create[ {{name|NAME}} --grant {{role}}]{ROLE_TARGET}{options}"));
+        Form::from_template(request.url("/tokens"), format!("cinnabar token create[ {{name|NAME}} --grant {{role}}]{ROLE_TARGET}{options}"));
     Ok(form.dialog(("Create token", "primary"), "Create token", fields, submit("Create")))
 }
 
-pub(crate) async fn create(visit: &Visit) -> Answer {
-    let form = &visit.form;
+pub(crate) async fn create(request: &PageRequest) -> PageResult {
+    let form = &request.form;
     let permission = if form.has("read_only") { "read" } else { "edit" }.to_owned();
-    let mut request = v1::CreateTokenRequest {
+    let mut message = v1::CreateTokenRequest {
         expires_in_ms: form.duration("lifetime")?,
         request_id: form.request_id(),
         permission,
         ..Default::default()
     };
     match form.text("member").split_once('/').filter(|_| form.text("holder") == "member") {
-        Some((home, name)) => request.member = Some(v1::MemberRef { account: home.to_owned(), name: name.to_owned() }),
-        None => (request.name, request.grants) = (form.text("name"), vec![read_role(form)]),
+        Some((home, name)) => message.member = Some(v1::MemberRef { account: home.to_owned(), name: name.to_owned() }),
+        None => (message.name, message.grants) = (form.text("name"), vec![read_role(form)]),
     }
-    show_outcome(visit, "New token", show_token(&visit.call(request).await?.token))
+    show_outcome(request, "New token", show_token(&request.call(message).await?.token))
 }
 
-pub(crate) async fn roll(visit: &Visit) -> Answer {
-    let (token_id, grace_ms, request_id) = (visit.form.text("token"), visit.form.duration("grace")?, visit.form.request_id());
-    let reply = visit.call(v1::RollTokenRequest { token_id, grace_ms, request_id, ..Default::default() }).await?;
-    show_outcome(visit, "New token", show_token(&reply.token))
+pub(crate) async fn roll(request: &PageRequest) -> PageResult {
+    let (token_id, grace_ms, request_id) = (request.form.text("token"), request.form.duration("grace")?, request.form.request_id());
+    let reply = request.call(v1::RollTokenRequest { token_id, grace_ms, request_id, ..Default::default() }).await?;
+    show_outcome(request, "New token", show_token(&reply.token))
 }
 
-pub(crate) async fn revoke(visit: &Visit) -> Answer {
-    visit.call(v1::RevokeTokenRequest { token_id: visit.form.text("token"), request_id: visit.form.request_id() }).await?;
-    finish(&visit.url("/tokens"), "revoked", None)
+pub(crate) async fn revoke(request: &PageRequest) -> PageResult {
+    request.call(v1::RevokeTokenRequest { token_id: request.form.text("token"), request_id: request.form.request_id() }).await?;
+    finish(&request.url("/tokens"), "revoked", None)
 }

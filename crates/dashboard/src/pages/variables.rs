@@ -5,19 +5,19 @@ use std::collections::BTreeMap;
 use maud::{Markup, html};
 use wire::v1;
 
-use crate::{problem::Problem, ui, visit::Visit};
+use crate::{problem::Problem, ui, request::PageRequest};
 
 /// Returns the variables among these ids or names, by name.
-pub(super) async fn fetch(visit: &Visit, store: &str, variables: Vec<String>) -> Result<BTreeMap<String, Vec<u8>>, Problem> {
+pub(super) async fn fetch(request: &PageRequest, store: &str, variables: Vec<String>) -> Result<BTreeMap<String, Vec<u8>>, Problem> {
     if variables.is_empty() {
         return Ok(BTreeMap::new());
     }
-    let reply = visit.call(v1::ReadVariablesRequest { store: Some(visit.store_named(store)), variables }).await?;
+    let reply = request.call(v1::ReadVariablesRequest { store: Some(request.store_named(store)), variables }).await?;
     Ok(reply.variables.into_iter().map(|variable| (variable.name, variable.value)).collect())
 }
 
-pub(super) async fn fetch_one(visit: &Visit, secret: &v1::Secret) -> Result<Option<Vec<u8>>, Problem> {
-    Ok(fetch(visit, &secret.store_id, Vec::from_iter(secret.plain.then(|| secret.id.clone()))).await?.remove(&secret.name))
+pub(super) async fn fetch_one(request: &PageRequest, secret: &v1::Secret) -> Result<Option<Vec<u8>>, Problem> {
+    Ok(fetch(request, &secret.store_id, Vec::from_iter(secret.plain.then(|| secret.id.clone()))).await?.remove(&secret.name))
 }
 
 pub(super) fn render_short(value: &[u8]) -> Markup {

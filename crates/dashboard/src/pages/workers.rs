@@ -12,7 +12,7 @@ use crate::{
         form::{Form, checkbox, input, select, submit},
         frame::Page,
     },
-    visit::{Answer, Visit, finish, quote},
+    request::{PageResult, PageRequest, finish, quote},
 };
 
 /// The shares of a deployment add up to this many hundredths of a percent.
@@ -20,14 +20,14 @@ const ALL_REQUESTS: u32 = 10_000;
 
 type Versions = v1::ListWorkerVersionsReply;
 
-pub(super) fn refer(visit: &Visit) -> Option<v1::WorkerRef> {
-    Some(v1::WorkerRef { account: visit.account_id(), name: visit.params.text("worker") })
+pub(super) fn refer(request: &PageRequest) -> Option<v1::WorkerRef> {
+    Some(v1::WorkerRef { account: request.account_id(), name: request.params.text("worker") })
 }
 
-pub(crate) async fn fetch(visit: &Visit) -> Result<(v1::Worker, Versions), Problem> {
+pub(crate) async fn fetch(request: &PageRequest) -> Result<(v1::Worker, Versions), Problem> {
     futures::try_join!(
-        visit.call(v1::ShowWorkerRequest { worker: refer(visit) }),
-        visit.call(v1::ListWorkerVersionsRequest { worker: refer(visit) })
+        request.call(v1::ShowWorkerRequest { worker: refer(request) }),
+        request.call(v1::ListWorkerVersionsRequest { worker: refer(request) })
     )
 }
 
@@ -55,16 +55,16 @@ fn format_share(basis_points: u32) -> String {
     format!("{}%", f64::from(basis_points) / 100.0)
 }
 
-fn frame<'a>(visit: &'a Visit, worker: &v1::Worker, is_settings: bool) -> (Page<'a>, Markup) {
+fn frame<'a>(request: &'a PageRequest, worker: &v1::Worker, is_settings: bool) -> (Page<'a>, Markup) {
     let lead = html! { (render_state(worker)) @for route in &worker.routes { span { (route) } } };
     let tabs =
-        ui::tabs("Worker", &[("Deployments", make_url(visit, ""), !is_settings), ("Settings", make_url(visit, "/settings"), is_settings)]);
-    (begin_page(visit, &worker.name).lead(lead).command(visit.command(format!("worker versions {}", worker.name))), tabs)
+        ui::tabs("Worker", &[("Deployments", make_url(request, ""), !is_settings), ("Settings", make_url(request, "/settings"), is_settings)]);
+    (begin_page(request, &worker.name).lead(lead).command(request.command(format!("worker versions {}", worker.name))), tabs)
 }
 
-pub(crate) async fn show_deployments(visit: &Visit) -> Answer {
-    let (worker, versions) = fetch(visit).await?;
-    let (page, tabs) = frame(visit, &worker, false);
+pub(crate) async fn show_deployments(request: &PageRequest) -> PageResult {
+    let (worker, versions) = fetch(request).await?;
+    let (page, tabs) = frame(request, &worker, false);
     let active = html! {
         @for share in list_shares(&worker) {
             div.hero {
@@ -96,14 +96,14 @@ pub(crate) async fn show_deployments(visit: &Visit) -> Answer {
     };
     page.show(html! {
         (tabs)
-        (ui::card("Active deployment", render_split(visit, &worker, &versions), active))
-        (ui::card("Versions", html! {}, render_versions(visit, &worker, &versions)))
+        (ui::card("Active deployment", render_split(request, &worker, &versions), active))
+        (ui::card("Versions", html! {}, render_versions(request, &worker, &versions)))
         @if !worker.deployments.is_empty() { (ui::card("History", html! {}, ui::table(&["Deployment", "~By", "Made"], history))) }
     })
 }
 
-fn render_split(visit: &Visit, worker: &v1::Worker, versions: &Versions) -> Markup {
-    let ([newest, older, ..], true) = (&versions.versions[..], visit.may("workers.deploy")) else { return html! {} };
+fn render_split(request: &PageRequest, worker: &v1::Worker, versions: &Versions) -> Markup {
+    let ([newest, older, ..], true) = (&versions.versions[..], request.may("workers.deploy")) else { return html! {} };
     let (first, second, share) = match list_shares(worker) {
         [first, second] => (&first.version_id, &second.version_id, first.basis_points),
         [only] if only.version_id != newest.id => (&newest.id, &only.version_id, ALL_REQUESTS / 10),
@@ -116,11 +116,11 @@ fn render_split(visit: &Visit, worker: &v1::Worker, versions: &Versions) -> Mark
         (input("Message", "message"))
     };
     let command = format!("worker deploy {} {{version}}={{share}} {{rest}}={{share:remainder}}[ --message={{message}}]", worker.name);
-    let form = Form::in_account(visit, make_url(visit, "/deploy"), &command);
+    let form = Form::in_account(request, make_url(request, "/deploy"), &command);
     form.dialog(("Split traffic", "small"), "Split traffic", fields, submit("Deploy"))
 }
 
-fn render_versions(visit: &Visit, worker: &v1::Worker, versions: &Versions) -> Markup {
+fn render_versions(request: &PageRequest, worker: &v1::Worker, versions: &Versions) -> Markup {
     let shares = list_shares(worker);
     let deployed =
         shares.iter().filter_map(|share| find_version(versions, &share.version_id)).map(|version| version.number).max().unwrap_or(0);
@@ -136,9 +136,9 @@ fn render_versions(visit: &Visit, worker: &v1::Worker, versions: &Versions) -> M
                 td.wide { (ui::user_text(&version.author)) }
                 td.wide { (ui::when(version.created_ms)) }
                 td.buttons {
-                    @if share < ALL_REQUESTS && visit.may("workers.deploy") {
+                    @if share < ALL_REQUESTS && request.may("workers.deploy") {
                         @let (label, title) = if version.number < deployed { ("Roll back", "Roll back to") } else { ("Deploy", "Deploy") };
-                        @let form = Form::new(make_url(visit, "/deploy"), visit.command(format!("worker deploy {} {}", worker.name, version.number)));
+                        @let form = Form::new(make_url(request, "/deploy"), request.command(format!("worker deploy {} {}", worker.name, version.number)));
                         @let fields = html! { p { "This version will serve all requests, with its own code and bindings." } (input("Message", "message")) };
                         (form.with("version", &version.id).dialog((label, "small"), &format!("{title} version {}?", version.number), fields, submit(label)))
                     }
@@ -149,8 +149,8 @@ fn render_versions(visit: &Visit, worker: &v1::Worker, versions: &Versions) -> M
     ui::table(&["Version", "~Id", "~By", "~Saved", ""], rows)
 }
 
-pub(crate) async fn deploy(visit: &Visit) -> Answer {
-    let form = &visit.form;
+pub(crate) async fn deploy(request: &PageRequest) -> PageResult {
+    let form = &request.form;
     let percent =
         display::non_empty(form.text("share")).map_or(Ok(100.0), |text| text.trim_end_matches('%').replace(',', ".").parse::<f64>());
     let percent = percent.ok().filter(|percent| (0.0..=100.0).contains(percent));
@@ -158,24 +158,24 @@ pub(crate) async fn deploy(visit: &Visit) -> Answer {
     let shares = [(form.text("version"), share), (form.text("rest"), ALL_REQUESTS - share)].into_iter().filter(|(_, share)| *share > 0);
     let shares = shares.map(|(version_id, basis_points)| v1::WorkerShare { version_id, basis_points }).collect();
     let (message, request_id, force) = (form.text("message"), form.request_id(), form.has("force"));
-    match visit.api.call(v1::DeployWorkerRequest { worker: refer(visit), shares, message, request_id, force }).await {
+    match request.api.call(v1::DeployWorkerRequest { worker: refer(request), shares, message, request_id, force }).await {
         Err(error) if error.reason == "secrets_changed" => {
             Err(Problem::from(error).with_offer(checkbox("Also roll back these secrets to their old values", "force", "yes", false)))
         }
-        reply => finish(&make_url(visit, ""), "deployed", reply?.receipt),
+        reply => finish(&make_url(request, ""), "deployed", reply?.receipt),
     }
 }
 
-pub(crate) async fn show_settings(visit: &Visit) -> Answer {
-    let (worker, versions) = fetch(visit).await?;
-    let (stores, bindings) = (super::stores::fetch_all(visit).await?, list_newest_bindings(&versions));
-    let (page, tabs) = frame(visit, &worker, true);
+pub(crate) async fn show_settings(request: &PageRequest) -> PageResult {
+    let (worker, versions) = fetch(request).await?;
+    let (stores, bindings) = (super::stores::fetch_all(request).await?, list_newest_bindings(&versions));
+    let (page, tabs) = frame(request, &worker, true);
     let (mut rows, mut lines) = (Vec::new(), Vec::new());
     for v1::WorkerBinding { name, target } in bindings {
         let (kind, shown) = match target {
             Some(Target::Secret(bound)) => {
-                let secret = visit
-                    .call(v1::ShowSecretRequest { secret: Some(v1::SecretRef { account: visit.account_id(), ..bound.clone() }) })
+                let secret = request
+                    .call(v1::ShowSecretRequest { secret: Some(v1::SecretRef { account: request.account_id(), ..bound.clone() }) })
                     .await;
                 let store = stores.iter().find(|store| store.id == bound.store || store.name == bound.store);
                 if let (Ok(secret), Some(store)) = (&secret, store) {
@@ -184,21 +184,21 @@ pub(crate) async fn show_settings(visit: &Visit) -> Answer {
                         store.id, secret.name
                     ));
                 }
-                ("Secrets Store", render_secret(visit, secret)?)
+                ("Secrets Store", render_secret(request, secret)?)
             }
             Some(Target::OwnSecret(_)) => ("Secret", html! { span.faint { "value encrypted" } }),
             Some(Target::Text(text) | Target::Json(text)) => ("Variable", html! { small { code { (ui::user_text(text)) } } }),
             Some(Target::Worker(other)) => {
-                ("Service", html! { a href=(visit.account_url(&format!("/workers/{}", other.name))) { (other.name) } })
+                ("Service", html! { a href=(request.account_url(&format!("/workers/{}", other.name))) { (other.name) } })
             }
             _ => ("Version metadata", html! {}),
         };
-        let is_removable = matches!(target, Some(Target::Secret(_))) && visit.may("workers.upload");
+        let is_removable = matches!(target, Some(Target::Secret(_))) && request.may("workers.upload");
         rows.push(html! {
-            tr { td.top { span.name.mono { (name) } } td.wide { (kind) } td.main { (shown) } td.buttons { @if is_removable { (render_unbind(visit, &worker, name)) } } }
+            tr { td.top { span.name.mono { (name) } } td.wide { (kind) } td.main { (shown) } td.buttons { @if is_removable { (render_unbind(request, &worker, name)) } } }
         });
     }
-    let add = super::binding::render_add_button(visit, visit.may("workers.upload"));
+    let add = super::binding::render_add_button(request, request.may("workers.upload"));
     let list = if rows.is_empty() {
         ui::empty("No bindings yet", ui::with_code("Add one to make a secret available in the Worker's `env`."), html! {})
     } else {
@@ -218,10 +218,10 @@ pub(crate) async fn show_settings(visit: &Visit) -> Answer {
     })
 }
 
-fn render_secret(visit: &Visit, secret: Result<v1::Secret, Problem>) -> Result<Markup, Problem> {
+fn render_secret(request: &PageRequest, secret: Result<v1::Secret, Problem>) -> Result<Markup, Problem> {
     match secret {
         Ok(v1::Secret { store_name, name, .. }) => {
-            Ok(html! { a href=(visit.url_of_secret(&store_name, &name)) { (store_name) "/" (name) } })
+            Ok(html! { a href=(request.url_of_secret(&store_name, &name)) { (store_name) "/" (name) } })
         }
         Err(problem) if matches!(problem.kind, ErrorKind::NotFound | ErrorKind::Denied) => {
             Ok(ui::badge(Tone::Bad, "Deleted, or hidden from you"))
@@ -230,8 +230,8 @@ fn render_secret(visit: &Visit, secret: Result<v1::Secret, Problem>) -> Result<M
     }
 }
 
-fn render_unbind(visit: &Visit, worker: &v1::Worker, variable: &str) -> Markup {
-    let form = Form::new(make_url(visit, "/unbind"), visit.command(format!("worker unbind {} {}", worker.name, quote(variable))));
+fn render_unbind(request: &PageRequest, worker: &v1::Worker, variable: &str) -> Markup {
+    let form = Form::new(make_url(request, "/unbind"), request.command(format!("worker unbind {} {}", worker.name, quote(variable))));
     let text = html! { p { "This creates a new Worker version without access to the secret." } };
     form.with("variable", variable).dialog(("Remove", "small quiet"), &format!("Remove {variable}?"), text, render_deploy_buttons())
 }
@@ -255,27 +255,27 @@ pub(crate) fn reject_deploy() -> Problem {
     Problem::new(ErrorKind::Precondition, message)
 }
 
-pub(crate) async fn unbind(visit: &Visit) -> Answer {
-    patch(visit, Vec::new(), vec![visit.form.text("variable")], visit.form.request_id()).await
+pub(crate) async fn unbind(request: &PageRequest) -> PageResult {
+    patch(request, Vec::new(), vec![request.form.text("variable")], request.form.request_id()).await
 }
 
 /// Sends only the difference. The cluster applies it to the version that is the newest then, so two people at once lose nothing.
-pub(crate) async fn patch(visit: &Visit, bindings: Vec<v1::WorkerBinding>, removed_bindings: Vec<String>, request_id: String) -> Answer {
-    let (script, deploy) = (Some(v1::WorkerScript { bindings, ..Default::default() }), !visit.form.has("save_version"));
-    let request =
-        v1::UploadWorkerRequest { worker: refer(visit), script, request_id, patch: true, removed_bindings, deploy, ..Default::default() };
-    finish_upload(visit, visit.api.call(request).await)
+pub(crate) async fn patch(request: &PageRequest, bindings: Vec<v1::WorkerBinding>, removed_bindings: Vec<String>, request_id: String) -> PageResult {
+    let (script, deploy) = (Some(v1::WorkerScript { bindings, ..Default::default() }), !request.form.has("save_version"));
+    let message =
+        v1::UploadWorkerRequest { worker: refer(request), script, request_id, patch: true, removed_bindings, deploy, ..Default::default() };
+    finish_upload(request, request.api.call(message).await)
 }
 
-pub(super) fn finish_upload(visit: &Visit, reply: Result<v1::UploadWorkerReply, PublicError>) -> Answer {
-    let deploy = !visit.form.has("save_version");
+pub(super) fn finish_upload(request: &PageRequest, reply: Result<v1::UploadWorkerReply, PublicError>) -> PageResult {
+    let deploy = !request.form.has("save_version");
     let receipt = match reply {
         Err(error) if error.reason == "newest_not_deployed" => return Err(reject_deploy()),
         reply => reply?.receipt,
     };
     if deploy {
-        finish(&make_url(visit, "/settings"), "deployed", receipt)
+        finish(&make_url(request, "/settings"), "deployed", receipt)
     } else {
-        finish(&make_url(visit, "/settings"), "version-saved", None)
+        finish(&make_url(request, "/settings"), "version-saved", None)
     }
 }

@@ -10,7 +10,7 @@
 //!
 //! Free text never goes into a template, only into a field. The script never expands a secret's value.
 
-use crate::visit::quote;
+use crate::request::quote;
 
 /// The options that correspond to `value_fields`. A typed value comes from stdin.
 pub(crate) const VALUE: &str = "[ --file {file|FILE}][ --generate {length}]";

@@ -6,7 +6,7 @@ use maud::{Markup, Render, html};
 use runtime::OsEntropy;
 
 use super::command_template::{ACCOUNT, expand_required};
-use crate::visit::Visit;
+use crate::request::PageRequest;
 
 /// Returns an id that no other element of the page has.
 pub(crate) fn make_id() -> String {
@@ -34,8 +34,8 @@ impl Form {
     }
 
     /// Like [`Self::from_template`], for a command in the visit's account. `arguments` follow `cinnabar`.
-    pub(crate) fn in_account(visit: &Visit, action: String, arguments: &str) -> Self {
-        Self::from_template(action, format!("cinnabar {arguments}{ACCOUNT}")).with("account_name", visit.account_name())
+    pub(crate) fn in_account(request: &PageRequest, action: String, arguments: &str) -> Self {
+        Self::from_template(action, format!("cinnabar {arguments}{ACCOUNT}")).with("account_name", request.account_name())
     }
 
     pub(crate) fn with(mut self, name: &'static str, value: impl ToString) -> Self {

@@ -6,7 +6,7 @@ use maud::{DOCTYPE, Markup, html};
 use super::{Tone, callout, form::Form, icon, user_text};
 use crate::{
     problem::Problem,
-    visit::{Answer, Visit, encode},
+    request::{PageResult, PageRequest, encode},
 };
 
 /// The address names a notice by its key, so a link cannot make the dashboard say anything else.
@@ -60,7 +60,7 @@ pub(crate) enum Section {
 }
 
 pub(crate) struct Page<'a> {
-    visit: &'a Visit,
+    request: &'a PageRequest,
     section: Section,
     title: String,
     /// The labels and addresses of the pages above this one.
@@ -71,16 +71,16 @@ pub(crate) struct Page<'a> {
 }
 
 impl<'a> Page<'a> {
-    pub(crate) fn new(visit: &'a Visit, section: Section, title: impl Into<String>) -> Self {
+    pub(crate) fn new(request: &'a PageRequest, section: Section, title: impl Into<String>) -> Self {
         let (trail, lead, actions, command) = Default::default();
-        Self { visit, section, title: title.into(), trail, lead, actions, command }
+        Self { request, section, title: title.into(), trail, lead, actions, command }
     }
 
     /// Begins a page about the store in the path, or about something in it.
-    pub(crate) fn in_store(visit: &'a Visit, title: impl Into<String>) -> Self {
-        Self::new(visit, Section::Secrets, title)
-            .below("Stores", visit.account_url("/stores"))
-            .below(visit.store().store, visit.store_url(""))
+    pub(crate) fn in_store(request: &'a PageRequest, title: impl Into<String>) -> Self {
+        Self::new(request, Section::Secrets, title)
+            .below("Stores", request.account_url("/stores"))
+            .below(request.store().store, request.store_url(""))
     }
 
     pub(crate) fn below(mut self, label: impl Into<String>, url: String) -> Self {
@@ -102,7 +102,7 @@ impl<'a> Page<'a> {
         Self { command, ..self }
     }
 
-    pub(crate) fn show(self, body: Markup) -> Answer {
+    pub(crate) fn show(self, body: Markup) -> PageResult {
         Ok(self.render(&body).into_response())
     }
 
@@ -118,7 +118,7 @@ impl<'a> Page<'a> {
                     div { h1 { (self.title) } @if !self.lead.0.is_empty() { div.lead { (self.lead) } } }
                     div.actions { (self.actions) }
                 }
-                (render_notice(self.visit))
+                (render_notice(self.request))
                 (body)
                 @if !self.command.is_empty() { (super::command(&self.command)) }
             }
@@ -127,8 +127,8 @@ impl<'a> Page<'a> {
     }
 
     fn render_sidebar(&self) -> Markup {
-        let visit = self.visit;
-        let access = if visit.may_anywhere("members.list") { "/members" } else { "/quota" };
+        let request = self.request;
+        let access = if request.may_anywhere("members.list") { "/members" } else { "/quota" };
         let links = [
             (Section::Secrets, "Secrets", "/", "stores.list"),
             (Section::Services, "Services", "/services", "consumers.list"),
@@ -137,17 +137,17 @@ impl<'a> Page<'a> {
             (Section::Audit, "Audit", "/audit", "audit.list"),
             (Section::Access, "Access", access, "accounts.show_quota"),
         ];
-        let is_offered = |path: &str, needs: &str| visit.may_anywhere(needs) && (path != "/quota" || visit.sees_whole_account());
+        let is_offered = |path: &str, needs: &str| request.may_anywhere(needs) && (path != "/quota" || request.sees_whole_account());
         // Another tab may be in another account, so a page that has one does not rely on the cookie.
         let find_url = |path: &str| match path {
-            "/" | "/services" | "/rollouts" | "/quota" if visit.account.is_some() => visit.account_url(path.trim_end_matches('/')),
-            _ => visit.url(path),
+            "/" | "/services" | "/rollouts" | "/quota" if request.account.is_some() => request.account_url(path.trim_end_matches('/')),
+            _ => request.url(path),
         };
         html! {
             header.sidebar {
-                a.brand href=(visit.url("/")) { (brand()) }
-                a.account href=(visit.url("/accounts")) {
-                    span { small { "Account" } " " (user_text(visit.account.as_ref().map_or("All accounts", |account| &account.name))) }
+                a.brand href=(request.url("/")) { (brand()) }
+                a.account href=(request.url("/accounts")) {
+                    span { small { "Account" } " " (user_text(request.account.as_ref().map_or("All accounts", |account| &account.name))) }
                     (icon("switch"))
                 }
                 nav aria-label="Sections" {
@@ -156,23 +156,23 @@ impl<'a> Page<'a> {
                     }
                 }
                 div.visitor {
-                    span { (super::principal(&visit.who.name)) " " small { (visit.who.roles.join(", ")) @if visit.who.permission == "read" { ", read only" } } }
-                    (Form::new(visit.url("/sign-out"), "").bare(html! { button.small.quiet { "Sign out" } }))
+                    span { (super::principal(&request.who.name)) " " small { (request.who.roles.join(", ")) @if request.who.permission == "read" { ", read only" } } }
+                    (Form::new(request.url("/sign-out"), "").bare(html! { button.small.quiet { "Sign out" } }))
                 }
             }
         }
     }
 }
 
-fn render_notice(visit: &Visit) -> Markup {
-    let done = visit.query.text("done");
+fn render_notice(request: &PageRequest) -> Markup {
+    let done = request.query.text("done");
     let Some((_, text)) = NOTICES.iter().find(|(key, _)| *key == done) else { return Markup::default() };
     let body = html! {
         div.notice role="status" {
             p { (text) }
-            @if let Ok(position) = visit.query.text("at").parse::<types::Position>() { div.live data-poll=(visit.live_url(position, Some(visit.store()))) {} }
-            @if visit.query.has("undo") && visit.may("secrets.undelete") {
-                @let action = visit.store_url(&format!("/secrets/{}/undelete", encode(&visit.query.text("undo"))));
+            @if let Ok(position) = request.query.text("at").parse::<types::Position>() { div.live data-poll=(request.live_url(position, Some(request.store()))) {} }
+            @if request.query.has("undo") && request.may("secrets.undelete") {
+                @let action = request.store_url(&format!("/secrets/{}/undelete", encode(&request.query.text("undo"))));
                 (Form::new(action, "").bare(html! { button.small { "Undo" } }))
             }
         }
@@ -208,18 +208,18 @@ pub(crate) fn show_to_stranger(title: &str, body: &Markup) -> Html<String> {
 }
 
 /// Answers a form with something to read. The script lifts it out of the page, and puts it into the form.
-pub(crate) fn show_outcome(visit: &Visit, title: &str, outcome: Markup) -> Answer {
-    Page::new(visit, Section::None, title).show(html! { div #part { (outcome) } })
+pub(crate) fn show_outcome(request: &PageRequest, title: &str, outcome: Markup) -> PageResult {
+    Page::new(request, Section::None, title).show(html! { div #part { (outcome) } })
 }
 
 /// Answers the script with a part of a page.
-pub(crate) fn show_part(part: Markup) -> Answer {
+pub(crate) fn show_part(part: Markup) -> PageResult {
     Ok(Html(html! { div #part { (part) } }.into_string()).into_response())
 }
 
-pub(crate) fn reject(visit: &Visit, problem: &Problem) -> Response {
-    let body = html! { div #part { (problem.render()) } p { a.button href=(visit.url("/")) { "Go to the home page" } } };
-    (problem.status(), Page::new(visit, Section::None, problem.title()).render(&body)).into_response()
+pub(crate) fn reject(request: &PageRequest, problem: &Problem) -> Response {
+    let body = html! { div #part { (problem.render()) } p { a.button href=(request.url("/")) { "Go to the home page" } } };
+    (problem.status(), Page::new(request, Section::None, problem.title()).render(&body)).into_response()
 }
 
 pub(crate) fn reject_stranger(problem: &Problem) -> Response {

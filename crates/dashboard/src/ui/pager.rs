@@ -3,13 +3,13 @@
 use maud::{Markup, html};
 
 use super::number;
-use crate::visit::{ROWS, Visit};
+use crate::request::{ROWS, PageRequest};
 
 /// Links to the pages before and after this one, in a list with `total` rows.
-pub(crate) fn by_number(visit: &Visit, total: u64) -> Markup {
-    let (skipped, rows) = (visit.count_skipped(), u64::from(ROWS));
+pub(crate) fn by_number(request: &PageRequest, total: u64) -> Markup {
+    let (skipped, rows) = (request.count_skipped(), u64::from(ROWS));
     let (page, last) = (skipped / rows + 1, total.div_ceil(rows).max(1));
-    let link = |label, page: u64| html! { a.button.small href=(visit.url_with(&[("page", &page.to_string())])) { (label) } };
+    let link = |label, page: u64| html! { a.button.small href=(request.url_with(&[("page", &page.to_string())])) { (label) } };
     html! {
         @if last > 1 || page > 1 {
             nav.pager aria-label="Pages" {
@@ -22,13 +22,13 @@ pub(crate) fn by_number(visit: &Visit, total: u64) -> Markup {
 }
 
 /// Links to the first and the next page of a list that goes by tokens.
-pub(crate) fn by_token(visit: &Visit, next: &str) -> Markup {
+pub(crate) fn by_token(request: &PageRequest, next: &str) -> Markup {
     html! {
-        @if !next.is_empty() || visit.query.has("after") {
+        @if !next.is_empty() || request.query.has("after") {
             nav.pager aria-label="Pages" {
                 span {}
-                @if visit.query.has("after") { a.button.small href=(visit.url_with(&[("after", "")])) { "First page" } }
-                @if !next.is_empty() { a.button.small href=(visit.url_with(&[("after", next)])) { "Next" } }
+                @if request.query.has("after") { a.button.small href=(request.url_with(&[("after", "")])) { "First page" } }
+                @if !next.is_empty() { a.button.small href=(request.url_with(&[("after", next)])) { "Next" } }
             }
         }
     }

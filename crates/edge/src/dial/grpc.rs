@@ -26,7 +26,7 @@ pub(super) fn subscribe(stream: ClientTlsStream, to: &HostPort) -> Link<Subscrib
     let mut client = FeedClient::new(channel_over(stream, to)).max_decoding_message_size(FEED_MESSAGE_BYTES_MAX);
     let (sender, outgoing) = mpsc::channel(OUT_MAX);
     // The server may answer only after the first message, and the caller sends that after this function has returned. So the first receive
-    // waits for the call and the answer.
+    // waits for the call and the response.
     let opening = async move { client.subscribe(ReceiverStream::new(outgoing)).await.map(Response::into_inner) };
     Link { sender: Box::new(Up(sender)), receiver: Box::new(Down::Opening(Box::pin(opening))), peer: to.to_string() }
 }
@@ -39,7 +39,7 @@ impl SendHalf<SubscribeUp> for Up {
     }
 }
 
-/// The receiving half. It first waits for the answer to the call. Cancelling a receive loses nothing, because the progress is kept here.
+/// The receiving half. It first waits for the response to the call. Cancelling a receive loses nothing, because the progress is kept here.
 enum Down {
     Opening(BoxFuture<'static, Result<Streaming<SubscribeDown>, Status>>),
     Open(Box<Streaming<SubscribeDown>>),

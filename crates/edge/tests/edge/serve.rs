@@ -43,7 +43,7 @@ pub(crate) async fn http(edge: &Edge, path: &str) -> String {
     text
 }
 
-/// Repeats the request until the answer contains `wanted`.
+/// Repeats the request until the response contains `wanted`.
 pub(crate) async fn until(edge: &Edge, path: &str, wanted: &str) -> String {
     let search = async {
         loop {
@@ -208,11 +208,11 @@ async fn edge_tells_a_client_of_http_1_which_answer_is_the_last() {
     let mut stream = tokio::net::UnixStream::connect(&edge.addresses().unix).await.unwrap();
     let request =
         format!("GET /v1/secrets/API_KEY HTTP/1.1\r\nhost: edge\r\nauthorization: Bearer {}\r\n\r\n", plane.token.text().expose());
-    let (mut answers, mut received) = (0, Vec::new());
+    let (mut responses, mut received) = (0, Vec::new());
     loop {
         stream.write_all(request.as_bytes()).await.unwrap();
-        answers += 1;
-        while received.windows(5).filter(|bytes| bytes == b"hello").count() < answers {
+        responses += 1;
+        while received.windows(5).filter(|bytes| bytes == b"hello").count() < responses {
             assert!(stream.read_buf(&mut received).await.unwrap() > 0, "closed without notice: {}", received.escape_ascii());
         }
         if String::from_utf8_lossy(&received).contains("connection: close") {

@@ -87,7 +87,7 @@ impl Acks {
         self.want(position);
     }
 
-    /// Brings the table up to date for a page that shows who holds `position`: asks sparingly, and waits a moment for the answers. It
+    /// Brings the table up to date for a page that shows who holds `position`: asks sparingly, and waits a moment for the responses. It
     /// returns at once if no node needs to be asked. Safe to cancel.
     pub async fn refresh(&self, position: Position) {
         self.want_sparingly(position);

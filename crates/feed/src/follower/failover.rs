@@ -21,7 +21,7 @@ use types::{Backoff, Position, UnixMillis, jitter_between};
 use super::{
     FollowerCore, FollowerOptions, FollowerParts,
     pace::{Offset, Pace},
-    probe::{Answer, GRACE, probe},
+    probe::{ProbeResponse, GRACE, probe},
     upstreams::UpstreamSelector,
     upward::Upward,
 };
@@ -80,7 +80,7 @@ pub(super) struct Failover {
     pub(super) patience: Duration,
     own: usize,
     question: Option<Question>,
-    open: FuturesUnordered<BoxFuture<'static, Answer>>,
+    open: FuturesUnordered<BoxFuture<'static, ProbeResponse>>,
     /// The probes of this round that have not begun, by their time.
     planned: VecDeque<(Duration, usize)>,
     rounds: u32,
@@ -97,10 +97,10 @@ impl Failover {
         Self { pace, patience, own, question: None, open, planned, rounds: 0, next_round: Duration::ZERO, is_explained: false, claim: None }
     }
 
-    /// Waits for the answer to a probe. Cancelling this loses nothing.
-    pub(super) async fn next_answer(&mut self) -> Answer {
+    /// Waits for the response to a probe. Cancelling this loses nothing.
+    pub(super) async fn next_response(&mut self) -> ProbeResponse {
         match self.open.next().await {
-            Some(answer) => answer,
+            Some(response) => response,
             None => std::future::pending().await,
         }
     }
@@ -211,9 +211,9 @@ impl Failover {
         self.open.push(probe(context.parts, peer, context.upward.make_probe(context.core), self.patience));
     }
 
-    /// Judges the answer to a probe.
-    pub(super) fn judge(&mut self, context: &mut FailoverContext<'_>, answer: Answer, now: Duration) -> Result<(), Leave> {
-        let Answer { peer, welcome, checkpoint } = answer;
+    /// Judges the response to a probe.
+    pub(super) fn judge(&mut self, context: &mut FailoverContext<'_>, response: ProbeResponse, now: Duration) -> Result<(), Leave> {
+        let ProbeResponse { peer, welcome, checkpoint } = response;
         let proven = checkpoint.filter(|_| welcome.is_some()).and_then(|encoded| context.core.read_checkpoint_time(&encoded));
         match &mut self.question {
             Some(Question::Reached(time)) => {

@@ -8,46 +8,46 @@ use wire::internal::{self as proto, SubscribeDown, SubscribeUp, subscribe_down::
 
 use super::FollowerParts;
 
-/// The answer waits this long before it is judged. The follower's own stream may bring the same checkpoint just after the probe.
+/// The response waits this long before it is judged. The follower's own stream may bring the same checkpoint just after the probe.
 pub(super) const GRACE: Duration = Duration::from_millis(250);
 /// An older control node takes a probe for a subscription, and sends changes before the checkpoint. The probe skips this many messages.
 const MESSAGES_MAX: usize = 32;
 
-/// The answer to a probe. Nothing in it is verified.
+/// The response to a probe. Nothing in it is verified.
 #[derive(Debug, Default)]
-pub(super) struct Answer {
+pub(super) struct ProbeResponse {
     pub(super) peer: usize,
     /// None if the upstream could not be reached, or has rejected.
     pub(super) welcome: Option<proto::Welcome>,
     pub(super) checkpoint: Option<Bytes>,
 }
 
-pub(super) fn probe(parts: &FollowerParts, peer: usize, hello: proto::Hello, within: Duration) -> BoxFuture<'static, Answer> {
+pub(super) fn probe(parts: &FollowerParts, peer: usize, hello: proto::Hello, within: Duration) -> BoxFuture<'static, ProbeResponse> {
     let (dial, clock) = (Arc::clone(&parts.dial), Arc::clone(&parts.clock));
     metrics::counter!("cinnabar_feed_probes_total").increment(1);
     Box::pin(async move {
-        let mut answer = Answer { peer, ..Answer::default() };
-        timeout(&*clock, within, ask(&*dial, hello, &mut answer)).await;
-        if answer.checkpoint.is_some() {
+        let mut response = ProbeResponse { peer, ..ProbeResponse::default() };
+        timeout(&*clock, within, ask(&*dial, hello, &mut response)).await;
+        if response.checkpoint.is_some() {
             clock.sleep(GRACE).await;
         }
-        answer
+        response
     })
 }
 
-/// Fills in `answer` as far as the upstream gets. A failure is no news: the follower reports the upstreams that it really needs.
-async fn ask(dial: &dyn Dial<SubscribeUp, SubscribeDown>, hello: proto::Hello, answer: &mut Answer) -> Option<()> {
-    let mut link = dial.dial(answer.peer).await.ok()?;
+/// Fills in `response` as far as the upstream gets. A failure is no news: the follower reports the upstreams that it really needs.
+async fn ask(dial: &dyn Dial<SubscribeUp, SubscribeDown>, hello: proto::Hello, response: &mut ProbeResponse) -> Option<()> {
+    let mut link = dial.dial(response.peer).await.ok()?;
     link.sender.send(SubscribeUp { message: Some(Up::Hello(hello)) }).await.ok()?;
     for _ in 0..MESSAGES_MAX {
         match link.receiver.recv().await.ok()?.message? {
-            Message::Welcome(welcome) => answer.welcome = Some(welcome),
+            Message::Welcome(welcome) => response.welcome = Some(welcome),
             Message::Checkpoint(checkpoint) => {
-                answer.checkpoint = Some(checkpoint.checkpoint_encoded);
+                response.checkpoint = Some(checkpoint.checkpoint_encoded);
                 break;
             }
             Message::Refused(_) => {
-                answer.welcome = None;
+                response.welcome = None;
                 break;
             }
             Message::SnapshotBegin(_) => break,

@@ -12,7 +12,7 @@ use super::{
     core::SET_OVERHEAD,
     failover::{Failover, FailoverContext},
     pace::{Offset, Pace, Progress},
-    probe::Answer,
+    probe::ProbeResponse,
     run::StreamEnd,
     upstreams::StreamRecord,
 };
@@ -34,7 +34,7 @@ enum Event {
     Outgoing(Box<Up>),
     /// Reports of the nodes below this relay wait to be passed on.
     Reports,
-    Answer(Answer),
+    Response(ProbeResponse),
     Snapshot(Result<Position, FeedError>),
     Alarm,
 }
@@ -99,7 +99,7 @@ impl Follower {
             let event = tokio::select! {
                 biased;
                 written = snapshot => Event::Snapshot(written),
-                answer = failover.next_answer() => Event::Answer(answer),
+                response = failover.next_response() => Event::Response(response),
                 message = next_outgoing(&mut self.hooks) => Event::Outgoing(Box::new(message)),
                 message = link.receiver.recv() => Event::Message(message),
                 () = &mut alarm => Event::Alarm,
@@ -116,10 +116,10 @@ impl Follower {
                 Event::Message(first) => self.handle_waiting(link, first, failover).await?,
                 Event::Outgoing(message) => self.send(link, *message, failover.patience).await?,
                 Event::Reports => self.send_reports(link, failover.patience).await?,
-                Event::Answer(mut answer) => {
-                    answer.welcome.take_if(|welcome| !self.hooks.iter().all(|hook| hook.accepts(welcome)));
+                Event::Response(mut response) => {
+                    response.welcome.take_if(|welcome| !self.hooks.iter().all(|hook| hook.accepts(welcome)));
                     let now = self.parts.clock.monotonic();
-                    failover.judge(&mut self.failover_context(), answer, now).map_err(|why| StreamEnd::Left(link.peer.clone(), why))?;
+                    failover.judge(&mut self.failover_context(), response, now).map_err(|why| StreamEnd::Left(link.peer.clone(), why))?;
                 }
                 Event::Snapshot(written) => self.finish_snapshot(written)?,
                 Event::Alarm => alarm_at = Duration::MAX,

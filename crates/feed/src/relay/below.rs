@@ -169,10 +169,10 @@ impl Relay {
         nodes.into_iter().all(|node| list.nodes.get(&node).is_some_and(|listed| listed.keys.is_some()))
     }
 
-    /// Keeps the answers that this relay has asked for, and wakes the streams that wait for them.
-    pub(super) fn keep_keys(&self, answers: &[proto::NodeKeys]) {
+    /// Keeps the responses that this relay has asked for, and wakes the streams that wait for them.
+    pub(super) fn keep_keys(&self, responses: &[proto::NodeKeys]) {
         let (mut list, mut changed) = (self.below.list.lock(), Vec::new());
-        for keys in answers.iter().filter(|keys| keys.encoded_len() <= NODE_BYTES_MAX) {
+        for keys in responses.iter().filter(|keys| keys.encoded_len() <= NODE_BYTES_MAX) {
             let node = NodeId::new(keys.node);
             if let Some(listed) = list.nodes.get_mut(&node).filter(|listed| listed.keys.as_ref() != Some(keys)) {
                 listed.keys = Some(copy_keys(keys));

@@ -1,4 +1,4 @@
-//! The relay's side of signed reports: it passes questions down, and gathers the answers for its own upstream.
+//! The relay's side of signed reports: it passes questions down, and gathers the responses for its own upstream.
 //!
 //! Reports wait here only until the relay's follower takes them, so they travel alone after a pause and in batches under load. Without an
 //! upstream they are dropped: the next upstream calls the roll.

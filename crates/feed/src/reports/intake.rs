@@ -1,4 +1,4 @@
-//! The control node's side of signed reports, for the stream of one subscriber: it asks questions, and puts the answers into [`Acks`].
+//! The control node's side of signed reports, for the stream of one subscriber: it asks questions, and puts the responses into [`Acks`].
 //!
 //! A subscriber gets no questions until it has sent a message with reports, which only a relay does.
 //!
@@ -38,7 +38,7 @@ const PAUSE_PER_NODE: Duration = Duration::from_micros(200);
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 /// Each question allows this many reports of each node. An honest node sends up to two answers, and a few reports of its own accord.
 const REPORTS_PER_QUESTION: u64 = 8;
-/// A node can save up this many, because the answers to many questions may be on their way.
+/// A node can save up this many, because the responses to many questions may be on their way.
 const REPORTS_SAVED_MAX: u64 = 1024;
 
 pub(crate) struct Intake {

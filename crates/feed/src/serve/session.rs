@@ -33,7 +33,7 @@ pub enum ServeEnd {
     /// The subscriber or the network closed the stream.
     #[error("the subscriber disconnected")]
     Closed(#[source] LinkClosed),
-    /// The other node only compared its upstreams, and has its answer.
+    /// The other node only compared its upstreams, and has its response.
     #[error("probe completed")]
     Probed,
     /// This node rejected the subscription or cut the stream, and told the subscriber so.

@@ -56,7 +56,7 @@ fn window(limits: WindowLimits, sets: &[Arc<ChangeSet>], runs: &[usize]) -> Wind
     window
 }
 
-/// Describes an answer of `after` in a few characters.
+/// Describes a response of `after` in a few characters.
 fn short(after: &After) -> String {
     match after {
         After::Tail(tail) => {

@@ -244,8 +244,8 @@ async fn relay_gets_the_keys_of_edges_only() {
     let plane = plane_with_relays();
     let below = KeysWanted { added: vec![CONTROL.get(), EDGE.get(), 999], dropped: Vec::new() };
     let messages = drain(&mut subscribe(&plane.publisher, UPPER, 64, Hello { below: Some(below), ..at_head(&plane) }).await).await;
-    let answers = messages.iter().filter_map(|message| if let Message::KeysBelow(below) = message { Some(&below.nodes) } else { None });
-    assert_eq!(answers.flatten().map(|keys| keys.node).collect::<Vec<_>>(), [EDGE.get()]);
+    let responses = messages.iter().filter_map(|message| if let Message::KeysBelow(below) = message { Some(&below.nodes) } else { None });
+    assert_eq!(responses.flatten().map(|keys| keys.node).collect::<Vec<_>>(), [EDGE.get()]);
 }
 
 #[tokio::test]

@@ -15,7 +15,7 @@ use runtime::RealClock;
 use seams::Clock;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::{GatewayLimits, answer::RequestError};
+use crate::{GatewayLimits, response::RequestError};
 
 pub(crate) struct Callers {
     rows: Mutex<HashMap<Arc<str>, Allowance>>,

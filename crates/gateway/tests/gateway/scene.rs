@@ -128,7 +128,7 @@ impl Wire {
         self.send(&format!("{:x}\r\n{text}\r\n", text.len())).await;
     }
 
-    /// Sends the head of an answer. The connection is not used again, so that each request has one of its own.
+    /// Sends the head of a response. The connection is not used again, so that each request has one of its own.
     pub(crate) async fn answer(&mut self, status: &str, headers: &str) {
         self.send(&format!("HTTP/1.1 {status}\r\nconnection: close\r\n{headers}\r\n")).await;
     }
@@ -156,7 +156,7 @@ impl Wire {
     }
 }
 
-/// Checks that the answer is an error in the form that the SDKs print.
+/// Checks that the response is an error in the form that the SDKs print.
 pub(crate) fn assert_rejection(answer: &str, status: u16, code: &str) {
     assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{status} {code}: {answer}");
     let json: serde_json::Value = serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap();

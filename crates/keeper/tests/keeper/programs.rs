@@ -13,7 +13,7 @@ const WORKING: &str = "if [ $1 = wrap ]; then base64; else base64 -d; fi";
 #[tokio::test]
 async fn program_wraps_and_unwraps_under_the_id_of_the_file() {
     let ground = Ground::new();
-    // The process that it leaves behind has its stdout, and must not hold up the answer.
+    // The process that it leaves behind has its stdout, and must not hold up the response.
     let keeper = ground.script_keeper(&format!("sleep 1000 &\n{WORKING}"));
     ground.store(&keeper).open().await.unwrap();
     assert!(is_complete(&ground.store(&keeper).open().await.unwrap()));

@@ -14,7 +14,7 @@ fn watch(world: &World) -> Watch {
 pub(super) fn told(watch: &mut Watch) -> Option<Result<(String, u64), LookupError>> {
     let next: &mut (dyn Future<Output = Result<OpenedValue, LookupError>> + Unpin) = &mut pin!(watch.next());
     match next.poll_unpin(&mut std::task::Context::from_waker(noop_waker_ref())) {
-        Poll::Ready(answer) => Some(opened(answer)),
+        Poll::Ready(response) => Some(opened(response)),
         Poll::Pending => None,
     }
 }

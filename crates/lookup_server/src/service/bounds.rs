@@ -117,7 +117,7 @@ where
     }
 
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
-        let (answer, permit) = match self.0.choose_server(&request) {
+        let (response, permit) = match self.0.choose_server(&request) {
             Ok((server, permit)) => (server.clone().call(request), permit),
             Err(error) => {
                 let call_id = CallId::from_headers(request.headers()).text();
@@ -127,7 +127,7 @@ where
             }
         };
         Box::pin(async move {
-            let mut reply = answer.await?;
+            let mut reply = response.await?;
             drop(permit);
             Ok(match reply.extensions_mut().remove::<Arc<Permit>>() {
                 Some(permit) => reply.map(|body| hold_until_sent(body, permit)),

@@ -35,7 +35,7 @@ pub(crate) struct FrameLimits {
     pub(crate) hello_timeout: Duration,
     /// The time that a caller may leave replies unread.
     pub(crate) write_timeout: Duration,
-    /// A node that stops serves a connection up to this age, so that a caller who has just connected gets its answer.
+    /// A node that stops serves a connection up to this age, so that a caller who has just connected gets its response.
     pub(crate) age_min: Duration,
     /// The maximum age of a connection. After that, the caller has to connect again.
     pub(crate) age_max: Duration,

@@ -13,8 +13,8 @@
 //! the permission.
 //!
 //! **Invariants**
-//! 1. An answer with status 200 has the whole value. Errors have another status, and a body in JSON.
-//! 2. No cache may keep an answer, and scripts of other sites cannot read one.
+//! 1. A response with status 200 has the whole value. Errors have another status, and a body in JSON.
+//! 2. No cache may keep a response, and scripts of other sites cannot read one.
 //!
 //! tonic ends a request after the `request_timeout` of its connection, or after its header `grpc-timeout`, with an empty answer and status
 //! 200. A service would take that for an empty secret. So each request ends earlier here, with status 504.
@@ -133,7 +133,7 @@ impl Service {
             let wait = wait.min(limit - self.options.patience.min(limit / 10));
             let deny = |error| self.lookup.deny(&caller, Some(wanted), error);
             let reader = self.lookup.identify_reader(&caller, target.freshness).map_err(deny)?;
-            // The answer may take long. Until then the caller would count as a stranger, and lose its connection to others.
+            // The response may take long. Until then the caller would count as a stranger, and lose its connection to others.
             proven();
             let _permit = self.watches.take(|| Holder::Consumer(reader), 1)?;
             let query = Query { caller: &caller, wanted, freshness: target.freshness };

@@ -141,7 +141,7 @@ impl StreamLookups {
         }
     }
 
-    /// A bad token is an answer and no rejection, because it is not the fault of the proxy that asks.
+    /// A bad token is a response and no rejection, because it is not the fault of the proxy that asks.
     fn identify(&mut self, request: v1::IdentifyRequest, wanted: Option<Position>) -> Result<v1::Identity, LookupError> {
         let Self { service, callers, .. } = self;
         if let Some((position, wanted)) = service.lookup.serving().position().zip(wanted).filter(|(position, wanted)| position < wanted) {

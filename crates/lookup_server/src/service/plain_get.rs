@@ -4,7 +4,7 @@
 //! This module only ever answers with a value. At the first request of any other kind, and at the first that would be rejected, it hands
 //! the connection to the HTTP server for good. So all errors, waits and bodies are handled in one place, `http.rs`.
 //!
-//! **Invariant**: an answer from here has the same status, headers and body as the one from there.
+//! **Invariant**: a response from here has the same status, headers and body as the one from there.
 
 use std::{
     io::Write,
@@ -69,7 +69,7 @@ impl Service {
             };
             while !received.is_empty() {
                 let request = PlainGet::read(&received).filter(|_| clock.monotonic() < young_until);
-                let Some(request) = request.filter(|request| self.write_answer(request, connection, &mut out).is_some()) else {
+                let Some(request) = request.filter(|request| self.write_response(request, connection, &mut out).is_some()) else {
                     return Some(received);
                 };
                 known(request.authorization);
@@ -95,7 +95,7 @@ impl Service {
         })
     }
 
-    fn write_answer(&self, request: &PlainGet<'_>, connection: &ProvenPeer, out: &mut Vec<u8>) -> Option<()> {
+    fn write_response(&self, request: &PlainGet<'_>, connection: &ProvenPeer, out: &mut Vec<u8>) -> Option<()> {
         let allowed = self.allow_plain_get(request, connection)?;
         let mut found = v1::Found::default();
         allowed.describe(&mut found);

@@ -1,7 +1,7 @@
 //! Notices which clients have made a successful call. They keep their slot: see [`slots`](super::slots).
 //!
-//! It also tells clients of HTTP/1 when their connection is about to end. HTTP/2 has a message for that. In HTTP/1, only an answer can say
-//! so. Without that, a client may send its next request just when the server closes the connection, and get no answer.
+//! It also tells clients of HTTP/1 when their connection is about to end. HTTP/2 has a message for that. In HTTP/1, only a response can say
+//! so. Without that, a client may send its next request just when the server closes the connection, and get no response.
 
 use std::{
     sync::Arc,
@@ -81,16 +81,16 @@ where
         }
         // This copy is made once per connection.
         let token = stranger.as_ref().and_then(|_| request.headers().get(TOKEN).cloned());
-        let answer = self.inner.call(request);
+        let response = self.inner.call(request);
         Either::Right(Box::pin(async move {
-            let mut answer = answer.await?;
+            let mut response = response.await?;
             if ends {
-                answer.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+                response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
             }
-            if let Some(peer) = stranger.filter(|_| answer.status().is_success() && !answer.headers().contains_key(STATUS)) {
+            if let Some(peer) = stranger.filter(|_| response.status().is_success() && !response.headers().contains_key(STATUS)) {
                 peer.keep_slot_of(token.as_ref().map(|token| token.as_bytes()));
             }
-            Ok(answer)
+            Ok(response)
         }))
     }
 }

@@ -190,7 +190,7 @@ async fn read_hello(stream: &mut TcpStream) -> io::Result<(Accepted, Vec<u8>)> {
     Err(io::Error::other("the ClientHello is too long"))
 }
 
-/// Completes when the upstream has begun to answer. The answer stays in the socket.
+/// Completes when the upstream has begun to answer. The response stays in the socket.
 async fn send_hello(to: &HostPort, hello: &[u8]) -> io::Result<TcpStream> {
     let mut upstream = TcpStream::connect((to.host(), to.port())).await?;
     upstream.set_nodelay(true)?;

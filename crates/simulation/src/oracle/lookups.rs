@@ -1,4 +1,4 @@
-//! Judges the answers of lookups at an edge against the state that the cluster had at the position of the reply.
+//! Judges the responses of lookups at an edge against the state that the cluster had at the position of the reply.
 //!
 //! - P3, P6: The value is the one that was current at that position, for a token and a binding that were valid there.
 //! - P5: An edge calls something absent, unbound or revoked only if its copy says so. It keeps to the position or the age that the caller
@@ -34,7 +34,7 @@ pub(crate) struct Ask {
     pub(crate) freshness: FreshnessTarget,
 }
 
-/// The answer that the edge's client got.
+/// The response that the edge's client got.
 pub(crate) struct Told {
     pub(crate) outcome: Result<(Vec<u8>, Version, Position, Age), LookupError>,
     /// The position that the edge's readers see. The edge reports its age as `age`.

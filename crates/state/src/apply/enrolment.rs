@@ -84,7 +84,7 @@ pub(super) fn revoke_token(view: &mut View<'_>, token: TokenId) -> Verdict<Reply
 }
 
 /// Lets a node join in one command: it uses the token, and gives the node its registration, its envelopes and its place in the
-/// signer set. If a node missed the answer and asks again, it gets the same answer, and the token is not used again.
+/// signer set. If a node missed the response and asks again, it gets the same answer, and the token is not used again.
 pub(super) fn enrol(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<ReplyBody> {
     let key = key::JoinToken { hash: enrol.token };
     let Some(mut token) = view.read(key.clone())? else { return reject_token() };
@@ -117,7 +117,7 @@ pub(super) fn enrol(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<ReplyBody
     Ok(ReplyBody::NodeEnrolled { node: enrol.node.id })
 }
 
-/// The answer for every invalid token, whether it is unknown, used up, expired or revoked. A stranger learns nothing from it.
+/// The response for every invalid token, whether it is unknown, used up, expired or revoked. A stranger learns nothing from it.
 fn reject_token<T>() -> Verdict<T> {
     reject(Reason::JoinTokenInvalid)
 }

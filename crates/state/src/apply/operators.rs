@@ -201,7 +201,7 @@ pub(super) fn roll(view: &mut View<'_>, replaces: TokenId, new: &NewToken, old_u
     Ok(ReplyBody::OperatorTokenRolled { token: new.token, check })
 }
 
-/// The answer for a token that does not exist, or that the caller must not know of.
+/// The response for a token that does not exist, or that the caller must not know of.
 pub(super) fn reject_unknown_token<T>(token: TokenId) -> Verdict<T> {
     reject(Reason::NoToken { token })
 }

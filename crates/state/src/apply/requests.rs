@@ -1,6 +1,6 @@
-//! Remembers the answers to requests. A retry gets the first answer again, and nobody can use a request id for two different requests.
+//! Remembers the responses to requests. A retry gets the first answer again, and nobody can use a request id for two different requests.
 //!
-//! The answers of handlers are remembered for 24 hours of log time. The rejections of the gate and of the permission table are not,
+//! The responses of handlers are remembered for 24 hours of log time. The rejections of the gate and of the permission table are not,
 //! because the same request may succeed later. `Reseal` and `NotFound` are not either: the proposer then seals the value again,
 //! or looks up the name again, and tries once more with the same id. If there are too many answers, the oldest are forgotten
 //! first.
@@ -16,7 +16,7 @@ use crate::{
 };
 
 /// Returns the first answer if this is a retry, and `None` if the request is new. Rejects an id that was used for a different request.
-pub(super) fn recall_answer(view: &View<'_>, identity: &Identity, command: &Command) -> Verdict<Option<Result<Reply, Rejection>>> {
+pub(super) fn recall_response(view: &View<'_>, identity: &Identity, command: &Command) -> Verdict<Option<Result<Reply, Rejection>>> {
     let (Some(owner), Some(request)) = (identity.owner(), command.request) else { return Ok(None) };
     let first = view.read(key::Request { owner, request: request.id })?;
     match first.filter(|first| view.time < first.expires) {
@@ -26,7 +26,7 @@ pub(super) fn recall_answer(view: &View<'_>, identity: &Identity, command: &Comm
     }
 }
 
-pub(super) fn remember_answer(
+pub(super) fn remember_response(
     view: &mut View<'_>,
     identity: &Identity,
     command: &Command,

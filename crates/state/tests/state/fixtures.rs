@@ -1,4 +1,4 @@
-//! Stored logs, with the answers and hashes that they must always give.
+//! Stored logs, with the responses and hashes that they must always give.
 //!
 //! | log | contents |
 //! |---|---|

@@ -20,14 +20,14 @@ const REST_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The body of a request. When it is dropped, its rest is read and thrown away.
 ///
-/// A worker may answer before it has read the body. Closing a connection with unread bytes resets it, and the caller would lose the answer.
+/// A worker may answer before it has read the body. Closing a connection with unread bytes resets it, and the caller would lose the response.
 pub(super) struct Upload {
     /// This is none only during the drop.
     body: Option<Incoming>,
     clock: Arc<dyn Clock>,
 }
 
-/// The body of an answer. It holds its target, which keeps a retired process alive until the last byte.
+/// The body of a response. It holds its target, which keeps a retired process alive until the last byte.
 pub(super) struct Download {
     pub(super) body: Incoming,
     pub(super) _target: Target,

@@ -50,7 +50,7 @@ pub(crate) struct Traffic {
 #[derive(Default)]
 struct Counts {
     requests: AtomicU64,
-    answers: AtomicU64,
+    responses: AtomicU64,
 }
 
 impl Target {
@@ -78,7 +78,7 @@ impl Target {
         let is_small = request.body().size_hint().upper().is_some_and(|bytes| bytes <= REUSE_BYTES_MAX);
         self.0.counts.requests.fetch_add(1, Ordering::Relaxed);
         let response = if is_small { &self.0.reusing } else { &self.0.single_use }.request(request).await?;
-        self.0.counts.answers.fetch_add(1, Ordering::Relaxed);
+        self.0.counts.responses.fetch_add(1, Ordering::Relaxed);
         Ok(response)
     }
 }
@@ -93,8 +93,8 @@ impl Traffic {
         self.counts.requests.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn count_answers(&self) -> u64 {
-        self.counts.answers.load(Ordering::Relaxed)
+    pub(crate) fn count_responses(&self) -> u64 {
+        self.counts.responses.load(Ordering::Relaxed)
     }
 
     /// Completes when the process's one thread is free to answer. No code of the worker runs for this.

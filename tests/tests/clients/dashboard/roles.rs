@@ -8,7 +8,7 @@ use dashboard::{Route, routes};
 use futures::future::join_all;
 use state::{Permission, Right, Role};
 use tests::{
-    clients::{Answer, Pages},
+    clients::{RestResponse, Pages},
     process::{CONSUMER, Fleet, STORE},
 };
 use wire::v1;
@@ -78,7 +78,7 @@ impl Visitor {
     }
 }
 
-async fn ask(pages: &Pages, route: &Route, account: &str) -> Answer {
+async fn ask(pages: &Pages, route: &Route, account: &str) -> RestResponse {
     // The usual consumer would really be deleted.
     let consumer = if route.needs == Some("consumers.delete") { "nobody" } else { CONSUMER };
     let names =
@@ -92,13 +92,13 @@ async fn ask(pages: &Pages, route: &Route, account: &str) -> Answer {
     }
 }
 
-fn is_rejection(answer: &Answer) -> bool {
-    answer.status == 403 && answer.text().contains("Not allowed")
+fn is_rejection(response: &RestResponse) -> bool {
+    response.status == 403 && response.text().contains("Not allowed")
 }
 
 /// Lists the addresses in a page that follow `before`, without the session's base.
-fn list_addresses(pages: &Pages, answer: &Answer, before: &str) -> Vec<String> {
-    let (text, start) = (answer.text(), format!("{before}=\"{}", pages.base));
+fn list_addresses(pages: &Pages, response: &RestResponse, before: &str) -> Vec<String> {
+    let (text, start) = (response.text(), format!("{before}=\"{}", pages.base));
     text.split(&start).skip(1).map(|rest| rest.split('"').next().unwrap().replace("&amp;", "&")).collect()
 }
 
@@ -112,10 +112,10 @@ fn find_route(method: &str, address: &str) -> &'static Route {
 }
 
 /// Lists the links and forms in a page that the visitor has no right to use.
-fn list_false_offers(visitor: Visitor, pages: &Pages, answer: &Answer) -> Vec<String> {
+fn list_false_offers(visitor: Visitor, pages: &Pages, response: &RestResponse) -> Vec<String> {
     let offers = [("GET", "href"), ("POST", "method=\"post\" action")].into_iter();
     let offered = offers.flat_map(|(method, before)| {
-        list_addresses(pages, answer, before).into_iter().map(|to| find_route(method, &to)).collect::<Vec<_>>()
+        list_addresses(pages, response, before).into_iter().map(|to| find_route(method, &to)).collect::<Vec<_>>()
     });
     offered.filter(|route| !visitor.may(route)).map(|route| format!("{visitor:?} is offered {} {}", route.method, route.path)).collect()
 }
@@ -123,26 +123,26 @@ fn list_false_offers(visitor: Visitor, pages: &Pages, answer: &Answer) -> Vec<St
 async fn try_every_route(fleet: &Fleet, visitor: Visitor) -> Vec<String> {
     let (pages, mut wrong) = (visitor.sign_in(fleet).await, Vec::new());
     for route in routes().iter().filter(|route| route.path != "/sign-out") {
-        let answer = ask(&pages, route, Fleet::ACCOUNT).await;
-        assert!(!answer.text().contains(MARKER), "{visitor:?} sees a value at {}", route.path);
+        let response = ask(&pages, route, Fleet::ACCOUNT).await;
+        assert!(!response.text().contains(MARKER), "{visitor:?} sees a value at {}", route.path);
         // This role may not even know which stores there are.
-        let is_hidden = visitor.0 == Role::Backup && route.needs.is_some() && answer.status == 404;
+        let is_hidden = visitor.0 == Role::Backup && route.needs.is_some() && response.status == 404;
         let works = if route.method == "GET" && visitor.0 != Role::Backup {
-            answer.status < 400
+            response.status < 400
         } else {
-            answer.status < 500 && answer.status != 401
+            response.status < 500 && response.status != 401
         };
         let lacks_second_right = matches!(
             (route.method.as_str(), route.path.rsplit('/').next().unwrap(), visitor.0),
             ("POST", "copy", Role::Admin) | ("POST", "new-app", Role::Deployer) | ("GET", "copy-selected", Role::Deployer)
         );
         let is_right =
-            if visitor.may(route) && !lacks_second_right { works && !is_rejection(&answer) } else { is_rejection(&answer) || is_hidden };
+            if visitor.may(route) && !lacks_second_right { works && !is_rejection(&response) } else { is_rejection(&response) || is_hidden };
         if !is_right {
-            let said = answer.text().split_once("role=\"alert\"").map(|(_, rest)| rest.to_owned()).unwrap_or_default();
-            wrong.push(format!("{visitor:?} gets {} for {} {}: {said}", answer.status, route.method, route.path));
+            let said = response.text().split_once("role=\"alert\"").map(|(_, rest)| rest.to_owned()).unwrap_or_default();
+            wrong.push(format!("{visitor:?} gets {} for {} {}: {said}", response.status, route.method, route.path));
         }
-        wrong.extend(list_false_offers(visitor, &pages, &answer));
+        wrong.extend(list_false_offers(visitor, &pages, &response));
         if visitor.0 == Role::SuperAdministrator && visitor.2 == Reach::Account && route.path.contains("{account}") {
             assert_eq!(ask(&pages, route, "canary").await.status, 404, "{} of another account", route.path);
         }
@@ -150,9 +150,9 @@ async fn try_every_route(fleet: &Fleet, visitor: Visitor) -> Vec<String> {
     assert_eq!(pages.post("/sign-out", &[]).await.status, 303);
     if visitor.0 == Role::Backup {
         for route in routes() {
-            let answer = ask(&pages, route, Fleet::ACCOUNT).await;
+            let response = ask(&pages, route, Fleet::ACCOUNT).await;
             assert!(
-                answer.status == 401 || answer.header("location").is_some_and(|to| to.starts_with("/sign-in")),
+                response.status == 401 || response.header("location").is_some_and(|to| to.starts_with("/sign-in")),
                 "{} after signing out",
                 route.path
             );
@@ -169,19 +169,19 @@ async fn follow_every_link(fleet: &Fleet, visitor: Visitor) -> Vec<String> {
         if !seen.insert(find_route("GET", &address).path) {
             continue;
         }
-        let answer = pages.get(&address).await;
-        if answer.status >= 400 || answer.text().contains("unseen-store") {
-            wrong.push(format!("{visitor:?} follows a link to {address}, and gets {}", answer.status));
+        let response = pages.get(&address).await;
+        if response.status >= 400 || response.text().contains("unseen-store") {
+            wrong.push(format!("{visitor:?} follows a link to {address}, and gets {}", response.status));
         }
-        wrong.extend(list_false_offers(visitor, &pages, &answer));
-        waiting.extend(list_addresses(&pages, &answer, "href"));
-        waiting.extend(answer.header("location").and_then(|to| to.strip_prefix(&pages.base)).map(str::to_owned));
+        wrong.extend(list_false_offers(visitor, &pages, &response));
+        waiting.extend(list_addresses(&pages, &response, "href"));
+        waiting.extend(response.header("location").and_then(|to| to.strip_prefix(&pages.base)).map(str::to_owned));
     }
     assert!(seen.len() > 5, "{seen:?}");
     for route in routes().iter().filter(|route| route.path.contains("{store}")) {
         let path = route.path.replace("{account}", Fleet::ACCOUNT).replace("{store}", "unseen-store").replace("{secret}", TAKEN);
-        let answer = if route.method == "POST" { pages.post(&path, &FORM).await } else { pages.get(&path).await };
-        assert_eq!(answer.status, 404, "{visitor:?}: {path}");
+        let response = if route.method == "POST" { pages.post(&path, &FORM).await } else { pages.get(&path).await };
+        assert_eq!(response.status, 404, "{visitor:?}: {path}");
     }
     wrong
 }

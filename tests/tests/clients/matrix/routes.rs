@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 use state::Right;
-use tests::clients::{Answer, Rest};
+use tests::clients::{RestResponse, Rest};
 
 use super::{TAKEN, Tenant, Verdict, calls::Fresh};
 
@@ -44,7 +44,7 @@ impl Route {
         Self { fresh, ..self }
     }
 
-    pub(super) async fn ask(&self, rest: &mut Rest, path: &str, tenant: &Tenant) -> Answer {
+    pub(super) async fn ask(&self, rest: &mut Rest, path: &str, tenant: &Tenant) -> RestResponse {
         match (self.body)(tenant) {
             Value::String(parts) => {
                 let kind = [("Content-Type", &*format!("multipart/form-data; boundary={BOUNDARY}"))];
@@ -192,8 +192,8 @@ fn script(_: &Tenant) -> Value {
 
 /// The routes in the server's own OpenAPI description.
 pub(super) async fn declared(rest: &mut Rest) -> BTreeSet<String> {
-    let answer = rest.get("/client/v4/openapi.json").await;
-    let api: Value = serde_json::from_slice(&answer.body).unwrap();
+    let response = rest.get("/client/v4/openapi.json").await;
+    let api: Value = serde_json::from_slice(&response.body).unwrap();
     let mut found = BTreeSet::new();
     for (path, methods) in api["paths"].as_object().unwrap() {
         found.extend(methods.as_object().unwrap().keys().map(|method| format!("{} {path}", method.to_uppercase())));
@@ -201,17 +201,17 @@ pub(super) async fn declared(rest: &mut Rest) -> BTreeSet<String> {
     found
 }
 
-pub(super) fn verdict(answer: &Answer) -> Verdict {
-    if (200..300).contains(&answer.status) {
+pub(super) fn verdict(response: &RestResponse) -> Verdict {
+    if (200..300).contains(&response.status) {
         // A script comes as a multipart body. Every other answer must have the JSON envelope.
-        if !answer.header("content-type").is_some_and(|kind| kind.starts_with("multipart/")) {
-            answer.result();
+        if !response.header("content-type").is_some_and(|kind| kind.starts_with("multipart/")) {
+            response.result();
         }
         return Verdict::Allowed;
     }
     // Clients know only one error code for a rejected binding, whatever the reason. The real reason stands in the error chain.
-    let why = answer.envelope()["errors"][0]["error_chain"][0]["message"].as_str().unwrap_or_default().to_owned();
-    match answer.rejection() {
+    let why = response.envelope()["errors"][0]["error_chain"][0]["message"].as_str().unwrap_or_default().to_owned();
+    match response.rejection() {
         (401, ..) => Verdict::Stranger,
         (403, 9109, _) => Verdict::Rejected,
         (403, 10000, _) => Verdict::Hidden,
@@ -221,6 +221,6 @@ pub(super) fn verdict(answer: &Answer) -> Verdict {
             Verdict::Rejected
         }
         (400 | 404 | 409, ..) => Verdict::Allowed,
-        _ => panic!("{answer:?}"),
+        _ => panic!("{response:?}"),
     }
 }

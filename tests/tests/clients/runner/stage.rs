@@ -22,7 +22,7 @@ pub(super) struct Stage {
 }
 
 struct Edge {
-    /// The number of the answer to `/v1/workers`, and its body: a plan or an error.
+    /// The number of the response to `/v1/workers`, and its body: a plan or an error.
     plan: watch::Sender<(u32, Value)>,
     report: watch::Sender<Value>,
 }

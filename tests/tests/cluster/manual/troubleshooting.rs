@@ -95,7 +95,7 @@ async fn heavy_restore_of_a_lost_control_plane() {
     save_backup_and_log(&fleet, &[]).await;
     writers.go_on(WRITES_AFTER).await;
     fleet.names(Role::Control).iter().for_each(|node| fleet.kill(node));
-    // The answer to one more write may be on its way.
+    // The response to one more write may be on its way.
     let lost_at_most = writers.acknowledged() + 1 - saved_at_least;
     restore(&mut fleet, "control-1").await;
     let lost = usize::try_from(drill.end_with_losses(&fleet, &mut writers).await).unwrap();

@@ -111,7 +111,7 @@ fn list_routes(lines: &mut BTreeSet<String>) {
                 lines.insert(format!("{route} {}:{}", parameter["in"].as_str().unwrap(), parameter["name"].as_str().unwrap()));
             }
             let successes = entries(&operation["responses"]).filter(|(status, _)| status.starts_with('2'));
-            let bodies = successes.map(|(_, answer)| ("gives", answer)).chain([("takes", &operation["requestBody"])]);
+            let bodies = successes.map(|(_, response)| ("gives", response)).chain([("takes", &operation["requestBody"])]);
             for (word, body) in bodies {
                 for (_, content) in entries(&body["content"]) {
                     lines.extend(list_fields(&content["schema"], &api, 0).iter().map(|field| format!("{route} {word} {field}")));

@@ -62,15 +62,15 @@ fn elements(list: &Value) -> impl Iterator<Item = &Value> {
 /// Returns the body of the edge's answer, which must be a success.
 pub(crate) fn fetch(socket: &Path, path: &str) -> Result<String, String> {
     let exchange = || -> io::Result<String> {
-        let (mut stream, mut answer) = (UnixStream::connect(socket)?, String::new());
+        let (mut stream, mut response) = (UnixStream::connect(socket)?, String::new());
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: edge\r\nconnection: close\r\n\r\n").as_bytes())?;
-        stream.read_to_string(&mut answer)?;
-        Ok(answer)
+        stream.read_to_string(&mut response)?;
+        Ok(response)
     };
-    let answer = exchange().map_err(|error| format!("\nGET {path}: {error}"))?;
-    match answer.split_once("\r\n\r\n") {
+    let response = exchange().map_err(|error| format!("\nGET {path}: {error}"))?;
+    match response.split_once("\r\n\r\n") {
         Some((head, body)) if head.starts_with("HTTP/1.1 200 ") => Ok(body.to_owned()),
-        _ => Err(format!("\nGET {path}: {answer}")),
+        _ => Err(format!("\nGET {path}: {response}")),
     }
 }

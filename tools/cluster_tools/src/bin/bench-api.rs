@@ -1,5 +1,5 @@
 //! Measures the API at three voters, for `scripts/bench-api`: how fast secrets are created over REST and over gRPC, how long lists take
-//! while a store grows, and if response times reveal what the answers hide.
+//! while a store grows, and if response times reveal what the responses hide.
 #![allow(
     clippy::expect_used,
     clippy::unwrap_used,
@@ -34,7 +34,7 @@ const VALUE_BYTES: usize = 64;
 /// Measures the speed of REST and gRPC.
 #[derive(Parser)]
 struct Arguments {
-    /// Numbers of writers. Each of them waits for an answer before its next write.
+    /// Numbers of writers. Each of them waits for a response before its next write.
     #[arg(long, default_value = "1,16,64", value_delimiter = ',')]
     writers: Vec<usize>,
     /// Seconds that each measurement of writes takes.
@@ -143,9 +143,9 @@ impl Bench {
             let mut times = Vec::new();
             for _ in 0..LISTS {
                 let begin = self.clock.monotonic();
-                let answer = rest.get(&format!("{}?{query}", secrets_of(LISTED))).await;
+                let response = rest.get(&format!("{}?{query}", secrets_of(LISTED))).await;
                 times.push(self.clock.monotonic() - begin);
-                assert!(answer.result().as_array().is_some_and(|found| !found.is_empty()), "{what}");
+                assert!(response.result().as_array().is_some_and(|found| !found.is_empty()), "{what}");
             }
             println!("| {what} over REST | {count} | {} |", shown(&times));
         }
@@ -162,7 +162,7 @@ impl Bench {
 }
 
 impl Bench {
-    /// Compares how long a caller waits when it asks for an account of others, and for one that does not exist. The answers are the same,
+    /// Compares how long a caller waits when it asks for an account of others, and for one that does not exist. The responses are the same,
     /// so the times must not differ either. The requests take turns, so that both kinds meet the same load on the machine.
     async fn unseen(&self, operator: &Operator) {
         let others = v1::CreateAccountRequest { name: "others".into(), ..Default::default() };
@@ -175,9 +175,9 @@ impl Bench {
             for (what, account, times) in &mut asked {
                 let path = format!("/client/v4/accounts/{account}/secrets_store/stores");
                 let begin = self.clock.monotonic();
-                let answer = rest.get(&path).await;
+                let response = rest.get(&path).await;
                 times.push(self.clock.monotonic() - begin);
-                assert_eq!(answer.status, 403, "{what}");
+                assert_eq!(response.status, 403, "{what}");
             }
             asked.reverse();
         }

@@ -49,10 +49,10 @@ async fn measure(pages: &Pages, rounds: u16, what: &str, path: &str, expected: &
     let (clock, mut times, mut bytes) = (RealClock::new(), Vec::new(), 0);
     for _ in 0..rounds {
         let begin = clock.monotonic();
-        let answer = pages.get(path).await;
+        let response = pages.get(path).await;
         times.push((clock.monotonic() - begin).as_secs_f64() * 1000.0);
-        assert!(answer.status == 200 && answer.text().contains(expected), "{what}: {}", answer.text());
-        bytes = answer.body.len();
+        assert!(response.status == 200 && response.text().contains(expected), "{what}: {}", response.text());
+        bytes = response.body.len();
     }
     times.sort_by(f64::total_cmp);
     println!("| {what} | {:.1} ms | {:.1} ms | {bytes} |", times[times.len() / 2], times[times.len() - 1]);

@@ -141,10 +141,10 @@ impl Bench {
         for number in 0..changes {
             let value = format!("value-{number}");
             self.operator.set("API_KEY", value.as_bytes()).await;
-            values.push(self.until_everywhere("reader", |answer| answer.body == value).await);
+            values.push(self.until_everywhere("reader", |response| response.body == value).await);
             let version = &versions[(number + 1) % 2];
             deploy(&self.operator, "reader", version).await;
-            deployments.push(self.until_everywhere("reader", |answer| answer.version == *version).await);
+            deployments.push(self.until_everywhere("reader", |response| response.version == *version).await);
         }
         println!("| from an acknowledged new value to its first answer, at the later edge | {} |", shown(&mut values));
         println!("| from an acknowledged rollback to its first answer, at the later edge | {} |", shown(&mut deployments));
@@ -157,9 +157,9 @@ async fn shares(bench: &Bench, versions: &[String; 2], requests: usize) {
     let shares = vec![share(&versions[0], 1_000), share(&versions[1], 9_000)];
     let deploy = v1::DeployWorkerRequest { worker: worker("reader"), shares, ..Default::default() };
     bench.operator.client.deploy_worker(deploy).await.expect("a deployment");
-    let is_first = |answer: &tests::process::Visited| answer.version == versions[0];
+    let is_first = |response: &tests::process::Visited| response.version == versions[0];
     bench.until_everywhere("reader", is_first).await;
-    bench.until_everywhere("reader", |answer| !is_first(answer)).await;
+    bench.until_everywhere("reader", |response| !is_first(response)).await;
     let (mut visitor, mut count) = (bench.edges[0].visitor(&host("reader")).await, 0);
     for _ in 0..requests {
         count += usize::from(is_first(&visitor.ask("/", &[], "").await));

@@ -30,7 +30,7 @@ const USUAL_REDIRECT_URI: &str = "http://127.0.0.1/callback";
 const CONNECTIONS_MAX: usize = 32;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-type Answer = Result<v1::LoginRequest, SignInError>;
+type SignInResult = Result<v1::LoginRequest, SignInError>;
 
 pub(super) async fn sign_in(out: Output, providers: &[v1::LoginProvider], arguments: &LoginArgs) -> Result<v1::LoginRequest, Failure> {
     let provider = choose_provider(providers, arguments.issuer.as_deref())?;
@@ -49,33 +49,33 @@ pub(super) async fn sign_in(out: Output, providers: &[v1::LoginProvider], argume
     let port = listener.iter().flat_map(TcpListener::local_addr).next().map_or(port, |bound| bound.port());
     let (attempt, redirect_uri) = (SignIn::begin(), format!("http://{host}:{port}{path}"));
     open_page(out, &attempt.make_url(provider, &redirect_uri), arguments.no_browser)?;
-    let read_answer = |query: &str| attempt.read_answer(provider, &redirect_uri, query);
+    let read_response = |query: &str| attempt.read_response(provider, &redirect_uri, query);
     // A script's stdin is not meant for this command, and reading the terminal would stop a background job.
     let reads_stdin = arguments.no_browser || rustix::termios::tcgetpgrp(io::stdin()) == Ok(rustix::process::getpgrp());
-    let answer = async {
+    let response = async {
         tokio::select! {
-            Some(answer) = OptionFuture::from(listener.as_ref().map(|listener| await_answer(listener, read_answer))) => answer,
-            Some(answer) = await_pasted(out, read_answer), if reads_stdin => answer.map_err(deny),
+            Some(response) = OptionFuture::from(listener.as_ref().map(|listener| await_response(listener, read_response))) => response,
+            Some(response) = await_pasted(out, read_response), if reads_stdin => response.map_err(deny),
             else => Err(Failure::usage("stdin was closed before an address was pasted")),
         }
     };
     let late = |_| Failure::deadline(format!("sign-in timed out after {} minutes", SECONDS_MAX / 60));
-    timeout(Duration::from_secs(SECONDS_MAX), answer).await.map_err(late)?
+    timeout(Duration::from_secs(SECONDS_MAX), response).await.map_err(late)?
 }
 
 fn deny(error: SignInError) -> Failure {
     Failure::with_kind(ErrorKind::Unauthenticated, error.to_string())
 }
 
-async fn await_pasted(out: Output, read_answer: impl Fn(&str) -> Answer) -> Option<Answer> {
+async fn await_pasted(out: Output, read_response: impl Fn(&str) -> SignInResult) -> Option<SignInResult> {
     out.warn("If the browser is on another machine, it ends on a page that does not load. Paste that page's address here.");
     let (send, mut lines) = tokio::sync::mpsc::channel(1);
     // The runtime would wait for one of its own threads at exit.
     std::thread::spawn(move || io::stdin().lines().map_while(Result::ok).try_for_each(|line| send.blocking_send(line)));
     loop {
-        match read_answer(lines.recv().await?.trim().split(['?', '#']).nth(1).unwrap_or_default()) {
+        match read_response(lines.recv().await?.trim().split(['?', '#']).nth(1).unwrap_or_default()) {
             Err(SignInError::NotOurs) => out.warn("that is not the final address of this sign-in: try again"),
-            answer => return Some(answer),
+            response => return Some(response),
         }
     }
 }
@@ -111,16 +111,16 @@ fn open_page(out: Output, url: &str, only_prints: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn await_answer(listener: &TcpListener, read_answer: impl Fn(&str) -> Answer) -> Result<v1::LoginRequest, Failure> {
+async fn await_response(listener: &TcpListener, read_response: impl Fn(&str) -> SignInResult) -> Result<v1::LoginRequest, Failure> {
     let mut serving = FuturesUnordered::new();
     loop {
         tokio::select! {
             accepted = listener.accept(), if serving.len() < CONNECTIONS_MAX => {
-                serving.push(serve_request(accepted.map_err(failed)?.0, &read_answer));
+                serving.push(serve_request(accepted.map_err(failed)?.0, &read_response));
             }
-            Some(answer) = serving.next() => {
-                if answer != Err(SignInError::NotOurs) {
-                    return answer.map_err(deny);
+            Some(response) = serving.next() => {
+                if response != Err(SignInError::NotOurs) {
+                    return response.map_err(deny);
                 }
             }
         }
@@ -128,15 +128,15 @@ async fn await_answer(listener: &TcpListener, read_answer: impl Fn(&str) -> Answ
 }
 
 /// Answers the one request of a connection, and returns what it has brought.
-async fn serve_request(stream: TcpStream, read_answer: impl Fn(&str) -> Answer) -> Answer {
+async fn serve_request(stream: TcpStream, read_response: impl Fn(&str) -> SignInResult) -> SignInResult {
     let brought = Mutex::new(Err(SignInError::NotOurs));
     let respond = |request: Request<Incoming>| {
-        let answer = read_answer(request.uri().query().unwrap_or_default());
-        let (status, text) = match answer {
+        let response = read_response(request.uri().query().unwrap_or_default());
+        let (status, text) = match response {
             Err(SignInError::NotOurs) => (StatusCode::BAD_REQUEST, "This sign-in was not started from this terminal."),
             _ => (StatusCode::OK, "You can close this page. Your terminal shows the result."),
         };
-        *brought.lock() = answer;
+        *brought.lock() = response;
         let page = Response::builder().status(status).header(CONTENT_TYPE, "text/plain; charset=utf-8").header(CACHE_CONTROL, "no-store");
         ready(page.body(text.to_owned()))
     };

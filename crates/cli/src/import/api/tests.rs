@@ -26,7 +26,7 @@ struct Recorder {
 
 impl Recorder {
     /// Answers the requests one after the other with these status lines and bodies.
-    async fn start(answers: Vec<(&'static str, String)>) -> Self {
+    async fn start(responses: Vec<(&'static str, String)>) -> Self {
         let made = rcgen::generate_simple_self_signed(vec!["localhost".to_owned()]).unwrap();
         let dir = tempfile::tempdir().unwrap();
         let ca = dir.path().join("ca.pem");
@@ -44,7 +44,7 @@ impl Recorder {
         let asked: Arc<Mutex<Vec<String>>> = Arc::default();
         let record = asked.clone();
         tokio::spawn(async move {
-            for (status, body) in answers {
+            for (status, body) in responses {
                 let (stream, _) = listener.accept().await.unwrap();
                 let Ok(mut stream) = acceptor.accept(stream).await else { continue };
                 let (mut request, mut buffer) = (Vec::new(), [0; 1024]);

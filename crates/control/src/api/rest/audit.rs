@@ -14,8 +14,8 @@ use utoipa::ToSchema;
 use wire::{ErrorKind, PublicError, parse::FieldError, v1};
 
 use super::{
-    answer::{Answer, Envelope, Failure, respond},
-    ask::Ask,
+    response::{RestResponse, Envelope, Failure, respond},
+    request::RestRequest,
     codes::Said,
     instant::{Instant, instant_in_query},
     objects::time,
@@ -63,9 +63,9 @@ struct FieldFilter {
 }
 
 impl FieldFilter {
-    fn from_query(ask: &Ask, fields: &[(&str, &str)]) -> Vec<Self> {
+    fn from_query(request: &RestRequest, fields: &[(&str, &str)]) -> Vec<Self> {
         let one = |(name, pointer): &(&str, &str)| {
-            let filter = |key: String, not: bool| Self { pointer: (*pointer).to_owned(), values: ask.query.all(&key), not };
+            let filter = |key: String, not: bool| Self { pointer: (*pointer).to_owned(), values: request.query.all(&key), not };
             [filter((*name).to_owned(), false), filter(format!("{name}.not"), true)]
         };
         fields.iter().flat_map(one).filter(|filter| !filter.values.is_empty()).collect()
@@ -457,40 +457,40 @@ fn respond_with_cursor(SearchResult { items: events, next }: SearchResult<Value>
     ),
     responses((status = 200, body = Log<Further>)),
 )]
-pub(super) async fn list(ask: Ask) -> Result<Response, Failure> {
+pub(super) async fn list(request: RestRequest) -> Result<Response, Failure> {
     let need = |key: &str| -> Result<UnixMillis, FieldError> {
-        instant_in_query(key, ask.query.get(key).ok_or_else(|| FieldError::missing(key))?)
+        instant_in_query(key, request.query.get(key).ok_or_else(|| FieldError::missing(key))?)
     };
     let (since, before) = (need("since")?, need("before")?);
     let span = Span {
         since: Some(since),
         before: Some(before),
-        cursor: parse_cursor(&ask)?,
-        newest_first: is_newest_first(&ask)?,
-        limit: parse_limit(&ask)?,
+        cursor: parse_cursor(&request)?,
+        newest_first: is_newest_first(&request)?,
+        limit: parse_limit(&request)?,
     };
     let wanted = EventQuery {
-        account: ask.param("account_id"),
+        account: request.param("account_id"),
         span,
         least: 1,
         form: Form::V2,
-        filters: FieldFilter::from_query(&ask, &FIELDS_V2),
+        filters: FieldFilter::from_query(&request, &FIELDS_V2),
         history_of: None,
     };
-    Ok(respond_with_cursor(ask.run(&SEARCH_EVENTS, wanted).await?))
+    Ok(respond_with_cursor(request.run(&SEARCH_EVENTS, wanted).await?))
 }
 
-fn is_newest_first(ask: &Ask) -> Result<bool, PublicError> {
-    Ok(ask.query.get("direction").is_none() || ask.query.is_descending()?)
+fn is_newest_first(request: &RestRequest) -> Result<bool, PublicError> {
+    Ok(request.query.get("direction").is_none() || request.query.is_descending()?)
 }
 
-fn parse_cursor(ask: &Ask) -> Result<Option<u64>, FieldError> {
+fn parse_cursor(request: &RestRequest) -> Result<Option<u64>, FieldError> {
     let parse = |text: &str| text.parse().map_err(|_| FieldError::new("cursor", "must be a cursor returned with an earlier page"));
-    ask.query.get("cursor").map(parse).transpose()
+    request.query.get("cursor").map(parse).transpose()
 }
 
-fn parse_limit(ask: &Ask) -> Result<usize, PublicError> {
-    let limit = ask.query.number("limit")?.unwrap_or(LIMIT).clamp(1, LIMIT_MAX);
+fn parse_limit(request: &RestRequest) -> Result<usize, PublicError> {
+    let limit = request.query.number("limit")?.unwrap_or(LIMIT).clamp(1, LIMIT_MAX);
     Ok(usize::try_from(limit).unwrap_or(1))
 }
 
@@ -504,19 +504,19 @@ fn parse_limit(ask: &Ask) -> Result<usize, PublicError> {
     ),
     responses((status = 200, body = Log<Further>)),
 )]
-pub(super) async fn history(ask: Ask) -> Result<Response, Failure> {
-    let id = ask.param("audit_log_id");
+pub(super) async fn history(request: RestRequest) -> Result<Response, Failure> {
+    let id = request.param("audit_log_id");
     let sequence = id.split('.').next().and_then(|id| id.parse().ok()).ok_or_else(|| no_event(&id))?;
-    let span = Span { since: None, before: None, cursor: parse_cursor(&ask)?, newest_first: true, limit: parse_limit(&ask)? };
+    let span = Span { since: None, before: None, cursor: parse_cursor(&request)?, newest_first: true, limit: parse_limit(&request)? };
     let wanted = EventQuery {
-        account: ask.param("account_id"),
+        account: request.param("account_id"),
         span,
         least: 1,
         form: Form::V2,
         filters: Vec::new(),
         history_of: Some((sequence, id)),
     };
-    Ok(respond_with_cursor(ask.run(&SEARCH_EVENTS, wanted).await?))
+    Ok(respond_with_cursor(request.run(&SEARCH_EVENTS, wanted).await?))
 }
 
 /// Lists the products that have events in the log.
@@ -524,10 +524,10 @@ pub(super) async fn history(ask: Ask) -> Result<Response, Failure> {
     get, path = "/accounts/{account_id}/logs/audit/product_categories", tag = "audit",
     responses((status = 200, body = Envelope<Vec<Logged>>)),
 )]
-pub(super) async fn product_categories(ask: Ask) -> Result<Answer<Vec<Logged>>, Failure> {
-    let filter = v1::AuditFilter { account: ask.param("account_id"), ..Default::default() };
-    ask.run(&CHECK_FILTER, filter).await?;
-    Ok(Answer::new(vec![Logged(json!({"name": "Secrets Store", "products": [PRODUCT]}))]))
+pub(super) async fn product_categories(request: RestRequest) -> Result<RestResponse<Vec<Logged>>, Failure> {
+    let filter = v1::AuditFilter { account: request.param("account_id"), ..Default::default() };
+    request.run(&CHECK_FILTER, filter).await?;
+    Ok(RestResponse::new(vec![Logged(json!({"name": "Secrets Store", "products": [PRODUCT]}))]))
 }
 
 /// Lists an account's audit events in Cloudflare's older API format.
@@ -545,18 +545,18 @@ pub(super) async fn product_categories(ask: Ask) -> Result<Answer<Vec<Logged>>, 
     ),
     responses((status = 200, body = Log<LogPage>)),
 )]
-pub(super) async fn list_v1(ask: Ask) -> Result<Response, Failure> {
-    let (page, per_page) = (ask.query.page, ask.query.per_page);
+pub(super) async fn list_v1(request: RestRequest) -> Result<Response, Failure> {
+    let (page, per_page) = (request.query.page, request.query.per_page);
     let reach = page.saturating_mul(per_page);
-    let bound = |key: &str| ask.query.get(key).map(|text| instant_in_query(key, text)).transpose();
-    let mut filters = FieldFilter::from_query(&ask, &FIELDS_V1);
-    if ask.query.flag("hide_user_logs")? {
+    let bound = |key: &str| request.query.get(key).map(|text| instant_in_query(key, text)).transpose();
+    let mut filters = FieldFilter::from_query(&request, &FIELDS_V1);
+    if request.query.flag("hide_user_logs")? {
         filters.push(FieldFilter { pointer: "/actor/type".to_owned(), values: vec!["user".to_owned()], not: true });
     }
     let limit = usize::try_from(reach.min(DEPTH_MAX)).unwrap_or(usize::MAX);
-    let span = Span { since: bound("since")?, before: bound("before")?, cursor: None, newest_first: is_newest_first(&ask)?, limit };
-    let wanted = EventQuery { account: ask.param("account_id"), span, least: limit, form: Form::V1, filters, history_of: None };
-    let SearchResult { items: events, next } = ask.run(&SEARCH_EVENTS, wanted).await?;
+    let span = Span { since: bound("since")?, before: bound("before")?, cursor: None, newest_first: is_newest_first(&request)?, limit };
+    let wanted = EventQuery { account: request.param("account_id"), span, least: limit, form: Form::V1, filters, history_of: None };
+    let SearchResult { items: events, next } = request.run(&SEARCH_EVENTS, wanted).await?;
     let wanted_from = usize::try_from(reach - per_page).unwrap_or(usize::MAX);
     // A page past the end of the log is empty. While the log goes on, an empty page would wrongly look like its end.
     if reach > DEPTH_MAX && next.is_some() {

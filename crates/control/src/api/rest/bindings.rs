@@ -6,8 +6,8 @@ use utoipa::ToSchema;
 use wire::{PublicError, parse::FieldError, v1};
 
 use super::{
-    answer::{Answer, Envelope, Failure, Nothing},
-    ask::Ask,
+    response::{RestResponse, Envelope, Failure, Nothing},
+    request::RestRequest,
     body,
     objects::time,
 };
@@ -97,12 +97,12 @@ impl From<v1::Binding> for Binding {
     ),
     responses((status = 200, body = Envelope<Vec<Binding>>)),
 )]
-pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Binding>>, Failure> {
-    let account = ask.param("account_id");
-    let consumer = ask.query.get("consumer").map(|text| parse_consumer(text, account.clone())).transpose()?;
-    let wanted = lists::BindingsQuery { account, consumer, window: ask.window()? };
-    let found = ask.run(&operations::bindings::LIST_NUMBERED, wanted).await?;
-    Ok(Answer::from_page(&ask.query, found, Binding::from))
+pub(super) async fn list(request: RestRequest) -> Result<RestResponse<Vec<Binding>>, Failure> {
+    let account = request.param("account_id");
+    let consumer = request.query.get("consumer").map(|text| parse_consumer(text, account.clone())).transpose()?;
+    let wanted = lists::BindingsQuery { account, consumer, window: request.window()? };
+    let found = request.run(&operations::bindings::LIST_NUMBERED, wanted).await?;
+    Ok(RestResponse::from_page(&request.query, found, Binding::from))
 }
 
 /// Parses a consumer as a query names it, such as `worker/shop`.
@@ -117,10 +117,10 @@ pub(super) fn parse_consumer(text: &str, account: String) -> Result<v1::Consumer
     request_body = NewBinding,
     responses((status = 200, body = Envelope<Binding>)),
 )]
-pub(super) async fn create(ask: Ask) -> Result<Answer<Binding>, Failure> {
-    let message = read_binding(ask.param("account_id"), &ask.body)?;
-    let reply = ask.run(&operations::bindings::BIND, message).await?;
-    Ok(Answer::new(reply.binding.unwrap_or_default().into()).with_receipt(reply.receipt))
+pub(super) async fn create(request: RestRequest) -> Result<RestResponse<Binding>, Failure> {
+    let message = read_binding(request.param("account_id"), &request.body)?;
+    let reply = request.run(&operations::bindings::BIND, message).await?;
+    Ok(RestResponse::new(reply.binding.unwrap_or_default().into()).with_receipt(reply.receipt))
 }
 
 /// Reads the binding that a body asks for.
@@ -143,13 +143,13 @@ pub(super) fn read_binding(account: String, body: &[u8]) -> Result<v1::BindReque
     ),
     responses((status = 200, body = Envelope<Nothing>)),
 )]
-pub(super) async fn delete(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
-    let (account, kind, name) = (ask.param("account_id"), ask.param("kind"), ask.param("name"));
-    let consumer = Consumer { kind, name: ask.param("consumer") };
+pub(super) async fn delete(mut request: RestRequest) -> Result<RestResponse<Nothing>, Failure> {
+    let (account, kind, name) = (request.param("account_id"), request.param("kind"), request.param("name"));
+    let consumer = Consumer { kind, name: request.param("consumer") };
     let said = [consumer.kind.clone(), consumer.name.clone(), name.clone()];
     let consumer = consumer.parse(account.clone()).map_err(|error| Failure::for_operation(operations::bindings::UNBIND.name(), error))?;
-    ask.recognise_retry(operations::bindings::UNBIND.name(), &[&account], &said, Effect::Unbound(consumer.clone(), name.clone())).await?;
+    request.recognise_retry(operations::bindings::UNBIND.name(), &[&account], &said, Effect::Unbound(consumer.clone(), name.clone())).await?;
     let message = v1::UnbindRequest { consumer: Some(consumer), name, ..Default::default() };
-    let reply = ask.run(&operations::bindings::UNBIND, message).await?;
-    Ok(Answer::new(Nothing).with_receipt(reply.receipt))
+    let reply = request.run(&operations::bindings::UNBIND, message).await?;
+    Ok(RestResponse::new(Nothing).with_receipt(reply.receipt))
 }

@@ -54,7 +54,7 @@ pub(super) async fn discard_large(core: &Core, mut body: Body) {
     timeout(&*core.clock, DROPPED_TIMEOUT, drop_rest(&mut body, DROPPED_MAX)).await;
 }
 
-/// Reads on without keeping anything. Many clients report a broken connection if the answer comes while they still send.
+/// Reads on without keeping anything. Many clients report a broken connection if the response comes while they still send.
 async fn drop_rest(body: &mut Body, most: usize) {
     let mut left = most;
     while let Some(Ok(frame)) = body.frame().await {

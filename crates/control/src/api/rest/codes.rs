@@ -37,7 +37,7 @@ pub(super) struct Detail {
 }
 
 impl Said {
-    /// Returns the errors of an answer. Each has the code of `row`.
+    /// Returns the errors of a response. Each has the code of `row`.
     pub(super) fn list(row: &RestCode, error: &PublicError) -> Vec<Self> {
         // Only the first error gets the arguments, because they may list what all the others are about.
         let mut arguments = error.arguments.clone();
@@ -189,7 +189,7 @@ pub(super) fn classify_error(operation: &str, error: &PublicError) -> RestCode {
     }
 }
 
-/// Returns the seconds to wait before the next attempt, if the answer should name them.
+/// Returns the seconds to wait before the next attempt, if the response should name them.
 pub(super) fn retry_after(error: &PublicError, status: u16) -> Option<u64> {
     let told = error.retry_after.map(|after| after.as_secs() + u64::from(after.subsec_nanos() > 0));
     told.or_else(|| matches!(status, 429 | 503).then_some(1))

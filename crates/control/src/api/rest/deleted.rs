@@ -5,8 +5,8 @@ use utoipa::ToSchema;
 use wire::{parse::FieldError, v1};
 
 use super::{
-    answer::{Answer, Envelope, Failure, Nothing},
-    ask::Ask,
+    response::{RestResponse, Envelope, Failure, Nothing},
+    request::RestRequest,
     body,
     objects::Secret,
 };
@@ -29,10 +29,10 @@ pub(super) struct Destruction {
     ),
     responses((status = 200, body = Envelope<Vec<Secret>>)),
 )]
-pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Secret>>, Failure> {
-    let wanted = lists::DeletedQuery { store: ask.store(), window: ask.window()? };
-    let found = ask.run(&operations::deleted::LIST_NUMBERED, wanted).await?;
-    Ok(Answer::from_page(&ask.query, found, Secret::from))
+pub(super) async fn list(request: RestRequest) -> Result<RestResponse<Vec<Secret>>, Failure> {
+    let wanted = lists::DeletedQuery { store: request.store(), window: request.window()? };
+    let found = request.run(&operations::deleted::LIST_NUMBERED, wanted).await?;
+    Ok(RestResponse::from_page(&request.query, found, Secret::from))
 }
 
 /// Recovers a deleted secret with its id and versions. Its bindings work again.
@@ -41,11 +41,11 @@ pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Secret>>, Failure> {
     params(("secret_id" = String, Path, description = "The deleted secret's id, or its name if no other deleted secret has that name")),
     responses((status = 200, body = Envelope<Secret>)),
 )]
-pub(super) async fn undelete(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
-    ask.recognise_secret_retry(operations::secrets::UNDELETE.name(), &[], Effect::Versions(ask.secret())).await?;
-    let message = v1::UndeleteSecretRequest { secret: Some(ask.secret()), ..Default::default() };
-    let reply = ask.run(&operations::secrets::UNDELETE, message).await?;
-    Ok(Answer::new(reply.secret.unwrap_or_default().into()).with_receipt(reply.receipt))
+pub(super) async fn undelete(mut request: RestRequest) -> Result<RestResponse<Secret>, Failure> {
+    request.recognise_secret_retry(operations::secrets::UNDELETE.name(), &[], Effect::Versions(request.secret())).await?;
+    let message = v1::UndeleteSecretRequest { secret: Some(request.secret()), ..Default::default() };
+    let reply = request.run(&operations::secrets::UNDELETE, message).await?;
+    Ok(RestResponse::new(reply.secret.unwrap_or_default().into()).with_receipt(reply.receipt))
 }
 
 /// Permanently destroys a deleted secret or an older version of a secret.
@@ -55,14 +55,14 @@ pub(super) async fn undelete(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
     request_body = Option<Destruction>,
     responses((status = 200, body = Envelope<Nothing>)),
 )]
-pub(super) async fn destroy(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
-    let version = match body::json_if_any(&ask.body)? {
+pub(super) async fn destroy(mut request: RestRequest) -> Result<RestResponse<Nothing>, Failure> {
+    let version = match body::json_if_any(&request.body)? {
         Destruction { version: Some(0) } => return Err(FieldError::new("version", "must be 1 or higher").into()),
         Destruction { version } => version.unwrap_or_default(),
     };
-    ask.recognise_secret_retry(operations::secrets::DESTROY.name(), &[version.to_string()], Effect::Destroyed(ask.secret(), version))
+    request.recognise_secret_retry(operations::secrets::DESTROY.name(), &[version.to_string()], Effect::Destroyed(request.secret(), version))
         .await?;
-    let message = v1::DestroySecretRequest { secret: Some(ask.secret()), version, ..Default::default() };
-    let reply = ask.run(&operations::secrets::DESTROY, message).await?;
-    Ok(Answer::new(Nothing).with_receipt(reply.receipt))
+    let message = v1::DestroySecretRequest { secret: Some(request.secret()), version, ..Default::default() };
+    let reply = request.run(&operations::secrets::DESTROY, message).await?;
+    Ok(RestResponse::new(Nothing).with_receipt(reply.receipt))
 }

@@ -29,9 +29,9 @@ pub struct Form {
 
 #[derive(Debug)]
 pub struct Read {
-    /// An answer may show all of this. It never holds a value.
+    /// A response may show all of this. It never holds a value.
     pub said: String,
-    /// A client that sends back what an answer shows would send this. Reading it gives the same `said`.
+    /// A client that sends back what a response shows would send this. Reading it gives the same `said`.
     pub again: Option<Vec<u8>>,
 }
 
@@ -56,8 +56,8 @@ fn into_message(error: PublicError) -> String {
     error.message
 }
 
-fn to_json(answer: impl Serialize) -> Value {
-    serde_json::to_value(answer).unwrap_or_default()
+fn to_json(response: impl Serialize) -> Value {
+    serde_json::to_value(response).unwrap_or_default()
 }
 
 fn read(said: String, again: &Value) -> Read {
@@ -67,16 +67,16 @@ fn read(said: String, again: &Value) -> Read {
 fn store(bytes: &[u8]) -> Result<Read, PublicError> {
     let (_, wanted) = stores::read_new_store(bytes)?;
     let name: StoreName = parse::name("name", wanted.name)?;
-    let answer = objects::Store::from(v1::Store { name: name.to_string(), ..Default::default() });
-    Ok(read(name.to_string(), &to_json(answer)))
+    let response = objects::Store::from(v1::Store { name: name.to_string(), ..Default::default() });
+    Ok(read(name.to_string(), &to_json(response)))
 }
 
 fn secret(name: &SecretName, scopes: SecretScopes, comment: &Comment) -> (String, Value) {
     let secret = v1::Secret { name: name.to_string(), comment: comment.as_str().to_owned(), ..Default::default() };
     let said = format!("{:?} {scopes:?} {:?}", secret.name, secret.comment);
-    let mut answer = to_json(objects::Secret::from(secret));
-    answer["scopes"] = json_scopes(scopes);
-    (said, answer)
+    let mut response = to_json(objects::Secret::from(secret));
+    response["scopes"] = json_scopes(scopes);
+    (said, response)
 }
 
 /// Converts scopes to the form that a request has.
@@ -93,10 +93,10 @@ fn new_secrets(bytes: &[u8]) -> Result<Read, PublicError> {
     for message in secrets::new_secrets(wanted)? {
         let (new, value) = parse::new_secret(message)?;
         drop(Zeroizing::new(value));
-        let (said, mut answer) = secret(&new.name, new.scopes, &new.comment);
-        answer["value"] = json!("");
+        let (said, mut response) = secret(&new.name, new.scopes, &new.comment);
+        response["value"] = json!("");
         all.push_str(&said);
-        again.push(answer);
+        again.push(response);
     }
     Ok(read(all, &Value::Array(again)))
 }
@@ -124,8 +124,8 @@ fn copy(bytes: &[u8]) -> Result<Read, PublicError> {
     let secrets::DuplicateBody { name, scopes, comment } = body::json(bytes)?;
     let name: SecretName = parse::name("name", name)?;
     let comment: Comment = parse::name("comment", comment.unwrap_or_default())?;
-    let (said, answer) = secret(&name, parse::scopes("scopes", &secrets::scope_names(scopes))?, &comment);
-    Ok(read(said, &answer))
+    let (said, response) = secret(&name, parse::scopes("scopes", &secrets::scope_names(scopes))?, &comment);
+    Ok(read(said, &response))
 }
 
 fn ids(bytes: &[u8]) -> Result<Read, PublicError> {
@@ -146,15 +146,15 @@ fn binding(bytes: &[u8]) -> Result<Read, PublicError> {
         None => return Err(parse::FieldError::missing("target").into()),
     };
     let said = format!("{}/{} {name} {store_id} {secret_name:?}", consumer.kind, consumer.name);
-    let mut answer = to_json(bindings::Binding::from(v1::Binding {
+    let mut response = to_json(bindings::Binding::from(v1::Binding {
         consumer_kind: v1::ConsumerKind::from(consumer.kind).into(),
         consumer_name: consumer.name.to_string(),
         name: name.to_string(),
         store_id,
         ..Default::default()
     }));
-    answer["secret_name"] = json!(secret_name);
-    Ok(read(said, &answer))
+    response["secret_name"] = json!(secret_name);
+    Ok(read(said, &response))
 }
 
 fn rollback(bytes: &[u8]) -> Result<Read, PublicError> {

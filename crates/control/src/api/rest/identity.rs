@@ -5,8 +5,8 @@ use utoipa::ToSchema;
 use wire::v1;
 
 use super::{
-    answer::{Answer, Envelope, Failure},
-    ask::Ask,
+    response::{RestResponse, Envelope, Failure},
+    request::RestRequest,
     objects::time,
 };
 use crate::operations::{
@@ -109,9 +109,9 @@ impl Account {
 
 /// Returns the authenticated caller.
 #[utoipa::path(get, path = "/user", tag = "identity", responses((status = 200, body = Envelope<User>)))]
-pub(super) async fn user(ask: Ask) -> Result<Answer<User>, Failure> {
-    let Identity { id, name, .. } = ask.run(&identity::USER, ()).await?;
-    Ok(Answer::new(User { id, email: name.clone(), username: name }))
+pub(super) async fn user(request: RestRequest) -> Result<RestResponse<User>, Failure> {
+    let Identity { id, name, .. } = request.run(&identity::USER, ()).await?;
+    Ok(RestResponse::new(User { id, email: name.clone(), username: name }))
 }
 
 /// Checks whether the token is valid.
@@ -119,9 +119,9 @@ pub(super) async fn user(ask: Ask) -> Result<Answer<User>, Failure> {
     get, path = "/user/tokens/verify", tag = "identity",
     responses((status = 200, body = Envelope<Verified>)),
 )]
-pub(super) async fn verify(ask: Ask) -> Result<Answer<Verified>, Failure> {
-    let Identity { id, expires, .. } = ask.run(&identity::VERIFY_TOKEN, ()).await?;
-    Ok(Answer::new(Verified { id, status: "active".to_owned(), expires_on: expires.map(|at| time(at.get())) }))
+pub(super) async fn verify(request: RestRequest) -> Result<RestResponse<Verified>, Failure> {
+    let Identity { id, expires, .. } = request.run(&identity::VERIFY_TOKEN, ()).await?;
+    Ok(RestResponse::new(Verified { id, status: "active".to_owned(), expires_on: expires.map(|at| time(at.get())) }))
 }
 
 /// Lists the accounts visible to the caller.
@@ -135,10 +135,10 @@ pub(super) async fn verify(ask: Ask) -> Result<Answer<Verified>, Failure> {
     ),
     responses((status = 200, body = Envelope<Vec<Account>>)),
 )]
-pub(super) async fn accounts(ask: Ask) -> Result<Answer<Vec<Account>>, Failure> {
-    let wanted = AccountsQuery { name: ask.query.get("name").map(str::to_owned), window: ask.window()? };
-    let found = ask.run(&identity::ACCOUNTS, wanted).await?;
-    Ok(Answer::from_page(&ask.query, found, |seat| Account::new(seat.account, seat.quota)))
+pub(super) async fn accounts(request: RestRequest) -> Result<RestResponse<Vec<Account>>, Failure> {
+    let wanted = AccountsQuery { name: request.query.get("name").map(str::to_owned), window: request.window()? };
+    let found = request.run(&identity::ACCOUNTS, wanted).await?;
+    Ok(RestResponse::from_page(&request.query, found, |seat| Account::new(seat.account, seat.quota)))
 }
 
 /// Returns an account.
@@ -146,9 +146,9 @@ pub(super) async fn accounts(ask: Ask) -> Result<Answer<Vec<Account>>, Failure> 
     get, path = "/accounts/{account_id}", tag = "identity",
     responses((status = 200, body = Envelope<Account>)),
 )]
-pub(super) async fn account(ask: Ask) -> Result<Answer<Account>, Failure> {
-    let seat = ask.run(&identity::ACCOUNT, ask.param("account_id")).await?;
-    Ok(Answer::new(Account::new(seat.account, seat.quota)))
+pub(super) async fn account(request: RestRequest) -> Result<RestResponse<Account>, Failure> {
+    let seat = request.run(&identity::ACCOUNT, request.param("account_id")).await?;
+    Ok(RestResponse::new(Account::new(seat.account, seat.quota)))
 }
 
 /// Lists the caller's account memberships.
@@ -161,16 +161,16 @@ pub(super) async fn account(ask: Ask) -> Result<Answer<Account>, Failure> {
     ),
     responses((status = 200, body = Envelope<Vec<Membership>>)),
 )]
-pub(super) async fn memberships(ask: Ask) -> Result<Answer<Vec<Membership>>, Failure> {
-    let wanted = AccountsQuery { name: None, window: ask.window()? };
-    let found = ask.run(&identity::ACCOUNTS, wanted).await?;
+pub(super) async fn memberships(request: RestRequest) -> Result<RestResponse<Vec<Membership>>, Failure> {
+    let wanted = AccountsQuery { name: None, window: request.window()? };
+    let found = request.run(&identity::ACCOUNTS, wanted).await?;
     let membership = |VisibleAccount { account, roles, .. }: VisibleAccount| Membership {
         id: account.id.clone(),
         status: "accepted".to_owned(),
         account: Account::new(account, None),
         roles,
     };
-    Ok(Answer::from_page(&ask.query, found, membership))
+    Ok(RestResponse::from_page(&request.query, found, membership))
 }
 
 /// Returns an account's quotas and usage.
@@ -178,7 +178,7 @@ pub(super) async fn memberships(ask: Ask) -> Result<Answer<Vec<Membership>>, Fai
     get, path = "/accounts/{account_id}/secrets_store/quota", tag = "stores",
     responses((status = 200, body = Envelope<Quota>)),
 )]
-pub(super) async fn quota(ask: Ask) -> Result<Answer<Quota>, Failure> {
-    let wanted = v1::ShowQuotaRequest { account: ask.param("account_id") };
-    Ok(Answer::new(ask.run(&operations::accounts::SHOW_QUOTA, wanted).await?.into()))
+pub(super) async fn quota(request: RestRequest) -> Result<RestResponse<Quota>, Failure> {
+    let wanted = v1::ShowQuotaRequest { account: request.param("account_id") };
+    Ok(RestResponse::new(request.run(&operations::accounts::SHOW_QUOTA, wanted).await?.into()))
 }

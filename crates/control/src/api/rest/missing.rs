@@ -3,7 +3,7 @@
 use serde_json::Value;
 use wire::{ErrorKind, PublicError};
 
-use super::answer::Failure;
+use super::response::Failure;
 
 /// Wrangler asks for these features below `/accounts/ID/`. A `*` stands for the name of a worker.
 const PATHS: [(&str, &str); 13] = [

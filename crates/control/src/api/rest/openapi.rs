@@ -182,9 +182,9 @@ pub(super) fn text(api: &OpenApi) -> String {
 /// Serves the description. It needs no token, because it says nothing about the cluster.
 pub(super) fn route(api: &OpenApi) -> OpenApiRouter<Arc<Core>> {
     let text: Arc<str> = text(api).into();
-    let answer = move || {
+    let response = move || {
         let text = text.to_string();
         async move { ([(header::CONTENT_TYPE, HeaderValue::from_static("application/json"))], text).into_response() }
     };
-    OpenApiRouter::new().route("/openapi.json", get(answer))
+    OpenApiRouter::new().route("/openapi.json", get(response))
 }

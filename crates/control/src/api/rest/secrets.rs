@@ -11,8 +11,8 @@ use wire::{
 use zeroize::Zeroizing;
 
 use super::{
-    answer::{Answer, Envelope, Failure, Nothing},
-    ask::Ask,
+    response::{RestResponse, Envelope, Failure, Nothing},
+    request::RestRequest,
     body,
     instant::instant,
     objects::{ScopeName, Secret},
@@ -134,15 +134,15 @@ pub(super) struct DuplicateBody {
     ),
     responses((status = 200, body = Envelope<Vec<Secret>>)),
 )]
-pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Secret>>, Failure> {
+pub(super) async fn list(request: RestRequest) -> Result<RestResponse<Vec<Secret>>, Failure> {
     let wanted = lists::SecretsQuery {
-        store: ask.store(),
-        window: ask.window()?,
-        search: ask.query.get("search").unwrap_or_default().to_owned(),
-        scopes: ask.query.all("scopes"),
+        store: request.store(),
+        window: request.window()?,
+        search: request.query.get("search").unwrap_or_default().to_owned(),
+        scopes: request.query.all("scopes"),
     };
-    let found = ask.run(&operations::secrets::LIST_NUMBERED, wanted).await?;
-    Ok(Answer::from_page(&ask.query, found, Secret::from))
+    let found = request.run(&operations::secrets::LIST_NUMBERED, wanted).await?;
+    Ok(RestResponse::from_page(&request.query, found, Secret::from))
 }
 
 /// Creates secrets atomically.
@@ -151,19 +151,19 @@ pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Secret>>, Failure> {
     request_body = InKind<NewSecret>,
     responses((status = 200, body = Envelope<InKind<Secret>>)),
 )]
-pub(super) async fn create(mut ask: Ask) -> Result<Answer<InKind<Secret>>, Failure> {
-    let (many, wanted) = read_new_secrets(&ask.body)?;
+pub(super) async fn create(mut request: RestRequest) -> Result<RestResponse<InKind<Secret>>, Failure> {
+    let (many, wanted) = read_new_secrets(&request.body)?;
     let names: Vec<String> = wanted.iter().map(|secret| secret.name.clone()).collect();
-    let (account, store) = (ask.param("account_id"), ask.param("store_id"));
-    ask.recognise_retry(operations::secrets::CREATE.name(), &[&account, &store], &names, Effect::Created(Some(ask.store()))).await?;
-    let message = v1::CreateSecretsRequest { store: Some(ask.store()), secrets: new_secrets(wanted)?, ..Default::default() };
-    let reply = ask.run(&operations::secrets::CREATE, message).await?;
+    let (account, store) = (request.param("account_id"), request.param("store_id"));
+    request.recognise_retry(operations::secrets::CREATE.name(), &[&account, &store], &names, Effect::Created(Some(request.store()))).await?;
+    let message = v1::CreateSecretsRequest { store: Some(request.store()), secrets: new_secrets(wanted)?, ..Default::default() };
+    let reply = request.run(&operations::secrets::CREATE, message).await?;
     let mut made = reply.secrets.into_iter().map(Secret::from);
     let made = match many {
         true => InKind::Many(made.collect()),
         false => InKind::One(made.next().unwrap_or_else(|| v1::Secret::default().into())),
     };
-    Ok(Answer::new(made).with_receipt(reply.receipt))
+    Ok(RestResponse::new(made).with_receipt(reply.receipt))
 }
 
 /// Reads the secrets that a body asks for. The flag says whether the body is a list.
@@ -188,16 +188,16 @@ pub(super) fn new_secrets(wanted: Vec<NewSecret>) -> Result<Vec<v1::NewSecret>, 
     request_body = body::IdsInAnyForm,
     responses((status = 202, body = Envelope<Nothing>)),
 )]
-pub(super) async fn delete_many(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
-    let body::Ids { ids } = body::ids(&ask.body)?;
-    let receipt = delete_secrets(&mut ask, ids).await?;
-    Ok(Answer::new(Nothing).with_status(StatusCode::ACCEPTED).with_receipt(receipt))
+pub(super) async fn delete_many(mut request: RestRequest) -> Result<RestResponse<Nothing>, Failure> {
+    let body::Ids { ids } = body::ids(&request.body)?;
+    let receipt = delete_secrets(&mut request, ids).await?;
+    Ok(RestResponse::new(Nothing).with_status(StatusCode::ACCEPTED).with_receipt(receipt))
 }
 
 /// Deletes secrets, and returns the receipt.
-async fn delete_secrets(ask: &mut Ask, secrets: Vec<String>) -> Result<Option<v1::Receipt>, Failure> {
-    let (store, force) = (ask.store(), ask.query.flag("force")?);
-    ask.recognise_retry(
+async fn delete_secrets(request: &mut RestRequest, secrets: Vec<String>) -> Result<Option<v1::Receipt>, Failure> {
+    let (store, force) = (request.store(), request.query.flag("force")?);
+    request.recognise_retry(
         operations::secrets::DELETE.name(),
         &[&store.account, &store.store, &force.to_string()],
         &secrets,
@@ -205,7 +205,7 @@ async fn delete_secrets(ask: &mut Ask, secrets: Vec<String>) -> Result<Option<v1
     )
     .await?;
     let message = v1::DeleteSecretsRequest { store: Some(store), secrets, force, ..Default::default() };
-    Ok(ask.run(&operations::secrets::DELETE, message).await?.receipt)
+    Ok(request.run(&operations::secrets::DELETE, message).await?.receipt)
 }
 
 /// Returns a secret, without its value.
@@ -213,9 +213,9 @@ async fn delete_secrets(ask: &mut Ask, secrets: Vec<String>) -> Result<Option<v1
     get, path = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}", tag = "secrets",
     responses((status = 200, body = Envelope<Secret>)),
 )]
-pub(super) async fn show(ask: Ask) -> Result<Answer<Secret>, Failure> {
-    let wanted = v1::ShowSecretRequest { secret: Some(ask.secret()) };
-    Ok(Answer::new(ask.run(&operations::secrets::SHOW, wanted).await?.into()))
+pub(super) async fn show(request: RestRequest) -> Result<RestResponse<Secret>, Failure> {
+    let wanted = v1::ShowSecretRequest { secret: Some(request.secret()) };
+    Ok(RestResponse::new(request.run(&operations::secrets::SHOW, wanted).await?.into()))
 }
 
 /// Updates a secret.
@@ -224,11 +224,11 @@ pub(super) async fn show(ask: Ask) -> Result<Answer<Secret>, Failure> {
     request_body = Edits,
     responses((status = 200, body = Envelope<Secret>)),
 )]
-pub(super) async fn edit(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
-    let Edits { value, expect_version, now, expires, rotate_every_ms, scopes, comment, name, store_id } = body::json(&ask.body)?;
-    reject_moves(&ask, name, store_id).await?;
+pub(super) async fn edit(mut request: RestRequest) -> Result<RestResponse<Secret>, Failure> {
+    let Edits { value, expect_version, now, expires, rotate_every_ms, scopes, comment, name, store_id } = body::json(&request.body)?;
+    reject_moves(&request, name, store_id).await?;
     let expires_ms = expires.as_deref().map(parse_expiry).transpose()?;
-    let (secret, scopes) = (Some(ask.secret()), scopes.map(|scopes| v1::ScopeList { scopes }));
+    let (secret, scopes) = (Some(request.secret()), scopes.map(|scopes| v1::ScopeList { scopes }));
     let (changed, receipt) = match value {
         // This would take two commands, and one of them could fail alone.
         Some(_) if expires_ms.is_some() || rotate_every_ms.is_some() => {
@@ -237,33 +237,33 @@ pub(super) async fn edit(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
         }
         Some(value) => {
             if let Some(version) = expect_version {
-                ask.recognise_secret_retry(operations::secrets::SET_VALUE.name(), &[version.to_string()], Effect::Versions(ask.secret()))
+                request.recognise_secret_retry(operations::secrets::SET_VALUE.name(), &[version.to_string()], Effect::Versions(request.secret()))
                     .await?;
             }
             let value = value.into_bytes();
             let plan = (now == Some(true)).then(v1::RolloutPlan::default);
             let message = v1::SetValueRequest { secret, value, expect_version, scopes, comment, plan, ..Default::default() };
-            let reply = ask.run(&operations::secrets::SET_VALUE, message).await?;
+            let reply = request.run(&operations::secrets::SET_VALUE, message).await?;
             (reply.secret, reply.receipt)
         }
         None if expect_version.is_some() => return Err(FieldError::new("expect_version", "can only be sent with a new value").into()),
         None => {
             let message = v1::EditSecretRequest { secret, scopes, comment, expires_ms, rotate_every_ms, ..Default::default() };
-            let reply = ask.run(&operations::secrets::EDIT, message).await?;
+            let reply = request.run(&operations::secrets::EDIT, message).await?;
             (reply.secret, reply.receipt)
         }
     };
-    Ok(Answer::new(changed.unwrap_or_default().into()).with_receipt(receipt))
+    Ok(RestResponse::new(changed.unwrap_or_default().into()).with_receipt(receipt))
 }
 
 /// Rejects a request that would give a secret another name or store. Some
 /// clients send the whole object back, so the present ones may be sent.
-async fn reject_moves(ask: &Ask, name: Option<String>, store_id: Option<String>) -> Result<(), Failure> {
+async fn reject_moves(request: &RestRequest, name: Option<String>, store_id: Option<String>) -> Result<(), Failure> {
     // A retry has passed this check before, and the secret may be gone by now.
-    if name.is_none() && store_id.is_none() || ask.is_remembered().await? {
+    if name.is_none() && store_id.is_none() || request.is_remembered().await? {
         return Ok(());
     }
-    let now = ask.run(&operations::secrets::SHOW, v1::ShowSecretRequest { secret: Some(ask.secret()) }).await?;
+    let now = request.run(&operations::secrets::SHOW, v1::ShowSecretRequest { secret: Some(request.secret()) }).await?;
     if name.is_some_and(|name| name != now.name) {
         let reason = "cannot be changed: copy the secret under the new name with `POST …/duplicate`, and delete this one";
         return Err(FieldError::new("name", reason).into());
@@ -286,9 +286,9 @@ pub(super) fn parse_expiry(text: &str) -> Result<u64, FieldError> {
     params(("force" = Option<bool>, Query, description = "Delete the secret even if it has bindings")),
     responses((status = 200, body = Envelope<Nothing>)),
 )]
-pub(super) async fn delete(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
-    let secrets = vec![ask.param("secret_id")];
-    Ok(Answer::new(Nothing).with_receipt(delete_secrets(&mut ask, secrets).await?))
+pub(super) async fn delete(mut request: RestRequest) -> Result<RestResponse<Nothing>, Failure> {
+    let secrets = vec![request.param("secret_id")];
+    Ok(RestResponse::new(Nothing).with_receipt(delete_secrets(&mut request, secrets).await?))
 }
 
 /// Copies a secret, with its value, under a new name in the same store.
@@ -298,12 +298,12 @@ pub(super) async fn delete(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
     request_body = DuplicateBody,
     responses((status = 200, body = Envelope<Secret>)),
 )]
-pub(super) async fn duplicate(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
-    let DuplicateBody { name, scopes, comment } = body::json(&ask.body)?;
+pub(super) async fn duplicate(mut request: RestRequest) -> Result<RestResponse<Secret>, Failure> {
+    let DuplicateBody { name, scopes, comment } = body::json(&request.body)?;
     let (scopes, comment) = (scope_names(scopes), comment.unwrap_or_default());
-    let effect = Effect::Created(Some(ask.store()));
-    ask.recognise_secret_retry(operations::secrets::DUPLICATE.name(), std::slice::from_ref(&name), effect).await?;
-    let message = v1::DuplicateSecretRequest { source: Some(ask.secret()), name, scopes, comment, ..Default::default() };
-    let reply = ask.run(&operations::secrets::DUPLICATE, message).await?;
-    Ok(Answer::new(reply.secret.unwrap_or_default().into()).with_receipt(reply.receipt))
+    let effect = Effect::Created(Some(request.store()));
+    request.recognise_secret_retry(operations::secrets::DUPLICATE.name(), std::slice::from_ref(&name), effect).await?;
+    let message = v1::DuplicateSecretRequest { source: Some(request.secret()), name, scopes, comment, ..Default::default() };
+    let reply = request.run(&operations::secrets::DUPLICATE, message).await?;
+    Ok(RestResponse::new(reply.secret.unwrap_or_default().into()).with_receipt(reply.receipt))
 }

@@ -5,8 +5,8 @@ use utoipa::ToSchema;
 use wire::{PublicError, v1};
 
 use super::{
-    answer::{Answer, Envelope, Failure, Nothing},
-    ask::Ask,
+    response::{RestResponse, Envelope, Failure, Nothing},
+    request::RestRequest,
     body,
     objects::Store,
 };
@@ -42,10 +42,10 @@ pub(super) enum InKind<T> {
     ),
     responses((status = 200, body = Envelope<Vec<Store>>)),
 )]
-pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Store>>, Failure> {
-    let wanted = lists::StoresQuery { account: ask.param("account_id"), window: ask.window()? };
-    let found = ask.run(&operations::stores::LIST_NUMBERED, wanted).await?;
-    Ok(Answer::from_page(&ask.query, found, Store::from))
+pub(super) async fn list(request: RestRequest) -> Result<RestResponse<Vec<Store>>, Failure> {
+    let wanted = lists::StoresQuery { account: request.param("account_id"), window: request.window()? };
+    let found = request.run(&operations::stores::LIST_NUMBERED, wanted).await?;
+    Ok(RestResponse::from_page(&request.query, found, Store::from))
 }
 
 /// Creates a store.
@@ -54,14 +54,14 @@ pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Store>>, Failure> {
     request_body = InKind<NewStore>,
     responses((status = 200, body = Envelope<InKind<Store>>)),
 )]
-pub(super) async fn create(mut ask: Ask) -> Result<Answer<InKind<Store>>, Failure> {
-    let (many, NewStore { name }) = read_new_store(&ask.body)?;
-    let account = ask.param("account_id");
-    ask.recognise_retry(operations::stores::CREATE.name(), &[&account], std::slice::from_ref(&name), Effect::Created(None)).await?;
+pub(super) async fn create(mut request: RestRequest) -> Result<RestResponse<InKind<Store>>, Failure> {
+    let (many, NewStore { name }) = read_new_store(&request.body)?;
+    let account = request.param("account_id");
+    request.recognise_retry(operations::stores::CREATE.name(), &[&account], std::slice::from_ref(&name), Effect::Created(None)).await?;
     let message = v1::CreateStoreRequest { account, name, ..Default::default() };
-    let reply = ask.run(&operations::stores::CREATE, message).await?;
+    let reply = request.run(&operations::stores::CREATE, message).await?;
     let made = Store::from(reply.store.unwrap_or_default());
-    Ok(Answer::new(if many { InKind::Many(vec![made]) } else { InKind::One(made) }).with_receipt(reply.receipt))
+    Ok(RestResponse::new(if many { InKind::Many(vec![made]) } else { InKind::One(made) }).with_receipt(reply.receipt))
 }
 
 /// Reads the store that a body asks for. The flag says whether the body is a list.
@@ -80,9 +80,9 @@ pub(super) fn read_new_store(body: &[u8]) -> Result<(bool, NewStore), PublicErro
     get, path = "/accounts/{account_id}/secrets_store/stores/{store_id}", tag = "stores",
     responses((status = 200, body = Envelope<Store>)),
 )]
-pub(super) async fn show(ask: Ask) -> Result<Answer<Store>, Failure> {
-    let wanted = v1::ShowStoreRequest { store: Some(ask.store()) };
-    Ok(Answer::new(ask.run(&operations::stores::SHOW, wanted).await?.into()))
+pub(super) async fn show(request: RestRequest) -> Result<RestResponse<Store>, Failure> {
+    let wanted = v1::ShowStoreRequest { store: Some(request.store()) };
+    Ok(RestResponse::new(request.run(&operations::stores::SHOW, wanted).await?.into()))
 }
 
 /// Deletes an empty store. With `force`, deletes a store and everything in it.
@@ -91,9 +91,9 @@ pub(super) async fn show(ask: Ask) -> Result<Answer<Store>, Failure> {
     params(("force" = Option<bool>, Query, description = "Delete the store even if it contains secrets or they have bindings")),
     responses((status = 200, body = Envelope<Nothing>)),
 )]
-pub(super) async fn delete(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
-    let (store, force) = (ask.store(), ask.query.flag("force")?);
-    ask.recognise_retry(
+pub(super) async fn delete(mut request: RestRequest) -> Result<RestResponse<Nothing>, Failure> {
+    let (store, force) = (request.store(), request.query.flag("force")?);
+    request.recognise_retry(
         operations::stores::DELETE.name(),
         &[&store.account, &store.store, &force.to_string()],
         &[],
@@ -101,6 +101,6 @@ pub(super) async fn delete(mut ask: Ask) -> Result<Answer<Nothing>, Failure> {
     )
     .await?;
     let message = v1::DeleteStoreRequest { store: Some(store), force, ..Default::default() };
-    let reply = ask.run(&operations::stores::DELETE, message).await?;
-    Ok(Answer::new(Nothing).with_receipt(reply.receipt))
+    let reply = request.run(&operations::stores::DELETE, message).await?;
+    Ok(RestResponse::new(Nothing).with_receipt(reply.receipt))
 }

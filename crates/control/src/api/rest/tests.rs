@@ -1,7 +1,7 @@
 use serde_json::json;
 
 use super::*;
-use crate::api::rest::{answer::Failure, query::Query};
+use crate::api::rest::{response::Failure, query::Query};
 
 #[test]
 fn description_in_the_docs_is_the_one_that_is_served() {
@@ -13,7 +13,7 @@ fn description_in_the_docs_is_the_one_that_is_served() {
     }
     let kept = std::fs::read_to_string(&file).unwrap_or_default();
     assert!(kept == text, "docs/openapi.json is not what the code says: CINNABAR_REGENERATE=1 writes it anew");
-    // No answer in the description may have a value.
+    // No response in the description may have a value.
     let api: serde_json::Value = serde_json::from_str(&text).unwrap();
     assert!(api["components"]["schemas"]["Secret"]["properties"]["value"].is_null());
     for (name, most) in [("InKind_NewStore", 1), ("InKind_NewSecret", 1000), ("IdsInAnyForm", 1000)] {
@@ -89,7 +89,7 @@ async fn failure_says_in_its_header_whether_to_send_it_again() {
         assert!((400..600).contains(&status), "{kind:?}");
         assert_eq!(headers.get("x-should-retry").is_none(), kind.retryable(), "{kind:?}");
         assert_eq!(headers.contains_key("retry-after"), matches!(status, 429 | 503), "{kind:?}");
-        // Terraform forgets a resource that is not found, so such an answer must be final.
+        // Terraform forgets a resource that is not found, so such a response must be final.
         assert!(status != 404 || !kind.retryable(), "{kind:?}");
         assert!(status != 409 || headers.contains_key("x-should-retry"), "{kind:?}");
         let body = http_body_util::BodyExt::collect(response.into_body()).await.unwrap().to_bytes();

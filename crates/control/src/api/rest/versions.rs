@@ -8,8 +8,8 @@ use utoipa::ToSchema;
 use wire::{parse::FieldError, v1};
 
 use super::{
-    answer::{Answer, Envelope, Failure},
-    ask::Ask,
+    response::{RestResponse, Envelope, Failure},
+    request::RestRequest,
     body,
     objects::{Secret, time},
 };
@@ -61,15 +61,15 @@ pub(super) struct Arrival {
     get, path = "/accounts/{account_id}/secrets_store/stores/{store_id}/secrets/{secret_id}/versions", tag = "beyond Cloudflare",
     responses((status = 200, body = Envelope<Vec<Version>>)),
 )]
-pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Version>>, Failure> {
-    let wanted = v1::ListVersionsRequest { secret: Some(ask.secret()) };
-    let reply = ask.run(&operations::secrets::VERSIONS, wanted).await?;
+pub(super) async fn list(request: RestRequest) -> Result<RestResponse<Vec<Version>>, Failure> {
+    let wanted = v1::ListVersionsRequest { secret: Some(request.secret()) };
+    let reply = request.run(&operations::secrets::VERSIONS, wanted).await?;
     let shown = |one: v1::SecretVersion| {
         let v1::SecretVersion { version, created_ms, current, previous, candidate, tag, dropped_until_ms, author: _ } = one;
         let dropped_until = (dropped_until_ms > 0).then(|| time(dropped_until_ms));
         Version { version, tag: format!("{tag:016x}"), created: time(created_ms), current, previous, candidate, dropped_until }
     };
-    Ok(Answer::new(reply.versions.into_iter().map(shown).collect()))
+    Ok(RestResponse::new(reply.versions.into_iter().map(shown).collect()))
 }
 
 /// Rolls a secret back to an older version.
@@ -78,16 +78,16 @@ pub(super) async fn list(ask: Ask) -> Result<Answer<Vec<Version>>, Failure> {
     request_body = Option<Rollback>,
     responses((status = 200, body = Envelope<Secret>)),
 )]
-pub(super) async fn rollback(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
-    let Rollback { version } = body::json_if_any(&ask.body)?;
+pub(super) async fn rollback(mut request: RestRequest) -> Result<RestResponse<Secret>, Failure> {
+    let Rollback { version } = body::json_if_any(&request.body)?;
     if version.is_none() {
         // Current and previous version change places. If that is done twice, nothing has changed.
-        ask.recognise_secret_retry(operations::secrets::MOVE_POINTER.name(), &[], Effect::Versions(ask.secret())).await?;
+        request.recognise_secret_retry(operations::secrets::MOVE_POINTER.name(), &[], Effect::Versions(request.secret())).await?;
     }
     let (way, version) = version.map_or((v1::PointerMove::Revert, 0), |version| (v1::PointerMove::Rollback, version));
-    let message = v1::MovePointerRequest { secret: Some(ask.secret()), r#move: way.into(), version, ..Default::default() };
-    let reply = ask.run(&operations::secrets::MOVE_POINTER, message).await?;
-    Ok(Answer::new(reply.secret.unwrap_or_default().into()).with_receipt(reply.receipt))
+    let message = v1::MovePointerRequest { secret: Some(request.secret()), r#move: way.into(), version, ..Default::default() };
+    let reply = request.run(&operations::secrets::MOVE_POINTER, message).await?;
+    Ok(RestResponse::new(reply.secret.unwrap_or_default().into()).with_receipt(reply.receipt))
 }
 
 /// Returns how many edges have a change, optionally waiting until all do.
@@ -102,14 +102,14 @@ pub(super) async fn rollback(mut ask: Ask) -> Result<Answer<Secret>, Failure> {
     ),
     responses((status = 200, body = Envelope<Arrival>)),
 )]
-pub(super) async fn receipt(ask: Ask) -> Result<Answer<Arrival>, Failure> {
-    let position: Position = ask.param("position").parse().map_err(|error| FieldError::malformed("position", error))?;
-    let wait = Duration::from_secs(ask.query.number("wait_seconds")?.unwrap_or_default());
+pub(super) async fn receipt(request: RestRequest) -> Result<RestResponse<Arrival>, Failure> {
+    let position: Position = request.param("position").parse().map_err(|error| FieldError::malformed("position", error))?;
+    let wait = Duration::from_secs(request.query.number("wait_seconds")?.unwrap_or_default());
     let deadline_ms = to_millis(wait);
-    let account = ask.query.get("account_id").unwrap_or_default().to_owned();
-    let store = ask.query.get("store_id").map(|store| v1::StoreRef { account, store: store.to_owned() });
+    let account = request.query.get("account_id").unwrap_or_default().to_owned();
+    let store = request.query.get("store_id").map(|store| v1::StoreRef { account, store: store.to_owned() });
     let wanted = v1::WaitLiveRequest { position: Some(position.into()), deadline_ms, store };
-    let reply = ask.run(&operations::receipts::WAIT_LIVE, wanted).await?;
+    let reply = request.run(&operations::receipts::WAIT_LIVE, wanted).await?;
     let (live, v1::WaitLiveReply { edges_live, edges_known, .. }) = (reply.is_everywhere(), reply);
-    Ok(Answer::new(Arrival { position: position.to_string(), live, edges_live, edges_known }))
+    Ok(RestResponse::new(Arrival { position: position.to_string(), live, edges_live, edges_known }))
 }

@@ -23,8 +23,8 @@ use wire::{ErrorKind, PublicError, parse::FieldError, v1};
 
 use self::bindings::render_bindings;
 use super::{
-    answer::{Answer, Envelope, Failure, Nothing},
-    ask::Ask,
+    response::{RestResponse, Envelope, Failure, Nothing},
+    request::RestRequest,
     body,
     objects::time,
 };
@@ -73,34 +73,34 @@ pub(super) fn build_routes() -> OpenApiRouter<Arc<Core>> {
         .routes(routes!(triggers::buckets))
 }
 
-type JsonResult = Result<Answer<Free>, Failure>;
+type JsonResult = Result<RestResponse<Free>, Failure>;
 
-fn answer(value: Value) -> Answer<Free> {
-    Answer::new(Free(value))
+fn answer(value: Value) -> RestResponse<Free> {
+    RestResponse::new(Free(value))
 }
 
 /// Answers with the page of a list that the query names. `wrap` puts the entries into the result.
-fn answer_list(ask: &Ask, all: impl IntoIterator<Item = Value>, wrap: impl FnOnce(Vec<Value>) -> Value) -> Answer<Free> {
-    Answer::from_list(&ask.query, all.into_iter().collect(), |items| Free(wrap(items)))
+fn answer_list(request: &RestRequest, all: impl IntoIterator<Item = Value>, wrap: impl FnOnce(Vec<Value>) -> Value) -> RestResponse<Free> {
+    RestResponse::from_list(&request.query, all.into_iter().collect(), |items| Free(wrap(items)))
 }
 
-fn worker_in_path(ask: &Ask) -> v1::WorkerRef {
-    v1::WorkerRef { account: ask.param("account_id"), name: ask.param("worker") }
+fn worker_in_path(request: &RestRequest) -> v1::WorkerRef {
+    v1::WorkerRef { account: request.param("account_id"), name: request.param("worker") }
 }
 
-async fn read_worker(ask: &Ask) -> Result<v1::Worker, Failure> {
-    ask.run(&workers::SHOW, v1::ShowWorkerRequest { worker: Some(worker_in_path(ask)) }).await
+async fn read_worker(request: &RestRequest) -> Result<v1::Worker, Failure> {
+    request.run(&workers::SHOW, v1::ShowWorkerRequest { worker: Some(worker_in_path(request)) }).await
 }
 
-async fn read_newest_script(ask: &Ask) -> Result<v1::WorkerScript, Failure> {
-    let wanted = v1::ListWorkerVersionsRequest { worker: Some(worker_in_path(ask)) };
-    let v1::ListWorkerVersionsReply { versions, newest_id } = ask.run(&workers::VERSIONS, wanted).await?;
+async fn read_newest_script(request: &RestRequest) -> Result<v1::WorkerScript, Failure> {
+    let wanted = v1::ListWorkerVersionsRequest { worker: Some(worker_in_path(request)) };
+    let v1::ListWorkerVersionsReply { versions, newest_id } = request.run(&workers::VERSIONS, wanted).await?;
     Ok(versions.into_iter().find(|version| version.id == newest_id).and_then(|version| version.script).unwrap_or_default())
 }
 
-async fn read_versions(ask: &Ask) -> Result<Vec<v1::WorkerVersion>, Failure> {
-    let wanted = v1::ListWorkerVersionsRequest { worker: Some(worker_in_path(ask)) };
-    Ok(ask.run(&workers::VERSIONS, wanted).await?.versions)
+async fn read_versions(request: &RestRequest) -> Result<Vec<v1::WorkerVersion>, Failure> {
+    let wanted = v1::ListWorkerVersionsRequest { worker: Some(worker_in_path(request)) };
+    Ok(request.run(&workers::VERSIONS, wanted).await?.versions)
 }
 
 /// Lists an account's Workers.
@@ -108,9 +108,9 @@ async fn read_versions(ask: &Ask) -> Result<Vec<v1::WorkerVersion>, Failure> {
     get, path = "/accounts/{account_id}/workers/scripts", tag = "workers",
     responses((status = 200, body = Envelope<Free>)),
 )]
-async fn list_scripts(ask: Ask) -> JsonResult {
-    let wanted = v1::ListWorkersRequest { account: ask.param("account_id") };
-    let workers = ask.run(&workers::LIST, wanted).await?.workers;
+async fn list_scripts(request: RestRequest) -> JsonResult {
+    let wanted = v1::ListWorkersRequest { account: request.param("account_id") };
+    let workers = request.run(&workers::LIST, wanted).await?.workers;
     let render = |worker: v1::Worker| {
         let modified_ms = worker.deployments.first().map_or(worker.created_ms, |deployment| deployment.created_ms);
         let routes = worker.routes.iter().map(|route| json!({ "id": route, "pattern": route, "script": worker.name }));
@@ -124,7 +124,7 @@ async fn list_scripts(ask: Ask) -> JsonResult {
             "routes": routes.collect::<Vec<_>>(),
         })
     };
-    Ok(answer_list(&ask, workers.into_iter().map(render), Value::from))
+    Ok(answer_list(&request, workers.into_iter().map(render), Value::from))
 }
 
 /// Checks whether a Worker exists. Wrangler calls this before each deploy.
@@ -132,8 +132,8 @@ async fn list_scripts(ask: Ask) -> JsonResult {
     get, path = "/accounts/{account_id}/workers/services/{worker}", tag = "workers",
     responses((status = 200, body = Envelope<Free>)),
 )]
-async fn show_service(ask: Ask) -> JsonResult {
-    let worker = read_worker(&ask).await?;
+async fn show_service(request: RestRequest) -> JsonResult {
+    let worker = read_worker(&request).await?;
     let script = json!({ "tag": worker.name, "tags": worker.tags, "last_deployed_from": "wrangler" });
     Ok(answer(json!({ "default_environment": { "environment": "production", "script": script } })))
 }
@@ -144,10 +144,10 @@ async fn show_service(ask: Ask) -> JsonResult {
     params(("force" = Option<bool>, Query, description = "Delete the Worker even if other Workers call it")),
     responses((status = 200, body = Envelope<Nothing>)),
 )]
-async fn delete(ask: Ask) -> Result<Answer<Nothing>, Failure> {
-    let message = v1::DeleteWorkerRequest { worker: Some(worker_in_path(&ask)), force: ask.query.flag("force")?, ..Default::default() };
-    let reply = ask.run(&workers::DELETE, message).await?;
-    Ok(Answer::new(Nothing).with_receipt(reply.receipt))
+async fn delete(request: RestRequest) -> Result<RestResponse<Nothing>, Failure> {
+    let message = v1::DeleteWorkerRequest { worker: Some(worker_in_path(&request)), force: request.query.flag("force")?, ..Default::default() };
+    let reply = request.run(&workers::DELETE, message).await?;
+    Ok(RestResponse::new(Nothing).with_receipt(reply.receipt))
 }
 
 /// Deletes a Worker with all its versions and its own secrets. Cloudflare's SDKs use this path; wrangler uses the `services` path.
@@ -156,8 +156,8 @@ async fn delete(ask: Ask) -> Result<Answer<Nothing>, Failure> {
     params(("force" = Option<bool>, Query, description = "Delete the Worker even if other Workers call it")),
     responses((status = 200, body = Envelope<Nothing>)),
 )]
-async fn delete_by_name(ask: Ask) -> Result<Answer<Nothing>, Failure> {
-    delete(ask).await
+async fn delete_by_name(request: RestRequest) -> Result<RestResponse<Nothing>, Failure> {
+    delete(request).await
 }
 
 /// Returns the latest version's bindings.
@@ -165,8 +165,8 @@ async fn delete_by_name(ask: Ask) -> Result<Answer<Nothing>, Failure> {
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/settings", tag = "workers",
     responses((status = 200, body = Envelope<Free>)),
 )]
-async fn settings(ask: Ask) -> JsonResult {
-    let (worker, script) = (read_worker(&ask).await?, read_newest_script(&ask).await?);
+async fn settings(request: RestRequest) -> JsonResult {
+    let (worker, script) = (read_worker(&request).await?, read_newest_script(&request).await?);
     Ok(answer(json!({
         "bindings": render_bindings(&script),
         "compatibility_date": script.compatibility_date,
@@ -180,8 +180,8 @@ async fn settings(ask: Ask) -> JsonResult {
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/script-settings", tag = "workers",
     responses((status = 200, body = Envelope<Free>)),
 )]
-async fn script_settings(ask: Ask) -> JsonResult {
-    Ok(answer(json!({ "logpush": false, "tags": read_worker(&ask).await?.tags, "tail_consumers": null })))
+async fn script_settings(request: RestRequest) -> JsonResult {
+    Ok(answer(json!({ "logpush": false, "tags": read_worker(&request).await?.tags, "tail_consumers": null })))
 }
 
 #[derive(Default, Deserialize, ToSchema)]
@@ -196,12 +196,12 @@ pub(super) struct ScriptSettings {
     request_body = ScriptSettings,
     responses((status = 200, body = Envelope<Free>)),
 )]
-async fn edit_settings(ask: Ask) -> JsonResult {
-    let ScriptSettings { tags } = body::json_if_any(&ask.body)?;
+async fn edit_settings(request: RestRequest) -> JsonResult {
+    let ScriptSettings { tags } = body::json_if_any(&request.body)?;
     let Some(labels) = tags else { return Ok(answer(json!({}))) };
     let message =
-        v1::EditWorkerRequest { worker: Some(worker_in_path(&ask)), tags: Some(v1::WorkerLabels { labels }), ..Default::default() };
-    let reply = ask.run(&workers::EDIT, message).await?;
+        v1::EditWorkerRequest { worker: Some(worker_in_path(&request)), tags: Some(v1::WorkerLabels { labels }), ..Default::default() };
+    let reply = request.run(&workers::EDIT, message).await?;
     Ok(answer(json!({ "tags": reply.worker.unwrap_or_default().tags })).with_receipt(reply.receipt))
 }
 
@@ -210,9 +210,9 @@ async fn edit_settings(ask: Ask) -> JsonResult {
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/versions", tag = "workers",
     responses((status = 200, body = Envelope<Free>)),
 )]
-async fn list_versions(ask: Ask) -> JsonResult {
-    let versions = read_versions(&ask).await?;
-    Ok(answer_list(&ask, versions.iter().map(render_version), |items| json!({ "items": items })))
+async fn list_versions(request: RestRequest) -> JsonResult {
+    let versions = read_versions(&request).await?;
+    Ok(answer_list(&request, versions.iter().map(render_version), |items| json!({ "items": items })))
 }
 
 /// Returns a Worker version.
@@ -221,9 +221,9 @@ async fn list_versions(ask: Ask) -> JsonResult {
     params(("version" = String, Path, description = "The version id")),
     responses((status = 200, body = Envelope<Free>)),
 )]
-async fn show_version(ask: Ask) -> JsonResult {
-    let wanted = ask.param("version").replace('-', "");
-    let found = read_versions(&ask).await?.into_iter().find(|version| version.id == wanted);
+async fn show_version(request: RestRequest) -> JsonResult {
+    let wanted = request.param("version").replace('-', "");
+    let found = read_versions(&request).await?.into_iter().find(|version| version.id == wanted);
     let found = found.ok_or_else(|| {
         let error =
             PublicError::new(ErrorKind::NotFound, "this Worker has no such version: `wrangler versions list` shows the retained versions");
@@ -260,9 +260,9 @@ fn render_version(version: &v1::WorkerVersion) -> Value {
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/deployments", tag = "workers",
     responses((status = 200, body = Envelope<Free>)),
 )]
-async fn list_deployments(ask: Ask) -> JsonResult {
-    let worker = read_worker(&ask).await?;
-    Ok(answer_list(&ask, worker.deployments.iter().map(render_deployment), |items| json!({ "deployments": items })))
+async fn list_deployments(request: RestRequest) -> JsonResult {
+    let worker = read_worker(&request).await?;
+    Ok(answer_list(&request, worker.deployments.iter().map(render_deployment), |items| json!({ "deployments": items })))
 }
 
 fn render_deployment(deployment: &v1::WorkerDeployment) -> Value {
@@ -307,8 +307,8 @@ pub(super) struct NewShare {
     request_body = NewDeployment,
     responses((status = 200, body = Envelope<Free>)),
 )]
-async fn deploy(ask: Ask) -> JsonResult {
-    let NewDeployment { versions, annotations } = body::json(&ask.body)?;
+async fn deploy(request: RestRequest) -> JsonResult {
+    let NewDeployment { versions, annotations } = body::json(&request.body)?;
     let share = |share: NewShare| {
         let hundredths = (share.percentage * 100.0).round();
         let is_share = (0.0..=10_000.0).contains(&hundredths) && (hundredths - share.percentage * 100.0).abs() < 1e-6;
@@ -320,15 +320,15 @@ async fn deploy(ask: Ask) -> JsonResult {
     };
     let shares = versions.into_iter().map(share).collect::<Result<Vec<_>, FieldError>>()?;
     let message = annotations.get("workers/message").cloned().flatten().unwrap_or_default();
-    let (worker, force) = (Some(worker_in_path(&ask)), ask.query.flag("force")?);
+    let (worker, force) = (Some(worker_in_path(&request)), request.query.flag("force")?);
     let message = v1::DeployWorkerRequest { worker, shares, message, force, ..Default::default() };
-    let deployed = ask.run(&workers::DEPLOY, message).await?;
+    let deployed = request.run(&workers::DEPLOY, message).await?;
     Ok(answer(render_deployment(&deployed.deployment.unwrap_or_default())).with_receipt(deployed.receipt))
 }
 
 /// Uploads a version, and returns it with the receipt.
-async fn upload_version(ask: &Ask, message: v1::UploadWorkerRequest) -> Result<(v1::WorkerVersion, Option<v1::Receipt>), Failure> {
-    let message = v1::UploadWorkerRequest { worker: Some(worker_in_path(ask)), ..message };
-    let reply = ask.run(&workers::UPLOAD, message).await?;
+async fn upload_version(request: &RestRequest, message: v1::UploadWorkerRequest) -> Result<(v1::WorkerVersion, Option<v1::Receipt>), Failure> {
+    let message = v1::UploadWorkerRequest { worker: Some(worker_in_path(request)), ..message };
+    let reply = request.run(&workers::UPLOAD, message).await?;
     Ok((reply.version.unwrap_or_default(), reply.receipt))
 }

@@ -48,7 +48,7 @@ struct Visitor {
     replace: bool,
 }
 
-/// Admits a node that shows a valid proof. A node that was admitted before gets its answer again.
+/// Admits a node that shows a valid proof. A node that was admitted before gets its response again.
 pub(crate) async fn join(core: &Core, call: &Call, proof: &Proof, message: JoinRequest) -> Result<JoinReply, PublicError> {
     let visitor = Visitor::read(message)?;
     for _ in 0..ATTEMPTS_MAX {

@@ -45,7 +45,7 @@ impl Default for Visitors {
 }
 
 impl Visitors {
-    /// Admits a request. The caller keeps the permit until the answer is ready.
+    /// Admits a request. The caller keeps the permit until the response is ready.
     pub(crate) fn enter(&self, from: Option<IpAddr>, now: Duration) -> Result<OwnedSemaphorePermit, PublicError> {
         self.acquire_permit(from.is_some_and(|address| self.recent.count(network(address), now).is_err()))
     }

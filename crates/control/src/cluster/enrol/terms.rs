@@ -37,7 +37,7 @@ pub(crate) struct Proof {
 }
 
 pub(super) enum Standing {
-    /// The node has joined already, and has missed the answer.
+    /// The node has joined already, and has missed the response.
     Member(NodeId),
     New(Terms),
 }

@@ -21,7 +21,7 @@ use crate::{core::Core, keys::client_secrets};
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 /// A code works only once, and a provider may query a directory for the token and for userinfo.
 const REDEEM_TIMEOUT: Duration = Duration::from_secs(15);
-const ANSWER_BYTES_MAX: usize = 256 << 10;
+const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
 pub(crate) struct FetchError {
     pub(crate) error: PublicError,
@@ -187,7 +187,7 @@ impl<'a> Provider<'a> {
         // Kubernetes returns 406 unless the type of a key set is accepted.
         let request = request.header(header::ACCEPT, "application/json, application/jwk-set+json");
         match self.send(url, request, Bytes::new(), within).await? {
-            (StatusCode::OK, answer) => Ok(answer),
+            (StatusCode::OK, response) => Ok(response),
             (status, _) => Err(report_failure(url, format_args!("it returned {status}"))),
         }
     }
@@ -203,13 +203,13 @@ impl<'a> Provider<'a> {
         let request = request.body(Full::new(body)).map_err(|error| report_failure(url, error))?;
         let exchange = async {
             let redeems_code = request.method() == Method::POST;
-            let answer = self.client.request(request).await.map_err(|error| {
+            let response = self.client.request(request).await.map_err(|error| {
                 // The code is still unused, and another control node may have a working route or proxy.
                 let kind = if redeems_code && error.is_connect() { ErrorKind::Unavailable } else { ErrorKind::Precondition };
                 PublicError::new(kind, report_failure(url, runtime::http::describe_error(&error)).message)
             })?;
-            let status = answer.status();
-            let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect().await;
+            let status = response.status();
+            let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
             Ok((status, body.map_err(|error| report_failure(url, error))?.to_bytes()))
         };
         let late = || Err(report_failure(url, format_args!("no response within {within:?}")));

@@ -166,8 +166,8 @@ impl Raft for RaftService {
         let requests: BoxStream<'static, Bytes> = requests.boxed();
         let core = self.core.clone();
         let reply = move |body| RaftReply { body, commit_may_wait: !is_waiting_for_commits(&core) };
-        let answers = self.core.consensus.handle_appends(requests).map(move |answer| answer.map(&reply).map_err(to_status));
-        Ok(Response::new(answers.take_until(self.core.tasks.token().clone().cancelled_owned()).boxed()))
+        let responses = self.core.consensus.handle_appends(requests).map(move |response| response.map(&reply).map_err(to_status));
+        Ok(Response::new(responses.take_until(self.core.tasks.token().clone().cancelled_owned()).boxed()))
     }
 
     async fn call(&self, request: Request<RaftRequest>) -> Result<Response<RaftReply>, Status> {

@@ -28,7 +28,7 @@ pub(super) type Opening = Box<dyn FnOnce(ReceiverStream<RaftRequest>) -> BoxFutu
 
 enum Event {
     Request(Option<RaftRequest>),
-    Answer(Option<Result<Bytes, PeerError>>),
+    Response(Option<Result<Bytes, PeerError>>),
     Late,
 }
 
@@ -37,7 +37,7 @@ pub(super) struct Appends {
     requests: BoxStream<'static, RaftRequest>,
     /// This is none once the last request was sent.
     send: Option<mpsc::Sender<RaftRequest>>,
-    answers: Answers,
+    responses: Answers,
     /// The size of each request that has no response yet, oldest first.
     under_way: VecDeque<usize>,
     /// The time at which the wait for the next answer began, on the monotonic clock.
@@ -57,14 +57,14 @@ impl Appends {
     ) -> Self {
         let (send, sent) = mpsc::channel(UNDER_WAY_MAX);
         // The stream is opened when the first answer is polled. The time to connect counts towards its deadline.
-        let answers = stream::once(open(ReceiverStream::new(sent)))
+        let responses = stream::once(open(ReceiverStream::new(sent)))
             .flat_map(|opened| match opened {
-                Ok(answers) => answers,
+                Ok(responses) => responses,
                 Err(error) => stream::once(std::future::ready(Err(error))).boxed(),
             })
             .boxed();
         let waiting_since = clock.monotonic();
-        Self { to, requests, send: Some(send), answers, under_way: VecDeque::new(), waiting_since, clock, deadline, ended: false }
+        Self { to, requests, send: Some(send), responses, under_way: VecDeque::new(), waiting_since, clock, deadline, ended: false }
     }
 
     pub(super) fn into_stream(self) -> BoxStream<'static, Result<Bytes, PeerError>> {
@@ -76,27 +76,27 @@ impl Appends {
         while !self.ended {
             let to = self.to;
             let failed = |reason: String| Some(Err(PeerError::Failed { to, reason }));
-            let answer = match self.event().await {
+            let response = match self.event().await {
                 Event::Request(None) => {
                     self.send = None;
                     self.ended = self.under_way.is_empty();
                     None
                 }
                 Event::Request(Some(request)) => self.send(request),
-                Event::Answer(None) if self.under_way.is_empty() => {
+                Event::Response(None) if self.under_way.is_empty() => {
                     self.ended = true;
                     None
                 }
-                Event::Answer(None) => failed("the peer closed the stream".to_owned()),
-                Event::Answer(Some(answer)) => Some(answer),
+                Event::Response(None) => failed("the peer closed the stream".to_owned()),
+                Event::Response(Some(response)) => Some(response),
                 Event::Late => failed(format!("no response to an append within {:?}", self.deadline)),
             };
-            let Some(answer) = answer else { continue };
+            let Some(response) = response else { continue };
             self.under_way.pop_front();
             self.waiting_since = self.clock.monotonic();
             // After an error, nothing that was sent counts any more, and openraft opens a new stream.
-            self.ended = answer.is_err() || self.send.is_none() && self.under_way.is_empty();
-            return Some((answer, self));
+            self.ended = response.is_err() || self.send.is_none() && self.under_way.is_empty();
+            return Some((response, self));
         }
         None
     }
@@ -109,7 +109,7 @@ impl Appends {
         let late = self.clock.sleep(left);
         tokio::select! {
             biased;
-            answer = self.answers.next() => Event::Answer(answer),
+            response = self.responses.next() => Event::Response(response),
             request = self.requests.next(), if room => Event::Request(request),
             () = late, if !self.under_way.is_empty() => Event::Late,
         }
@@ -162,46 +162,46 @@ mod tests {
     #[tokio::test]
     async fn answers_come_in_order_and_the_stream_ends_with_the_requests() {
         let requests = stream::iter((0..100).map(request)).boxed();
-        let answers: Vec<_> = stream_to(requests, Duration::from_secs(60), echo).map(|answer| answer.unwrap()[0]).collect().await;
-        assert_eq!(answers, (0..100).collect::<Vec<u8>>());
+        let responses: Vec<_> = stream_to(requests, Duration::from_secs(60), echo).map(|response| response.unwrap()[0]).collect().await;
+        assert_eq!(responses, (0..100).collect::<Vec<u8>>());
     }
 
     #[tokio::test]
     async fn lost_answer_ends_the_stream_instead_of_holding_it_up() {
         let requests = stream::iter((0..3).map(request)).chain(stream::pending()).boxed();
         let first_only = |sent: ReceiverStream<RaftRequest>| {
-            echo(sent).enumerate().filter_map(async |(nth, answer)| (nth == 0).then_some(answer)).boxed()
+            echo(sent).enumerate().filter_map(async |(nth, response)| (nth == 0).then_some(response)).boxed()
         };
-        let mut answers = stream_to(requests, Duration::from_millis(20), first_only);
-        assert_eq!(answers.next().await.unwrap().unwrap()[0], 0);
-        let error = answers.next().await.unwrap().unwrap_err();
+        let mut responses = stream_to(requests, Duration::from_millis(20), first_only);
+        assert_eq!(responses.next().await.unwrap().unwrap()[0], 0);
+        let error = responses.next().await.unwrap().unwrap_err();
         assert!(matches!(&error, PeerError::Failed { reason, .. } if reason.contains("no response")), "{error}");
-        assert!(answers.next().await.is_none(), "openraft begins a new one");
+        assert!(responses.next().await.is_none(), "openraft begins a new one");
     }
 
     #[tokio::test]
     async fn idle_stream_is_not_late() {
         let (more, requests) = mpsc::channel(1);
-        let mut answers = stream_to(ReceiverStream::new(requests).boxed(), Duration::from_millis(5), echo);
+        let mut responses = stream_to(ReceiverStream::new(requests).boxed(), Duration::from_millis(5), echo);
         more.send(request(1)).await.unwrap();
-        assert_eq!(answers.next().await.unwrap().unwrap()[0], 1);
-        let silence = tokio::time::timeout(Duration::from_millis(50), answers.next()).await;
+        assert_eq!(responses.next().await.unwrap().unwrap()[0], 1);
+        let silence = tokio::time::timeout(Duration::from_millis(50), responses.next()).await;
         assert!(silence.is_err(), "nothing is due: {silence:?}");
         more.send(request(2)).await.unwrap();
-        assert_eq!(answers.next().await.unwrap().unwrap()[0], 2);
+        assert_eq!(responses.next().await.unwrap().unwrap()[0], 2);
     }
 
     #[tokio::test]
     async fn peer_that_ends_the_stream_early_is_an_error() {
         let requests = || stream::iter((0..3).map(request)).chain(stream::pending()).boxed();
         let taken = |sent: ReceiverStream<RaftRequest>| echo(sent).take(1).filter_map(async |_| None).boxed();
-        let mut answers = stream_to(requests(), Duration::from_secs(60), taken);
-        let error = answers.next().await.unwrap().unwrap_err();
+        let mut responses = stream_to(requests(), Duration::from_secs(60), taken);
+        let error = responses.next().await.unwrap().unwrap_err();
         assert!(matches!(error, PeerError::Failed { .. }), "{error}");
         // If no request is in flight, this is no error, and openraft opens a new stream.
-        let mut answers = stream_to(requests(), Duration::from_secs(60), |sent| echo(sent).take(1).boxed());
-        assert!(answers.next().await.unwrap().is_ok());
-        assert!(answers.next().await.is_none());
+        let mut responses = stream_to(requests(), Duration::from_secs(60), |sent| echo(sent).take(1).boxed());
+        assert!(responses.next().await.unwrap().is_ok());
+        assert!(responses.next().await.is_none());
     }
 
     #[tokio::test]
@@ -212,8 +212,8 @@ mod tests {
             counted.fetch_add(1, Ordering::Relaxed);
         });
         let requests = requests.boxed();
-        let mut answers = stream_to(requests, Duration::from_millis(20), |sent| stream::pending().chain(echo(sent)).boxed());
-        assert!(answers.next().await.unwrap().is_err());
+        let mut responses = stream_to(requests, Duration::from_millis(20), |sent| stream::pending().chain(echo(sent)).boxed());
+        assert!(responses.next().await.unwrap().is_err());
         assert_eq!(taken.load(Ordering::Relaxed), UNDER_WAY_MAX);
     }
 }

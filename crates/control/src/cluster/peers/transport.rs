@@ -240,8 +240,8 @@ impl PeerTransport for Transport {
         Box::pin(async move {
             let mut client = client?;
             let late = || PeerError::Failed { to, reason: format!("no response within {deadline:?}") };
-            let answer = timeout(&*clock, deadline, client.call(request)).await.ok_or_else(late)?;
-            answer.map(|reply| reply.into_inner().body).map_err(|status| match status.code() {
+            let response = timeout(&*clock, deadline, client.call(request)).await.ok_or_else(late)?;
+            response.map(|reply| reply.into_inner().body).map_err(|status| match status.code() {
                 Code::InvalidArgument => PeerError::Malformed { rpc, detail: status.message().to_owned() },
                 _ => classify_failure(to, &status),
             })
@@ -272,10 +272,10 @@ impl PeerTransport for Transport {
         let transport = self.clone();
         let open: Opening = Box::new(move |sent| {
             async move {
-                let answers = client.append(sent).await.map_err(|status| classify_failure(to, &status))?;
-                Ok(answers
+                let responses = client.append(sent).await.map_err(|status| classify_failure(to, &status))?;
+                Ok(responses
                     .into_inner()
-                    .map(move |answer| answer.map(|reply| transport.read_reply(to, reply)).map_err(|status| classify_failure(to, &status)))
+                    .map(move |response| response.map(|reply| transport.read_reply(to, reply)).map_err(|status| classify_failure(to, &status)))
                     .boxed())
             }
             .boxed()

@@ -63,7 +63,7 @@ async fn ask_about_edges(exchange: &Exchange, calls: &dyn PeerCalls, nodes: &[No
     }
 }
 
-/// Combines the answers of two nodes: the latest sighting counts.
+/// Combines the responses of two nodes: the latest sighting counts.
 fn more_recent(one: LastSeen, other: LastSeen) -> LastSeen {
     let ago = one.ago.into_iter().chain(other.ago).min();
     LastSeen { ago, unsure: one.unsure && other.unsure }

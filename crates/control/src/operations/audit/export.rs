@@ -92,7 +92,7 @@ async fn export(core: Arc<Core>, call: Call, message: v1::ExportAuditRequest) ->
     Ok(ReceiverStream::new(receive))
 }
 
-/// Makes the answer if this node lacks entries in the middle or at the end. An export without them would look as if somebody had removed
+/// Makes the response if this node lacks entries in the middle or at the end. An export without them would look as if somebody had removed
 /// them.
 fn missing(from: u64, end: u64) -> PublicError {
     let message = format!(

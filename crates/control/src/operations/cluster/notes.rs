@@ -22,7 +22,7 @@ use crate::{
 /// A note keeps at most this many bytes of a reason.
 const REASON_BYTES_MAX: usize = 255;
 
-/// The answer waits at most this long for the note that follows the change.
+/// The response waits at most this long for the note that follows the change.
 const NOTED_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs `work` between its two notes. It runs to its end even if the caller hangs up.

@@ -20,7 +20,7 @@ pub(crate) static RESET_TIME: Operation<v1::ResetTimeRequest, v1::ResetTimeReply
 
 async fn reset_time(core: Arc<Core>, call: Call, _: v1::ResetTimeRequest) -> Result<v1::ResetTimeReply, PublicError> {
     let (caller, state) = core.require_everywhere(&call).await?;
-    let reply = match core.first_answer(&call).await? {
+    let reply = match core.first_response(&call).await? {
         Some(reply) => reply,
         None if matches!(core.consensus.clock_status(), ClockStatus::Split | ClockStatus::Unknown) => {
             let message = "no quorum of control nodes agrees on the time: correct their clocks, and try again";

@@ -39,7 +39,7 @@ pub(crate) async fn revoke(
     target: &IdOrName<NodeId, NodeName>,
     keep_authority: bool,
 ) -> Result<(NodeId, state::Reply), PublicError> {
-    if let Some(reply) = core.first_answer(call).await? {
+    if let Some(reply) = core.first_response(call).await? {
         let (node, _) = core.read(call, |state, _| find_changed_node(core, call, state, target)).await?;
         return Ok((node, reply));
     }

@@ -33,7 +33,7 @@ pub(super) async fn upload(
 ) -> Result<v1::UploadWorkerReply, PublicError> {
     let account = core.find(call, |state, caller| resolve::account(state, caller, upload.target.account.as_ref())).await?;
     let worker = v1::WorkerRef { account: account.to_string(), name: upload.target.name.to_string() };
-    if core.first_answer(call).await?.is_none() {
+    if core.first_response(call).await?.is_none() {
         core.find(call, |state, caller| write::rehearse_command(core, state, caller, &plan_version(core, state, caller, &upload)?)).await?;
         core.replicate_scripts(contents).await?;
         for (binding, wanted) in &mut upload.bindings {

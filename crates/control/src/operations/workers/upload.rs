@@ -72,7 +72,7 @@ async fn upload(core: Arc<Core>, call: Call, message: v1::UploadWorkerRequest) -
         let (account, planned) = upload.plan(&core, state, caller)?;
         Ok(CommandBody::ChangeWorker { account, worker: upload.target.name.clone(), upload: Box::new(planned) })
     };
-    if !contents.is_empty() && core.first_answer(&call).await?.is_none() {
+    if !contents.is_empty() && core.first_response(&call).await?.is_none() {
         // No file is written for an upload that will be rejected.
         core.find(&call, |state, caller| write::rehearse_command(&core, state, caller, &plan(state, caller)?)).await?;
         core.replicate_scripts(contents).await?;

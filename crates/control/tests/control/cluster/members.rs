@@ -48,7 +48,7 @@ async fn signers_are_the_members_whoever_is_asked_for_a_removal_and_whoever_hang
     // A follower is asked for its own removal.
     let removed = cluster.client(&[3]).cluster_remove(removal(3)).await.unwrap().member.unwrap();
     assert_eq!((removed.node_id, removed.role()), (3, v1::MemberRole::Unspecified));
-    // If the answer to the node was lost, it hands the same removal over again.
+    // If the response to the node was lost, it hands the same removal over again.
     let token = seal::OperatorToken::parse(&cluster.ground(1).first_token()).unwrap().hash().to_vec();
     let again = internal::HandOverRequest {
         cluster: CLUSTER.as_bytes().to_vec(),

@@ -29,7 +29,7 @@ async fn named(operator: &Client) -> Vec<String> {
     named
 }
 
-/// Asks a node four questions that it answers from its own view. Each `None` stands for an answer.
+/// Asks a node four questions that it answers from its own view. Each `None` stands for a response.
 pub(super) async fn own_view(operator: &Client) -> Vec<Option<(ErrorKind, String)>> {
     let told = |error: client::ClientError| (error.kind(), error.error.message);
     let (status, members, cluster, fleet) = tokio::join!(
@@ -122,8 +122,8 @@ async fn node_without_a_quorum_names_no_leader_and_answers_from_its_own_view_unt
 
         // The node would not hear of a revocation. So after its lease it accepts no token.
         cluster.let_pass(left, A_WHILE * 2);
-        for answer in own_view(&operator).await {
-            let (kind, message) = answer.expect("a token that may be revoked is believed");
+        for response in own_view(&operator).await {
+            let (kind, message) = response.expect("a token that may be revoked is believed");
             assert_eq!(kind, ErrorKind::Unavailable, "{message}");
             assert!(message.contains("try another control node") && message.contains("/readyz"), "{message}");
         }

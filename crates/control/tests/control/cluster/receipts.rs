@@ -212,7 +212,7 @@ async fn receipt_is_the_same_at_every_node_wherever_edges_are_and_whichever_cont
     let waits = all[0].wait_live(third, Duration::from_secs(1)).await.unwrap();
     assert!(!waits.is_everywhere() && waits.unheard == ["control-3"], "{waits:?}");
 
-    // When no node hears node 3, it delays no receipt, and a caller who is waiting gets an answer.
+    // When no node hears node 3, it delays no receipt, and a caller who is waiting gets a response.
     let waiting = all[0].wait_live(third, TIMEOUT);
     let (waited, ()) = tokio::join!(waiting, async { drop(fake) });
     assert!(waited.unwrap().is_everywhere());

@@ -16,18 +16,18 @@ fn with_bearer<M>(credential: &str, message: M) -> Request<M> {
 }
 
 async fn ask_code(routes: &Router, credential: &str) -> Result<v1::SignInCode, Code> {
-    let answer = SessionsClient::new(routes.clone()).create_code(with_bearer(credential, v1::CreateSignInCodeRequest {})).await;
-    answer.map(tonic::Response::into_inner).map_err(|status| status.code())
+    let response = SessionsClient::new(routes.clone()).create_code(with_bearer(credential, v1::CreateSignInCodeRequest {})).await;
+    response.map(tonic::Response::into_inner).map_err(|status| status.code())
 }
 
 async fn sign_in(routes: &Router, code: &str) -> Result<String, Code> {
-    let answer = SessionsClient::new(routes.clone()).start(v1::StartSessionRequest { code: code.to_owned() }).await;
-    answer.map(|started| started.into_inner().session).map_err(|status| status.code())
+    let response = SessionsClient::new(routes.clone()).start(v1::StartSessionRequest { code: code.to_owned() }).await;
+    response.map(|started| started.into_inner().session).map_err(|status| status.code())
 }
 
 async fn ask_name(routes: &Router, credential: &str) -> Result<String, Code> {
-    let answer = StatusClient::new(routes.clone()).who_am_i(with_bearer(credential, v1::WhoAmIRequest {})).await;
-    answer.map(|me| me.into_inner().name).map_err(|status| status.code())
+    let response = StatusClient::new(routes.clone()).who_am_i(with_bearer(credential, v1::WhoAmIRequest {})).await;
+    response.map(|me| me.into_inner().name).map_err(|status| status.code())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -67,11 +67,11 @@ async fn session_works_at_every_dashboard_and_nowhere_else_until_it_or_its_token
     }
 
     // Unknown codes count like unknown tokens.
-    let mut answers = Vec::new();
-    while answers.len() < 10_000 && answers.last() != Some(&Code::ResourceExhausted) {
-        answers.push(sign_in(&routes[0], "no code").await.unwrap_err());
+    let mut responses = Vec::new();
+    while responses.len() < 10_000 && responses.last() != Some(&Code::ResourceExhausted) {
+        responses.push(sign_in(&routes[0], "no code").await.unwrap_err());
     }
-    assert_eq!((answers[0], answers.last()), (Code::Unauthenticated, Some(&Code::ResourceExhausted)));
+    assert_eq!((responses[0], responses.last()), (Code::Unauthenticated, Some(&Code::ResourceExhausted)));
     drop(routes);
     for node in nodes {
         node.stop().await;

@@ -75,12 +75,12 @@ async fn token_is_good_everywhere_once_made_and_nowhere_once_revoked_also_where_
     create_secret(&operator, "C").await;
     operator.revoke_token(v1::RevokeTokenRequest { token_id: made.token_id, ..Default::default() }).await.unwrap();
     // The timeout is longer than the node needs to find out that it cannot get the newest state.
-    let answers = own_view(&thief.timeout(Duration::from_secs(3))).await;
-    let kinds: Vec<_> = answers.iter().map(|answer| answer.as_ref().map(|(kind, _)| *kind)).collect();
-    assert_eq!(kinds, [Some(ErrorKind::DeadlineExceeded); 4], "{answers:?}");
+    let responses = own_view(&thief.timeout(Duration::from_secs(3))).await;
+    let kinds: Vec<_> = responses.iter().map(|response| response.as_ref().map(|(kind, _)| *kind)).collect();
+    assert_eq!(kinds, [Some(ErrorKind::DeadlineExceeded); 4], "{responses:?}");
     cluster.hold_back(lagging, false);
-    let answers = own_view(&thief).await;
-    assert!(answers.iter().all(|answer| matches!(answer, Some((ErrorKind::Unauthenticated, _)))), "{answers:?}");
+    let responses = own_view(&thief).await;
+    assert!(responses.iter().all(|response| matches!(response, Some((ErrorKind::Unauthenticated, _)))), "{responses:?}");
     for node in nodes {
         node.stop().await;
     }

@@ -32,7 +32,7 @@ impl Http {
         ask(self.service.clone(), path.to_owned(), headers).await
     }
 
-    /// Sends requests on the short way. Returns the answers, and the text that is left for the HTTP server.
+    /// Sends requests on the short way. Returns the responses, and the text that is left for the HTTP server.
     async fn ask_plainly(&self, requests: &str) -> (String, String) {
         let long = Duration::from_secs(600);
         let limits = FrameLimits { hello_timeout: long, write_timeout: long, age_min: long, age_max: long };
@@ -41,9 +41,9 @@ impl Http {
         caller.shutdown().await.unwrap();
         let left = self.service.serve_plain_gets(&[], &mut server, &ProvenPeer::default(), limits, |_| ()).await;
         drop(server);
-        let mut answers = String::new();
-        caller.read_to_string(&mut answers).await.unwrap();
-        (answers, String::from_utf8(left.unwrap_or_default().to_vec()).unwrap())
+        let mut responses = String::new();
+        caller.read_to_string(&mut responses).await.unwrap();
+        (responses, String::from_utf8(left.unwrap_or_default().to_vec()).unwrap())
     }
 
     fn token(&self) -> String {
@@ -108,11 +108,11 @@ async fn short_way_answers_like_the_long_one_and_leaves_all_else_to_it() {
     let token = http.token();
     let get = |path: &str, more: &str| format!("GET /v1/secrets/{path} HTTP/1.1\r\nAuthorization: {token}\r\n{more}\r\n");
     let plain = get("API_KEY", "Connection: keep-alive\r\n");
-    let (answer, left) = http.ask_plainly(&plain).await;
+    let (response, left) = http.ask_plainly(&plain).await;
     let (_, head, _) = http.ask("/v1/secrets/API_KEY", &[("authorization", &token)]).await;
     let mut expected: Vec<_> = head.headers().iter().map(|(name, value)| format!("{name}: {}", value.to_str().unwrap())).collect();
     expected.extend(["HTTP/1.1 200 OK", "content-length: 5", "", "first"].map(String::from));
-    let mut lines: Vec<_> = answer.lines().filter(|line| !line.starts_with("date: ")).collect();
+    let mut lines: Vec<_> = response.lines().filter(|line| !line.starts_with("date: ")).collect();
     expected.sort();
     lines.sort_unstable();
     assert_eq!(lines, expected);
@@ -130,7 +130,7 @@ async fn short_way_answers_like_the_long_one_and_leaves_all_else_to_it() {
     others.extend([get("API_KEY?previous", ""), get("NOTHING", ""), get("", ""), plain.replace("cbc_", "cbc_0"), plain[..30].to_owned()]);
     others.extend([plain.replace("GET", "HEAD"), plain.replace("1.1", "1.0")]);
     for other in others {
-        assert_eq!(http.ask_plainly(&format!("{plain}{plain}{other}")).await, (answer.repeat(2), other));
+        assert_eq!(http.ask_plainly(&format!("{plain}{plain}{other}")).await, (response.repeat(2), other));
     }
 }
 

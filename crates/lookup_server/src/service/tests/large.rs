@@ -27,12 +27,12 @@ async fn large_value_on_a_stalled_disk_is_no_empty_secret_over_http() {
         let _ = released.recv();
     });
     stalled.await.unwrap();
-    let answer = tokio::spawn(async move { service.answer_http(&request, &|| {}).await });
-    while !answer.is_finished() {
+    let response = tokio::spawn(async move { service.answer_http(&request, &|| {}).await });
+    while !response.is_finished() {
         grpc.world.advance(ServiceOptions::default().timeout_max);
         tokio::task::yield_now().await;
     }
-    assert_eq!(answer.await.unwrap().status(), http::StatusCode::GATEWAY_TIMEOUT);
+    assert_eq!(response.await.unwrap().status(), http::StatusCode::GATEWAY_TIMEOUT);
     drop(release);
     stalling.join().unwrap();
 }

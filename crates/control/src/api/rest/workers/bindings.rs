@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use wire::v1::{self, worker_binding::Target};
 
 use crate::api::rest::{
-    answer::Failure,
+    response::Failure,
     missing::{is_requested, reject_feature, unsupported},
 };
 

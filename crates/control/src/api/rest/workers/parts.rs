@@ -9,11 +9,11 @@ use serde::de::DeserializeOwned;
 use state::limits::WORKER_MODULES_MAX;
 use wire::{ErrorKind, PublicError};
 
-use crate::api::rest::{answer::Failure, ask::Ask, body};
+use crate::api::rest::{response::Failure, request::RestRequest, body};
 
-/// Separates the parts of an answer. A script is very unlikely to contain it.
+/// Separates the parts of a response. A script is very unlikely to contain it.
 const BOUNDARY: &str = "cinnabar-5f1d0e7bb5c44a2f9c8e2f1f6f0a7d35";
-/// Names the part of an answer that is the main module.
+/// Names the part of a response that is the main module.
 const ENTRYPOINT: HeaderName = HeaderName::from_static("cf-entrypoint");
 
 /// Each module may come with a source map.
@@ -30,11 +30,11 @@ pub(super) struct Part {
 }
 
 /// Reads the parts of a request, and takes its body for that. Returns the part that has the name `head` as JSON, and the others.
-pub(super) async fn read<T: DeserializeOwned>(ask: &mut Ask, head: &str) -> Result<(T, Vec<Part>), Failure> {
+pub(super) async fn read<T: DeserializeOwned>(request: &mut RestRequest, head: &str) -> Result<(T, Vec<Part>), Failure> {
     let broken = |error: multer::Error| Failure::from(body::malformed(error));
     let too_large = |message: String| Failure::from(PublicError::new(ErrorKind::TooLarge, message));
-    let boundary = multer::parse_boundary(&ask.content_type).map_err(broken)?;
-    let content = Bytes::from_owner(std::mem::take(&mut ask.body));
+    let boundary = multer::parse_boundary(&request.content_type).map_err(broken)?;
+    let content = Bytes::from_owner(std::mem::take(&mut request.body));
     let mut fields = Multipart::new(stream::once(std::future::ready(Ok::<_, std::convert::Infallible>(content))), boundary);
     let (mut parsed, mut parts) = (None, Vec::new());
     while let Some(field) = fields.next_field().await.map_err(broken)? {

@@ -18,8 +18,8 @@ use super::{
     parts, read_newest_script, upload_version,
 };
 use crate::api::rest::{
-    answer::{Envelope, Failure},
-    ask::Ask,
+    response::{Envelope, Failure},
+    request::RestRequest,
     body,
 };
 
@@ -57,8 +57,8 @@ struct Settings {
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/secrets", tag = "workers",
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn list_secrets(ask: Ask) -> JsonResult {
-    Ok(answer_list(&ask, read_secret_names(&ask).await?.iter().map(|name| render_own_secret(name)), Value::from))
+pub(super) async fn list_secrets(request: RestRequest) -> JsonResult {
+    Ok(answer_list(&request, read_secret_names(&request).await?.iter().map(|name| render_own_secret(name)), Value::from))
 }
 
 /// Returns the name and type of a Worker's own secret.
@@ -67,9 +67,9 @@ pub(super) async fn list_secrets(ask: Ask) -> JsonResult {
     params(("name" = String, Path, description = "The name of the secret in `env`")),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn show_secret(ask: Ask) -> JsonResult {
-    let name = ask.param("name");
-    if read_secret_names(&ask).await?.contains(&name) {
+pub(super) async fn show_secret(request: RestRequest) -> JsonResult {
+    let name = request.param("name");
+    if read_secret_names(&request).await?.contains(&name) {
         return Ok(answer(render_own_secret(&name)));
     }
     let rejection = Reason::NoOwnSecret { binding: name.escape_debug().to_string() };
@@ -77,8 +77,8 @@ pub(super) async fn show_secret(ask: Ask) -> JsonResult {
 }
 
 /// Returns the names of the newest version's own secrets, including those that another binding hides.
-async fn read_secret_names(ask: &Ask) -> Result<BTreeSet<String>, Failure> {
-    let script = read_newest_script(ask).await?;
+async fn read_secret_names(request: &RestRequest) -> Result<BTreeSet<String>, Failure> {
+    let script = read_newest_script(request).await?;
     let own = script.bindings.into_iter().filter(|binding| matches!(binding.target, Some(Target::OwnSecret(_))));
     Ok(own.map(|binding| binding.name).chain(script.hidden_own_secrets).collect())
 }
@@ -89,11 +89,11 @@ async fn read_secret_names(ask: &Ask) -> Result<BTreeSet<String>, Failure> {
     request_body = OwnSecret,
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn put_secret(ask: Ask) -> JsonResult {
-    let secret: OwnSecret = body::json(&ask.body)?;
+pub(super) async fn put_secret(request: RestRequest) -> JsonResult {
+    let secret: OwnSecret = body::json(&request.body)?;
     let shown = render_own_secret(&secret.name);
     let changes = Changes { secrets: [(secret.name.clone(), Some(secret))].into(), annotations: BTreeMap::new() };
-    let (_, receipt) = apply_changes(&ask, changes, true).await?;
+    let (_, receipt) = apply_changes(&request, changes, true).await?;
     Ok(answer(shown).with_receipt(receipt))
 }
 
@@ -103,9 +103,9 @@ pub(super) async fn put_secret(ask: Ask) -> JsonResult {
     params(("name" = String, Path, description = "The name of the secret in `env`")),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn delete_secret(ask: Ask) -> JsonResult {
-    let changes = Changes { secrets: [(ask.param("name"), None)].into(), annotations: BTreeMap::new() };
-    let (_, receipt) = apply_changes(&ask, changes, true).await?;
+pub(super) async fn delete_secret(request: RestRequest) -> JsonResult {
+    let changes = Changes { secrets: [(request.param("name"), None)].into(), annotations: BTreeMap::new() };
+    let (_, receipt) = apply_changes(&request, changes, true).await?;
     Ok(answer(Value::Null).with_receipt(receipt))
 }
 
@@ -115,9 +115,9 @@ pub(super) async fn delete_secret(ask: Ask) -> JsonResult {
     request_body = Changes,
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn change_secrets(ask: Ask) -> JsonResult {
-    let changes = body::json(&ask.body)?;
-    let (_, receipt) = apply_changes(&ask, changes, true).await?;
+pub(super) async fn change_secrets(request: RestRequest) -> JsonResult {
+    let changes = body::json(&request.body)?;
+    let (_, receipt) = apply_changes(&request, changes, true).await?;
     Ok(answer(json!({})).with_receipt(receipt))
 }
 
@@ -127,9 +127,9 @@ pub(super) async fn change_secrets(ask: Ask) -> JsonResult {
     request_body = Changes,
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn patch_latest(ask: Ask) -> JsonResult {
-    let changes = body::json(&ask.body)?;
-    let (changed, _) = apply_changes(&ask, changes, false).await?;
+pub(super) async fn patch_latest(request: RestRequest) -> JsonResult {
+    let changes = body::json(&request.body)?;
+    let (changed, _) = apply_changes(&request, changes, false).await?;
     Ok(answer(json!({ "id": uuid_of(&changed.id), "number": changed.number })))
 }
 
@@ -140,21 +140,21 @@ pub(super) async fn patch_latest(ask: Ask) -> JsonResult {
     request_body(content_type = "multipart/form-data", description = "The `settings` part is JSON with a `bindings` list"),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn edit_bindings(mut ask: Ask) -> JsonResult {
-    let (Settings { bindings }, _) = parts::read(&mut ask, "settings").await?;
-    let account = ask.param("account_id");
+pub(super) async fn edit_bindings(mut request: RestRequest) -> JsonResult {
+    let (Settings { bindings }, _) = parts::read(&mut request, "settings").await?;
+    let account = request.param("account_id");
     let wanted = bindings.into_iter().filter_map(|binding| binding.into_edit(&account));
     let script = Some(v1::WorkerScript { bindings: wanted.collect::<Result<_, _>>()?, ..Default::default() });
     // The client has read its list a moment ago. A secret that somebody has set since is not in it, and must not get lost.
     let keep_bindings = vec![BindingKind::OwnSecret.name().to_owned()];
     let message = v1::UploadWorkerRequest { script, patch: true, keep_bindings, deploy: true, ..Default::default() };
-    let (version, receipt) = upload_version(&ask, message).await?;
+    let (version, receipt) = upload_version(&request, message).await?;
     Ok(answer(json!({ "bindings": render_bindings(&version.script.unwrap_or_default()) })).with_receipt(receipt))
 }
 
 /// Adds a version of the worker with other secrets, and may deploy it.
 async fn apply_changes(
-    ask: &Ask,
+    request: &RestRequest,
     Changes { secrets, annotations }: Changes,
     deploy: bool,
 ) -> Result<(v1::WorkerVersion, Option<v1::Receipt>), Failure> {
@@ -169,5 +169,5 @@ async fn apply_changes(
     }
     let annotations = annotations.into_iter().filter_map(|(name, note)| Some((name, note?))).collect();
     let script = Some(v1::WorkerScript { annotations, bindings, ..Default::default() });
-    upload_version(ask, v1::UploadWorkerRequest { script, patch: true, removed_own_secrets, deploy, ..Default::default() }).await
+    upload_version(request, v1::UploadWorkerRequest { script, patch: true, removed_own_secrets, deploy, ..Default::default() }).await
 }

@@ -11,8 +11,8 @@ use wire::{ErrorKind, PublicError, v1};
 use super::{JsonResult, answer, answer_list, read_worker, worker_in_path};
 use crate::{
     api::rest::{
-        answer::{Envelope, Failure},
-        ask::Ask,
+        response::{Envelope, Failure},
+        request::RestRequest,
         body,
         missing::{WAY_OUT, unsupported},
     },
@@ -41,10 +41,10 @@ pub(super) struct Domains {
     origins: Vec<Domain>,
 }
 
-/// Gives an answer that is the same for all accounts, if the caller may see this one.
-async fn answer_if_account_visible(ask: &Ask, value: Value) -> JsonResult {
-    let account = v1::ShowAccountRequest { account: ask.param("account_id") };
-    ask.run(&accounts::SHOW, account).await?;
+/// Gives a response that is the same for all accounts, if the caller may see this one.
+async fn answer_if_account_visible(request: &RestRequest, value: Value) -> JsonResult {
+    let account = v1::ShowAccountRequest { account: request.param("account_id") };
+    request.run(&accounts::SHOW, account).await?;
     Ok(answer(value))
 }
 
@@ -53,8 +53,8 @@ async fn answer_if_account_visible(ask: &Ask, value: Value) -> JsonResult {
     get, path = "/accounts/{account_id}/workers/subdomain", tag = "workers",
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn account_subdomain(ask: Ask) -> JsonResult {
-    answer_if_account_visible(&ask, json!({ "subdomain": SUBDOMAIN })).await
+pub(super) async fn account_subdomain(request: RestRequest) -> JsonResult {
+    answer_if_account_visible(&request, json!({ "subdomain": SUBDOMAIN })).await
 }
 
 /// Returns whether a Worker is reachable by name, that is, at any hostname that begins with its name.
@@ -62,8 +62,8 @@ pub(super) async fn account_subdomain(ask: Ask) -> JsonResult {
     get, path = "/accounts/{account_id}/workers/workers/{worker}", tag = "workers",
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn show_worker(ask: Ask) -> JsonResult {
-    let worker = read_worker(&ask).await?;
+pub(super) async fn show_worker(request: RestRequest) -> JsonResult {
+    let worker = read_worker(&request).await?;
     Ok(answer(json!({ "id": worker.name, "name": worker.name, "subdomain": render_subdomain(&worker) })))
 }
 
@@ -76,8 +76,8 @@ fn render_subdomain(worker: &v1::Worker) -> Value {
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/subdomain", tag = "workers",
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn show_subdomain(ask: Ask) -> JsonResult {
-    Ok(answer(render_subdomain(&read_worker(&ask).await?)))
+pub(super) async fn show_subdomain(request: RestRequest) -> JsonResult {
+    Ok(answer(render_subdomain(&read_worker(&request).await?)))
 }
 
 /// The `workers_dev` setting.
@@ -93,9 +93,9 @@ pub(super) struct Subdomain {
     request_body = Subdomain,
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn enable_subdomain(ask: Ask) -> JsonResult {
-    let Subdomain { enabled } = body::json_if_any(&ask.body)?;
-    set_private(&ask, enabled == Some(false)).await
+pub(super) async fn enable_subdomain(request: RestRequest) -> JsonResult {
+    let Subdomain { enabled } = body::json_if_any(&request.body)?;
+    set_private(&request, enabled == Some(false)).await
 }
 
 /// Makes a Worker reachable only through routes and service bindings.
@@ -103,19 +103,19 @@ pub(super) async fn enable_subdomain(ask: Ask) -> JsonResult {
     delete, path = "/accounts/{account_id}/workers/scripts/{worker}/subdomain", tag = "workers",
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn disable_subdomain(ask: Ask) -> JsonResult {
-    set_private(&ask, true).await
+pub(super) async fn disable_subdomain(request: RestRequest) -> JsonResult {
+    set_private(&request, true).await
 }
 
-async fn set_private(ask: &Ask, private: bool) -> JsonResult {
-    let worker = match edit_worker(ask, v1::EditWorkerRequest { private: Some(private), ..Default::default() }).await {
+async fn set_private(request: &RestRequest, private: bool) -> JsonResult {
+    let worker = match edit_worker(request, v1::EditWorkerRequest { private: Some(private), ..Default::default() }).await {
         // Wrangler sends this before the routes of every worker that has any. Those deploys must go on working until the level is raised.
         Err(failure) if failure.kind() == ErrorKind::Level => {
             tracing::warn!(
-                worker = ask.param("worker"),
+                worker = request.param("worker"),
                 "this Worker is still reachable by name: `workers_dev = false` needs feature level 8"
             );
-            read_worker(ask).await?
+            read_worker(request).await?
         }
         edited => edited?,
     };
@@ -127,8 +127,8 @@ async fn set_private(ask: &Ask, private: bool) -> JsonResult {
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/schedules", tag = "workers",
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn list_schedules(ask: Ask) -> JsonResult {
-    read_worker(&ask).await?;
+pub(super) async fn list_schedules(request: RestRequest) -> JsonResult {
+    read_worker(&request).await?;
     Ok(answer(json!({ "schedules": [] })))
 }
 
@@ -137,9 +137,9 @@ pub(super) async fn list_schedules(ask: Ask) -> JsonResult {
     put, path = "/accounts/{account_id}/workers/scripts/{worker}/schedules", tag = "workers",
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn set_schedules(ask: Ask) -> JsonResult {
-    read_worker(&ask).await?;
-    if body::list::<IgnoredAny>(&ask.body)?.is_empty() {
+pub(super) async fn set_schedules(request: RestRequest) -> JsonResult {
+    read_worker(&request).await?;
+    if body::list::<IgnoredAny>(&request.body)?.is_empty() {
         return Ok(answer(json!({ "schedules": [] })));
     }
     Err(unsupported(format!(
@@ -154,12 +154,12 @@ pub(super) async fn set_schedules(ask: Ask) -> JsonResult {
     request_body = Vec<Route>,
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn routes(ask: Ask) -> JsonResult {
-    let wanted: Vec<Route> = body::list(&ask.body)?;
+pub(super) async fn routes(request: RestRequest) -> JsonResult {
+    let wanted: Vec<Route> = body::list(&request.body)?;
     // A pattern without a slash is a domain to us.
     let pattern = |route: Route| if WorkerEdit::is_domain(&route.pattern) { format!("{}/", route.pattern) } else { route.pattern };
     let path_routes = Some(v1::WorkerLabels { labels: wanted.into_iter().map(pattern).collect() });
-    let worker = edit_worker(&ask, v1::EditWorkerRequest { path_routes, ..Default::default() }).await?;
+    let worker = edit_worker(&request, v1::EditWorkerRequest { path_routes, ..Default::default() }).await?;
     let shown = worker.routes.iter().filter(|route| !WorkerEdit::is_domain(route));
     Ok(answer(shown.map(|route| json!({ "id": route, "pattern": route, "script": worker.name })).collect::<Vec<_>>().into()))
 }
@@ -169,8 +169,8 @@ pub(super) async fn routes(ask: Ask) -> JsonResult {
     post, path = "/accounts/{account_id}/workers/scripts/{worker}/domains/changeset", tag = "workers",
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn domains(ask: Ask) -> JsonResult {
-    answer_if_account_visible(&ask, json!({ "added": [], "removed": [], "updated": [], "conflicting": [] })).await
+pub(super) async fn domains(request: RestRequest) -> JsonResult {
+    answer_if_account_visible(&request, json!({ "added": [], "removed": [], "updated": [], "conflicting": [] })).await
 }
 
 /// Sets a Worker's domains. Its routes are unchanged.
@@ -179,16 +179,16 @@ pub(super) async fn domains(ask: Ask) -> JsonResult {
     request_body = Domains,
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn domain_records(ask: Ask) -> JsonResult {
-    let Domains { origins } = body::json(&ask.body)?;
+pub(super) async fn domain_records(request: RestRequest) -> JsonResult {
+    let Domains { origins } = body::json(&request.body)?;
     let wanted = Some(v1::WorkerLabels { labels: origins.into_iter().map(|domain| domain.hostname).collect() });
-    edit_worker(&ask, v1::EditWorkerRequest { domains: wanted, ..Default::default() }).await?;
+    edit_worker(&request, v1::EditWorkerRequest { domains: wanted, ..Default::default() }).await?;
     Ok(answer(Value::Null))
 }
 
-async fn edit_worker(ask: &Ask, message: v1::EditWorkerRequest) -> Result<v1::Worker, Failure> {
-    let message = v1::EditWorkerRequest { worker: Some(worker_in_path(ask)), ..message };
-    Ok(ask.run(&workers::EDIT, message).await?.worker.unwrap_or_default())
+async fn edit_worker(request: &RestRequest, message: v1::EditWorkerRequest) -> Result<v1::Worker, Failure> {
+    let message = v1::EditWorkerRequest { worker: Some(worker_in_path(request)), ..message };
+    Ok(request.run(&workers::EDIT, message).await?.worker.unwrap_or_default())
 }
 
 /// Returns a domain's zone, which is always the account.
@@ -197,9 +197,9 @@ async fn edit_worker(ask: &Ask, message: v1::EditWorkerRequest) -> Result<v1::Wo
     params(("name" = Option<String>, Query, description = "The domain"), ("account.id" = Option<String>, Query, description = "The account")),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn zones(ask: Ask) -> JsonResult {
-    let (name, account) = (ask.query.get("name").unwrap_or_default(), ask.query.get("account.id").unwrap_or_default());
-    Ok(answer_list(&ask, [json!({ "id": account, "name": name, "status": "active", "account": { "id": account } })], Value::from))
+pub(super) async fn zones(request: RestRequest) -> JsonResult {
+    let (name, account) = (request.query.get("name").unwrap_or_default(), request.query.get("account.id").unwrap_or_default());
+    Ok(answer_list(&request, [json!({ "id": account, "name": name, "status": "active", "account": { "id": account } })], Value::from))
 }
 
 /// Lists the routes of all Workers in an account.
@@ -208,11 +208,11 @@ pub(super) async fn zones(ask: Ask) -> JsonResult {
     params(("account_id" = String, Path, description = "The account, which acts as the zone for all its domains")),
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn zone_routes(ask: Ask) -> JsonResult {
-    let wanted = v1::ListWorkersRequest { account: ask.param("account_id") };
-    let workers = ask.run(&workers::LIST, wanted).await?.workers;
+pub(super) async fn zone_routes(request: RestRequest) -> JsonResult {
+    let wanted = v1::ListWorkersRequest { account: request.param("account_id") };
+    let workers = request.run(&workers::LIST, wanted).await?.workers;
     let all = workers.iter().flat_map(|worker| worker.routes.iter().map(move |route| (route, &worker.name)));
-    Ok(answer_list(&ask, all.map(|(route, worker)| json!({ "id": route, "pattern": route, "script": worker })), Value::from))
+    Ok(answer_list(&request, all.map(|(route, worker)| json!({ "id": route, "pattern": route, "script": worker })), Value::from))
 }
 
 /// Lists the Workers that call this one. If there are any, wrangler asks for confirmation before deleting it.
@@ -220,8 +220,8 @@ pub(super) async fn zone_routes(ask: Ask) -> JsonResult {
     get, path = "/accounts/{account_id}/workers/scripts/{worker}/references", tag = "workers",
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn references(ask: Ask) -> JsonResult {
-    let callers = read_worker(&ask).await?.callers;
+pub(super) async fn references(request: RestRequest) -> JsonResult {
+    let callers = read_worker(&request).await?.callers;
     let incoming: Vec<_> = callers.iter().map(|caller| json!({ "service": caller, "environment": "production" })).collect();
     Ok(answer(json!({ "services": { "incoming": incoming } })))
 }
@@ -231,8 +231,8 @@ pub(super) async fn references(ask: Ask) -> JsonResult {
     get, path = "/accounts/{account_id}/workers/tails/by-consumer/{worker}", tag = "workers",
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn tails(ask: Ask) -> JsonResult {
-    answer_if_account_visible(&ask, json!([])).await
+pub(super) async fn tails(request: RestRequest) -> JsonResult {
+    answer_if_account_visible(&request, json!([])).await
 }
 
 /// Always fails, because tailing a Worker's log is not supported.
@@ -240,8 +240,8 @@ pub(super) async fn tails(ask: Ask) -> JsonResult {
     post, path = "/accounts/{account_id}/workers/scripts/{worker}/tails", tag = "workers",
     responses((status = 400, body = Envelope<super::Free>)),
 )]
-pub(super) async fn tail(ask: Ask) -> JsonResult {
-    answer_if_account_visible(&ask, Value::Null).await?;
+pub(super) async fn tail(request: RestRequest) -> JsonResult {
+    answer_if_account_visible(&request, Value::Null).await?;
     let message = "`wrangler tail` does not work with Cinnabar: Worker output is in the `cinnabar worker run` log on each edge";
     Err(Failure::for_operation("workers.tail", PublicError::new(ErrorKind::Unsupported, message)))
 }
@@ -251,8 +251,8 @@ pub(super) async fn tail(ask: Ask) -> JsonResult {
     get, path = "/accounts/{account_id}/workers/durable_objects/namespaces", tag = "workers",
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn namespaces(ask: Ask) -> JsonResult {
-    answer_if_account_visible(&ask, json!([])).await
+pub(super) async fn namespaces(request: RestRequest) -> JsonResult {
+    answer_if_account_visible(&request, json!([])).await
 }
 
 /// Lists Workers KV namespaces. Always empty.
@@ -260,6 +260,6 @@ pub(super) async fn namespaces(ask: Ask) -> JsonResult {
     get, path = "/accounts/{account_id}/storage/kv/namespaces", tag = "workers",
     responses((status = 200, body = Envelope<super::Free>)),
 )]
-pub(super) async fn buckets(ask: Ask) -> JsonResult {
-    answer_if_account_visible(&ask, json!([])).await
+pub(super) async fn buckets(request: RestRequest) -> JsonResult {
+    answer_if_account_visible(&request, json!([])).await
 }

@@ -16,8 +16,8 @@ use super::{
 };
 use crate::{
     api::rest::{
-        answer::{Envelope, Failure},
-        ask::{Ask, LargeAsk},
+        response::{Envelope, Failure},
+        request::{RestRequest, LargeAsk},
         missing::{is_requested, reject_feature, unsupported},
         objects::time,
     },
@@ -62,10 +62,10 @@ impl Metadata {
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn upload(mut large: LargeAsk) -> JsonResult {
-    let (uploaded, receipt) = add_version(&mut large.ask, true).await?;
+    let (uploaded, receipt) = add_version(&mut large.request, true).await?;
     let script = uploaded.script.unwrap_or_default();
     let shown = json!({
-        "id": large.ask.param("worker"),
+        "id": large.request.param("worker"),
         "etag": uploaded.id,
         "tag": uploaded.id,
         "deployment_id": uploaded.id,
@@ -84,18 +84,18 @@ pub(super) async fn upload(mut large: LargeAsk) -> JsonResult {
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn create_version(mut large: LargeAsk) -> JsonResult {
-    let (uploaded, receipt) = add_version(&mut large.ask, false).await?;
+    let (uploaded, receipt) = add_version(&mut large.request, false).await?;
     Ok(answer(render_version(&uploaded)).with_receipt(receipt))
 }
 
-async fn add_version(ask: &mut Ask, deploy: bool) -> Result<(v1::WorkerVersion, Option<v1::Receipt>), Failure> {
-    let (metadata, parts): (Metadata, _) = parts::read(ask, "metadata").await?;
+async fn add_version(request: &mut RestRequest, deploy: bool) -> Result<(v1::WorkerVersion, Option<v1::Receipt>), Failure> {
+    let (metadata, parts): (Metadata, _) = parts::read(request, "metadata").await?;
     metadata.check_features()?;
     let Some(main_module) = metadata.main_module else {
         let message = "this script uses the old syntax with `addEventListener`: export a default object with `fetch` instead";
         return Err(unsupported(message.to_owned()));
     };
-    let (account, keep_bindings) = (ask.param("account_id"), metadata.keep_bindings.unwrap_or_default());
+    let (account, keep_bindings) = (request.param("account_id"), metadata.keep_bindings.unwrap_or_default());
     let script = v1::WorkerScript {
         annotations: metadata.annotations.into_iter().flatten().filter_map(|(name, note)| Some((name, note?))).collect(),
         modules: read_modules(parts, &main_module)?,
@@ -109,7 +109,7 @@ async fn add_version(ask: &mut Ask, deploy: bool) -> Result<(v1::WorkerVersion, 
     // lists the secrets that stay, and asks to keep the other type of secrets only.
     let asks_for = |kind: &str| keep_bindings.iter().any(|kept| kept == kind);
     let keep_own_secrets = deploy || asks_for("secret_text") || !asks_for("secret_key");
-    upload_version(ask, v1::UploadWorkerRequest { script: Some(script), keep_own_secrets, keep_bindings, deploy, ..Default::default() })
+    upload_version(request, v1::UploadWorkerRequest { script: Some(script), keep_own_secrets, keep_bindings, deploy, ..Default::default() })
         .await
 }
 
@@ -150,9 +150,9 @@ fn module_kind(name: &str, content_type: &str) -> Result<&'static str, Failure> 
     responses((status = 200, content_type = "multipart/form-data", description = "Each part is a module; the `cf-entrypoint` header names \
         the main module")),
 )]
-pub(super) async fn content(ask: Ask) -> Result<Response<Body>, Failure> {
-    let wanted = (Some(worker_in_path(&ask)), ask.query.get("version").unwrap_or_default().to_owned());
-    let script = ask.run(&workers::CONTENT, wanted).await?;
+pub(super) async fn content(request: RestRequest) -> Result<Response<Body>, Failure> {
+    let wanted = (Some(worker_in_path(&request)), request.query.get("version").unwrap_or_default().to_owned());
+    let script = request.run(&workers::CONTENT, wanted).await?;
     let part = |module: v1::WorkerModule| {
         let content_type =
             MODULES.into_iter().find(|(kind, _)| *kind == module.kind).map(|(_, known)| known.to_owned()).unwrap_or_default();
@@ -167,6 +167,6 @@ pub(super) async fn content(ask: Ask) -> Result<Response<Body>, Failure> {
     responses((status = 200, content_type = "multipart/form-data", description = "Each part is a module; the `cf-entrypoint` header names \
         the main module")),
 )]
-pub(super) async fn download(ask: Ask) -> Result<Response<Body>, Failure> {
-    content(ask).await
+pub(super) async fn download(request: RestRequest) -> Result<Response<Body>, Failure> {
+    content(request).await
 }

@@ -26,7 +26,7 @@ use crate::operations::lists::CountedPage;
 const RECEIPT_HEADER: &str = "cinnabar-receipt";
 
 /// A request that succeeds gets this answer.
-pub(super) struct Answer<T> {
+pub(super) struct RestResponse<T> {
     status: StatusCode,
     result: T,
     info: Option<ResultInfo>,
@@ -76,7 +76,7 @@ pub(super) struct Envelope<T> {
     result_info: Option<ResultInfo>,
 }
 
-impl<T> Answer<T> {
+impl<T> RestResponse<T> {
     pub(super) fn new(result: T) -> Self {
         Self { status: StatusCode::OK, result, info: None, receipt: None }
     }
@@ -92,7 +92,7 @@ impl<T> Answer<T> {
     }
 }
 
-impl<T> Answer<T> {
+impl<T> RestResponse<T> {
     /// Shows a short list that is in memory: all of it, or the page that `query` names. `show` puts the entries into the result.
     pub(super) fn from_list<E>(query: &Query, all: Vec<E>, show: impl FnOnce(Vec<E>) -> T) -> Self {
         let total_count = all.len() as u64;
@@ -105,16 +105,16 @@ impl<T> Answer<T> {
     }
 }
 
-impl<T> Answer<Vec<T>> {
+impl<T> RestResponse<Vec<T>> {
     /// Shows the page of a list that `query` asked for.
     pub(super) fn from_page<E>(query: &Query, CountedPage { items, total }: CountedPage<E>, show: impl Fn(E) -> T) -> Self {
         let Query { page, per_page, .. } = *query;
         let info = ResultInfo { page, per_page, count: items.len() as u64, total_count: total, total_pages: total.div_ceil(per_page) };
-        Self { info: Some(info), ..Answer::new(items.into_iter().map(show).collect()) }
+        Self { info: Some(info), ..RestResponse::new(items.into_iter().map(show).collect()) }
     }
 }
 
-impl<T: Serialize> IntoResponse for Answer<T> {
+impl<T: Serialize> IntoResponse for RestResponse<T> {
     fn into_response(self) -> Response<Body> {
         let envelope = Envelope { success: true, errors: Vec::new(), messages: Vec::new(), result: self.result, result_info: self.info };
         let mut response = respond(self.status, &envelope);

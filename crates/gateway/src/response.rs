@@ -18,13 +18,13 @@ use self::mask::Masker;
 pub(crate) use self::{download::Download, peek::PeekedBody, rejection::RequestError};
 use crate::{key::Key, record::Record, request::remove_hop_headers};
 
-/// An answer whose head is clean. Its body must still go through the masker.
+/// A response whose head is clean. Its body must still go through the masker.
 pub(crate) struct Filtered {
     pub(crate) response: Response<PeekedBody>,
     pub(crate) masker: Masker,
 }
 
-pub(crate) async fn filter_answer(answer: Response<PeekedBody>, keys: Vec<Key>, record: &mut Record) -> Result<Filtered, RequestError> {
+pub(crate) async fn filter_response(answer: Response<PeekedBody>, keys: Vec<Key>, record: &mut Record) -> Result<Filtered, RequestError> {
     let (head, mut body) = answer.into_parts();
     let (status, mut headers) = (head.status, head.headers);
     if matches!(status.as_u16(), 401 | 403 | 407) && !keys.is_empty() {

@@ -1,4 +1,4 @@
-//! A handler gets its request as an [`Ask`]. This node's state knows the sender, and the body has been read.
+//! A handler gets its request as an [`RestRequest`]. This node's state knows the sender, and the body has been read.
 
 use crate::{
     api::{admission, call::Call, large, operation::Operation},
@@ -22,12 +22,12 @@ use tokio::sync::OwnedSemaphorePermit;
 use wire::{ErrorKind, PublicError, REQUEST_BYTES_MAX, v1};
 use zeroize::Zeroizing;
 
-use super::{answer::Failure, body, headers::RetryHeaders, query::Query};
+use super::{response::Failure, body, headers::RetryHeaders, query::Query};
 
 /// An upload of up to this size does not wait for a turn.
 const SMALL_UPLOAD_BYTES_MAX: u64 = 1 << 20;
 
-pub(super) struct Ask {
+pub(super) struct RestRequest {
     pub(super) core: Arc<Core>,
     pub(super) call: Call,
     pub(super) query: Query,
@@ -38,7 +38,7 @@ pub(super) struct Ask {
     pub(super) content_type: String,
 }
 
-impl Ask {
+impl RestRequest {
     /// Runs an operation. A change runs under the request id, if there is one.
     pub(super) async fn run<M: Send, R: Send>(&self, operation: &'static Operation<M, R>, message: M) -> Result<R, Failure> {
         let changes = operation.declaration.changes;
@@ -77,7 +77,7 @@ impl Ask {
         Ok(())
     }
 
-    /// Does the same as [`Ask::recognise_retry`], for a change of the secret in the path.
+    /// Does the same as [`RestRequest::recognise_retry`], for a change of the secret in the path.
     pub(super) async fn recognise_secret_retry(
         &mut self,
         operation: &'static str,
@@ -113,34 +113,34 @@ impl Ask {
     }
 }
 
-impl FromRequest<Arc<Core>> for Ask {
+impl FromRequest<Arc<Core>> for RestRequest {
     type Rejection = Failure;
 
-    async fn from_request(request: Request, core: &Arc<Core>) -> Result<Self, Failure> {
-        let (mut ask, sent) = Self::read_head(request, core).await?;
-        ask.read_body(sent, REQUEST_BYTES_MAX).await?;
-        Ok(ask)
+    async fn from_request(http_request: Request, core: &Arc<Core>) -> Result<Self, Failure> {
+        let (mut request, sent) = Self::read_head(http_request, core).await?;
+        request.read_body(sent, REQUEST_BYTES_MAX).await?;
+        Ok(request)
     }
 }
 
 /// The upload of a script. Its body may be large, so it is read only when the sender is known to be allowed to deploy.
 pub(super) struct LargeAsk {
-    pub(super) ask: Ask,
+    pub(super) request: RestRequest,
     _turn: Option<OwnedSemaphorePermit>,
 }
 
 impl FromRequest<Arc<Core>> for LargeAsk {
     type Rejection = Failure;
 
-    async fn from_request(request: Request, core: &Arc<Core>) -> Result<Self, Failure> {
-        let (mut ask, sent) = Ask::read_head(request, core).await?;
+    async fn from_request(http_request: Request, core: &Arc<Core>) -> Result<Self, Failure> {
+        let (mut request, sent) = RestRequest::read_head(http_request, core).await?;
         let is_small = sent.size_hint().upper().is_some_and(|bytes| bytes <= SMALL_UPLOAD_BYTES_MAX);
         let admit = async {
-            ask.run(&workers::ADMIT, ask.param("account_id")).await?;
+            request.run(&workers::ADMIT, request.param("account_id")).await?;
             Ok(if is_small { None } else { Some(large::wait_for_turn(core).await?) })
         };
         match admit.await {
-            Ok(turn) => ask.read_body(sent, scripts::MESSAGE_BYTES_MAX).await.map(|()| Self { ask, _turn: turn }),
+            Ok(turn) => request.read_body(sent, scripts::MESSAGE_BYTES_MAX).await.map(|()| Self { request, _turn: turn }),
             Err(rejection) => {
                 body::discard_large(core, sent).await;
                 Err(rejection)
@@ -149,10 +149,10 @@ impl FromRequest<Arc<Core>> for LargeAsk {
     }
 }
 
-impl Ask {
+impl RestRequest {
     /// Identifies the sender, and returns the body unread.
-    async fn read_head(request: Request, core: &Arc<Core>) -> Result<(Self, Body), Failure> {
-        let (mut parts, sent) = request.into_parts();
+    async fn read_head(http_request: Request, core: &Arc<Core>) -> Result<(Self, Body), Failure> {
+        let (mut parts, sent) = http_request.into_parts();
         let call = parts.extensions.get::<Call>().cloned().ok_or_else(|| Failure::no_route(parts.uri.path()))?;
         let label = call.origin.request.clone();
         let operation = if parts.uri.path().ends_with("/user/tokens/verify") { identity::VERIFY_TOKEN.name() } else { "" };

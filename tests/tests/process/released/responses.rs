@@ -1,4 +1,4 @@
-//! The answers of commands at the release, and a check that they are still the same.
+//! The responses of commands at the release, and a check that they are still the same.
 //!
 //! ```text
 //! $ cinnabar get worker/shop DB --raw | sha256sum
@@ -12,28 +12,28 @@ use serde_json::Value;
 use sha2::{Digest, Sha256};
 use tests::process::Cli;
 
-/// A command with its answer.
-pub(super) struct Answer {
+/// A command with its response.
+pub(super) struct RecordedResponse {
     command: String,
-    /// Only the hash of the answer is noted, because values may be long.
+    /// Only the hash of the response is noted, because values may be long.
     hashed: bool,
     noted: String,
 }
 
-/// Reads `answers.txt`, where each line with a command is followed by a line with its answer.
-pub(super) fn parse_answers(text: &str) -> Vec<Answer> {
+/// Reads `answers.txt`, where each line with a command is followed by a line with its response.
+pub(super) fn parse_responses(text: &str) -> Vec<RecordedResponse> {
     let lines: Vec<&str> = text.lines().collect();
     let parse = |pair: &[&str]| {
         let [typed, noted] = pair else { panic!("answers.txt ends with a command that has no answer") };
         let command = typed.strip_prefix("$ cinnabar ").unwrap_or_else(|| panic!("no command of cinnabar: {typed}"));
         let hashed = command.strip_suffix(" | sha256sum");
-        Answer { command: hashed.unwrap_or(command).to_owned(), hashed: hashed.is_some(), noted: (*noted).to_owned() }
+        RecordedResponse { command: hashed.unwrap_or(command).to_owned(), hashed: hashed.is_some(), noted: (*noted).to_owned() }
     };
     lines.chunks(2).map(parse).collect()
 }
 
-impl Answer {
-    /// Returns true if an edge gave the answer.
+impl RecordedResponse {
+    /// Returns true if an edge gave the response.
     pub(super) fn is_lookup(&self) -> bool {
         self.command.starts_with("get ")
     }

@@ -1,4 +1,4 @@
-//! A [`Visit`] is one request of somebody who is signed in.
+//! A [`PageRequest`] is one request of somebody who is signed in.
 
 use std::sync::Arc;
 
@@ -13,12 +13,12 @@ use crate::{
     site::Site,
 };
 
-pub(crate) type Answer = Result<Response, Problem>;
+pub(crate) type PageResult = Result<Response, Problem>;
 
 /// A list shows this many rows on a page.
 pub(crate) const ROWS: u32 = 50;
 
-pub(crate) struct Visit {
+pub(crate) struct PageRequest {
     pub(crate) site: Arc<Site>,
     pub(crate) api: Api,
     /// Every link of this session begins with this.
@@ -38,7 +38,7 @@ pub(crate) struct Visit {
     here: v1::ListAllowedReply,
 }
 
-impl Visit {
+impl PageRequest {
     /// Asks the node who the visitor is. Fails if the session has ended.
     pub(crate) async fn begin(
         site: Arc<Site>,
@@ -176,7 +176,7 @@ impl Visit {
 }
 
 /// Ends a change. The next page says what was done, and shows the change arriving at the edges.
-pub(crate) fn finish(url: &str, done: &str, receipt: Option<v1::Receipt>) -> Answer {
+pub(crate) fn finish(url: &str, done: &str, receipt: Option<v1::Receipt>) -> PageResult {
     let position = receipt.and_then(|receipt| receipt.position).map(|position| types::Position::from(position).to_string());
     Ok(Redirect::to(&add_query(url, &[("done", done), ("at", &position.unwrap_or_default())])).into_response())
 }

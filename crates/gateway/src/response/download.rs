@@ -1,4 +1,4 @@
-//! The body of an answer on its way to the caller. It passes chunk by chunk, through the masker.
+//! The body of a response on its way to the caller. It passes chunk by chunk, through the masker.
 //!
 //! When the upstream breaks, this body fails, and hyper cuts the caller's connection. The SDKs would take a clean end for a whole answer.
 //! When the caller leaves, hyper drops this body, and that closes the connection to the upstream.
