@@ -3,7 +3,7 @@
 //! - [`Cluster`] starts a control node and edges from a directory that `cinnabar dev --prepare` has written. Each is a [`Server`], which can
 //!   be killed, stopped and started again.
 //! - [`Fleet`] grows a cluster as an operator does: a command bootstraps it, and further nodes join with tokens. Its connections can be cut
-//!   ([`Net`]) or lose packets ([`Wires`]), and its disks can forget what was not synced ([`Disks`]).
+//!   ([`Net`]) or lose packets ([`Namespaces`]), and its disks can forget what was not synced ([`Disks`]).
 //! - [`Writers`] and [`Readers`] are clients that remember what they saw.
 //! - [`Cli`] runs operator commands as a shell does. [`Operator`] and [`Reader`] are typed clients. [`raw`] sends requests that no
 //!   well-behaved client sends.
@@ -37,7 +37,7 @@ pub mod raw;
 mod runner;
 mod server;
 mod wait;
-mod wires;
+mod namespaces;
 mod witness;
 
 pub use bench::launcher::Ports;
@@ -47,10 +47,10 @@ pub use clock::WallClock;
 pub use cluster::Cluster;
 pub use command::{Cli, Run, run, run_within};
 pub use fleet::{Disks, Extra, Fleet, Role, Tier};
-pub use net::{Net, Weather};
+pub use net::{Net, LinkConditions};
 pub use power::{Lost, Power};
 pub use runner::{Runner, Visited, Visitor};
 pub use server::{Server, command, http};
 pub use wait::{TIMEOUT, until, until_within};
-pub use wires::{LinkFault, Wires, in_own_network};
+pub use namespaces::{LinkFault, Namespaces, in_own_network};
 pub use witness::{Readers, Writers, Written, agree};

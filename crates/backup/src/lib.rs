@@ -65,7 +65,7 @@ mod format;
 mod read;
 mod verify;
 #[cfg(any(test, feature = "sim"))]
-pub mod world;
+pub mod fixture;
 mod write;
 
 #[cfg(test)]

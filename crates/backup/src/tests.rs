@@ -17,21 +17,21 @@ use types::{NodeId, UnixMillis};
 
 use super::*;
 
-use world::World;
+use fixture::Fixture;
 
 #[test]
 fn backup_round_trips_with_every_key_it_is_for() {
-    let world = World::new(3);
-    let bytes = world.backup();
+    let fixture = Fixture::new(3);
+    let bytes = fixture.backup();
     let checked = check(&bytes[..]).unwrap();
     assert_eq!(checked.length, bytes.len() as u64);
     assert_eq!(checked.header.recipients(), [Recipient::Node(NodeId::new(1)), Recipient::Recovery]);
-    for (key, opened_as) in [(&world.node_key, Recipient::Node(NodeId::new(1))), (world.recovery.opening(), Recipient::Recovery)] {
+    for (key, opened_as) in [(&fixture.node_key, Recipient::Node(NodeId::new(1))), (fixture.recovery.opening(), Recipient::Recovery)] {
         let opened = open(&bytes[..], key, Origin::Unproven).unwrap();
         assert_eq!(opened.opened_as, opened_as);
         let records =
             |state: &State| state.records().map(|(key, value)| (key.as_bytes().to_vec(), value.to_vec())).collect::<BTreeMap<_, _>>();
-        assert_eq!(records(&opened.state), records(&world.state));
+        assert_eq!(records(&opened.state), records(&fixture.state));
         assert_eq!(opened.contents.secrets, 3);
         assert_eq!(opened.contents.values, 3);
         assert_eq!(opened.contents.operator_tokens, 1);
@@ -43,41 +43,41 @@ fn backup_round_trips_with_every_key_it_is_for() {
 
 #[test]
 fn backup_made_up_whole_by_who_knows_the_public_keys_is_believed_by_no_recovery_key() {
-    let world = World::new(1);
-    let public = world.recovery.public().signing;
-    let bytes = world.backup();
-    let opened = open(&bytes[..], world.recovery.opening(), Origin::RecoveryKey(public)).unwrap();
+    let fixture = Fixture::new(1);
+    let public = fixture.recovery.public().signing;
+    let bytes = fixture.backup();
+    let opened = open(&bytes[..], fixture.recovery.opening(), Origin::RecoveryKey(public)).unwrap();
     assert_eq!(opened.origin, Origin::RecoveryKey(public));
-    assert!(open(&bytes[..], &world.node_key, Origin::RecoveryKey(public)).is_ok(), "whatever key opens it");
+    assert!(open(&bytes[..], &fixture.node_key, Origin::RecoveryKey(public)).is_ok(), "whatever key opens it");
 
     // The forger has the same cluster id and recovery key, and signs everything correctly, but with a signing key of their own.
-    for signature in [Vec::new(), world.first_set(), vec![7; 64]] {
-        let forged = world.forged(signature);
+    for signature in [Vec::new(), fixture.first_set(), vec![7; 64]] {
+        let forged = fixture.forged(signature);
         let bytes = forged.backup();
-        let opened = open(&bytes[..], world.recovery.opening(), Origin::Unproven).unwrap();
-        assert_eq!(opened.checked.header.cluster, world::CLUSTER, "it agrees with itself");
-        assert!(matches!(open(&bytes[..], world.recovery.opening(), Origin::RecoveryKey(public)), Err(BackupError::Origin(_))));
-        let genuine = Origin::Signers(world.anchor());
-        assert!(matches!(open(&bytes[..], world.recovery.opening(), genuine), Err(BackupError::Unsigned(_))));
+        let opened = open(&bytes[..], fixture.recovery.opening(), Origin::Unproven).unwrap();
+        assert_eq!(opened.checked.header.cluster, fixture::CLUSTER, "it agrees with itself");
+        assert!(matches!(open(&bytes[..], fixture.recovery.opening(), Origin::RecoveryKey(public)), Err(BackupError::Origin(_))));
+        let genuine = Origin::Signers(fixture.anchor());
+        assert!(matches!(open(&bytes[..], fixture.recovery.opening(), genuine), Err(BackupError::Unsigned(_))));
     }
 }
 
 #[test]
 fn backup_hides_names_comments_and_hashes() {
-    let world = World::new(3);
-    let bytes = world.backup();
+    let fixture = Fixture::new(3);
+    let bytes = fixture.backup();
     let holds = |needle: &[u8]| bytes.windows(needle.len()).any(|window| window == needle);
-    assert!(holds(world::CLUSTER.as_bytes()), "the header says whose it is");
-    for hidden in [&b"SECRET-NAME"[..], b"first-operator", &world::TOKEN_HASH] {
+    assert!(holds(fixture::CLUSTER.as_bytes()), "the header says whose it is");
+    for hidden in [&b"SECRET-NAME"[..], b"first-operator", &fixture::TOKEN_HASH] {
         assert!(!holds(hidden));
     }
 }
 
 #[test]
 fn backup_opens_for_no_other_key() {
-    let world = World::new(0);
+    let fixture = Fixture::new(0);
     let stranger = NodeKeyPair::generate(&SimEntropy::new(99)).unwrap();
-    let rejected = open(&world.backup()[..], &stranger, Origin::Unproven).err().unwrap();
+    let rejected = open(&fixture.backup()[..], &stranger, Origin::Unproven).err().unwrap();
     assert!(matches!(rejected, BackupError::NotForThisKey { .. }));
     assert_eq!(
         rejected.to_string(),
@@ -87,8 +87,8 @@ fn backup_opens_for_no_other_key() {
 
 #[test]
 fn backup_with_any_byte_changed_cut_or_added_is_rejected_without_a_key() {
-    let world = World::new(0);
-    let bytes = world.backup();
+    let fixture = Fixture::new(0);
+    let bytes = fixture.backup();
     let mut parts = BTreeMap::new();
     for at in 0..bytes.len() {
         let mut changed = bytes.clone();
@@ -131,8 +131,8 @@ fn with_checksums_set_right(mut bytes: Vec<u8>) -> Vec<u8> {
 
 #[test]
 fn backup_forged_with_right_checksums_is_rejected_with_a_key() {
-    let world = World::new(1);
-    let bytes = world.backup();
+    let fixture = Fixture::new(1);
+    let bytes = fixture.backup();
     let header = 20 + u32::from_be_bytes(bytes[12..16].try_into().unwrap()) as usize;
     // The forger does not change the lengths of the parts.
     let chunk = header + 72 + 5;
@@ -142,27 +142,27 @@ fn backup_forged_with_right_checksums_is_rejected_with_a_key() {
         let mut changed = bytes.clone();
         changed[at] ^= 1;
         let forged = catch_unwind(AssertUnwindSafe(|| with_checksums_set_right(changed))).unwrap();
-        assert!(open(&forged[..], &world.node_key, Origin::Unproven).is_err(), "byte {at}");
+        assert!(open(&forged[..], &fixture.node_key, Origin::Unproven).is_err(), "byte {at}");
     }
 }
 
 #[test]
 fn backup_signed_by_another_key_is_rejected() {
-    let world = World::new(1);
+    let fixture = Fixture::new(1);
     let other = SigningKey::generate(&SimEntropy::new(77));
-    let bytes = world.backup_signed(&other, 1);
+    let bytes = fixture.backup_signed(&other, 1);
     assert!(check(&bytes[..]).is_ok());
-    assert!(matches!(open(&bytes[..], &world.node_key, Origin::Unproven), Err(BackupError::Unsigned(_))));
+    assert!(matches!(open(&bytes[..], &fixture.node_key, Origin::Unproven), Err(BackupError::Unsigned(_))));
     assert!(matches!(
-        open(&world.backup_signed(&world.signing, 2)[..], &world.node_key, Origin::Unproven),
+        open(&fixture.backup_signed(&fixture.signing, 2)[..], &fixture.node_key, Origin::Unproven),
         Err(BackupError::Unsigned(_))
     ));
 }
 
 #[test]
 fn backup_of_a_newer_format_says_so() {
-    let world = World::new(0);
-    let mut bytes = world.backup();
+    let fixture = Fixture::new(0);
+    let mut bytes = fixture.backup();
     bytes[11] = 2;
     let bytes = with_checksums_set_right(bytes);
     let rejected = check(&bytes[..]).unwrap_err();
@@ -174,11 +174,11 @@ fn backup_of_a_newer_format_says_so() {
 
 #[test]
 fn backup_of_many_records_has_many_chunks_in_order() {
-    let world = World::new(400);
-    let bytes = world.backup();
+    let fixture = Fixture::new(400);
+    let bytes = fixture.backup();
     let checked = check(&bytes[..]).unwrap();
     assert!(checked.chunks > 3, "{}", checked.chunks);
-    let opened = open(&bytes[..], &world.node_key, Origin::Unproven).unwrap();
+    let opened = open(&bytes[..], &fixture.node_key, Origin::Unproven).unwrap();
     assert_eq!(opened.contents.values, 400);
     // Remove one chunk, and correct everything that needs no key.
     let header = 20 + u32::from_be_bytes(bytes[12..16].try_into().unwrap()) as usize + 72;
@@ -190,7 +190,7 @@ fn backup_of_many_records_has_many_chunks_in_order() {
     without[totals + 13..totals + 21].copy_from_slice(&(totals as u64).to_be_bytes());
     let without = with_checksums_set_right(without);
     assert!(check(&without[..]).is_ok());
-    assert!(matches!(open(&without[..], &world.node_key, Origin::Unproven), Err(BackupError::Seal(_))));
+    assert!(matches!(open(&without[..], &fixture.node_key, Origin::Unproven), Err(BackupError::Seal(_))));
 }
 
 #[test]
@@ -198,16 +198,16 @@ fn draft_before_the_cluster_or_without_a_signer_is_rejected() {
     let entropy = SimEntropy::new(1);
     let identity = Identity { node: NodeId::new(1), now: UnixMillis::new(1) };
     assert!(matches!(Draft::prepare(State::empty(), identity, &entropy, &|_| None), Err(BackupError::Empty)));
-    assert!(matches!(Draft::prepare(World::new(0).state, identity, &entropy, &|_| None), Err(BackupError::NoSigner)));
+    assert!(matches!(Draft::prepare(Fixture::new(0).state, identity, &entropy, &|_| None), Err(BackupError::NoSigner)));
 }
 
 #[test]
 fn backup_on_a_full_disk_leaves_the_one_before_and_no_half() {
-    let world = World::new(50);
+    let fixture = Fixture::new(50);
     let (disk, path) = (Arc::new(SimDisk::new()), Path::new("backups/a.cbsnap"));
     let write = || {
         let mut file = PendingFile::create(disk.clone(), path).map_err(BackupError::io("create"))?;
-        world.draft(&world.signing, 1).write(&mut |bytes| file.write(&bytes).map_err(BackupError::io("write")))?;
+        fixture.draft(&fixture.signing, 1).write(&mut |bytes| file.write(&bytes).map_err(BackupError::io("write")))?;
         file.finish().map_err(BackupError::io("finish"))
     };
     write().unwrap();
@@ -223,9 +223,9 @@ fn backup_on_a_full_disk_leaves_the_one_before_and_no_half() {
 /// These are the bytes of format 1 as they were first written. They must open in every later version.
 #[test]
 fn backup_of_format_1_still_opens() {
-    let world = World::new(2);
+    let fixture = Fixture::new(2);
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/archive_1.cbsnap");
     let bytes = std::fs::read(&path).unwrap();
-    let opened = open(&bytes[..], world.recovery.opening(), Origin::Unproven).unwrap();
+    let opened = open(&bytes[..], fixture.recovery.opening(), Origin::Unproven).unwrap();
     assert_eq!((opened.contents.secrets, opened.checked.header.position.to_string()), (2, "1.5".to_owned()));
 }

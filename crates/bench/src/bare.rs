@@ -19,7 +19,7 @@ use types::{
     RequestId, RootKeyId, Scope, SealedValue, SecretId, SecretName, StoreId, StoreName, TokenId, ValueId,
 };
 
-use crate::{ground::Ground, records::random_bytes};
+use crate::{environment::Environment, records::random_bytes};
 
 const NODE: NodeId = NodeId::new(1);
 /// All commands name this feature level. The founding command cannot name a higher one, because no level is in force yet.
@@ -46,8 +46,8 @@ pub(crate) struct BareVoter {
 
 impl BareVoter {
     /// Starts the voter and creates `secrets` secrets.
-    pub(crate) async fn start(ground: &Ground, secrets: u32, value_bytes: u32) -> Result<Arc<Self>> {
-        let (disk, dir) = (Arc::new(ground.disk.clone()), ground.dir().join("bare"));
+    pub(crate) async fn start(environment: &Environment, secrets: u32, value_bytes: u32) -> Result<Arc<Self>> {
+        let (disk, dir) = (Arc::new(environment.disk.clone()), environment.dir().join("bare"));
         disk.create_dir_all(&dir)?;
         let audit = AuditLog::open(disk.clone(), AuditOptions::new(dir.join("audit"))).context("cannot open the audit log")?;
         let consensus = Consensus::start(Options {
@@ -55,7 +55,7 @@ impl BareVoter {
             disk,
             dir: dir.join("raft"),
             drive: Drive::Thread,
-            clock: Arc::new(ground.clock),
+            clock: Arc::new(environment.clock),
             transport: Arc::new(Unconnected),
             applied: Arc::new(()),
             audit: Arc::new(audit),
@@ -68,7 +68,7 @@ impl BareVoter {
         .context("the voter did not start")?;
         let bare = Self {
             consensus,
-            clock: ground.clock,
+            clock: environment.clock,
             account: AccountId::from_bytes(OsEntropy.id()),
             store: StoreId::from_bytes(OsEntropy.id()),
             secrets: (0..secrets).map(|_| SecretId::from_bytes(OsEntropy.id())).collect(),

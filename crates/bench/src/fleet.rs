@@ -28,7 +28,7 @@ use zeroize::Zeroizing;
 
 use crate::{
     entrance::Entrance,
-    launcher::{NodeConfig, Place, Ports, Wires},
+    launcher::{NodeConfig, Place, Ports, Namespaces},
     node::{self, Process},
 };
 
@@ -63,7 +63,7 @@ pub struct Fleet {
     dir: TempDir,
     program: PathBuf,
     ports: Ports,
-    wires: Arc<Wires>,
+    namespaces: Arc<Namespaces>,
     clock: RealClock,
     account: String,
     /// The CA's certificate, and the first administrator's token.
@@ -76,15 +76,15 @@ impl Fleet {
         Self::start_on(Arc::default(), program, within, voters).await
     }
 
-    /// Like [`Fleet::start`], but each node that has a host in `wires` runs there. Voters are named `control-1` and so on.
-    pub async fn start_on(wires: Arc<Wires>, program: &Path, within: &Path, voters: u8) -> Result<Self> {
+    /// Like [`Fleet::start`], but each node that has a host in `namespaces` runs there. Voters are named `control-1` and so on.
+    pub async fn start_on(namespaces: Arc<Namespaces>, program: &Path, within: &Path, voters: u8) -> Result<Self> {
         let mut fleet = Self {
             nodes: BTreeMap::new(),
             // The name is short, because the path of a UNIX socket has room for only 107 bytes.
             dir: tempfile::Builder::new().prefix("").rand_bytes(5).tempdir_in(within)?,
             program: program.to_owned(),
             ports: Ports::default(),
-            wires,
+            namespaces,
             clock: RealClock::new(),
             account: AccountId::from_bytes(OsEntropy.id()).to_string(),
             operator: None,
@@ -116,7 +116,7 @@ impl Fleet {
 
     /// Runs a command on a node's host, as the first administrator.
     pub async fn run_command(&self, node: &str, arguments: &[&str]) -> Result<()> {
-        node::run(self.wires.build_command(node, &self.program), arguments, &self.path("contexts", "toml")).await
+        node::run(self.namespaces.build_command(node, &self.program), arguments, &self.path("contexts", "toml")).await
     }
 
     async fn add_voter(&mut self, name: String) -> Result<()> {
@@ -313,13 +313,13 @@ impl Fleet {
         let node = self.nodes.get(name).with_context(|| format!("there is no {name}"))?;
         let role = if node.role == Role::Control { "control" } else { "edge" };
         let config = self.path(name, "toml").display().to_string();
-        let mut command = self.wires.build_command(name, &self.program);
+        let mut command = self.namespaces.build_command(name, &self.program);
         Process::start(command.args([role, "--config", &config]), &self.path(name, "log"), node.health, self.clock)
     }
 
     /// Chooses ports for a new node. Nobody calls an edge's gRPC port, so the system may choose any.
     fn assign_ports(&mut self, name: String, role: Role) -> Result<String> {
-        let host = self.wires.find_address(&name);
+        let host = self.namespaces.find_address(&name);
         let grpc = (host, if role == Role::Control { self.ports.claim()?.port() } else { 0 }).into();
         let health = (host, self.ports.claim()?.port()).into();
         self.nodes.insert(name.clone(), Node { role, grpc, health, process: None });

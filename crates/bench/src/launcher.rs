@@ -5,10 +5,10 @@ mod config;
 mod namespace;
 mod ports;
 mod process;
-mod wires;
+mod namespaces;
 
 pub use config::{NodeConfig, Place};
 pub use namespace::Namespace;
 pub use ports::Ports;
 pub use process::{Process, fetch_page};
-pub use wires::{LinkFault, Wires};
+pub use namespaces::{LinkFault, Namespaces};

@@ -11,7 +11,7 @@ mod bare;
 mod disk;
 mod entrance;
 mod fleet;
-mod ground;
+mod environment;
 pub mod launcher;
 mod lookup;
 mod machine;
@@ -41,7 +41,7 @@ pub use records::Records;
 pub use report::human_us;
 pub use usage::{coarse_processor_time, memory};
 
-use ground::Ground;
+use environment::Environment;
 
 pub async fn run(global: &Global, command: BenchCommand) -> Result<(), Failure> {
     let failed = |error: &dyn std::error::Error| Failure::failed(types::with_causes(error));
@@ -57,17 +57,17 @@ pub async fn run(global: &Global, command: BenchCommand) -> Result<(), Failure> 
         BenchCommand::Propagate(arguments) => &arguments.common,
         BenchCommand::Scale(arguments) => &arguments.common,
     };
-    let ground = Ground::new(global, common, metrics).map_err(anyhow)?;
+    let environment = Environment::new(global, common, metrics).map_err(anyhow)?;
     let measured = async {
         match &command {
-            BenchCommand::Lookup(arguments) => lookup::run(&ground, arguments).await,
+            BenchCommand::Lookup(arguments) => lookup::run(&environment, arguments).await,
             BenchCommand::Write(arguments) => match arguments.voters {
-                Some(voters) => voters::run(&ground, arguments, voters).await,
-                None => write::run(&ground, arguments).await,
+                Some(voters) => voters::run(&environment, arguments, voters).await,
+                None => write::run(&environment, arguments).await,
             },
-            BenchCommand::Propagate(arguments) if arguments.rows.is_empty() => propagate::run(&ground, arguments).await,
-            BenchCommand::Propagate(arguments) => Box::pin(tree::run(&ground, arguments)).await,
-            BenchCommand::Scale(arguments) => scale::run(&ground, arguments).await,
+            BenchCommand::Propagate(arguments) if arguments.rows.is_empty() => propagate::run(&environment, arguments).await,
+            BenchCommand::Propagate(arguments) => Box::pin(tree::run(&environment, arguments)).await,
+            BenchCommand::Scale(arguments) => scale::run(&environment, arguments).await,
         }
     };
     let measured = tokio::select! {
@@ -76,10 +76,10 @@ pub async fn run(global: &Global, command: BenchCommand) -> Result<(), Failure> 
         report = measured => Some(report),
     };
     match measured {
-        // This drops `ground`, which removes its directory.
+        // This drops `environment`, which removes its directory.
         Some(report) => report.map_err(anyhow)?.print(Output::new(global)),
         None => {
-            ground.abandon().await;
+            environment.abandon().await;
             Err(Failure::failed("interrupted: no measurement was completed"))
         }
     }

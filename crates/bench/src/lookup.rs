@@ -28,7 +28,7 @@ use wire::{
 };
 
 use crate::{
-    ground::{Ground, Span, Tally},
+    environment::{Environment, Span, Tally},
     records::Records,
     report::{Latencies, Measurement, Report},
 };
@@ -36,9 +36,9 @@ use crate::{
 /// Make this many lookups inside the edge in each round.
 const INSIDE: u32 = 100_000;
 
-pub(crate) async fn run(ground: &Ground, arguments: &BenchLookup) -> Result<Report> {
+pub(crate) async fn run(environment: &Environment, arguments: &BenchLookup) -> Result<Report> {
     ensure!(arguments.secrets <= 1000 * arguments.consumers, "a consumer can have at most 1,000 bindings: raise `--consumers`");
-    let mut report = ground.report([
+    let mut report = environment.report([
         ("nodes", "1 voter, 1 edge, all in this process".to_owned()),
         ("callers", "on dedicated threads in this process, over the edge's UNIX socket (no TLS), authenticated by uid".to_owned()),
         (
@@ -52,14 +52,14 @@ pub(crate) async fn run(ground: &Ground, arguments: &BenchLookup) -> Result<Repo
         ("stream depth", format!("{} lookups in flight for each caller", arguments.depth)),
         ("duration", format!("{:?} per measurement and round, after a warm-up", arguments.duration)),
     ])?;
-    let cluster = ground.cluster(1, Watchers::default()).await?;
-    let bar = ground.bar("creating records", u64::from(arguments.secrets) * u64::from(arguments.versions + 1));
+    let cluster = environment.cluster(1, Watchers::default()).await?;
+    let bar = environment.bar("creating records", u64::from(arguments.secrets) * u64::from(arguments.versions + 1));
     let mut records = Records::make(&cluster, arguments.secrets, arguments.value_bytes, &bar).await?;
     for _ in 1..arguments.versions {
         records.rewrite(arguments.secrets, &bar).await?;
     }
     let token = records.bind(arguments.secrets, arguments.consumers, &bar).await?;
-    let pod_token = records.admit_pod(ground.clock.wall()).await?;
+    let pod_token = records.admit_pod(environment.clock.wall()).await?;
     let tokens = [("a consumer's token", token.as_str()), ("a pod's token", pod_token.as_str())];
     records.wait_live(cluster.control.position()).await?;
     bar.finish_and_clear();
@@ -70,21 +70,21 @@ pub(crate) async fn run(ground: &Ground, arguments: &BenchLookup) -> Result<Repo
         tokio::spawn(async move { records.change_steadily(secrets, changes).await })
     });
     let mut measured = Vec::new();
-    let bar = ground.bar("looking up", u64::from(ground.rounds) * ((TRANSPORTS.len() + tokens.len()) * arguments.callers.len() + 1) as u64);
-    for _ in 0..ground.rounds {
+    let bar = environment.bar("looking up", u64::from(environment.rounds) * ((TRANSPORTS.len() + tokens.len()) * arguments.callers.len() + 1) as u64);
+    for _ in 0..environment.rounds {
         let mut rows = Vec::new();
         for &callers in &arguments.callers {
             let connections = callers.min(arguments.connections) as usize;
-            let client = ground.callers().client(|| cluster::consumer(&socket, connections))?;
-            wait_for_first_response(ground, &client, &records, cluster.control.position()).await?;
+            let client = environment.callers().client(|| cluster::consumer(&socket, connections))?;
+            wait_for_first_response(environment, &client, &records, cluster.control.position()).await?;
             let with_tokens = tokens.map(|(kind, token)| Transport::HttpWithToken { kind, token });
             for transport in [&TRANSPORTS[..], &with_tokens[..]].concat() {
-                rows.push(measure_transport(ground, arguments, (&client, &socket), &records, (transport, callers)).await?);
+                rows.push(measure_transport(environment, arguments, (&client, &socket), &records, (transport, callers)).await?);
                 bar.inc(1);
             }
         }
         let edge = cluster.edges.first().and_then(Option::as_ref).context("the edge is down")?;
-        let inside = DirectLookups::new(edge.lookup(), &records, arguments.secrets, tokens, cluster.prepared().account, ground.clock)?;
+        let inside = DirectLookups::new(edge.lookup(), &records, arguments.secrets, tokens, cluster.prepared().account, environment.clock)?;
         rows.extend(tokio::task::spawn_blocking(move || inside.measure()).await??);
         bar.inc(1);
         measured.push(rows);
@@ -99,7 +99,7 @@ pub(crate) async fn run(ground: &Ground, arguments: &BenchLookup) -> Result<Repo
         "inside",
         format!("{INSIDE} lookups a round on one thread, each secret in turn; each stage's time includes one reading of the clock"),
     );
-    ground.end(cluster).await?;
+    environment.end(cluster).await?;
     Ok(report)
 }
 
@@ -124,19 +124,19 @@ const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Opens the connections, and waits for the edge's first checkpoint, before which the edge does not know how old its copy is. A lookup that
 /// demands a position waits for that.
-async fn wait_for_first_response(ground: &Ground, client: &Client, records: &Records, position: types::Position) -> Result<()> {
+async fn wait_for_first_response(environment: &Environment, client: &Client, records: &Records, position: types::Position) -> Result<()> {
     let (client, records) = (client.clone(), records.clone());
     let freshness = v1::Freshness { min_position: Some(position.into()), max_age_ms: None };
     let ask = move |_| {
         let (client, request) = (client.clone(), v1::GetRequest { freshness: Some(freshness), ..records.request(0) });
         async move { client.get(request).await.map(drop).context("the first lookup failed") }
     };
-    ground.callers().run(64, ask).await.map(drop)
+    environment.callers().run(64, ask).await.map(drop)
 }
 
 /// Runs all callers for one span.
 async fn measure_transport(
-    ground: &Ground,
+    environment: &Environment,
     arguments: &BenchLookup,
     (client, socket): (&Client, &Path),
     records: &Records,
@@ -144,7 +144,7 @@ async fn measure_transport(
 ) -> Result<Measurement> {
     let step = if matches!(transport, Transport::HttpWithToken { .. }) { arguments.consumers as usize } else { 1 };
     let requests: Arc<[v1::GetRequest]> = (0..arguments.secrets).step_by(step).map(|number| records.request(number)).collect();
-    let span = Span::starting(ground.clock.monotonic(), arguments.duration);
+    let span = Span::starting(environment.clock.monotonic(), arguments.duration);
     let asking = |number: u32| SocketCaller {
         client: client.clone(),
         socket: socket.into(),
@@ -152,20 +152,20 @@ async fn measure_transport(
         consumers: arguments.consumers as usize,
         // Spread the callers over the secrets, so that no two ask for the same one at the same time.
         next: number as usize * requests.len() / callers as usize,
-        clock: ground.clock,
+        clock: environment.clock,
         span,
     };
     let (depth, batch) = (arguments.depth as usize, arguments.batch as usize);
     let all = match transport {
-        Transport::Unary => ground.callers().tally(callers, |number| asking(number).unary()).await?,
-        Transport::Http => ground.callers().tally(callers, |number| asking(number).http(None)).await?,
+        Transport::Unary => environment.callers().tally(callers, |number| asking(number).unary()).await?,
+        Transport::Http => environment.callers().tally(callers, |number| asking(number).http(None)).await?,
         Transport::HttpWithToken { token, .. } => {
             let bearer = HeaderValue::try_from(format!("Bearer {token}"))?;
-            ground.callers().tally(callers, |number| asking(number).http(Some(bearer.clone()))).await?
+            environment.callers().tally(callers, |number| asking(number).http(Some(bearer.clone()))).await?
         }
-        Transport::Frames => ground.callers().tally(callers, |number| asking(number).frames()).await?,
-        Transport::Stream => ground.callers().tally(callers, |number| asking(number).stream(depth)).await?,
-        Transport::Many => ground.callers().tally(callers, |number| asking(number).many(batch)).await?,
+        Transport::Frames => environment.callers().tally(callers, |number| asking(number).frames()).await?,
+        Transport::Stream => environment.callers().tally(callers, |number| asking(number).stream(depth)).await?,
+        Transport::Many => environment.callers().tally(callers, |number| asking(number).many(batch)).await?,
     };
     let (what, each) = match transport {
         Transport::Unary => ("a call each".to_owned(), 1),

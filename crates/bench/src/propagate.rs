@@ -14,7 +14,7 @@ use seams::Clock;
 
 use crate::{
     disk,
-    ground::Ground,
+    environment::Environment,
     machine,
     milestones::{Milestone, Milestones},
     records::Records,
@@ -30,12 +30,12 @@ const RECEIPTS: u32 = 20;
 /// A write must be live at every edge within this time.
 const LIVE_TIMEOUT: Duration = Duration::from_secs(30);
 
-pub(crate) async fn run(ground: &Ground, arguments: &BenchPropagate) -> Result<Report> {
+pub(crate) async fn run(environment: &Environment, arguments: &BenchPropagate) -> Result<Report> {
     let pace = arguments.rate.map_or_else(
         || "sequential: each is sent once the previous one is readable on every edge".to_owned(),
         |rate| format!("{rate} per second, without waiting for earlier writes"),
     );
-    let mut report = ground.report([
+    let mut report = environment.report([
         ("nodes", "1 voter and the edges, all in this process; gRPC streams over TLS 1.3".to_owned()),
         ("records", format!("{} secrets of {} bytes", arguments.secrets, arguments.value_bytes)),
         ("writes", format!("{} per round; {pace}", arguments.writes)),
@@ -43,7 +43,7 @@ pub(crate) async fn run(ground: &Ground, arguments: &BenchPropagate) -> Result<R
         ("readable", "the edge's new root is published; by then the change is durable in the edge's log".to_owned()),
     ])?;
     for &edges in &arguments.edges {
-        measure_cluster(ground, arguments, edges, &mut report).await.with_context(|| format!("with {edges} edges"))?;
+        measure_cluster(environment, arguments, edges, &mut report).await.with_context(|| format!("with {edges} edges"))?;
     }
     Ok(report)
 }
@@ -55,39 +55,39 @@ struct Write {
     number: u64,
 }
 
-async fn measure_cluster(ground: &Ground, arguments: &BenchPropagate, edges: u16, report: &mut Report) -> Result<()> {
-    let changes = (ground.rounds * (arguments.writes + RECEIPTS) + WARM_UP) as usize;
-    let milestones = Milestones::new(ground.clock, edges, changes);
+async fn measure_cluster(environment: &Environment, arguments: &BenchPropagate, edges: u16, report: &mut Report) -> Result<()> {
+    let changes = (environment.rounds * (arguments.writes + RECEIPTS) + WARM_UP) as usize;
+    let milestones = Milestones::new(environment.clock, edges, changes);
     let before = crate::usage::memory(std::process::id()).0;
     let watchers = Watchers { control: Some(milestones.control()), edges: milestones.edges(), ..Watchers::default() };
-    let cluster = ground.cluster(edges, watchers).await?;
-    let bar = ground.bar("creating records", u64::from(arguments.secrets));
+    let cluster = environment.cluster(edges, watchers).await?;
+    let bar = environment.bar("creating records", u64::from(arguments.secrets));
     let records = Records::make(&cluster, arguments.secrets, arguments.value_bytes, &bar).await?;
     records.wait_live(cluster.control.position()).await?;
     bar.finish_and_clear();
     let resident = crate::usage::memory(std::process::id()).0.saturating_sub(before);
 
-    let client = ground.callers().client(|| cluster.operator(1))?;
+    let client = environment.callers().client(|| cluster.operator(1))?;
     milestones.begin(cluster.control.position());
-    let bar = ground.bar(format!("writing, {edges} edges"), changes as u64);
-    let writer = Writer { ground, records: &records, client: &client, milestones: &milestones, secrets: arguments.secrets };
+    let bar = environment.bar(format!("writing, {edges} edges"), changes as u64);
+    let writer = Writer { environment, records: &records, client: &client, milestones: &milestones, secrets: arguments.secrets };
     writer.one_by_one(0..WARM_UP).await?;
     bar.inc(u64::from(WARM_UP));
     let mut measured = Vec::new();
     let mut processor = Duration::ZERO;
-    for round in 0..ground.rounds {
+    for round in 0..environment.rounds {
         let from = WARM_UP + round * (arguments.writes + RECEIPTS);
         let numbers = from..from + arguments.writes;
         let receipts = numbers.end..numbers.end + RECEIPTS;
-        ground.disk.take()?;
-        let (started, worked) = (ground.clock.monotonic(), machine::processor_time());
+        environment.disk.take()?;
+        let (started, worked) = (environment.clock.monotonic(), machine::processor_time());
         let writes = match arguments.rate {
             None => writer.one_by_one(numbers).await?,
             Some(rate) => writer.at_rate(numbers, rate).await?,
         };
         processor += machine::processor_time() - worked;
-        let elapsed = ground.clock.monotonic() - started;
-        let syncs = disk::rows(&ground.disk.take()?, elapsed);
+        let elapsed = environment.clock.monotonic() - started;
+        let syncs = disk::rows(&environment.disk.take()?, elapsed);
         let mut rows = summarise_round(edges, &writes, &milestones)?;
         rows.push(Measurement::new(
             "sent to receipt: live on every edge",
@@ -101,7 +101,7 @@ async fn measure_cluster(ground: &Ground, arguments: &BenchPropagate, edges: u16
     }
     bar.finish_and_clear();
     report.rounds(&measured);
-    let per_write = processor.as_secs_f64() * 1e6 / f64::from(ground.rounds * arguments.writes);
+    let per_write = processor.as_secs_f64() * 1e6 / f64::from(environment.rounds * arguments.writes);
     report.fact(
         format!("{edges} edges"),
         format!(
@@ -109,11 +109,11 @@ async fn measure_cluster(ground: &Ground, arguments: &BenchPropagate, edges: u16
             resident as f64 / f64::from(1 << 20)
         ),
     );
-    ground.end(cluster).await
+    environment.end(cluster).await
 }
 
 struct Writer<'a> {
-    ground: &'a Ground,
+    environment: &'a Environment,
     records: &'a Records,
     client: &'a Client,
     milestones: &'a std::sync::Arc<Milestones>,
@@ -125,7 +125,7 @@ impl Writer<'_> {
     async fn one_by_one(&self, numbers: std::ops::Range<u32>) -> Result<Vec<Write>> {
         let mut writes = Vec::new();
         for number in numbers {
-            let write = self.ground.callers().run(1, |_| self.write(number)).await?.pop().context("the writer reported no result")?;
+            let write = self.environment.callers().run(1, |_| self.write(number)).await?.pop().context("the writer reported no result")?;
             self.milestones.everywhere(write.number).await?;
             writes.push(write);
         }
@@ -134,10 +134,10 @@ impl Writer<'_> {
 
     /// Sends the writes at fixed moments, whether or not the ones before have arrived.
     async fn at_rate(&self, numbers: std::ops::Range<u32>, rate: u32) -> Result<Vec<Write>> {
-        let (clock, started) = (self.ground.clock, self.ground.clock.monotonic());
+        let (clock, started) = (self.environment.clock, self.environment.clock.monotonic());
         let room = std::sync::Arc::new(tokio::sync::Semaphore::new(AT_ONCE));
         let first = numbers.start;
-        let writes = self.ground.callers().run(numbers.end - first, |offset| {
+        let writes = self.environment.callers().run(numbers.end - first, |offset| {
             let due = started + Duration::from_secs(1) * offset / rate;
             let (write, room) = (self.write(first + offset), room.clone());
             async move {
@@ -158,8 +158,8 @@ impl Writer<'_> {
         let mut latencies = Latencies::new()?;
         for number in numbers {
             let secret = number % self.secrets;
-            let waited = self.ground.callers().run(1, |_| {
-                let (records, client, clock) = (self.records.clone(), self.client.clone(), self.ground.clock);
+            let waited = self.environment.callers().run(1, |_| {
+                let (records, client, clock) = (self.records.clone(), self.client.clone(), self.environment.clock);
                 async move {
                     let sent = clock.monotonic();
                     let position = records.set_through(&client, secret).await?;
@@ -174,7 +174,7 @@ impl Writer<'_> {
     }
 
     fn write(&self, number: u32) -> impl Future<Output = Result<Write>> + Send + 'static {
-        let (records, client, milestones, clock) = (self.records.clone(), self.client.clone(), self.milestones.clone(), self.ground.clock);
+        let (records, client, milestones, clock) = (self.records.clone(), self.client.clone(), self.milestones.clone(), self.environment.clock);
         let secret = number % self.secrets;
         async move {
             let sent = clock.monotonic();

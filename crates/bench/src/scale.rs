@@ -13,7 +13,7 @@ use types::Position;
 
 use crate::{
     fleet::Fleet,
-    ground::Ground,
+    environment::Environment,
     node::disk_bytes,
     records::{self, Records, SECRETS_A_CALL},
     report::{Latencies, Measurement, Report},
@@ -27,9 +27,9 @@ const MIB: f64 = (1 << 20) as f64;
 /// This metric counts the bytes of snapshots that a control node has sent.
 const SENT: &str = "feed_snapshot_sent_bytes_total";
 
-pub(crate) async fn run(ground: &Ground, arguments: &BenchScale) -> Result<Report> {
+pub(crate) async fn run(environment: &Environment, arguments: &BenchScale) -> Result<Report> {
     let &BenchScale { secrets, value_bytes, voters, .. } = arguments;
-    let mut report = ground.report([
+    let mut report = environment.report([
         ("nodes", format!("{voters} voters and 1 edge, each a process with its own data directory, sharing this machine and one disk")),
         ("secrets", format!("{secrets} in one account and store, one value of {value_bytes} random bytes each, not bound")),
         ("start", "from process start until /readyz succeeds, polled every 5 ms, with a warm page cache".to_owned()),
@@ -39,23 +39,23 @@ pub(crate) async fn run(ground: &Ground, arguments: &BenchScale) -> Result<Repor
             "allocated space: preallocated logs, snapshots and the edge's table; not meaningful for 10,000 secrets or fewer".to_owned(),
         ),
     ])?;
-    let mut fleet = ground.fleet(voters).await?;
-    fleet.grow_edges(1, &ground.bar("starting edges", 1)).await?;
+    let mut fleet = environment.fleet(voters).await?;
+    fleet.grow_edges(1, &environment.bar("starting edges", 1)).await?;
     let control = find_follower(&fleet).await?;
     let empty = [&control, EDGE].map(|name| Footprint::measure(&fleet, name));
 
-    let (row, records, last) = fill(ground, &fleet, arguments).await?;
-    let began = ground.clock.monotonic();
+    let (row, records, last) = fill(environment, &fleet, arguments).await?;
+    let began = environment.clock.monotonic();
     records.wait_live(last).await?;
-    let behind = ground.clock.monotonic() - began;
+    let behind = environment.clock.monotonic() - began;
     report.rows.push(row.with_figure("s until the edge has it", behind.as_secs_f64()));
     for ((what, name), empty) in [("control node, filled", control.as_str()), ("edge, filled", EDGE)].into_iter().zip(empty) {
         report.rows.push(Footprint::measure(&fleet, name)?.add_to(Measurement::state(what)?, secrets, Some(&empty?)));
     }
 
-    let bar = ground.bar("starting", u64::from(ground.rounds) * 3);
+    let bar = environment.bar("starting", u64::from(environment.rounds) * 3);
     let mut measured = Vec::new();
-    for _ in 0..ground.rounds {
+    for _ in 0..environment.rounds {
         let mut rows = Vec::new();
         let restarted = find_follower(&fleet).await?;
         for (what, name) in [("control node: start to ready", restarted.as_str()), ("edge: start to ready", EDGE)] {
@@ -91,14 +91,14 @@ async fn find_follower(fleet: &Fleet) -> Result<String> {
 }
 
 /// Creates the secrets. Returns the figures, the records, and the position of the last change.
-async fn fill(ground: &Ground, fleet: &Fleet, arguments: &BenchScale) -> Result<(Measurement, Records, Position)> {
+async fn fill(environment: &Environment, fleet: &Fleet, arguments: &BenchScale) -> Result<(Measurement, Records, Position)> {
     let names = fleet.leader_first().await?;
-    let client = ground.callers().client(|| fleet.client(&names, FILLERS as usize))?;
+    let client = environment.callers().client(|| fleet.client(&names, FILLERS as usize))?;
     let records = Records::begin(client.clone(), fleet.account().to_owned(), arguments.secrets, arguments.value_bytes).await?;
     let parts: Arc<Vec<_>> = Arc::new(records::parts(arguments.secrets).collect());
-    let bar = ground.bar("filling", u64::from(arguments.secrets));
-    let (clock, began) = (ground.clock, ground.clock.monotonic());
-    let filled = ground.callers().run(FILLERS, |number| {
+    let bar = environment.bar("filling", u64::from(arguments.secrets));
+    let (clock, began) = (environment.clock, environment.clock.monotonic());
+    let filled = environment.callers().run(FILLERS, |number| {
         let (records, client, parts, bar) = (records.clone(), client.clone(), parts.clone(), bar.clone());
         async move {
             let (mut latencies, mut last) = (Latencies::new()?, None);

@@ -13,7 +13,7 @@ mod storm;
 use anyhow::{Result, ensure};
 use cli::{BenchPropagate, BenchRow};
 
-use crate::{ground::Ground, machine, node, report::Report};
+use crate::{environment::Environment, machine, node, report::Report};
 use stage::{Run, Sizes};
 
 const ROWS: [(BenchRow, &str); 6] = [
@@ -25,22 +25,22 @@ const ROWS: [(BenchRow, &str); 6] = [
     (BenchRow::Storm, "storm"),
 ];
 
-pub(crate) async fn run(ground: &Ground, arguments: &BenchPropagate) -> Result<Report> {
+pub(crate) async fn run(environment: &Environment, arguments: &BenchPropagate) -> Result<Report> {
     let (own, beside) = (machine::own_program()?, arguments.beside.as_deref());
-    let mut report = ground.report([
+    let mut report = environment.report([
         ("nodes", "each is a process with its own data directory; all links are TCP on loopback with TLS 1.3".to_owned()),
         ("values", format!("{} random bytes", arguments.value_bytes)),
     ])?;
     if let Some(program) = beside {
         ensure!(program.is_file(), "{} is not a file: set --beside to the path of another `cinnabar` binary", program.display());
-        node::run(std::process::Command::new(program), &["--version"], &ground.dir().join("contexts.toml")).await?;
+        node::run(std::process::Command::new(program), &["--version"], &environment.dir().join("contexts.toml")).await?;
         report.fact("beside", format!("{}; ratios are this binary's result divided by that binary's", program.display()));
     }
     let sizes = if arguments.tiny { Sizes::TINY } else { Sizes::FULL };
     if arguments.tiny {
         report.fact("size", "tiny: do not quote these figures");
     }
-    let run = Run { ground, own: &own, beside, sizes, secrets: arguments.secrets, value_bytes: arguments.value_bytes };
+    let run = Run { environment, own: &own, beside, sizes, secrets: arguments.secrets, value_bytes: arguments.value_bytes };
     for (row, name) in ROWS.into_iter().filter(|(row, _)| arguments.rows.contains(row) || arguments.rows.contains(&BenchRow::All)) {
         // The other rows have taken minutes, so a failure must not lose them.
         if let Err(error) = measure_row(row, &run, &mut report).await {

@@ -11,7 +11,7 @@ use seams::Clock;
 
 use crate::{
     fleet::Fleet,
-    ground::{Ground, Span},
+    environment::{Environment, Span},
     records::{self, Records},
     report::{Measurement, Report},
     usage::coarse_processor_time,
@@ -21,11 +21,11 @@ use crate::{
 /// Create the records over this many connections.
 const CONNECTIONS: usize = 4;
 
-pub(crate) async fn run(ground: &Ground, arguments: &BenchWrite, voters: u8) -> Result<Report> {
+pub(crate) async fn run(environment: &Environment, arguments: &BenchWrite, voters: u8) -> Result<Report> {
     let most = arguments.writers.iter().copied().max().unwrap_or(1);
     let counts = arguments.edges.iter().map(u16::to_string).collect::<Vec<_>>().join(", then ");
     let whom = if arguments.spread { "all voters evenly" } else { "the leader" };
-    let mut report = ground.report([
+    let mut report = environment.report([
         (
             "nodes",
             format!("{voters} voters and {counts} edges, each a process with its own data directory, sharing this machine and one disk"),
@@ -36,7 +36,7 @@ pub(crate) async fn run(ground: &Ground, arguments: &BenchWrite, voters: u8) -> 
         ("connections", format!("{} to each node that is written to, or as many as there are writers", arguments.connections)),
         ("duration", format!("{:?} per measurement and round, after a warm-up", arguments.duration)),
     ])?;
-    let mut fleet = ground.fleet(voters).await?;
+    let mut fleet = environment.fleet(voters).await?;
     let operator = fleet.client(&fleet.leader_first().await?, CONNECTIONS)?;
     let records = Records::begin(operator.clone(), fleet.account().to_owned(), most, arguments.value_bytes).await?;
     for numbers in records::parts(most) {
@@ -47,17 +47,17 @@ pub(crate) async fn run(ground: &Ground, arguments: &BenchWrite, voters: u8) -> 
     edges.sort_unstable();
     edges.dedup();
     for edges in edges {
-        fleet.grow_edges(edges, &ground.bar("starting edges", u64::from(edges))).await?;
+        fleet.grow_edges(edges, &environment.bar("starting edges", u64::from(edges))).await?;
         let what = with_edges("write", edges);
-        let measure = async |writers| Ok(vec![measure_span(ground, &fleet, &records, arguments, (&what, writers)).await?]);
-        report.rounds(&run_rounds(ground, arguments, &format!("writing, {edges} edges"), measure).await?);
+        let measure = async |writers| Ok(vec![measure_span(environment, &fleet, &records, arguments, (&what, writers)).await?]);
+        report.rounds(&run_rounds(environment, arguments, &format!("writing, {edges} edges"), measure).await?);
     }
     Ok(report)
 }
 
 /// Runs all writers for one span, and measures what the voters do meanwhile.
 async fn measure_span(
-    ground: &Ground,
+    environment: &Environment,
     fleet: &Fleet,
     records: &Records,
     arguments: &BenchWrite,
@@ -66,13 +66,13 @@ async fn measure_span(
     let voters = fleet.leader_first().await?;
     let asked = if arguments.spread { voters.as_slice() } else { &voters[..1] };
     let connections = writers.min(arguments.connections) as usize;
-    let clients = asked.iter().map(|name| ground.callers().client(|| fleet.client(std::slice::from_ref(name), connections)));
+    let clients = asked.iter().map(|name| environment.callers().client(|| fleet.client(std::slice::from_ref(name), connections)));
     let clients = clients.collect::<Result<Vec<_>>>()?;
     let before = Counts::read_all(fleet, &voters).await?;
-    let span = Span::starting(ground.clock.monotonic(), arguments.duration);
-    let tally = ground.callers().tally(writers, |number| {
+    let span = Span::starting(environment.clock.monotonic(), arguments.duration);
+    let tally = environment.callers().tally(writers, |number| {
         let client = clients[number as usize % clients.len()].clone();
-        write_over_tls(client, records.clone(), number, ground.clock, span)
+        write_over_tls(client, records.clone(), number, environment.clock, span)
     });
     let all = tally.await?;
     let did: Vec<Counts> =

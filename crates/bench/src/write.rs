@@ -15,15 +15,15 @@ use seams::Clock;
 use crate::{
     bare::BareVoter,
     disk::{self, FilePurpose},
-    ground::{Ground, Span, Tally},
+    environment::{Environment, Span, Tally},
     records::Records,
     report::{Measurement, Report},
 };
 
-pub(crate) async fn run(ground: &Ground, arguments: &BenchWrite) -> Result<Report> {
+pub(crate) async fn run(environment: &Environment, arguments: &BenchWrite) -> Result<Report> {
     let most = arguments.writers.iter().copied().max().unwrap_or(1);
     let counts = arguments.edges.iter().map(u16::to_string).collect::<Vec<_>>().join(", then ");
-    let mut report = ground.report([
+    let mut report = environment.report([
         ("nodes", format!("1 voter, {counts} edges, all in this process; the bare path uses a separate voter")),
         (
             "writers",
@@ -35,38 +35,38 @@ pub(crate) async fn run(ground: &Ground, arguments: &BenchWrite) -> Result<Repor
         ("duration", format!("{:?} per measurement and round, after a warm-up", arguments.duration)),
     ])?;
     for &edges in &arguments.edges {
-        let cluster = ground.cluster(edges, Watchers::default()).await?;
-        let bar = ground.bar("creating records", u64::from(most));
+        let cluster = environment.cluster(edges, Watchers::default()).await?;
+        let bar = environment.bar("creating records", u64::from(most));
         let records = Records::make(&cluster, most, arguments.value_bytes, &bar).await?;
         bar.finish_and_clear();
 
         let what = with_edges("write over TLS", edges);
         let measure = async |writers: u32| {
-            let client = ground.callers().client(|| cluster.operator(writers.min(arguments.connections) as usize))?;
-            let writer = |number, span| write_over_tls(client.clone(), records.clone(), number, ground.clock, span);
-            measure_span(ground, &what, arguments, writers, writer).await
+            let client = environment.callers().client(|| cluster.operator(writers.min(arguments.connections) as usize))?;
+            let writer = |number, span| write_over_tls(client.clone(), records.clone(), number, environment.clock, span);
+            measure_span(environment, &what, arguments, writers, writer).await
         };
-        report.rounds(&run_rounds(ground, arguments, "writing", measure).await?);
-        ground.end(cluster).await?;
+        report.rounds(&run_rounds(environment, arguments, "writing", measure).await?);
+        environment.end(cluster).await?;
     }
 
-    let bare = BareVoter::start(ground, most, arguments.value_bytes).await?;
-    let writer = |number, span| write_bare(bare.clone(), number, ground.clock, span);
-    let measure = async |writers| measure_span(ground, "bare: propose, apply", arguments, writers, writer).await;
-    report.rounds(&run_rounds(ground, arguments, "writing to the log alone", measure).await?);
+    let bare = BareVoter::start(environment, most, arguments.value_bytes).await?;
+    let writer = |number, span| write_bare(bare.clone(), number, environment.clock, span);
+    let measure = async |writers| measure_span(environment, "bare: propose, apply", arguments, writers, writer).await;
+    report.rounds(&run_rounds(environment, arguments, "writing to the log alone", measure).await?);
     bare.stop().await;
     Ok(report)
 }
 
 /// Calls `measure` with each number of writers in each round. Returns the rows of each round.
 pub(crate) async fn run_rounds(
-    ground: &Ground,
+    environment: &Environment,
     arguments: &BenchWrite,
     title: &str,
     measure: impl AsyncFn(u32) -> Result<Vec<Measurement>>,
 ) -> Result<Vec<Vec<Measurement>>> {
-    let bar = ground.bar(title, u64::from(ground.rounds) * arguments.writers.len() as u64);
-    let mut rounds = vec![Vec::new(); ground.rounds as usize];
+    let bar = environment.bar(title, u64::from(environment.rounds) * arguments.writers.len() as u64);
+    let mut rounds = vec![Vec::new(); environment.rounds as usize];
     for rows in &mut rounds {
         for &writers in &arguments.writers {
             rows.extend(measure(writers).await?);
@@ -79,7 +79,7 @@ pub(crate) async fn run_rounds(
 
 /// Runs all writers for one span, and counts the fdatasyncs meanwhile.
 async fn measure_span<F>(
-    ground: &Ground,
+    environment: &Environment,
     what: &str,
     arguments: &BenchWrite,
     writers: u32,
@@ -88,12 +88,12 @@ async fn measure_span<F>(
 where
     F: Future<Output = Result<Tally>> + Send + 'static,
 {
-    let started = ground.clock.monotonic();
+    let started = environment.clock.monotonic();
     let span = Span::starting(started, arguments.duration);
-    ground.disk.take()?;
-    let all = ground.callers().tally(writers, |number| writer(number, span)).await?;
-    let syncs = ground.disk.take()?;
-    let elapsed = ground.clock.monotonic() - started;
+    environment.disk.take()?;
+    let all = environment.callers().tally(writers, |number| writer(number, span)).await?;
+    let syncs = environment.disk.take()?;
+    let elapsed = environment.clock.monotonic() - started;
     let groups = syncs.iter().find(|(what, _)| *what == FilePurpose::RaftLog).map_or(0, |(_, latencies)| latencies.count());
     let row = Measurement::new(what, writers, &all.latencies, Some(span.length()));
     let row = row.with_figure("entries/fsync", all.all as f64 / groups.max(1) as f64).with_figure("cpu us", all.processor_us);

@@ -11,5 +11,5 @@ mod members;
 mod mutations;
 mod one_voter;
 mod real;
-mod rig;
+mod fixture;
 mod suite;

@@ -68,7 +68,7 @@ impl Authority {
     }
 }
 
-struct World {
+struct Fixture {
     _dir: tempfile::TempDir,
     clock: Arc<ManualClock>,
     layout: Layout,
@@ -79,7 +79,7 @@ struct World {
     readiness: Readiness,
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let at = |name: &str| dir.path().join(name);
@@ -152,77 +152,77 @@ fn keep(path: &Path, certificates: &[Vec<u8>]) {
 
 #[tokio::test]
 async fn certificate_is_renewed_at_two_thirds_of_its_life_again_and_again() {
-    let world = World::new();
-    world.start();
-    let key = PeerCertificate::read_pem(&world.layout.tls.cert).unwrap().public_key;
+    let fixture = Fixture::new();
+    fixture.start();
+    let key = PeerCertificate::read_pem(&fixture.layout.tls.cert).unwrap().public_key;
     for round in 1..=5 {
-        let before = world.end();
-        let took = world.until(LIFETIME, || world.end() != before && world.taken.lock().unwrap().len() == round).await;
+        let before = fixture.end();
+        let took = fixture.until(LIFETIME, || fixture.end() != before && fixture.taken.lock().unwrap().len() == round).await;
         assert!(took >= LIFETIME / 2 && took <= LIFETIME * 3 / 4, "round {round}: {took:?}");
     }
-    assert_eq!(PeerCertificate::read_pem(&world.layout.tls.cert).unwrap().public_key, key, "the registry holds a node to its key");
-    assert_eq!(world.authority.asked.load(Ordering::SeqCst), 5);
-    assert_eq!(world.taken.lock().unwrap().last(), Some(&world.end()));
+    assert_eq!(PeerCertificate::read_pem(&fixture.layout.tls.cert).unwrap().public_key, key, "the registry holds a node to its key");
+    assert_eq!(fixture.authority.asked.load(Ordering::SeqCst), 5);
+    assert_eq!(fixture.taken.lock().unwrap().last(), Some(&fixture.end()));
 }
 
 #[tokio::test]
 async fn certificate_that_expired_while_nobody_answered_is_renewed_when_somebody_does() {
-    let world = World::new();
-    world.authority.away.store(true, Ordering::SeqCst);
-    world.start();
-    let first = world.end();
-    world.until(LIFETIME * 3, || world.clock.wall() > first.plus(LIFETIME)).await;
-    assert_eq!(world.end(), first, "nothing came");
-    let asked = world.authority.asked.load(Ordering::SeqCst);
+    let fixture = Fixture::new();
+    fixture.authority.away.store(true, Ordering::SeqCst);
+    fixture.start();
+    let first = fixture.end();
+    fixture.until(LIFETIME * 3, || fixture.clock.wall() > first.plus(LIFETIME)).await;
+    assert_eq!(fixture.end(), first, "nothing came");
+    let asked = fixture.authority.asked.load(Ordering::SeqCst);
     assert!((5..60).contains(&asked), "{asked} attempts");
-    world.authority.away.store(false, Ordering::SeqCst);
-    world.until(Duration::from_secs(5), || world.end() > first && world.taken.lock().unwrap().len() == 1).await;
+    fixture.authority.away.store(false, Ordering::SeqCst);
+    fixture.until(Duration::from_secs(5), || fixture.end() > first && fixture.taken.lock().unwrap().len() == 1).await;
 }
 
 #[tokio::test]
 async fn certificate_of_a_node_that_slept_is_renewed_at_its_start() {
-    let world = World::new();
-    let first = world.end();
-    world.clock.advance(Duration::from_secs(7 * 86_400));
-    world.start();
-    world.until(Duration::from_secs(2), || world.end() > world.clock.wall() && !world.taken.lock().unwrap().is_empty()).await;
-    assert_ne!(world.end(), first);
+    let fixture = Fixture::new();
+    let first = fixture.end();
+    fixture.clock.advance(Duration::from_secs(7 * 86_400));
+    fixture.start();
+    fixture.until(Duration::from_secs(2), || fixture.end() > fixture.clock.wall() && !fixture.taken.lock().unwrap().is_empty()).await;
+    assert_ne!(fixture.end(), first);
 }
 
 #[tokio::test]
 async fn certificate_that_lacks_a_configured_name_is_renewed_at_the_start_and_only_once() {
-    let mut world = World::new();
-    world.names = ["localhost", "127.0.0.1", "Edge_1.example", "10.0.0.1"].map(str::to_owned).to_vec();
-    let stop = world.start();
-    world.until(Duration::from_secs(2), || world.taken.lock().unwrap().len() == 1).await;
-    let names = PeerCertificate::read_pem(&world.layout.tls.cert).unwrap().names;
+    let mut fixture = Fixture::new();
+    fixture.names = ["localhost", "127.0.0.1", "Edge_1.example", "10.0.0.1"].map(str::to_owned).to_vec();
+    let stop = fixture.start();
+    fixture.until(Duration::from_secs(2), || fixture.taken.lock().unwrap().len() == 1).await;
+    let names = PeerCertificate::read_pem(&fixture.layout.tls.cert).unwrap().names;
     assert!(names.contains(&"Edge_1.example".to_owned()) && names.contains(&"10.0.0.1".to_owned()), "{names:?}");
-    assert_eq!(world.readiness.report(), "[+] names in the certificate ready\n");
+    assert_eq!(fixture.readiness.report(), "[+] names in the certificate ready\n");
     stop.cancel();
 
     // The control plane rejects one name. The node must not ask for it again and again.
-    world.names.push(REJECTED_NAME.to_owned());
+    fixture.names.push(REJECTED_NAME.to_owned());
     // Two certificates from the same second could not be told apart.
-    world.clock.advance(Duration::from_secs(1));
-    let asked = world.authority.asked.load(Ordering::SeqCst);
-    world.start();
-    let begun = world.clock.wall();
-    world.until(LIFETIME, || world.clock.wall() > begun.plus(LIFETIME / 4)).await;
-    assert_eq!(world.authority.asked.load(Ordering::SeqCst), asked + 1);
-    let report = world.readiness.report();
+    fixture.clock.advance(Duration::from_secs(1));
+    let asked = fixture.authority.asked.load(Ordering::SeqCst);
+    fixture.start();
+    let begun = fixture.clock.wall();
+    fixture.until(LIFETIME, || fixture.clock.wall() > begun.plus(LIFETIME / 4)).await;
+    assert_eq!(fixture.authority.asked.load(Ordering::SeqCst), asked + 1);
+    let report = fixture.readiness.report();
     assert!(report.starts_with("[!]") && report.contains(REJECTED_NAME), "{report}");
 }
 
 #[tokio::test]
 async fn certificate_that_somebody_else_renewed_is_taken_over() {
-    let world = World::new();
-    world.authority.away.store(true, Ordering::SeqCst);
-    world.start();
-    world.until(Duration::from_secs(15), || world.authority.asked.load(Ordering::SeqCst) > 0).await;
-    let key = NodeKey::read(&world.layout.tls.key).unwrap();
-    let certificates = world.authority.issue(&key.public_key());
-    keep(&world.layout.tls.cert, &certificates);
-    world.until(Duration::from_secs(40), || *world.taken.lock().unwrap() == [world.end()]).await;
+    let fixture = Fixture::new();
+    fixture.authority.away.store(true, Ordering::SeqCst);
+    fixture.start();
+    fixture.until(Duration::from_secs(15), || fixture.authority.asked.load(Ordering::SeqCst) > 0).await;
+    let key = NodeKey::read(&fixture.layout.tls.key).unwrap();
+    let certificates = fixture.authority.issue(&key.public_key());
+    keep(&fixture.layout.tls.cert, &certificates);
+    fixture.until(Duration::from_secs(40), || *fixture.taken.lock().unwrap() == [fixture.end()]).await;
 }
 
 #[tokio::test]
@@ -239,17 +239,17 @@ async fn certificate_of_another_key_never_replaces_the_own_one() {
             Box::pin(async { Ok(Renewed { certificates, ..Renewed::default() }) })
         }
     }
-    let world = World::new();
+    let fixture = Fixture::new();
     let (issuer, _) = Issuer::create("CA", Validity::lease(START, LIFETIME)).unwrap();
     let confused =
-        Arc::new(Confused(Authority { issuer, clock: world.clock.clone(), away: AtomicBool::new(false), asked: AtomicUsize::new(0) }));
+        Arc::new(Confused(Authority { issuer, clock: fixture.clock.clone(), away: AtomicBool::new(false), asked: AtomicUsize::new(0) }));
     let renewal = Renewal {
-        layout: world.layout.clone(),
-        identity: (&world.layout.tls).into(),
+        layout: fixture.layout.clone(),
+        identity: (&fixture.layout.tls).into(),
         name: "edge-1".parse().unwrap(),
         names: Vec::new(),
         readiness: Readiness::new(),
-        clock: world.clock.clone(),
+        clock: fixture.clock.clone(),
         entropy: Arc::new(SimEntropy::new(1)),
         source: confused.clone(),
         users: Vec::new(),
@@ -257,10 +257,10 @@ async fn certificate_of_another_key_never_replaces_the_own_one() {
         doubted: Arc::default(),
         replacement: None,
     };
-    let first = world.end();
+    let first = fixture.end();
     tokio::spawn(renewal.run(CancellationToken::new()));
-    world.until(LIFETIME * 2, || confused.0.asked.load(Ordering::SeqCst) >= 3).await;
-    assert_eq!(world.end(), first);
+    fixture.until(LIFETIME * 2, || confused.0.asked.load(Ordering::SeqCst) >= 3).await;
+    assert_eq!(fixture.end(), first);
 }
 
 #[tokio::test]
@@ -278,22 +278,22 @@ async fn authorities_that_the_state_does_not_come_to_name_are_believed_for_a_whi
             })
         }
     }
-    let world = World::new();
-    let ca = world.layout.tls.ca.clone();
-    let real = Trust { version: 2, certificates: vec![world.authority.issuer.certificate().to_vec()] };
+    let fixture = Fixture::new();
+    let ca = fixture.layout.tls.ca.clone();
+    let real = Trust { version: 2, certificates: vec![fixture.authority.issuer.certificate().to_vec()] };
     let (own, _) = Issuer::create("the thief's", Validity::lease(START, LIFETIME)).unwrap();
     let forged = |version| Trust { version, certificates: vec![own.certificate().to_vec()] };
     assert!(real.write_if_newer(&ca).unwrap());
-    let thief = Arc::new(Thief(world.authority.clone(), Mutex::new(Some(forged(u32::MAX)))));
+    let thief = Arc::new(Thief(fixture.authority.clone(), Mutex::new(Some(forged(u32::MAX)))));
     let (named, taken) = (real.clone(), Arc::new(AtomicUsize::new(0)));
     let (taking, path) = (taken.clone(), ca.clone());
     let renewal = Renewal {
-        layout: world.layout.clone(),
-        identity: (&world.layout.tls).into(),
+        layout: fixture.layout.clone(),
+        identity: (&fixture.layout.tls).into(),
         name: "edge-1".parse().unwrap(),
         names: Vec::new(),
         readiness: Readiness::new(),
-        clock: world.clock.clone(),
+        clock: fixture.clock.clone(),
         entropy: Arc::new(SimEntropy::new(1)),
         source: thief.clone(),
         users: vec![Box::new(move |_| {
@@ -305,27 +305,27 @@ async fn authorities_that_the_state_does_not_come_to_name_are_believed_for_a_whi
         replacement: None,
     };
     tokio::spawn(renewal.run(CancellationToken::new()));
-    world.until(LIFETIME, || taken.load(Ordering::SeqCst) == u32::MAX as usize).await;
-    let took = world.until(Duration::from_secs(700), || Trust::version_in(&ca) == 2).await;
+    fixture.until(LIFETIME, || taken.load(Ordering::SeqCst) == u32::MAX as usize).await;
+    let took = fixture.until(Duration::from_secs(700), || Trust::version_in(&ca) == 2).await;
     assert!(took >= Duration::from_secs(590), "a node that slept has to get so far: {took:?}");
-    world.until(Duration::from_secs(2), || taken.load(Ordering::SeqCst) == 2).await;
+    fixture.until(Duration::from_secs(2), || taken.load(Ordering::SeqCst) == 2).await;
     assert!(std::fs::read_to_string(&ca).unwrap().ends_with(&real.pem()));
 
     // The forged file may also claim the same version as the state.
     std::fs::remove_file(&ca).unwrap();
     assert!(forged(2).write_if_newer(&ca).unwrap());
-    world.until(Duration::from_secs(3), || std::fs::read_to_string(&ca).unwrap().ends_with(&real.pem())).await;
+    fixture.until(Duration::from_secs(3), || std::fs::read_to_string(&ca).unwrap().ends_with(&real.pem())).await;
 }
 
 #[tokio::test]
 async fn future_dated_certificate_is_reported_and_renewed_at_once() {
-    let world = World::new();
-    world.authority.away.store(true, Ordering::SeqCst);
-    world.clock.set_wall(UnixMillis::new(START.get() - 2 * 86_400_000));
-    world.start();
-    world.until(LIFETIME, || world.readiness.report().contains("not valid until")).await;
-    world.authority.away.store(false, Ordering::SeqCst);
-    world.until(LIFETIME, || world.end() < START && !world.readiness.report().contains("not valid until")).await;
+    let fixture = Fixture::new();
+    fixture.authority.away.store(true, Ordering::SeqCst);
+    fixture.clock.set_wall(UnixMillis::new(START.get() - 2 * 86_400_000));
+    fixture.start();
+    fixture.until(LIFETIME, || fixture.readiness.report().contains("not valid until")).await;
+    fixture.authority.away.store(false, Ordering::SeqCst);
+    fixture.until(LIFETIME, || fixture.end() < START && !fixture.readiness.report().contains("not valid until")).await;
 }
 
 #[tokio::test]
@@ -357,12 +357,12 @@ async fn ca_rotation_right_after_a_renewal_causes_another_renewal() {
             Box::pin(async { Ok(Renewed { certificates, ..Renewed::default() }) })
         }
     }
-    let world = World::new();
+    let fixture = Fixture::new();
     let issuers = ["second", "third"].map(|name| Issuer::create(name, Validity::lease(START, LIFETIME)).unwrap().0);
     let ca = Arc::new(RotatingCa(issuers.into(), AtomicUsize::new(0)));
     let state = ca.clone();
-    let renewal = Renewal { source: ca.clone(), trust: Some(Box::new(move || Some(state.trust()))), ..world.renewal() };
+    let renewal = Renewal { source: ca.clone(), trust: Some(Box::new(move || Some(state.trust()))), ..fixture.renewal() };
     tokio::spawn(renewal.run(CancellationToken::new()));
-    world.until(LIFETIME, || ca.trust().has_issued(&world.layout.tls.cert).unwrap()).await;
+    fixture.until(LIFETIME, || ca.trust().has_issued(&fixture.layout.tls.cert).unwrap()).await;
     assert_eq!(ca.1.load(Ordering::SeqCst), 2);
 }

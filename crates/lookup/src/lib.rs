@@ -35,7 +35,7 @@ mod serving;
 mod tree;
 mod watch;
 #[cfg(any(test, feature = "sim"))]
-pub mod world;
+pub mod fixture;
 
 pub use access::{Access, AccessEvent, AccessOutcome, Accesses, Origin, Reader, SecretReader, ServedValue, holders::Holders};
 pub use age::{Age, Checkpoint};

@@ -13,10 +13,10 @@ use types::NodeId;
 
 pub(crate) use self::storage::StorageFault;
 use super::{
-    World,
+    Simulation,
     clock::{elapsed, until},
     edge::{Backup, Edge},
-    net::{LinkLimits, Weather},
+    net::{LinkLimits, LinkConditions},
     operator::Step,
     plan::BYTES_PER_SECOND_MIN,
     runtime::lock,
@@ -100,7 +100,7 @@ pub(crate) enum EdgeFault {
 
 /// One lane of faults.
 pub(super) struct Lane<'a> {
-    world: &'a World,
+    sim: &'a Simulation,
     entropy: SimEntropy,
     /// Draws if the system dies with a process that is killed while it writes, and if disks are slow before all voters lose power.
     kills: SimEntropy,
@@ -120,14 +120,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl<'a> Lane<'a> {
     /// Creates a lane with randomness of its own. It goes on for `least`, and then until `enough` has happened.
-    pub(super) fn new(world: &'a World, seed: u64, least: Duration, enough: &'a (dyn Fn() -> bool + Sync)) -> Self {
+    pub(super) fn new(sim: &'a Simulation, seed: u64, least: Duration, enough: &'a (dyn Fn() -> bool + Sync)) -> Self {
         let (entropy, kills) = (SimEntropy::new(seed), SimEntropy::new(seed ^ 0x9_0000));
-        Self { world, entropy, kills, until: elapsed() + least, latest: elapsed() + least * LONGEST, enough }
+        Self { sim, entropy, kills, until: elapsed() + least, latest: elapsed() + least * LONGEST, enough }
     }
 
     fn over(&self) -> bool {
         let now = elapsed();
-        self.world.history.violation().is_some() || now >= self.latest || now >= self.until && (self.enough)()
+        self.sim.history.violation().is_some() || now >= self.latest || now >= self.until && (self.enough)()
     }
 
     pub(super) async fn repeat(self, faults: &[Fault]) {
@@ -135,14 +135,14 @@ impl<'a> Lane<'a> {
         while !self.over() {
             self.pause(400).await;
             let Some(fault) = faults.next() else { continue };
-            self.world.history.event(format_args!("fault: {fault:?}"));
+            self.sim.history.event(format_args!("fault: {fault:?}"));
             match fault {
                 Fault::Voter(fault) => self.strike_voter(fault).await,
                 Fault::Net(fault) => self.strike_network(fault).await,
                 Fault::Edge(fault) => self.strike_edge(fault, &self.edge(), &mut None).await,
                 Fault::CrashAllRelays => self.crash_all_relays().await,
             }
-            self.world.still_up().await;
+            self.sim.still_up().await;
         }
     }
 
@@ -151,9 +151,9 @@ impl<'a> Lane<'a> {
         while !self.over() {
             self.pause(900).await;
             let fault = first.next().unwrap_or_else(|| self.next_of_voters());
-            self.world.history.event(format_args!("fault: {fault:?}"));
+            self.sim.history.event(format_args!("fault: {fault:?}"));
             self.strike_voter(fault).await;
-            self.world.still_up().await;
+            self.sim.still_up().await;
         }
     }
 
@@ -162,7 +162,7 @@ impl<'a> Lane<'a> {
         while !self.over() {
             self.pause(900).await;
             let fault = first.next().unwrap_or_else(|| self.next_of_network());
-            self.world.history.event(format_args!("fault: {fault:?}"));
+            self.sim.history.event(format_args!("fault: {fault:?}"));
             self.strike_network(fault).await;
         }
     }
@@ -174,7 +174,7 @@ impl<'a> Lane<'a> {
             self.pause(700).await;
             let fault = first.next().unwrap_or_else(|| self.next_of_edges());
             let edge = self.edge();
-            self.world.history.event(format_args!("fault: {fault:?} of edge {}", edge.node));
+            self.sim.history.event(format_args!("fault: {fault:?} of edge {}", edge.node));
             self.strike_edge(fault, &edge, &mut backup).await;
         }
     }
@@ -186,7 +186,7 @@ impl<'a> Lane<'a> {
             24..40 => VoterFault::LosePower,
             40..47 => VoterFault::Restart,
             47..54 => VoterFault::Transfer,
-            54..59 if self.world.clocks_jump => VoterFault::SetClock,
+            54..59 if self.sim.clocks_jump => VoterFault::SetClock,
             54..59 => VoterFault::Snapshot,
             59..66 => VoterFault::SlowDisk,
             66..72 => VoterFault::FullDisk,
@@ -238,16 +238,16 @@ impl<'a> Lane<'a> {
     }
 
     async fn strike_voter(&self, fault: VoterFault) {
-        let world = self.world;
-        let running = world.fleet.running();
+        let sim = self.sim;
+        let running = sim.fleet.running();
         let Some(somebody) = running.get(self.draw(running.len().max(1) as u64) as usize).cloned() else {
             // Nobody runs only while a start is under way.
             return self.pause(300).await;
         };
-        let leader = world.fleet.leader().map_or_else(|| somebody.clone(), |(_, leader)| leader);
+        let leader = sim.fleet.leader().map_or_else(|| somebody.clone(), |(_, leader)| leader);
         let voter = if self.draw(2) == 0 { leader.clone() } else { somebody };
         if running.iter().filter_map(|voter| voter.status()).any(|status| status.data_fault.is_some()) {
-            world.history.count("voter faults during a repair");
+            sim.history.count("voter faults during a repair");
         }
         match fault {
             VoterFault::Storage(fault) => Box::pin(self.strike_storage(fault, voter)).await,
@@ -255,86 +255,86 @@ impl<'a> Lane<'a> {
             VoterFault::Crash => self.crash(&voter).await,
             VoterFault::LosePower => self.lose_power(&voter).await,
             VoterFault::Restart => {
-                world.history.count("voters restarted");
+                sim.history.count("voters restarted");
                 voter.stop().await;
                 self.pause(600).await;
-                world.start_voter(&voter).await;
+                sim.start_voter(&voter).await;
             }
             VoterFault::Transfer => {
-                world.history.count("leadership transfers");
+                sim.history.count("leadership transfers");
                 leader.transfer().await;
             }
             VoterFault::Snapshot => {
-                world.history.count("snapshots asked for");
+                sim.history.count("snapshots asked for");
                 voter.snapshot().await;
             }
             VoterFault::SlowDisk => {
-                world.history.count("slow disks");
+                sim.history.count("slow disks");
                 voter.slow_disk(10 + self.draw(200) as u32);
                 self.pause(1_500).await;
                 voter.slow_disk(1);
             }
             VoterFault::HungDisk => {
-                world.history.count("hung disks");
+                sim.history.count("hung disks");
                 voter.disk.set_hung(true);
                 self.pause(6_000).await;
                 voter.disk.set_hung(false);
             }
             VoterFault::FullDisk => {
-                world.history.count("full disks");
+                sim.history.count("full disks");
                 voter.may_stop.store(true, Ordering::Relaxed);
                 voter.disk.full(true);
                 self.pause(1_200).await;
                 voter.disk.full(false);
             }
-            VoterFault::SetClock if world.clocks_jump => {
-                world.history.count("clocks set");
+            VoterFault::SetClock if sim.clocks_jump => {
+                sim.history.count("clocks set");
                 voter.skew.set(self.draw(8_000) as i64 - 4_000);
-                world.oracle.skewed(voter.skew.ms());
+                sim.oracle.skewed(voter.skew.ms());
                 self.pause(1_500).await;
                 voter.skew.set(0);
             }
             VoterFault::SetClock => {}
             VoterFault::CrashInSnapshot => {
-                let under_way = world.network.snapshot_under_way();
+                let under_way = sim.network.snapshot_under_way();
                 let got = SimRuntime::timeout(Duration::from_millis(1_500), under_way).await;
-                if let Some(voter) = got.ok().flatten().and_then(|node| world.fleet.get(node)).filter(|voter| voter.is_running()) {
-                    world.history.count("crashes in a snapshot");
+                if let Some(voter) = got.ok().flatten().and_then(|node| sim.fleet.get(node)).filter(|voter| voter.is_running()) {
+                    sim.history.count("crashes in a snapshot");
                     self.crash(&voter).await;
                 }
             }
             VoterFault::Replace => self.replace(&voter).await,
             VoterFault::Swap => self.swap(&voter).await,
             VoterFault::CrashAll => {
-                world.history.count("power cuts of all voters");
+                sim.history.count("power cuts of all voters");
                 if self.kills.number().is_multiple_of(2) {
                     // Clients still get answers while the disks are slow. Everything that is acknowledged now must survive the power cut.
-                    world.history.count("power cuts of all voters while their disks were slow");
+                    sim.history.count("power cuts of all voters while their disks were slow");
                     running.iter().for_each(|voter| voter.slow_disk(100 + self.draw(200) as u32));
                     self.pause(600).await;
                 }
                 for voter in &running {
-                    world.history.count("voter crashes");
+                    sim.history.count("voter crashes");
                     voter.crash(&self.entropy);
                 }
                 self.pause(500).await;
                 for voter in running.iter().filter(|voter| !voter.is_gone()) {
-                    world.start_voter(voter).await;
+                    sim.start_voter(voter).await;
                 }
             }
         }
     }
 
     async fn crash(&self, voter: &Voter) {
-        self.world.history.count("voter crashes");
+        self.sim.history.count("voter crashes");
         voter.crash(&self.entropy);
         self.pause(800).await;
-        self.world.start_voter(voter).await;
+        self.sim.start_voter(voter).await;
     }
 
     async fn lose_power(&self, voter: &Voter) {
-        self.world.history.count("voter crashes");
-        self.world.history.count("power lost while writing");
+        self.sim.history.count("voter crashes");
+        self.sim.history.count("power lost while writing");
         voter.may_stop.store(true, Ordering::Relaxed);
         voter.disk.lose_power_after(self.draw(60));
         self.at_the_latest(voter.disk.power_lost()).await;
@@ -350,39 +350,39 @@ impl<'a> Lane<'a> {
             voter.crash(&self.entropy);
         }
         self.pause(600).await;
-        self.world.start_voter(voter).await;
+        self.sim.start_voter(voter).await;
     }
 
     /// Replaces a voter whose disk is lost. It does so only while all voters are whole, because no cluster promises to survive more.
     async fn replace(&self, voter: &Voter) {
-        if !lock(&self.world.todo).is_empty() || !self.world.list_unrepaired().is_empty() {
+        if !lock(&self.sim.todo).is_empty() || !self.sim.list_unrepaired().is_empty() {
             return;
         }
-        self.world.history.count("voters' disks lost");
-        self.world.history.count("voter crashes");
+        self.sim.history.count("voters' disks lost");
+        self.sim.history.count("voter crashes");
         voter.crash(&self.entropy);
         voter.leave();
-        self.world.substitute(voter.node, false);
+        self.sim.substitute(voter.node, false);
         self.pause(300).await;
     }
 
     async fn swap(&self, voter: &Voter) {
-        if lock(&self.world.todo).is_empty() {
-            self.world.history.count("voters swapped");
-            self.world.substitute(voter.node, true);
+        if lock(&self.sim.todo).is_empty() {
+            self.sim.history.count("voters swapped");
+            self.sim.substitute(voter.node, true);
         }
         self.pause(300).await;
     }
 
     async fn strike_network(&self, fault: NetFault) {
-        let (world, network) = (self.world, &self.world.network);
-        let voters: Vec<NodeId> = world.fleet.alive().iter().map(|voter| voter.node).collect();
+        let (sim, network) = (self.sim, &self.sim.network);
+        let voters: Vec<NodeId> = sim.fleet.alive().iter().map(|voter| voter.node).collect();
         let one = self.of(&voters);
-        let leader = world.fleet.leader().map_or(one, |(_, leader)| leader.node);
+        let leader = sim.fleet.leader().map_or(one, |(_, leader)| leader.node);
         let others: Vec<NodeId> = voters.iter().copied().filter(|voter| *voter != one).collect();
         let other = self.of(&others);
-        let edge = self.of(&world.edges.iter().map(|edge| edge.node).collect::<Vec<_>>());
-        let upstreams = world.upstreams();
+        let edge = self.of(&sim.edges.iter().map(|edge| edge.node).collect::<Vec<_>>());
+        let upstreams = sim.upstreams();
         let mut cuts = Vec::new();
         match fault {
             NetFault::CutLeaderOneWay => {
@@ -412,10 +412,10 @@ impl<'a> Lane<'a> {
             NetFault::Throttle => network.limit_links(LinkLimits::BytesPerSecond(BYTES_PER_SECOND_MIN / (1 + self.draw(8)))),
             NetFault::DropLargeAtLeader => network.limit_links(LinkLimits::BlackHoleAt(leader)),
             NetFault::Sever => network.sever(edge),
-            NetFault::Loss => network.weather(Weather { loss_percent: 2 + self.draw(20), slow: 0 }),
-            NetFault::Slow => network.weather(Weather { loss_percent: 0, slow: 1 + self.draw(8) }),
+            NetFault::Loss => network.set_conditions(LinkConditions { loss_percent: 2 + self.draw(20), slow: 0 }),
+            NetFault::Slow => network.set_conditions(LinkConditions { loss_percent: 0, slow: 1 + self.draw(8) }),
         }
-        world.history.count(match fault {
+        sim.history.count(match fault {
             NetFault::CutLeaderOneWay | NetFault::CutPairOneWay | NetFault::CutEdgeOneWay => "cuts one way",
             NetFault::CutPair | NetFault::Split | NetFault::CutEdge => "partial partitions",
             NetFault::IsolateLeader | NetFault::Isolate | NetFault::IsolateEdge => "isolations",
@@ -430,71 +430,71 @@ impl<'a> Lane<'a> {
             self.pause(2_200).await;
         }
         cuts.iter().for_each(|(from, to)| network.cut(*from, *to, false));
-        network.weather(Weather::default());
+        network.set_conditions(LinkConditions::default());
         network.limit_links(LinkLimits::None);
     }
 
     async fn strike_edge(&self, fault: EdgeFault, edge: &Arc<Edge>, backup: &mut Option<(NodeId, Backup)>) {
-        let world = self.world;
+        let sim = self.sim;
         match fault {
             EdgeFault::Crash => {
-                world.crash_edge(edge, &self.entropy);
+                sim.crash_edge(edge, &self.entropy);
                 self.pause(500).await;
             }
             EdgeFault::LosePower => {
-                world.history.count("power lost while writing");
+                sim.history.count("power lost while writing");
                 let disk = edge.disk();
                 disk.lose_power_after(self.draw(40));
                 self.at_the_latest(disk.power_lost()).await;
                 if self.only_killed() {
-                    world.fleet.note_acknowledgements();
+                    sim.fleet.note_acknowledgements();
                     edge.kill(&self.entropy);
                 } else {
-                    world.crash_edge(edge, &self.entropy);
+                    sim.crash_edge(edge, &self.entropy);
                 }
                 if self.draw(3) == 0 {
                     edge.disk().lose_power_after(self.draw(12));
                     let _ = edge.start().await;
-                    world.crash_edge(edge, &self.entropy);
+                    sim.crash_edge(edge, &self.entropy);
                 }
                 self.pause(500).await;
             }
             EdgeFault::Restart => {
-                world.history.count("edges restarted");
+                sim.history.count("edges restarted");
                 edge.stop().await;
                 self.pause(500).await;
             }
             EdgeFault::RestartAlone => {
                 // The edge must start alone, with no voter in reach. Relays still answer, and a relay still serves.
-                world.history.count("edges restarted alone");
-                let voters: Vec<NodeId> = world.fleet.alive().iter().map(|voter| voter.node).collect();
+                sim.history.count("edges restarted alone");
+                let voters: Vec<NodeId> = sim.fleet.alive().iter().map(|voter| voter.node).collect();
                 let cut = |cut| {
                     for voter in &voters {
-                        world.network.cut(edge.node, *voter, cut);
-                        world.network.cut(*voter, edge.node, cut);
+                        sim.network.cut(edge.node, *voter, cut);
+                        sim.network.cut(*voter, edge.node, cut);
                     }
                 };
                 cut(true);
                 self.pause(500).await;
-                world.crash_edge(edge, &self.entropy);
-                world.start_edge(edge).await;
+                sim.crash_edge(edge, &self.entropy);
+                sim.start_edge(edge).await;
                 self.pause(1_000).await;
                 cut(false);
             }
             EdgeFault::LoseTable => {
-                world.history.count("tables lost");
-                world.crash_edge(edge, &self.entropy);
+                sim.history.count("tables lost");
+                sim.crash_edge(edge, &self.entropy);
                 edge.lose_table();
             }
             EdgeFault::LoseLog => {
-                world.history.count("edges' logs lost");
-                world.crash_edge(edge, &self.entropy);
+                sim.history.count("edges' logs lost");
+                sim.crash_edge(edge, &self.entropy);
                 edge.lose_log();
                 self.comes_back_with_less(edge).await;
             }
             EdgeFault::LoseDisk => {
-                world.history.count("edges' disks lost");
-                world.crash_edge(edge, &self.entropy);
+                sim.history.count("edges' disks lost");
+                sim.crash_edge(edge, &self.entropy);
                 edge.lose_disk();
                 self.comes_back_with_less(edge).await;
             }
@@ -503,83 +503,83 @@ impl<'a> Lane<'a> {
             }
             EdgeFault::Restore => {
                 let Some((node, copy)) = backup.take() else { return };
-                let Some(edge) = world.edges.iter().find(|edge| edge.node == node) else { return };
-                world.history.count("edges restored from a backup");
-                world.crash_edge(edge, &self.entropy);
+                let Some(edge) = sim.edges.iter().find(|edge| edge.node == node) else { return };
+                sim.history.count("edges restored from a backup");
+                sim.crash_edge(edge, &self.entropy);
                 edge.restore(copy);
                 self.comes_back_with_less(edge).await;
             }
             EdgeFault::FullDisk => {
-                world.history.count("full disks");
+                sim.history.count("full disks");
                 edge.disk().full(true);
                 self.pause(1_500).await;
                 edge.disk().full(false);
             }
-            EdgeFault::SetClock if world.clocks_jump => {
-                world.history.count("clocks set");
+            EdgeFault::SetClock if sim.clocks_jump => {
+                sim.history.count("clocks set");
                 edge.skew.set(self.draw(8_000) as i64 - 4_000);
-                world.oracle.skewed(edge.skew.ms());
+                sim.oracle.skewed(edge.skew.ms());
             }
             EdgeFault::SetClock => {}
             EdgeFault::Tamper => {
-                world.history.count("times of somebody in the middle");
+                sim.history.count("times of somebody in the middle");
                 let trick = Trick::ALL[self.draw(Trick::ALL.len() as u64) as usize];
-                world.network.tamper(edge.node, Some(tamper(trick, self.entropy.number(), world.history.clone())));
+                sim.network.tamper(edge.node, Some(tamper(trick, self.entropy.number(), sim.history.clone())));
                 self.pause(2_000).await;
-                world.network.tamper(edge.node, None);
+                sim.network.tamper(edge.node, None);
             }
             EdgeFault::Revoke => {
-                let revoked = world.edges.iter().filter(|edge| edge.may_be_revoked()).count();
+                let revoked = sim.edges.iter().filter(|edge| edge.may_be_revoked()).count();
                 if revoked == 0 && !edge.may_be_revoked() {
                     edge.revoke();
-                    *lock(&world.revoke) = Some(edge.node);
+                    *lock(&sim.revoke) = Some(edge.node);
                 }
             }
         }
-        world.start_edge(edge).await;
+        sim.start_edge(edge).await;
     }
 
     /// Starts an edge that may hold less than it has acknowledged. The voter that knows of the newest acknowledgement hears from the edge
     /// first, and must raise the alarm. Then all voters forget the old acknowledgements. Real voters tell each other about their edges, but
     /// those of a run do not.
     async fn comes_back_with_less(&self, edge: &Edge) {
-        let world = self.world;
-        let raised = world.alarms.went_back();
-        world.expects_alarms.store(true, Ordering::Relaxed);
+        let sim = self.sim;
+        let raised = sim.alarms.went_back();
+        sim.expects_alarms.store(true, Ordering::Relaxed);
         // Reports from before the loss may still be on their way through the tree.
-        world.sever_relays();
-        let acks = world.fleet.running().into_iter().filter_map(|voter| Some((voter.node, voter.acks()?)));
+        sim.sever_relays();
+        let acks = sim.fleet.running().into_iter().filter_map(|voter| Some((voter.node, voter.acks()?)));
         let known = acks.filter_map(|(voter, acks)| Some((acks.row(edge.node)?.durable?, voter, acks)));
         let most = known.max_by_key(|(durable, voter, _)| (*durable, *voter));
         if let Some((acknowledged, voter, acks)) = most.filter(|_| !edge.may_be_revoked()) {
             let row = || acks.row(edge.node);
             // The old stream must end first.
             let over = until(|| row().is_none_or(|row| !row.connected), HEARD_MAX).await;
-            world.network.dial_only(edge.node, Some(voter));
-            world.start_edge(edge).await;
+            sim.network.dial_only(edge.node, Some(voter));
+            sim.start_edge(edge).await;
             let held = edge.status().and_then(|status| status.durable);
             if over && held < Some(acknowledged) {
                 let heard = until(|| row().is_some_and(|row| row.connected && row.durable.is_some()), HEARD_MAX).await;
-                if world.alarms.went_back() > raised {
-                    world.history.count("edges said to have lost what they acknowledged");
+                if sim.alarms.went_back() > raised {
+                    sim.history.count("edges said to have lost what they acknowledged");
                 } else if heard {
                     let what =
                         format_args!("edge {} came back with {held:?}, and {voter}, which knew of {acknowledged}, said nothing", edge.node);
-                    world.history.violated("P8", what);
+                    sim.history.violated("P8", what);
                 }
             }
-            world.network.dial_only(edge.node, None);
+            sim.network.dial_only(edge.node, None);
         }
-        world.network.sever(edge.node);
-        world.fleet.forget(edge.node);
-        world.relays().filter_map(|relay| relay.relay()).for_each(|relay| relay.acks().forget(edge.node));
-        world.oracle.edge_forgotten(edge.node);
-        world.justified.fetch_add(world.alarms.went_back() - raised, Ordering::Relaxed);
-        world.expects_alarms.store(false, Ordering::Relaxed);
+        sim.network.sever(edge.node);
+        sim.fleet.forget(edge.node);
+        sim.relays().filter_map(|relay| relay.relay()).for_each(|relay| relay.acks().forget(edge.node));
+        sim.oracle.edge_forgotten(edge.node);
+        sim.justified.fetch_add(sim.alarms.went_back() - raised, Ordering::Relaxed);
+        sim.expects_alarms.store(false, Ordering::Relaxed);
     }
 
     fn edge(&self) -> Arc<Edge> {
-        self.world.edges[self.draw(EDGES.len() as u64) as usize].clone()
+        self.sim.edges[self.draw(EDGES.len() as u64) as usize].clone()
     }
 
     fn of(&self, nodes: &[NodeId]) -> NodeId {
@@ -611,7 +611,7 @@ impl<'a> Lane<'a> {
     }
 }
 
-impl World {
+impl Simulation {
     /// Plans the steps by which a new voter takes the place of another.
     fn substitute(&self, old: NodeId, ends: bool) {
         let new = self.one_more_voter();

@@ -144,7 +144,7 @@ pub fn run(seed: u64, plan: Plan, trace: bool) -> Report {
     let history = History::new(trace);
     let (inside, alarms) = (history.clone(), Alarms::default());
     let heard = alarms.clone();
-    let whole = async move { Box::pin(World::new(seed, plan, inside, heard).run(seed)).await };
+    let whole = async move { Box::pin(Simulation::new(seed, plan, inside, heard).run(seed)).await };
     metrics::with_local_recorder(&alarms, || runtime.block_on(whole));
     // Take the hash now. Objects that are dropped after this are no part of the history.
     let (hash, events) = history.digest();
@@ -152,7 +152,7 @@ pub fn run(seed: u64, plan: Plan, trace: bool) -> Report {
 }
 
 /// The nodes of a run, and everything around them.
-struct World {
+struct Simulation {
     plan: Plan,
     fleet: Fleet,
     /// The edges, and then the nodes with the role `relay`.
@@ -178,7 +178,7 @@ struct World {
     draws: SimEntropy,
 }
 
-impl World {
+impl Simulation {
     fn new(seed: u64, plan: Plan, history: History, alarms: Alarms) -> Self {
         let draws = SimEntropy::new(seed ^ 0x5eed);
         let draw = |from: u64, below: u64| from + draws.number() % (below - from);
@@ -240,57 +240,57 @@ impl World {
     }
 
     async fn run(self, seed: u64) {
-        let world = Arc::new(self);
-        world.break_down(seed);
-        for voter in world.fleet.alive() {
-            world.start_voter(&voter).await;
+        let sim = Arc::new(self);
+        sim.break_down(seed);
+        for voter in sim.fleet.alive() {
+            sim.start_voter(&voter).await;
         }
-        for edge in &world.edges {
-            world.start_edge(edge).await;
+        for edge in &sim.edges {
+            sim.start_edge(edge).await;
         }
         let clients = Arc::new(Clients {
-            fleet: world.fleet.clone(),
-            network: world.network.clone(),
-            oracle: world.oracle.clone(),
-            history: world.history.clone(),
-            keys: world.keys.clone(),
-            keyless_one_in: world.plan.keyless_one_in,
+            fleet: sim.fleet.clone(),
+            network: sim.network.clone(),
+            oracle: sim.oracle.clone(),
+            history: sim.history.clone(),
+            keys: sim.keys.clone(),
+            keyless_one_in: sim.plan.keyless_one_in,
             known: Mutex::default(),
             stop: false.into(),
         });
         let client = |number: u8| Client::new(clients.clone(), seed ^ u64::from(number) << 40, number);
-        operator::found(&world, &client(0), world.offline_max).await;
-        let mut working: Vec<_> = (1..=world.plan.writers()).map(|number| NodeRuntime::spawn(client(number).write())).collect();
-        if world.plan.broken == Broken::UnseenRollback {
-            Box::pin(world.roll_back_unseen()).await;
+        operator::found(&sim, &client(0), sim.offline_max).await;
+        let mut working: Vec<_> = (1..=sim.plan.writers()).map(|number| NodeRuntime::spawn(client(number).write())).collect();
+        if sim.plan.broken == Broken::UnseenRollback {
+            Box::pin(sim.roll_back_unseen()).await;
             clients.stop.store(true, Ordering::Relaxed);
-            return world.check_agreement_or_alert().await;
+            return sim.check_agreement_or_alert().await;
         }
         working.push(NodeRuntime::spawn(client(20).read()));
         working.push(NodeRuntime::spawn(readers::watch(client(21))));
-        if world.plan.has_rollouts {
-            working.push(NodeRuntime::spawn(rollouts::roll_out(client(7), world.edges.clone())));
+        if sim.plan.has_rollouts {
+            working.push(NodeRuntime::spawn(rollouts::roll_out(client(7), sim.edges.clone())));
         }
-        for (edge, number) in world.edges.iter().filter(|edge| edge.place.role == NodeRole::Edge).zip(30..) {
+        for (edge, number) in sim.edges.iter().filter(|edge| edge.place.role == NodeRole::Edge).zip(30..) {
             working.push(NodeRuntime::spawn(client(number).look_up(edge.clone())));
         }
         let troubled = async {
-            world.faults(seed).await;
-            if world.history.violation().is_none() {
-                world.kept_up(world.heal()).await;
+            sim.faults(seed).await;
+            if sim.history.violation().is_none() {
+                sim.kept_up(sim.heal()).await;
             }
             clients.stop.store(true, Ordering::Relaxed);
         };
-        let operated = operator::work(&world, client(22));
-        if world.history.violation_during(Box::pin(futures::future::join(troubled, operated))).await {
+        let operated = operator::work(&sim, client(22));
+        if sim.history.violation_during(Box::pin(futures::future::join(troubled, operated))).await {
             return;
         }
         for task in working {
             if let Err(error) = task.await {
-                world.history.violated("no panic", format_args!("a client ended: {error}"));
+                sim.history.violated("no panic", format_args!("a client ended: {error}"));
             }
         }
-        world.kept_up(world.end(&client(40))).await;
+        sim.kept_up(sim.end(&client(40))).await;
     }
 
     async fn faults(&self, seed: u64) {

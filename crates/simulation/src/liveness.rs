@@ -9,7 +9,7 @@ use openraft::AsyncRuntime;
 use sim_runtime::SimRuntime;
 
 use super::{
-    HEAL_MAX, World,
+    HEAL_MAX, Simulation,
     clock::until,
     load::Client,
     net::LinkLimits,
@@ -25,7 +25,7 @@ const SLOW_SYNC: Duration = Duration::from_secs(5);
 /// Covers the backoff after two resignations, and the time for which a slow sync is remembered.
 const SETTLE_TIME: Duration = Duration::from_secs(20);
 
-impl World {
+impl Simulation {
     /// Call this on a cluster that has healed.
     pub(super) async fn check_liveness(&self, fault: LastingFault, client: &Client) {
         SimRuntime::sleep(SETTLE_TIME).await;

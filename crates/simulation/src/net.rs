@@ -114,7 +114,7 @@ struct State {
     pipes: Vec<Arc<dyn Pipe>>,
     /// The edges that wait for a cut to be healed before a stream opens.
     dialling: Vec<Waker>,
-    weather: Weather,
+    conditions: LinkConditions,
     links: Links,
     /// Set when the faults are over.
     healed: bool,
@@ -124,7 +124,7 @@ struct State {
 
 /// The state of the network, apart from its cuts.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Weather {
+pub(super) struct LinkConditions {
     /// The percentage of calls between voters that get lost.
     pub(super) loss_percent: u64,
     /// All delays are multiplied by this number plus one.
@@ -408,13 +408,13 @@ impl Network {
             let mut state = lock(&self.0.state);
             state.cut.clear();
             state.links = Links::default();
-            (state.weather, state.healed) = (Weather::default(), true);
+            (state.conditions, state.healed) = (LinkConditions::default(), true);
         }
         self.wake();
     }
 
-    pub(super) fn weather(&self, weather: Weather) {
-        lock(&self.0.state).weather = weather;
+    pub(super) fn set_conditions(&self, conditions: LinkConditions) {
+        lock(&self.0.state).conditions = conditions;
     }
 
     fn wake(&self) {
@@ -465,12 +465,12 @@ impl Network {
         let draw = self.0.entropy.number();
         let usual = 50 + draw % self.0.delay_us;
         let rare = if (draw >> 32).is_multiple_of(20) { usual * 10 } else { usual };
-        Duration::from_micros(rare * (1 + lock(&self.0.state).weather.slow))
+        Duration::from_micros(rare * (1 + lock(&self.0.state).conditions.slow))
     }
 
     /// Draws whether a call between two nodes gets lost, apart from any cut.
     pub(super) fn loses(&self) -> bool {
-        let percent = lock(&self.0.state).weather.loss_percent;
+        let percent = lock(&self.0.state).conditions.loss_percent;
         percent > 0 && self.draw(100) < percent
     }
 

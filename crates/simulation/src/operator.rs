@@ -17,7 +17,7 @@ use state::{
 use types::{NodeId, StoreId, TokenId};
 
 use super::{
-    World,
+    Simulation,
     keys::{ACCOUNT, STORE, domain},
     load::{Client, Expect, TOKEN},
     oracle::{Fate, Wish},
@@ -59,8 +59,8 @@ fn new_node(id: NodeId, role: NodeRole) -> NewNode {
 }
 
 /// Creates the cluster, the account and the data key, which every writer needs. Goes on until all of them are there.
-pub(super) async fn found(world: &World, client: &Client, offline_max: Option<Duration>) {
-    let voters = world.fleet.alive();
+pub(super) async fn found(sim: &Simulation, client: &Client, offline_max: Option<Duration>) {
+    let voters = sim.fleet.alive();
     let settings = SettingsRecord {
         feature_level: state::FEATURE_LEVEL_MAX,
         quota: Quota { secrets: 100_000, stores: 100, ..Quota::default() },
@@ -68,7 +68,7 @@ pub(super) async fn found(world: &World, client: &Client, offline_max: Option<Du
         ..SettingsRecord::defaults(CLUSTER)
     };
     let control = voters.iter().map(|voter| new_node(voter.node, NodeRole::Control));
-    let edges = world.edges.iter().map(|edge| new_node(edge.node, edge.place.role));
+    let edges = sim.edges.iter().map(|edge| new_node(edge.node, edge.place.role));
     let init = InitCluster {
         cluster: CLUSTER,
         settings,
@@ -93,16 +93,16 @@ pub(super) async fn found(world: &World, client: &Client, offline_max: Option<Du
 }
 
 /// Works until the clients are told to stop and nothing is left to do.
-pub(super) async fn work(world: &World, client: Client) {
+pub(super) async fn work(sim: &Simulation, client: Client) {
     // Every run begins with a revoked token, a data key without grace, and a new KEK.
     let mut first = [2, 0, 4].into_iter();
-    while !client.shared.stopped() || !lock(&world.todo).is_empty() {
+    while !client.shared.stopped() || !lock(&sim.todo).is_empty() {
         client.pause(Duration::from_millis(120)).await;
-        let step = lock(&world.todo).front().copied();
-        let revoke = lock(&world.revoke).take();
+        let step = lock(&sim.todo).front().copied();
+        let revoke = lock(&sim.revoke).take();
         if let Some(step) = step {
-            if take(world, &client, step).await {
-                lock(&world.todo).pop_front();
+            if take(sim, &client, step).await {
+                lock(&sim.todo).pop_front();
                 client.shared.history.event(format_args!("operator has done {step:?}"));
                 client.shared.history.count("steps of changes of members");
             }
@@ -113,7 +113,7 @@ pub(super) async fn work(world: &World, client: Client) {
                 0 => replace_data_key(&client, false).await,
                 1 => replace_data_key(&client, true).await,
                 2 | 3 => try_revoked_token(&client).await,
-                4 => rotation::rotate_and_reseal(world, &client).await,
+                4 => rotation::rotate_and_reseal(sim, &client).await,
                 _ => {}
             }
         }
@@ -121,21 +121,21 @@ pub(super) async fn work(world: &World, client: Client) {
 }
 
 /// Tries a step once, and returns whether it is done.
-async fn take(world: &World, client: &Client, step: Step) -> bool {
+async fn take(sim: &Simulation, client: &Client, step: Step) -> bool {
     match step {
         Step::Start(node) => {
-            let Some(voter) = world.fleet.get(node) else { return true };
-            world.start_voter(&voter).await;
+            let Some(voter) = sim.fleet.get(node) else { return true };
+            sim.start_voter(&voter).await;
             true
         }
         Step::Register(node) => {
             client.insist(CommandBody::RegisterNode { node: new_node(node, NodeRole::Control) }).await;
             true
         }
-        Step::Sign(node) => sign(world, client, node).await,
-        Step::Change(change) => change_members(world, client, change).await,
+        Step::Sign(node) => sign(sim, client, node).await,
+        Step::Change(change) => change_members(sim, client, change).await,
         Step::End(node) => {
-            if let Some(voter) = world.fleet.get(node) {
+            if let Some(voter) = sim.fleet.get(node) {
                 voter.stop().await;
                 voter.leave();
             }
@@ -145,11 +145,11 @@ async fn take(world: &World, client: &Client, step: Step) -> bool {
 }
 
 /// Adds this voter to the next signer set.
-async fn sign(world: &World, client: &Client, node: NodeId) -> bool {
-    let Some(voter) = world.fleet.somebody(client.draw(u64::MAX)) else { return false };
-    let (Some(state), Some(new)) = (voter.read().await, world.fleet.get(node)) else { return false };
+async fn sign(sim: &Simulation, client: &Client, node: NodeId) -> bool {
+    let Some(voter) = sim.fleet.somebody(client.draw(u64::MAX)) else { return false };
+    let (Some(state), Some(new)) = (voter.read().await, sim.fleet.get(node)) else { return false };
     let Ok(Some(set)) = state.propagated().signer_set() else { return false };
-    let Some(signer) = set.keys.first().and_then(|key| world.fleet.get(key.node)) else { return false };
+    let Some(signer) = set.keys.first().and_then(|key| sim.fleet.get(key.node)) else { return false };
     let mut keys = set.keys.clone();
     keys.push(MemberKey { node, key: new.signing_key().public() });
     keys.sort_by_key(|key| key.node);
@@ -160,8 +160,8 @@ async fn sign(world: &World, client: &Client, node: NodeId) -> bool {
     true
 }
 
-async fn change_members(world: &World, client: &Client, change: Change) -> bool {
-    let Some(voter) = world.fleet.somebody(client.draw(u64::MAX)) else { return false };
+async fn change_members(sim: &Simulation, client: &Client, change: Change) -> bool {
+    let Some(voter) = sim.fleet.somebody(client.draw(u64::MAX)) else { return false };
     let Some(outcome) = voter.change(change).await else { return false };
     client.shared.history.event(format_args!("{change:?} at voter {}: {outcome:?}", voter.node));
     match outcome {

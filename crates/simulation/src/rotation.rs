@@ -9,7 +9,7 @@ use state::{CommandBody, KekStep, NewSecret, RejectionKind, ResealCursor, Reseal
 use types::{Comment, SecretId, SecretName, ValueId};
 
 use super::{
-    World,
+    Simulation,
     keys::{ACCOUNT, STORE, domain},
     load::{Client, Expect},
     oracle::Wish,
@@ -33,7 +33,7 @@ pub(super) async fn replace_data_key(client: &Client, grace: bool) {
     client.submit(Wish::Control, body, Expect::Rejected(RejectionKind::Reseal)).await;
 }
 
-pub(super) async fn rotate_and_reseal(world: &World, operator: &Client) {
+pub(super) async fn rotate_and_reseal(sim: &Simulation, operator: &Client) {
     let (leader, keys) = (operator.as_node(), &operator.shared.keys);
     operator.insist_unnumbered(CommandBody::RotateKek { domains: Vec::new(), reseal: true }).await;
     let (old, (new, commitment)) = (keys.epoch(), keys.make_next_epoch());
@@ -42,17 +42,17 @@ pub(super) async fn rotate_and_reseal(world: &World, operator: &Client) {
     leader.insist(step(new, KekStep::Activate)).await;
     replace_data_key(operator, true).await;
 
-    let deks = read_newest(world, operator).await.deks_under(&domain(), old, PAGE_MAX).expect("data keys");
+    let deks = read_newest(sim, operator).await.deks_under(&domain(), old, PAGE_MAX).expect("data keys");
     leader.insist(CommandBody::RewrapDeks { items: deks.iter().map(|dek| keys.rewrap(dek, old)).collect() }).await;
     leader.insist(step(old, KekStep::Destroy)).await;
     leader.insist(CommandBody::FinishKekRotation).await;
     operator.shared.history.count("KEKs rotated");
     replace_data_key(operator, true).await;
 
-    while let Some(body) = plan_step(operator, &read_newest(world, operator).await) {
+    while let Some(body) = plan_step(operator, &read_newest(sim, operator).await) {
         leader.insist_unnumbered(body).await;
     }
-    let left = read_newest(world, operator).await.deks_under(&domain(), new, PAGE_MAX).expect("data keys").len();
+    let left = read_newest(sim, operator).await.deks_under(&domain(), new, PAGE_MAX).expect("data keys").len();
     if left != 1 {
         operator.shared.history.violated("P2", format_args!("{left} data keys are left after a reseal"));
     }
@@ -86,9 +86,9 @@ fn plan_step(client: &Client, state: &State) -> Option<CommandBody> {
     Some(CommandBody::ResealValues(Box::new(step)))
 }
 
-async fn read_newest(world: &World, client: &Client) -> State {
+async fn read_newest(sim: &Simulation, client: &Client) -> State {
     loop {
-        if let Some(voter) = world.fleet.somebody(client.draw(u64::MAX))
+        if let Some(voter) = sim.fleet.somebody(client.draw(u64::MAX))
             && let Some(state) = voter.read().await
         {
             return state;

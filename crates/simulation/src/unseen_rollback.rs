@@ -10,13 +10,13 @@ use openraft::AsyncRuntime;
 use seams::Entropy;
 use sim_runtime::SimRuntime;
 
-use super::{HEAL_MAX, World, clock::until};
+use super::{HEAL_MAX, Simulation, clock::until};
 
 /// The only promises of this scenario.
 const DIVERGENCE: &str = "divergence is detected";
 const PROMISES: &[&str] = &[DIVERGENCE, "no panic"];
 
-impl World {
+impl Simulation {
     pub(super) async fn roll_back_unseen(&self) {
         self.await_writes(10).await;
         let Some(voter) = self.fleet.somebody(self.draws.number()) else { return };

@@ -2,8 +2,8 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 #[allow(dead_code, reason = "the other tests need more of it")]
-#[path = "state/world.rs"]
-mod world;
+#[path = "state/fixture.rs"]
+mod fixture;
 
 use std::alloc::System;
 
@@ -13,7 +13,7 @@ use state::{
 };
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, Stats, StatsAlloc};
 use types::{KekEpoch, LogIndex, RequestId, SecretId, ValueId};
-use world::{World, account, dek, new_dek, new_secret, operator, sealed, store};
+use fixture::{Fixture, account, dek, new_dek, new_secret, operator, sealed, store};
 
 #[global_allocator]
 static COUNTING: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
@@ -27,36 +27,36 @@ fn mix(number: u128) -> [u8; 16] {
     number.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835).to_be_bytes()
 }
 
-fn make_value(world: &mut World) -> SealedInput {
-    sealed(ValueId::from_bytes(mix(u128::from_be_bytes(*world.value_id().as_bytes()))), dek("k"), VALUE_BYTES)
+fn make_value(fixture: &mut Fixture) -> SealedInput {
+    sealed(ValueId::from_bytes(mix(u128::from_be_bytes(*fixture.value_id().as_bytes()))), dek("k"), VALUE_BYTES)
 }
 
-fn bootstrap_cluster() -> World {
-    let (mut world, mut init) = (World::empty(), world::init());
+fn bootstrap_cluster() -> Fixture {
+    let (mut fixture, mut init) = (Fixture::empty(), fixture::init());
     init.settings.feature_level = FEATURE_LEVEL_MAX;
     init.settings.quota = Quota { secrets: u32::MAX, ..Quota::default() };
-    world.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
+    fixture.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
     for body in [
         CommandBody::CreateAccount { account: account("a"), name: "a".parse().unwrap() },
         CommandBody::CreateStore { account: account("a"), store: store("s"), name: "s".parse().unwrap() },
         CommandBody::MintDek { account: account("a"), dek: new_dek(dek("k"), KekEpoch::new(1), None), grace: false },
     ] {
-        world.root(body).result.unwrap();
+        fixture.root(body).result.unwrap();
     }
-    world
+    fixture
 }
 
-fn create_secrets(world: &mut World, numbers: std::ops::Range<u128>) -> CommandBody {
+fn create_secrets(fixture: &mut Fixture, numbers: std::ops::Range<u128>) -> CommandBody {
     let item = |number| NewSecret {
         id: SecretId::from_bytes(mix(number)),
-        ..new_secret(&format!("SECRET_{number:07}"), "workers", make_value(world))
+        ..new_secret(&format!("SECRET_{number:07}"), "workers", make_value(fixture))
     };
     CommandBody::CreateSecrets { account: account("a"), store: store("s"), items: numbers.map(item).collect(), new_dek: None }
 }
 
 /// A command that gives a secret a new value, with a request id.
-fn set_value(world: &mut World, secret: u128) -> Command {
-    let value = make_value(world);
+fn set_value(fixture: &mut Fixture, secret: u128) -> Command {
+    let value = make_value(fixture);
     let request = RequestKey { id: RequestId::from_bytes(*value.value_id.as_bytes()), fingerprint: [1; 32] };
     let body = CommandBody::SetValue {
         account: account("a"),
@@ -69,7 +69,7 @@ fn set_value(world: &mut World, secret: u128) -> Command {
         comment: None,
         new_dek: None,
     };
-    world.command(operator("root"), Some(request), body)
+    fixture.command(operator("root"), Some(request), body)
 }
 
 fn count<T>(work: impl FnOnce() -> T) -> (T, Stats) {
@@ -79,36 +79,36 @@ fn count<T>(work: impl FnOnce() -> T) -> (T, Stats) {
 }
 
 /// Counts one write at a control node, and its change set at an edge. Readers hold the state before it, so each path has to be copied.
-fn count_write(world: &mut World, secret: u128) -> [Stats; 2] {
-    let command = set_value(world, secret);
-    let _held = (world.state.clone(), world.follower.clone());
-    let index = LogIndex::new(world.state.applied_index().get() + 1);
-    let (applied, at_control) = count(|| world.state.apply(index, &command).unwrap());
+fn count_write(fixture: &mut Fixture, secret: u128) -> [Stats; 2] {
+    let command = set_value(fixture, secret);
+    let _held = (fixture.state.clone(), fixture.follower.clone());
+    let index = LogIndex::new(fixture.state.applied_index().get() + 1);
+    let (applied, at_control) = count(|| fixture.state.apply(index, &command).unwrap());
     let sent = applied.change_set.unwrap().encoded().clone();
     let (_, at_edge) = count(|| {
-        world.follower.accept(&ChangeSet::decode(sent).unwrap()).unwrap();
-        world.follower.state_root()
+        fixture.follower.accept(&ChangeSet::decode(sent).unwrap()).unwrap();
+        fixture.follower.state_root()
     });
     [at_control, at_edge]
 }
 
 #[test]
 fn write_allocates_little_and_secret_takes_little_memory() {
-    let mut world = bootstrap_cluster();
+    let mut fixture = bootstrap_cluster();
     for first in (0..SECRETS).step_by(1000) {
-        let body = create_secrets(&mut world, first..first + 1000);
-        world.root(body).result.unwrap();
+        let body = create_secrets(&mut fixture, first..first + 1000);
+        fixture.root(body).result.unwrap();
     }
-    let (_loaded, stats) = count(|| State::from_records(world.state.records()).unwrap());
+    let (_loaded, stats) = count(|| State::from_records(fixture.state.records()).unwrap());
     let for_each_secret = (stats.bytes_allocated - stats.bytes_deallocated) / SECRETS as usize;
     // It has four records: name, metadata, value and authors. A large state needs less, because more records share each bucket.
     assert!(for_each_secret <= 1250, "a secret takes {for_each_secret} bytes");
 
     // Each measured write also drops the oldest version.
     for _ in 0..VERSIONS_MAX {
-        count_write(&mut world, 0);
+        count_write(&mut fixture, 0);
     }
-    let writes: Vec<_> = (0..WRITES).map(|_| count_write(&mut world, 0)).collect();
+    let writes: Vec<_> = (0..WRITES).map(|_| count_write(&mut fixture, 0)).collect();
     let average = |node: usize| {
         let calls: usize = writes.iter().map(|stats| stats[node].allocations + stats[node].reallocations).sum();
         (calls / WRITES, writes.iter().map(|stats| stats[node].bytes_allocated).sum::<usize>() / WRITES)

@@ -23,7 +23,7 @@ use tempfile::TempDir;
 use wire::v1;
 
 pub use self::tree::Tier;
-use super::{Cli, Net, Operator, Ports, Power, Reader, Server, Wires, clients::CONTEXT, disk::SmallDisk, preload, until};
+use super::{Cli, Net, Operator, Ports, Power, Reader, Server, Namespaces, clients::CONTEXT, disk::SmallDisk, preload, until};
 use crate::canary::Canary;
 
 /// The id of the operator's account. This process's uid may read there as any worker, at the sockets of the edges.
@@ -75,7 +75,7 @@ pub struct Fleet {
     /// The relays in front of the nodes, which can cut and slow down connections.
     pub net: Net,
     /// The networks of the nodes, which can lose packets. They exist only in clusters with [`Extra::apart`].
-    pub wires: Wires,
+    pub namespaces: Namespaces,
     /// Runs commands as the first operator.
     pub cli: Cli,
     ports: Ports,
@@ -98,7 +98,7 @@ pub struct Extra {
     /// Leaves out the relays. Nodes then reach each other directly, and [`Net`] cannot part them.
     pub direct: bool,
     pub disks: Disks,
-    /// Gives each node a network of its own, with [`Wires`] in place of relays. The test must [have one too](super::in_own_network).
+    /// Gives each node a network of its own, with [`Namespaces`] in place of relays. The test must [have one too](super::in_own_network).
     pub apart: bool,
     /// Holds the sockets of the edges as systemd does, so that callers wait while an edge restarts.
     pub held_sockets: bool,
@@ -181,8 +181,8 @@ impl Fleet {
         let power = matches!(extra.disks, Disks::Forgetful | Disks::Lying).then(|| Power::new(dir.path(), extra.disks == Disks::Lying));
         let environment = environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
         let environment = environment.chain(power.iter().flat_map(Power::environment)).collect();
-        let (nodes, net, wires, ports) = (BTreeMap::new(), Net::default(), Wires::default(), Ports::default());
-        let mut fleet = Self { canary: Canary::random(), nodes, net, wires, cli, ports, extra, environment, power, dir };
+        let (nodes, net, namespaces, ports) = (BTreeMap::new(), Net::default(), Namespaces::default(), Ports::default());
+        let mut fleet = Self { canary: Canary::random(), nodes, net, namespaces, cli, ports, extra, environment, power, dir };
         let first = "control-1";
         fleet.place(first, Role::Control).await;
         fleet.configure(first, None);
@@ -231,7 +231,7 @@ impl Fleet {
     async fn place(&mut self, name: &str, role: Role) {
         let (mut grpc, mut health) = (self.ports.claim().expect("a free port"), self.ports.claim().expect("a free port"));
         if self.extra.apart {
-            let address = self.wires.add_host(name).expect("the node gets a network").into();
+            let address = self.namespaces.add_host(name).expect("the node gets a network").into();
             grpc.set_ip(address);
             health.set_ip(address);
         }
@@ -370,7 +370,7 @@ impl Fleet {
         let environment =
             preload::merge(self.environment.iter().cloned().chain(as_caller.into_iter().flatten()).chain(self.list_sync_variables(name)));
         let environment: Vec<_> = environment.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-        let enter_command = node.disk.as_ref().map(SmallDisk::enter_command).or_else(|| self.wires.enter_command(name)).unwrap_or_default();
+        let enter_command = node.disk.as_ref().map(SmallDisk::enter_command).or_else(|| self.namespaces.enter_command(name)).unwrap_or_default();
         let program = self.extra.release.clone().unwrap_or_else(super::binary);
         let arguments = [node.role.word(), "--config", &file];
         let server = match &node.sockets {

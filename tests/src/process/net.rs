@@ -4,7 +4,7 @@
 //! by that address. So a cut parts the two sides that it names and nobody else, in both directions or in one. It behaves like a broken
 //! cable: nothing arrives, and neither side is told. Bytes that are on their way arrive if the cut is mended before the two sides give up.
 //!
-//! A test can also make the network slow ([`Weather`]). Then everything arrives late, and a lost packet arrives when it was sent again.
+//! A test can also make the network slow ([`LinkConditions`]). Then everything arrives late, and a lost packet arrives when it was sent again.
 //!
 //! **Invariants**
 //! 1. Nothing is forwarded from one side to another while that direction is cut, on old and on new connections. If only one direction is
@@ -51,14 +51,14 @@ type Cuts = BTreeSet<Way>;
 
 /// The delays of everything that is sent between servers.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Weather {
+pub struct LinkConditions {
     /// Everything arrives this much later.
     pub delay: Duration,
     /// One in so many packets is lost. It arrives 200 ms later, and everything that was sent after it waits. With 0, no packet is lost.
     pub lost_one_in: u32,
 }
 
-impl Weather {
+impl LinkConditions {
     fn is_fine(self) -> bool {
         self.delay.is_zero() && self.lost_one_in == 0
     }
@@ -71,7 +71,7 @@ const SENT_AGAIN: Duration = Duration::from_millis(200);
 #[derive(Default)]
 pub struct Net {
     cuts: watch::Sender<Cuts>,
-    weather: watch::Sender<Weather>,
+    conditions: watch::Sender<LinkConditions>,
     /// The address from which each server calls, by the server's name.
     callers: Arc<Mutex<BTreeMap<String, IpAddr>>>,
     /// These servers were parted from all others.
@@ -84,14 +84,14 @@ impl Net {
     pub async fn relay(&mut self, name: &str, from: SocketAddr, to: SocketAddr) {
         let listener = TcpListener::bind(from).await.expect("the relay's port is free");
         let (name, callers) = (name.to_owned(), self.callers.clone());
-        let (cuts, weather) = (self.cuts.clone(), self.weather.clone());
+        let (cuts, conditions) = (self.cuts.clone(), self.conditions.clone());
         let task = tokio::spawn(async move {
-            let mut cables = JoinSet::new();
+            let mut links = JoinSet::new();
             while let Ok((caller, peer)) = listener.accept().await {
                 let ends = Ends { caller: find_caller(&callers, peer.ip()), server: name.clone() };
-                let cable = Cable { cuts: cuts.subscribe(), weather: weather.subscribe(), ends: Arc::new(ends) };
-                cables.spawn(async move { cable.carry(caller, to).await });
-                while cables.try_join_next().is_some() {}
+                let link = Link { cuts: cuts.subscribe(), conditions: conditions.subscribe(), ends: Arc::new(ends) };
+                links.spawn(async move { link.carry(caller, to).await });
+                while links.try_join_next().is_some() {}
             }
         });
         self.relays.push(task.abort_handle());
@@ -122,8 +122,8 @@ impl Net {
     }
 
     /// Sets the delays between servers from now on.
-    pub fn weather(&self, weather: Weather) {
-        self.weather.send_replace(weather);
+    pub fn set_conditions(&self, conditions: LinkConditions) {
+        self.conditions.send_replace(conditions);
     }
 
     /// Parts a server from all others that are known here.
@@ -180,16 +180,16 @@ enum Direction {
 
 /// Everything that delays or stops the bytes of one connection.
 #[derive(Clone)]
-struct Cable {
+struct Link {
     cuts: watch::Receiver<Cuts>,
-    weather: watch::Receiver<Weather>,
+    conditions: watch::Receiver<LinkConditions>,
     ends: Arc<Ends>,
 }
 
 /// The [`Net`] was dropped, so cuts cannot be mended any more.
 struct Gone;
 
-impl Cable {
+impl Link {
     /// Carries one connection until one side closes it. The other side learns of that only while it is not parted from the first.
     async fn carry(mut self, caller: TcpStream, to: SocketAddr) {
         if self.whole(Direction::ToServer).await.is_err() || self.whole(Direction::ToCaller).await.is_err() {
@@ -215,11 +215,11 @@ impl Cable {
         let (clock, mut bytes) = (RealClock::new(), vec![0; CHUNK_BYTES]);
         for count in 1_u32.. {
             let Ok(read @ 1..) = from.read(&mut bytes).await else { return };
-            let weather = *self.weather.borrow();
+            let conditions = *self.conditions.borrow();
             let mut due = clock.monotonic();
-            if !weather.is_fine() && self.ends.way(direction).is_some() {
-                due += weather.delay;
-                due += if count.checked_rem(weather.lost_one_in) == Some(0) { SENT_AGAIN } else { Duration::ZERO };
+            if !conditions.is_fine() && self.ends.way(direction).is_some() {
+                due += conditions.delay;
+                due += if count.checked_rem(conditions.lost_one_in) == Some(0) { SENT_AGAIN } else { Duration::ZERO };
             }
             if on_the_way.send((due, bytes[..read].to_vec())).await.is_err() {
                 return;
@@ -333,7 +333,7 @@ mod tests {
         echo(server).await;
         net.relay("server", relay, server).await;
         let delay = Duration::from_millis(20);
-        net.weather(Weather { delay, lost_one_in: 3 });
+        net.set_conditions(LinkConditions { delay, lost_one_in: 3 });
         let mut stream = connect_as(&net, "client", relay).await;
         let (clock, mut byte) = (RealClock::new(), [0]);
         for number in 0..5 {

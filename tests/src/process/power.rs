@@ -188,7 +188,7 @@ def sync(name):
         found
     }
 
-    fn ground(lies: bool) -> (tempfile::TempDir, Power, PathBuf) {
+    fn fixture(lies: bool) -> (tempfile::TempDir, Power, PathBuf) {
         let dir = tempfile::TempDir::new().unwrap();
         let (power, data) = (Power::new(dir.path(), lies), dir.path().join("data"));
         fs::create_dir(&data).unwrap();
@@ -218,7 +218,7 @@ os.rename('folder', 'old')
 
     #[test]
     fn power_cut_takes_back_all_that_was_not_synced() {
-        let (_dir, power, data) = ground(false);
+        let (_dir, power, data) = fixture(false);
         let before = content(&data);
         run(&power, &data, CHANGES);
         assert_ne!(content(&data), before);
@@ -230,7 +230,7 @@ os.rename('folder', 'old')
 
     #[test]
     fn power_cut_leaves_what_was_synced_by_whichever_process() {
-        let (_dir, power, data) = ground(false);
+        let (_dir, power, data) = fixture(false);
         run(&power, &data, CHANGES);
         let after = content(&data);
         run(&power, &data, "for name in ['a', 'new', 'old/file', 'old', '.']: sync(name)");
@@ -241,7 +241,7 @@ os.rename('folder', 'old')
 
     #[test]
     fn power_cut_keeps_names_by_the_directory_and_bytes_by_the_file() {
-        let (_dir, power, data) = ground(false);
+        let (_dir, power, data) = fixture(false);
         run(&power, &data, "write('bytes', 'bytes'); sync('bytes'); write('a', 'A')");
         power.cut();
         assert!(!data.join("bytes").exists() && fs::read_to_string(data.join("a")).unwrap() == "a before");
@@ -253,7 +253,7 @@ os.rename('folder', 'old')
     #[test]
     fn power_cut_puts_a_removed_socket_back_and_no_file_in_its_place() {
         use std::os::unix::{fs::FileTypeExt, net::UnixListener};
-        let (_dir, power, data) = ground(false);
+        let (_dir, power, data) = fixture(false);
         drop(UnixListener::bind(data.join("socket")).unwrap());
         run(&power, &data, "os.unlink('socket'); write('new', 'may get the inode of the socket')");
         power.cut();
@@ -262,7 +262,7 @@ os.rename('folder', 'old')
 
     #[test]
     fn disk_that_lies_loses_what_it_said_to_have_synced() {
-        let (_dir, power, data) = ground(true);
+        let (_dir, power, data) = fixture(true);
         let before = content(&data);
         run(&power, &data, "write('a', 'synced'); sync('a'); write('new', 'new'); sync('new'); sync('.')");
         power.cut();

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use tests::clients::{RestResponse, Rest};
 
-use super::ground::{Ground, text};
+use super::fixture::{TestCluster, text};
 
 /// A valid id that belongs to nothing.
 const NOBODY: &str = "0123456789abcdef0123456789abcdef";
@@ -15,9 +15,9 @@ struct Tenant {
 }
 
 impl Tenant {
-    async fn new(ground: &Ground, name: &str) -> Self {
-        let account = ground.account(name).await;
-        let mut rest = ground.rest("control-1");
+    async fn new(cluster: &TestCluster, name: &str) -> Self {
+        let account = cluster.account(name).await;
+        let mut rest = cluster.rest("control-1");
         let stores = format!("/client/v4/accounts/{account}/secrets_store/stores");
         let store = text(&rest.ask("POST", &stores, &json!({ "name": format!("{name}-store") })).await.result(), "id");
         let new = json!([{ "name": format!("{name}_SECRET"), "value": "v", "scopes": ["workers"], "comment": format!("{name} only") }]);
@@ -161,16 +161,16 @@ fn tells_nothing(response: &RestResponse, way: &str, theirs: &Tenant) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn paths_headers_and_ids_however_written_reach_no_other_account() {
-    let ground = Ground::new(0).await;
-    let tenants = (Tenant::new(&ground, "mine").await, Tenant::new(&ground, "theirs").await);
-    let token = ground.token("mine", &[format!("super-administrator@{}", tenants.0.account)]).await;
-    paths_are_read_in_one_way(&ground, &tenants, &token).await;
-    headers_that_proxies_obey_change_nothing(&ground, &tenants, &token).await;
-    ids_of_another_account_are_answered_as_unknown_ones(&ground, &tenants).await;
+    let cluster = TestCluster::new(0).await;
+    let tenants = (Tenant::new(&cluster, "mine").await, Tenant::new(&cluster, "theirs").await);
+    let token = cluster.token("mine", &[format!("super-administrator@{}", tenants.0.account)]).await;
+    paths_are_read_in_one_way(&cluster, &tenants, &token).await;
+    headers_that_proxies_obey_change_nothing(&cluster, &tenants, &token).await;
+    ids_of_another_account_are_answered_as_unknown_ones(&cluster, &tenants).await;
 }
 
-async fn paths_are_read_in_one_way(ground: &Ground, (mine, theirs): &(Tenant, Tenant), token: &str) {
-    let mut root = ground.rest("control-1");
+async fn paths_are_read_in_one_way(cluster: &TestCluster, (mine, theirs): &(Tenant, Tenant), token: &str) {
+    let mut root = cluster.rest("control-1");
     let before = theirs.content(&mut root).await;
     let own = mine.content(&mut root).await;
     let mut rest = root.token(token);
@@ -209,8 +209,8 @@ async fn paths_are_read_in_one_way(ground: &Ground, (mine, theirs): &(Tenant, Te
     assert_eq!(mine.content(&mut root).await, own, "and nothing of the first's own");
 }
 
-async fn headers_that_proxies_obey_change_nothing(ground: &Ground, (mine, theirs): &(Tenant, Tenant), token: &str) {
-    let mut root = ground.rest("control-1");
+async fn headers_that_proxies_obey_change_nothing(cluster: &TestCluster, (mine, theirs): &(Tenant, Tenant), token: &str) {
+    let mut root = cluster.rest("control-1");
     let mut rest = root.token(token);
     let plain = rest.get(&mine.path()).await.result();
     let path = theirs.path();
@@ -230,7 +230,7 @@ async fn headers_that_proxies_obey_change_nothing(ground: &Ground, (mine, theirs
         assert_eq!(response.result(), plain, "{header:?}");
     }
     // With two credentials in one request, the bearer token must win, whichever of them comes first.
-    let (_, everywhere) = ground.fleet.credentials();
+    let (_, everywhere) = cluster.fleet.credentials();
     let key = [("X-Auth-Key", everywhere.as_str()), ("X-Auth-Email", "root@example.com")];
     let response = rest.send("GET", &theirs.path(), &key, b"").await.unwrap();
     assert_eq!(response.rejection().0, 403, "a bearer's token is who asks");
@@ -238,10 +238,10 @@ async fn headers_that_proxies_obey_change_nothing(ground: &Ground, (mine, theirs
 }
 
 /// For another account's ids, the server must answer in the same words as for ids that do not exist, in every part of the path.
-async fn ids_of_another_account_are_answered_as_unknown_ones(ground: &Ground, (mine, theirs): &(Tenant, Tenant)) {
-    let mut root = ground.rest("control-1");
+async fn ids_of_another_account_are_answered_as_unknown_ones(cluster: &TestCluster, (mine, theirs): &(Tenant, Tenant)) {
+    let mut root = cluster.rest("control-1");
     for role in ["super-administrator", "admin", "deployer", "reporter"] {
-        let token = ground.token(role, &[format!("{role}@{}", mine.account)]).await;
+        let token = cluster.token(role, &[format!("{role}@{}", mine.account)]).await;
         let mut rest = root.token(&token);
         let of = |account: &str, store: &str, secret: &str| {
             format!("/client/v4/accounts/{account}/secrets_store/stores/{store}/secrets/{secret}")

@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use super::{
-    ground::{Ground, run_wrangler},
+    fixture::{TestCluster, run_wrangler},
     workers::project,
 };
 
@@ -148,11 +148,11 @@ async fn answer(stream: TcpStream) -> std::io::Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_examples_of_the_guides_work_in_a_deployed_worker() {
     const NEW: Wrangler = Wrangler::New;
-    let ground = Arc::new(Ground::new(1).await);
-    let token = ground.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
-    let user = ground.user("team", &token, Some(Fleet::ACCOUNT));
+    let cluster = Arc::new(TestCluster::new(1).await);
+    let token = cluster.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
+    let user = cluster.user("team", &token, Some(Fleet::ACCOUNT));
     for (name, value) in SECRETS {
-        ground.fleet.operator().try_create(name, value.as_bytes()).await.unwrap();
+        cluster.fleet.operator().try_create(name, value.as_bytes()).await.unwrap();
     }
     let deploy = async |worker: &str, script: &str, secrets: &[(&str, &str)], more: &str| {
         let secret =
@@ -171,7 +171,7 @@ async fn heavy_examples_of_the_guides_work_in_a_deployed_worker() {
     deploy("api", API, &bound, more).await;
 
     let proxy = format!("proxy = \"{}\"\n", upstream().await);
-    let runner = Runner::start(&ground.fleet, "edge-1", &workerd(), &proxy).await;
+    let runner = Runner::start(&cluster.fleet, "edge-1", &workerd(), &proxy).await;
     runner.until_says("api.test", "/parallel", "[401,200]").await;
     let mut visitor = runner.visitor("api.test").await;
     let mut ask = async |example: &str, body: &str| {

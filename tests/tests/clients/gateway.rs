@@ -10,7 +10,7 @@ use tests::{
 use tokio::process::{Child, Command};
 
 use super::{
-    ground::{Ground, run_wrangler, text},
+    fixture::{TestCluster, run_wrangler, text},
     workers::project,
 };
 
@@ -19,7 +19,7 @@ pub(super) const PROVIDER: &str = include_str!("../../gateway/provider.py");
 const WRONG_KEY: &str = "withdrawn-7c1f09b2e4d6a835";
 
 /// A cluster, a gateway and the stand-in. `container/shop` may call both providers.
-struct Scene {
+struct Fixture {
     _gateway: Server,
     _provider: Child,
     provider: SocketAddr,
@@ -27,15 +27,15 @@ struct Scene {
     base: String,
     token: String,
     _ports: Ports,
-    ground: Ground,
+    cluster: TestCluster,
 }
 
-impl Scene {
+impl Fixture {
     async fn new() -> Self {
         let (uid, account) = (rustix::process::getuid().as_raw(), Fleet::ACCOUNT);
         let edge = format!("\n[[peer]]\nuid = {uid}\naccount = \"{account}\"\nconsumers = [\"gateway/main\"]\n");
-        let ground = Ground { fleet: Fleet::start_with(1, 1, Extra { edge, ..Extra::default() }).await };
-        let (fleet, mut ports) = (&ground.fleet, Ports::default());
+        let cluster = TestCluster { fleet: Fleet::start_with(1, 1, Extra { edge, ..Extra::default() }).await };
+        let (fleet, mut ports) = (&cluster.fleet, Ports::default());
         let (provider, listen, health) = (ports.claim().unwrap(), ports.claim().unwrap(), ports.claim().unwrap());
         let child = Command::new("python3").args(["-c", PROVIDER, &provider.port().to_string()]).kill_on_drop(true).spawn().unwrap();
 
@@ -63,7 +63,7 @@ impl Scene {
             base: format!("http://{listen}/v1/{account}/main"),
             token,
             _ports: ports,
-            ground,
+            cluster,
         }
     }
 }
@@ -108,15 +108,15 @@ fn check_report(report: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_libraries_get_answers_and_streams_print_the_gateways_errors_and_notice_a_cut() {
-    let scene = Scene::new().await;
-    let fleet = &scene.ground.fleet;
+    let fixture = Fixture::new().await;
+    let fleet = &fixture.cluster.fleet;
     let user = Programs::new(&fleet.dir().join("application"), "").without("SSL_CERT_FILE").with(&[
-        ("OPENAI_BASE_URL", &format!("{}/openai", scene.base)),
-        ("OPENAI_API_KEY", &scene.token),
-        ("ANTHROPIC_BASE_URL", &format!("{}/anthropic", scene.base)),
-        ("ANTHROPIC_API_KEY", &scene.token),
+        ("OPENAI_BASE_URL", &format!("{}/openai", fixture.base)),
+        ("OPENAI_API_KEY", &fixture.token),
+        ("ANTHROPIC_BASE_URL", &format!("{}/anthropic", fixture.base)),
+        ("ANTHROPIC_API_KEY", &fixture.token),
         ("STRANGER", &create_application(fleet, "container/stranger").await),
-        ("PROVIDER", &format!("http://{}", scene.provider)),
+        ("PROVIDER", &format!("http://{}", fixture.provider)),
     ]);
     for run in
         [user.python("ai", include_str!("../../gateway/sdks.py")).await, user.node_with("ai", include_str!("../../gateway/sdks.mjs")).await]
@@ -143,11 +143,11 @@ export default {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn worker_of_the_announcement_gets_an_answer_with_its_own_key_and_without() {
-    let scene = Scene::new().await;
-    let (ground, base) = (&scene.ground, &scene.base);
-    store(&ground.fleet, "OWN_KEY", "sk-of-the-worker-333", "workers").await;
-    store(&ground.fleet, "TOKEN", &scene.token, "workers").await;
-    let user = ground.user("team", &ground.fleet.credentials().1, Some(Fleet::ACCOUNT));
+    let fixture = Fixture::new().await;
+    let (cluster, base) = (&fixture.cluster, &fixture.base);
+    store(&cluster.fleet, "OWN_KEY", "sk-of-the-worker-333", "workers").await;
+    store(&cluster.fleet, "TOKEN", &fixture.token, "workers").await;
+    let user = cluster.user("team", &cluster.fleet.credentials().1, Some(Fleet::ACCOUNT));
     let config = format!(
         r#"
 name = "pun"
@@ -162,7 +162,7 @@ secrets_store_secrets = [
     );
     project(&user, &config, &[("index.js", WORKER)]);
     run_wrangler(Wrangler::New, &user, "", &["deploy"]).await;
-    let runner = Runner::start(&ground.fleet, "edge-1", &workerd(), "network = [\"local\"]\n").await;
+    let runner = Runner::start(&cluster.fleet, "edge-1", &workerd(), "network = [\"local\"]\n").await;
     runner.until_says("pun.localhost", "/own", "Hello! Your key ends in 333.").await;
     assert_eq!(runner.get("pun.localhost", "/").await, (200, "Hello! Your key ends in 111.".to_owned()));
 }

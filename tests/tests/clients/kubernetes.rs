@@ -8,7 +8,7 @@ use tests::{
     process::{CONSUMER, STORE},
 };
 
-use super::ground::Ground;
+use super::fixture::TestCluster;
 
 /// Checks every manifest against the schemas of Kubernetes, and prints the configurations in them.
 const CHECK: &str = r#"
@@ -42,15 +42,15 @@ async fn manifests_for_kubernetes_are_valid_and_so_are_the_configurations_in_the
 
 #[tokio::test(flavor = "multi_thread")]
 async fn external_secrets_operator_gets_values_through_its_webhook() {
-    let ground = Ground::new(1).await;
-    let operator = ground.fleet.operator();
+    let cluster = TestCluster::new(1).await;
+    let operator = cluster.fleet.operator();
     let (_, token) = operator.consumer_token().await;
     operator.live(operator.create_bound("DB", b"hunter2").await).await;
     let consumer = format!("worker/{}", CONSUMER);
-    ground.fleet.cli.ok(&["bind", &consumer, "--store", STORE, "--wait"]).await;
+    cluster.fleet.cli.ok(&["bind", &consumer, "--store", STORE, "--wait"]).await;
     // The operator's HTTP client sends no `Accept` header, and writes a `/` in a name as `%2F`.
-    let user = ground.user("operator", &token, None);
-    let edge = ground.fleet.address("edge-1");
+    let user = cluster.user("operator", &token, None);
+    let edge = cluster.fleet.address("edge-1");
     for (key, expected) in [("DB", "hunter2 200"), (&format!("{STORE}%2FDB"), "hunter2 200"), ("NOPE", "403")] {
         let script = format!(
             "printf 'Authorization: Bearer %s' \"$CLOUDFLARE_API_TOKEN\" | curl -sS -H @- -H Accept: -A Go-http-client/1.1 --http1.1 \

@@ -21,7 +21,7 @@ use tests::{
 };
 use tokio::task::JoinSet;
 
-use super::ground::{Ground, text};
+use super::fixture::{TestCluster, text};
 
 /// Number of clients that write, and of clients that read. `CINNABAR_DRILL_CLIENTS` overrides it. It must be even, because half of them
 /// belong to each account.
@@ -210,19 +210,19 @@ impl Load {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_writers_and_readers_over_rest_lose_double_and_leak_nothing_when_leaders_are_killed() {
-    let mut ground = Ground::of_three().await;
-    let accounts = [("left", Fleet::ACCOUNT.to_owned()), ("right", ground.account("right").await)];
+    let mut cluster = TestCluster::of_three().await;
+    let accounts = [("left", Fleet::ACCOUNT.to_owned()), ("right", cluster.account("right").await)];
     let mut made = Vec::new();
-    let mut first = ground.rest("control-1");
+    let mut first = cluster.rest("control-1");
     for (name, id) in accounts {
-        ground.fleet.cli.ok(&["-a", &id, "quota", "set", "--secrets", "100000"]).await;
-        let token = ground.token(name, &[format!("admin@{id}")]).await;
+        cluster.fleet.cli.ok(&["-a", &id, "quota", "set", "--secrets", "100000"]).await;
+        let token = cluster.token(name, &[format!("admin@{id}")]).await;
         let stores = format!("/client/v4/accounts/{id}/secrets_store/stores");
         let store = text(&first.ask("POST", &stores, &json!({ "name": "load" })).await.result(), "id");
         made.push(Arc::new(Account { id, store, token }));
     }
     let accounts: [_; 2] = made.try_into().ok().unwrap();
-    let nodes = ground.fleet.names(Role::Control).iter().map(|name| ground.fleet.address(name)).collect();
+    let nodes = cluster.fleet.names(Role::Control).iter().map(|name| cluster.fleet.address(name)).collect();
     let (told, tasks) = (Vec::new(), JoinSet::new());
     let (acknowledged, read, ending) = Default::default();
     let clients = drill_number("CINNABAR_DRILL_CLIENTS", CLIENTS);
@@ -231,17 +231,17 @@ async fn heavy_writers_and_readers_over_rest_lose_double_and_leak_nothing_when_l
     (0..clients).for_each(|number| load.read(number));
     load.go_on().await;
     for _ in 0..drill_number("CINNABAR_DRILL_KILLS", KILLS) {
-        let leader = ground.fleet.leader().await;
-        ground.fleet.kill(&leader);
+        let leader = cluster.fleet.leader().await;
+        cluster.fleet.kill(&leader);
         load.go_on().await;
-        ground.fleet.start_node(&leader).await;
+        cluster.fleet.start_node(&leader).await;
     }
     load.go_on().await;
     load.end().await;
-    for node in ground.fleet.names(Role::Control) {
-        judge(&load, &mut first.at(ground.fleet.address(&node))).await;
+    for node in cluster.fleet.names(Role::Control) {
+        judge(&load, &mut first.at(cluster.fleet.address(&node))).await;
     }
-    values(&ground, &load).await;
+    values(&cluster, &load).await;
 }
 
 /// Every node must show exactly the secrets that the writers of each account created, each of them once.
@@ -273,8 +273,8 @@ async fn judge(load: &Load, rest: &mut Rest) {
 }
 
 /// A consumer must read the value that was written last.
-async fn values(ground: &Ground, load: &Load) {
-    let (operator, reader) = (ground.fleet.operator(), ground.fleet.reader("edge-1"));
+async fn values(cluster: &TestCluster, load: &Load) {
+    let (operator, reader) = (cluster.fleet.operator(), cluster.fleet.reader("edge-1"));
     for (number, told) in load.told.iter().enumerate().step_by(2) {
         let last = Some(locked(told).last.clone()).filter(|last| !last.is_empty()).unwrap_or_else(|| "0".to_owned());
         let mut secret = operator.secret(&own(number));

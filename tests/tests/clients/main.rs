@@ -8,7 +8,7 @@ mod examples;
 mod filters;
 mod gateway;
 mod gateway_page;
-mod ground;
+mod fixture;
 mod kubernetes;
 mod load;
 mod matrix;

@@ -212,7 +212,7 @@ fn need_of(call: &str) -> Need {
 }
 
 /// Starts one control node without rate limits, with two accounts and all callers.
-async fn ground() -> (Fleet, [Tenant; 2], Vec<Caller>) {
+async fn cluster() -> (Fleet, [Tenant; 2], Vec<Caller>) {
     let control = "\n[rates]\nwrites_per_second = 0\nfailed_logins_per_minute = 0\nfailed_logins_in_all_per_minute = 0\n".to_owned();
     let fleet = Fleet::start_with(1, 0, Extra { control, ..Default::default() }).await;
     let tenants = [Tenant::new(&fleet, "own").await, Tenant::new(&fleet, "other").await];
@@ -240,7 +240,7 @@ async fn heavy_matrix_of_calls_holds_for_every_caller_in_both_accounts() {
 }
 
 async fn check_calls(select: Select) {
-    let (fleet, tenants, callers) = ground().await;
+    let (fleet, tenants, callers) = cluster().await;
     // Both accounts are tested at the same time, because each caller spends most of its time waiting.
     let wrong = join_all(tenants.iter().map(|tenant| wrong_calls(&fleet, tenant, &callers, select, tenant.account == tenants[0].account)))
         .await
@@ -310,7 +310,7 @@ async fn heavy_matrix_of_routes_holds_for_every_caller_in_both_accounts() {
 }
 
 async fn check_routes(select: Select) {
-    let (fleet, tenants, callers) = ground().await;
+    let (fleet, tenants, callers) = cluster().await;
     let (ca, token) = fleet.credentials();
     let mut root = tests::clients::Rest::new(fleet.address("control-1"), &ca, &token);
     let routes = routes::all();

@@ -20,7 +20,7 @@ use tokio::{
 use wire::v1::{self, RolloutState};
 
 use super::{
-    ground::{Ground, run_wrangler, text},
+    fixture::{TestCluster, run_wrangler, text},
     workers::project,
 };
 
@@ -46,15 +46,15 @@ enum Kind {
 
 type Service = (&'static str, Kind, &'static [usize]);
 
-struct Scene {
+struct Fixture {
     servers: Vec<Server>,
     runners: Vec<(String, Runner)>,
     ports: Ports,
     seen: PathBuf,
-    ground: Ground,
+    cluster: TestCluster,
 }
 
-impl Scene {
+impl Fixture {
     async fn start(controls: usize, edges: usize, services: &[Service]) -> Self {
         let mut fleet = Fleet::start_with(controls, 0, Extra { direct: true, ..Extra::default() }).await;
         fleet.add_to_tree("relay", Tier::Relay, &[]).await;
@@ -63,21 +63,21 @@ impl Scene {
         }
         fleet.cli.ok(&["node", "label", "edge-1", "canary=true"]).await;
         let seen = fleet.dir().join("seen");
-        let mut scene = Self { servers: Vec::new(), runners: Vec::new(), ports: Ports::default(), seen, ground: Ground { fleet } };
+        let mut fixture = Self { servers: Vec::new(), runners: Vec::new(), ports: Ports::default(), seen, cluster: TestCluster { fleet } };
         for (name, kind, edges) in services {
-            let token = scene.register(name, *kind).await;
+            let token = fixture.register(name, *kind).await;
             for edge in *edges {
-                scene.start_instance(name, *kind, &format!("edge-{edge}"), &token).await;
+                fixture.start_instance(name, *kind, &format!("edge-{edge}"), &token).await;
             }
-            scene.until_used(&format!("good-{name}-0"), edges.len()).await;
+            fixture.until_used(&format!("good-{name}-0"), edges.len()).await;
         }
-        scene.ground.fleet.kill(&format!("edge-{edges}"));
-        scene
+        fixture.cluster.fleet.kill(&format!("edge-{edges}"));
+        fixture
     }
 
     /// Creates the service's secret and consumer, and returns its token.
     async fn register(&self, name: &str, kind: Kind) -> String {
-        let (cli, secret) = (&self.ground.fleet.cli, format!("default/{name}"));
+        let (cli, secret) = (&self.cluster.fleet.cli, format!("default/{name}"));
         let created = cli.pipe(format!("good-{name}-0").as_bytes(), &["secret", "create", &secret, "--scope", "workers,ai_gateway"]).await;
         assert_eq!(created.code, 0, "{created:?}");
         let (consumer, binding) = match kind {
@@ -87,7 +87,7 @@ impl Scene {
         cli.ok(&["consumer", "create", &consumer]).await;
         cli.ok(&["bind", &consumer, &binding]).await;
         if let Kind::Worker = kind {
-            let user = self.ground.user("team", &self.ground.fleet.credentials().1, Some(Fleet::ACCOUNT));
+            let user = self.cluster.user("team", &self.cluster.fleet.credentials().1, Some(Fleet::ACCOUNT));
             project(&user, &format!("name = '{name}'\nmain = 'index.js'\ncompatibility_date = '2025-09-01'\n"), &[("index.js", WORKER)]);
             run_wrangler(Wrangler::New, &user, "", &["deploy"]).await;
         }
@@ -95,7 +95,7 @@ impl Scene {
     }
 
     async fn start_instance(&mut self, name: &str, kind: Kind, edge: &str, token: &str) {
-        let fleet = &self.ground.fleet;
+        let fleet = &self.cluster.fleet;
         let [config, file, log] = ["toml", "value", "log"].map(|end| format!("{}/{name}-{edge}.{end}", fleet.dir().display()));
         let (consumer, socket) = (format!("worker/{name}"), fleet.socket(edge).display().to_string());
         let check = format!("echo {edge} $V >>{}; case $V in good*) ;; *) exit 1;; esac", self.seen.display());
@@ -151,7 +151,7 @@ impl Scene {
     async fn roll_out(&self, name: &str, value: &str) -> v1::Rollout {
         let guide = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides/rollouts.md")).unwrap();
         let stages = guide.split_whitespace().skip_while(|word| *word != "--stages").nth(1).unwrap();
-        let (fleet, operator) = (&self.ground.fleet, self.ground.fleet.operator());
+        let (fleet, operator) = (&self.cluster.fleet, self.cluster.fleet.operator());
         let run =
             fleet.cli.pipe(value.as_bytes(), &["secret", "set", &format!("default/{name}"), "--stages", stages, "--soak", "2s"]).await;
         assert_eq!(run.code, 0, "{run:?}");
@@ -217,8 +217,8 @@ fn keep_calling(address: SocketAddr, path: &str, headers: &str) {
 }
 
 async fn check_fleet(controls: usize, edges: usize, services: &[Service], rounds: usize) {
-    let scene = Scene::start(controls, edges, services).await;
-    futures::future::join_all(services.iter().map(|service| scene.check_service(service, rounds))).await;
+    let fixture = Fixture::start(controls, edges, services).await;
+    futures::future::join_all(services.iter().map(|service| fixture.check_service(service, rounds))).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

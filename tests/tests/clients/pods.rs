@@ -10,7 +10,7 @@ use tests::{
     process::{Extra, Fleet, Ports, Server, until},
 };
 
-use super::ground::text;
+use super::fixture::text;
 
 async fn until_readiness(server: &Server, status: u16) {
     until(&format!("{} to answer {status}", server.name()), async || match server.health("/readyz") {

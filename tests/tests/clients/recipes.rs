@@ -2,12 +2,12 @@
 
 use tests::{clients::Pipeline, process::Fleet};
 
-use super::ground::Ground;
+use super::fixture::TestCluster;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_recipes_for_ci_systems_write_secrets_and_write_them_again() {
-    let ground = Ground::new(1).await;
-    let fleet = &ground.fleet;
+    let cluster = TestCluster::new(1).await;
+    let fleet = &cluster.fleet;
     let (ca, _) = fleet.credentials();
     let (control, socket) = (fleet.address("control-1").to_string(), fleet.socket("edge-1").display().to_string());
     let reading = ["--edge", socket.as_str(), "-a", Fleet::ACCOUNT];

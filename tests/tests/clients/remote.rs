@@ -15,19 +15,19 @@ use tests::{
 };
 use tokio::net::{TcpListener, TcpStream};
 
-use super::ground::text;
+use super::fixture::text;
 
 /// A cluster with the app `shop`. In a command, `~` stands for the directory that holds `ca.pem` and `token`.
-struct Scene {
+struct Fixture {
     fleet: Fleet,
 }
 
-impl Scene {
+impl Fixture {
     async fn start(edges: usize, extra: Extra) -> Self {
-        let scene = Self { fleet: Fleet::start_with(1, edges, Extra { direct: true, ..extra }).await };
-        scene.pipe("DB=one", "app create shop --from -").await;
-        scene.write("ca.pem", &scene.fleet.credentials().0);
-        scene
+        let fixture = Self { fleet: Fleet::start_with(1, edges, Extra { direct: true, ..extra }).await };
+        fixture.pipe("DB=one", "app create shop --from -").await;
+        fixture.write("ca.pem", &fixture.fleet.credentials().0);
+        fixture
     }
 
     fn expand(&self, line: &str) -> String {
@@ -127,180 +127,180 @@ async fn serve(respond: impl Fn(&str) -> String + Clone + Send + 'static) -> Soc
 
 #[tokio::test(flavor = "multi_thread")]
 async fn remote_readers_survive_a_renewed_token_the_loss_of_their_edge_and_a_ca_rotation() {
-    let mut scene = Scene::start(2, Extra::default()).await;
-    let (first, edges) = (scene.issue_token("shop").await, [scene.url("edge-1"), scene.url("edge-2")].join(","));
-    scene.write("render.toml", "consumer = 'shop'\n[[file]]\npath = '~/db'\nsecret = 'shop/DB'\n");
-    let (service, watch) = (scene.spawn_service(&edges), scene.spawn("watch shop shop/DB", &edges));
-    let _render = scene.spawn("render ~/render.toml --watch", &edges);
-    let change = async |scene: &Scene, version: u32| {
+    let mut fixture = Fixture::start(2, Extra::default()).await;
+    let (first, edges) = (fixture.issue_token("shop").await, [fixture.url("edge-1"), fixture.url("edge-2")].join(","));
+    fixture.write("render.toml", "consumer = 'shop'\n[[file]]\npath = '~/db'\nsecret = 'shop/DB'\n");
+    let (service, watch) = (fixture.spawn_service(&edges), fixture.spawn("watch shop shop/DB", &edges));
+    let _render = fixture.spawn("render ~/render.toml --watch", &edges);
+    let change = async |fixture: &Fixture, version: u32| {
         let value = format!("value{version}");
-        scene.pipe(&value, "secret set shop/DB").await;
+        fixture.pipe(&value, "secret set shop/DB").await;
         until_logged(&service, &value).await;
         until_logged(&watch, &format!("version {version} ")).await;
-        until(&value, async || expect_text(fs::read_to_string(scene.expand("~/db")).unwrap_or_default(), &value)).await;
+        until(&value, async || expect_text(fs::read_to_string(fixture.expand("~/db")).unwrap_or_default(), &value)).await;
     };
     until_logged(&service, "started with one").await;
-    change(&scene, 2).await;
-    scene.issue_token("shop").await;
-    scene.operate(&format!("consumer token revoke shop {first} --wait")).await;
-    change(&scene, 3).await;
+    change(&fixture, 2).await;
+    fixture.issue_token("shop").await;
+    fixture.operate(&format!("consumer token revoke shop {first} --wait")).await;
+    change(&fixture, 3).await;
     assert!(!watch.log().contains("from edge-2"), "{}", watch.log());
-    scene.fleet.kill("edge-1");
-    change(&scene, 4).await;
+    fixture.fleet.kill("edge-1");
+    change(&fixture, 4).await;
 
-    scene.fleet.start_node("edge-1").await;
+    fixture.fleet.start_node("edge-1").await;
     // An edge presents its cross-signed chain until its next renewal, so only a second rotation makes the first CA useless.
     for _ in 0..2 {
-        scene.operate("cluster ca rotate --yes").await;
-        scene.until_output("cluster ca show", "\"behind\":[]").await;
-        scene.operate("cluster ca finish --yes").await;
+        fixture.operate("cluster ca rotate --yes").await;
+        fixture.until_output("cluster ca show", "\"behind\":[]").await;
+        fixture.operate("cluster ca finish --yes").await;
     }
-    let get = format!("cinnabar --timeout 2s get shop shop/DB --edge {} --ca ~/ca.pem --token-file ~/token || :", scene.url("edge-1"));
-    until("the old CA to be useless", async || expect_text(scene.run(0, &[], &get).await.stderr, "CA certificate is current")).await;
-    scene.write("ca.pem", &scene.fleet.credentials().0);
-    scene.fleet.kill("edge-2");
-    change(&scene, 5).await;
+    let get = format!("cinnabar --timeout 2s get shop shop/DB --edge {} --ca ~/ca.pem --token-file ~/token || :", fixture.url("edge-1"));
+    until("the old CA to be useless", async || expect_text(fixture.run(0, &[], &get).await.stderr, "CA certificate is current")).await;
+    fixture.write("ca.pem", &fixture.fleet.credentials().0);
+    fixture.fleet.kill("edge-2");
+    change(&fixture, 5).await;
     assert_eq!(service.log().matches("started with").count(), 5, "{}", service.log());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn remote_exec_behind_a_load_balancer_keeps_its_edge_reports_there_and_rejects_an_older_one() {
-    let mut scene = Scene::start(1, Extra { edge: "\n[connections]\nconnection_age_max = '1s'\n".into(), ..Extra::default() }).await;
-    scene.fleet.add_to_tree("relay", Tier::Relay, &[]).await;
-    scene.fleet.add_to_tree("edge-2", Tier::Edge, &["relay"]).await;
-    scene.issue_token("shop").await;
-    scene.operate("node label edge-1 canary=true").await;
-    let (url, connections) = balance(["edge-1", "edge-2"].map(|edge| scene.fleet.address(edge))).await;
-    let service = scene.spawn_service(&url);
+    let mut fixture = Fixture::start(1, Extra { edge: "\n[connections]\nconnection_age_max = '1s'\n".into(), ..Extra::default() }).await;
+    fixture.fleet.add_to_tree("relay", Tier::Relay, &[]).await;
+    fixture.fleet.add_to_tree("edge-2", Tier::Edge, &["relay"]).await;
+    fixture.issue_token("shop").await;
+    fixture.operate("node label edge-1 canary=true").await;
+    let (url, connections) = balance(["edge-1", "edge-2"].map(|edge| fixture.fleet.address(edge))).await;
+    let service = fixture.spawn_service(&url);
     until_logged(&service, "started with one").await;
-    scene.pipe("good", "secret set shop/DB --stages canary=true --soak 1h").await;
+    fixture.pipe("good", "secret set shop/DB --stages canary=true --soak 1h").await;
     until_logged(&service, "started with good").await;
     let before = *connections.lock();
     until("reconnections", async || (*connections.lock() > before + 4).then_some(()).ok_or_else(String::new)).await;
     assert_eq!(service.log().matches("new values").count(), 1, "{}", service.log());
-    scene.pipe("bad", "secret set shop/DB --stages canary=true --soak 1h").await;
-    scene.until_output("rollout show shop/DB", "exited with code 3").await;
+    fixture.pipe("bad", "secret set shop/DB --stages canary=true --soak 1h").await;
+    fixture.until_output("rollout show shop/DB", "exited with code 3").await;
 
-    scene.fleet.kill("relay");
-    scene.pipe("newest", "secret set shop/DB").await;
+    fixture.fleet.kill("relay");
+    fixture.pipe("newest", "secret set shop/DB").await;
     until_logged(&service, "started with newest").await;
-    scene.fleet.kill("edge-1");
+    fixture.fleet.kill("edge-1");
     let (before, starts) = (*connections.lock(), service.log().matches("started with").count());
     until("attempts at the stale edge", async || (*connections.lock() > before + 12).then_some(()).ok_or_else(String::new)).await;
-    scene.pipe("last", "secret set shop/DB").await;
-    scene.fleet.start_node("edge-1").await;
+    fixture.pipe("last", "secret set shop/DB").await;
+    fixture.fleet.start_node("edge-1").await;
     until_logged(&service, "started with last").await;
     assert_eq!(service.log().matches("started with").count(), starts + 1, "{}", service.log());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn plain_remote_exec_is_no_evidence_for_a_rollout() {
-    let scene = Scene::start(1, Extra::default()).await;
-    scene.issue_token("shop").await;
-    scene.operate("node label edge-1 canary=true").await;
-    scene.pipe("bad", "secret set shop/DB --stages canary=true --soak 1s").await;
-    let exec = format!("cinnabar exec shop --edge {} --ca ~/ca.pem --token-file ~/token -- printenv DB", scene.url("edge-1"));
-    until("the candidate", async || expect_text(scene.run(0, &[], &exec).await.stdout, "bad")).await;
-    scene.until_output("rollout show shop/DB", "worker/shop on edge-1").await;
-    scene.until_output("rollout show shop/DB", "waiting").await;
-    let _service = scene.spawn("exec shop --on-change restart -- /bin/sleep 600", &scene.url("edge-1"));
-    scene.until_output("rollout show shop/DB", "promoted").await;
+    let fixture = Fixture::start(1, Extra::default()).await;
+    fixture.issue_token("shop").await;
+    fixture.operate("node label edge-1 canary=true").await;
+    fixture.pipe("bad", "secret set shop/DB --stages canary=true --soak 1s").await;
+    let exec = format!("cinnabar exec shop --edge {} --ca ~/ca.pem --token-file ~/token -- printenv DB", fixture.url("edge-1"));
+    until("the candidate", async || expect_text(fixture.run(0, &[], &exec).await.stdout, "bad")).await;
+    fixture.until_output("rollout show shop/DB", "worker/shop on edge-1").await;
+    fixture.until_output("rollout show shop/DB", "waiting").await;
+    let _service = fixture.spawn("exec shop --on-change restart -- /bin/sleep 600", &fixture.url("edge-1"));
+    fixture.until_output("rollout show shop/DB", "promoted").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn remote_gateway_identifies_its_clients_and_fails_over_only_to_a_current_edge() {
-    let (mut scene, mut ports) = (Scene::start(2, Extra::default()).await, Ports::default());
-    scene.fleet.add_to_tree("relay", Tier::Relay, &[]).await;
-    scene.fleet.add_to_tree("stale", Tier::Edge, &["relay"]).await;
-    scene.pipe("KEY=api-key", "app create gateway/main --from -").await;
-    let created = scene.operate("consumer token create shop").await;
+    let (mut fixture, mut ports) = (Fixture::start(2, Extra::default()).await, Ports::default());
+    fixture.fleet.add_to_tree("relay", Tier::Relay, &[]).await;
+    fixture.fleet.add_to_tree("stale", Tier::Edge, &["relay"]).await;
+    fixture.pipe("KEY=api-key", "app create gateway/main --from -").await;
+    let created = fixture.operate("consumer token create shop").await;
     let client = text(&created, "token");
-    scene.issue_token("gateway/main").await;
+    fixture.issue_token("gateway/main").await;
     let (upstream, [listen, health]) =
         (serve(|key| format!("valid: {}", key == "api-key")).await, [(); 2].map(|()| ports.claim().unwrap()));
     let own = format!("account = '{}'\nstore = 'main'\nlisten = '{listen}'\nhealth = '{health}'", Fleet::ACCOUNT);
     let rules = "callers = ['worker/shop']\nallow = ['GET /*']\nheaders.authorization = '{KEY}'";
-    scene.write("gateway.toml", &format!("{own}\n[[upstream]]\nname = 'api'\nurl = 'http://{upstream}'\n{rules}"));
-    let gateway = scene.spawn("gateway run --config ~/gateway.toml", &["edge-1", "edge-2", "stale"].map(|edge| scene.url(edge)).join(","));
+    fixture.write("gateway.toml", &format!("{own}\n[[upstream]]\nname = 'api'\nurl = 'http://{upstream}'\n{rules}"));
+    let gateway = fixture.spawn("gateway run --config ~/gateway.toml", &["edge-1", "edge-2", "stale"].map(|edge| fixture.url(edge)).join(","));
     until_logged(&gateway, "is serving").await;
     let call =
         |token: &str| format!("curl -s -w ' %{{http_code}}' -H 'authorization: Bearer {token}' {listen}/v1/{}/main/api/x", Fleet::ACCOUNT);
-    assert_eq!(scene.run(0, &[], &call(&client)).await.stdout, "valid: true 200");
-    assert!(scene.run(0, &[], &call("wrong")).await.stdout.ends_with(" 401"));
-    scene.fleet.kill("edge-1");
-    assert_eq!(scene.run(0, &[], &call(&client)).await.stdout, "valid: true 200");
+    assert_eq!(fixture.run(0, &[], &call(&client)).await.stdout, "valid: true 200");
+    assert!(fixture.run(0, &[], &call("wrong")).await.stdout.ends_with(" 401"));
+    fixture.fleet.kill("edge-1");
+    assert_eq!(fixture.run(0, &[], &call(&client)).await.stdout, "valid: true 200");
 
-    scene.fleet.kill("relay");
-    scene.operate(&format!("consumer token revoke shop {}", text(&created, "token_id"))).await;
-    until("the revocation", async || expect_text(scene.run(0, &[], &call(&client)).await.stdout, " 401")).await;
-    scene.fleet.kill("edge-2");
-    expect_text(scene.run(0, &[], &call(&client)).await.stdout, " 503").unwrap();
+    fixture.fleet.kill("relay");
+    fixture.operate(&format!("consumer token revoke shop {}", text(&created, "token_id"))).await;
+    until("the revocation", async || expect_text(fixture.run(0, &[], &call(&client)).await.stdout, " 401")).await;
+    fixture.fleet.kill("edge-2");
+    expect_text(fixture.run(0, &[], &call(&client)).await.stdout, " 503").unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn developer_reads_only_while_granted_and_is_named_in_the_logs() {
     let control = "\n[lookups]\ngrpc = '127.0.0.1:0'\n".to_owned();
-    let scene = Scene::start(1, Extra { control, ..Extra::default() }).await;
+    let fixture = Fixture::start(1, Extra { control, ..Extra::default() }).await;
     let (company, audience) =
-        (Signer::register(&scene.fleet.cli, "generic").await, text(&scene.operate("issuer audiences").await, "login"));
-    scene.operate("role grant developers super-administrator").await;
-    scene.operate("issuer rule create generic/dev --claim groups=dev --member developers").await;
-    scene.write("id.jwt", &company.sign(&audience, &json!({ "sub": "ann", "groups": ["dev"] })));
-    let add = format!("cinnabar context add work --control {} --ca ~/ca.pem --no-token", scene.fleet.address("control-1"));
-    scene.run(0, &[], &format!("{add}; cinnabar login --oidc --id-token-file ~/id.jwt")).await;
+        (Signer::register(&fixture.fleet.cli, "generic").await, text(&fixture.operate("issuer audiences").await, "login"));
+    fixture.operate("role grant developers super-administrator").await;
+    fixture.operate("issuer rule create generic/dev --claim groups=dev --member developers").await;
+    fixture.write("id.jwt", &company.sign(&audience, &json!({ "sub": "ann", "groups": ["dev"] })));
+    let add = format!("cinnabar context add work --control {} --ca ~/ca.pem --no-token", fixture.fleet.address("control-1"));
+    fixture.run(0, &[], &format!("{add}; cinnabar login --oidc --id-token-file ~/id.jwt")).await;
     let exec = "cinnabar -c work exec shop -- printenv DB";
-    assert!(scene.run(4, &[], exec).await.stderr.contains("consumer grant create worker/shop developers"));
+    assert!(fixture.run(4, &[], exec).await.stderr.contains("consumer grant create worker/shop developers"));
 
-    scene.operate("consumer grant create shop developers").await;
-    scene.operate("role revoke developers super-administrator").await;
-    assert_eq!(scene.run(0, &[], exec).await.stdout, "one\n");
-    scene.run(4, &[], &exec.replace("shop", "web")).await;
-    scene.run(0, &[], &format!("{add} --edge {}", scene.url("edge-1"))).await;
-    let service = scene.spawn_service("");
+    fixture.operate("consumer grant create shop developers").await;
+    fixture.operate("role revoke developers super-administrator").await;
+    assert_eq!(fixture.run(0, &[], exec).await.stdout, "one\n");
+    fixture.run(4, &[], &exec.replace("shop", "web")).await;
+    fixture.run(0, &[], &format!("{add} --edge {}", fixture.url("edge-1"))).await;
+    let service = fixture.spawn_service("");
     until_logged(&service, "started with one").await;
-    scene.until_output("secret usage shop/DB --holders", "login:developers/ann").await;
+    fixture.until_output("secret usage shop/DB --holders", "login:developers/ann").await;
 
-    scene.operate("consumer grant revoke shop developers --wait").await;
-    scene.pipe("two", "secret set shop/DB --wait").await;
+    fixture.operate("consumer grant revoke shop developers --wait").await;
+    fixture.pipe("two", "secret set shop/DB --wait").await;
     until_logged(&service, "no active grant").await;
-    scene.run(4, &[], exec).await;
+    fixture.run(4, &[], exec).await;
     assert!(!service.log().contains("started with two"));
-    let audit = scene.operate("audit list").await.to_string();
+    let audit = fixture.operate("audit list").await.to_string();
     assert!(["create-read-grant", "create-read-token", "revoke-read-grant"].iter().all(|action| audit.contains(action)), "{audit}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn credentials_for_the_control_plane_are_not_sent_to_an_edge() {
-    let scene = Scene::start(1, Extra::default()).await;
-    let (url, connections) = balance([scene.fleet.address("edge-1"); 2]).await;
+    let fixture = Fixture::start(1, Extra::default()).await;
+    let (url, connections) = balance([fixture.fleet.address("edge-1"); 2]).await;
     let login =
-        Signer::register(&scene.fleet.cli, "gitlab").await.sign(&text(&scene.operate("issuer audiences").await, "login"), &json!({}));
-    for (token, code) in [(scene.fleet.credentials().1, 4), (login, 2)] {
-        scene.run(code, &[("CINNABAR_CONSUMER_TOKEN", &token)], &format!("cinnabar get shop shop/DB --edge {url} --ca ~/ca.pem")).await;
+        Signer::register(&fixture.fleet.cli, "gitlab").await.sign(&text(&fixture.operate("issuer audiences").await, "login"), &json!({}));
+    for (token, code) in [(fixture.fleet.credentials().1, 4), (login, 2)] {
+        fixture.run(code, &[("CINNABAR_CONSUMER_TOKEN", &token)], &format!("cinnabar get shop shop/DB --edge {url} --ca ~/ca.pem")).await;
     }
-    scene.fleet.cli.expect(4, &["get", "shop", "shop/DB", "--edge", &url]).await;
+    fixture.fleet.cli.expect(4, &["get", "shop", "shop/DB", "--edge", &url]).await;
     assert_eq!(*connections.lock(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reading_recipes_work_without_the_control_plane_and_github_masks_reach_only_the_runner() {
-    let mut scene = Scene::start(1, Extra::default()).await;
-    scene.pipe(r#"{"DB": "100%\nsecond"}"#, "app create shop-ci --from -").await;
-    scene.write("npm", "#!/bin/sh\necho ${#DB}$CINNABAR_CONSUMER_TOKEN");
-    fs::set_permissions(scene.expand("~/npm"), fs::Permissions::from_mode(0o700)).unwrap();
+    let mut fixture = Fixture::start(1, Extra::default()).await;
+    fixture.pipe(r#"{"DB": "100%\nsecond"}"#, "app create shop-ci --from -").await;
+    fixture.write("npm", "#!/bin/sh\necho ${#DB}$CINNABAR_CONSUMER_TOKEN");
+    fs::set_permissions(fixture.expand("~/npm"), fs::Permissions::from_mode(0o700)).unwrap();
     let prepare = async |preset: &str, recipe: &str, commands: &str| {
-        let signer = Signer::register(&scene.fleet.cli, preset).await;
+        let signer = Signer::register(&fixture.fleet.cli, preset).await;
         let rule = recipe.lines().find_map(|line| line.strip_prefix("#   cinnabar issuer rule ")).unwrap();
-        scene.operate(&format!("issuer rule {}", rule.replace("=ID", "=7"))).await;
+        fixture.operate(&format!("issuer rule {}", rule.replace("=ID", "=7"))).await;
         (signer, recipe.rsplit_once(commands).unwrap().1.trim().to_owned())
     };
     let (github, step) = prepare("github", include_str!("../../../deploy/ci/github-read.yml"), "run: |").await;
     let (gitlab, script) = prepare("gitlab", include_str!("../../../deploy/ci/gitlab-read.yml"), "  - ").await;
-    let (audience, edge) = (text(&scene.operate("issuer audiences").await, "lookup"), scene.url("edge-1"));
-    scene.fleet.kill("control-1");
+    let (audience, edge) = (text(&fixture.operate("issuer audiences").await, "lookup"), fixture.url("edge-1"));
+    fixture.fleet.kill("control-1");
 
     let service = github.serve_as_github(json!({ "sub": "s", "repository_id": "7", "ref": "refs/heads/main", "event_name": "push" })).await;
-    let (url, ca, temporary) = (format!("http://{service}/token?api-version=2.0"), scene.fleet.credentials().0, scene.expand("~"));
+    let (url, ca, temporary) = (format!("http://{service}/token?api-version=2.0"), fixture.fleet.credentials().0, fixture.expand("~"));
     let job = [
         ("RUNNER_TEMP", &*temporary),
         ("CINNABAR_EDGE", &edge),
@@ -310,8 +310,8 @@ async fn reading_recipes_work_without_the_control_plane_and_github_masks_reach_o
     ];
     // The outer shell stands for the runner, which reads a pipe and is not in the step's environment.
     let run_step = async |code, job: &[(&str, &str)], step: &str| {
-        scene.write("step", step);
-        scene.run(code, job, "set -o pipefail; { { GITHUB_ACTIONS=true bash -e ~/step; exit; } 2>&1 >&3 | cat >&2; } 3>&1").await
+        fixture.write("step", step);
+        fixture.run(code, job, "set -o pipefail; { { GITHUB_ACTIONS=true bash -e ~/step; exit; } 2>&1 >&3 | cat >&2; } 3>&1").await
     };
     let orphaned = format!("({step} >~/late 2>&1 &); until [ -s ~/late ]; do sleep 0.1; done; cat ~/late");
     for step in
@@ -322,13 +322,13 @@ async fn reading_recipes_work_without_the_control_plane_and_github_masks_reach_o
     }
     assert!(run_step(4, &job[..3], &step).await.stderr.contains("id-token: write"));
 
-    let (now, ca) = (runtime::RealClock::wall_millis() / 1000, scene.expand("~/ca.pem"));
+    let (now, ca) = (runtime::RealClock::wall_millis() / 1000, fixture.expand("~/ca.pem"));
     for (seconds, id, code, said) in
         [(3600, "7", 0, "11\n"), (7200, "7", 4, "`timeout` in GitLab"), (3600, "8", 4, "project_id=8 ref_path=")]
     {
         let claims = json!({ "sub": "s", "project_id": id, "ref_path": "refs/heads/main", "iat": now, "exp": now + seconds });
         let job = [("CINNABAR_EDGE", &*edge), ("CINNABAR_CA_FILE", &ca), ("CINNABAR_CONSUMER_TOKEN", &gitlab.sign(&audience, &claims))];
-        let run = scene.run(code, &job, &script).await;
+        let run = fixture.run(code, &job, &script).await;
         expect_text(run.stdout + &run.stderr, said).unwrap();
     }
 }
@@ -345,17 +345,17 @@ async fn new_signing_key_is_fetched_on_first_use_at_a_limited_rate() {
         served.lock().0.clone()
     });
     let control = format!("\n[[key_source]]\nissuer = 'kubernetes'\nurl = 'http://{}'\ntoken_file = {:?}\n", api.await, bearer.path());
-    let scene = Scene::start(1, Extra { control, ..Extra::default() }).await;
-    scene.operate("issuer create kubernetes --url https://localhost:1").await;
-    scene.operate("issuer rule create kubernetes/shop --claim sub=shop --consumer shop --wait").await;
-    let (audience, now) = (text(&scene.operate("issuer audiences").await, "lookup"), runtime::RealClock::wall_millis() / 1000);
+    let fixture = Fixture::start(1, Extra { control, ..Extra::default() }).await;
+    fixture.operate("issuer create kubernetes --url https://localhost:1").await;
+    fixture.operate("issuer rule create kubernetes/shop --claim sub=shop --consumer shop --wait").await;
+    let (audience, now) = (text(&fixture.operate("issuer audiences").await, "lookup"), runtime::RealClock::wall_millis() / 1000);
     let read = async |key: &LocalIssuer, expires: u64, timeout: &str| {
-        scene.write(
+        fixture.write(
             "token",
             &key.sign(&json!({ "iss": "https://localhost:1", "sub": "shop", "aud": audience, "iat": now, "exp": expires })).unwrap(),
         );
-        let socket = scene.fleet.socket("edge-1");
-        scene.run(0, &[], &format!("cinnabar --timeout {timeout} get shop shop/DB --edge {socket:?} --token-file ~/token || :")).await
+        let socket = fixture.fleet.socket("edge-1");
+        fixture.run(0, &[], &format!("cinnabar --timeout {timeout} get shop shop/DB --edge {socket:?} --token-file ~/token || :")).await
     };
     published.lock().0 = new.keys_json();
     assert_eq!(read(&new, now + 600, "30s").await.stdout, "one\n");

@@ -13,7 +13,7 @@ use tests::{
     process::{Extra, Fleet, Ports, binary, until},
 };
 
-use super::ground::text;
+use super::fixture::text;
 
 const GUIDE: &str = include_str!("../../../docs/guides/rotate-database-passwords.md");
 const RECIPES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/rotators");
@@ -43,7 +43,7 @@ impl Drop for Process {
     }
 }
 
-struct Scene {
+struct Fixture {
     database: Option<Process>,
     fleet: Fleet,
     programs: Programs,
@@ -58,7 +58,7 @@ fn list_commands() -> Vec<String> {
     GUIDE.lines().filter_map(|line| line.strip_prefix("    $ ")).map(|line| line.replace("@default", "@shop")).collect()
 }
 
-impl Scene {
+impl Fixture {
     /// Follows the guide up to the first rotation.
     async fn start(kind: &str, controls: usize, edges: usize) -> Self {
         let (fleet, mut ports) = (Fleet::start_with(controls, edges, Extra { direct: true, ..Default::default() }).await, Ports::default());
@@ -86,30 +86,30 @@ impl Scene {
             ("REDIS_USER", "rotator"),
             ("REDISCLI_AUTH", "admin"),
         ]);
-        let mut scene = Self { database: None, fleet, programs, ports };
+        let mut fixture = Self { database: None, fleet, programs, ports };
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/clients/databases.sh");
-        scene.database = Some(scene.spawn("database", &format!("bash {script:?} {:?} {kind} $PORT $SECOND", postgres.parent().unwrap())));
-        until("the database", async || fs::metadata(scene.locate("ready")).map_err(|_| scene.read("database.log"))).await;
+        fixture.database = Some(fixture.spawn("database", &format!("bash {script:?} {:?} {kind} $PORT $SECOND", postgres.parent().unwrap())));
+        until("the database", async || fs::metadata(fixture.locate("ready")).map_err(|_| fixture.read("database.log"))).await;
         if kind == "postgres" {
-            scene.run(&format!("setsid -w admin psql -v ON_ERROR_STOP=1 <<'END'{}admin\nadmin\nEND", find_block("sql"))).await;
+            fixture.run(&format!("setsid -w admin psql -v ON_ERROR_STOP=1 <<'END'{}admin\nadmin\nEND", find_block("sql"))).await;
         }
-        let controls: Vec<_> = (1..=controls).map(|number| scene.fleet.address(&format!("control-{number}")).to_string()).collect();
+        let controls: Vec<_> = (1..=controls).map(|number| fixture.fleet.address(&format!("control-{number}")).to_string()).collect();
         let config = find_block("toml")
             .replace("5432", &port)
             .replace("db.example.com", "127.0.0.1")
             .replace("secrets.example.com:7400", &controls.join("\", \""))
             .replace("/usr/share/cinnabar/rotators", RECIPES);
-        scene.write("rotator.toml", &format!("check_every = '1s'{config}"));
-        scene.write("service", SERVICE);
-        scene
-            .run(&format!("cinnabar context add test --control {} --ca ca.pem <<<{}", controls.join(","), scene.fleet.credentials().1))
+        fixture.write("rotator.toml", &format!("check_every = '1s'{config}"));
+        fixture.write("service", SERVICE);
+        fixture
+            .run(&format!("cinnabar context add test --control {} --ca ca.pem <<<{}", controls.join(","), fixture.fleet.credentials().1))
             .await;
-        scene
+        fixture
             .run("cp ca.pem rotator-ca.pem; cinnabar app create shop --from - <<<DATABASE_URL=postgres://shop:initial@127.0.0.1:$PORT/shop")
             .await;
-        scene.run("umask 077; cinnabar consumer token create shop --wait --format json | jq -r .token >token").await;
-        scene.run(&list_commands()[..2].join("\n")).await;
-        scene
+        fixture.run("umask 077; cinnabar consumer token create shop --wait --format json | jq -r .token >token").await;
+        fixture.run(&list_commands()[..2].join("\n")).await;
+        fixture
     }
 
     fn locate(&self, name: &str) -> PathBuf {
@@ -208,184 +208,184 @@ fn join_states(group: &Value) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn guide_works_and_a_plain_exec_and_a_frozen_edge_keep_their_user() {
-    let (mut scene, guide) = (Scene::start("postgres", 1, 2).await, list_commands());
-    assert!(scene.run(&guide[2..5].join("\n")).await.contains("waiting for the overlap"));
+    let (mut fixture, guide) = (Fixture::start("postgres", 1, 2).await, list_commands());
+    assert!(fixture.run(&guide[2..5].join("\n")).await.contains("waiting for the overlap"));
     for command in
         ["secret set shop/DATABASE_URL <<<old", "secret copy shop/DATABASE_URL default/COPY", "secret copy shop/DATABASE_URL shop/COPY"]
     {
-        assert!(scene.expect(5, &format!("cinnabar {command}")).await.contains("rotated automatically"));
+        assert!(fixture.expect(5, &format!("cinnabar {command}")).await.contains("rotated automatically"));
     }
-    let _rotator = scene.spawn("rotator", RUN);
-    scene.run(&format!("{} && cinnabar secret create default/SYNC --wait <<<value", guide[5])).await;
-    scene.drop_overlap().await;
-    let old = scene.assert_only_login().await;
+    let _rotator = fixture.spawn("rotator", RUN);
+    fixture.run(&format!("{} && cinnabar secret create default/SYNC --wait <<<value", guide[5])).await;
+    fixture.drop_overlap().await;
+    let old = fixture.assert_only_login().await;
 
-    let plain = scene.start_service("plain", "edge-1", "", "$PORT").await;
-    let behind = scene.start_service("behind", "edge-2", "--on-change restart", "$PORT").await;
-    scene.fleet.freeze("edge-2");
-    scene.run(ROTATE).await;
-    scene.wait_for_users("current old", &["worker/shop on edge-1 (running)", "edge-2: no report for"]).await;
-    assert!(scene.run("cinnabar doctor --all || true").await.contains(&old));
+    let plain = fixture.start_service("plain", "edge-1", "", "$PORT").await;
+    let behind = fixture.start_service("behind", "edge-2", "--on-change restart", "$PORT").await;
+    fixture.fleet.freeze("edge-2");
+    fixture.run(ROTATE).await;
+    fixture.wait_for_users("current old", &["worker/shop on edge-1 (running)", "edge-2: no report for"]).await;
+    assert!(fixture.run("cinnabar doctor --all || true").await.contains(&old));
     for name in ["plain", "behind"] {
-        scene.wait_for_connection(name).await;
+        fixture.wait_for_connection(name).await;
     }
-    scene.fleet.thaw("edge-2");
+    fixture.fleet.thaw("edge-2");
     drop(plain);
-    scene.wait_for_users("current old", &[r#"["worker/shop on edge-1 (may still hold it)"]"#]).await;
-    scene.run("cinnabar rotator enable shop/DATABASE_URL --every 30d --overlap 1s --deadline 1s").await;
-    let leaked = scene.assert_only_login().await;
-    scene.expect(3, "cinnabar secret rollback shop/DATABASE_URL 2").await;
-    scene.wait_for_connection("behind").await;
-    scene.assert_no_failed_connection();
-    assert_eq!(scene.run(r#"psql "$(<behind.url)" -Atc 'SHOW search_path'"#).await.trim(), r#""a b", public"#);
+    fixture.wait_for_users("current old", &[r#"["worker/shop on edge-1 (may still hold it)"]"#]).await;
+    fixture.run("cinnabar rotator enable shop/DATABASE_URL --every 30d --overlap 1s --deadline 1s").await;
+    let leaked = fixture.assert_only_login().await;
+    fixture.expect(3, "cinnabar secret rollback shop/DATABASE_URL 2").await;
+    fixture.wait_for_connection("behind").await;
+    fixture.assert_no_failed_connection();
+    assert_eq!(fixture.run(r#"psql "$(<behind.url)" -Atc 'SHOW search_path'"#).await.trim(), r#""a b", public"#);
     drop(behind);
 
-    scene.run(&guide[6..].join("\n")).await;
-    assert_ne!(scene.assert_only_login().await, leaked);
-    assert!(scene.run("cinnabar audit list --format json").await.contains(&format!("revoked {leaked}")));
-    scene.assert_no_password_is_stored().await;
+    fixture.run(&guide[6..].join("\n")).await;
+    assert_ne!(fixture.assert_only_login().await, leaked);
+    assert!(fixture.run("cinnabar audit list --format json").await.contains(&format!("revoked {leaked}")));
+    fixture.assert_no_password_is_stored().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failing_recipe_publishes_nothing_and_an_api_or_a_random_value_needs_no_database() {
-    let scene = Scene::start("none", 1, 1).await;
+    let fixture = Fixture::start("none", 1, 1).await;
     let once = format!("{ROTATE}; {RUN} --once");
     let get = "cinnabar -q secret set default/SYNC --wait <<<$RANDOM >&2; cinnabar exec shop --edge ../edge-1.sock --token-file token -- printenv DATABASE_URL";
-    scene.run("mkdir keys; cinnabar secret create default/SYNC <<<value").await;
-    scene.choose_recipe(&["sh", "-c", r#"[ $0 != create ] || { echo "bad $(cat)" >&2; exit 1; }"#]);
-    assert!(scene.expect(1, &once).await.contains("bad ***") && scene.run(get).await.contains("initial"));
-    assert!(scene.run("cinnabar doctor --format json || true").await.contains("rotator_failed"));
-    scene.choose_recipe(&["sh", "-c", "case $0 in create) echo key-$1 | tee keys/$1 ;; test) cmp - keys/$1 ;; list) ls keys ;; esac"]);
-    assert!(scene.run(&format!("{once}; {get}")).await.contains(":key-shop_"));
+    fixture.run("mkdir keys; cinnabar secret create default/SYNC <<<value").await;
+    fixture.choose_recipe(&["sh", "-c", r#"[ $0 != create ] || { echo "bad $(cat)" >&2; exit 1; }"#]);
+    assert!(fixture.expect(1, &once).await.contains("bad ***") && fixture.run(get).await.contains("initial"));
+    assert!(fixture.run("cinnabar doctor --format json || true").await.contains("rotator_failed"));
+    fixture.choose_recipe(&["sh", "-c", "case $0 in create) echo key-$1 | tee keys/$1 ;; test) cmp - keys/$1 ;; list) ls keys ;; esac"]);
+    assert!(fixture.run(&format!("{once}; {get}")).await.contains(":key-shop_"));
     let leak = format!("[ -e leaked ] || {{ touch leaked; {ROTATE} --leaked >&2; }}; ls keys");
     let verbs = format!(r#"create) [ "$ROTATOR_URGENT" ] && touch keys/$1 ;; list) {leak} ;; revoke) rm -f keys/$1 ;;"#);
-    scene.choose_recipe(&["sh", "-c", &format!("case $0 in {verbs} esac")]);
-    scene.run(&once).await;
-    scene.choose_recipe(&[]);
-    scene.run("sed -i 's|postgres://.*/shop|{password}|' rotator.toml").await;
-    assert_eq!(scene.run(&format!("{once}; {get}")).await.trim().len(), 64);
-    scene.run("cinnabar rotator disable shop/DATABASE_URL; cinnabar secret set shop/DATABASE_URL <<<manual").await;
+    fixture.choose_recipe(&["sh", "-c", &format!("case $0 in {verbs} esac")]);
+    fixture.run(&once).await;
+    fixture.choose_recipe(&[]);
+    fixture.run("sed -i 's|postgres://.*/shop|{password}|' rotator.toml").await;
+    assert_eq!(fixture.run(&format!("{once}; {get}")).await.trim().len(), 64);
+    fixture.run("cinnabar rotator disable shop/DATABASE_URL; cinnabar secret set shop/DATABASE_URL <<<manual").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn holder_of_an_earlier_version_keeps_the_original_user_when_its_edge_falls_silent_or_is_removed() {
-    let mut scene = Scene::start("none", 1, 1).await;
-    scene.choose_recipe(&[]);
-    scene.run("sed -i 's|postgres://.*/shop|{password}|' rotator.toml; cinnabar rotator disable shop/DATABASE_URL").await;
-    let _service = scene.spawn("service", "cinnabar exec shop --edge ../edge-1.sock --token-file token -- sh -c 'echo up; exec sleep 600'");
-    until("the service", async || scene.read("service.log").contains("up").then_some(()).ok_or_else(String::new)).await;
+    let mut fixture = Fixture::start("none", 1, 1).await;
+    fixture.choose_recipe(&[]);
+    fixture.run("sed -i 's|postgres://.*/shop|{password}|' rotator.toml; cinnabar rotator disable shop/DATABASE_URL").await;
+    let _service = fixture.spawn("service", "cinnabar exec shop --edge ../edge-1.sock --token-file token -- sh -c 'echo up; exec sleep 600'");
+    until("the service", async || fixture.read("service.log").contains("up").then_some(()).ok_or_else(String::new)).await;
     let enable = "cinnabar rotator enable shop/DATABASE_URL --every 30d --overlap 1s";
-    scene.run(&format!("cinnabar secret set shop/DATABASE_URL <<<same-login; {enable} --deadline 15s; {ROTATE}; {RUN} --once")).await;
-    scene.wait_for_users("current old", &["worker/shop on edge-1 (running)"]).await;
+    fixture.run(&format!("cinnabar secret set shop/DATABASE_URL <<<same-login; {enable} --deadline 15s; {ROTATE}; {RUN} --once")).await;
+    fixture.wait_for_users("current old", &["worker/shop on edge-1 (running)"]).await;
     // A report takes longer to expire than this deadline, so the user has been old for all of it.
-    scene.fleet.stop("edge-1").await;
-    scene.wait_for_users("current old", &["edge-1: no report for"]).await;
-    scene.run(&format!("{enable}; cinnabar node remove edge-1 --yes; {RUN} --once")).await;
-    scene.wait_for_users("current old", &[r#"["readers of the former node edge-1 (may still hold it)"]"#]).await;
-    let _rotator = scene.spawn("rotator", RUN);
-    scene.run(&format!("{enable} --deadline 1s")).await;
-    scene.wait_for_users("current", &[]).await;
+    fixture.fleet.stop("edge-1").await;
+    fixture.wait_for_users("current old", &["edge-1: no report for"]).await;
+    fixture.run(&format!("{enable}; cinnabar node remove edge-1 --yes; {RUN} --once")).await;
+    fixture.wait_for_users("current old", &[r#"["readers of the former node edge-1 (may still hold it)"]"#]).await;
+    let _rotator = fixture.spawn("rotator", RUN);
+    fixture.run(&format!("{enable} --deadline 1s")).await;
+    fixture.wait_for_users("current", &[]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_twenty_rotations_with_crashes_a_failover_and_a_bad_canary_fail_no_connection() {
-    let mut scene = Scene::start("postgres", 3, 2).await;
-    scene.drop_overlap().await;
-    scene.write("crash", CRASHING_RECIPE);
-    scene.choose_recipe(&["sh", "crash", &format!("{RECIPES}/postgres"), "shop"]);
-    scene.run("cinnabar node label edge-1 canary=true; cinnabar rollout default shop --stages canary=true --soak 2s").await;
-    let _direct = scene.start_service("direct", "edge-1", "--on-change restart", "$PORT").await;
-    let _pooled = scene.start_service("pooled", "edge-2", "--on-change restart", "$SECOND").await;
-    let (mut rotators, mut crashes) = ([(); 2].map(|()| scene.spawn("rotator", RUN)), 0);
+    let mut fixture = Fixture::start("postgres", 3, 2).await;
+    fixture.drop_overlap().await;
+    fixture.write("crash", CRASHING_RECIPE);
+    fixture.choose_recipe(&["sh", "crash", &format!("{RECIPES}/postgres"), "shop"]);
+    fixture.run("cinnabar node label edge-1 canary=true; cinnabar rollout default shop --stages canary=true --soak 2s").await;
+    let _direct = fixture.start_service("direct", "edge-1", "--on-change restart", "$PORT").await;
+    let _pooled = fixture.start_service("pooled", "edge-2", "--on-change restart", "$SECOND").await;
+    let (mut rotators, mut crashes) = ([(); 2].map(|()| fixture.spawn("rotator", RUN)), 0);
     let points: Vec<_> =
         ["create", "test", "list", "revoke"].into_iter().flat_map(|verb| [format!("before-{verb}"), format!("after-{verb}")]).collect();
     for round in 0..20 {
         if round == 14 {
-            scene.run("cp direct.url only").await;
-            assert!(scene.expect(1, &format!("{ROTATE} --wait")).await.contains("rolled back"));
-            scene.run("rm only").await;
+            fixture.run("cp direct.url only").await;
+            assert!(fixture.expect(1, &format!("{ROTATE} --wait")).await.contains("rolled back"));
+            fixture.run("rm only").await;
         }
-        points.get(round).inspect(|point| scene.write(point, ""));
-        let before = scene.list_group().await.to_string();
-        scene.run(ROTATE).await;
+        points.get(round).inspect(|point| fixture.write(point, ""));
+        let before = fixture.list_group().await.to_string();
+        fixture.run(ROTATE).await;
         if round == 11 {
-            let leader = scene.fleet.leader().await;
-            scene.fleet.kill(&leader);
-            scene.fleet.leader().await;
-            scene.fleet.start_node(&leader).await;
+            let leader = fixture.fleet.leader().await;
+            fixture.fleet.kill(&leader);
+            fixture.fleet.leader().await;
+            fixture.fleet.start_node(&leader).await;
         }
         until("the rotation", async || {
             for rotator in &mut rotators {
                 if rotator.0.try_wait().unwrap().is_some() {
                     // This spares the ten minutes after which a crashed attempt is replaced.
-                    if join_states(&scene.list_group().await).contains("pending") {
-                        scene.run(ROTATE).await;
+                    if join_states(&fixture.list_group().await).contains("pending") {
+                        fixture.run(ROTATE).await;
                     }
-                    (*rotator, crashes) = (scene.spawn("rotator", RUN), crashes + 1);
+                    (*rotator, crashes) = (fixture.spawn("rotator", RUN), crashes + 1);
                 }
             }
-            let group = scene.list_group().await;
+            let group = fixture.list_group().await;
             let is_done = join_states(&group).starts_with("current") && !before.contains(&text(&group["users"][0], "name"));
-            is_done.then_some(()).ok_or_else(|| format!("round {round}: {group}\n{}", scene.read("rotator.log")))
+            is_done.then_some(()).ok_or_else(|| format!("round {round}: {group}\n{}", fixture.read("rotator.log")))
         })
         .await;
     }
     assert_eq!(crashes, points.len());
-    scene.wait_for_users("current unmanaged", &[]).await;
-    scene.run(&list_commands()[5]).await;
-    scene.assert_only_login().await;
+    fixture.wait_for_users("current unmanaged", &[]).await;
+    fixture.run(&list_commands()[5]).await;
+    fixture.assert_only_login().await;
     for name in ["direct", "pooled"] {
-        scene.wait_for_connection(name).await;
-        println!("{name}: {} connections", scene.read(&format!("{name}.ok")).len());
+        fixture.wait_for_connection(name).await;
+        println!("{name}: {} connections", fixture.read(&format!("{name}.ok")).len());
     }
-    scene.assert_no_failed_connection();
-    scene.assert_no_password_is_stored().await;
+    fixture.assert_no_failed_connection();
+    fixture.assert_no_password_is_stored().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_restores_of_cinnabar_and_of_the_database_end_with_one_working_user() {
-    let mut scene = Scene::start("postgres", 1, 1).await;
-    scene.drop_overlap().await;
-    let rotator = scene.spawn("rotator", RUN);
-    scene.run(&format!("{ROTATE} --wait; {}", list_commands()[5])).await;
-    scene.assert_only_login().await;
-    let service = scene.start_service("web", "edge-1", "--on-change restart", "$PORT").await;
-    scene.run(&format!("cinnabar snapshot save backup; admin pg_dumpall --roles-only >roles.sql; {ROTATE} --wait")).await;
-    let lost = scene.assert_only_login().await;
+    let mut fixture = Fixture::start("postgres", 1, 1).await;
+    fixture.drop_overlap().await;
+    let rotator = fixture.spawn("rotator", RUN);
+    fixture.run(&format!("{ROTATE} --wait; {}", list_commands()[5])).await;
+    fixture.assert_only_login().await;
+    let service = fixture.start_service("web", "edge-1", "--on-change restart", "$PORT").await;
+    fixture.run(&format!("cinnabar snapshot save backup; admin pg_dumpall --roles-only >roles.sql; {ROTATE} --wait")).await;
+    let lost = fixture.assert_only_login().await;
     drop(rotator);
 
-    scene.fleet.kill("control-1");
-    scene.fleet.lose_disk("control-1");
-    let (file, hidden) = (scene.fleet.config("control-1"), scene.ports.claim().unwrap());
-    let restore = format!("cinnabar snapshot restore backup --config {file:?} --recovery-key-file {:?} 2>&1", scene.fleet.recovery_key());
-    assert!(scene.run(&restore).await.contains("rotator.md#restores"));
+    fixture.fleet.kill("control-1");
+    fixture.fleet.lose_disk("control-1");
+    let (file, hidden) = (fixture.fleet.config("control-1"), fixture.ports.claim().unwrap());
+    let restore = format!("cinnabar snapshot restore backup --config {file:?} --recovery-key-file {:?} 2>&1", fixture.fleet.recovery_key());
+    assert!(fixture.run(&restore).await.contains("rotator.md#restores"));
     let usual = fs::read_to_string(&file).unwrap();
-    fs::write(&file, usual.replacen(&scene.fleet.address("control-1").to_string(), &hidden.to_string(), 1)).unwrap();
-    scene.fleet.start_node("control-1").await;
-    scene
-        .run(&format!("cp {:?} rotator-ca.pem; {RUN} --once --control {hidden}", scene.fleet.data("control-1").join("identity/ca.pem")))
+    fs::write(&file, usual.replacen(&fixture.fleet.address("control-1").to_string(), &hidden.to_string(), 1)).unwrap();
+    fixture.fleet.start_node("control-1").await;
+    fixture
+        .run(&format!("cp {:?} rotator-ca.pem; {RUN} --once --control {hidden}", fixture.fleet.data("control-1").join("identity/ca.pem")))
         .await;
-    scene.fleet.stop("control-1").await;
+    fixture.fleet.stop("control-1").await;
     fs::write(&file, usual).unwrap();
-    scene.fleet.start_node("control-1").await;
-    scene.run("cinnabar whoami").await;
-    let rotator = scene.spawn("rotator", RUN);
-    scene.wait_for_users("current unmanaged", &[&lost]).await;
-    until("the service to switch", async || (!scene.read("web.url").contains(&lost)).then_some(()).ok_or_else(|| scene.read("web.log")))
+    fixture.fleet.start_node("control-1").await;
+    fixture.run("cinnabar whoami").await;
+    let rotator = fixture.spawn("rotator", RUN);
+    fixture.wait_for_users("current unmanaged", &[&lost]).await;
+    until("the service to switch", async || (!fixture.read("web.url").contains(&lost)).then_some(()).ok_or_else(|| fixture.read("web.log")))
         .await;
-    scene.run(&format!("cinnabar rotator retire shop/DATABASE_URL {lost} --yes")).await;
-    let current = scene.assert_only_login().await;
-    scene.wait_for_connection("web").await;
-    scene.assert_no_failed_connection();
+    fixture.run(&format!("cinnabar rotator retire shop/DATABASE_URL {lost} --yes")).await;
+    let current = fixture.assert_only_login().await;
+    fixture.wait_for_connection("web").await;
+    fixture.assert_no_failed_connection();
 
     drop(rotator);
     // A rotator with the wrong database sees the same.
-    assert!(scene.expect(1, &format!("admin psql -c 'DROP ROLE {current}' -f roles.sql; {RUN} --once")).await.contains("--repair"));
-    scene.wait_for_users("current", &["database lacks"]).await;
-    scene.run(&format!("{RUN} --once --repair")).await;
-    let _rotator = scene.spawn("rotator", RUN);
-    assert_ne!(scene.assert_only_login().await, current);
-    scene.wait_for_connection("web").await;
+    assert!(fixture.expect(1, &format!("admin psql -c 'DROP ROLE {current}' -f roles.sql; {RUN} --once")).await.contains("--repair"));
+    fixture.wait_for_users("current", &["database lacks"]).await;
+    fixture.run(&format!("{RUN} --once --repair")).await;
+    let _rotator = fixture.spawn("rotator", RUN);
+    assert_ne!(fixture.assert_only_login().await, current);
+    fixture.wait_for_connection("web").await;
     drop(service);
 }
 
@@ -394,64 +394,64 @@ async fn heavy_mysql_mariadb_and_redis_keep_a_user_with_a_session_and_close_it_a
     let mysql = ("mysql", "sh'o`p", r#"MYSQL_PWD=$password exec mysql --no-defaults -u "$user" shop -e "DO SLEEP($1)""#);
     let redis = ("redis", "~shop:* +@list", r#"REDISCLI_AUTH=$password exec redis-cli -e -p "$SECOND" --user "$user" BLPOP shop:a "$1""#);
     for (kind, (recipe, role, connect)) in [("mysql", mysql), ("mariadb", mysql), ("redis", redis)] {
-        let mut scene = Scene::start(kind, 1, 1).await;
-        scene.drop_overlap().await;
-        scene.choose_recipe(&[&format!("{RECIPES}/{recipe}"), role]);
-        scene.write("connect", &format!("IFS=:/@ read -r _ _ _ user password _ <urls\n{connect}"));
-        let rotator = scene.spawn("rotator", RUN);
-        scene
+        let mut fixture = Fixture::start(kind, 1, 1).await;
+        fixture.drop_overlap().await;
+        fixture.choose_recipe(&[&format!("{RECIPES}/{recipe}"), role]);
+        fixture.write("connect", &format!("IFS=:/@ read -r _ _ _ user password _ <urls\n{connect}"));
+        let rotator = fixture.spawn("rotator", RUN);
+        fixture
             .run(&format!("{ROTATE} --wait; cinnabar exec shop --edge ../edge-1.sock --token-file token -- printenv DATABASE_URL >urls"))
             .await;
-        assert_eq!(scene.run("bash connect 0.01 2>&1").await.trim(), "");
-        let mut session = scene.spawn("session", "bash connect 300");
-        scene.run(&format!("{ROTATE} --wait")).await;
-        scene.wait_for_users("current old", &["open database sessions"]).await;
-        scene.run(&format!("{ROTATE} --leaked --wait")).await;
+        assert_eq!(fixture.run("bash connect 0.01 2>&1").await.trim(), "");
+        let mut session = fixture.spawn("session", "bash connect 300");
+        fixture.run(&format!("{ROTATE} --wait")).await;
+        fixture.wait_for_users("current old", &["open database sessions"]).await;
+        fixture.run(&format!("{ROTATE} --leaked --wait")).await;
         until("the session to close", async || session.0.try_wait().unwrap().ok_or_else(|| kind.to_owned())).await;
-        scene.run("(bash connect 0.01 2>&1 || true) | grep -E 'is locked|WRONGPASS'").await;
-        scene.assert_no_password_is_stored().await;
-        scene.run("cinnabar exec shop --edge ../edge-1.sock --token-file token -- printenv DATABASE_URL >urls").await;
+        fixture.run("(bash connect 0.01 2>&1 || true) | grep -E 'is locked|WRONGPASS'").await;
+        fixture.assert_no_password_is_stored().await;
+        fixture.run("cinnabar exec shop --edge ../edge-1.sock --token-file token -- printenv DATABASE_URL >urls").await;
         if kind == "mariadb" {
-            scene
+            fixture
                 .run("bash connect '0); CREATE TABLE t (a int); CREATE TRIGGER stamp BEFORE INSERT ON t FOR EACH ROW SET NEW.a = (1'")
                 .await;
-            assert!(scene.expect(1, &format!("{ROTATE} --wait")).await.contains("DEFINER=CURRENT_ROLE: stamp"));
+            assert!(fixture.expect(1, &format!("{ROTATE} --wait")).await.contains("DEFINER=CURRENT_ROLE: stamp"));
         } else if kind == "redis" {
             drop(rotator);
-            let stopped = scene.ports.claim().unwrap();
-            scene.expect(1, &format!("{ROTATE} --leaked; REDIS_NODES=\"{stopped} $REDIS_NODES\" {RUN} --once")).await;
-            scene.run("(bash connect 0.01 2>&1 || true) | grep WRONGPASS").await;
-            let _rotator = scene.spawn("rotator", RUN);
-            scene.run("cinnabar -q secret create default/SYNC --wait <<<value").await;
-            scene.run("cinnabar exec shop --edge ../edge-1.sock --token-file token -- printenv DATABASE_URL >urls").await;
-            scene.run(r#"redis-cli -p "$SECOND" --user rotator ACL DELUSER "$(grep -oE 'shop_[0-9a-f]+' urls)""#).await;
-            scene.wait_for_users("current", &["database lacks"]).await;
-            assert!(scene.run(&format!("ROTATOR_PREFIX=shop {RECIPES:?}/redis - list")).await.ends_with(" 0 partial\n"));
+            let stopped = fixture.ports.claim().unwrap();
+            fixture.expect(1, &format!("{ROTATE} --leaked; REDIS_NODES=\"{stopped} $REDIS_NODES\" {RUN} --once")).await;
+            fixture.run("(bash connect 0.01 2>&1 || true) | grep WRONGPASS").await;
+            let _rotator = fixture.spawn("rotator", RUN);
+            fixture.run("cinnabar -q secret create default/SYNC --wait <<<value").await;
+            fixture.run("cinnabar exec shop --edge ../edge-1.sock --token-file token -- printenv DATABASE_URL >urls").await;
+            fixture.run(r#"redis-cli -p "$SECOND" --user rotator ACL DELUSER "$(grep -oE 'shop_[0-9a-f]+' urls)""#).await;
+            fixture.wait_for_users("current", &["database lacks"]).await;
+            assert!(fixture.run(&format!("ROTATOR_PREFIX=shop {RECIPES:?}/redis - list")).await.ends_with(" 0 partial\n"));
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_wrong_url_stopped_replica_crashed_repair_and_moved_store_are_all_reported() {
-    let mut scene = Scene::start("postgres", 1, 1).await;
-    scene.expect(7, &format!("{ROTATE} --wait --timeout 2s")).await;
-    scene.write("typo.toml", &format!("recipe_timeout = '5s'\n{}", scene.read("rotator.toml").replace("/shop\"", "/shpo\"")));
-    assert!(scene.expect(1, "cinnabar rotator run --config typo.toml --once").await.contains("shpo"));
-    assert!(scene.expect(1, &format!("admin psql -c 'ALTER ROLE shop REPLICATION'; {ROTATE}; {RUN} --once")).await.contains("REPLICATION"));
-    scene.run("admin psql -c 'ALTER ROLE shop NOREPLICATION'").await;
-    scene.run(&format!("{ROTATE}; {RUN} --once; {}; {RUN} --once", list_commands()[5])).await;
-    let (leaked, stopped) = (scene.assert_only_login().await, scene.ports.claim().unwrap());
-    scene.expect(1, &format!("{ROTATE} --leaked; REPLICAS={stopped} {RUN} --once")).await;
-    assert_eq!(scene.run(&format!("admin psql -Atc \"SELECT rolcanlogin FROM pg_roles WHERE rolname = '{leaked}'\"")).await, "f\n");
-    scene.run(&format!("{RUN} --once")).await;
+    let mut fixture = Fixture::start("postgres", 1, 1).await;
+    fixture.expect(7, &format!("{ROTATE} --wait --timeout 2s")).await;
+    fixture.write("typo.toml", &format!("recipe_timeout = '5s'\n{}", fixture.read("rotator.toml").replace("/shop\"", "/shpo\"")));
+    assert!(fixture.expect(1, "cinnabar rotator run --config typo.toml --once").await.contains("shpo"));
+    assert!(fixture.expect(1, &format!("admin psql -c 'ALTER ROLE shop REPLICATION'; {ROTATE}; {RUN} --once")).await.contains("REPLICATION"));
+    fixture.run("admin psql -c 'ALTER ROLE shop NOREPLICATION'").await;
+    fixture.run(&format!("{ROTATE}; {RUN} --once; {}; {RUN} --once", list_commands()[5])).await;
+    let (leaked, stopped) = (fixture.assert_only_login().await, fixture.ports.claim().unwrap());
+    fixture.expect(1, &format!("{ROTATE} --leaked; REPLICAS={stopped} {RUN} --once")).await;
+    assert_eq!(fixture.run(&format!("admin psql -Atc \"SELECT rolcanlogin FROM pg_roles WHERE rolname = '{leaked}'\"")).await, "f\n");
+    fixture.run(&format!("{RUN} --once")).await;
 
-    scene.run(&format!("admin psql -c \"ALTER ROLE {} VALID UNTIL '2020-01-01'\"", scene.assert_only_login().await)).await;
-    scene.write("crash", CRASHING_RECIPE);
-    scene.choose_recipe(&["sh", "crash", &format!("{RECIPES}/postgres"), "shop"]);
-    assert!(scene.expect(1, &format!("touch before-create; {RUN} --once --repair || {RUN} --once")).await.contains("still served"));
+    fixture.run(&format!("admin psql -c \"ALTER ROLE {} VALID UNTIL '2020-01-01'\"", fixture.assert_only_login().await)).await;
+    fixture.write("crash", CRASHING_RECIPE);
+    fixture.choose_recipe(&["sh", "crash", &format!("{RECIPES}/postgres"), "shop"]);
+    assert!(fixture.expect(1, &format!("touch before-create; {RUN} --once --repair || {RUN} --once")).await.contains("still served"));
 
-    scene.fleet.freeze("edge-1");
-    scene.run(&format!("{ROTATE}; {RUN} --once; cinnabar key domain create pay")).await;
-    scene.expect(7, "cinnabar store move shop --domain pay --yes --wait --timeout 10s").await;
-    scene.wait_for_users("current old", &["edge-1: no report"]).await;
+    fixture.fleet.freeze("edge-1");
+    fixture.run(&format!("{ROTATE}; {RUN} --once; cinnabar key domain create pay")).await;
+    fixture.expect(7, "cinnabar store move shop --domain pay --yes --wait --timeout 10s").await;
+    fixture.wait_for_users("current old", &["edge-1: no report"]).await;
 }

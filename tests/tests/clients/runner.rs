@@ -17,7 +17,7 @@ use tokio::{
 use wire::v1;
 
 use self::stage::{Stage, own_secret, version, worker};
-use super::ground::Ground;
+use super::fixture::TestCluster;
 
 const OVERRIDES: &str = "Cloudflare-Workers-Version-Overrides";
 const FORWARD: &str = "return env.API.fetch(request)";
@@ -218,8 +218,8 @@ async fn heavy_fifty_deploys_in_a_row_fail_no_request() {
 #[expect(clippy::print_stdout, reason = "`scripts/drill` shows the figures")]
 async fn deploy_in_a_row(changes: u32) {
     let rounds = changes.div_ceil(2);
-    let ground = Ground::new(1).await;
-    let fleet = &ground.fleet;
+    let cluster = TestCluster::new(1).await;
+    let fleet = &cluster.fleet;
     fleet.operator().try_create("STORED", b"stored").await.unwrap();
     let deploy_api = async |round: u32| {
         let body = format!("await scheduler.wait(5); return new Response(`{round} ${{env.KEY}} ${{await env.API.get()}}`)");
@@ -241,7 +241,7 @@ async fn deploy_in_a_row(changes: u32) {
         versions
     }));
     let changes = async {
-        let (mut rest, secrets) = (ground.rest("control-1"), format!("/client/v4/accounts/{}/workers/scripts/api/secrets", Fleet::ACCOUNT));
+        let (mut rest, secrets) = (cluster.rest("control-1"), format!("/client/v4/accounts/{}/workers/scripts/api/secrets", Fleet::ACCOUNT));
         for round in 1..=rounds {
             deploy_api(round).await;
             rest.ask("PUT", &secrets, &json!({ "name": "KEY", "text": format!("key-{round}"), "type": "secret_text" })).await.result();

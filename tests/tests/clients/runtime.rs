@@ -8,7 +8,7 @@ use tests::{
 };
 
 use super::{
-    ground::{Ground, reject_wrangler, run_wrangler},
+    fixture::{TestCluster, reject_wrangler, run_wrangler},
     workers::project,
 };
 
@@ -35,16 +35,16 @@ fn worker(name: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_worker_of_any_kind_runs_and_a_bad_one_leaves_the_others_alone() {
     const NEW: Wrangler = Wrangler::New;
-    let ground = Ground::new(1).await;
-    let token = ground.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
-    let user = ground.user("team", &token, Some(Fleet::ACCOUNT));
+    let cluster = TestCluster::new(1).await;
+    let token = cluster.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
+    let user = cluster.user("team", &token, Some(Fleet::ACCOUNT));
 
     let config = worker("kinds") + "vars = { STAGE = \"live\" }\nversion_metadata = { binding = \"VERSION\" }\n[env.staging]\n";
     let config = config + "vars = { STAGE = \"staging\" }\nversion_metadata = { binding = \"VERSION\" }\n";
     project(&user, &config, &[("index.js", KINDS), ("note.txt", "a note"), ("data.bin", "12345"), ("two.wasm", TWO)]);
     run_wrangler(NEW, &user, "", &["deploy", "--env="]).await;
     run_wrangler(NEW, &user, "", &["deploy", "--env", "staging"]).await;
-    let runner = Runner::start(&ground.fleet, "edge-1", &workerd(), "").await;
+    let runner = Runner::start(&cluster.fleet, "edge-1", &workerd(), "").await;
     runner.until_says("kinds.localhost", "/", r#"["a note",5,2,"live",36,true]"#).await;
     runner.until_says("kinds-staging.localhost", "/", r#"["a note",5,2,"staging",36,true]"#).await;
 
@@ -73,14 +73,14 @@ async fn heavy_worker_of_any_kind_runs_and_a_bad_one_leaves_the_others_alone() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn workerd_of_ones_own_reads_what_is_bound_to_its_consumer() {
-    let ground = Ground::new(1).await;
-    let operator = ground.fleet.operator();
+    let cluster = TestCluster::new(1).await;
+    let operator = cluster.fleet.operator();
     operator.consumer_token().await;
     operator.live(operator.create_bound("DB", b"hunter2").await).await;
-    let socket = ground.fleet.socket("edge-1").display().to_string();
-    let printed = ground.fleet.cli.ok(&["worker", "config", "worker/web", "--edge", &socket]).await.stdout;
+    let socket = cluster.fleet.socket("edge-1").display().to_string();
+    let printed = cluster.fleet.cli.ok(&["worker", "config", "worker/web", "--edge", &socket]).await.stdout;
 
-    let (dir, mut ports) = (ground.fleet.dir().join("own"), Ports::default());
+    let (dir, mut ports) = (cluster.fleet.dir().join("own"), Ports::default());
     let address = ports.claim().unwrap();
     fs::create_dir(&dir).unwrap();
     fs::write(dir.join("web.capnp"), printed.replace("127.0.0.1:8080", &address.to_string())).unwrap();

@@ -6,7 +6,7 @@ use tests::{
     process::Run,
 };
 
-use super::ground::{Ground, text};
+use super::fixture::{TestCluster, text};
 
 /// The current library for Python, and the last one of the year before.
 const PYTHON: &str = "5.11.0";
@@ -33,31 +33,31 @@ fn good(run: &Run) {
 }
 
 /// A user of a library with an account of their own. The environment holds two tokens for it: one for changes and one for reading.
-async fn library_user(ground: &Ground, name: &str) -> (Programs, String) {
-    let account = ground.account(name).await;
-    let token = ground.token(name, &[format!("super-administrator@{account}")]).await;
-    let viewer = ground.token(&format!("{name}-viewer"), &[format!("reporter@{account}")]).await;
-    let user = ground.user(name, &token, None);
-    let base = ground.base("control-1");
+async fn library_user(cluster: &TestCluster, name: &str) -> (Programs, String) {
+    let account = cluster.account(name).await;
+    let token = cluster.token(name, &[format!("super-administrator@{account}")]).await;
+    let viewer = cluster.token(&format!("{name}-viewer"), &[format!("reporter@{account}")]).await;
+    let user = cluster.user(name, &token, None);
+    let base = cluster.base("control-1");
     (user.with(&[("CLOUDFLARE_BASE_URL", &base), ("ACCOUNT", &account), ("VIEWER", &viewer)]), account)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn libraries_do_all_that_they_offer_and_get_the_first_answer_when_it_was_lost() {
-    let ground = Ground::new(0).await;
-    let (python, _) = library_user(&ground, "python").await;
+    let cluster = TestCluster::new(0).await;
+    let (python, _) = library_user(&cluster, "python").await;
     good(&python.python(PYTHON, include_str!("sdk.py")).await);
-    let (old, _) = library_user(&ground, "old").await;
+    let (old, _) = library_user(&cluster, "old").await;
     good(&old.python(PYTHON_OLD, include_str!("sdk_old.py")).await);
-    let (node, _) = library_user(&ground, "node").await;
+    let (node, _) = library_user(&cluster, "node").await;
     good(&node.node(include_str!("sdk.mjs")).await);
-    lost_responses(&ground).await;
+    lost_responses(&cluster).await;
 }
 
 /// The library repeats a request that got no response, and must then get the first answer. A conflict is not repeated.
-async fn lost_responses(ground: &Ground) {
-    let (user, account) = library_user(ground, "lossy").await;
-    let mut rest = ground.rest("control-1");
+async fn lost_responses(cluster: &TestCluster) {
+    let (user, account) = library_user(cluster, "lossy").await;
+    let mut rest = cluster.rest("control-1");
     let stores = format!("/client/v4/accounts/{account}/secrets_store/stores");
     let store = text(&rest.ask("POST", &stores, &json!({ "name": "lossy" })).await.result(), "id");
     let gate = Gate::open(&rest).await;

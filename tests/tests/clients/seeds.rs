@@ -9,7 +9,7 @@ use tests::{
     process::{Run, binary},
 };
 
-use super::ground::{Ground, text};
+use super::fixture::{TestCluster, text};
 
 /// The result of a block.
 #[derive(Clone, Copy, Debug)]
@@ -92,16 +92,16 @@ const BLOCKS: [Block; 15] = [
 ];
 
 /// Runs blocks as the user `who`, with `call` in place of `wrangler`.
-async fn replay(ground: &Ground, who: &str, call: (PathBuf, Vec<String>), blocks: &[&Block], outcome: impl Fn(&Block) -> Outcome) {
-    let account = ground.account(who).await;
-    let token = ground.token(who, &[format!("super-administrator@{account}")]).await;
-    let user = ground.user(who, &token, Some(&account));
+async fn replay(cluster: &TestCluster, who: &str, call: (PathBuf, Vec<String>), blocks: &[&Block], outcome: impl Fn(&Block) -> Outcome) {
+    let account = cluster.account(who).await;
+    let token = cluster.token(who, &[format!("super-administrator@{account}")]).await;
+    let user = cluster.user(who, &token, Some(&account));
     std::fs::write(user.home().join("secret.txt"), "from a file\n").unwrap();
     // Our commands find the cluster through a context file of their own.
     let contexts = user.home().join("contexts.toml").display().to_string();
     let mut user = user.with(&[("CINNABAR_CONFIG", &contexts), ("CINNABAR_ACCOUNT", &account), ("API_KEY_VALUE", "of the pipeline")]);
-    add_context(ground, &user, &token).await;
-    let mut rest = ground.rest("control-1");
+    add_context(cluster, &user, &token).await;
+    let mut rest = cluster.rest("control-1");
     let stores = format!("/client/v4/accounts/{account}/secrets_store/stores");
     for block in blocks {
         let store = text(&rest.ask("POST", &stores, &json!({ "name": "guide" })).await.result(), "id");
@@ -136,8 +136,8 @@ async fn replay(ground: &Ground, who: &str, call: (PathBuf, Vec<String>), blocks
     }
 }
 
-async fn add_context(ground: &Ground, user: &Programs, token: &str) {
-    let address = ground.fleet.address("control-1").to_string();
+async fn add_context(cluster: &TestCluster, user: &Programs, token: &str) {
+    let address = cluster.fleet.address("control-1").to_string();
     let call = (binary(), ["context", "add", "guide", "--control", &address, "--ca", "ca.pem"].map(str::to_owned).to_vec());
     let run: Run = user.shell(&call, token.as_bytes(), "wrangler").await;
     assert_eq!(run.code, 0, "{run:?}");
@@ -150,27 +150,27 @@ async fn names_in(rest: &mut Rest, secrets: &str) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn guides_do_as_printed_in_pipelines_in_our_commands_in_curl_and_by_request() {
-    let ground = Ground::new(0).await;
+    let cluster = TestCluster::new(0).await;
     let pipelines: Vec<_> = BLOCKS.iter().filter(|block| block.shell.contains("npx")).collect();
-    replay(&ground, "theirs", Wrangler::New.call(), &pipelines, |block| block.wrangler).await;
+    replay(&cluster, "theirs", Wrangler::New.call(), &pipelines, |block| block.wrangler).await;
     let ours: Vec<_> = BLOCKS.iter().collect();
-    replay(&ground, "ours", (binary(), Vec::new()), &ours, |block| block.ours).await;
-    curl_shows_credentials_in_two_ways(&ground).await;
-    requests_are_answered_as_printed(&ground).await;
+    replay(&cluster, "ours", (binary(), Vec::new()), &ours, |block| block.ours).await;
+    curl_shows_credentials_in_two_ways(&cluster).await;
+    requests_are_answered_as_printed(&cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_guides_do_as_printed_in_wrangler() {
-    let (ground, blocks) = (Ground::new(0).await, BLOCKS.iter().collect::<Vec<_>>());
-    replay(&ground, "theirs", Wrangler::New.call(), &blocks, |block| block.wrangler).await;
+    let (cluster, blocks) = (TestCluster::new(0).await, BLOCKS.iter().collect::<Vec<_>>());
+    replay(&cluster, "theirs", Wrangler::New.call(), &blocks, |block| block.wrangler).await;
 }
 
-async fn curl_shows_credentials_in_two_ways(ground: &Ground) {
-    let account = ground.account("mine").await;
-    let token = ground.token("mine", &[format!("super-administrator@{account}")]).await;
-    let user = ground.user("mine", &token, None);
+async fn curl_shows_credentials_in_two_ways(cluster: &TestCluster) {
+    let account = cluster.account("mine").await;
+    let token = cluster.token("mine", &[format!("super-administrator@{account}")]).await;
+    let user = cluster.user("mine", &token, None);
     let user = user.with(&[("ACCOUNT_ID", &account), ("CLOUDFLARE_EMAIL", "me@example.com"), ("CLOUDFLARE_API_KEY", &token)]);
-    let base = ground.base("control-1");
+    let base = cluster.base("control-1");
     for script in [
         "curl https://api.cloudflare.com/client/v4/accounts/$ACCOUNT_ID/secrets_store/stores \\\n  -H \"Authorization: Bearer $CLOUDFLARE_API_TOKEN\"",
         "curl https://api.cloudflare.com/client/v4/accounts/$ACCOUNT_ID/secrets_store/stores \\\n  -H \"X-Auth-Email: $CLOUDFLARE_EMAIL\" \\\n  -H \"X-Auth-Key: $CLOUDFLARE_API_KEY\"",
@@ -185,9 +185,9 @@ async fn curl_shows_credentials_in_two_ways(ground: &Ground) {
 }
 
 /// Sends each request of the guide, with the guide's own spelling of scopes and ids.
-async fn requests_are_answered_as_printed(ground: &Ground) {
-    let account = ground.account("requests").await;
-    let mut rest = ground.rest("control-1");
+async fn requests_are_answered_as_printed(cluster: &TestCluster) {
+    let account = cluster.account("requests").await;
+    let mut rest = cluster.rest("control-1");
     let stores = format!("/client/v4/accounts/{account}/secrets_store/stores");
     let quota = format!("/client/v4/accounts/{account}/secrets_store/quota");
 

@@ -1,6 +1,6 @@
 //! An edge's socket, used with the gRPC library of another language.
 
-use super::ground::Ground;
+use super::fixture::TestCluster;
 
 /// The first call of `docs/reference/grpc.md`, which asks for the binding DB. The request stands here in bytes, so no code has to be generated. The
 /// token says who the consumer is.
@@ -15,12 +15,12 @@ for _ in range(2):
 
 #[tokio::test(flavor = "multi_thread")]
 async fn grpc_of_python_reads_at_the_socket_and_needs_no_option() {
-    let ground = Ground::new(1).await;
-    let operator = ground.fleet.operator();
+    let cluster = TestCluster::new(1).await;
+    let operator = cluster.fleet.operator();
     let (_, token) = operator.consumer_token().await;
     operator.live(operator.create_bound("DB", b"hunter2").await).await;
-    let socket = ground.fleet.socket("edge-1").display().to_string();
-    let user = ground.user("python", &token, None).with(&[("SOCKET", &socket), ("TOKEN", &token)]);
+    let socket = cluster.fleet.socket("edge-1").display().to_string();
+    let user = cluster.user("python", &token, None).with(&[("SOCKET", &socket), ("TOKEN", &token)]);
     let run = user.python("grpc", GET).await;
     assert_eq!((run.code, run.stdout.as_str()), (0, "1\n1\n"), "{}", run.stderr);
 }

@@ -8,17 +8,17 @@ use tests::{
     process::{Extra, Fleet, Ports, Run, until},
 };
 
-use super::ground::text;
+use super::fixture::text;
 
 /// Two edges with the listener. The programs' directory has the `token` and the `jwt` of `container/shop`.
-struct Scene {
+struct Fixture {
     fleet: Fleet,
     programs: Programs,
     urls: Vec<String>,
     ports: Ports,
 }
 
-impl Scene {
+impl Fixture {
     async fn start() -> Self {
         let edge = "\n[vault]\nkv1_mounts = ['team/old']\n".to_owned();
         let (mut fleet, mut ports, mut urls) =
@@ -37,17 +37,17 @@ impl Scene {
             ("OTHER_EDGE", &urls[1]),
             ("VAULT_CACERT", "ca.pem"),
         ]);
-        let (signer, scene) = (Signer::register(&fleet.cli, "kubernetes").await, Self { fleet, programs, urls, ports });
+        let (signer, fixture) = (Signer::register(&fleet.cli, "kubernetes").await, Self { fleet, programs, urls, ports });
         for name in ["other", "shop"] {
-            scene.operate(&format!("consumer create container/{name}")).await;
-            scene.operate(&format!("issuer rule create kubernetes/{name} --service-account shop/web --consumer container/{name}")).await;
+            fixture.operate(&format!("consumer create container/{name}")).await;
+            fixture.operate(&format!("issuer rule create kubernetes/{name} --service-account shop/web --consumer container/{name}")).await;
         }
-        let audience = text(&scene.operate("issuer audiences").await, "lookup");
+        let audience = text(&fixture.operate("issuer audiences").await, "lookup");
         let claims = json!({ "sub": "system:serviceaccount:shop:web", "kubernetes.io": { "namespace": "shop" } });
-        scene.write("jwt", &signer.sign(&audience, &claims));
-        scene.write("default-jwt", &signer.sign("https://kubernetes.default.svc", &claims));
-        scene.write("token", &text(&scene.operate("consumer token create container/shop").await, "token"));
-        scene
+        fixture.write("jwt", &signer.sign(&audience, &claims));
+        fixture.write("default-jwt", &signer.sign("https://kubernetes.default.svc", &claims));
+        fixture.write("token", &text(&fixture.operate("consumer token create container/shop").await, "token"));
+        fixture
     }
 
     fn write(&self, name: &str, content: &str) {
@@ -87,22 +87,22 @@ impl Scene {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hvac_reads_only_what_is_bound_without_the_control_plane_and_an_empty_edge_never_says_404() {
-    let mut scene = Scene::start().await;
-    scene.operate("key domain create eu").await;
-    scene.operate("quota set --stores 20").await;
+    let mut fixture = Fixture::start().await;
+    fixture.operate("key domain create eu").await;
+    fixture.operate("quota set --stores 20").await;
     for store in ["secret--shop", "secret--shop--deep", "secret--bank", "secret--shop--closed", "team--old", "europe --domain eu"] {
-        scene.operate(&format!("store create {store}")).await;
+        fixture.operate(&format!("store create {store}")).await;
     }
     for (name, value) in [("prod--db", &br#"{"n":12345678901234567890123,"on":true}"#[..]), ("tls_x2Ekey", b"\xff"), ("a---b", b"first")] {
-        scene.expect(0, value, &format!("secret create secret--shop/{name} --scope containers")).await;
+        fixture.expect(0, value, &format!("secret create secret--shop/{name} --scope containers")).await;
     }
     for name in ["secret--shop/deep--hidden", "secret--bank/one", "secret--bank/two", "team--old/key", "europe/key"] {
-        scene.operate(&format!("secret create {name} --scope containers")).await;
+        fixture.operate(&format!("secret create {name} --scope containers")).await;
     }
     for target in ["--store secret--shop", "--store secret--shop--deep", "--store team--old", "--store europe", "ONE=secret--bank/one"] {
-        scene.operate(&format!("bind container/shop {target}")).await;
+        fixture.operate(&format!("bind container/shop {target}")).await;
     }
-    scene.operate("secret create secret--shop/workers--key").await;
+    fixture.operate("secret create secret--shop/workers--key").await;
     for line in [
         "secret create secret--shop--closed/key",
         "store create team",
@@ -114,78 +114,78 @@ async fn hvac_reads_only_what_is_bound_without_the_control_plane_and_an_empty_ed
         "bind container/shop --store secret--shop--deleted",
         "store delete secret--shop--deleted --force --yes",
     ] {
-        scene.operate(line).await;
+        fixture.operate(line).await;
     }
-    scene.operate("secret set secret--shop/a---b --wait").await;
+    fixture.operate("secret set secret--shop/a---b --wait").await;
 
     // The listener can also be the source of an import.
-    scene.choose_source(&scene.urls[0].clone(), &format!("role.shop.{}", fs::read_to_string(scene.programs.home().join("jwt")).unwrap()));
-    scene.operate("account create copy").await;
-    scene.operate("-a copy quota set --stores 1 --secrets 3").await;
+    fixture.choose_source(&fixture.urls[0].clone(), &format!("role.shop.{}", fs::read_to_string(fixture.programs.home().join("jwt")).unwrap()));
+    fixture.operate("account create copy").await;
+    fixture.operate("-a copy quota set --stores 1 --secrets 3").await;
     let import = "-a copy secret import --from-vault secret --scope containers";
-    let advice = scene.expect(5, b"", import).await.stderr;
+    let advice = fixture.expect(5, b"", import).await.stderr;
     assert!(advice.contains("--stores 3 --secrets 4"), "{advice}");
-    scene.operate("-a copy quota set --stores 3 --secrets 4").await;
-    scene.operate(&format!("{import} --dry-run")).await;
-    scene.operate(&import.replace("vault secret", "vault secret/shop/prod")).await;
-    scene.expect(5, b"", import).await;
-    assert!(scene.expect(5, b"", &format!("{import} --update --depth 2")).await.stderr.contains("same --depth"));
-    let narrower = scene.expect(0, b"", &format!("{} --update --dry-run", import.replace("containers", "workers"))).await.stderr;
+    fixture.operate("-a copy quota set --stores 3 --secrets 4").await;
+    fixture.operate(&format!("{import} --dry-run")).await;
+    fixture.operate(&import.replace("vault secret", "vault secret/shop/prod")).await;
+    fixture.expect(5, b"", import).await;
+    assert!(fixture.expect(5, b"", &format!("{import} --update --depth 2")).await.stderr.contains("same --depth"));
+    let narrower = fixture.expect(0, b"", &format!("{} --update --dry-run", import.replace("containers", "workers"))).await.stderr;
     assert!(narrower.contains("new secrets in secret--shop lack its scope containers"), "{narrower}");
     assert_eq!(
-        scene.operate(&format!("{import} --update")).await[1],
+        fixture.operate(&format!("{import} --update")).await[1],
         json!({"store": "secret--shop", "path": "secret/shop", "new": 2, "existing": 1, "changed": 0})
     );
 
-    let revoked = scene.operate("consumer token create container/shop").await;
-    scene.operate(&format!("consumer token revoke container/shop {}", text(&revoked, "token_id"))).await;
-    scene.write("revoked", &text(&revoked, "token"));
-    scene.write("operator", &scene.fleet.credentials().1);
-    scene.operate("node label edge-2 canary=true").await;
-    scene.expect(0, b"candidate", "secret set secret--bank/one --stages canary=true --soak 1h").await;
-    scene.stop_control_plane().await;
-    scene.run_hvac("check_logins(); check_reads()").await;
+    let revoked = fixture.operate("consumer token create container/shop").await;
+    fixture.operate(&format!("consumer token revoke container/shop {}", text(&revoked, "token_id"))).await;
+    fixture.write("revoked", &text(&revoked, "token"));
+    fixture.write("operator", &fixture.fleet.credentials().1);
+    fixture.operate("node label edge-2 canary=true").await;
+    fixture.expect(0, b"candidate", "secret set secret--bank/one --stages canary=true --soak 1h").await;
+    fixture.stop_control_plane().await;
+    fixture.run_hvac("check_logins(); check_reads()").await;
 
-    scene.fleet.stop("edge-1").await;
-    scene.fleet.start_node("edge-1").await;
-    scene.run_hvac("check_restarted_edge()").await;
+    fixture.fleet.stop("edge-1").await;
+    fixture.fleet.start_node("edge-1").await;
+    fixture.run_hvac("check_restarted_edge()").await;
 
-    scene.fleet.stop("edge-1").await;
+    fixture.fleet.stop("edge-1").await;
     for directory in ["feed", "table"] {
-        fs::remove_dir_all(scene.fleet.data("edge-1").join(directory)).unwrap();
+        fs::remove_dir_all(fixture.fleet.data("edge-1").join(directory)).unwrap();
     }
-    scene.fleet.launch("edge-1");
-    scene.fleet.until_health("edge-1", "/livez", 200).await;
-    scene.run_hvac("check_unready_edge()").await;
+    fixture.fleet.launch("edge-1");
+    fixture.fleet.until_health("edge-1", "/livez", 200).await;
+    fixture.run_hvac("check_unready_edge()").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_imported_mounts_equal_vault_and_real_clients_read_them_without_the_control_plane() {
-    let (mut scene, tools) = (Scene::start().await, installed("ecosystem").join("files"));
-    let address = scene.ports.claim().unwrap();
-    let (url, mut command) = (format!("http://{address}"), scene.programs.command(&tools.join("bin/vault")));
+    let (mut fixture, tools) = (Fixture::start().await, installed("ecosystem").join("files"));
+    let address = fixture.ports.claim().unwrap();
+    let (url, mut command) = (format!("http://{address}"), fixture.programs.command(&tools.join("bin/vault")));
     command.args(["server", "-dev", "-dev-no-store-token", "-dev-root-token-id=root", &format!("-dev-listen-address={address}")]);
-    let vault = Daemon::start(&mut command, address, scene.programs.home().join("vault.log")).await;
+    let vault = Daemon::start(&mut command, address, fixture.programs.home().join("vault.log")).await;
     until("Vault to start", async || vault.read_log().contains("Root Token").then_some(()).ok_or_else(|| vault.read_log())).await;
-    scene.run_hvac(&format!("fill_vault('{url}')")).await;
-    scene.choose_source(&url, "root");
-    scene.operate("quota set --stores 20").await;
+    fixture.run_hvac(&format!("fill_vault('{url}')")).await;
+    fixture.choose_source(&url, "root");
+    fixture.operate("quota set --stores 20").await;
     let import = |mount: &str| format!("secret import --scope containers --from-vault {mount}");
-    let problems = scene.expect(2, b"", &import("huge")).await.stderr;
+    let problems = fixture.expect(2, b"", &import("huge")).await.stderr;
     assert!(problems.contains("shorten it") && problems.contains("split it"), "{problems}");
-    scene.expect(2, b"", &import("cubbyhole")).await;
+    fixture.expect(2, b"", &import("cubbyhole")).await;
     for mount in ["secret", "team/old/"] {
-        scene.operate(&import(mount)).await;
-        for row in scene.operate(&(import(mount) + " --update")).await.as_array().unwrap() {
+        fixture.operate(&import(mount)).await;
+        for row in fixture.operate(&(import(mount) + " --update")).await.as_array().unwrap() {
             assert_eq!([&row["new"], &row["changed"]], [0, 0]);
-            scene.operate(&format!("bind container/shop --store {}", text(row, "store"))).await;
+            fixture.operate(&format!("bind container/shop --store {}", text(row, "store"))).await;
         }
     }
-    scene.stop_control_plane().await;
-    scene.run_hvac(&format!("compare_with_vault('{url}')")).await;
+    fixture.stop_control_plane().await;
+    fixture.run_hvac(&format!("compare_with_vault('{url}')")).await;
     drop(vault);
 
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/clients/vault_clients.sh");
-    let run = scene.programs.shell(&Wrangler::Old.call(), b"", &format!("bash {script:?} {:?}", tools.join("../.."))).await;
+    let run = fixture.programs.shell(&Wrangler::Old.call(), b"", &format!("bash {script:?} {:?}", tools.join("../.."))).await;
     assert_eq!(run.code, 0, "{}{}", run.stdout, run.stderr);
 }

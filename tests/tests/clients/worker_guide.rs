@@ -8,7 +8,7 @@ use tests::{
 };
 
 use super::{
-    ground::{Ground, rows, run_wrangler},
+    fixture::{TestCluster, rows, run_wrangler},
     workers::project,
 };
 
@@ -25,11 +25,11 @@ fn config(store: &str, bindings: &[(&str, &str)]) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_migration_and_rotation_end_without_a_failed_request_and_a_broken_deploy_is_reported() {
-    let ground = Ground::new(1).await;
-    let token = ground.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
-    let (user, cli) = (ground.user("team", &token, Some(Fleet::ACCOUNT)), &ground.fleet.cli);
+    let cluster = TestCluster::new(1).await;
+    let token = cluster.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
+    let (user, cli) = (cluster.user("team", &token, Some(Fleet::ACCOUNT)), &cluster.fleet.cli);
     let run = async |stdin: &str, arguments: &[&str]| run_wrangler(Wrangler::Old, &user, stdin, arguments).await;
-    let store = ground.store_id().await;
+    let store = cluster.store_id().await;
     let create = async |name: &str, value: &str| {
         rows(&run(value, &["secrets-store", "secret", "create", &store, "--name", name, "--scopes", "workers", "--remote"]).await)[0][1]
             .clone()
@@ -40,7 +40,7 @@ async fn heavy_migration_and_rotation_end_without_a_failed_request_and_a_broken_
     };
     deploy(&[], DIRECT).await;
     run("own", &["secret", "put", "API_KEY"]).await;
-    let runner = Runner::start(&ground.fleet, "edge-1", &workerd(), "").await;
+    let runner = Runner::start(&cluster.fleet, "edge-1", &workerd(), "").await;
     runner.until_says(HOST, "/", "own").await;
 
     let is_done = Cell::new(false);

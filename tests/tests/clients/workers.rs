@@ -9,7 +9,7 @@ use tests::{
 };
 use wire::v1;
 
-use super::ground::{Ground, reject_wrangler, run_wrangler, text};
+use super::fixture::{TestCluster, reject_wrangler, run_wrangler, text};
 
 /// A worker whose answer names its version and the secret.
 const SHOP: &str = r#"
@@ -61,17 +61,17 @@ async fn runners(fleet: &Fleet, workerd: &Path) -> [Runner; 2] {
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_deployed_worker_answers_with_each_new_value_also_without_the_control_plane() {
     const NEW: Wrangler = Wrangler::New;
-    let mut ground = Ground::new(2).await;
-    let token = ground.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
-    let user = ground.user("team", &token, Some(Fleet::ACCOUNT));
-    let store = ground.store_id().await;
+    let mut cluster = TestCluster::new(2).await;
+    let token = cluster.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
+    let user = cluster.user("team", &token, Some(Fleet::ACCOUNT));
+    let store = cluster.store_id().await;
     let create = ["secrets-store", "secret", "create", &store, "--name", "API_KEY", "--scopes", "workers", "--remote"];
     run_wrangler(NEW, &user, "first", &create).await;
 
     project(&user, &shop("one"), &[("index.js", SHOP)]);
     run_wrangler(NEW, &user, "", &["deploy"]).await;
     let workerd = workerd();
-    let edges = runners(&ground.fleet, &workerd).await;
+    let edges = runners(&cluster.fleet, &workerd).await;
     for edge in &edges {
         edge.until_says(HOST, "/", "one first").await;
         assert_eq!(edge.get("other.example.com", "/").await.0, 404);
@@ -84,7 +84,7 @@ async fn heavy_deployed_worker_answers_with_each_new_value_also_without_the_cont
     .await;
 
     // A new value must arrive without a deployment or a restart.
-    ground.fleet.operator().set("API_KEY", b"second").await;
+    cluster.fleet.operator().set("API_KEY", b"second").await;
     for edge in &edges {
         edge.until_says(HOST, "/", "one second").await;
     }
@@ -119,23 +119,23 @@ async fn heavy_deployed_worker_answers_with_each_new_value_also_without_the_cont
     }
 
     // None of this needs the control plane, not even a restart of the edges.
-    ground.fleet.names(Role::Control).iter().for_each(|name| ground.fleet.kill(name));
+    cluster.fleet.names(Role::Control).iter().for_each(|name| cluster.fleet.kill(name));
     assert_eq!(edges[0].get(HOST, "/").await, (200, "one second".to_owned()));
     drop(edges);
     for edge in ["edge-1", "edge-2"] {
-        ground.fleet.kill(edge);
-        ground.fleet.launch(edge);
+        cluster.fleet.kill(edge);
+        cluster.fleet.launch(edge);
     }
-    for edge in &runners(&ground.fleet, &workerd).await {
+    for edge in &runners(&cluster.fleet, &workerd).await {
         edge.until_says(HOST, "/", "one second").await;
     }
 }
 
 /// Runs all wrangler commands that are about workers.
-async fn commands(which: Wrangler, ground: &Ground) {
-    let account = ground.account("team").await;
-    let token = ground.token("team", &[format!("super-administrator@{account}")]).await;
-    let user = ground.user("team", &token, Some(&account));
+async fn commands(which: Wrangler, cluster: &TestCluster) {
+    let account = cluster.account("team").await;
+    let token = cluster.token("team", &[format!("super-administrator@{account}")]).await;
+    let user = cluster.user("team", &token, Some(&account));
     let run = async |stdin: &str, arguments: &[&str]| run_wrangler(which, &user, stdin, arguments).await;
     project(&user, PLAIN, &[("index.js", "export default { fetch: () => new Response('hello') };")]);
 
@@ -158,7 +158,7 @@ async fn commands(which: Wrangler, ground: &Ground) {
     project(&user, &format!("{PLAIN}workers_dev = false\n"), &[("index.js", "export default { fetch: () => new Response('again') };")]);
     run("", &["deploy"]).await;
     assert_eq!(names().await, ["B", "OWN"]);
-    let listed = ground.fleet.cli.ok(&["-a", &account, "--format", "json", "worker", "list"]).await.json();
+    let listed = cluster.fleet.cli.ok(&["-a", &account, "--format", "json", "worker", "list"]).await.json();
     assert_eq!(listed[0]["reached_by_name"], false);
     let before = versions(which, &user).await.len();
     run("later", &["versions", "secret", "put", "LATER"]).await;
@@ -179,17 +179,17 @@ async fn commands(which: Wrangler, ground: &Ground) {
 
 /// Deploys and changes secrets, which the two versions of wrangler do with different requests.
 async fn deploy_and_change_secrets(which: Wrangler) {
-    let ground = Ground::new(0).await;
+    let cluster = TestCluster::new(0).await;
 
-    let token = ground.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
-    let user = ground.user("team", &token, Some(Fleet::ACCOUNT));
+    let token = cluster.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
+    let user = cluster.user("team", &token, Some(Fleet::ACCOUNT));
     project(&user, PLAIN, &[("index.js", "export default { fetch: () => new Response('hello') };"), ("more.json", r#"{"A":"1"}"#)]);
     let deploy_again = ["deploy", "--var", "V:1"];
     for arguments in [&["deploy"][..], &["secret", "bulk", "more.json"], &deploy_again, &["versions", "secret", "delete", "A"]] {
         run_wrangler(which, &user, "", arguments).await;
     }
     let worker = Some(v1::WorkerRef { account: Fleet::ACCOUNT.into(), name: "shop".into() });
-    let shown = ground.fleet.operator().client.list_worker_versions(v1::ListWorkerVersionsRequest { worker }).await.unwrap();
+    let shown = cluster.fleet.operator().client.list_worker_versions(v1::ListWorkerVersionsRequest { worker }).await.unwrap();
     let names = |version: v1::WorkerVersion| version.script.unwrap().bindings.into_iter().map(|binding| binding.name).collect::<Vec<_>>();
     let versions: Vec<_> = shown.versions.into_iter().map(names).collect();
     assert_eq!(versions, [&["V"][..], &["A", "V"], &["A"], &[]]);
@@ -207,10 +207,10 @@ async fn heavy_wrangler_of_node_20_deploys_and_changes_secrets() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_wrangler_newest_does_every_command_for_workers() {
-    commands(Wrangler::New, &Ground::new(0).await).await;
+    commands(Wrangler::New, &TestCluster::new(0).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_wrangler_of_node_20_does_every_command_for_workers() {
-    commands(Wrangler::Old, &Ground::new(0).await).await;
+    commands(Wrangler::Old, &TestCluster::new(0).await).await;
 }

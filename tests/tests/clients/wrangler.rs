@@ -8,7 +8,7 @@ use tests::{
     process::{Fleet, Run},
 };
 
-use super::ground::{Ground, reject_wrangler, rows, run_wrangler};
+use super::fixture::{TestCluster, reject_wrangler, rows, run_wrangler};
 
 /// Makes a command for the secrets store.
 fn secrets_store<'a>(arguments: &[&'a str]) -> Vec<&'a str> {
@@ -32,10 +32,10 @@ fn id(run: &Run) -> String {
 }
 
 /// Runs each command as an administrator of the account.
-async fn commands(which: Wrangler, ground: &Ground) {
-    let (fleet, operator) = (&ground.fleet, ground.fleet.operator());
-    let token = ground.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
-    let user = ground.user("team", &token, Some(Fleet::ACCOUNT));
+async fn commands(which: Wrangler, cluster: &TestCluster) {
+    let (fleet, operator) = (&cluster.fleet, cluster.fleet.operator());
+    let token = cluster.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
+    let user = cluster.user("team", &token, Some(Fleet::ACCOUNT));
     let wrangler = async |stdin: &str, arguments: &[&str]| done(which, &user, stdin, arguments).await;
     let reader = fleet.reader("edge-1");
     // Binds a worker to a secret of the store and returns the value that the worker reads.
@@ -92,11 +92,11 @@ async fn commands(which: Wrangler, ground: &Ground) {
 }
 
 /// Provokes each kind of rejection once and checks what wrangler says.
-async fn rejections(which: Wrangler, ground: &Ground) {
-    let mine = ground.account("mine").await;
-    let edit = ground.token("edit", &["admin", "deployer"].map(|role| format!("{role}@{mine}"))).await;
-    let look = ground.token("look", &[format!("reporter@{mine}")]).await;
-    let (editor, viewer) = (ground.user("edit", &edit, Some(&mine)), ground.user("look", &look, Some(&mine)));
+async fn rejections(which: Wrangler, cluster: &TestCluster) {
+    let mine = cluster.account("mine").await;
+    let edit = cluster.token("edit", &["admin", "deployer"].map(|role| format!("{role}@{mine}"))).await;
+    let look = cluster.token("look", &[format!("reporter@{mine}")]).await;
+    let (editor, viewer) = (cluster.user("edit", &edit, Some(&mine)), cluster.user("look", &look, Some(&mine)));
     let no = async |user: &Programs, stdin: &str, arguments: &[&str], words: &str| rejected(which, user, stdin, arguments, words).await;
 
     let store = id(&done(which, &editor, "", &["store", "create", "team"]).await);
@@ -110,45 +110,45 @@ async fn rejections(which: Wrangler, ground: &Ground) {
     no(&viewer, "", &["store", "delete", &store], "Unauthorized to access requested resource").await;
     // A token that nobody has created.
     let forged = format!("{}0", &edit[..edit.len() - 1]);
-    no(&ground.user("forged", &forged, Some(&mine)), "", &["store", "list"], "Authentication error [code: 10000]").await;
+    no(&cluster.user("forged", &forged, Some(&mine)), "", &["store", "list"], "Authentication error [code: 10000]").await;
 }
 
 /// Without a named account, wrangler looks for the one that its token can see.
-async fn account_that_is_not_named(which: Wrangler, ground: &Ground) {
-    let account = ground.account("found").await;
-    let token = ground.token("found", &[format!("super-administrator@{account}")]).await;
-    let user = ground.user("found", &token, None);
+async fn account_that_is_not_named(which: Wrangler, cluster: &TestCluster) {
+    let account = cluster.account("found").await;
+    let token = cluster.token("found", &[format!("super-administrator@{account}")]).await;
+    let user = cluster.user("found", &token, None);
     done(which, &user, "", &["store", "create", "team"]).await;
 
     // If the token sees several accounts, wrangler asks for one.
-    let (_, everywhere) = ground.fleet.credentials();
-    rejected(which, &ground.user("root", &everywhere, None), "", &["store", "list"], "More than one account available").await;
+    let (_, everywhere) = cluster.fleet.credentials();
+    rejected(which, &cluster.user("root", &everywhere, None), "", &["store", "list"], "More than one account available").await;
     // The older form of credentials, with a key and an email address.
-    let legacy = ground.user("legacy", "", Some(&account)).without("CLOUDFLARE_API_TOKEN");
+    let legacy = cluster.user("legacy", "", Some(&account)).without("CLOUDFLARE_API_TOKEN");
     let legacy = legacy.with(&[("CLOUDFLARE_API_KEY", &token), ("CLOUDFLARE_EMAIL", "mine@example.com")]);
     assert_eq!(rows(&done(which, &legacy, "", &["store", "list"]).await).len(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_wrangler_newest_does_every_command() {
-    commands(Wrangler::New, &Ground::new(1).await).await;
+    commands(Wrangler::New, &TestCluster::new(1).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_wrangler_newest_finds_its_account_and_explains_errors() {
-    let ground = Ground::new(0).await;
-    rejections(Wrangler::New, &ground).await;
-    account_that_is_not_named(Wrangler::New, &ground).await;
+    let cluster = TestCluster::new(0).await;
+    rejections(Wrangler::New, &cluster).await;
+    account_that_is_not_named(Wrangler::New, &cluster).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_wrangler_of_node_20_does_every_command() {
-    commands(Wrangler::Old, &Ground::new(1).await).await;
+    commands(Wrangler::Old, &TestCluster::new(1).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_wrangler_of_node_20_finds_its_account_and_explains_errors() {
-    let ground = Ground::new(0).await;
-    rejections(Wrangler::Old, &ground).await;
-    account_that_is_not_named(Wrangler::Old, &ground).await;
+    let cluster = TestCluster::new(0).await;
+    rejections(Wrangler::Old, &cluster).await;
+    account_that_is_not_named(Wrangler::Old, &cluster).await;
 }

@@ -15,7 +15,7 @@ use tests::{
 use types::CONTROL_SERVER_NAME;
 use wire::v1;
 
-use super::ground::text;
+use super::fixture::text;
 
 const WRITES: u64 = 50;
 

@@ -17,7 +17,7 @@ use tests::process::{Cli, Fleet, Reader, Role, until};
 use types::{ClusterId, ConsumerRef, NodeId, Position};
 use wire::{ErrorKind, v1};
 
-use super::ground::{configured, context, contexts, text};
+use super::support::{configured, context, contexts, text};
 
 /// A thief who has the disk of a control node, and so the CA's key.
 struct Thief {

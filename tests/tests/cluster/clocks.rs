@@ -7,7 +7,7 @@ use tempfile::TempDir;
 use tests::process::{Extra, Fleet, Tier, WallClock, run, until};
 use wire::internal::{ReadsReport, reads_client::ReadsClient};
 
-use super::ground::{text, until_diagnosed, until_no_fault, until_served_fresh};
+use super::support::{text, until_diagnosed, until_no_fault, until_served_fresh};
 
 const DAY: i64 = 86_400;
 

@@ -14,7 +14,7 @@ use tests::{
     process::{Fleet, Readers, Role, Writers, http, until},
 };
 
-use super::ground::{configured, judge, log, text, until_silent};
+use super::support::{configured, judge, log, text, until_silent};
 
 /// Writes that must be acknowledged before each round of damage.
 const WRITES: usize = 2;

@@ -4,7 +4,7 @@ use std::fs;
 
 use tests::process::{Extra, Fleet, TIMEOUT, Ports, Role};
 
-use super::{ground::text, revocation::until_rejected};
+use super::{support::text, revocation::until_rejected};
 
 /// Restarts both edges, so that `edge-2` is the only upstream of `edge-1`.
 async fn put_behind_relay(fleet: &mut Fleet, ports: &mut Ports) {

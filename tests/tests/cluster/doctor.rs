@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fs};
 
 use tests::process::{Fleet, Role, until};
 
-use super::ground::{
+use super::support::{
     find_seen, log, metric, others, restore_disk_image, save_disk_image, text, until_diagnosed, until_ready_page_says, until_reported,
 };
 

@@ -11,7 +11,7 @@ use types::{Hash, KekEpoch, NodeId};
 use wire::{ErrorKind, v1};
 
 use super::{
-    ground::{metric, text},
+    support::{metric, text},
     revocation::state,
 };
 

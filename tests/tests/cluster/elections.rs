@@ -6,9 +6,9 @@ use std::{process::Command, time::Duration};
 use bench::launcher::Process;
 use runtime::RealClock;
 use seams::Clock;
-use tests::process::{Disks, Extra, Fleet, Role, Weather};
+use tests::process::{Disks, Extra, Fleet, Role, LinkConditions};
 
-use super::ground::{read_term, text, write_import_file};
+use super::support::{read_term, text, write_import_file};
 
 async fn start_cluster(extra: Extra) -> Fleet {
     let fleet = Fleet::start_with(3, 0, extra).await;
@@ -44,7 +44,7 @@ async fn assert_no_election(fleet: &Fleet, condition: &str, endure: impl Future<
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_long_and_lossy_links_cause_no_election() {
     let fleet = start_cluster(Extra::default()).await;
-    fleet.net.weather(Weather { delay: Duration::from_millis(150), lost_one_in: 50 });
+    fleet.net.set_conditions(LinkConditions { delay: Duration::from_millis(150), lost_one_in: 50 });
     assert_no_election(&fleet, "300 ms round trip, 2% loss", write_now_and_then(&fleet)).await;
 }
 

@@ -13,7 +13,7 @@ use wire::{ErrorKind, v1};
 
 use super::{
     corruption::seed,
-    ground::{AFTER_EXIT, AFTER_SILENCE, clients, fail_over, go_on, judge, log, once, others, until_all_unreachable, until_silent},
+    support::{AFTER_EXIT, AFTER_SILENCE, clients, fail_over, go_on, judge, log, once, others, until_all_unreachable, until_silent},
 };
 
 /// Number of kills in a row.

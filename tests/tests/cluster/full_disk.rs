@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tests::process::{Extra, Fleet, Operator, Readers, until};
 
 use super::{
-    ground::{AFTER_EXIT, clients, fail_over, find_seen, judge, log, metric, others, text, until_diagnosed},
+    support::{AFTER_EXIT, clients, fail_over, find_seen, judge, log, metric, others, text, until_diagnosed},
     manual::Drill,
 };
 

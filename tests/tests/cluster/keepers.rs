@@ -13,7 +13,7 @@ use tests::{
     process::{Extra, Fleet, Role, Server, http, until},
 };
 
-use super::ground::{configured, log, text, until_all_unreachable};
+use super::support::{configured, log, text, until_all_unreachable};
 
 const CONTROLS: [&str; 3] = ["control-1", "control-2", "control-3"];
 const KEY_FILES: [&str; 5] = ["node.key", "envelope.key", "signing.key", "root.key", "founding"];

@@ -1,7 +1,7 @@
 //! Clusters of whole processes under faults, built as an operator builds them. They are judged by what their clients saw.
 
 mod authority;
-mod cables;
+mod links;
 mod clocks;
 mod contexts;
 mod corruption;
@@ -11,7 +11,7 @@ mod domains;
 mod elections;
 mod faults;
 mod full_disk;
-pub(crate) mod ground;
+pub(crate) mod support;
 mod growth;
 mod histories;
 mod keepers;

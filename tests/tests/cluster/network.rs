@@ -3,7 +3,7 @@
 
 use tests::process::{Extra, Fleet, LinkFault, Role, in_own_network, until};
 
-use super::ground::{
+use super::support::{
     AFTER_ONE_WAY_LOSS, AFTER_SILENCE, clients, fail_over, go_on, judge, log, others, read_term, text, until_diagnosed, until_no_fault,
     until_ready_page_says, until_silent, write_import_file,
 };
@@ -23,12 +23,12 @@ async fn lost_one_way() {
         let leader = fleet.leader().await;
         let ways = others(&fleet, &leader).into_iter().map(|other| if heard { (other, leader.clone()) } else { (leader.clone(), other) });
         let ways: Vec<_> = ways.collect();
-        ways.iter().for_each(|(from, to)| fleet.wires.cut(from, to).unwrap());
+        ways.iter().for_each(|(from, to)| fleet.namespaces.cut(from, to).unwrap());
         let (fault, bound) = if heard { ("receives nothing", AFTER_ONE_WAY_LOSS) } else { ("reaches nobody", AFTER_SILENCE) };
         fail_over(&mut writers, &format!("{leader} {fault}"), bound).await;
         assert_ne!(fleet.leader().await, leader, "it is not reached, and leads");
         until_silent(&fleet, &leader).await;
-        ways.iter().for_each(|(from, to)| fleet.wires.reconnect(from, to).unwrap());
+        ways.iter().for_each(|(from, to)| fleet.namespaces.reconnect(from, to).unwrap());
         go_on(&mut writers, "mended").await;
     }
     judge(&fleet, writers, readers).await;
@@ -51,9 +51,9 @@ async fn import_over_slow_links() {
     fleet.stop("control-3").await;
     let term = read_term(&fleet).await;
     for node in &voters {
-        fleet.wires.impair(&senders, node, LinkFault::Throttle { kbit_per_second: 4000 }).unwrap();
+        fleet.namespaces.impair(&senders, node, LinkFault::Throttle { kbit_per_second: 4000 }).unwrap();
     }
-    fleet.wires.impair(&senders, "edge-1", LinkFault::Throttle { kbit_per_second: 1000 }).unwrap();
+    fleet.namespaces.impair(&senders, "edge-1", LinkFault::Throttle { kbit_per_second: 1000 }).unwrap();
 
     fleet.cli.ok(&["secret", "import", "default", &text(&write_import_file(&fleet, 90, 64_000))]).await;
     fleet.start_node("control-3").await;
@@ -80,16 +80,16 @@ async fn lose_large_packets() {
     let leader = fleet.leader().await;
     let followers = others(&fleet, &leader);
     for follower in &followers {
-        fleet.wires.impair(&[&leader], follower, LinkFault::DropLargerThan { bytes: 1400 }).unwrap();
+        fleet.namespaces.impair(&[&leader], follower, LinkFault::DropLargerThan { bytes: 1400 }).unwrap();
     }
-    fleet.wires.cut(&followers[0], &followers[1]).unwrap();
+    fleet.namespaces.cut(&followers[0], &followers[1]).unwrap();
 
     assert_ne!(fleet.cli.pipe(&[b'a'; 7000], &["secret", "set", "default/DB", "--timeout", "2s"]).await.code, 0);
     until_diagnosed(&fleet, &[("writes_stalled", &leader)]).await;
     until_ready_page_says(&mut fleet, &leader, "no log entry has been applied").await;
     assert!(!log(&fleet, &leader).contains("giving up leadership"));
 
-    fleet.wires.reconnect(&followers[0], &followers[1]).unwrap();
+    fleet.namespaces.reconnect(&followers[0], &followers[1]).unwrap();
     let run = fleet.cli.pipe(&[b'b'; 7000], &["secret", "set", "default/DB"]).await;
     assert_eq!(run.code, 0, "{run:?}");
     assert!(log(&fleet, &leader).contains("giving up leadership"));
@@ -108,7 +108,7 @@ async fn lose_forwarded_writes() {
     fleet.operator().create_bound("DB", b"one").await;
     let leader = fleet.leader().await;
     let followers = others(&fleet, &leader);
-    fleet.wires.impair(&[&followers[0], &followers[1]], &leader, LinkFault::DropLargerThan { bytes: 1400 }).unwrap();
+    fleet.namespaces.impair(&[&followers[0], &followers[1]], &leader, LinkFault::DropLargerThan { bytes: 1400 }).unwrap();
 
     let follower = fleet.operator_at(&[&followers[0]]);
     until("a large write", async || follower.try_set("DB", &[b'a'; 7000]).await.map_err(|error| error.to_string())).await;

@@ -5,7 +5,7 @@ use std::{fs, path::PathBuf};
 
 use tests::process::{Fleet, Tier, until};
 
-use super::ground::{clients, find_seen, judge, log, text, until_diagnosed, until_reported, until_served_fresh};
+use super::support::{clients, find_seen, judge, log, text, until_diagnosed, until_reported, until_served_fresh};
 
 type Files = Vec<(PathBuf, Vec<u8>)>;
 

@@ -6,7 +6,7 @@ use tests::process::{Disks, Extra, Fleet, Operator, TIMEOUT, Readers, Role, unti
 use types::Position;
 use wire::{ErrorKind, v1};
 
-use super::ground::{clients, judge, until_all_unreachable, until_no_fault};
+use super::support::{clients, judge, until_all_unreachable, until_no_fault};
 
 /// Writes that must be acknowledged before and after each cut.
 const WRITES: usize = 15;

@@ -7,7 +7,7 @@ use seams::Clock;
 use tests::process::{Extra, Fleet, Tier, until};
 use wire::v1;
 
-use super::ground::{followed_by, log, until_diagnosed, until_no_fault};
+use super::support::{followed_by, log, until_diagnosed, until_no_fault};
 use crate::process::released::workers::fetch;
 
 const SHORT_CERTIFICATES: &str = "\n[certificates]\nlifetime = \"3s\"\n";

@@ -10,7 +10,7 @@ use std::{
 use tests::process::{Extra, Fleet, Role, until};
 use wire::v1;
 
-use super::ground::{
+use super::support::{
     hash_files, log, metric, others, restore_disk_image, save_disk_image, text, until_diagnosed, until_no_fault, until_ready_page_says,
     until_served_fresh,
 };

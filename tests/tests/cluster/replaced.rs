@@ -5,7 +5,7 @@ use client::{Client, Config, Tls, Token};
 use tests::process::{Fleet, Readers, Role, until};
 use wire::v1;
 
-use super::ground::{clients, configured, context, go_on, judge, until_silent};
+use super::support::{clients, configured, context, go_on, judge, until_silent};
 
 async fn authorities(fleet: &Fleet) -> serde_json::Value {
     fleet.cli.ok(&["--format", "json", "cluster", "ca", "show"]).await.json()

@@ -8,7 +8,7 @@ use tests::process::{Extra, Fleet, Role, until};
 use types::{Generation, Position};
 use wire::v1;
 
-use super::ground::{configured, context, contexts, once, others, text};
+use super::support::{configured, context, contexts, once, others, text};
 
 /// Number of backups that the schedule keeps.
 const KEPT: usize = 2;

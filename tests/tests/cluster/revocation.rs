@@ -11,7 +11,7 @@ use wire::{ErrorKind, v1};
 
 use super::{
     authority::control_node_is_stolen,
-    ground::{log, metric, text},
+    support::{log, metric, text},
 };
 
 /// Everything with which an edge can open values: its own key, and every envelope that it has kept.

@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use wire::v1;
 
 use super::{
-    ground::{judge, log, once, others, text, until_diagnosed, until_no_fault},
+    support::{judge, log, once, others, text, until_diagnosed, until_no_fault},
     manual::Drill,
 };
 

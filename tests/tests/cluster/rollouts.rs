@@ -5,7 +5,7 @@ use std::{fs, process::Command};
 use tests::process::{Extra, Fleet, Role, Server, Tier, until};
 use wire::v1::{self, RolloutState};
 
-use super::ground::text;
+use super::support::text;
 
 async fn start(controls: usize) -> Fleet {
     let mut fleet = Fleet::start_with(controls, 0, Extra { direct: true, ..Extra::default() }).await;

@@ -19,7 +19,7 @@ use tests::{
 };
 use wire::v1;
 
-use super::ground::{clients, judge};
+use super::support::{clients, judge};
 
 /// Readers ask for at most this many of the secrets, spread evenly.
 const SAMPLE: usize = 1000;

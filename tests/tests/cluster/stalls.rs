@@ -5,7 +5,7 @@ use std::{fs, process::Command, time::Duration};
 use tests::process::{Disks, Extra, Fleet, Ports, Role, Server, Tier, until};
 use wire::ErrorKind;
 
-use super::ground::{configured, find_seen, log, once, others, text, until_diagnosed, until_no_fault, until_ready_page_says};
+use super::support::{configured, find_seen, log, once, others, text, until_diagnosed, until_no_fault, until_ready_page_says};
 
 const HUNG: Duration = Duration::from_secs(3600);
 

@@ -13,7 +13,7 @@ use state::EnvelopeHolder;
 use tests::process::{Extra, Fleet, Readers, until};
 use types::{NodeId, Position};
 
-use super::ground::{hash_files, log, once, others, text};
+use super::support::{hash_files, log, once, others, text};
 
 async fn json(fleet: &Fleet, arguments: &[&str]) -> Value {
     fleet.cli.ok(&[&["--format", "json"], arguments].concat()).await.json()

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tests::process::{Extra, Fleet, Tier, until};
 
-use super::ground::{find_seen, metric, until_diagnosed};
+use super::support::{find_seen, metric, until_diagnosed};
 
 const CONTROLS: [&str; 3] = ["control-1", "control-2", "control-3"];
 /// This is too short for a roll call to bring the response by chance, three times in a row.

@@ -19,7 +19,7 @@ const SECOND: &str = "sk-second-n4KdH8mBc3Ys";
 /// The `authorization` header of a request at the upstream. The upstream echoes it when the sender is dropped.
 type Arrival = (String, oneshot::Sender<()>);
 
-struct Scene {
+struct Fixture {
     gateway: Server,
     cli: Cli,
     file: PathBuf,
@@ -29,7 +29,7 @@ struct Scene {
     cluster: Cluster,
 }
 
-impl Scene {
+impl Fixture {
     /// Starts the gateway before its consumer exists.
     async fn start() -> Self {
         let mut cluster = Cluster::prepare(1);
@@ -133,36 +133,36 @@ async fn start_upstream() -> (SocketAddr, mpsc::Receiver<Arrival>) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn gateway_follows_rotation_and_revocation_at_the_next_request_and_logs_no_key() {
-    let mut scene = Scene::start().await;
-    scene.until_readiness(503, "gateway/main").await;
-    let token = scene.set_up().await;
-    scene.expect_key(&token, FIRST).await;
-    assert_eq!(scene.cli.pipe(SECOND.as_bytes(), &["secret", "set", SECRET, "--wait"]).await.code, 0);
-    scene.expect_key(&token, SECOND).await;
+    let mut fixture = Fixture::start().await;
+    fixture.until_readiness(503, "gateway/main").await;
+    let token = fixture.set_up().await;
+    fixture.expect_key(&token, FIRST).await;
+    assert_eq!(fixture.cli.pipe(SECOND.as_bytes(), &["secret", "set", SECRET, "--wait"]).await.code, 0);
+    fixture.expect_key(&token, SECOND).await;
 
-    let (id, revoked) = scene.create_token(&[]).await;
-    scene.expect_key(&revoked, SECOND).await;
-    scene.cli.ok(&["consumer", "token", "revoke", "container/shop", &id, "--wait"]).await;
+    let (id, revoked) = fixture.create_token(&[]).await;
+    fixture.expect_key(&revoked, SECOND).await;
+    fixture.cli.ok(&["consumer", "token", "revoke", "container/shop", &id, "--wait"]).await;
     // One caller's bad tokens cost the others nothing.
     for _ in 0..200 {
-        scene.expect_rejection(&revoked, 401, "this token is unknown").await;
+        fixture.expect_rejection(&revoked, 401, "this token is unknown").await;
     }
-    scene.expect_key(&token, SECOND).await;
+    fixture.expect_key(&token, SECOND).await;
 
-    scene.cli.ok(&["account", "create", "other"]).await;
-    scene.cli.ok(&["consumer", "create", "container/shop", "--account", "other"]).await;
-    let (_, foreign) = scene.create_token(&["--account", "other"]).await;
-    scene.expect_rejection(&foreign, 401, "another account").await;
+    fixture.cli.ok(&["account", "create", "other"]).await;
+    fixture.cli.ok(&["consumer", "create", "container/shop", "--account", "other"]).await;
+    let (_, foreign) = fixture.create_token(&["--account", "other"]).await;
+    fixture.expect_rejection(&foreign, 401, "another account").await;
 
     until("the gateway to be shown as a reader", async || {
-        let rows = scene.cli.ok(&["--format", "json", "secret", "usage", SECRET]).await.json();
+        let rows = fixture.cli.ok(&["--format", "json", "secret", "usage", SECRET]).await.json();
         if rows[0]["consumer"] == "gateway/main" && rows[0]["last_read"].is_string() { Ok(()) } else { Err(rows.to_string()) }
     })
     .await;
-    scene.cli.ok(&["unbind", "gateway/main", "--store", "default", "--wait"]).await;
-    scene.expect_rejection(&token, 424, "cinnabar bind gateway/main --store default").await;
+    fixture.cli.ok(&["unbind", "gateway/main", "--store", "default", "--wait"]).await;
+    fixture.expect_rejection(&token, 424, "cinnabar bind gateway/main --store default").await;
 
-    let (metrics, log) = (scene.gateway.health("/metrics").unwrap().1, scene.gateway.log());
+    let (metrics, log) = (fixture.gateway.health("/metrics").unwrap().1, fixture.gateway.log());
     for line in [
         r#"cinnabar_gateway_requests_total{caller="container/shop",upstream="openai",status="200",outcome="answered"} 4"#,
         r#"cinnabar_gateway_requests_total{caller="",upstream="",status="401",outcome="bad_token"} 201"#,
@@ -179,40 +179,40 @@ async fn gateway_follows_rotation_and_revocation_at_the_next_request_and_logs_no
 
 #[tokio::test(flavor = "multi_thread")]
 async fn gateway_works_without_the_control_plane_and_outlives_its_edge() {
-    let mut scene = Scene::start().await;
-    let token = scene.set_up().await;
-    scene.cluster.take_control().kill();
-    scene.expect_key(&token, FIRST).await;
+    let mut fixture = Fixture::start().await;
+    let token = fixture.set_up().await;
+    fixture.cluster.take_control().kill();
+    fixture.expect_key(&token, FIRST).await;
 
-    scene.cluster.take_edge(1).kill();
-    scene.expect_rejection(&token, 503, "edge_away").await;
-    scene.until_readiness(503, "cannot reach the edge").await;
-    scene.cluster.start_edge(1).await;
-    scene.expect_key(&token, FIRST).await;
-    scene.until_readiness(200, "edge ready").await;
+    fixture.cluster.take_edge(1).kill();
+    fixture.expect_rejection(&token, 503, "edge_away").await;
+    fixture.until_readiness(503, "cannot reach the edge").await;
+    fixture.cluster.start_edge(1).await;
+    fixture.expect_key(&token, FIRST).await;
+    fixture.until_readiness(200, "edge ready").await;
 
     // The gateway's connection is open, and loses its right all the same.
-    scene.cluster.configure_edge(1, |config| config.peer.clear());
-    scene.cluster.edge(1).reload();
-    scene.until_readiness(503, "[[peer]]").await;
-    scene.expect_rejection(&token, 424, "[[peer]]").await;
+    fixture.cluster.configure_edge(1, |config| config.peer.clear());
+    fixture.cluster.edge(1).reload();
+    fixture.until_readiness(503, "[[peer]]").await;
+    fixture.expect_rejection(&token, 424, "[[peer]]").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn gateway_reloads_its_upstreams_and_finishes_open_requests_before_it_stops() {
-    let mut scene = Scene::start().await;
-    let token = scene.set_up().await;
-    let open = scene.call(&token);
-    let held = scene.arrivals.recv().await.unwrap();
+    let mut fixture = Fixture::start().await;
+    let token = fixture.set_up().await;
+    let open = fixture.call(&token);
+    let held = fixture.arrivals.recv().await.unwrap();
 
-    fs::write(&scene.file, fs::read_to_string(&scene.file).unwrap().replace("container/shop", "container/blog")).unwrap();
-    scene.gateway.reload();
-    scene.until_logs("reloaded the rules").await;
-    scene.expect_rejection(&token, 403, "caller_not_allowed").await;
+    fs::write(&fixture.file, fs::read_to_string(&fixture.file).unwrap().replace("container/shop", "container/blog")).unwrap();
+    fixture.gateway.reload();
+    fixture.until_logs("reloaded the rules").await;
+    fixture.expect_rejection(&token, 403, "caller_not_allowed").await;
 
-    scene.gateway.terminate();
-    until("the port to close", async || TcpStream::connect(scene.listen).await.err().ok_or_else(|| "it is open".to_owned())).await;
+    fixture.gateway.terminate();
+    until("the port to close", async || TcpStream::connect(fixture.listen).await.err().ok_or_else(|| "it is open".to_owned())).await;
     drop(held);
     assert_eq!(open.await.unwrap().0, 200);
-    assert!(scene.gateway.ended().await.success());
+    assert!(fixture.gateway.ended().await.success());
 }

@@ -20,7 +20,7 @@ use tokio::{
 };
 use wire::v1;
 
-use crate::cluster::ground::{clients, go_on, judge, until_diagnosed};
+use crate::cluster::support::{clients, go_on, judge, until_diagnosed};
 
 /// Memory that a process may gain under attack. 4,096 connections cost about 50 KiB each when all of them have finished their handshakes.
 const GROWTH_MAX: u64 = 512 << 20;

@@ -19,7 +19,7 @@ const ACCOUNT: &str = "acme";
 
 /// One control node, and the files and command line of an operator. Dropping it searches all files, and everything that commands printed,
 /// for the [`Canary`].
-struct Ground {
+struct Fixture {
     canary: Canary,
     ports: Ports,
     cli: Cli,
@@ -30,7 +30,7 @@ struct Ground {
     dir: TempDir,
 }
 
-impl Drop for Ground {
+impl Drop for Fixture {
     fn drop(&mut self) {
         if !std::thread::panicking() {
             self.canary.ends([], self.dir.path());
@@ -38,7 +38,7 @@ impl Drop for Ground {
     }
 }
 
-impl Ground {
+impl Fixture {
     /// Writes the configuration of the control node and starts nothing. `extra` holds further lines for it.
     fn new(extra: &'static str) -> Self {
         let dir = tempfile::tempdir().unwrap();
@@ -47,17 +47,17 @@ impl Ground {
         let cli = Cli::new(&dir.path().join("cli"), &contexts);
         let mut ports = Ports::default();
         let (control, health) = (ports.claim().unwrap(), ports.claim().unwrap());
-        let ground = Self { canary: Canary::random(), ports, cli, control, health, extra, dir };
-        let data = ground.at("control-1");
+        let fixture = Self { canary: Canary::random(), ports, cli, control, health, extra, dir };
+        let data = fixture.at("control-1");
         fs::write(
-            ground.at("control.toml"),
+            fixture.at("control.toml"),
             format!(
                 "[node]\nname = \"control-1\"\ndata_dir = {data:?}\n[listen]\ngrpc = \"{control}\"\nhealth = \"{health}\"\n[log]\nformat = \"pretty\"\n{extra}\n",
-                extra = ground.extra
+                extra = fixture.extra
             ),
         )
         .unwrap();
-        ground
+        fixture
     }
 
     fn at(&self, name: &str) -> PathBuf {
@@ -191,172 +191,172 @@ fn join_section(token: &Path) -> String {
 
 #[tokio::test]
 async fn cluster_bootstrapped_by_init_takes_an_edge_in_by_token_which_stays_without_it() {
-    let mut ground = Ground::new("");
-    let init = ground.init().await;
+    let mut fixture = Fixture::new("");
+    let init = fixture.init().await;
     assert_eq!(init.code, 0, "{init:?}");
     assert!(init.stdout.contains("cinnabar control --config"), "{init:?}");
     assert!(!init.stdout.contains("cbr_") && !init.stderr.contains("cbr_"), "the recovery key is in its file alone");
-    let recovery = runtime::read_secret_file(&ground.at("recovery.key")).unwrap();
+    let recovery = runtime::read_secret_file(&fixture.at("recovery.key")).unwrap();
     assert!(seal::RecoveryKey::parse(std::str::from_utf8(&recovery).unwrap().trim()).is_ok());
-    let again = ground.init().await;
+    let again = fixture.init().await;
     assert!(again.code == 2 && again.stderr.contains("is not empty"), "{again:?}");
 
-    let control = ground.start_control().await;
-    assert!(!ground.at("control-1/founding").exists(), "the CA's key lies sealed in the log now");
-    ground.key_alone_opens_the_cluster().await;
-    let account = ground.account().await;
+    let control = fixture.start_control().await;
+    assert!(!fixture.at("control-1/founding").exists(), "the CA's key lies sealed in the log now");
+    fixture.key_alone_opens_the_cluster().await;
+    let account = fixture.account().await;
     // The edge starts before its join token exists, and must wait for it.
-    let health = ground.edge("edge-1", &account, &join_section(&ground.at("edge-1.token")));
-    let mut edge = ground.launch("edge-1", "edge", health);
+    let health = fixture.edge("edge-1", &account, &join_section(&fixture.at("edge-1.token")));
+    let mut edge = fixture.launch("edge-1", "edge", health);
     until("the edge to wait", async || if edge.log().contains("waiting for the join token") { Ok(()) } else { Err(edge.log()) }).await;
-    let token = ground.token("edge", "edge-1").await;
-    Ground::until_ready("edge-1", &mut edge).await;
-    ground.written_is_read(&account, "edge-1", "FIRST", "one").await;
+    let token = fixture.token("edge", "edge-1").await;
+    Fixture::until_ready("edge-1", &mut edge).await;
+    fixture.written_is_read(&account, "edge-1", "FIRST", "one").await;
 
     // The token is used up. Another node that shows it must be rejected, with advice on what to do.
-    let other = ground.edge("edge-2", &account, &join_section(&token));
-    let mut rejected = ground.launch("edge-2", "edge", other);
+    let other = fixture.edge("edge-2", &account, &join_section(&token));
+    let mut rejected = fixture.launch("edge-2", "edge", other);
     assert_eq!(rejected.ended().await.code(), Some(1));
     assert!(rejected.log().contains("the join token is not valid") && rejected.log().contains("node token"), "{}", rejected.log());
 
     // This is the state after a crash before the certificate was written. The same key with the same token gets a certificate again, and
     // this does not count as another use.
-    let first = ground.certificate("edge-1");
+    let first = fixture.certificate("edge-1");
     assert!(edge.stop().await.success());
-    fs::remove_file(ground.at("edge-1/identity/node.pem")).unwrap();
-    let edge = ground.start("edge-1", "edge", health).await;
-    let again = ground.certificate("edge-1");
+    fs::remove_file(fixture.at("edge-1/identity/node.pem")).unwrap();
+    let edge = fixture.start("edge-1", "edge", health).await;
+    let again = fixture.certificate("edge-1");
     assert_eq!((again.identity, again.public_key), (first.identity, first.public_key));
 
     // The edge needs the token only to join.
     fs::remove_file(&token).unwrap();
     assert!(edge.stop().await.success());
     assert!(control.stop().await.success());
-    let control = ground.start_control().await;
-    let edge = ground.start("edge-1", "edge", health).await;
-    ground.written_is_read(&account, "edge-1", "SECOND", "two").await;
-    ground.ends([control, edge]);
+    let control = fixture.start_control().await;
+    let edge = fixture.start("edge-1", "edge", health).await;
+    fixture.written_is_read(&account, "edge-1", "SECOND", "two").await;
+    fixture.ends([control, edge]);
 }
 
 #[tokio::test]
 async fn edge_that_cannot_join_says_why() {
-    let mut ground = Ground::new("");
-    assert_eq!(ground.init().await.code, 0);
-    let first = ground.start_control().await;
+    let mut fixture = Fixture::new("");
+    assert_eq!(fixture.init().await.code, 0);
+    let first = fixture.start_control().await;
     let account = "5ca1ab1e5ca1ab1e5ca1ab1e5ca1ab1e";
 
-    let health = ground.edge("without", account, "");
-    let mut edge = ground.launch("without", "edge", health);
+    let health = fixture.edge("without", account, "");
+    let mut edge = fixture.launch("without", "edge", health);
     assert_eq!(edge.ended().await.code(), Some(1));
     assert!(edge.log().contains("no certificate yet") && edge.log().contains("cinnabar node token create edge"), "{}", edge.log());
 
     // A token of another cluster. The CA that this cluster shows does not match the fingerprint in the token.
-    let mut elsewhere = Ground::new("");
+    let mut elsewhere = Fixture::new("");
     assert_eq!(elsewhere.init().await.code, 0);
     let _other = elsewhere.start_control().await;
     let token = elsewhere.token("edge", "edge").await;
-    let health = ground.edge("foreign", account, &join_section(&token));
-    let mut edge = ground.launch("foreign", "edge", health);
+    let health = fixture.edge("foreign", account, &join_section(&token));
+    let mut edge = fixture.launch("foreign", "edge", health);
     assert_eq!(edge.ended().await.code(), Some(1));
     assert!(edge.log().contains("no CA with the join token's fingerprint"), "{}", edge.log());
-    assert!(!ground.at("foreign/identity/node.pem").exists());
+    assert!(!fixture.at("foreign/identity/node.pem").exists());
 
     // Revoked and expired tokens. The cluster must sign nothing for them.
-    let revoked = ground.token("edge", "revoked").await;
-    let tokens = ground.cli.ok(&["--format", "json", "node", "token", "list"]).await.json();
-    ground.cli.ok(&["node", "token", "revoke", tokens[0]["token_id"].as_str().unwrap()]).await;
-    let expired = ground.at("expired.token");
-    ground.cli.ok(&["node", "token", "create", "edge", "--expires-in", "300ms", "--out", &expired.display().to_string()]).await;
+    let revoked = fixture.token("edge", "revoked").await;
+    let tokens = fixture.cli.ok(&["--format", "json", "node", "token", "list"]).await.json();
+    fixture.cli.ok(&["node", "token", "revoke", tokens[0]["token_id"].as_str().unwrap()]).await;
+    let expired = fixture.at("expired.token");
+    fixture.cli.ok(&["node", "token", "create", "edge", "--expires-in", "300ms", "--out", &expired.display().to_string()]).await;
     until("the token to expire", async || {
-        let tokens = ground.cli.ok(&["--format", "json", "node", "token", "list"]).await.json();
+        let tokens = fixture.cli.ok(&["--format", "json", "node", "token", "list"]).await.json();
         let states: Vec<_> = tokens.as_array().unwrap().iter().map(|token| token["state"].as_str().unwrap().to_owned()).collect();
         if states.iter().any(|state| state == "expired") { Ok(()) } else { Err(format!("{states:?}")) }
     })
     .await;
     for (name, token) in [("revoked", &revoked), ("expired", &expired)] {
-        let health = ground.edge(name, account, &join_section(token));
-        let mut edge = ground.launch(name, "edge", health);
+        let health = fixture.edge(name, account, &join_section(token));
+        let mut edge = fixture.launch(name, "edge", health);
         assert_eq!(edge.ended().await.code(), Some(1), "{name}");
         let log = edge.log();
         assert!(
             log.contains("the join token is not valid") && log.contains("Create another with `cinnabar node token create`"),
             "{name}: {log}"
         );
-        assert!(!log.contains("cbj_") && !ground.at(name).join("identity/node.pem").exists(), "{name}: {log}");
+        assert!(!log.contains("cbj_") && !fixture.at(name).join("identity/node.pem").exists(), "{name}: {log}");
     }
 
     // A token for another role. The node must be told so, nothing may be registered, and the token must stay usable.
-    let before = ground.nodes().await;
-    let for_edge = ground.token("edge", "for-edge").await;
-    let health = ground.second_control("no-edge", &for_edge);
-    let mut control = ground.launch("no-edge", "control", health);
+    let before = fixture.nodes().await;
+    let for_edge = fixture.token("edge", "for-edge").await;
+    let health = fixture.second_control("no-edge", &for_edge);
+    let mut control = fixture.launch("no-edge", "control", health);
     assert_eq!(control.ended().await.code(), Some(1));
     let log = control.log();
     assert!(log.contains("for the role `edge`") && log.contains("`cinnabar node token create control`"), "{log}");
-    let for_control = ground.token("control", "for-control").await;
-    let health = ground.edge("no-control", account, &join_section(&for_control));
-    let mut edge = ground.launch("no-control", "edge", health);
+    let for_control = fixture.token("control", "for-control").await;
+    let health = fixture.edge("no-control", account, &join_section(&for_control));
+    let mut edge = fixture.launch("no-control", "edge", health);
     assert_eq!(edge.ended().await.code(), Some(1));
     assert!(edge.log().contains("for the role `control`") && edge.log().contains("`cinnabar node token create edge`"), "{}", edge.log());
-    assert_eq!(ground.nodes().await, before);
-    let tokens = ground.cli.ok(&["--format", "json", "node", "token", "list"]).await.json();
+    assert_eq!(fixture.nodes().await, before);
+    let tokens = fixture.cli.ok(&["--format", "json", "node", "token", "list"]).await.json();
     assert_eq!(tokens.as_array().unwrap().iter().filter(|token| token["state"] == "usable").count(), 2, "{tokens}");
-    let health = ground.edge("edge", account, &join_section(&for_edge));
-    let joined = ground.start("edge", "edge", health).await;
+    let health = fixture.edge("edge", account, &join_section(&for_edge));
+    let joined = fixture.start("edge", "edge", health).await;
 
     // A token with a typing mistake.
-    let mistyped = ground.at("mistyped.token");
+    let mistyped = fixture.at("mistyped.token");
     runtime::write_secret_file(&mistyped, b"cbj_nonsense").unwrap();
-    let health = ground.edge("mistyped", account, &join_section(&mistyped));
-    let mut edge = ground.launch("mistyped", "edge", health);
+    let health = fixture.edge("mistyped", account, &join_section(&mistyped));
+    let mut edge = fixture.launch("mistyped", "edge", health);
     assert_eq!(edge.ended().await.code(), Some(1));
     assert!(edge.log().contains("mistyped.token has no usable join token") && !edge.log().contains("nonsense"), "{}", edge.log());
-    ground.ends([first, joined]);
+    fixture.ends([first, joined]);
 }
 
 #[tokio::test]
 async fn certificates_are_renewed_under_open_doors_and_after_all_have_expired() {
-    let mut ground = Ground::new("[certificates]\nlifetime = \"3s\"");
-    assert_eq!(ground.init().await.code, 0);
-    let control = ground.start_control().await;
-    let account = ground.account().await;
-    let token = ground.token("control", "control-2").await;
-    let second_health = ground.second_control("control-2", &token);
-    let second = ground.launch("control-2", "control", second_health);
+    let mut fixture = Fixture::new("[certificates]\nlifetime = \"3s\"");
+    assert_eq!(fixture.init().await.code, 0);
+    let control = fixture.start_control().await;
+    let account = fixture.account().await;
+    let token = fixture.token("control", "control-2").await;
+    let second_health = fixture.second_control("control-2", &token);
+    let second = fixture.launch("control-2", "control", second_health);
     until("control-2 to be added", async || {
-        let run = ground.cli.quiet(&["cluster", "add", "control-2"]).await;
+        let run = fixture.cli.quiet(&["cluster", "add", "control-2"]).await;
         if run.code == 0 { Ok(()) } else { Err(run.stderr) }
     })
     .await;
-    ground.cli.ok(&["cluster", "promote", "control-2"]).await;
-    let token = ground.token("edge", "edge-1").await;
-    let health = ground.edge("edge-1", &account, &join_section(&token));
-    let edge = ground.start("edge-1", "edge", health).await;
-    ground.written_is_read(&account, "edge-1", "FIRST", "one").await;
+    fixture.cli.ok(&["cluster", "promote", "control-2"]).await;
+    let token = fixture.token("edge", "edge-1").await;
+    let health = fixture.edge("edge-1", &account, &join_section(&token));
+    let edge = fixture.start("edge-1", "edge", health).await;
+    fixture.written_is_read(&account, "edge-1", "FIRST", "one").await;
     for node in ["control-1", "control-2", "edge-1"] {
-        let first = ground.certificate(node).not_after;
+        let first = fixture.certificate(node).not_after;
         until(&format!("{node} to renew twice"), async || {
-            let now = ground.certificate(node).not_after;
+            let now = fixture.certificate(node).not_after;
             if now.since(first) >= std::time::Duration::from_secs(3) { Ok(()) } else { Err(format!("{now:?}")) }
         })
         .await;
     }
-    ground.written_is_read(&account, "edge-1", "SECOND", "two").await;
+    fixture.written_is_read(&account, "edge-1", "SECOND", "two").await;
 
     // All nodes are down until every certificate has expired.
     assert!(edge.stop().await.success());
     second.kill();
     control.kill();
-    let ends = ["control-1", "control-2", "edge-1"].map(|node| ground.certificate(node).not_after);
+    let ends = ["control-1", "control-2", "edge-1"].map(|node| fixture.certificate(node).not_after);
     until("every certificate to have expired", async || {
         let now = seams::Clock::wall(&runtime::RealClock::new());
         if ends.iter().all(|end| *end < now) { Ok(()) } else { Err(format!("{:?}", ends.map(UnixMillis::get))) }
     })
     .await;
     // Both control nodes must start, because neither can lead without the other's vote.
-    let second = ground.launch("control-2", "control", second_health);
-    let control = ground.start_control().await;
-    let edge = ground.start("edge-1", "edge", health).await;
-    ground.written_is_read(&account, "edge-1", "THIRD", "three").await;
-    ground.ends([second, control, edge]);
+    let second = fixture.launch("control-2", "control", second_health);
+    let control = fixture.start_control().await;
+    let edge = fixture.start("edge-1", "edge", health).await;
+    fixture.written_is_read(&account, "edge-1", "THIRD", "three").await;
+    fixture.ends([second, control, edge]);
 }

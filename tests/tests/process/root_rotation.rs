@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use serde_json::{Value, json};
 use tests::process::{Extra, Fleet, Role, until};
 
-use crate::cluster::ground::until_diagnosed;
+use crate::cluster::support::until_diagnosed;
 
 /// Adds 1 to each byte. While the file `hold` of its node exists, it hangs, and says so with the file `hold.asked`.
 const NEW_KEEPER: &str = r#"while [ -e "$HOLD" ]; do touch "$HOLD.asked"; sleep 0.1; done

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use bench::launcher::{Ports, Wires};
+use bench::launcher::{Ports, Namespaces};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject};
 use tokio::net::TcpStream;
@@ -37,7 +37,7 @@ pub(crate) struct Etcd {
     members: Vec<Peer>,
     programs: PathBuf,
     starts: Vec<Launch>,
-    wires: Arc<Wires>,
+    namespaces: Arc<Namespaces>,
     clients: Vec<SocketAddr>,
     trust: Option<TlsConnector>,
     _ports: Ports,
@@ -49,9 +49,9 @@ impl Etcd {
         Self::start_on(Arc::default(), programs, dir, tls).await
     }
 
-    pub(crate) async fn start_on(wires: Arc<Wires>, programs: &Path, dir: &Path, tls: bool) -> Self {
+    pub(crate) async fn start_on(namespaces: Arc<Namespaces>, programs: &Path, dir: &Path, tls: bool) -> Self {
         let mut ports = Ports::default();
-        let mut claim = |host| SocketAddr::from((wires.find_address(host), ports.claim().expect("a port").port()));
+        let mut claim = |host| SocketAddr::from((namespaces.find_address(host), ports.claim().expect("a port").port()));
         let peers = HOSTS.map(&mut claim);
         let clients = HOSTS.map(&mut claim).to_vec();
         let scheme = if tls { "https" } else { "http" };
@@ -75,7 +75,7 @@ impl Etcd {
             Launch { host: HOSTS[number], arguments: [&arguments[..], &files[..]].concat(), log: dir.join(format!("{name}.log")) }
         });
         let starts = starts.collect();
-        let mut etcd = Self { members: Vec::new(), programs: programs.to_owned(), starts, wires, clients, trust, _ports: ports };
+        let mut etcd = Self { members: Vec::new(), programs: programs.to_owned(), starts, namespaces, clients, trust, _ports: ports };
         etcd.restart().await;
         etcd
     }
@@ -84,7 +84,7 @@ impl Etcd {
     pub(crate) async fn restart(&mut self) {
         self.members.clear();
         for Launch { host, arguments, log } in &self.starts {
-            self.members.push(Peer::run(self.wires.build_command(host, &self.programs.join("etcd")).args(arguments), log));
+            self.members.push(Peer::run(self.namespaces.build_command(host, &self.programs.join("etcd")).args(arguments), log));
         }
         self.elected().await;
     }

@@ -4,7 +4,7 @@ mod faults;
 
 use std::{path::Path, sync::Arc, time::Duration};
 
-use bench::launcher::Wires;
+use bench::launcher::Namespaces;
 use indicatif::ProgressBar;
 use runtime::{OsEntropy, RealClock};
 use seams::Clock;
@@ -32,17 +32,17 @@ const IMPORT_VALUES: u32 = 90;
 const IMPORT_VALUE_BYTES: usize = 64_000;
 
 pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> Section {
-    let mut wires = Wires::default();
+    let mut namespaces = Namespaces::default();
     for host in HOSTS {
-        wires.add_host(host).expect("a network namespace");
+        namespaces.add_host(host).expect("a network namespace");
     }
-    let wires = Arc::new(wires);
+    let namespaces = Arc::new(namespaces);
 
     let mut rounds = Vec::new();
     for round in 1..=plan.rounds {
         let mut rows = Vec::new();
         for (fault, case) in FAULTS.into_iter().filter(|(fault, _)| !fault.is_partial() || round <= PARTIAL_ROUNDS_MAX) {
-            for (system, pause) in measure_all_systems(plan, &wires, fault).await {
+            for (system, pause) in measure_all_systems(plan, &namespaces, fault).await {
                 said(&format!("failover, round {round}, {case}, {system}: {pause:.2?}"));
                 let p50_us = Some(pause.map_or(NEVER, |pause| pause.as_secs_f64() * 1e6));
                 rows.push(Row { case: case.to_owned(), system: system.to_owned(), count: 1, p50_us, ..Row::default() });
@@ -60,24 +60,24 @@ pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> Section {
     Section::of("Pause in writes", &note, By::Median, "etcd", &rounds).with_ratios_to(OTHER_ETCD)
 }
 
-async fn measure_all_systems(plan: &Plan, wires: &Arc<Wires>, fault: Fault) -> Vec<(&'static str, Option<Duration>)> {
+async fn measure_all_systems(plan: &Plan, namespaces: &Arc<Namespaces>, fault: Fault) -> Vec<(&'static str, Option<Duration>)> {
     let value_bytes = if fault == Fault::LargePacketsDropped { LARGE_VALUE_BYTES } else { plan.value_bytes };
     let plan = Plan { value_bytes, ..plan.clone() };
 
-    let mut pauses = vec![("etcd", measure_etcd(&plan, wires, &plan.programs, fault).await)];
+    let mut pauses = vec![("etcd", measure_etcd(&plan, namespaces, &plan.programs, fault).await)];
     if let Some(programs) = &plan.other_etcd {
-        pauses.push((OTHER_ETCD, measure_etcd(&plan, wires, programs, fault).await));
+        pauses.push((OTHER_ETCD, measure_etcd(&plan, namespaces, programs, fault).await));
     }
     for (system, program) in plan.builds() {
-        pauses.push((system, Box::pin(measure_cinnabar(&plan, wires, program, fault)).await));
+        pauses.push((system, Box::pin(measure_cinnabar(&plan, namespaces, program, fault)).await));
     }
     pauses
 }
 
-async fn measure_etcd(plan: &Plan, wires: &Arc<Wires>, programs: &Path, fault: Fault) -> Option<Duration> {
+async fn measure_etcd(plan: &Plan, namespaces: &Arc<Namespaces>, programs: &Path, fault: Fault) -> Option<Duration> {
     let scratch = plan.dir();
-    let mut etcd = Etcd::start_on(wires.clone(), programs, scratch.path(), true).await;
-    let target = Target { wires, hosts: etcd.list_hosts(), leader_pid: etcd.pids()[0], programs: &plan.programs, scratch: scratch.path() };
+    let mut etcd = Etcd::start_on(namespaces.clone(), programs, scratch.path(), true).await;
+    let target = Target { namespaces, hosts: etcd.list_hosts(), leader_pid: etcd.pids()[0], programs: &plan.programs, scratch: scratch.path() };
 
     if fault == Fault::SlowLinks {
         let leader = etcd.client(1);
@@ -96,12 +96,12 @@ async fn measure_etcd(plan: &Plan, wires: &Arc<Wires>, programs: &Path, fault: F
     measure_pause(plan, &target, fault, async || follower.try_put(0, key(0), plan.value()).await.map_err(|error| error.to_string())).await
 }
 
-async fn measure_cinnabar(plan: &Plan, wires: &Arc<Wires>, program: &Path, fault: Fault) -> Option<Duration> {
+async fn measure_cinnabar(plan: &Plan, namespaces: &Arc<Namespaces>, program: &Path, fault: Fault) -> Option<Duration> {
     let scratch = plan.dir();
-    let ours = Ours::start_empty_on(wires.clone(), plan, program, 1 + IMPORT_VALUES).await;
+    let ours = Ours::start_empty_on(namespaces.clone(), plan, program, 1 + IMPORT_VALUES).await;
     ours.records.fill(1, &ProgressBar::hidden()).await.expect("a secret");
     let hosts = ours.fleet.leader_first().await.expect("a leader");
-    let target = Target { wires, hosts, leader_pid: ours.voters().await[0], programs: &plan.programs, scratch: scratch.path() };
+    let target = Target { namespaces, hosts, leader_pid: ours.voters().await[0], programs: &plan.programs, scratch: scratch.path() };
 
     if fault == Fault::SlowLinks {
         let file = scratch.path().join("import.env").display().to_string();

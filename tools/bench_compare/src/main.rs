@@ -114,7 +114,7 @@ fn main() -> ExitCode {
         return ExitCode::from(2);
     }
     if arguments.own_network {
-        bench::launcher::Wires::enable_routing().expect("routing can be enabled");
+        bench::launcher::Namespaces::enable_routing().expect("routing can be enabled");
     }
     let mut plan = Plan {
         programs: arguments.programs,

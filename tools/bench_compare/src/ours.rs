@@ -2,7 +2,7 @@
 
 use std::{path::Path, sync::Arc};
 
-use bench::{Fleet, Records, launcher::Wires};
+use bench::{Fleet, Records, launcher::Namespaces};
 use bytes::Bytes;
 use client::{Client, Config, Frames, Replies, Requests};
 use http_body_util::{BodyExt, Empty};
@@ -38,8 +38,8 @@ impl Ours {
         Self::start_empty_on(Arc::default(), plan, program, secrets).await
     }
 
-    pub(crate) async fn start_empty_on(wires: Arc<Wires>, plan: &Plan, program: &Path, secrets: u32) -> Self {
-        let fleet = Fleet::start_on(wires, program, &plan.data, 3).await.expect("three voters");
+    pub(crate) async fn start_empty_on(namespaces: Arc<Namespaces>, plan: &Plan, program: &Path, secrets: u32) -> Self {
+        let fleet = Fleet::start_on(namespaces, program, &plan.data, 3).await.expect("three voters");
         let operator = fleet.client(&fleet.leader_first().await.expect("a leader"), 1).expect("a client");
         let records = Records::begin(operator, fleet.account().to_owned(), secrets, plan.value_bytes).await.expect("a store");
         Self { fleet, records: records.without_comments() }

@@ -47,12 +47,12 @@ pub(super) async fn measure(run: &Run<'_>, report: &mut Report) -> Result<()> {
 
 async fn start_empty_edge(run: &Run<'_>, program: &Path) -> Result<Start> {
     let (edge, secrets) = (edge_name(0), run.sizes.bootstrap_secrets);
-    let mut fleet = Fleet::start(program, run.ground.dir(), 1).await?;
-    fleet.grow_edges(1, &run.ground.bar("starting an edge", 1)).await?;
+    let mut fleet = Fleet::start(program, run.environment.dir(), 1).await?;
+    fleet.grow_edges(1, &run.environment.bar("starting an edge", 1)).await?;
     fleet.stop_node(&edge).await?;
     fleet.wipe_data(&edge)?;
     let mut fleet = run.fill(fleet, secrets).await?.fleet;
-    let bar = run.ground.bar("starting an empty edge", 2);
+    let bar = run.environment.bar("starting an empty edge", 2);
     // A voter keeps recent changes in memory, and those could be all changes. After a restart it has none, and must send a snapshot.
     for voter in fleet.leader_first().await? {
         fleet.stop_node(&voter).await?;
@@ -70,7 +70,7 @@ async fn start_empty_edge(run: &Run<'_>, program: &Path) -> Result<Start> {
 async fn wait_until_idle(run: &Run<'_>, pid: u32) {
     for _ in 0..QUIET_TRIES {
         let usage = Usage::read(&[pid]);
-        run.ground.clock.sleep(QUIET).await;
+        run.environment.clock.sleep(QUIET).await;
         if usage.spent_since() < QUIET / 10 {
             return;
         }

@@ -46,7 +46,7 @@ pub(super) async fn measure_control(run: &Run<'_>, report: &mut Report) -> Resul
     let voters = stage.fleet.voter_addresses();
     let addresses = run.add_relays(&mut stage.fleet, (0..relays).map(|number| rotate(&voters, number)).collect()).await?;
     // Only the first follower fetches the state. The others begin where it stands, because 1,000 copies would take long and show nothing.
-    let mut followers = Followers::new(run.ground.clock);
+    let mut followers = Followers::new(run.environment.clock);
     for (number, identity) in identities.iter().enumerate() {
         followers.add(identity, Upstream::Relay(addresses[number % relays]), followers.first_position())?;
         if number == 0 {
@@ -88,7 +88,7 @@ async fn measure_direct_edges(run: &Run<'_>, program: &Path) -> Result<(Stage, I
     let mut stage = run.start_stage(program, run.sizes.voters, run.secrets).await?;
     let mut identities = Identities::default();
     identities.grow(run, &stage.fleet, run.sizes.relays).await?;
-    let (voters, mut followers) = (stage.fleet.voter_addresses(), Followers::new(run.ground.clock));
+    let (voters, mut followers) = (stage.fleet.voter_addresses(), Followers::new(run.environment.clock));
     for (identity, voter) in identities.iter().zip(voters.iter().cycle()) {
         followers.add(identity, Upstream::Control(*voter), None)?;
     }
@@ -97,7 +97,7 @@ async fn measure_direct_edges(run: &Run<'_>, program: &Path) -> Result<(Stage, I
 }
 
 async fn measure_voters(run: &Run<'_>, stage: &mut Stage, followers: &Followers, length: Duration) -> Result<ControlCost> {
-    let (clock, bar) = (run.ground.clock, run.ground.bar("writing", 2));
+    let (clock, bar) = (run.environment.clock, run.environment.bar("writing", 2));
     // A question about the cluster's status can make all edges report, so it comes before the receipt that ends the preparation.
     let pids = stage.voter_pids().await?;
     let first = stage.change_secret().await?;
@@ -165,10 +165,10 @@ async fn measure_control_feeder(run: &Run<'_>, program: &Path) -> Result<(Stage,
 async fn measure_streams(run: &Run<'_>, stage: &mut Stage, identities: &Identities, feeder: Upstream, pid: u32) -> Result<StreamCost> {
     let alone_us = run.measure_rounds(stage, &[pid], LONE_RATE).await?;
     let (before, _) = usage::memory(pid);
-    let mut followers = Followers::new(run.ground.clock);
+    let mut followers = Followers::new(run.environment.clock);
     identities.iter().try_for_each(|identity| followers.add(identity, feeder, None))?;
     followers.wait_for(stage.change_secret().await?).await?;
-    run.ground.clock.sleep(MEMORY_SETTLES.min(run.sizes.round)).await;
+    run.environment.clock.sleep(MEMORY_SETTLES.min(run.sizes.round)).await;
     let (after, _) = usage::memory(pid);
     let streams = followers.streams();
     let feeding_us = run.measure_rounds(stage, &[pid], LONE_RATE).await?;
@@ -196,10 +196,10 @@ pub(super) async fn measure_edge(run: &Run<'_>, report: &mut Report) -> Result<(
 /// Returns the microseconds that an edge spends on a change, and on an idle second.
 async fn measure_lone_change(run: &Run<'_>, program: &Path) -> Result<(f64, f64)> {
     let mut stage = run.start_stage(program, 1, run.secrets).await?;
-    stage.fleet.grow_edges(1, &run.ground.bar("starting an edge", 1)).await?;
+    stage.fleet.grow_edges(1, &run.environment.bar("starting an edge", 1)).await?;
     let pids = stage.fleet.pids(&[edge_name(0)])?;
     // The edge may still be filling its table.
-    run.ground.clock.sleep(run.sizes.round).await;
+    run.environment.clock.sleep(run.sizes.round).await;
     let idle = stage.measure_idle(&pids, run.sizes.round).await;
     let busy = run.measure_rounds(&mut stage, &pids, LONE_RATE).await?;
     let last = stage.change_secret().await?;

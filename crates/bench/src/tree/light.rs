@@ -71,7 +71,7 @@ impl Identities {
     /// Lets edges join until there are `count` of them.
     pub(super) async fn grow(&mut self, run: &Run<'_>, fleet: &Fleet, count: usize) -> Result<()> {
         let numbers = self.0.len()..count;
-        let bar = &run.ground.bar("joining", numbers.len() as u64);
+        let bar = &run.environment.bar("joining", numbers.len() as u64);
         let entrance = &fleet.open_entrance(v1::NodeRole::Edge, numbers.len() as u32).await?;
         let joins = stream::iter(numbers).map(|number| async move {
             let name = format!("light-{}", number + 1);

@@ -110,14 +110,14 @@ async fn measure_program(run: &Run<'_>, program: &Path, troubles: &[Trouble]) ->
             if has_relays { Place { relays: upstreams, ..Place::default() } } else { Place { controls: upstreams, ..Place::default() } };
         (edge_name(number), place)
     });
-    fleet.add_edges(places.collect(), &run.ground.bar("starting edges", edges as u64)).await?;
+    fleet.add_edges(places.collect(), &run.environment.bar("starting edges", edges as u64)).await?;
 
-    let mut readers = Readers::start(&fleet, &records, edges, run.ground.clock)?;
-    let (bar, mut measured) = (run.ground.bar("writing to regions", troubles.len() as u64), Vec::new());
+    let mut readers = Readers::start(&fleet, &records, edges, run.environment.clock)?;
+    let (bar, mut measured) = (run.environment.bar("writing to regions", troubles.len() as u64), Vec::new());
     for &trouble in troubles {
         readers.wait_for(records.set(0).await?).await?;
-        let end = run.ground.clock.monotonic() + run.sizes.phase;
-        let (written, troubled) = tokio::join!(write_until(run.ground.clock, &records, end), make_trouble(run, &mut fleet, trouble, end));
+        let end = run.environment.clock.monotonic() + run.sizes.phase;
+        let (written, troubled) = tokio::join!(write_until(run.environment.clock, &records, end), make_trouble(run, &mut fleet, trouble, end));
         troubled?;
         measured.push((trouble, readers.measure(written?).await?));
         bar.inc(1);
@@ -157,7 +157,7 @@ async fn make_trouble(run: &Run<'_>, fleet: &mut Fleet, trouble: Trouble, end: D
         Trouble::Relays => Duration::from_secs(3),
         Trouble::Leaders => Duration::from_secs(5),
     };
-    let (clock, every, regions) = (run.ground.clock, every.min(run.sizes.phase), run.sizes.delays_ms.len());
+    let (clock, every, regions) = (run.environment.clock, every.min(run.sizes.phase), run.sizes.delays_ms.len());
     let mut due = clock.monotonic() + every / 5;
     for turn in 0.. {
         if due >= end {

@@ -9,7 +9,7 @@ use types::Position;
 
 use crate::{
     fleet::Fleet,
-    ground::Ground,
+    environment::Environment,
     launcher::Place,
     records::Records,
     report::{Measurement, median},
@@ -80,7 +80,7 @@ impl Sizes {
 
 /// The settings of one run.
 pub(super) struct Run<'a> {
-    pub(super) ground: &'a Ground,
+    pub(super) environment: &'a Environment,
     pub(super) own: &'a Path,
     pub(super) beside: Option<&'a Path>,
     pub(super) sizes: Sizes,
@@ -91,15 +91,15 @@ pub(super) struct Run<'a> {
 impl Run<'_> {
     /// Starts voters of `program`, and creates this many secrets.
     pub(super) async fn start_stage(&self, program: &Path, voters: u8, secrets: u32) -> Result<Stage> {
-        self.fill(Fleet::start(program, self.ground.dir(), voters).await?, secrets).await
+        self.fill(Fleet::start(program, self.environment.dir(), voters).await?, secrets).await
     }
 
     pub(super) async fn fill(&self, fleet: Fleet, secrets: u32) -> Result<Stage> {
-        let bar = self.ground.bar("filling a cluster", u64::from(secrets));
+        let bar = self.environment.bar("filling a cluster", u64::from(secrets));
         let operator = fleet.client(&fleet.leader_first().await?, 1)?;
         let records = Records::begin(operator, fleet.account().to_owned(), secrets, self.value_bytes).await?;
         records.fill(secrets, &bar).await?;
-        Ok(Stage { fleet, records, clock: self.ground.clock, secrets, changes: 0 })
+        Ok(Stage { fleet, records, clock: self.environment.clock, secrets, changes: 0 })
     }
 
     /// Starts a relay for each list of control nodes. They are named by [`relay_name`]. Returns their addresses.
@@ -107,14 +107,14 @@ impl Run<'_> {
         let addresses = upstreams.iter().map(|_| fleet.claim_port()).collect::<Result<Vec<_>>>()?;
         let places = upstreams.into_iter().zip(&addresses).map(|(controls, at)| Place { controls, listen: Some(*at), ..Place::default() });
         let relays = places.enumerate().map(|(number, place)| (relay_name(number), place)).collect();
-        fleet.add_edges(relays, &self.ground.bar("starting relays", addresses.len() as u64)).await?;
+        fleet.add_edges(relays, &self.environment.bar("starting relays", addresses.len() as u64)).await?;
         Ok(addresses)
     }
 
     /// Returns the median over the rounds of the microseconds that these processes spend on a change.
     pub(super) async fn measure_rounds(&self, stage: &mut Stage, pids: &[u32], rate: u32) -> Result<f64> {
-        let (bar, mut rounds) = (self.ground.bar("writing", u64::from(self.ground.rounds)), Vec::new());
-        for _ in 0..self.ground.rounds {
+        let (bar, mut rounds) = (self.environment.bar("writing", u64::from(self.environment.rounds)), Vec::new());
+        for _ in 0..self.environment.rounds {
             rounds.push(stage.measure_change(pids, rate, self.sizes.round).await?);
             bar.inc(1);
         }

@@ -25,7 +25,7 @@ struct Load {
 }
 
 pub(super) async fn measure(run: &Run<'_>, report: &mut Report) -> Result<()> {
-    let (clock, sizes) = (run.ground.clock, run.sizes);
+    let (clock, sizes) = (run.environment.clock, run.sizes);
     let mut stage = run.start_stage(run.own, sizes.voters, run.secrets).await?;
     let mut proxies = Vec::new();
     for voter in stage.fleet.voter_addresses() {
@@ -36,7 +36,7 @@ pub(super) async fn measure(run: &Run<'_>, report: &mut Report) -> Result<()> {
     let places = (0..sizes.storm_edges).map(|number| Place { relays: rotate(&relays, number), ..Place::default() });
     let edges = enrol_edges(run, &mut stage.fleet, places.collect()).await?;
 
-    let (pids, bar) = (stage.voter_pids().await?, run.ground.bar("starting all edges at once", 2));
+    let (pids, bar) = (stage.voter_pids().await?, run.environment.bar("starting all edges at once", 2));
     let count_bytes = || proxies.iter().map(Proxy::bytes).sum::<u64>();
     let begin = || (Usage::read(&pids), count_bytes(), clock.monotonic());
     let end = |(usage, bytes, began): (Usage, u64, Duration)| Load {
@@ -77,7 +77,7 @@ pub(super) async fn measure(run: &Run<'_>, report: &mut Report) -> Result<()> {
 
 /// Gives edges their configurations and identities, but does not start them. Returns their names.
 async fn enrol_edges(run: &Run<'_>, fleet: &mut Fleet, places: Vec<Place>) -> Result<Vec<String>> {
-    let bar = run.ground.bar("joining", places.len() as u64);
+    let bar = run.environment.bar("joining", places.len() as u64);
     let entrance = fleet.open_entrance(v1::NodeRole::Edge, places.len() as u32).await?;
     let names: Vec<_> = (0..places.len()).map(edge_name).collect();
     for (name, place) in names.iter().zip(&places) {

@@ -11,7 +11,7 @@ use types::UnixMillis;
 use super::{
     cluster::{Cluster, VOTERS},
     commands::{create_account, create_account_once, init},
-    rig::{Rig, SimClock, simulate},
+    fixture::{Fixture, SimClock, simulate},
 };
 use crate::{ClockStatus, Consensus, Runtime};
 
@@ -29,7 +29,7 @@ const BEHIND_MAX_MS: u64 = 5_000;
 
 /// Returns the middle one of the voters' clocks.
 fn middle(cluster: &Cluster) -> UnixMillis {
-    let mut shown: Vec<UnixMillis> = cluster.rigs.iter().map(|rig| rig.skew.wall()).collect();
+    let mut shown: Vec<UnixMillis> = cluster.rigs.iter().map(|fixture| fixture.skew.wall()).collect();
     shown.sort_unstable();
     shown[shown.len() / 2]
 }
@@ -149,8 +149,8 @@ fn log_time_stays_with_the_quorum_whichever_clock_steps() {
         // With one voter cut off and one clock wrong, no two clocks agree. Each new leader then goes on from the log time that it saw last.
         watched(&cluster, 4 * BEHIND_MAX_MS, async {
             for round in 0..3 {
-                for rig in &cluster.rigs {
-                    rig.skew.set((entropy.number() % 800) as i64 - 400);
+                for fixture in &cluster.rigs {
+                    fixture.skew.set((entropy.number() % 800) as i64 - 400);
                 }
                 let wrong = entropy.number() as usize % VOTERS.len();
                 cluster.rigs[wrong].skew.set(STEPS[entropy.number() as usize % STEPS.len()]);
@@ -166,7 +166,7 @@ fn log_time_stays_with_the_quorum_whichever_clock_steps() {
         })
         .await;
         cluster.net.cut.lock().clear();
-        cluster.rigs.iter().for_each(|rig| rig.skew.set(0));
+        cluster.rigs.iter().for_each(|fixture| fixture.skew.set(0));
         watched(&cluster, u64::MAX / 2, async {
             within(20, "all agree again", async || cluster.voters.iter().all(|voter| standing(voter) == ClockStatus::Agrees)).await;
             assert!(cluster.write(100).await);
@@ -181,7 +181,7 @@ fn cluster_is_bootstrapped_in_the_majoritys_time_though_one_clock_is_wrong() {
     for (seed, step) in STEPS.into_iter().enumerate() {
         simulate(seed as u64, async {
             for wrong in 0..VOTERS.len() {
-                let rigs: Vec<Rig> = VOTERS.map(|node| Rig::new(node, &VOTERS)).into();
+                let rigs: Vec<Fixture> = VOTERS.map(|node| Fixture::new(node, &VOTERS)).into();
                 rigs[wrong].skew.set(step);
                 let cluster = Cluster::start_over(rigs, seed as u64, 0).await;
                 watched(&cluster, BEHIND_MAX_MS, async {
@@ -230,7 +230,7 @@ fn cluster_that_slept_a_week_goes_on_in_the_present() {
         assert!(cluster.write(0).await);
         let leader = cluster.leader().await;
         SimRuntime::sleep(Duration::from_secs(3)).await;
-        cluster.rigs.iter().for_each(|rig| rig.skew.set(WEEK));
+        cluster.rigs.iter().for_each(|fixture| fixture.skew.set(WEEK));
         within(5, "the log is in the present", async || {
             let time = cluster.voters[leader].local_state().last_time();
             time.get() + 2_000 > middle(&cluster).get()
@@ -243,15 +243,15 @@ fn cluster_that_slept_a_week_goes_on_in_the_present() {
 
 #[test]
 fn voter_alone_follows_its_clock_and_slows_down_when_it_went_back() {
-    let rig = Rig::new(1, &[1]);
+    let fixture = Fixture::new(1, &[1]);
     simulate(1, async {
-        let voter = rig.start(std::sync::Arc::new(())).await.unwrap();
+        let voter = fixture.start(std::sync::Arc::new(())).await.unwrap();
         voter.propose(init(&[1])).await.unwrap();
-        rig.skew.set(WEEK);
+        fixture.skew.set(WEEK);
         voter.propose(create_account(1)).await.unwrap();
         let ahead = voter.local_state().last_time();
         assert!(ahead.since(SimClock.wall()) > Duration::from_millis(WEEK as u64 - 100));
-        rig.skew.set(0);
+        fixture.skew.set(0);
         SimRuntime::sleep(Duration::from_secs(60)).await;
         let gone = voter.local_state().last_time().since(ahead);
         assert!((Duration::from_secs(5)..Duration::from_secs(7)).contains(&gone), "{gone:?}");

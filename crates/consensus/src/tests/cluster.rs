@@ -20,7 +20,7 @@ use types::NodeId;
 
 use super::{
     commands::{account_id, create_account_once, init, set_quota},
-    rig::{Heard, Rig, SimClock, simulate},
+    fixture::{Heard, Fixture, SimClock, simulate},
 };
 use crate::{Consensus, Limits, PeerError, PeerRpc, PeerTransport, ProposeError, ReadError, Runtime, Timing};
 
@@ -98,27 +98,27 @@ pub(super) const LONG_AWAY: u64 = 35;
 
 pub(super) struct Cluster {
     pub(super) net: Arc<Net>,
-    pub(super) rigs: Vec<Rig>,
+    pub(super) rigs: Vec<Fixture>,
     pub(super) heard: Vec<Arc<Heard>>,
     pub(super) voters: Vec<Consensus>,
 }
 
 impl Cluster {
     pub(super) async fn start(seed: u64, loss_percent: u64) -> Self {
-        Self::start_over(VOTERS.map(|node| Rig::new(node, &VOTERS)).into(), seed, loss_percent).await
+        Self::start_over(VOTERS.map(|node| Fixture::new(node, &VOTERS)).into(), seed, loss_percent).await
     }
 
     /// Starts voters that write a snapshot file every ten entries, and keep hardly any log below it. After [`LONG_AWAY`] writes, a voter
     /// that was away needs a snapshot.
     pub(super) async fn with_short_logs(seed: u64) -> Self {
         let short = |node| {
-            let rig = Rig::new(node, &VOTERS);
-            Rig { limits: Limits { snapshot_entries: 10, keep_entries: 2, ..rig.limits }, ..rig }
+            let fixture = Fixture::new(node, &VOTERS);
+            Fixture { limits: Limits { snapshot_entries: 10, keep_entries: 2, ..fixture.limits }, ..fixture }
         };
         Self::start_over(VOTERS.map(short).into(), seed, 0).await
     }
 
-    pub(super) async fn start_over(rigs: Vec<Rig>, seed: u64, loss_percent: u64) -> Self {
+    pub(super) async fn start_over(rigs: Vec<Fixture>, seed: u64, loss_percent: u64) -> Self {
         let net = Arc::new(Net {
             entropy: SimEntropy::new(seed),
             voters: Mutex::default(),
@@ -138,17 +138,17 @@ impl Cluster {
     }
 
     pub(super) async fn start_voter(&self, index: usize) -> (Arc<Heard>, Consensus) {
-        let rig = &self.rigs[index];
+        let fixture = &self.rigs[index];
         let heard = Arc::new(Heard::default());
-        let port = Port { net: self.net.clone(), from: rig.node };
-        let options = rig.options(heard.clone(), Arc::new(port), Arc::new(rig.skew.clone()));
+        let port = Port { net: self.net.clone(), from: fixture.node };
+        let options = fixture.options(heard.clone(), Arc::new(port), Arc::new(fixture.skew.clone()));
         let voter = Consensus::start_on::<SimRuntime>(options).await.unwrap();
-        self.net.voters.lock().insert(rig.node, voter.clone());
+        self.net.voters.lock().insert(fixture.node, voter.clone());
         (heard, voter)
     }
 
     pub(super) fn nodes(&self) -> Vec<NodeId> {
-        self.rigs.iter().map(|rig| rig.node).collect()
+        self.rigs.iter().map(|fixture| fixture.node).collect()
     }
 
     /// Returns the voter that a quorum follows.
@@ -206,7 +206,7 @@ impl Cluster {
 impl Cluster {
     /// Starts one more node, which waits to be added.
     pub(super) async fn join(&mut self, node: u64) -> usize {
-        self.rigs.push(Rig { voters: BTreeMap::new(), ..Rig::new(node, &[]) });
+        self.rigs.push(Fixture { voters: BTreeMap::new(), ..Fixture::new(node, &[]) });
         let index = self.rigs.len() - 1;
         let (heard, voter) = self.start_voter(index).await;
         self.heard.push(heard);
@@ -219,14 +219,14 @@ impl Cluster {
 /// from a hint that no sync of its own makes durable (`crate::log`, invariant 3). So it must not go on leading by that hint.
 fn power_fails_right_after_an_acknowledgement(seed: u64) {
     let entropy = SimEntropy::new(seed);
-    let (rigs, led): (Vec<Rig>, usize) = simulate(seed, async {
+    let (rigs, led): (Vec<Fixture>, usize) = simulate(seed, async {
         let cluster = Cluster::start(entropy.number(), 0).await;
         assert!(cluster.write(0).await);
         let led = cluster.leader().await;
         cluster.voters[led].propose(create_account_once(1)).await.unwrap();
-        (cluster.rigs.iter().map(Rig::survivor).collect(), led)
+        (cluster.rigs.iter().map(Fixture::survivor).collect(), led)
     });
-    rigs.iter().for_each(|rig| rig.crash(entropy.number()));
+    rigs.iter().for_each(|fixture| fixture.crash(entropy.number()));
     simulate(seed + 1000, async {
         let cluster = Cluster::start_over(rigs, entropy.number(), 0).await;
         let state = loop {
@@ -399,16 +399,16 @@ fn voter_lives_on_while_the_leaders_snapshot_does_not_fit_and_needs_room_for_one
         for number in 1..=LONG_AWAY {
             assert!(cluster.write(number).await);
         }
-        let size = |rig: &Rig, path: &PathBuf| rig.disk.read(path).unwrap().len() as u64;
+        let size = |fixture: &Fixture, path: &PathBuf| fixture.disk.read(path).unwrap().len() as u64;
         let leader = &cluster.rigs[cluster.leader().await];
         let snapshot = leader.snapshot_files().iter().map(|path| size(leader, path)).max().unwrap();
-        let rig = &cluster.rigs[behind];
-        let used: u64 = rig.disk.files().iter().map(|path| size(rig, path)).sum();
-        rig.disk.set_faults(DiskFaults { capacity: Some(used + snapshot / 2), ..DiskFaults::default() });
+        let fixture = &cluster.rigs[behind];
+        let used: u64 = fixture.disk.files().iter().map(|path| size(fixture, path)).sum();
+        fixture.disk.set_faults(DiskFaults { capacity: Some(used + snapshot / 2), ..DiskFaults::default() });
         cluster.net.cut.lock().clear();
         SimRuntime::sleep(Duration::from_secs(10)).await;
         assert!(cluster.voters[behind].status().last_log < cluster.voters[cluster.leader().await].status().purged, "it cannot follow yet");
-        rig.disk.set_faults(DiskFaults { capacity: Some(used + snapshot * 3 / 2), ..DiskFaults::default() });
+        fixture.disk.set_faults(DiskFaults { capacity: Some(used + snapshot * 3 / 2), ..DiskFaults::default() });
         cluster.agree().await;
     });
 }
@@ -500,7 +500,7 @@ fn voters_that_start_again_elect_at_once_but_leave_a_leader_alone() {
         cluster.agree().await;
         cluster.rigs
     });
-    rigs.iter().for_each(|rig| rig.crash(1));
+    rigs.iter().for_each(|fixture| fixture.crash(1));
     simulate(2, async {
         let mut cluster = Cluster::start_over(rigs, 2, 0).await;
         let recovered = futures::future::try_join_all(cluster.voters.iter().map(|voter| voter.recovered()));

@@ -7,13 +7,13 @@ use sim_runtime::SimInstant;
 use super::{
     cluster::Cluster,
     commands::{account_id, create_account, create_account_once},
-    rig::{Rig, simulate},
+    fixture::{Fixture, simulate},
 };
 use crate::{ProposeError, ReadError};
 
 async fn cluster_of(voters: u64, seed: u64, loss_percent: u64) -> Cluster {
     let ids: Vec<u64> = (1..=voters).collect();
-    Cluster::start_over(ids.iter().map(|id| Rig::new(*id, &ids)).collect(), seed, loss_percent).await
+    Cluster::start_over(ids.iter().map(|id| Fixture::new(*id, &ids)).collect(), seed, loss_percent).await
 }
 
 fn now() -> Duration {

@@ -15,7 +15,7 @@ use storage::SnapshotDir;
 use super::{
     cluster::{Cluster, LONG_AWAY},
     commands::{account_id, create_account_once},
-    rig::{Rig, simulate},
+    fixture::{Fixture, simulate},
 };
 use crate::{
     DataFault, Runtime, StartError, list_corrupt_files,
@@ -34,7 +34,7 @@ fn copy_disk(disk: &SimDisk) -> SimDisk {
     copy
 }
 
-impl Rig {
+impl Fixture {
     fn files_in(&self, dir: &str) -> Vec<PathBuf> {
         self.disk.files().into_iter().filter(|path| path.starts_with(self.dir().join(dir))).collect()
     }
@@ -77,7 +77,7 @@ impl Rig {
 impl Cluster {
     async fn with_voters(count: u64) -> Self {
         let nodes: Vec<u64> = (1..=count).collect();
-        let cluster = Self::start_over(nodes.iter().map(|node| Rig::new(*node, &nodes)).collect(), 1, 0).await;
+        let cluster = Self::start_over(nodes.iter().map(|node| Fixture::new(*node, &nodes)).collect(), 1, 0).await;
         cluster.write_all(0..3).await;
         cluster.agree().await;
         cluster
@@ -239,10 +239,10 @@ fn corrupt_files_stay_in_place_until_a_leader_can_replace_them() {
         let [_, corrupt, absent] = cluster.leader_and_followers().await;
         cluster.stop_node(absent).await;
         cluster.stop_node(corrupt).await;
-        let rig = cluster.rigs[corrupt].survivor();
-        rig.corrupt_log();
-        let read_log = |dir| rig.files_in(dir).iter().map(|path| rig.disk.read(path)).collect::<Vec<_>>();
-        rig.disk.remove_file(&rig.dir().join("log/marks")).unwrap();
+        let fixture = cluster.rigs[corrupt].survivor();
+        fixture.corrupt_log();
+        let read_log = |dir| fixture.files_in(dir).iter().map(|path| fixture.disk.read(path)).collect::<Vec<_>>();
+        fixture.disk.remove_file(&fixture.dir().join("log/marks")).unwrap();
         let before = read_log("log");
 
         cluster.start_node(corrupt).await;
@@ -295,12 +295,12 @@ fn leader_rewrites_a_corrupt_snapshot_even_without_a_quorum() {
         cluster.write_all(1..LONG_AWAY).await;
         cluster.stop_node(other).await;
         cluster.voters[leader].snapshot().await.unwrap();
-        let rig = cluster.rigs[leader].survivor();
-        rig.disk.corrupt(rig.snapshot_files().last().unwrap(), 700, 1).unwrap();
+        let fixture = cluster.rigs[leader].survivor();
+        fixture.disk.corrupt(fixture.snapshot_files().last().unwrap(), 700, 1).unwrap();
 
         cluster.start_node(lagging).await;
         cluster.until_intact_with(lagging, LONG_AWAY - 1).await;
-        assert_eq!(rig.corrupt_files().len(), 1);
+        assert_eq!(fixture.corrupt_files().len(), 1);
     });
 }
 
@@ -312,15 +312,15 @@ fn leader_sends_a_snapshot_in_place_of_corrupt_entries() {
         cluster.stop_node(0).await;
         cluster.start_node(0).await;
         cluster.voters[0].recovered().await.unwrap();
-        let rig = cluster.rigs[0].survivor();
+        let fixture = cluster.rigs[0].survivor();
         for block in 1..8 {
-            rig.disk.corrupt(&rig.files_in("log")[0], block * 512 + 45, 1).unwrap();
+            fixture.disk.corrupt(&fixture.files_in("log")[0], block * 512 + 45, 1).unwrap();
         }
 
         let learner = cluster.join(2).await;
         cluster.voters[0].add_learner(cluster.rigs[learner].node, "learner:1").await.unwrap();
         cluster.until_intact_with(learner, 2).await;
-        assert_eq!(rig.corrupt_files().len(), 1);
+        assert_eq!(fixture.corrupt_files().len(), 1);
     });
 }
 

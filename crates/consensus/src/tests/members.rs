@@ -10,7 +10,7 @@ use types::NodeId;
 use super::{
     cluster::{Cluster, LONG_AWAY},
     commands::{account_id, create_account_once},
-    rig::simulate,
+    fixture::simulate,
 };
 use crate::{ChangeError, Consensus, Membership, PeerRpc, Runtime, Status, format, network::encode_append, raft};
 

@@ -14,12 +14,12 @@ use types::LogIndex;
 
 use super::{
     commands::{account_id, create_account, create_account_once, create_store, init, raise_level, update_level},
-    rig::{Heard, Rig, simulate},
+    fixture::{Heard, Fixture, simulate},
 };
 use crate::{Drive, Limits, ProposeError, ReadError, Runtime, StartError};
 
-async fn ready(rig: &Rig, heard: &Arc<Heard>) -> crate::Consensus {
-    let voter = rig.start(heard.clone()).await.unwrap();
+async fn ready(fixture: &Fixture, heard: &Arc<Heard>) -> crate::Consensus {
+    let voter = fixture.start(heard.clone()).await.unwrap();
     voter.recovered().await.unwrap();
     if voter.local_state().settings().unwrap().is_none() {
         voter.propose(init(&[1])).await.unwrap();
@@ -34,17 +34,17 @@ fn rebuilt(state: &State) -> State {
 
 #[test]
 pub(super) fn proposal_is_applied_and_read_back_by_who_was_answered() {
-    let rig = Rig::new(1, &[1]);
+    let fixture = Fixture::new(1, &[1]);
     simulate(1, async {
         let heard = Arc::new(Heard::default());
-        let voter = ready(&rig, &heard).await;
+        let voter = ready(&fixture, &heard).await;
         let reply = voter.propose(create_account(1)).await.unwrap();
         assert!(voter.local_state().position() >= reply.position);
         assert!(voter.linearizable().await.unwrap().account(account_id(1)).unwrap().is_some());
         let rejected = voter.propose(create_account(1)).await.unwrap_err();
         assert!(matches!(&rejected, ProposeError::Rejected(rejection) if rejection.kind == RejectionKind::AlreadyExists), "{rejected}");
         let status = voter.status();
-        assert_eq!((status.leader, status.in_flight, status.voters.len()), (Some(rig.node), 0, 1));
+        assert_eq!((status.leader, status.in_flight, status.voters.len()), (Some(fixture.node), 0, 1));
         assert_eq!(heard.sets().keys().last(), Some(&reply.position));
         voter.shutdown().await;
         assert!(matches!(voter.propose(create_account(2)).await, Err(ProposeError::Stopped(_))));
@@ -55,13 +55,13 @@ pub(super) fn proposal_is_applied_and_read_back_by_who_was_answered() {
 /// or if the chain or the audit log has changed.
 pub(super) fn crash_again_and_again(seed: u64) {
     let entropy = SimEntropy::new(seed);
-    let rig = Rig::new(1, &[1]);
+    let fixture = Fixture::new(1, &[1]);
     let acknowledged = Arc::new(Mutex::new(Vec::new()));
     let mut told = std::collections::BTreeMap::new();
     for round in 0..4_u64 {
         let heard = Arc::new(Heard::default());
         simulate(seed * 100 + round, async {
-            let voter = rig.start(heard.clone()).await.unwrap();
+            let voter = fixture.start(heard.clone()).await.unwrap();
             // Read at once, while the log may still hold more than is known to be committed.
             let state = voter.linearizable().await.unwrap();
             for (number, position) in acknowledged.lock().iter() {
@@ -72,7 +72,7 @@ pub(super) fn crash_again_and_again(seed: u64) {
                 );
             }
             assert_eq!(rebuilt(&state).state_root(), state.state_root());
-            check_audit(&rig, &state);
+            check_audit(&fixture, &state);
             if state.settings().unwrap().is_none() {
                 voter.propose(init(&[1])).await.unwrap();
             }
@@ -95,22 +95,22 @@ pub(super) fn crash_again_and_again(seed: u64) {
         for (position, hash) in heard.sets() {
             assert!(told.insert(position, hash).is_none_or(|before| before == hash), "seed {seed}: another change set at {position}");
         }
-        rig.crash(entropy.number());
+        fixture.crash(entropy.number());
     }
     assert!(!acknowledged.lock().is_empty(), "seed {seed}: nothing was acknowledged, so nothing was tested");
     // A voter that ends in good order has stored everything that replay made again.
     let state = simulate(seed, async {
-        let voter = ready(&rig, &Arc::default()).await;
+        let voter = ready(&fixture, &Arc::default()).await;
         voter.shutdown().await;
         voter.local_state()
     });
-    check_audit(&rig, &state);
+    check_audit(&fixture, &state);
 }
 
 /// Checks that the stored audit entries form one chain, and that this chain leads to the head in the state.
-fn check_audit(rig: &Rig, state: &State) {
+fn check_audit(fixture: &Fixture, state: &State) {
     let head = state.audit_head().unwrap();
-    let (cut, entries) = rig.audit_entries();
+    let (cut, entries) = fixture.audit_entries();
     let (mut sequence, mut hash) = cut.map_or((0, types::Hash::ZERO), |cut| (cut.sequence, cut.hash));
     for entry in entries {
         assert_eq!((entry.sequence, entry.previous), (sequence + 1, hash), "the audit log has a gap, or lost its beginning");
@@ -122,33 +122,33 @@ fn check_audit(rig: &Rig, state: &State) {
 
 #[test]
 fn audit_log_is_cut_by_size_and_its_chain_goes_on_from_the_cut() {
-    let rig = Rig { audit_bytes_max: 1, ..Rig::new(1, &[1]) };
+    let fixture = Fixture { audit_bytes_max: 1, ..Fixture::new(1, &[1]) };
     let mut cuts = 0;
     for round in 0..8 {
         simulate(round, async {
-            let voter = ready(&rig, &Arc::default()).await;
+            let voter = ready(&fixture, &Arc::default()).await;
             voter.recovered().await.unwrap();
             for number in 1..=60 {
                 voter.propose(create_account(round * 100 + number)).await.unwrap();
             }
-            check_audit(&rig, &voter.local_state());
+            check_audit(&fixture, &voter.local_state());
         });
-        let before = rig.audit_entries().0;
-        rig.crash(round);
-        let after = rig.audit_entries().0;
+        let before = fixture.audit_entries().0;
+        fixture.crash(round);
+        let after = fixture.audit_entries().0;
         assert!(after.map(|cut| cut.sequence) <= before.map(|cut| cut.sequence));
         cuts += u64::from(after.is_some());
     }
     assert!(cuts > 2, "nothing was cut, so nothing was tested");
     simulate(99, async {
-        let voter = ready(&rig, &Arc::default()).await;
+        let voter = ready(&fixture, &Arc::default()).await;
         voter.shutdown().await;
-        let (cut, entries) = rig.audit_entries();
+        let (cut, entries) = fixture.audit_entries();
         let state = voter.local_state();
-        check_audit(&rig, &state);
+        check_audit(&fixture, &state);
         assert_eq!(entries.last().map(|last| last.sequence), Some(state.audit_head().unwrap().sequence));
         assert!(cut.is_some_and(|cut| cut.sequence + 1 == entries[0].sequence), "{cut:?}");
-        assert!(rig.audit().bytes() < 200 << 10, "{}", rig.audit().bytes());
+        assert!(fixture.audit().bytes() < 200 << 10, "{}", fixture.audit().bytes());
     });
 }
 
@@ -159,24 +159,24 @@ fn acknowledged_proposals_survive_every_crash() {
 
 #[test]
 fn sole_voter_serves_without_waiting_for_an_election_timeout() {
-    let rig = Rig::new(1, &[1]);
+    let fixture = Fixture::new(1, &[1]);
     for round in 0..3 {
         simulate(round, async {
             let begin = sim_runtime::SimInstant::try_now().unwrap().elapsed_since_start();
-            let voter = ready(&rig, &Arc::default()).await;
+            let voter = ready(&fixture, &Arc::default()).await;
             voter.propose(create_account(round + 1)).await.unwrap();
             let took = sim_runtime::SimInstant::try_now().unwrap().elapsed_since_start() - begin;
             assert!(took < Duration::from_millis(200), "round {round}: {took:?}");
         });
-        rig.crash(round);
+        fixture.crash(round);
     }
 }
 
 #[test]
 fn restart_loads_the_newest_snapshot_file_and_replays_what_came_after() {
-    let rig = Rig::new(1, &[1]);
+    let fixture = Fixture::new(1, &[1]);
     let state_root = simulate(1, async {
-        let voter = ready(&rig, &Arc::default()).await;
+        let voter = ready(&fixture, &Arc::default()).await;
         for number in 1..=30 {
             voter.propose(create_account(number)).await.unwrap();
         }
@@ -187,7 +187,7 @@ fn restart_loads_the_newest_snapshot_file_and_replays_what_came_after() {
     });
     let heard = Arc::new(Heard::default());
     simulate(2, async {
-        let voter = rig.start(heard.clone()).await.unwrap();
+        let voter = fixture.start(heard.clone()).await.unwrap();
         voter.recovered().await.unwrap();
         assert_eq!((voter.local_state().state_root(), heard.sets().len()), (state_root, 1));
     });
@@ -195,22 +195,22 @@ fn restart_loads_the_newest_snapshot_file_and_replays_what_came_after() {
 
 #[test]
 fn voter_goes_on_without_a_snapshot_file_that_does_not_fit_and_writes_it_once_there_is_room() {
-    let rig = Rig::new(1, &[1]);
+    let fixture = Fixture::new(1, &[1]);
     // Run once without an earlier file, and once with one.
     for run in 0..2 {
         simulate(1 + run, async {
-            let voter = if run == 0 { ready(&rig, &Arc::default()).await } else { rig.start(Arc::new(())).await.unwrap() };
+            let voter = if run == 0 { ready(&fixture, &Arc::default()).await } else { fixture.start(Arc::new(())).await.unwrap() };
             voter.recovered().await.unwrap();
             let first = 1 + run * 100;
             // The audit log creates its files when the first entries are a second old.
             SimRuntime::sleep(Duration::from_secs(3)).await;
-            let used = rig.disk.files().iter().map(|file| rig.disk.read(file).unwrap().len() as u64).sum::<u64>();
-            rig.disk.set_faults(DiskFaults { capacity: Some(used + 200), ..DiskFaults::default() });
+            let used = fixture.disk.files().iter().map(|file| fixture.disk.read(file).unwrap().len() as u64).sum::<u64>();
+            fixture.disk.set_faults(DiskFaults { capacity: Some(used + 200), ..DiskFaults::default() });
             let rejected = voter.snapshot().await.unwrap_err();
             let ReadError::Unavailable { reason } = rejected else { panic!("{rejected}") };
             assert!(reason.contains("the disk is full"), "{reason}");
             assert_eq!(voter.status().snapshot_trouble, Some(reason.clone()));
-            rig.disk.set_faults(DiskFaults::default());
+            fixture.disk.set_faults(DiskFaults::default());
             for number in first..first + 100 {
                 voter.propose(create_account(number)).await.unwrap();
             }
@@ -220,14 +220,14 @@ fn voter_goes_on_without_a_snapshot_file_that_does_not_fit_and_writes_it_once_th
             voter.shutdown().await;
         });
     }
-    assert!(!rig.snapshot_files().is_empty());
+    assert!(!fixture.snapshot_files().is_empty());
 }
 
 #[test]
 fn proposal_that_waited_too_long_at_the_leader_does_not_say_that_there_is_none() {
-    let rig = Rig::new(1, &[1]);
+    let fixture = Fixture::new(1, &[1]);
     simulate(1, async {
-        let voter = ready(&rig, &Arc::default()).await;
+        let voter = ready(&fixture, &Arc::default()).await;
         let error = voter.propose_within(create_account(1), Duration::ZERO).await.unwrap_err();
         assert!(matches!(error, ProposeError::Unavailable { .. }) && error.to_string().contains("overloaded"), "{error}");
     });
@@ -235,9 +235,9 @@ fn proposal_that_waited_too_long_at_the_leader_does_not_say_that_there_is_none()
 
 #[test]
 fn voter_starts_without_the_newest_snapshot_file_when_that_is_corrupt() {
-    let rig = Rig::new(1, &[1]);
+    let fixture = Fixture::new(1, &[1]);
     let (state_root, purged) = simulate(1, async {
-        let voter = ready(&rig, &Arc::default()).await;
+        let voter = ready(&fixture, &Arc::default()).await;
         for number in 1..=120 {
             voter.propose(create_account(number)).await.unwrap();
         }
@@ -251,20 +251,20 @@ fn voter_starts_without_the_newest_snapshot_file_when_that_is_corrupt() {
         result
     });
     assert!(purged > Some(LogIndex::new(50)), "the log was purged below the snapshot: {purged:?}");
-    let files = rig.snapshot_files();
+    let files = fixture.snapshot_files();
     assert_eq!(files.len(), 2);
-    rig.disk.corrupt(&files[1], 700, 1).unwrap();
+    fixture.disk.corrupt(&files[1], 700, 1).unwrap();
     simulate(2, async {
-        let voter = rig.start(Arc::new(())).await.unwrap();
+        let voter = fixture.start(Arc::new(())).await.unwrap();
         voter.recovered().await.unwrap();
         assert_eq!(voter.local_state().state_root(), state_root);
         voter.snapshot().await.unwrap();
         voter.shutdown().await;
     });
     // The corrupt file is gone. So there is still a good one when the next one is corrupt, too.
-    rig.disk.corrupt(rig.snapshot_files().last().unwrap(), 700, 1).unwrap();
+    fixture.disk.corrupt(fixture.snapshot_files().last().unwrap(), 700, 1).unwrap();
     simulate(3, async {
-        let voter = rig.start(Arc::new(())).await.unwrap();
+        let voter = fixture.start(Arc::new(())).await.unwrap();
         voter.recovered().await.unwrap();
         assert_eq!(voter.local_state().state_root(), state_root);
     });
@@ -272,20 +272,20 @@ fn voter_starts_without_the_newest_snapshot_file_when_that_is_corrupt() {
 
 #[test]
 fn voter_whose_copies_are_all_gone_fails_to_start() {
-    let rig = Rig::new(1, &[1]);
+    let fixture = Fixture::new(1, &[1]);
     simulate(1, async {
-        let voter = ready(&rig, &Arc::default()).await;
+        let voter = ready(&fixture, &Arc::default()).await;
         for number in 1..=120 {
             voter.propose(create_account(number)).await.unwrap();
         }
         voter.snapshot().await.unwrap();
         voter.shutdown().await;
     });
-    for file in rig.snapshot_files() {
-        rig.disk.corrupt(&file, 700, 1).unwrap();
+    for file in fixture.snapshot_files() {
+        fixture.disk.corrupt(&file, 700, 1).unwrap();
     }
     simulate(2, async {
-        let error = rig.start(Arc::new(())).await.err().unwrap();
+        let error = fixture.start(Arc::new(())).await.err().unwrap();
         assert!(matches!(error, StartError::Lost { .. }), "{error}");
         assert!(error.to_string().contains("no snapshot reaches entry"), "{error}");
     });
@@ -293,21 +293,21 @@ fn voter_whose_copies_are_all_gone_fails_to_start() {
 
 #[test]
 fn audit_log_keeps_each_entry_once_through_crashes() {
-    let rig = Rig::new(1, &[1]);
+    let fixture = Fixture::new(1, &[1]);
     for round in 0..6 {
         simulate(round, async {
-            let voter = ready(&rig, &Arc::default()).await;
+            let voter = ready(&fixture, &Arc::default()).await;
             for number in 1..=20 {
                 voter.propose(create_account(round * 100 + number)).await.unwrap();
             }
         });
-        rig.crash(round);
+        fixture.crash(round);
     }
     simulate(99, async {
-        let voter = ready(&rig, &Arc::default()).await;
+        let voter = ready(&fixture, &Arc::default()).await;
         let head = voter.local_state().audit_head().unwrap();
         voter.shutdown().await;
-        let audit = rig.audit();
+        let audit = fixture.audit();
         let entries = audit.read(1..u64::MAX, usize::MAX).unwrap();
         assert_eq!(entries.len() as u64, head.sequence);
         let mut previous = types::Hash::ZERO;
@@ -322,9 +322,9 @@ fn audit_log_keeps_each_entry_once_through_crashes() {
 
 #[test]
 fn entry_that_does_not_decode_stops_the_voter_before_it_is_applied() {
-    let rig = Rig::new(1, &[1]);
+    let fixture = Fixture::new(1, &[1]);
     simulate(1, async {
-        let voter = ready(&rig, &Arc::default()).await;
+        let voter = ready(&fixture, &Arc::default()).await;
         voter.propose(create_account(1)).await.unwrap();
         voter.shutdown().await;
     });
@@ -332,8 +332,8 @@ fn entry_that_does_not_decode_stops_the_voter_before_it_is_applied() {
     let mut newer = create_account(2).encode().to_vec();
     newer[1..5].copy_from_slice(&99_u32.to_be_bytes());
     simulate(2, async {
-        let disk = Arc::new(rig.disk.clone());
-        let (writer, reader) = storage::LogWriter::open(disk, rig.log_options("log"), Drive::Inline).unwrap();
+        let disk = Arc::new(fixture.disk.clone());
+        let (writer, reader) = storage::LogWriter::open(disk, fixture.log_options("log"), Drive::Inline).unwrap();
         let next = reader.next_index();
         let (_, last) = reader.read(next - 1..next, 1).unwrap().remove(0);
         let last = crate::format::decode_entry(next - 1, last).unwrap();
@@ -343,7 +343,7 @@ fn entry_that_does_not_decode_stops_the_voter_before_it_is_applied() {
         writer.close().unwrap();
     });
     simulate(3, async {
-        let voter = rig.start(Arc::new(())).await.unwrap();
+        let voter = fixture.start(Arc::new(())).await.unwrap();
         let reason = voter.stopped().await;
         assert!(reason.to_string().contains("feature level 99"), "{reason}");
         assert!(voter.local_state().account(account_id(1)).unwrap().is_some());
@@ -353,11 +353,11 @@ fn entry_that_does_not_decode_stops_the_voter_before_it_is_applied() {
 
 #[test]
 fn voter_held_at_level_1_stops_before_the_level_rises_and_does_not_start_above_it() {
-    let held = |rig: &Rig| Rig { limits: Limits { level_max: types::FeatureLevel::new(1), ..rig.limits }, ..rig.survivor() };
-    let rig = Rig::new(1, &[1]);
+    let held = |fixture: &Fixture| Fixture { limits: Limits { level_max: types::FeatureLevel::new(1), ..fixture.limits }, ..fixture.survivor() };
+    let fixture = Fixture::new(1, &[1]);
     let text = "it needs feature level 2, but this node supports up to 1: upgrade this node";
     simulate(1, async {
-        let voter = ready(&held(&rig), &Arc::default()).await;
+        let voter = ready(&held(&fixture), &Arc::default()).await;
         voter.propose(create_account(1)).await.unwrap();
         voter.propose(update_level(1, 2)).await.unwrap();
         let lost = voter.propose(raise_level(2)).await.unwrap_err();
@@ -371,7 +371,7 @@ fn voter_held_at_level_1_stops_before_the_level_rises_and_does_not_start_above_i
     // snapshot file.
     for (round, rejected) in [(0, text), (1, "the state needs feature level 2, but this node supports up to 1")] {
         simulate(2 + round, async {
-            let voter = ready(&rig, &Arc::default()).await;
+            let voter = ready(&fixture, &Arc::default()).await;
             assert_eq!(voter.local_state().feature_level().unwrap().get(), 2);
             if round == 1 {
                 voter.snapshot().await.unwrap();
@@ -379,7 +379,7 @@ fn voter_held_at_level_1_stops_before_the_level_rises_and_does_not_start_above_i
             voter.shutdown().await;
         });
         simulate(4 + round, async {
-            let error = held(&rig).start(Arc::new(())).await.err().unwrap();
+            let error = held(&fixture).start(Arc::new(())).await.err().unwrap();
             assert!(error.to_string().contains(rejected), "{error}");
         });
     }
@@ -387,10 +387,10 @@ fn voter_held_at_level_1_stops_before_the_level_rises_and_does_not_start_above_i
 
 #[test]
 fn proposals_over_the_limit_are_told_to_try_again() {
-    let mut rig = Rig::new(1, &[1]);
-    rig.limits = Limits { proposals_max: 2, ..rig.limits };
+    let mut fixture = Fixture::new(1, &[1]);
+    fixture.limits = Limits { proposals_max: 2, ..fixture.limits };
     simulate(1, async {
-        let voter = ready(&rig, &Arc::default()).await;
+        let voter = ready(&fixture, &Arc::default()).await;
         let all: Vec<_> = (1..=3).map(|number| voter.propose(create_account(number))).collect();
         let results = futures::future::join_all(all).await;
         assert!(results[0].is_ok() && results[1].is_ok());
@@ -405,10 +405,10 @@ fn proposals_over_the_limit_are_told_to_try_again() {
 
 #[test]
 fn caller_that_hangs_up_does_not_stop_its_proposal() {
-    let rig = Rig::new(1, &[1]);
+    let fixture = Fixture::new(1, &[1]);
     simulate(1, async {
         let heard = Arc::new(Heard::default());
-        let voter = ready(&rig, &heard).await;
+        let voter = ready(&fixture, &heard).await;
         let before = voter.local_state().position();
         {
             let mut proposal = Box::pin(voter.propose(create_account(1)));
@@ -423,10 +423,10 @@ fn caller_that_hangs_up_does_not_stop_its_proposal() {
 
 #[test]
 pub(super) fn leader_ticks_once_a_second_by_its_clock() {
-    let rig = Rig::new(1, &[1]);
+    let fixture = Fixture::new(1, &[1]);
     simulate(1, async {
         let heard = Arc::new(Heard::default());
-        let _voter = ready(&rig, &heard).await;
+        let _voter = ready(&fixture, &heard).await;
         SimRuntime::sleep(Duration::from_millis(5_500)).await;
         let ticks = heard.ticks();
         assert!((5..=6).contains(&ticks.len()), "{ticks:?}");
@@ -436,9 +436,9 @@ pub(super) fn leader_ticks_once_a_second_by_its_clock() {
 
 #[test]
 fn bad_options_are_rejected_before_anything_is_touched() {
-    let rig = Rig::new(1, &[2, 3]);
+    let fixture = Fixture::new(1, &[2, 3]);
     simulate(1, async {
-        let error = rig.start(Arc::new(())).await.err().unwrap();
+        let error = fixture.start(Arc::new(())).await.err().unwrap();
         assert_eq!(error.to_string(), "invalid consensus options: the initial membership does not include this node, 1");
     });
 }

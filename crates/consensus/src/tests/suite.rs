@@ -14,7 +14,7 @@ use openraft_rt_tokio::TokioRuntime;
 use seams::{Disk, sim::SimDisk};
 use storage::Drive;
 
-use super::rig::SEGMENT_BYTES;
+use super::fixture::SEGMENT_BYTES;
 use crate::{
     integrity::marker::MarkerFile,
     log::{RaftLog, SnapshotReach},

@@ -148,25 +148,25 @@ pub(crate) fn require_log(data: &Path) -> Result<(), BootstrapError> {
 ///
 /// Without that file, an empty log never becomes a new cluster. The disk may be lost or not mounted, or the node should join an existing
 /// cluster. Otherwise two clusters with the same name could both accept writes.
-pub(crate) async fn bootstrap_cluster(core: &Core, ground: BootstrapOptions<'_>) -> Result<(), BootstrapError> {
-    let bytes = core.node_keys.get(KeyName::Bootstrap).map_err(|_| BootstrapError::NotBootstrapped { path: ground.data.to_owned() })?;
+pub(crate) async fn bootstrap_cluster(core: &Core, fixture: BootstrapOptions<'_>) -> Result<(), BootstrapError> {
+    let bytes = core.node_keys.get(KeyName::Bootstrap).map_err(|_| BootstrapError::NotBootstrapped { path: fixture.data.to_owned() })?;
     let path = core.node_keys.path(KeyName::Bootstrap);
     let bootstrap = BootstrapData::decode(&path, bytes.expose())?;
     if bootstrap.cluster != core.cluster {
         return Err(BootstrapError::OtherBootstrap { path, bootstrap: bootstrap.cluster, own: core.cluster });
     }
     let recovery_key = NodePublicKey::decode(&bootstrap.recovery.envelope)?;
-    let holders = ground.nodes.iter().filter(|node| node.role != NodeRole::Relay);
+    let holders = fixture.nodes.iter().filter(|node| node.role != NodeRole::Relay);
     let recipients = holders.map(|node| Ok((node.id.into(), NodePublicKey::decode(&node.envelope_key)?)));
     let recovery = std::iter::once(Ok((seal::Recipient::Recovery, recovery_key.clone())));
     let recipients = recipients.chain(recovery).collect::<Result<Vec<_>, SealError>>()?;
     let domain = types::KeyDomain::global();
     let name = KekName { cluster: core.cluster, domain: &domain, epoch: KekEpoch::new(1) };
-    let epoch = NewKek::make(&*core.entropy, ground.root, &name, recipients)?;
+    let epoch = NewKek::make(&*core.entropy, fixture.root, &name, recipients)?;
     let init = InitCluster {
         cluster: core.cluster,
-        settings: ground.settings,
-        signers: vec![MemberKey { node: core.node, key: ground.signing_key }],
+        settings: fixture.settings,
+        signers: vec![MemberKey { node: core.node, key: fixture.signing_key }],
         threshold: 1,
         operator_token: bootstrap.operator_token,
         operator_token_id: TokenId::from_bytes(core.entropy.id()),
@@ -174,7 +174,7 @@ pub(crate) async fn bootstrap_cluster(core: &Core, ground: BootstrapOptions<'_>)
         domain,
         commitment: epoch.commitment,
         envelopes: epoch.envelopes,
-        nodes: ground.nodes.to_vec(),
+        nodes: fixture.nodes.to_vec(),
         authority: build_authority_record(core, &bootstrap, &recovery_key)?,
         recovery: Some(RecoveryRecord {
             signing_key: bootstrap.recovery.signing,

@@ -261,7 +261,7 @@ pub(crate) fn missing_scope(state: &State, secret: &ResolvedSecret, kind: Consum
 
 #[cfg(test)]
 mod tests {
-    use backup::world::{TOKEN_HASH, World};
+    use backup::fixture::{TOKEN_HASH, Fixture};
     use state::{CommandBody, Grant, Principal, Role, trace_reads};
     use types::{TokenId, UnixMillis};
 
@@ -281,11 +281,11 @@ mod tests {
 
     #[test]
     fn call_without_a_declared_right_is_rejected_whoever_calls() {
-        let (world, mut call) = (World::new(1), Call::for_test(Credential::Token(TOKEN_HASH)));
+        let (fixture, mut call) = (Fixture::new(1), Call::for_test(Credential::Token(TOKEN_HASH)));
         let (declared, known) = (Some(Need::Everywhere(Right::ReadCluster)), Some(Need::Known));
         for (need, expected) in [(declared, Ok(())), (None, Err(ErrorKind::Internal)), (known, Err(ErrorKind::Internal))] {
             call.need = need;
-            let caller = Caller::identify(&world.state, &call, UnixMillis::new(0)).unwrap();
+            let caller = Caller::identify(&fixture.state, &call, UnixMillis::new(0)).unwrap();
             assert_eq!(caller.require(GrantScope::Cluster).map_err(|error| error.kind), expected, "{need:?}");
             assert_eq!(caller.may_call(GrantScope::Cluster), expected.is_ok(), "{need:?}");
         }
@@ -293,14 +293,14 @@ mod tests {
 
     #[test]
     fn id_of_another_account_is_answered_as_an_unknown_one_by_the_same_reads() {
-        let mut world = World::new(1);
+        let mut fixture = Fixture::new(1);
         let operator = Principal::Operator { token: TOKEN_HASH };
-        world.apply(operator, CommandBody::CreateAccount { account: OTHERS, name: "others".parse().unwrap() });
-        world.apply(operator, CommandBody::CreateStore { account: OTHERS, store: STORE_OF_OTHERS, name: "theirs".parse().unwrap() });
+        fixture.apply(operator, CommandBody::CreateAccount { account: OTHERS, name: "others".parse().unwrap() });
+        fixture.apply(operator, CommandBody::CreateStore { account: OTHERS, store: STORE_OF_OTHERS, name: "theirs".parse().unwrap() });
         let grants = vec![Grant { role: Role::Admin, scope: GrantScope::Account(MINE) }];
         let (hash, token) = ([0x55; 32], TokenId::from_bytes([0x56; 16]));
-        world.apply(operator, CommandBody::CreateOperatorToken { token, hash, name: "mine".parse().unwrap(), grants, expires: None });
-        let state = &world.state;
+        fixture.apply(operator, CommandBody::CreateOperatorToken { token, hash, name: "mine".parse().unwrap(), grants, expires: None });
+        let state = &fixture.state;
         let call = Call::for_test(Credential::Token(hash));
         let caller = Caller::identify(state, &call, UnixMillis::new(0)).unwrap();
 
@@ -342,12 +342,12 @@ mod tests {
 
     #[test]
     fn name_of_an_account_costs_as_many_reads_as_the_caller_has_accounts() {
-        let mut world = World::new(1);
+        let mut fixture = Fixture::new(1);
         let operator = Principal::Operator { token: TOKEN_HASH };
         let grants = vec![Grant { role: Role::Admin, scope: GrantScope::Account(MINE) }];
         let (hash, token) = ([0x55; 32], TokenId::from_bytes([0x56; 16]));
-        world.apply(operator, CommandBody::CreateOperatorToken { token, hash, name: "mine".parse().unwrap(), grants, expires: None });
-        let own = world.state.account(MINE).unwrap().unwrap().name.to_string();
+        fixture.apply(operator, CommandBody::CreateOperatorToken { token, hash, name: "mine".parse().unwrap(), grants, expires: None });
+        let own = fixture.state.account(MINE).unwrap().unwrap().name.to_string();
         let asked = |state: &State, name: &str| {
             let call = Call::for_test(Credential::Token(hash));
             let caller = Caller::identify(state, &call, UnixMillis::new(0)).unwrap();
@@ -358,15 +358,15 @@ mod tests {
         };
         let unknown = "e".repeat(32);
         let names = [own.as_str(), "theirs", "nobody", &unknown];
-        let before = names.map(|name| asked(&world.state, name));
+        let before = names.map(|name| asked(&fixture.state, name));
         assert_eq!(before, [(Some(MINE), 1), (None, 1), (None, 1), (None, 2)], "an id is looked up as such before");
         for number in 0..50 {
             let account = AccountId::from_bytes([0x80 | number; 16]);
-            world.apply(operator, CommandBody::CreateAccount { account, name: "theirs".parse().unwrap() });
+            fixture.apply(operator, CommandBody::CreateAccount { account, name: "theirs".parse().unwrap() });
         }
         // One more account has the same name as the caller's own. The caller still finds its own.
         let account = AccountId::from_bytes([0x70; 16]);
-        world.apply(operator, CommandBody::CreateAccount { account, name: own.parse().unwrap() });
-        assert_eq!(names.map(|name| asked(&world.state, name)), before);
+        fixture.apply(operator, CommandBody::CreateAccount { account, name: own.parse().unwrap() });
+        assert_eq!(names.map(|name| asked(&fixture.state, name)), before);
     }
 }

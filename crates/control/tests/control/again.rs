@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use wire::v1;
 
 use crate::{
-    harness::{ACCOUNT, Ground, bind, create, create_consumer, item, with_store},
+    harness::{ACCOUNT, Fixture, bind, create, create_consumer, item, with_store},
     http::{HttpResponse, Rest},
 };
 
@@ -14,11 +14,11 @@ const AGAIN: &[(&str, &str)] = &[("x-stainless-retry-count", "1")];
 
 #[tokio::test]
 async fn deletion_that_comes_again_gets_its_first_answer_as_long_as_it_is_true() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let store = with_store(&node.operator()).await;
     create_consumer(&node.operator(), "shop").await;
-    let rest = Rest::operator(&ground, &node);
+    let rest = Rest::operator(&fixture, &node);
     let grant = v1::TokenGrant { role: "admin".into(), account: ACCOUNT.into(), ..Default::default() };
     let token = v1::CreateTokenRequest { name: "other".into(), grants: vec![grant], ..Default::default() };
     let other = rest.by(&node.operator().create_token(token).await.unwrap().token);
@@ -79,10 +79,10 @@ async fn deletion_that_comes_again_gets_its_first_answer_as_long_as_it_is_true()
 
 #[tokio::test]
 async fn rollback_that_comes_again_is_done_once() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     with_store(&node.operator()).await;
-    let rest = Rest::operator(&ground, &node);
+    let rest = Rest::operator(&fixture, &node);
     let secrets = format!("/accounts/{ACCOUNT}/secrets_store/stores/default/secrets");
     rest.post(&secrets, &json!({"name": "KEY", "value": "good", "scopes": ["workers"]})).await.result();
     let one = format!("{secrets}/KEY");
@@ -121,10 +121,10 @@ async fn rollback_that_comes_again_is_done_once() {
 
 #[tokio::test]
 async fn undelete_and_destruction_that_come_again_get_their_first_answer() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     with_store(&node.operator()).await;
-    let rest = Rest::operator(&ground, &node);
+    let rest = Rest::operator(&fixture, &node);
     let secrets = format!("/accounts/{ACCOUNT}/secrets_store/stores/default/secrets");
     let made = rest.post(&secrets, &json!({"name": "KEY", "value": "v", "scopes": ["workers"]})).await;
     let one = format!("{secrets}/KEY");
@@ -154,8 +154,8 @@ async fn undelete_and_destruction_that_come_again_get_their_first_answer() {
 
 #[tokio::test]
 async fn bindings_are_paged_as_other_lists_are() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     client.create_secrets(create(vec![item("KEY", "v")])).await.unwrap();
@@ -165,7 +165,7 @@ async fn bindings_are_paged_as_other_lists_are() {
             client.bind(bind(consumer, &format!("B{place:02}"), "KEY")).await.unwrap();
         }
     }
-    let rest = Rest::operator(&ground, &node);
+    let rest = Rest::operator(&fixture, &node);
     let bindings = format!("/accounts/{ACCOUNT}/secrets_store/bindings");
     let list = async |query: &str| {
         let response = rest.get(&format!("{bindings}{query}")).await;
@@ -197,15 +197,15 @@ async fn bindings_are_paged_as_other_lists_are() {
 
 #[tokio::test]
 async fn quota_and_account_show_all_that_is_limited_to_who_may_know() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     client.create_secrets(create(vec![item("A", "v"), item("B", "v")])).await.unwrap();
     let grant =
         |store: &str| v1::TokenGrant { role: "reporter".into(), account: ACCOUNT.into(), store: store.into(), ..Default::default() };
     let token = |store: &str| v1::CreateTokenRequest { name: "t".into(), grants: vec![grant(store)], ..Default::default() };
-    let rest = Rest::operator(&ground, &node);
+    let rest = Rest::operator(&fixture, &node);
     let whole = rest.by(&client.create_token(token("")).await.unwrap().token);
     let one = rest.by(&client.create_token(token("default")).await.unwrap().token);
     rest.delete(&format!("/accounts/{ACCOUNT}/secrets_store/stores/default/secrets/A")).await.result();
@@ -230,13 +230,13 @@ async fn quota_and_account_show_all_that_is_limited_to_who_may_know() {
 
 #[tokio::test]
 async fn what_a_path_or_binding_names_and_cannot_be_is_answered_as_what_is_not_there() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     client.create_secrets(create(vec![item("KEY", "v")])).await.unwrap();
     create_consumer(&client, "shop").await;
-    let rest = Rest::operator(&ground, &node);
+    let rest = Rest::operator(&fixture, &node);
     let secrets = format!("/accounts/{ACCOUNT}/secrets_store/stores/default/secrets");
     for name in ["a.b", "NONE", "%00", "a%2Fb"] {
         assert_eq!(rest.delete(&format!("{secrets}/{name}")).await.error(), (404, 1001, "secret_not_found"), "{name}");

@@ -4,7 +4,7 @@ use std::alloc::System;
 
 use stats_alloc::{INSTRUMENTED_SYSTEM, Region, StatsAlloc};
 
-use crate::harness::{Ground, create, item, set, with_store};
+use crate::harness::{Fixture, create, item, set, with_store};
 
 #[global_allocator]
 static ALLOCATOR: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
@@ -16,8 +16,8 @@ const BYTES_MAX: usize = 90_000;
 
 #[tokio::test]
 async fn write_at_the_leader_allocates_little() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     let names = ["A", "B", "C", "D", "E", "F", "G", "H"];

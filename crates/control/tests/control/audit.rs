@@ -9,7 +9,7 @@ use wire::{
     v1::{self, export_audit_reply::Part},
 };
 
-use crate::harness::{ACCOUNT, Ground, create, item, rejected, set, until, with_store};
+use crate::harness::{ACCOUNT, Fixture, create, item, rejected, set, until, with_store};
 
 fn ask(filter: v1::AuditFilter) -> v1::ListAuditRequest {
     v1::ListAuditRequest { filter: Some(filter), ..Default::default() }
@@ -26,8 +26,8 @@ async fn token(client: &Client, name: &str, role: &str, account: &str, store: &s
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn audit_log_is_listed_by_filters_in_pages_both_ways_and_never_holds_a_value() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let operator = node.operator();
     let store = with_store(&operator).await;
     operator.create_secrets(create(vec![item("KEY", "swordfish-1"), item("OTHER", "swordfish-2")])).await.unwrap();
@@ -114,8 +114,8 @@ async fn audit_log_is_listed_by_filters_in_pages_both_ways_and_never_holds_a_val
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn caller_sees_the_entries_of_its_own_reach_and_reads_them_by_one_role_only() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let operator = node.operator();
     with_store(&operator).await;
     let other = operator.create_account(v1::CreateAccountRequest { name: "other".into(), ..Default::default() }).await.unwrap();
@@ -170,8 +170,8 @@ async fn caller_sees_the_entries_of_its_own_reach_and_reads_them_by_one_role_onl
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rights_that_were_given_and_taken_away_are_shown_and_found_by_the_account_that_they_are_in() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let operator = node.operator();
     with_store(&operator).await;
     operator.create_account(v1::CreateAccountRequest { name: "other".into(), ..Default::default() }).await.unwrap();
@@ -216,8 +216,8 @@ async fn rights_that_were_given_and_taken_away_are_shown_and_found_by_the_accoun
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn export_has_every_entry_with_its_stored_bytes_and_says_when_it_leaves_any_out() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let operator = node.operator();
     with_store(&operator).await;
     for number in 0..20 {
@@ -273,8 +273,8 @@ async fn mark(client: &Client, name: &str) -> v1::AuditEntry {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn flood_of_bad_tokens_moves_the_log_by_nothing_but_time() {
     const FLOOD: u64 = 500;
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let operator = node.operator();
     let known = token(&operator, "known", "reporter", "", "").await;
     let before = mark(&operator, "before").await;
@@ -314,8 +314,8 @@ async fn flood_of_bad_tokens_moves_the_log_by_nothing_but_time() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejections_at_the_door_and_reads_of_known_principals_are_noted_together() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let operator = node.operator();
     let store = with_store(&operator).await;
     operator.create_account(v1::CreateAccountRequest { name: "other".into(), ..Default::default() }).await.unwrap();
@@ -360,7 +360,7 @@ async fn rejections_at_the_door_and_reads_of_known_principals_are_noted_together
     assert!(notes.windows(2).all(|two| two[1].note_number == two[0].note_number + 1), "the node's own notes have no gap");
 
     // Over REST, each row is an event. Its id has the row's place in the whole note, also where the caller sees only some rows.
-    let rest = crate::http::Rest::operator(&ground, &node);
+    let rest = crate::http::Rest::operator(&fixture, &node);
     let events = format!("/accounts/{}/logs/audit", store.account_id);
     let all = rest.get(&format!("{events}?since=2020-01-01&before=2100-01-01")).await;
     let mut kinds = std::collections::BTreeMap::new();
@@ -381,8 +381,8 @@ async fn rejections_at_the_door_and_reads_of_known_principals_are_noted_together
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn audit_log_over_rest_has_the_shapes_of_both_forms() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let operator = node.operator();
     let store = with_store(&operator).await;
     operator.create_secrets(create(vec![item("KEY", "swordfish")])).await.unwrap();
@@ -395,7 +395,7 @@ async fn audit_log_over_rest_has_the_shapes_of_both_forms() {
     let copy = operator.duplicate_secret(request).await.unwrap().secret.unwrap();
     operator.set_value(set("COPY", "swordfish-2")).await.unwrap();
     rejected(operator.create_secrets(create(vec![item("KEY", "swordfish-3")])).await, ErrorKind::AlreadyExists);
-    let rest = crate::http::Rest::operator(&ground, &node);
+    let rest = crate::http::Rest::operator(&fixture, &node);
     let account = format!("/accounts/{}", store.account_id);
     let v2 = format!("{account}/logs/audit?since=2020-01-01&before=2100-01-01T00:00:00Z");
 
@@ -472,8 +472,8 @@ async fn audit_log_over_rest_has_the_shapes_of_both_forms() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn heavy_events_far_apart_are_all_found_by_who_stops_at_an_empty_page() {
     const SECRETS: usize = 1000;
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let operator = node.operator();
     let store = with_store(&operator).await;
     let quota = v1::SetQuotaRequest { account: ACCOUNT.into(), secrets_max: Some(2000), ..Default::default() };
@@ -486,22 +486,22 @@ async fn heavy_events_far_apart_are_all_found_by_who_stops_at_an_empty_page() {
 
     // Each rejected deletion names a thousand secrets in its entry. Together they exceed the 4 MiB that one search reads. They go directly
     // into the log, not through the API.
-    let log = ground.log().await;
+    let log = fixture.log().await;
     let (account, store) = (store.account_id.parse().unwrap(), store.id.parse().unwrap());
     let secrets: Vec<types::SecretId> = made.iter().map(|secret| secret.id.parse().unwrap()).collect();
     let deletion = CommandBody::DeleteSecrets { account, store, secrets, force: false };
     for _ in 0..(4 << 20) / (SECRETS * 16) + 1 {
-        assert!(log.try_propose(ground.first_operator(), deletion.clone()).await.is_err(), "one of them is bound");
+        assert!(log.try_propose(fixture.first_operator(), deletion.clone()).await.is_err(), "one of them is bound");
     }
     let last = CommandBody::CreateStore { account, store: types::StoreId::from_bytes([7; 16]), name: "last".parse().unwrap() };
-    log.propose(ground.first_operator(), last).await;
+    log.propose(fixture.first_operator(), last).await;
     log.close().await;
 
-    let mut config = ground.config();
+    let mut config = fixture.config();
     // Without optimisation, a search through so many entries takes longer than the usual timeout.
     config.connections.request_timeout = crate::harness::TIMEOUT;
-    let node = ground.start_with(config).await;
-    let rest = crate::http::Rest::operator(&ground, &node);
+    let node = fixture.start_with(config).await;
+    let rest = crate::http::Rest::operator(&fixture, &node);
     let account = format!("/accounts/{ACCOUNT}");
     let created = "action_type=create&resource_type=store&limit=1";
     for direction in ["desc", "asc"] {

@@ -2,14 +2,14 @@
 
 use wire::{ErrorKind, v1};
 
-use crate::harness::{ACCOUNT, Ground, change, create, create_store, delete, item, rejected, set, show, store, with_store};
+use crate::harness::{ACCOUNT, Fixture, change, create, create_store, delete, item, rejected, set, show, store, with_store};
 
 const DAY_MS: u64 = 86_400_000;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn browse_counts_all_that_match_and_shows_one_page_by_name() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     client.create_secrets(create(["G", "F_SHOP", "E_SHOP", "D", "C", "B_SHOP", "A"].map(|name| item(name, "v")).into())).await.unwrap();
@@ -46,8 +46,8 @@ async fn browse_counts_all_that_match_and_shows_one_page_by_name() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn compare_and_allowed_stay_within_the_reach_of_the_caller() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     create_store(&client, "other").await;

@@ -4,7 +4,7 @@ use client::Client;
 use wire::{ErrorKind, v1};
 
 use crate::harness::{
-    ACCOUNT, Ground, bind, create, create_consumer, create_store, delete, item, metrics, rejected, secret, set, show, store, until,
+    ACCOUNT, Fixture, bind, create, create_consumer, create_store, delete, item, metrics, rejected, secret, set, show, store, until,
     with_store,
 };
 
@@ -23,8 +23,8 @@ fn destroy(name: &str, version: u64) -> v1::DestroySecretRequest {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleted_secret_comes_back_with_its_id_versions_and_values_or_is_destroyed() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     let in_store = with_store(&client).await;
     let made = client.create_secrets(create(vec![item("A", "one"), item("B", "other")])).await.unwrap().secrets;
@@ -76,15 +76,15 @@ async fn deleted_secret_comes_back_with_its_id_versions_and_values_or_is_destroy
     node.stop().await;
 
     // The restored value opens as it was sealed.
-    let log = ground.log().await;
-    assert_eq!(log.value(&ground, in_store.id.parse().unwrap(), "A", 2), b"two");
+    let log = fixture.log().await;
+    assert_eq!(log.value(&fixture, in_store.id.parse().unwrap(), "A", 2), b"two");
     log.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleted_store_comes_back_with_its_id_and_then_its_secrets_do() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     let made = with_store(&client).await;
     client.create_secrets(create(vec![item("A", "one"), item("B", "other")])).await.unwrap();
@@ -126,15 +126,15 @@ async fn deleted_store_comes_back_with_its_id_and_then_its_secrets_do() {
     assert_eq!(stores, std::slice::from_ref(&made.id));
     node.stop().await;
 
-    let log = ground.log().await;
-    assert_eq!(log.value(&ground, made.id.parse().unwrap(), "A", 1), b"one");
+    let log = fixture.log().await;
+    assert_eq!(log.value(&fixture, made.id.parse().unwrap(), "A", 1), b"one");
     log.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn preview_of_a_deletion_tells_what_it_then_destroys_for_good() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     client.create_secrets(create(vec![item("A", "a"), item("B", "b"), item("C", "c"), item("D", "d")])).await.unwrap();
@@ -157,8 +157,8 @@ async fn preview_of_a_deletion_tells_what_it_then_destroys_for_good() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn window_is_one_of_the_account_or_of_all_and_nothing_is_kept_without_one() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     let all = v1::SetQuotaRequest { all_accounts: true, undelete_window_ms: Some(0), tokens_max: Some(7), ..Default::default() };
@@ -178,8 +178,8 @@ async fn window_is_one_of_the_account_or_of_all_and_nothing_is_kept_without_one(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reminder_is_shown_and_counted_and_nothing_more() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     let reminder = Some(v1::Reminder { expires_ms: 1, rotate_every_ms: 86_400_000 });

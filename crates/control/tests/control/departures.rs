@@ -20,7 +20,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 /// Registers the edges 2 to `last`. They share an envelope key, and never connect.
 async fn register_edges(cluster: &Cluster, last: u64) {
-    let (log, envelope_key) = (cluster.ground(1).log().await, NodeKeyPair::generate(&OsEntropy).unwrap().public().encode());
+    let (log, envelope_key) = (cluster.fixture(1).log().await, NodeKeyPair::generate(&OsEntropy).unwrap().public().encode());
     let register = |number: u64| {
         let node = NewNode {
             id: NodeId::new(number),
@@ -32,7 +32,7 @@ async fn register_edges(cluster: &Cluster, last: u64) {
             address: None,
             feature_level: state::FEATURE_LEVEL_MAX,
         };
-        log.propose(cluster.ground(1).first_operator(), CommandBody::RegisterNode { node })
+        log.propose(cluster.fixture(1).first_operator(), CommandBody::RegisterNode { node })
     };
     stream::iter(2..=last).for_each_concurrent(64, register).await;
     log.close().await;

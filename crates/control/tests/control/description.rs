@@ -6,7 +6,7 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use crate::{
-    harness::{ACCOUNT, Ground, create_consumer, with_store},
+    harness::{ACCOUNT, Fixture, create_consumer, with_store},
     http::{HttpResponse, Rest},
 };
 
@@ -154,11 +154,11 @@ fn workers(script: &str, upload: String, version: &str) -> Vec<(&'static str, St
 
 #[tokio::test]
 async fn every_operation_answers_as_it_is_described() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let account = with_store(&node.operator()).await.account_id;
     create_consumer(&node.operator(), "shop").await;
-    let rest = Rest::operator(&ground, &node);
+    let rest = Rest::operator(&fixture, &node);
     let api = Api::of(&rest).await;
     let stores = "/accounts/{account_id}/secrets_store/stores";
     let store = format!("{stores}/{{store_id}}");
@@ -297,7 +297,7 @@ async fn every_operation_answers_as_it_is_described() {
         assert_eq!(stranger.status, 401, "{method} {path}");
         api.hold(&method, &path, &stranger);
         let unknown = path.replace("{account_id}", "nobody");
-        let unknown = send(rest.by(&ground.first_token()), at(&unknown)).await;
+        let unknown = send(rest.by(&fixture.first_token()), at(&unknown)).await;
         api.hold(&method, &path, &unknown);
     }
     let other = rest.send(Method::PUT, &at(stores), &[], "").await;

@@ -12,7 +12,7 @@ use client::Client;
 use control::{Control, ControlOptions};
 use wire::v1::{self, FindingKind};
 
-use crate::harness::{Ground, clock_behind, create_consumer, metrics, reaching, until, with_store, worker};
+use crate::harness::{Fixture, clock_behind, create_consumer, metrics, reaching, until, with_store, worker};
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -23,9 +23,9 @@ async fn list_cases(client: &Client, kind: FindingKind) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tokens_near_expiry_are_findings_and_the_last_administrator_is_a_fault() {
-    let ground = Ground::new();
+    let fixture = Fixture::new();
     let clock = clock_behind(Duration::from_millis(25 * DAY_MS));
-    let node = ground.node(Control::start(ControlOptions { clock, ..ControlOptions::new(ground.config(), metrics()) }).await.unwrap());
+    let node = fixture.node(Control::start(ControlOptions { clock, ..ControlOptions::new(fixture.config(), metrics()) }).await.unwrap());
     let first = node.operator();
     with_store(&first).await;
     create_consumer(&first, "shop").await;
@@ -41,8 +41,8 @@ async fn tokens_near_expiry_are_findings_and_the_last_administrator_is_a_fault()
     assert_eq!(list_cases(&first, FindingKind::TokenExpires).await, [""; 0]);
     node.stop().await;
 
-    let (node, left) = (ground.start().await, Arc::new(AtomicU64::new(0)));
-    let ana = Client::new(reaching(&ground.pki, [node.control.address().to_string()], &token).expiry_seen(left.clone())).unwrap();
+    let (node, left) = (fixture.start().await, Arc::new(AtomicU64::new(0)));
+    let ana = Client::new(reaching(&fixture.pki, [node.control.address().to_string()], &token).expiry_seen(left.clone())).unwrap();
     let cases = list_cases(&ana, FindingKind::TokenExpires).await;
     assert!(
         cases.len() == 3 && cases.iter().zip(["ana", "worker/shop", "join token"]).all(|(case, name)| case.contains(name)),
@@ -57,15 +57,15 @@ async fn tokens_near_expiry_are_findings_and_the_last_administrator_is_a_fault()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn files_that_defeat_a_keeper_are_findings_and_retiring_the_root_key_replaces_the_kek() {
-    let ground = Ground::new();
-    let mut config = ground.config();
-    let (key, join, operator) = (ground.at("keeper.key"), ground.at("join.token"), ground.data().join("operator.token"));
+    let fixture = Fixture::new();
+    let mut config = fixture.config();
+    let (key, join, operator) = (fixture.at("keeper.key"), fixture.at("join.token"), fixture.data().join("operator.token"));
     for file in [&key, &join, &operator] {
         runtime::write_secret_file(file, &[7; 32]).unwrap();
     }
     config.keeper = vec![serde_json::from_value(serde_json::json!({"name": "f", "kind": "file", "path": key})).unwrap()];
     config.join.token_file = Some(join.clone());
-    let node = ground.start_with(config).await;
+    let node = fixture.start_with(config).await;
     let client = node.operator();
     until("three files to be found", async || (list_cases(&client, FindingKind::SecretFileLeft).await.len() == 3).then_some(())).await;
     until("a KEK that the root key never wrapped", async || {
@@ -74,7 +74,7 @@ async fn files_that_defeat_a_keeper_are_findings_and_retiring_the_root_key_repla
         (has_new && status.root.unwrap().root_key_epochs == 0).then_some(())
     })
     .await;
-    for file in [ground.at("root.key"), join, operator] {
+    for file in [fixture.at("root.key"), join, operator] {
         std::fs::remove_file(file).unwrap();
     }
     until("the finding to clear", async || list_cases(&client, FindingKind::SecretFileLeft).await.is_empty().then_some(())).await;

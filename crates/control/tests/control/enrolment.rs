@@ -17,7 +17,7 @@ use wire::{
     v1::{self, nodes_client::NodesClient},
 };
 
-use crate::harness::{CLUSTER, CONTROL, Cluster, Ground, Node, create, delete, item, rejected, secret, set, until, with_store};
+use crate::harness::{CLUSTER, CONTROL, Cluster, Fixture, Node, create, delete, item, rejected, secret, set, until, with_store};
 
 /// The keys of a new node.
 struct Newcomer {
@@ -47,8 +47,8 @@ impl Newcomer {
     }
 
     /// Writes the files that the node needs to connect.
-    fn files(&self, ground: &Ground, certificates: &[impl AsRef<[u8]>]) -> TlsFiles {
-        let files = TlsFiles { cert: ground.at("new.pem"), key: ground.at("new.key"), ca: ground.pki.ca() };
+    fn files(&self, fixture: &Fixture, certificates: &[impl AsRef<[u8]>]) -> TlsFiles {
+        let files = TlsFiles { cert: fixture.at("new.pem"), key: fixture.at("new.key"), ca: fixture.pki.ca() };
         self.key.write(&files.key).unwrap();
         let pem = enrol::certificates_pem(certificates.iter().map(AsRef::as_ref));
         runtime::write_secret_file(&files.cert, pem.as_bytes()).unwrap();
@@ -122,8 +122,8 @@ impl Operator<'_> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_joins_by_a_token_and_an_answer_that_was_lost_is_given_again() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let operator = Operator(&node);
     let token = operator.edge_token().await;
     assert_eq!(token.cluster(), CLUSTER);
@@ -155,8 +155,8 @@ async fn node_joins_by_a_token_and_an_answer_that_was_lost_is_given_again() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_token_that_is_not_good_is_rejected_alike() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let operator = Operator(&node);
     let used_up = operator.edge_token().await;
     Newcomer::new().join(&node, &used_up, "edge-1").await.unwrap();
@@ -185,8 +185,8 @@ async fn every_token_that_is_not_good_is_rejected_alike() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn control_node_that_joins_signs_and_issues_and_holds_the_keys() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let operator = Operator(&node);
     let role = v1::NodeRole::Control.into();
     let (_, token) = operator.token(v1::CreateJoinTokenRequest { role, name: "control-2".to_owned(), ..Default::default() }).await;
@@ -207,7 +207,7 @@ async fn control_node_that_joins_signs_and_issues_and_holds_the_keys() {
     assert!(own.names.iter().any(|name| name == "control-2.example"), "{:?}", own.names);
     node.stop().await;
 
-    let log = ground.log().await;
+    let log = fixture.log().await;
     let state = log.state();
     let set = state.signer_set().unwrap().unwrap();
     assert_eq!((set.version, set.keys.len(), set.key_of(NodeId::new(2))), (2, 2, Some(&[7; 32])));
@@ -227,12 +227,12 @@ async fn control_node_that_joins_signs_and_issues_and_holds_the_keys() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn certificate_is_renewed_for_the_registered_key_alone_and_not_after_a_revocation() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let operator = Operator(&node);
     let newcomer = Newcomer::new();
     let joined = newcomer.join(&node, &operator.edge_token().await, "edge-1").await.unwrap();
-    let channel = || node.channel(Some(&newcomer.files(&ground, &joined.certificates)));
+    let channel = || node.channel(Some(&newcomer.files(&fixture, &joined.certificates)));
 
     let renewed = renew(channel(), &newcomer.key).await.unwrap();
     let fresh = PeerCertificate::read(&renewed.certificates[0]).unwrap();
@@ -243,7 +243,7 @@ async fn certificate_is_renewed_for_the_registered_key_alone_and_not_after_a_rev
     let other = NodeKey::generate().unwrap();
     assert_eq!(renew(channel(), &other).await.unwrap_err().kind, ErrorKind::Denied, "another key");
     assert_eq!(renew(node.channel(None), &other).await.unwrap_err().kind, ErrorKind::Unauthenticated, "no certificate");
-    let stranger = node.channel(Some(&ground.pki.node(NodeId::new(77)).unwrap()));
+    let stranger = node.channel(Some(&fixture.pki.node(NodeId::new(77)).unwrap()));
     assert!(renew(stranger, &other).await.is_err(), "a certificate of the CA that the registry does not know");
 
     // A node that renews too often must wait, and does not hold up other nodes. This one has already asked twice above.
@@ -254,19 +254,19 @@ async fn certificate_is_renewed_for_the_registered_key_alone_and_not_after_a_rev
     assert!(responses[..18].iter().all(Result::is_ok) && responses[18] == Err(ErrorKind::Busy), "{responses:?}");
     let second = Newcomer::new();
     let joined_too = second.join(&node, &operator.edge_token().await, "edge-2").await.unwrap();
-    renew(node.channel(Some(&second.files(&ground, &joined_too.certificates))), &second.key).await.unwrap();
+    renew(node.channel(Some(&second.files(&fixture, &joined_too.certificates))), &second.key).await.unwrap();
 
     let revoked = operator.revoke("edge-2").await.unwrap().node.unwrap();
     assert!(revoked.node_id == 3 && revoked.revoked_ms > 0, "{revoked:?}");
-    let channel = node.channel(Some(&second.files(&ground, &joined_too.certificates)));
+    let channel = node.channel(Some(&second.files(&fixture, &joined_too.certificates)));
     assert_eq!(renew(channel, &second.key).await.unwrap_err().kind, ErrorKind::Revoked);
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revocation_replaces_the_keys_and_says_what_the_node_could_open() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let operator = Operator(&node);
     let client = node.operator();
     with_store(&client).await;
@@ -309,7 +309,7 @@ async fn revocation_replaces_the_keys_and_says_what_the_node_could_open() {
     );
     node.stop().await;
 
-    let log = ground.log().await;
+    let log = fixture.log().await;
     let state = log.state();
     let domain = types::KeyDomain::global();
     let active = state.active_kek_epoch(&domain).unwrap().unwrap();
@@ -321,9 +321,9 @@ async fn revocation_replaces_the_keys_and_says_what_the_node_could_open() {
     }
     log.close().await;
     // After a restart the node opens both epochs, with or without the root key.
-    let mut config = ground.config();
-    config.keys.root = ground.at("no-root.key");
-    let node = ground.start_with(config).await;
+    let mut config = fixture.config();
+    config.keys.root = fixture.at("no-root.key");
+    let node = fixture.start_with(config).await;
     assert!(node.control.readiness().is_ready(), "{}", node.control.readiness().report());
     assert_eq!(node.operator().set_value(set("B", "b2")).await.unwrap().version, 2);
     node.stop().await;
@@ -331,8 +331,8 @@ async fn revocation_replaces_the_keys_and_says_what_the_node_could_open() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn revoked_node_does_not_come_back_by_the_token_that_it_had_come_by() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let operator = Operator(&node);
     let of_many = v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), uses: 10, ..Default::default() };
     let (id, token) = operator.token(of_many).await;
@@ -349,8 +349,8 @@ async fn revoked_node_does_not_come_back_by_the_token_that_it_had_come_by() {
 /// Each revocation adds a key epoch, and only a limited number may be open. So nodes must close finished epochs by themselves.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_is_revoked_where_as_many_key_epochs_are_open_as_can_be() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let (operator, client) = (Operator(&node), node.operator());
     with_store(&client).await;
     client.create_secrets(create(vec![item("OLD", "v1")])).await.unwrap();
@@ -360,7 +360,7 @@ async fn node_is_revoked_where_as_many_key_epochs_are_open_as_can_be() {
     operator.revoke("edge-1").await.unwrap();
     node.stop().await;
 
-    let (log, domain) = (ground.log().await, KeyDomain::global());
+    let (log, domain) = (fixture.log().await, KeyDomain::global());
     for number in 3..=state::limits::OPEN_EPOCHS_MAX as u32 {
         let announced = KekStep::Announce { commitment: [1; 32], envelopes: Vec::new() };
         for step in [announced, KekStep::Retire] {
@@ -370,7 +370,7 @@ async fn node_is_revoked_where_as_many_key_epochs_are_open_as_can_be() {
     }
     log.close().await;
 
-    let node = ground.start().await;
+    let node = fixture.start().await;
     until("a revocation", async || match Operator(&node).revoke("edge-2").await {
         Ok(_) => Some(()),
         Err(error) => {
@@ -383,7 +383,7 @@ async fn node_is_revoked_where_as_many_key_epochs_are_open_as_can_be() {
     let copy = v1::DuplicateSecretRequest { source: secret("OLD"), name: "COPY".into(), ..Default::default() };
     node.operator().duplicate_secret(copy).await.unwrap();
     node.stop().await;
-    let log = ground.log().await;
+    let log = fixture.log().await;
     let first = log.state().kek_epoch(&domain, KekEpoch::new(1)).unwrap().unwrap();
     assert_eq!(first.state, KekState::Destroyed);
     log.close().await;
@@ -391,9 +391,9 @@ async fn node_is_revoked_where_as_many_key_epochs_are_open_as_can_be() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn holder_of_the_recovery_key_gets_in_when_no_token_does_and_nobody_else() {
-    let ground = Ground::new();
-    let recovery = ground.write_bootstrap([7; 32]);
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let recovery = fixture.write_bootstrap([7; 32]);
+    let node = fixture.start().await;
     let (entropy, now) = (runtime::OsEntropy, runtime::RealClock::new().wall());
     let token = seal::OperatorToken::generate(&entropy);
     let statement = state::AccessStatement {

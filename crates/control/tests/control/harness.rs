@@ -1,7 +1,7 @@
 //! Control nodes in one process on real disks, sockets and TLS, alone or as a cluster, and helpers for requests to them.
 
 mod cluster;
-mod ground;
+mod fixture;
 mod log;
 mod node;
 
@@ -17,7 +17,7 @@ use wire::{ErrorKind, v1};
 
 pub(crate) use self::{
     cluster::{Cluster, clock_behind, leader},
-    ground::{CLUSTER, CONTROL, EDGE, Ground, files},
+    fixture::{CLUSTER, CONTROL, EDGE, Fixture, files},
     log::Log,
     node::{Node, reaching},
 };

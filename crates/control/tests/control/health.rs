@@ -2,12 +2,12 @@
 
 use tonic_health::pb::{HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient};
 
-use crate::harness::{Ground, until};
+use crate::harness::{Fixture, until};
 
 #[tokio::test]
 async fn grpc_health_follows_readiness_in_both_directions() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     until("the node is ready", async || node.control.readiness().is_ready().then_some(())).await;
     let mut health = HealthClient::new(node.channel(None));
     for service in ["", "cinnabar.v1.Secrets"] {

@@ -18,7 +18,7 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio_rustls::{TlsConnector, client::TlsStream};
 
-use crate::harness::{Ground, Node, TIMEOUT};
+use crate::harness::{Fixture, Node, TIMEOUT};
 
 #[derive(Debug)]
 pub(crate) struct HttpResponse {
@@ -58,13 +58,13 @@ pub(crate) struct Rest {
 
 impl Rest {
     /// The first operator, over HTTP/1.1.
-    pub(crate) fn operator(ground: &Ground, node: &Node<'_>) -> Self {
-        Self::new(ground, node, &[b"http/1.1"]).by(&ground.first_token())
+    pub(crate) fn operator(fixture: &Fixture, node: &Node<'_>) -> Self {
+        Self::new(fixture, node, &[b"http/1.1"]).by(&fixture.first_token())
     }
 
-    pub(crate) fn new(ground: &Ground, node: &Node<'_>, protocols: &[&[u8]]) -> Self {
+    pub(crate) fn new(fixture: &Fixture, node: &Node<'_>, protocols: &[&[u8]]) -> Self {
         let mut roots = RootCertStore::empty();
-        roots.add(CertificateDer::from_pem_file(ground.pki.ca()).unwrap()).unwrap();
+        roots.add(CertificateDer::from_pem_file(fixture.pki.ca()).unwrap()).unwrap();
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
         let mut config = config.with_root_certificates(roots).with_no_client_auth();

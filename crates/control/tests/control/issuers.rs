@@ -31,7 +31,7 @@ use tokio::{
 use tokio_rustls::TlsAcceptor;
 use wire::{ErrorKind, v1};
 
-use crate::harness::{ACCOUNT, CLUSTER, Cluster, EDGE, Ground, create, item, rejected, set, until, with_store};
+use crate::harness::{ACCOUNT, CLUSTER, Cluster, EDGE, Fixture, create, item, rejected, set, until, with_store};
 
 #[derive(Clone, Default)]
 enum Keys {
@@ -154,8 +154,8 @@ async fn log_in(client: &Client, token: String) -> Result<v1::LoginReply, Client
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pipeline_logs_in_is_audited_and_follows_a_new_key_at_once() {
-    let (ground, provider) = (Ground::new(), Provider::start().await);
-    let (node, old) = (ground.start().await, provider.change_key("old"));
+    let (fixture, provider) = (Fixture::new(), Provider::start().await);
+    let (node, old) = (fixture.start().await, provider.change_key("old"));
     let (operator, stranger) = (node.operator(), node.client("nobody"));
     provider.register(&operator, like_github(), "repository_id").await;
 
@@ -181,8 +181,8 @@ async fn pipeline_logs_in_is_audited_and_follows_a_new_key_at_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn next_run_of_a_job_recognises_its_value_and_cannot_guess_that_of_another_writer() {
-    let (ground, provider) = (Ground::new(), Provider::start().await);
-    let (node, signer) = (ground.start().await, provider.change_key("only"));
+    let (fixture, provider) = (Fixture::new(), Provider::start().await);
+    let (node, signer) = (fixture.start().await, provider.change_key("only"));
     let (operator, stranger) = (node.operator(), node.client("nobody"));
     provider.register(&operator, like_github(), "repository_id").await;
     operator.create_secrets(create(vec![item("A", "same")])).await.unwrap();
@@ -195,8 +195,8 @@ async fn next_run_of_a_job_recognises_its_value_and_cannot_guess_that_of_another
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn provider_that_is_down_or_slow_leaves_its_last_keys_in_force() {
-    let (ground, provider) = (Ground::new(), Provider::start().await);
-    let (node, known) = (ground.start().await, provider.change_key("known"));
+    let (fixture, provider) = (Fixture::new(), Provider::start().await);
+    let (node, known) = (fixture.start().await, provider.change_key("known"));
     let (operator, stranger) = (node.operator(), node.client("nobody"));
     provider.register(&operator, like_github(), "repository_id").await;
 
@@ -247,8 +247,8 @@ async fn node_follows_the_keys_without_being_asked_and_the_doctor_shows_a_failur
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sign_in_ends_only_for_whoever_began_it() {
-    let (ground, provider) = (Ground::new(), Provider::start().await);
-    let (node, signer) = (ground.start().await, provider.change_key("one"));
+    let (fixture, provider) = (Fixture::new(), Provider::start().await);
+    let (node, signer) = (fixture.start().await, provider.change_key("one"));
     let stranger = node.client("nobody");
     provider.register(&node.operator(), v1::CreateIssuerRequest { client_id: "app".into(), ..Default::default() }, "groups").await;
     let id_token = provider.sign(&signer, json!({"sub": "ana", "aud": "app", "groups": ["7", "42"], "nonce": "mine"}));
@@ -270,13 +270,13 @@ async fn sign_in_ends_only_for_whoever_began_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn provider_behind_tls_is_believed_only_with_its_authority() {
-    let ground = Ground::new();
-    let (node, provider) = (ground.start().await, Provider::start_behind_tls(&ground.pki.node(EDGE).unwrap()).await);
+    let fixture = Fixture::new();
+    let (node, provider) = (fixture.start().await, Provider::start_behind_tls(&fixture.pki.node(EDGE).unwrap()).await);
     let (operator, signer) = (node.operator(), provider.change_key("one"));
     let without_authority = v1::CreateIssuerRequest { name: "idp".into(), url: provider.url.clone(), ..like_github() };
     rejected(operator.create_issuer(without_authority).await, ErrorKind::Precondition);
     assert_eq!(provider.count_fetches(), 0);
-    let ca_pem = std::fs::read_to_string(ground.pki.ca()).unwrap();
+    let ca_pem = std::fs::read_to_string(fixture.pki.ca()).unwrap();
     provider.register(&operator, v1::CreateIssuerRequest { ca_pem, ..like_github() }, "repository_id").await;
     log_in(&node.client("nobody"), provider.sign_job(&signer, "42")).await.unwrap();
     node.stop().await;

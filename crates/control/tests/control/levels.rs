@@ -8,7 +8,7 @@ use state::FEATURE_LEVEL_MAX;
 use types::FeatureLevel;
 use wire::{ErrorKind, v1};
 
-use crate::harness::{ACCOUNT, Ground, create, item, metrics, rejected, store, with_store};
+use crate::harness::{ACCOUNT, Fixture, create, item, metrics, rejected, store, with_store};
 
 const NEWEST: u32 = FEATURE_LEVEL_MAX.get();
 const OLDER: u32 = NEWEST - 1;
@@ -33,8 +33,8 @@ fn quota(stores: Option<u64>, secrets: Option<u64>) -> v1::SetQuotaRequest {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn level_rises_when_all_know_it_and_nodes_that_do_not_stay_out() {
-    let ground = Ground::new();
-    let node = ground.node(start_held(ground.config()).await.unwrap());
+    let fixture = Fixture::new();
+    let node = fixture.node(start_held(fixture.config()).await.unwrap());
     let client = node.operator();
     assert_eq!(levels(&client).await.in_force, OLDER, "the founder knows no more");
     let message = rejected(client.raise_level(raise(None)).await, ErrorKind::Level);
@@ -42,7 +42,7 @@ async fn level_rises_when_all_know_it_and_nodes_that_do_not_stay_out() {
     node.stop().await;
 
     // The build is replaced. The node reports its new level, and then the level may rise once.
-    let node = ground.start().await;
+    let node = fixture.start().await;
     let client = node.operator();
     let mut shown = levels(&client).await;
     while shown.nodes[0].feature_level != NEWEST {
@@ -58,7 +58,7 @@ async fn level_rises_when_all_know_it_and_nodes_that_do_not_stay_out() {
     assert!(message.contains(&format!("up to {NEWEST}, not {}", NEWEST + 1)), "{message}");
     node.stop().await;
 
-    let error = start_held(ground.config()).await.err().unwrap();
+    let error = start_held(fixture.config()).await.err().unwrap();
     let text = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
     let text = text.map(ToString::to_string).collect::<Vec<_>>().join(": ");
     assert!(text.contains(&format!("this node supports up to {OLDER}: upgrade this node")), "{text}");
@@ -66,8 +66,8 @@ async fn level_rises_when_all_know_it_and_nodes_that_do_not_stay_out() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn limits_of_a_quota_that_are_changed_at_the_same_time_all_last() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     assert_eq!(levels(&client).await.in_force, NEWEST, "a new cluster begins at the highest level");
@@ -85,9 +85,9 @@ async fn limits_of_a_quota_that_are_changed_at_the_same_time_all_last() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejection_has_the_same_reason_at_every_level_and_the_audit_log_stores_it_since_level_8() {
     for (level, stored) in [(7, ""), (8, "store_not_empty")] {
-        let ground = Ground::new();
-        let options = ControlOptions { level_max: Some(FeatureLevel::new(level)), ..ControlOptions::new(ground.config(), metrics()) };
-        let node = ground.node(Control::start(options).await.unwrap());
+        let fixture = Fixture::new();
+        let options = ControlOptions { level_max: Some(FeatureLevel::new(level)), ..ControlOptions::new(fixture.config(), metrics()) };
+        let node = fixture.node(Control::start(options).await.unwrap());
         let client = node.operator();
         let name = with_store(&client).await.name;
         client.create_secrets(create(vec![item("DB", "value")])).await.unwrap();

@@ -12,7 +12,7 @@ use wire::{
 };
 
 use crate::harness::{
-    CLUSTER, EDGE, Ground, TIMEOUT, bind, create, create_consumer, files, item, rejected, set, show, until, with_store, worker,
+    CLUSTER, EDGE, Fixture, TIMEOUT, bind, create, create_consumer, files, item, rejected, set, show, until, with_store, worker,
 };
 
 async fn status(client: &client::Client) -> v1::NodeStatus {
@@ -21,17 +21,17 @@ async fn status(client: &client::Client) -> v1::NodeStatus {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn restarted_node_is_the_same_cluster_with_the_same_data() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     assert!(node.control.readiness().is_ready(), "{}", node.control.readiness().report());
     let client = node.operator();
     with_store(&client).await;
     let before = client.create_secrets(create(vec![item("A", "one")])).await.unwrap().secrets.remove(0);
-    let (token, was) = (ground.first_token(), status(&client).await);
+    let (token, was) = (fixture.first_token(), status(&client).await);
     node.stop().await;
 
-    let node = ground.start().await;
-    assert_eq!(ground.first_token(), token);
+    let node = fixture.start().await;
+    assert_eq!(fixture.first_token(), token);
     let client = node.operator();
     let is = status(&client).await;
     assert_eq!((&is.cluster_id, &is.position, &is.chain_hash), (&was.cluster_id, &was.position, &was.chain_hash));
@@ -43,33 +43,33 @@ async fn restarted_node_is_the_same_cluster_with_the_same_data() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn empty_data_without_a_bootstrap_bootstraps_no_second_cluster() {
-    let ground = Ground::new();
-    ground.start().await.stop().await;
-    std::fs::rename(ground.data(), ground.at("unmounted")).unwrap();
+    let fixture = Fixture::new();
+    fixture.start().await.stop().await;
+    std::fs::rename(fixture.data(), fixture.at("unmounted")).unwrap();
     for _ in 0..2 {
-        let rejection = ground.try_start(ground.config()).await.err().expect("must not start");
+        let rejection = fixture.try_start(fixture.config()).await.err().expect("must not start");
         let text = types::with_causes(&rejection);
         assert!(text.contains("is empty") && text.contains("restore") && text.contains("cluster init"), "{text}");
     }
     // The disk is mounted again.
-    std::fs::remove_dir_all(ground.data()).unwrap();
-    std::fs::rename(ground.at("unmounted"), ground.data()).unwrap();
-    let node = ground.start().await;
+    std::fs::remove_dir_all(fixture.data()).unwrap();
+    std::fs::rename(fixture.at("unmounted"), fixture.data()).unwrap();
+    let node = fixture.start().await;
     assert!(node.operator().who_am_i(v1::WhoAmIRequest {}).await.is_ok());
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bootstrap_leaves_nothing_of_the_authoritys_key_also_after_a_crash() {
-    let ground = Ground::new();
-    let file = ground.data().join("founding");
+    let fixture = Fixture::new();
+    let file = fixture.data().join("founding");
     assert!(file.exists());
-    ground.start().await.stop().await;
+    fixture.start().await.stop().await;
     assert!(!file.exists());
     // The node crashed after it had written the log and before it removed the file. Now the file has no effect, and is removed.
     let other = seal::OperatorToken::generate(&runtime::OsEntropy);
-    ground.write_bootstrap(other.hash());
-    let node = ground.start().await;
+    fixture.write_bootstrap(other.hash());
+    let node = fixture.start().await;
     assert!(!file.exists());
     assert_eq!(node.operator().who_am_i(v1::WhoAmIRequest {}).await.unwrap().name, "first-operator");
     rejected(node.client(other.text().expose()).who_am_i(v1::WhoAmIRequest {}).await, ErrorKind::Unauthenticated);
@@ -78,16 +78,16 @@ async fn bootstrap_leaves_nothing_of_the_authoritys_key_also_after_a_crash() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_of_another_cluster_and_a_directory_in_use_are_rejected() {
-    let ground = Ground::new();
-    let node = ground.start().await;
-    assert!(ground.try_start(ground.config()).await.is_err(), "another process has the folder");
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
+    assert!(fixture.try_start(fixture.config()).await.is_err(), "another process has the folder");
     node.stop().await;
-    let other = Ground::new();
-    let mut config = ground.config();
+    let other = Fixture::new();
+    let mut config = fixture.config();
     config.node.id = Some(types::NodeId::new(7));
     config.listen.health = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let health = config.listen.health;
-    let text = types::with_causes(&ground.try_start(config).await.err().expect("the certificate is node 1's"));
+    let text = types::with_causes(&fixture.try_start(config).await.err().expect("the certificate is node 1's"));
     assert!(text.contains("node/1") && text.contains("node/7"), "{text}");
     until("the port of the node that did not start is free", async || std::net::TcpListener::bind(health).ok()).await;
     drop(other);
@@ -95,21 +95,21 @@ async fn data_of_another_cluster_and_a_directory_in_use_are_rejected() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_with_another_root_key_serves_metadata_and_says_that_it_is_locked() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     client.create_secrets(create(vec![item("A", "one")])).await.unwrap();
     create_consumer(&client, "web").await;
     node.stop().await;
 
-    FileRoot::create(&runtime::RealDisk, &runtime::OsEntropy, &ground.at("other-root.key")).unwrap();
-    let mut config = ground.config();
-    config.keys.root = ground.at("other-root.key");
+    FileRoot::create(&runtime::RealDisk, &runtime::OsEntropy, &fixture.at("other-root.key")).unwrap();
+    let mut config = fixture.config();
+    config.keys.root = fixture.at("other-root.key");
     let other = seal::NodeKeyPair::generate(&runtime::OsEntropy).unwrap().to_file_bytes();
-    runtime::write_secret_file(&ground.at("other-node.key"), &other).unwrap();
-    config.keys.node = ground.at("other-node.key");
-    let node = ground.start_with(config).await;
+    runtime::write_secret_file(&fixture.at("other-node.key"), &other).unwrap();
+    config.keys.node = fixture.at("other-node.key");
+    let node = fixture.start_with(config).await;
     assert!(!node.control.readiness().is_ready());
     let report = node.control.readiness().report();
     assert!(report.contains("[-] keys unlocked") && report.contains("locked"), "{report}");
@@ -134,14 +134,14 @@ async fn node_with_another_root_key_serves_metadata_and_says_that_it_is_locked()
     node.stop().await;
 
     // One of two keys is enough: the root key, or the node's own key, because the KEK is sealed for that one too.
-    let mut config = ground.config();
-    config.keys.root = ground.at("no-root.key");
-    let node = ground.start_with(config).await;
+    let mut config = fixture.config();
+    config.keys.root = fixture.at("no-root.key");
+    let node = fixture.start_with(config).await;
     assert!(node.control.readiness().is_ready(), "{}", node.control.readiness().report());
     node.stop().await;
-    let mut config = ground.config();
-    config.keys.node = ground.at("other-node.key");
-    let node = ground.start_with(config).await;
+    let mut config = fixture.config();
+    config.keys.node = fixture.at("other-node.key");
+    let node = fixture.start_with(config).await;
     assert!(node.control.readiness().is_ready(), "the right key unlocks again");
     let client = node.operator();
     assert_eq!(client.set_value(set("A", "two")).await.unwrap().version, 2);
@@ -151,9 +151,9 @@ async fn node_with_another_root_key_serves_metadata_and_says_that_it_is_locked()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_key_is_replaced_when_its_uses_are_spent() {
-    let ground = Ground::new();
-    ground.found_with(SettingsRecord { dek_uses_max: 3, ..SettingsRecord::defaults(CLUSTER) }).await;
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    fixture.found_with(SettingsRecord { dek_uses_max: 3, ..SettingsRecord::defaults(CLUSTER) }).await;
+    let node = fixture.start().await;
     let client = node.operator();
     let store = with_store(&client).await;
     client.create_secrets(create(vec![item("A", "a1"), item("B", "b1")])).await.unwrap();
@@ -174,12 +174,12 @@ async fn data_key_is_replaced_when_its_uses_are_spent() {
     assert!(failed < 6, "some of those that race come through");
     node.stop().await;
 
-    let log = ground.log().await;
+    let log = fixture.log().await;
     let (state, id) = (log.state(), store.id.parse().unwrap());
-    assert_eq!(log.value(&ground, id, "B", 1), b"b1");
-    assert_eq!(log.value(&ground, id, "D", 1), b"d1");
+    assert_eq!(log.value(&fixture, id, "B", 1), b"b1");
+    assert_eq!(log.value(&fixture, id, "D", 1), b"d1");
     for version in 1..=8 {
-        assert_eq!(log.value(&ground, id, "A", version), format!("a{version}").as_bytes());
+        assert_eq!(log.value(&fixture, id, "A", version), format!("a{version}").as_bytes());
     }
     let mut uses = std::collections::BTreeMap::<_, u64>::new();
     for (secret, record) in state.secrets(id, None, 1000).unwrap().items {
@@ -201,8 +201,8 @@ async fn wait_live(node: &crate::harness::Node<'_>, position: v1::Position, dead
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nothing_is_live_where_no_edge_is_known_or_none_has_spoken() {
     for with_edge in [false, true] {
-        let ground = Ground::new();
-        let node = ground.start_with(if with_edge { ground.config_with_edge() } else { ground.config() }).await;
+        let fixture = Fixture::new();
+        let node = fixture.start_with(if with_edge { fixture.config_with_edge() } else { fixture.config() }).await;
         let client = node.operator();
         with_store(&client).await;
         let receipt = client.create_secrets(create(vec![item("A", "a")])).await.unwrap().receipt.unwrap();
@@ -223,8 +223,8 @@ async fn nothing_is_live_where_no_edge_is_known_or_none_has_spoken() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn shutdown_cuts_waiting_calls_and_streams_within_its_deadline() {
-    let ground = Ground::new();
-    let node = ground.start_with(ground.config_with_edge()).await;
+    let fixture = Fixture::new();
+    let node = fixture.start_with(fixture.config_with_edge()).await;
     let client = node.operator();
     with_store(&client).await;
     let position = client.create_secrets(create(vec![item("A", "a")])).await.unwrap().receipt.unwrap().position.unwrap();
@@ -243,7 +243,7 @@ async fn shutdown_cuts_waiting_calls_and_streams_within_its_deadline() {
         ..Default::default()
     };
     let up = internal::SubscribeUp { message: Some(internal::subscribe_up::Message::Hello(hello)) };
-    let mut feed = internal::feed_client::FeedClient::new(node.channel(Some(&ground.pki.node(EDGE).unwrap())));
+    let mut feed = internal::feed_client::FeedClient::new(node.channel(Some(&fixture.pki.node(EDGE).unwrap())));
     let messages = tokio_stream::once(up).chain(tokio_stream::pending());
     let mut frames = feed.subscribe(messages).await.unwrap().into_inner();
     frames.message().await.unwrap().expect("the feed begins");
@@ -269,8 +269,8 @@ async fn shutdown_cuts_waiting_calls_and_streams_within_its_deadline() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn values_and_tokens_are_in_no_error_and_no_file() {
     let marked = "XyzzyPlughMarkedValue";
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     create_consumer(&client, "web").await;
@@ -311,7 +311,7 @@ async fn values_and_tokens_are_in_no_error_and_no_file() {
     seen(node.client(&token).status(v1::ShowStatusRequest {}).await.unwrap_err());
     let misplaced = v1::RevokeConsumerTokenRequest { consumer: worker("web"), token_id: token.clone(), request_id: String::new() };
     seen(client.revoke_consumer_token(misplaced).await.unwrap_err());
-    let first = ground.first_token();
+    let first = fixture.first_token();
     assert!(!format!("{client:?}").contains(&first));
     node.stop().await;
 
@@ -319,8 +319,8 @@ async fn values_and_tokens_are_in_no_error_and_no_file() {
     for text in &errors {
         assert!(!text.contains(marked) && [&wrong, &token, &first].iter().all(|token| !text.contains(&token[4..])), "{text}");
     }
-    let files = files(&ground.data());
-    assert!(files.iter().any(|(path, bytes)| path.starts_with(ground.data().join("raft")) && bytes.len() > 1000), "the log is there");
+    let files = files(&fixture.data());
+    assert!(files.iter().any(|(path, bytes)| path.starts_with(fixture.data().join("raft")) && bytes.len() > 1000), "the log is there");
     for (path, bytes) in files {
         let holds = |needle: &[u8]| bytes.windows(needle.len()).any(|window| window == needle);
         assert!(!needles.iter().any(|needle| holds(needle)), "{}", path.display());
@@ -329,11 +329,11 @@ async fn values_and_tokens_are_in_no_error_and_no_file() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_of_a_higher_feature_level_is_rejected_as_too_new() {
-    let ground = Ground::new();
-    let (node, file) = (ground.start().await, ground.data().join("level"));
+    let fixture = Fixture::new();
+    let (node, file) = (fixture.start().await, fixture.data().join("level"));
     let expected = format!("{}\n", state::FEATURE_LEVEL_MAX).into_bytes();
     until("the level to be recorded", async || runtime::read_checked_file(&file).ok().filter(|level| *level == expected)).await;
     node.stop().await;
     runtime::write_checked_file(&file, b"999\n").unwrap();
-    assert!(matches!(ground.try_start(ground.config()).await, Err(control::ControlError::TooOld { .. })));
+    assert!(matches!(fixture.try_start(fixture.config()).await, Err(control::ControlError::TooOld { .. })));
 }

@@ -10,7 +10,7 @@ use wire::{
 };
 
 use crate::harness::{
-    ACCOUNT, CONTROL, EDGE, Ground, Node, TIMEOUT, create, create_store, item, rejected, secret, set, show, store, with_store,
+    ACCOUNT, CONTROL, EDGE, Fixture, Node, TIMEOUT, create, create_store, item, rejected, secret, set, show, store, with_store,
 };
 
 /// The path of every method of the public API, and also of the feed and of reflection. Only edges serve lookups, and logins are for strangers.
@@ -53,13 +53,13 @@ fn unknown_token() -> String {
 }
 
 /// A certificate that the CA signed for this node's number, but for another key than the one in the registry.
-fn other_key(ground: &Ground, node: NodeId) -> runtime::config::TlsFiles {
-    let files = ground.pki.node(node).unwrap();
+fn other_key(fixture: &Fixture, node: NodeId) -> runtime::config::TlsFiles {
+    let files = fixture.pki.node(node).unwrap();
     let registered = (std::fs::read(&files.cert).unwrap(), std::fs::read(&files.key).unwrap());
     std::fs::remove_file(&files.cert).unwrap();
     std::fs::remove_file(&files.key).unwrap();
-    let made = ground.pki.node(node).unwrap();
-    let other = runtime::config::TlsFiles { cert: ground.at("other.pem"), key: ground.at("other.key"), ca: made.ca };
+    let made = fixture.pki.node(node).unwrap();
+    let other = runtime::config::TlsFiles { cert: fixture.at("other.pem"), key: fixture.at("other.key"), ca: made.ca };
     for (path, bytes) in [(&other.cert, std::fs::read(&made.cert).unwrap()), (&other.key, std::fs::read(&made.key).unwrap())] {
         runtime::write_secret_file(path, &bytes).unwrap();
     }
@@ -70,25 +70,25 @@ fn other_key(ground: &Ground, node: NodeId) -> runtime::config::TlsFiles {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stranger_is_turned_away_before_a_body_is_read() {
-    let ground = Ground::new();
-    let mut config = ground.config_with_edge();
+    let fixture = Fixture::new();
+    let mut config = fixture.config_with_edge();
     // Every method is called with every bad token from one address, so turn this limit off.
     config.rates.failed_logins_per_minute = 0;
-    let node = ground.start_with(config).await;
+    let node = fixture.start_with(config).await;
     let methods = methods();
     assert!(methods.len() > 30, "{methods:?}");
     let strangers = |text: Option<String>| (node.channel(None), text);
     let consumer = seal::ConsumerToken::generate(&runtime::OsEntropy).text().expose().to_owned();
-    let first = ground.first_token();
+    let first = fixture.first_token();
     let mut callers = vec![strangers(None), strangers(Some("Bearer".into())), strangers(Some(format!("Basic {first}")))];
     callers.push(strangers(Some(format!("Bearer {}", unknown_token()))));
     callers.push(strangers(Some(format!("Bearer {consumer}"))));
     callers.push(strangers(Some(format!("Bearer {}", &first[..first.len() - 1]))));
     let edge_place = callers.len();
-    callers.push((node.channel(Some(&ground.pki.node(EDGE).unwrap())), None));
-    callers.push((node.channel(Some(&other_key(&ground, CONTROL))), None));
+    callers.push((node.channel(Some(&fixture.pki.node(EDGE).unwrap())), None));
+    callers.push((node.channel(Some(&other_key(&fixture, CONTROL))), None));
     // An invalid token is rejected, even if the connection has a good certificate.
-    callers.push((node.channel(Some(&ground.pki.node(CONTROL).unwrap())), Some("Bearer cbo_typo".into())));
+    callers.push((node.channel(Some(&fixture.pki.node(CONTROL).unwrap())), Some("Bearer cbo_typo".into())));
     for (place, (channel, text)) in callers.iter().enumerate() {
         for path in &methods {
             // Only the edge may report the lookups that it served. `Subscribe` has a test of its own.
@@ -101,7 +101,7 @@ async fn stranger_is_turned_away_before_a_body_is_read() {
             assert!(!format!("{status:?}").contains(&first[4..20]), "no token in an error");
         }
     }
-    let own = who(node.channel(Some(&ground.pki.node(CONTROL).unwrap())), None).await.unwrap();
+    let own = who(node.channel(Some(&fixture.pki.node(CONTROL).unwrap())), None).await.unwrap();
     assert_eq!((&*own.name, own.kind()), ("node 1", v1::PrincipalKind::Node));
     let operator = who(node.channel(None), Some(&format!("bearer {first}"))).await.unwrap();
     assert_eq!((&*operator.name, operator.all_accounts), ("first-operator", true));
@@ -110,15 +110,15 @@ async fn stranger_is_turned_away_before_a_body_is_read() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn health_alone_is_open_and_reflection_answers_who_is_known() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let health = "/grpc.health.v1.Health/Check".parse().unwrap();
     let mut grpc = Grpc::new(node.channel(None));
     grpc.ready().await.unwrap();
     let codec = tonic_prost::ProstCodec::<(), ()>::default();
     grpc.unary(Request::new(()), health, codec).await.expect("health is for everybody");
     let lookup = "/cinnabar.v1.Lookup/Get".parse().unwrap();
-    let bearer = format!("Bearer {}", ground.first_token());
+    let bearer = format!("Bearer {}", fixture.first_token());
     let status = call(node.channel(None), lookup, Some(&bearer)).await.expect_err("a control node serves no lookups");
     assert_eq!(status.code(), Code::Unimplemented);
     let reflection = "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo".parse().unwrap();
@@ -128,30 +128,30 @@ async fn health_alone_is_open_and_reflection_answers_who_is_known() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn feed_is_for_registered_nodes_by_their_key() {
-    let ground = Ground::new();
-    let node = ground.start_with(ground.config_with_edge()).await;
+    let fixture = Fixture::new();
+    let node = fixture.start_with(fixture.config_with_edge()).await;
     let path = methods().into_iter().find(|path| path.path().ends_with("Feed/Subscribe")).unwrap();
-    let bearer = format!("Bearer {}", ground.first_token());
-    let unregistered = ground.pki.node(NodeId::new(999)).unwrap();
+    let bearer = format!("Bearer {}", fixture.first_token());
+    let unregistered = fixture.pki.node(NodeId::new(999)).unwrap();
     let cases = [
         (node.channel(None), None, Code::Unauthenticated),
         (node.channel(None), Some(&*bearer), Code::Unauthenticated),
         (node.channel(Some(&unregistered)), None, Code::PermissionDenied),
-        (node.channel(Some(&other_key(&ground, EDGE))), None, Code::PermissionDenied),
-        (node.channel(Some(&ground.pki.node(CONTROL).unwrap())), None, Code::PermissionDenied),
+        (node.channel(Some(&other_key(&fixture, EDGE))), None, Code::PermissionDenied),
+        (node.channel(Some(&fixture.pki.node(CONTROL).unwrap())), None, Code::PermissionDenied),
     ];
     for (place, (channel, text, code)) in cases.into_iter().enumerate() {
         let status = call(channel, path.clone(), text).await.expect_err("must be refused");
         assert_eq!(status.code(), code, "case {place}: {status:?}");
     }
-    call(node.channel(Some(&ground.pki.node(EDGE).unwrap())), path, None).await.expect("the edge may subscribe");
+    call(node.channel(Some(&fixture.pki.node(EDGE).unwrap())), path, None).await.expect("the edge may subscribe");
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn roles_allow_what_they_say_and_nothing_outside_their_reach() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     let mine = with_store(&client).await;
     create_store(&client, "other").await;
@@ -169,14 +169,14 @@ async fn roles_allow_what_they_say_and_nothing_outside_their_reach() {
 
     let account: AccountId = mine.account_id.parse().unwrap();
     let one_store = GrantScope::Store(account, mine.id.parse::<StoreId>().unwrap());
-    let [reporter, admin, narrow] = ground
+    let [reporter, admin, narrow] = fixture
         .operators([
             Grant::read(account),
             vec![Grant { role: Role::Admin, scope: GrantScope::Account(account) }],
             vec![Grant { role: Role::Admin, scope: one_store }],
         ])
         .await;
-    let node = ground.start().await;
+    let node = fixture.start().await;
     let [reporter, admin, narrow] = [reporter, admin, narrow].map(|token| node.client(&token));
 
     assert_eq!(reporter.list_accounts(v1::ListAccountsRequest { page: None }).await.unwrap().accounts.len(), 1);
@@ -235,8 +235,8 @@ async fn by_id_alone(node: &Node<'_>, id: &str) -> Result<v1::Secret, client::Cl
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bare_id_is_never_taken_for_a_name() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     create_store(&client, "decoys").await;
@@ -270,9 +270,9 @@ async fn connection_for_node_calls_reaches_no_other_route_even_with_a_valid_toke
     use runtime::tls::{ClientTls, Expect};
     use tower::ServiceExt;
 
-    let ground = Ground::new();
-    let node = ground.start().await;
-    let tls = ClientTls::without_certificate(&ground.pki.ca(), Expect::Host { cluster: None }).unwrap().for_node_calls();
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
+    let tls = ClientTls::without_certificate(&fixture.pki.ca(), Expect::Host { cluster: None }).unwrap().for_node_calls();
     let channel = tls.channel(&node.control.address().into());
     for (path, status) in [
         ("/cinnabar.internal.v1.Enrol/Join", 200),

@@ -24,7 +24,7 @@ use wire::{
     v1::{self, lookup_client::LookupClient},
 };
 
-use crate::harness::{CLUSTER, CONTROL, Ground, TIMEOUT, bind, create, create_consumer, item, metrics, set, until, with_store, worker};
+use crate::harness::{CLUSTER, CONTROL, Fixture, TIMEOUT, bind, create, create_consumer, item, metrics, set, until, with_store, worker};
 
 /// A clock that a test can advance. When it is frozen, no sleep of a second ends, so the voter proposes no tick, as if it had no quorum.
 struct Warped {
@@ -70,15 +70,15 @@ impl Clock for Shared {
 }
 
 /// The configuration with a socket and a port for lookups.
-fn config(ground: &Ground) -> ControlConfig {
-    let mut config = ground.config();
-    config.lookups.unix = Some(UnixListen { path: ground.at("control.sock"), mode: "0600".parse().unwrap() });
+fn config(fixture: &Fixture) -> ControlConfig {
+    let mut config = fixture.config();
+    config.lookups.unix = Some(UnixListen { path: fixture.at("control.sock"), mode: "0600".parse().unwrap() });
     config.lookups.grpc = Some("127.0.0.1:0".parse().unwrap());
     config
 }
 
-fn unix(ground: &Ground) -> Channel {
-    tonic::transport::Endpoint::from_shared(format!("unix://{}", ground.at("control.sock").display())).unwrap().connect_lazy()
+fn unix(fixture: &Fixture) -> Channel {
+    tonic::transport::Endpoint::from_shared(format!("unix://{}", fixture.at("control.sock").display())).unwrap().connect_lazy()
 }
 
 /// The smallest request, with or without a token.
@@ -103,8 +103,8 @@ async fn read(channel: Channel, request: Request<v1::GetRequest>) -> Result<v1::
 }
 
 /// Repeats the lookup until it is answered. The node knows the age of its state only after the first tick.
-async fn answered(ground: &Ground, token: &str) -> v1::Found {
-    until("the lookup is answered", async || read(unix(ground), get("DB", Some(token))).await.ok()).await
+async fn answered(fixture: &Fixture, token: &str) -> v1::Found {
+    until("the lookup is answered", async || read(unix(fixture), get("DB", Some(token))).await.ok()).await
 }
 
 /// Lets the worker `web` read the secret `A` as `DB`. Returns the worker's token and the account's id.
@@ -120,51 +120,51 @@ async fn furnished(client: &client::Client) -> (String, String) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn control_node_serves_what_is_bound_rejects_the_rest_and_never_goes_back() {
-    let ground = Ground::new();
-    let node = ground.start_with(config(&ground)).await;
+    let fixture = Fixture::new();
+    let node = fixture.start_with(config(&fixture)).await;
     let client = node.operator();
     let (token, account) = furnished(&client).await;
-    answered(&ground, &token).await;
+    answered(&fixture, &token).await;
     let written: Position = client.set_value(set("A", "new")).await.unwrap().receipt.unwrap().position.unwrap().into();
 
-    let found = read(unix(&ground), fresh(get("DB", Some(&token)), Some(written), Some(30_000))).await.unwrap();
+    let found = read(unix(&fixture), fresh(get("DB", Some(&token)), Some(written), Some(30_000))).await.unwrap();
     assert_eq!((&found.value[..], found.version, &found.edge[..]), (&b"new"[..], 2, "control-1"));
     let shown: Position = found.position.unwrap().into();
     assert!(shown >= written && found.age_ms.is_some());
     let expect = Expect::Node { cluster: CLUSTER, node: CONTROL };
-    let tls = ClientTls::without_certificate(&ground.pki.ca(), expect).unwrap();
+    let tls = ClientTls::without_certificate(&fixture.pki.ca(), expect).unwrap();
     let over_tls = tls.channel(&node.control.lookups().unwrap().into());
     assert_eq!(&read(over_tls.clone(), get("DB", Some(&token))).await.unwrap().value[..], b"new");
-    assert_eq!(read(unix(&ground), get("B", Some(&token))).await.unwrap_err(), ErrorKind::NotBound);
-    assert_eq!(read(unix(&ground), get("DB", None)).await.unwrap_err(), ErrorKind::Denied, "no rule for this uid");
+    assert_eq!(read(unix(&fixture), get("B", Some(&token))).await.unwrap_err(), ErrorKind::NotBound);
+    assert_eq!(read(unix(&fixture), get("DB", None)).await.unwrap_err(), ErrorKind::Denied, "no rule for this uid");
     assert_eq!(read(over_tls, get("DB", None)).await.unwrap_err(), ErrorKind::Unauthenticated);
-    let operators = ground.first_token();
-    assert_eq!(read(unix(&ground), get("DB", Some(&operators))).await.unwrap_err(), ErrorKind::Unauthenticated);
+    let operators = fixture.first_token();
+    assert_eq!(read(unix(&fixture), get("DB", Some(&operators))).await.unwrap_err(), ErrorKind::Unauthenticated);
     node.stop().await;
 
     // Now a rule for the uid replaces the token. The new state is still shown after the restart.
-    let uid = std::fs::metadata(ground.data()).unwrap().uid();
+    let uid = std::fs::metadata(fixture.data()).unwrap().uid();
     let rule = PeerRule { user: None, uid: Some(uid), account: account.parse().unwrap(), consumers: vec!["worker/web".parse().unwrap()] };
-    let node = ground.start_with(ControlConfig { peer: vec![rule], ..config(&ground) }).await;
+    let node = fixture.start_with(ControlConfig { peer: vec![rule], ..config(&fixture) }).await;
     let again = fresh(get("DB", None), Some(shown), None);
-    let found = read(unix(&ground), again).await.unwrap();
+    let found = read(unix(&fixture), again).await.unwrap();
     assert!(Position::from(found.position.unwrap()) >= shown && &found.value[..] == b"new");
     let report = node.control.readiness().report();
     assert!(report.contains("lookups"), "{report}");
     node.stop().await;
-    assert!(!ground.at("control.sock").exists());
+    assert!(!fixture.at("control.sock").exists());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn control_node_without_ticks_grows_old_and_obeys_the_bounds_of_an_edge() {
-    let ground = Ground::new();
+    let fixture = Fixture::new();
     let warped = Warped::new();
-    let options = ControlOptions { clock: Arc::new(Shared(warped.clone())), ..ControlOptions::new(config(&ground), metrics()) };
+    let options = ControlOptions { clock: Arc::new(Shared(warped.clone())), ..ControlOptions::new(config(&fixture), metrics()) };
     let control = Control::start(options).await.unwrap();
-    let node = ground.node(control);
+    let node = fixture.node(control);
     let (token, _) = furnished(&node.operator()).await;
-    answered(&ground, &token).await;
-    let ask = |max_age_ms| read(unix(&ground), fresh(get("DB", Some(&token)), None, max_age_ms));
+    answered(&fixture, &token).await;
+    let ask = |max_age_ms| read(unix(&fixture), fresh(get("DB", Some(&token)), None, max_age_ms));
 
     warped.frozen.store(true, Ordering::SeqCst);
     warped.advance(Duration::from_secs(100));
@@ -179,29 +179,29 @@ async fn control_node_without_ticks_grows_old_and_obeys_the_bounds_of_an_edge() 
     assert_eq!(ask(None).await.unwrap_err(), ErrorKind::TooStale, "past edge_offline_max nothing is served");
 
     warped.frozen.store(false, Ordering::SeqCst);
-    let found = answered(&ground, &token).await;
+    let found = answered(&fixture, &token).await;
     assert!(found.age_ms.unwrap() < 60_000, "{found:?}");
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn locked_control_node_says_unavailable_to_lookups() {
-    let ground = Ground::new();
-    let node = ground.start_with(config(&ground)).await;
+    let fixture = Fixture::new();
+    let node = fixture.start_with(config(&fixture)).await;
     let (token, _) = furnished(&node.operator()).await;
-    answered(&ground, &token).await;
+    answered(&fixture, &token).await;
     node.stop().await;
-    FileRoot::create(&runtime::RealDisk, &runtime::OsEntropy, &ground.at("other-root.key")).unwrap();
+    FileRoot::create(&runtime::RealDisk, &runtime::OsEntropy, &fixture.at("other-root.key")).unwrap();
     let other = seal::NodeKeyPair::generate(&runtime::OsEntropy).unwrap().to_file_bytes();
-    runtime::write_secret_file(&ground.at("other-node.key"), &other).unwrap();
-    let mut config = config(&ground);
-    (config.keys.root, config.keys.node) = (ground.at("other-root.key"), ground.at("other-node.key"));
-    let node = ground.start_with(config).await;
+    runtime::write_secret_file(&fixture.at("other-node.key"), &other).unwrap();
+    let mut config = config(&fixture);
+    (config.keys.root, config.keys.node) = (fixture.at("other-root.key"), fixture.at("other-node.key"));
+    let node = fixture.start_with(config).await;
     let ended = until("it is neither too young nor too old to say", async || {
-        let kind = read(unix(&ground), get("DB", Some(&token))).await.unwrap_err();
+        let kind = read(unix(&fixture), get("DB", Some(&token))).await.unwrap_err();
         (!matches!(kind, ErrorKind::NotSynced | ErrorKind::TooStale)).then_some(kind)
     });
     assert_eq!(ended.await, ErrorKind::Unavailable);
-    assert_eq!(read(unix(&ground), get("NOPE", Some(&token))).await.unwrap_err(), ErrorKind::NotBound, "that needs no key");
+    assert_eq!(read(unix(&fixture), get("NOPE", Some(&token))).await.unwrap_err(), ErrorKind::NotBound, "that needs no key");
     node.stop().await;
 }

@@ -1,7 +1,7 @@
 use client::Client;
 use wire::{ErrorKind, v1};
 
-use crate::harness::{ACCOUNT, Ground, Node, bind, create, create_store, item, rejected, show, with_store};
+use crate::harness::{ACCOUNT, Fixture, Node, bind, create, create_store, item, rejected, show, with_store};
 
 fn role(role: &str, account: &str, store: &str) -> v1::TokenGrant {
     v1::TokenGrant { role: role.into(), account: account.into(), store: store.into(), ..Default::default() }
@@ -37,8 +37,8 @@ fn names(list: &v1::ListMembersReply) -> Vec<&str> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn roles_of_a_member_are_those_of_all_its_tokens_as_far_as_permission_and_reach_go() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let operator = node.operator();
     with_store(&operator).await;
     create_store(&operator, "side").await;
@@ -90,8 +90,8 @@ async fn roles_of_a_member_are_those_of_all_its_tokens_as_far_as_permission_and_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn administrator_of_an_account_manages_and_sees_what_is_at_home_there() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let operator = node.operator();
     with_store(&operator).await;
     operator.create_account(v1::CreateAccountRequest { name: "rival".into(), ..Default::default() }).await.unwrap();
@@ -132,8 +132,8 @@ async fn administrator_of_an_account_manages_and_sees_what_is_at_home_there() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn token_is_rolled_once_whoever_repeats_the_request() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let operator = node.operator();
     with_store(&operator).await;
     make(&operator, member("", "ci"), &[role("admin", ACCOUNT, "")]).await;

@@ -9,7 +9,7 @@ use serde_json::json;
 use wire::{ErrorKind, v1};
 
 use crate::{
-    harness::{ACCOUNT, Ground, Node, create, create_store, item, rejected, set, show, store, until, with_store},
+    harness::{ACCOUNT, Fixture, Node, create, create_store, item, rejected, set, show, store, until, with_store},
     http::Rest,
 };
 
@@ -28,7 +28,7 @@ async fn create_account(client: &Client, name: &str) -> String {
 }
 
 /// Tests one rule, with a name that was not used before. Fails if the rule does not hold.
-async fn hold(rule: Mutation, ground: &Ground, node: &Node<'_>, name: &str) {
+async fn hold(rule: Mutation, fixture: &Fixture, node: &Node<'_>, name: &str) {
     let operator = node.operator();
     match rule {
         // A token for reading changes nothing, even if it has the role of an administrator.
@@ -66,7 +66,7 @@ async fn hold(rule: Mutation, ground: &Ground, node: &Node<'_>, name: &str) {
         }
         // A repeated request gets its first answer.
         Mutation::RepetitionUnseen => {
-            let rest = Rest::operator(ground, node);
+            let rest = Rest::operator(fixture, node);
             let stores = format!("/accounts/{ACCOUNT}/secrets_store/stores");
             let body = json!({ "name": name }).to_string();
             let first = rest.send(Method::POST, &stores, &[("x-stainless-retry-count", "0")], &body).await;
@@ -89,15 +89,15 @@ async fn hold(rule: Mutation, ground: &Ground, node: &Node<'_>, name: &str) {
 
 /// Checks that a rejected call gets into the audit log, and so does a read after it. The node writes them when it stops, at the latest.
 async fn rejection_is_noted_over_a_restart() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let operator = node.operator();
     with_store(&operator).await;
     let curious = node.client(&token(&operator, "reporter", "", "").await);
     rejected(curious.create_secrets(create(vec![item("KEY", "v")])).await, ErrorKind::Denied);
     curious.list_secrets(v1::ListSecretsRequest { store: store("default"), ..Default::default() }).await.unwrap();
     node.stop().await;
-    let node = ground.start().await;
+    let node = fixture.start().await;
     let operator = node.operator();
     let filter = v1::AuditFilter { principal: "tested".into(), outcome: "noted".into(), ..Default::default() };
     let rows = until("the read is noted", async || {
@@ -114,11 +114,11 @@ async fn rejection_is_noted_over_a_restart() {
 #[test]
 fn rule_of_the_api_that_is_left_out_is_caught_by_the_test_of_what_it_protects() {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let ground = Ground::new();
-    let mut config = ground.config();
+    let fixture = Fixture::new();
+    let mut config = fixture.config();
     (config.rates.writes_per_second, config.rates.writes_burst) = (1, BURST);
     let node = runtime.block_on(async {
-        let node = ground.start_with(config).await;
+        let node = fixture.start_with(config).await;
         with_store(&node.operator()).await;
         node
     });
@@ -132,7 +132,7 @@ fn rule_of_the_api_that_is_left_out_is_caught_by_the_test_of_what_it_protects() 
     ];
     let mut survivors = Vec::new();
     for rule in rules {
-        let hold = |name: &str| runtime.block_on(hold(rule, &ground, &node, name));
+        let hold = |name: &str| runtime.block_on(hold(rule, &fixture, &node, name));
         hold(&format!("{rule:?}-1"));
         if catch_unwind(AssertUnwindSafe(|| with(rule, || hold(&format!("{rule:?}-2"))))).is_ok() {
             survivors.push(rule);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use wire::{ErrorKind, v1};
 
-use crate::harness::{ACCOUNT, Ground, bind, create, create_consumer, create_store, item, page, rejected, store, with_store, worker};
+use crate::harness::{ACCOUNT, Fixture, bind, create, create_consumer, create_store, item, page, rejected, store, with_store, worker};
 
 /// Reads a list in pages of two. Each entry must come once, and only the last page may be short.
 macro_rules! all_pages {
@@ -29,8 +29,8 @@ macro_rules! all_pages {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_list_goes_on_where_the_page_before_ended() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     let names = |prefix: &str| (0..5).map(|n| format!("{prefix}{n}")).collect::<BTreeSet<_>>();
@@ -69,8 +69,8 @@ async fn every_list_goes_on_where_the_page_before_ended() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn page_token_that_no_page_gave_out_is_rejected() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     create_store(&client, "other").await;

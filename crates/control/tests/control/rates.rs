@@ -7,7 +7,7 @@ use runtime::{OsEntropy, RealClock};
 use seams::Clock;
 use wire::{ErrorKind, v1};
 
-use crate::harness::{ACCOUNT, Ground, metrics, rejected, set, until, with_store};
+use crate::harness::{ACCOUNT, Fixture, metrics, rejected, set, until, with_store};
 
 fn unknown() -> String {
     seal::OperatorToken::generate(&OsEntropy).text().expose().to_owned()
@@ -29,10 +29,10 @@ fn told_to_wait<T: std::fmt::Debug>(result: Result<T, ClientError>) -> Duration 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn token_that_changes_too_much_is_told_to_wait_and_the_others_are_not() {
-    let ground = Ground::new();
-    let mut config = ground.config();
+    let fixture = Fixture::new();
+    let mut config = fixture.config();
     (config.rates.writes_per_second, config.rates.writes_burst) = (1, 6);
-    let node = ground.start_with(config).await;
+    let node = fixture.start_with(config).await;
     let operator = node.operator();
     with_store(&operator).await;
     let grant = v1::TokenGrant { role: "admin".into(), account: ACCOUNT.into(), ..Default::default() };
@@ -68,10 +68,10 @@ async fn token_that_changes_too_much_is_told_to_wait_and_the_others_are_not() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn address_that_shows_unknown_tokens_is_told_to_wait_and_a_good_token_from_there_is_not() {
     const LOGINS: u32 = 6;
-    let ground = Ground::new();
-    let mut config = ground.config();
+    let fixture = Fixture::new();
+    let mut config = fixture.config();
     config.rates.failed_logins_per_minute = LOGINS;
-    let node = ground.start_with(config).await;
+    let node = fixture.start_with(config).await;
     let operator = node.operator();
     let before = operator.status(v1::ShowStatusRequest {}).await.unwrap().position;
 
@@ -97,8 +97,8 @@ async fn address_that_shows_unknown_tokens_is_told_to_wait_and_a_good_token_from
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn token_that_has_expired_is_met_as_one_that_never_was() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let operator = node.operator();
     with_store(&operator).await;
     let grant = v1::TokenGrant { role: "admin".into(), account: ACCOUNT.into(), ..Default::default() };

@@ -3,7 +3,7 @@
 use wire::{ErrorKind, v1};
 
 use crate::harness::{
-    ACCOUNT, Ground, bind, create, create_consumer, create_store, delete, item, rejected, secret, set, show, store, with_store, worker,
+    ACCOUNT, Fixture, bind, create, create_consumer, create_store, delete, item, rejected, secret, set, show, store, with_store, worker,
 };
 
 fn id(n: u8) -> String {
@@ -12,8 +12,8 @@ fn id(n: u8) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retry_of_a_secrets_change_gets_the_first_answer_also_when_all_is_gone() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     let creating = v1::CreateSecretsRequest { request_id: id(1), ..create(vec![item("A", "one"), item("B", "two")]) };
@@ -41,7 +41,7 @@ async fn retry_of_a_secrets_change_gets_the_first_answer_also_when_all_is_gone()
     let dropping = v1::DeleteStoreRequest { store: store("default"), force: true, request_id: id(5) };
     let dropped = client.delete_store(dropping.clone()).await.unwrap();
     node.stop().await;
-    let node = ground.start().await;
+    let node = fixture.start().await;
     let client = node.operator();
     assert_eq!(client.delete_store(dropping).await.unwrap(), dropped);
     let again = client.create_secrets(creating).await.unwrap();
@@ -54,8 +54,8 @@ async fn retry_of_a_secrets_change_gets_the_first_answer_also_when_all_is_gone()
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retry_of_other_changes_gets_the_first_answer() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     let account = v1::CreateAccountRequest { name: ACCOUNT.into(), id: String::new(), request_id: id(1) };
     let made = client.create_account(account.clone()).await.unwrap();
@@ -106,8 +106,8 @@ fn token(consumer: &str, request_id: &str) -> v1::CreateConsumerTokenRequest {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retry_of_a_token_creation_names_the_token_and_shows_none() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     create_consumer(&client, "web").await;
@@ -150,11 +150,11 @@ async fn retry_of_a_token_creation_names_the_token_and_shows_none() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn request_id_with_other_content_is_rejected_and_of_another_operator_is_another() {
-    let ground = Ground::new();
-    ground.start().await.stop().await;
+    let fixture = Fixture::new();
+    fixture.start().await.stop().await;
     let [second] =
-        ground.operators([vec![state::Grant { role: state::Role::SuperAdministrator, scope: state::GrantScope::Cluster }]]).await;
-    let node = ground.start().await;
+        fixture.operators([vec![state::Grant { role: state::Role::SuperAdministrator, scope: state::GrantScope::Cluster }]]).await;
+    let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     let creating = |name: &str, value: &str| v1::CreateSecretsRequest { request_id: id(1), ..create(vec![item(name, value)]) };

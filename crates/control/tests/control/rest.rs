@@ -5,16 +5,16 @@ use serde_json::{Value, json};
 use wire::v1;
 
 use crate::{
-    harness::{ACCOUNT, Ground, with_store},
+    harness::{ACCOUNT, Fixture, with_store},
     http::{HttpResponse, Rest},
 };
 
 #[tokio::test]
 async fn secret_over_rest_is_made_shown_and_listed_without_its_value() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let store = with_store(&node.operator()).await;
-    let rest = Rest::operator(&ground, &node);
+    let rest = Rest::operator(&fixture, &node);
     let stores = format!("/accounts/{}/secrets_store/stores", store.account_id);
 
     let listed = rest.get(&stores).await;
@@ -47,14 +47,14 @@ async fn secret_over_rest_is_made_shown_and_listed_without_its_value() {
 
 #[tokio::test]
 async fn rest_answers_over_both_protocols_at_each_name_of_the_server_and_to_either_form_of_token() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let store = with_store(&node.operator()).await;
     let path = format!("/client/v4//accounts/{}//secrets_store/stores", store.account_id);
-    let token = ground.first_token();
+    let token = fixture.first_token();
     for protocols in [&[b"http/1.1".as_slice()][..], &[b"h2".as_slice(), b"http/1.1"], &[]] {
         for host in ["localhost", "127.0.0.1"] {
-            let rest = Rest::new(&ground, &node, protocols).at(host);
+            let rest = Rest::new(&fixture, &node, protocols).at(host);
             let bearer = [("authorization", format!("Bearer {token}"))];
             let pair = [("x-auth-email", "a@example".to_owned()), ("x-auth-key", token.clone())];
             for headers in [&bearer[..], &pair] {
@@ -87,11 +87,11 @@ pub(crate) fn names(response: &HttpResponse) -> Vec<&str> {
 
 #[tokio::test]
 async fn first_store_comes_when_somebody_lists_who_may_make_it() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let account = node.operator().create_account(v1::CreateAccountRequest { name: ACCOUNT.into(), ..Default::default() }).await.unwrap();
     let stores = format!("/accounts/{}/secrets_store/stores", account.account.unwrap().id);
-    let rest = Rest::operator(&ground, &node);
+    let rest = Rest::operator(&fixture, &node);
     let grants = vec![v1::TokenGrant { role: "reporter".into(), account: ACCOUNT.into(), ..Default::default() }];
     let token = v1::CreateTokenRequest { name: "reader".into(), grants, ..Default::default() };
     let reader = rest.by(&node.operator().create_token(token).await.unwrap().token);
@@ -111,12 +111,12 @@ async fn first_store_comes_when_somebody_lists_who_may_make_it() {
 
 #[tokio::test]
 async fn account_that_may_have_no_store_is_listed_without_trying_to_make_one() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     client.create_account(v1::CreateAccountRequest { name: ACCOUNT.into(), ..Default::default() }).await.unwrap();
     client.set_quota(v1::SetQuotaRequest { account: ACCOUNT.into(), stores_max: Some(0), ..Default::default() }).await.unwrap();
-    let rest = Rest::operator(&ground, &node);
+    let rest = Rest::operator(&fixture, &node);
     for _ in 0..3 {
         assert_eq!(rest.get(&format!("/accounts/{ACCOUNT}/secrets_store/stores")).await.result(), &json!([]));
         let listed = client.list_stores(v1::ListStoresRequest { account: ACCOUNT.into(), page: None }).await.unwrap();
@@ -130,10 +130,10 @@ async fn account_that_may_have_no_store_is_listed_without_trying_to_make_one() {
 
 #[tokio::test]
 async fn stores_are_made_shown_and_deleted_in_both_forms() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let (stores, secrets) = begun(&node).await;
-    let rest = Rest::operator(&ground, &node);
+    let rest = Rest::operator(&fixture, &node);
     let one = rest.post(&stores, &json!({"name": "one"})).await;
     assert_eq!(one.result()["name"], "one");
     let two = rest.post(&stores, &json!([{"name": "two"}])).await;
@@ -159,10 +159,10 @@ async fn stores_are_made_shown_and_deleted_in_both_forms() {
 
 #[tokio::test]
 async fn secret_is_changed_duplicated_rolled_back_and_deleted() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let (stores, secrets) = begun(&node).await;
-    let rest = Rest::operator(&ground, &node);
+    let rest = Rest::operator(&fixture, &node);
     let made = rest.post(&secrets, &new("KEY")).await;
     assert_eq!(made.result()["name"], "KEY", "an object is answered with an object");
     assert_eq!(made.result().get("comment"), None);
@@ -212,10 +212,10 @@ async fn secret_is_changed_duplicated_rolled_back_and_deleted() {
 
 #[tokio::test]
 async fn every_change_of_a_secret_says_where_it_can_be_awaited() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let (_, secrets) = begun(&node).await;
-    let rest = Rest::operator(&ground, &node);
+    let rest = Rest::operator(&fixture, &node);
     let one = format!("{secrets}/KEY");
     let steps = [
         (Method::POST, secrets.clone(), json!([new("KEY")])),
@@ -244,10 +244,10 @@ async fn every_change_of_a_secret_says_where_it_can_be_awaited() {
 
 #[tokio::test]
 async fn value_is_set_only_over_the_version_that_is_expected() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let (_, secrets) = begun(&node).await;
-    let rest = Rest::operator(&ground, &node);
+    let rest = Rest::operator(&fixture, &node);
     rest.post(&secrets, &new("KEY")).await.result();
     let one = format!("{secrets}/KEY");
     let set = async |value: &str, expect: u64, headers: &[(&str, &str)]| {
@@ -270,10 +270,10 @@ async fn value_is_set_only_over_the_version_that_is_expected() {
 
 #[tokio::test]
 async fn reminders_and_deleted_secrets_are_shown() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let (stores, secrets) = begun(&node).await;
-    let rest = Rest::operator(&ground, &node);
+    let rest = Rest::operator(&fixture, &node);
     rest.post(&secrets, &json!([new("KEY"), new("OTHER")])).await.result();
     let one = format!("{secrets}/KEY");
     let noted = json!({"expires": "1970-01-01T00:00:01Z", "rotate_every_ms": 86_400_000});
@@ -319,10 +319,10 @@ async fn reminders_and_deleted_secrets_are_shown() {
 
 #[tokio::test]
 async fn secrets_are_made_and_deleted_all_or_none() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let (_, secrets) = begun(&node).await;
-    let rest = Rest::operator(&ground, &node);
+    let rest = Rest::operator(&fixture, &node);
     let twice = rest.post(&secrets, &json!([new("A"), new("B"), new("A")])).await;
     assert_eq!(twice.error(), (409, 1003, "secret_name_already_exists: A"));
     assert_eq!(rest.get(&secrets).await.result(), &json!([]));
@@ -353,10 +353,10 @@ async fn secrets_are_made_and_deleted_all_or_none() {
 
 #[tokio::test]
 async fn wrong_secret_is_rejected_by_the_word_that_clients_know() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let (_, secrets) = begun(&node).await;
-    let rest = Rest::operator(&ground, &node);
+    let rest = Rest::operator(&fixture, &node);
     let with = |field: &str, value: Value| {
         let mut item = new("A");
         item[field] = value;
@@ -389,10 +389,10 @@ async fn wrong_secret_is_rejected_by_the_word_that_clients_know() {
 
 #[tokio::test]
 async fn list_is_paged_sorted_searched_and_filtered() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let (_, secrets) = begun(&node).await;
-    let rest = Rest::operator(&ground, &node);
+    let rest = Rest::operator(&fixture, &node);
     let one = |name: &str, scopes: &[&str], comment: &str| json!({"name": name, "value": "v", "scopes": scopes, "comment": comment});
     let all = [
         one("beta", &["workers"], "3"),
@@ -448,10 +448,10 @@ async fn list_is_paged_sorted_searched_and_filtered() {
 
 #[tokio::test]
 async fn caller_learns_who_it_is_and_which_accounts_it_sees() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let store = with_store(&node.operator()).await;
-    let rest = Rest::operator(&ground, &node);
+    let rest = Rest::operator(&fixture, &node);
     assert_eq!(rest.get("/user/tokens/verify").await.result()["status"], "active");
     assert!(rest.get("/user").await.result()["email"].is_string());
     assert_eq!(rest.get("/accounts").await.result()[0]["id"], store.account_id.as_str());
@@ -472,11 +472,11 @@ async fn caller_learns_who_it_is_and_which_accounts_it_sees() {
 /// Terraform forgets an object when it gets a 404, so only a caller who may see the object gets one.
 #[tokio::test]
 async fn missing_object_is_404_only_for_a_caller_who_would_see_it() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let (stores, secrets) = begun(&node).await;
     let operator = node.operator();
-    let rest = Rest::operator(&ground, &node);
+    let rest = Rest::operator(&fixture, &node);
     let id = rest.post(&stores, &json!({"name": "other"})).await.result()["id"].as_str().unwrap().to_owned();
     let own = secrets.strip_suffix("/secrets").unwrap().rsplit('/').next().unwrap().to_owned();
     let grants = vec![v1::TokenGrant { role: "admin".into(), account: ACCOUNT.into(), store: own, ..Default::default() }];
@@ -497,10 +497,10 @@ async fn missing_object_is_404_only_for_a_caller_who_would_see_it() {
 
 #[tokio::test]
 async fn name_and_store_of_a_secret_cannot_be_changed_but_may_be_sent() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let (_, secrets) = begun(&node).await;
-    let rest = Rest::operator(&ground, &node);
+    let rest = Rest::operator(&fixture, &node);
     let made = rest.post(&secrets, &json!([new("A")])).await.result()[0].clone();
     let one = format!("{secrets}/A");
     for (field, value) in [("name", "B"), ("store_id", "b")] {
@@ -518,10 +518,10 @@ async fn name_and_store_of_a_secret_cannot_be_changed_but_may_be_sent() {
 /// Clients read a rejection only after they have sent the whole body.
 #[tokio::test]
 async fn body_that_is_too_large_is_read_on_and_rejected_with_413() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let (_, secrets) = begun(&node).await;
-    let rest = Rest::operator(&ground, &node);
+    let rest = Rest::operator(&fixture, &node);
     let body = " ".repeat(wire::REQUEST_BYTES_MAX + (4 << 20));
     assert_eq!(rest.send(Method::POST, &secrets, &[], &body).await.error().0, 413);
     node.stop().await;
@@ -529,10 +529,10 @@ async fn body_that_is_too_large_is_read_on_and_rejected_with_413() {
 
 #[tokio::test]
 async fn unknown_path_method_and_account_are_told_in_the_envelope() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let (stores, _) = begun(&node).await;
-    let rest = Rest::operator(&ground, &node);
+    let rest = Rest::operator(&fixture, &node);
     for path in ["/client/v4", "/client/v4/nothing", "/", "/client/v3/accounts", "/client/v4/accounts/x/../y/secrets_store/stores"] {
         let response = rest.send_to(Method::GET, path, &[], "").await;
         assert_eq!((response.error().0, response.error().1), (404, 7003), "{path}");
@@ -552,10 +552,10 @@ async fn unknown_path_method_and_account_are_told_in_the_envelope() {
 
 #[tokio::test]
 async fn request_that_comes_again_gets_its_first_answer_and_an_equal_one_is_another() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let (_, secrets) = begun(&node).await;
-    let rest = Rest::operator(&ground, &node);
+    let rest = Rest::operator(&fixture, &node);
     let body = json!([new("A")]).to_string();
     let send = |headers: &'static [(&'static str, &'static str)]| rest.send(Method::POST, &secrets, headers, &body);
     let (first, again) = (&[("x-stainless-retry-count", "0")], &[("x-stainless-retry-count", "1")]);

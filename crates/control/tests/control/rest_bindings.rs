@@ -2,7 +2,7 @@ use serde_json::json;
 use wire::v1;
 
 use crate::{
-    harness::{ACCOUNT, Ground, create_consumer},
+    harness::{ACCOUNT, Fixture, create_consumer},
     http::Rest,
     rest::{begun, names, new},
 };
@@ -10,11 +10,11 @@ use crate::{
 /// The node finds the bindings in another way for a caller who sees the whole account. The pages must look the same.
 #[tokio::test]
 async fn bindings_of_an_account_come_in_pages_of_what_the_caller_may_see() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let (stores, secrets) = begun(&node).await;
     let operator = node.operator();
-    let rest = Rest::operator(&ground, &node);
+    let rest = Rest::operator(&fixture, &node);
     rest.post(&secrets, &json!([new("KEY")])).await.result();
     rest.post(&stores, &json!({"name": "other"})).await.result();
     rest.post(&format!("{stores}/other/secrets"), &json!([new("KEY")])).await.result();
@@ -42,11 +42,11 @@ async fn bindings_of_an_account_come_in_pages_of_what_the_caller_may_see() {
 
 #[tokio::test]
 async fn binding_over_rest_is_made_once_listed_and_ended() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let (_, secrets) = begun(&node).await;
     create_consumer(&node.operator(), "shop").await;
-    let rest = Rest::operator(&ground, &node);
+    let rest = Rest::operator(&fixture, &node);
     rest.post(&secrets, &json!([new("KEY"), new("NEXT"), {"name": "OTHER", "value": "v", "scopes": ["dex"]}])).await.result();
     let bindings = format!("/accounts/{ACCOUNT}/secrets_store/bindings");
     let bind = |secret: &str| json!({"consumer": {"kind": "worker", "name": "shop"}, "name": "API_KEY", "store_id": "default", "secret_name": secret});

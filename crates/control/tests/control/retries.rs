@@ -11,7 +11,7 @@ use types::FeatureLevel;
 use wire::v1;
 
 use crate::{
-    harness::{ACCOUNT, Cluster, Ground, bind, change, create, create_store, delete, item, secret, set, store, with_store, worker},
+    harness::{ACCOUNT, Cluster, Fixture, bind, change, create, create_store, delete, item, secret, set, store, with_store, worker},
     http::Rest,
 };
 
@@ -186,8 +186,8 @@ async fn change_cluster(client: &Client, sent: &mut Vec<Sent>) {
 /// Registers an edge while the control node is stopped.
 async fn register_edge(cluster: &Cluster, id: u64, name: &str) {
     let node = NewNode { name: name.parse().unwrap(), feature_level: FEATURE_LEVEL_MAX, ..cluster.new_edge(id) };
-    let log = cluster.ground(1).log().await;
-    log.propose(cluster.ground(1).first_operator(), CommandBody::RegisterNode { node }).await;
+    let log = cluster.fixture(1).log().await;
+    log.propose(cluster.fixture(1).first_operator(), CommandBody::RegisterNode { node }).await;
     log.close().await;
 }
 
@@ -240,9 +240,9 @@ async fn retry_at_level_8_names_no_later_version_and_no_later_secret() {
 
 #[tokio::test]
 async fn retry_over_rest_matches_the_first_response() {
-    let ground = Ground::new();
-    let node = ground.start().await;
-    let (client, rest) = (node.operator(), Rest::operator(&ground, &node));
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
+    let (client, rest) = (node.operator(), Rest::operator(&fixture, &node));
     let secrets = format!("/accounts/{}/secrets_store/stores/default/secrets", with_store(&client).await.account_id);
     let changes = [
         (Method::POST, "", json!({"name": "A", "value": "1"})),

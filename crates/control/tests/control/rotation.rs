@@ -10,7 +10,7 @@ use wire::{
     v1::{self, EpochState},
 };
 
-use crate::harness::{Cluster, Ground, create, delete, item, rejected, secret, set, until, with_store};
+use crate::harness::{Cluster, Fixture, create, delete, item, rejected, secret, set, until, with_store};
 
 async fn read_status(client: &Client) -> v1::KeyStatusReply {
     client.key_status(v1::KeyStatusRequest::default()).await.unwrap()
@@ -31,8 +31,8 @@ async fn reseal(client: &Client) -> (u64, u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reseal_covers_old_versions_deleted_secrets_and_more_bytes_than_one_step_takes() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     let store = with_store(&client).await.id.parse().unwrap();
     client.create_secrets(create(vec![item("LARGE", vec![1; 65_536]), item("GONE", "deleted")])).await.unwrap();
@@ -52,21 +52,21 @@ async fn reseal_covers_old_versions_deleted_secrets_and_more_bytes_than_one_step
     assert_eq!(client.set_value(set("GONE", "deleted")).await.unwrap().version, 1, "the writer still recognises its own value");
     node.stop().await;
 
-    let log = ground.read().await;
-    assert_eq!(log.value(&ground, store, "GONE", 1), b"deleted");
-    assert!((1..=20).all(|version| log.value(&ground, store, "LARGE", version) == [version as u8; 65_536]));
+    let log = fixture.read().await;
+    assert_eq!(log.value(&fixture, store, "GONE", 1), b"deleted");
+    assert!((1..=20).all(|version| log.value(&fixture, store, "LARGE", version) == [version as u8; 65_536]));
     log.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reseal_counts_a_corrupt_value_and_keeps_it_with_its_data_key() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let store = with_store(&node.operator()).await.id.parse().unwrap();
     node.operator().create_secrets(create(vec![item("A", "one")])).await.unwrap();
     node.stop().await;
 
-    let log = ground.log().await;
+    let log = fixture.log().await;
     let (id, record) = log.state().secret_by_name(store, &"A".parse().unwrap()).unwrap().unwrap();
     let good = log.state().value(id, record.versions[0].value_id).unwrap().unwrap();
     // The seal binds a value to its id, so this one does not open.
@@ -74,10 +74,10 @@ async fn reseal_counts_a_corrupt_value_and_keeps_it_with_its_data_key() {
     let value = SealedInput { value_id: ValueId::from_bytes([9; 16]), dek: good.dek, domain: KeyDomain::global(), sealed };
     let (account, stage) = (record.account, Stage::Candidate);
     let body = CommandBody::SetValue { account, store, secret: id, value, expect: None, stage, scopes: None, comment: None, new_dek: None };
-    log.propose(ground.first_operator(), body).await;
+    log.propose(fixture.first_operator(), body).await;
     log.close().await;
 
-    let node = ground.start().await;
+    let node = fixture.start().await;
     assert_eq!(reseal(&node.operator()).await, (1, 1));
     assert_eq!(list_epochs(&node.operator()).await, [(1, EpochState::Active, 2)]);
     node.stop().await;
@@ -85,8 +85,8 @@ async fn reseal_counts_a_corrupt_value_and_keeps_it_with_its_data_key() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn exposure_follows_the_plaintext_through_copies_and_reseals() {
-    let ground = Ground::new();
-    let node = ground.start_with(ground.config_with_edge()).await;
+    let fixture = Fixture::new();
+    let node = fixture.start_with(fixture.config_with_edge()).await;
     let client = node.operator();
     with_store(&client).await;
     client.create_secrets(create(vec![item("KNOWN", "one"), item("REPLACED", "one")])).await.unwrap();

@@ -2,7 +2,7 @@
 
 use wire::{ErrorKind, v1};
 
-use crate::harness::{ACCOUNT, Ground, create, delete, item, page, rejected, store, with_store};
+use crate::harness::{ACCOUNT, Fixture, create, delete, item, page, rejected, store, with_store};
 
 fn names(reply: &v1::ListSecretsReply) -> Vec<&str> {
     reply.secrets.iter().map(|secret| secret.name.as_str()).collect()
@@ -10,8 +10,8 @@ fn names(reply: &v1::ListSecretsReply) -> Vec<&str> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn search_fills_its_pages_and_says_that_it_was_applied() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     let mut items: Vec<_> = ["A", "B_SHOP", "C", "D", "E_SHOP", "F_SHOP", "G"].iter().map(|name| item(name, "v")).collect();
@@ -35,8 +35,8 @@ async fn search_fills_its_pages_and_says_that_it_was_applied() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn list_of_tokens_names_only_what_the_caller_sees() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     let default = with_store(&client).await;
     client.create_account(v1::CreateAccountRequest { name: "hidden".into(), ..Default::default() }).await.unwrap();

@@ -11,7 +11,7 @@ use wire::{
     v1::{self, save_snapshot_reply::Part},
 };
 
-use crate::harness::{Ground, create, item, rejected, until, with_store};
+use crate::harness::{Fixture, create, item, rejected, until, with_store};
 
 /// Saves a snapshot. Returns the message before its data, and the data itself.
 async fn save(client: &client::Client) -> (v1::SnapshotBegin, Vec<u8>) {
@@ -31,15 +31,15 @@ async fn save(client: &client::Client) -> (v1::SnapshotBegin, Vec<u8>) {
     }
 }
 
-fn open(ground: &Ground, bytes: &[u8]) -> OpenedBackup {
-    let key = runtime::read_secret_file(&ground.at("node.key")).unwrap();
+fn open(fixture: &Fixture, bytes: &[u8]) -> OpenedBackup {
+    let key = runtime::read_secret_file(&fixture.at("node.key")).unwrap();
     backup::open(bytes, &NodeKeyPair::from_file_bytes(&key).unwrap(), Origin::Unproven).unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_saved_holds_all_that_was_acknowledged_and_no_name_in_the_clear() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     // These values fill several chunks.
@@ -49,7 +49,7 @@ async fn snapshot_saved_holds_all_that_was_acknowledged_and_no_name_in_the_clear
     assert!(begin.bytes_about.abs_diff(bytes.len() as u64) < 1000, "{} is about {}", begin.bytes_about, bytes.len());
     assert!(!bytes.windows(11).any(|window| window == b"HIDDEN-NAME"));
     assert!(backup::check(&bytes[..]).unwrap().chunks > 1);
-    let opened = open(&ground, &bytes);
+    let opened = open(&fixture, &bytes);
     assert_eq!((opened.contents.accounts, opened.contents.stores, opened.contents.secrets), (1, 1, 20));
     assert!(opened.checked.header.position >= receipt.position.unwrap().into());
     assert_eq!(Some(v1::Position::from(opened.checked.header.position)), begin.position);
@@ -58,8 +58,8 @@ async fn snapshot_saved_holds_all_that_was_acknowledged_and_no_name_in_the_clear
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_counts_as_the_last_backup_only_when_it_is_confirmed() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     let is_counted = async || client.status(v1::ShowStatusRequest {}).await.unwrap().archives.unwrap().saved_ms != 0;
     let mut parts = client.save_snapshot_to_confirm().await.unwrap();
@@ -78,8 +78,8 @@ async fn snapshot_counts_as_the_last_backup_only_when_it_is_confirmed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_is_cut_when_its_token_is_revoked_or_its_holder_loses_the_role() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let operator = node.operator();
     with_store(&operator).await;
     // This is far more than the stream holds at a time.
@@ -116,20 +116,20 @@ async fn snapshot_is_cut_when_its_token_is_revoked_or_its_holder_loses_the_role(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_is_for_super_administrators_of_the_cluster() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     with_store(&node.operator()).await;
     let account = node.operator().list_accounts(v1::ListAccountsRequest::default()).await.unwrap().accounts.remove(0).id.parse().unwrap();
     node.stop().await;
     let of = |role, scope| vec![Grant { role, scope }];
-    let [admin, own_account, cluster] = ground
+    let [admin, own_account, cluster] = fixture
         .operators([
             of(Role::Admin, GrantScope::Cluster),
             of(Role::SuperAdministrator, GrantScope::Account(account)),
             of(Role::SuperAdministrator, GrantScope::Cluster),
         ])
         .await;
-    let node = ground.start().await;
+    let node = fixture.start().await;
     for token in [admin, own_account] {
         let rejection = node.client(&token).save_snapshot().await.map(drop);
         assert!(rejected(rejection, ErrorKind::Denied).contains("may not save snapshots"));
@@ -140,15 +140,15 @@ async fn snapshot_is_for_super_administrators_of_the_cluster() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshots_by_schedule_are_whole_and_kept_to_their_number() {
-    let ground = Ground::new();
-    let mut config = ground.config();
-    let dir = ground.at("backups");
+    let fixture = Fixture::new();
+    let mut config = fixture.config();
+    let dir = fixture.at("backups");
     config.snapshots = SnapshotsConfig { folder: dir.clone(), every: DurationOrNever::after(Duration::from_secs(1)), keep: 2 };
     // A backup from a wrong clock must neither stop the schedule nor count for `keep`.
     let future = "cinnabar-21000101T000000Z-1.1.cbsnap";
     std::fs::create_dir(&dir).unwrap();
     std::fs::write(dir.join(future), b"").unwrap();
-    let node = ground.start_with(config).await;
+    let node = fixture.start_with(config).await;
     let names = || {
         let entries = std::fs::read_dir(&dir).into_iter().flatten();
         let mut names: Vec<String> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
@@ -163,15 +163,15 @@ async fn snapshots_by_schedule_are_whole_and_kept_to_their_number() {
     assert!((2..=3).contains(&kept.len()), "{kept:?}");
     for name in kept {
         let bytes = std::fs::read(dir.join(&name)).unwrap();
-        let header = open(&ground, &bytes).checked.header;
+        let header = open(&fixture, &bytes).checked.header;
         assert!(name.ends_with(&format!("-{}.cbsnap", header.position)), "{name}");
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn snapshot_cut_off_by_a_stopping_node_is_an_error_and_no_end() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     // This is more than fits into the connection's windows.

@@ -3,7 +3,7 @@
 use client::Client;
 use wire::{ErrorKind, v1};
 
-use crate::harness::{Ground, create, delete, item, rejected, show, store, with_store};
+use crate::harness::{Fixture, create, delete, item, rejected, show, store, with_store};
 
 fn set_values(values: &[(&str, &str)]) -> v1::SetValuesRequest {
     let new = |(name, value): &(&str, &str)| v1::NewValue { secret: (*name).into(), value: value.as_bytes().into(), ..Default::default() };
@@ -16,8 +16,8 @@ async fn versions_after(client: &Client, request: v1::SetValuesRequest) -> Vec<u
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn values_and_new_secrets_make_one_change_with_one_entry_however_often_it_is_sent() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     let before = client.create_secrets(create(vec![item("CERT", "c1"), item("KEY", "k1")])).await.unwrap();
@@ -51,10 +51,10 @@ async fn values_and_new_secrets_make_one_change_with_one_entry_however_often_it_
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writer_who_may_not_read_cannot_guess_values_by_setting_several() {
-    let ground = Ground::new();
-    ground.start().await.stop().await;
-    let [token] = ground.operators([vec![state::Grant { role: state::Role::Admin, scope: state::GrantScope::Cluster }]]).await;
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    fixture.start().await.stop().await;
+    let [token] = fixture.operators([vec![state::Grant { role: state::Role::Admin, scope: state::GrantScope::Cluster }]]).await;
+    let node = fixture.start().await;
     let (reader, writer) = (node.operator(), node.client(&token));
     with_store(&reader).await;
     reader.create_secrets(create(vec![item("CERT", "c1"), item("KEY", "k1")])).await.unwrap();

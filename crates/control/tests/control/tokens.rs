@@ -3,7 +3,7 @@
 use client::Client;
 use wire::{ErrorKind, v1};
 
-use crate::harness::{ACCOUNT, Ground, rejected, with_store};
+use crate::harness::{ACCOUNT, Fixture, rejected, with_store};
 
 async fn make(client: &Client, name: &str, role: &str, account: &str) -> v1::TokenReply {
     let grant = v1::TokenGrant { role: role.to_owned(), account: account.to_owned(), ..Default::default() };
@@ -16,8 +16,8 @@ fn revoke(token: &str) -> v1::RevokeTokenRequest {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn token_is_revoked_by_name_where_only_one_has_it() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let operator = node.operator();
     with_store(&operator).await;
     let (first, second) = (make(&operator, "ci", "reporter", ACCOUNT).await, make(&operator, "ci", "reporter", ACCOUNT).await);
@@ -47,8 +47,8 @@ async fn token_is_revoked_by_name_where_only_one_has_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn call_of_who_may_not_make_it_leaves_nothing_in_the_replicated_log() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let operator = node.operator();
     with_store(&operator).await;
     let grant = v1::TokenGrant { role: "reporter".into(), account: ACCOUNT.into(), ..Default::default() };

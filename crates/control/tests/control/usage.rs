@@ -7,7 +7,7 @@ use wire::{
 };
 
 use crate::harness::{
-    ACCOUNT, Ground, bind, create, create_consumer, create_store, item, page, rejected, scope_list, secret, store, with_store,
+    ACCOUNT, Fixture, bind, create, create_consumer, create_store, item, page, rejected, scope_list, secret, store, with_store,
 };
 
 /// `OWN` has the scope `workers`, and `FOLLOWS` gets it from the store. Both are bound to `worker/web`. `worker/all` and `container/job` are
@@ -34,8 +34,8 @@ fn describe(lost: &v1::LostAccess) -> Vec<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn usage_and_previews_follow_bindings_and_scopes_for_those_who_see_the_store() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     bind_consumers(&client).await;
 
@@ -85,8 +85,8 @@ async fn usage_and_previews_follow_bindings_and_scopes_for_those_who_see_the_sto
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn preview_counts_more_bindings_than_it_names() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     bind_consumers(&client).await;
     let following = (0..30).map(|number| v1::NewSecret { scopes: Vec::new(), ..item(&format!("S{number}"), "v") });

@@ -12,7 +12,7 @@ use wire::{
 };
 
 use crate::{
-    harness::{ACCOUNT, Cluster, Ground, item, metrics, rejected, store, until, with_store},
+    harness::{ACCOUNT, Cluster, Fixture, item, metrics, rejected, store, until, with_store},
     http::{HttpResponse, Rest},
 };
 
@@ -33,10 +33,10 @@ async fn send_upload(rest: &Rest, worker: &str, metadata: &Value, script: &str, 
 
 #[tokio::test]
 async fn deploy_with_an_idempotency_key_is_made_once_and_never_undoes_a_later_one() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let worker = format!("/accounts/{}/workers/scripts/web", with_store(&node.operator()).await.account_id);
-    let rest = Rest::operator(&ground, &node);
+    let rest = Rest::operator(&fixture, &node);
     let secret = json!({"name": "KEY", "text": "s3cret"}).to_string();
     let put_secret = async || rest.send(Method::PUT, &format!("{worker}/secrets"), &[("idempotency-key", "second")], &secret).await;
     let deployments = async || rest.get(&format!("{worker}/deployments")).await.result()["deployments"].clone();
@@ -60,9 +60,9 @@ async fn script_that_a_node_lacks_is_fetched_also_while_nothing_is_written() {
     let nodes = cluster.three().await;
     let worker = format!("/accounts/{}/workers/scripts/web", with_store(&cluster.client(&[1, 2, 3])).await.account_id);
     let script = "export default {}";
-    deploy(&Rest::operator(cluster.ground(1), &nodes[0]), &worker, "key", script).await.result();
+    deploy(&Rest::operator(cluster.fixture(1), &nodes[0]), &worker, "key", script).await.result();
 
-    let file = cluster.ground(1).data().join("scripts").join(storage::scripts::hash_of_script(script.as_bytes()).to_string());
+    let file = cluster.fixture(1).data().join("scripts").join(storage::scripts::hash_of_script(script.as_bytes()).to_string());
     // The first round could pass only because the deploy has just changed the state.
     for _ in 0..2 {
         std::fs::remove_file(&file).unwrap();
@@ -90,7 +90,7 @@ async fn secrets_that_are_set_at_once_at_all_nodes_are_all_deployed() {
     let cluster = Cluster::new(3).await;
     let nodes = cluster.three().await;
     let worker = format!("/accounts/{}/workers/scripts/web", with_store(&cluster.client(&[1, 2, 3])).await.account_id);
-    let rests: Vec<_> = nodes.iter().map(|node| Rest::operator(cluster.ground(1), node)).collect();
+    let rests: Vec<_> = nodes.iter().map(|node| Rest::operator(cluster.fixture(1), node)).collect();
     upload(&rests[0], &worker, json!({}), "export default {}").await.result();
 
     // The first secrets also race for the store and the data key, and each name is set twice.
@@ -113,10 +113,10 @@ async fn secrets_that_are_set_at_once_at_all_nodes_are_all_deployed() {
 
 #[tokio::test]
 async fn rejections_have_the_codes_that_wrangler_knows_and_write_nothing() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let account = format!("/accounts/{}", with_store(&node.operator()).await.account_id);
-    let (rest, worker) = (Rest::operator(&ground, &node), format!("{account}/workers/scripts/web"));
+    let (rest, worker) = (Rest::operator(&fixture, &node), format!("{account}/workers/scripts/web"));
     let text = json!({"name": "MODE", "type": "plain_text", "text": "on"});
     upload(&rest, &worker, json!({"bindings": [text]}), "first").await.result();
     let first = rest.get(&format!("{worker}/versions")).await.result()["items"][0]["id"].clone();
@@ -141,7 +141,7 @@ async fn rejections_have_the_codes_that_wrangler_knows_and_write_nothing() {
     node.operator().edit_worker_limits(limits).await.unwrap();
     assert_eq!(upload(&rest, &worker, json!({"bindings": [own]}), "too long").await.error().0, 413);
     assert_eq!(upload(&rest, &worker, json!({"unknown": "x".repeat(1 << 20)}), "short").await.error().0, 413);
-    assert_eq!(std::fs::read_dir(ground.data().join("scripts")).unwrap().count(), 1);
+    assert_eq!(std::fs::read_dir(fixture.data().join("scripts")).unwrap().count(), 1);
     assert_eq!(rest.get(&format!("{account}/secrets_store/stores/worker-secrets/secrets")).await.result().as_array().unwrap().len(), 1);
 
     let (deployments, back) = (format!("{worker}/deployments"), json!({"versions": [{"version_id": first, "percentage": 100}]}));
@@ -174,12 +174,12 @@ async fn rejections_have_the_codes_that_wrangler_knows_and_write_nothing() {
 
 #[tokio::test]
 async fn worker_of_level_7_keeps_its_secrets_before_and_after_the_level_rises() {
-    let ground = Ground::new();
-    let held = ControlOptions { level_max: Some(FeatureLevel::new(7)), ..ControlOptions::new(ground.config(), metrics()) };
-    let node = ground.node(Control::start(held).await.unwrap());
+    let fixture = Fixture::new();
+    let held = ControlOptions { level_max: Some(FeatureLevel::new(7)), ..ControlOptions::new(fixture.config(), metrics()) };
+    let node = fixture.node(Control::start(held).await.unwrap());
     node.ready().await;
     let account = format!("/accounts/{}", with_store(&node.operator()).await.account_id);
-    let (rest, worker) = (Rest::operator(&ground, &node), format!("{account}/workers/scripts/web"));
+    let (rest, worker) = (Rest::operator(&fixture, &node), format!("{account}/workers/scripts/web"));
     let count_secrets = async |rest: &Rest| rest.get(&format!("{account}/secrets_store/quota")).await.result()["secrets"]["usage"].clone();
     for script in ["one", "two", "one"] {
         upload(&rest, &worker, json!({}), script).await.result();
@@ -191,8 +191,8 @@ async fn worker_of_level_7_keeps_its_secrets_before_and_after_the_level_rises() 
     assert_eq!(rest.post(&subdomain, &off).await.result()["enabled"], true, "the answer tells the truth");
     node.stop().await;
 
-    let node = ground.start().await;
-    let rest = Rest::operator(&ground, &node);
+    let node = fixture.start().await;
+    let rest = Rest::operator(&fixture, &node);
     node.operator().raise_level(v1::RaiseLevelRequest::default()).await.unwrap();
     upload(&rest, &worker, json!({}), "four").await.result();
     assert_eq!((list_secrets(&rest, &worker).await, count_secrets(&rest).await), (vec!["$KEY".to_owned()], 0.into()));
@@ -208,7 +208,7 @@ async fn write_to_the_store_that_would_not_reach_the_worker_is_rejected() {
     for level in [FeatureLevel::new(8), state::FEATURE_LEVEL_MAX] {
         let cluster = Cluster::at_level(1, level).await;
         let node = cluster.start(1).await;
-        let (client, rest) = (node.operator(), Rest::operator(cluster.ground(1), &node));
+        let (client, rest) = (node.operator(), Rest::operator(cluster.fixture(1), &node));
         let worker = format!("/accounts/{}/workers/scripts/web", with_store(&client).await.account_id);
         upload(&rest, &worker, json!({}), "code").await.result();
         put_secret(&rest, &worker, "KEY", "first").await.result();
@@ -253,7 +253,7 @@ async fn stolen_own_secret_counts_as_exposed_until_no_version_runs_with_it() {
     let cluster = Cluster::new(1).await;
     cluster.register_edges(&[8, 9]).await;
     let node = cluster.start(1).await;
-    let (client, rest) = (node.operator(), Rest::operator(cluster.ground(1), &node));
+    let (client, rest) = (node.operator(), Rest::operator(cluster.fixture(1), &node));
     let account = with_store(&client).await.account_id;
     let worker = format!("/accounts/{account}/workers/scripts/web");
     let deploy = async |code| upload(&rest, &worker, json!({}), code).await.result()["etag"].as_str().unwrap().to_owned();

@@ -6,7 +6,7 @@ use wire::{
 };
 
 use crate::harness::{
-    ACCOUNT, Ground, bind, create, create_consumer, create_store, delete, item, rejected, secret, set, show, store, until, with_store,
+    ACCOUNT, Fixture, bind, create, create_consumer, create_store, delete, item, rejected, secret, set, show, store, until, with_store,
     worker,
 };
 
@@ -20,8 +20,8 @@ fn pointers(secret: &v1::Secret) -> (u64, u64, u64) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn batch_of_secrets_is_created_whole_or_not_at_all() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     let default = with_store(&client).await;
 
@@ -55,8 +55,8 @@ async fn batch_of_secrets_is_created_whole_or_not_at_all() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn value_set_with_an_expectation_that_fails_changes_nothing() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     let default = with_store(&client).await;
     client.create_secrets(create(vec![item("A", "one")])).await.unwrap();
@@ -70,17 +70,17 @@ async fn value_set_with_an_expectation_that_fails_changes_nothing() {
     assert_eq!(pointers(&show(&client, "A").await.unwrap()), (2, 1, 0));
     node.stop().await;
 
-    let log = ground.log().await;
+    let log = fixture.log().await;
     let id = default.id.parse().unwrap();
-    assert_eq!(log.value(&ground, id, "A", 1), b"one");
-    assert_eq!(log.value(&ground, id, "A", 2), b"two");
+    assert_eq!(log.value(&fixture, id, "A", 1), b"one");
+    assert_eq!(log.value(&fixture, id, "A", 2), b"two");
     log.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pointers_move_without_a_new_value() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     client.create_secrets(create(vec![item("A", "one")])).await.unwrap();
@@ -109,12 +109,12 @@ async fn pointers_move_without_a_new_value() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn value_that_is_set_again_makes_no_version_unless_that_would_tell_a_guesser_something() {
-    let ground = Ground::new();
-    ground.start().await.stop().await;
+    let fixture = Fixture::new();
+    fixture.start().await.stop().await;
     // These tokens may write, but not read.
     let writes = state::Grant { role: state::Role::Admin, scope: state::GrantScope::Cluster };
-    let [one, other] = ground.operators([vec![writes], vec![writes]]).await;
-    let node = ground.start().await;
+    let [one, other] = fixture.operators([vec![writes], vec![writes]]).await;
+    let node = fixture.start().await;
     let (reader, one, other) = (node.operator(), node.client(&one), node.client(&other));
     with_store(&reader).await;
     reader.create_secrets(create(vec![item("A", "one")])).await.unwrap();
@@ -141,8 +141,8 @@ async fn value_that_is_set_again_makes_no_version_unless_that_would_tell_a_guess
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn edit_changes_what_it_names_and_no_value() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     client.create_secrets(create(vec![item("A", "one")])).await.unwrap();
@@ -169,8 +169,8 @@ async fn edit_changes_what_it_names_and_no_value() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn duplicate_holds_the_value_under_its_own_name_and_seal() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     let default = with_store(&client).await;
     client.create_secrets(create(vec![item("A", "one")])).await.unwrap();
@@ -185,9 +185,9 @@ async fn duplicate_holds_the_value_under_its_own_name_and_seal() {
     client.set_value(set("A", "three")).await.unwrap();
     node.stop().await;
 
-    let log = ground.log().await;
+    let log = fixture.log().await;
     let (id, state) = (default.id.parse().unwrap(), log.state());
-    assert_eq!(log.value(&ground, id, "B", 1), b"two");
+    assert_eq!(log.value(&fixture, id, "B", 1), b"two");
     let sealed = |name: &str, at: usize| {
         let (secret, record) = state.secret_by_name(id, &name.parse().unwrap()).unwrap().unwrap();
         state.value(secret, record.versions[at].value_id).unwrap().unwrap().sealed
@@ -198,8 +198,8 @@ async fn duplicate_holds_the_value_under_its_own_name_and_seal() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn bound_secret_is_deleted_only_by_force_and_its_binding_says_so() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     client.create_secrets(create(vec![item("A", "a"), item("B", "b")])).await.unwrap();
@@ -231,8 +231,8 @@ async fn bound_secret_is_deleted_only_by_force_and_its_binding_says_so() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deleted_store_is_gone_at_once_and_emptied_in_the_background() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     create_store(&client, "other").await;
@@ -256,15 +256,15 @@ async fn deleted_store_is_gone_at_once_and_emptied_in_the_background() {
     client.create_secrets(create(vec![item("S1", "new")])).await.unwrap();
     node.stop().await;
 
-    let log = ground.log().await;
+    let log = fixture.log().await;
     assert!(log.state().next_job().is_none(), "no job is left");
     log.close().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn quota_bounds_what_is_created_and_keeps_what_is_not_named() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     let set_quota = v1::SetQuotaRequest { account: ACCOUNT.into(), secrets_max: Some(2), ..Default::default() };
@@ -281,8 +281,8 @@ async fn quota_bounds_what_is_created_and_keeps_what_is_not_named() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn consumer_tokens_are_made_rolled_and_revoked() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let client = node.operator();
     with_store(&client).await;
     create_consumer(&client, "web").await;

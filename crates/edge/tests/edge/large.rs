@@ -7,11 +7,11 @@ use std::{
 };
 
 use edge::Edge;
-use plane::{Plane, options};
+use cluster::{TestCluster, options};
 use wire::ErrorKind;
 
 use crate::{
-    plane,
+    cluster,
     serve::{TIMEOUT, get, http, read, until},
 };
 
@@ -21,28 +21,28 @@ fn large(turn: u8) -> String {
 }
 
 /// An edge that has large values as `LARGE` and `OTHER` and was shut down in order. Its control plane has stopped.
-async fn left_alone() -> Plane {
-    let mut plane = Plane::start().await;
-    let edge = plane.edge().await;
-    plane.write("CERTIFICATE", &large(1));
-    plane.write("CERTIFICATE", &large(2));
-    plane.write("OTHER", &large(3));
-    plane.bind("LARGE", "CERTIFICATE");
-    let position = plane.bind("OTHER", "OTHER");
-    plane.tick();
-    let found = read(&edge, get(&plane, "LARGE", Some(position), None)).await.unwrap();
+async fn left_alone() -> TestCluster {
+    let mut cluster = TestCluster::start().await;
+    let edge = cluster.edge().await;
+    cluster.write("CERTIFICATE", &large(1));
+    cluster.write("CERTIFICATE", &large(2));
+    cluster.write("OTHER", &large(3));
+    cluster.bind("LARGE", "CERTIFICATE");
+    let position = cluster.bind("OTHER", "OTHER");
+    cluster.tick();
+    let found = read(&edge, get(&cluster, "LARGE", Some(position), None)).await.unwrap();
     assert_eq!(found.value, large(2).as_bytes(), "served from the moment it is shown");
     let held = edge.serving().served_state().unwrap().state.bytes();
     assert!(held < 32 << 10, "{held} bytes in memory for three values of 64 KiB");
     until(&edge, "/readyz", "HTTP/1.1 200").await;
     edge.shutdown(TIMEOUT).await.unwrap();
-    plane.stop().await;
-    plane
+    cluster.stop().await;
+    cluster
 }
 
-async fn serves_both(plane: &Plane, edge: &Edge) {
-    assert_eq!(read(edge, get(plane, "LARGE", None, None)).await.unwrap().value, large(2).as_bytes());
-    assert_eq!(read(edge, get(plane, "OTHER", None, None)).await.unwrap().value, large(3).as_bytes());
+async fn serves_both(cluster: &TestCluster, edge: &Edge) {
+    assert_eq!(read(edge, get(cluster, "LARGE", None, None)).await.unwrap().value, large(2).as_bytes());
+    assert_eq!(read(edge, get(cluster, "OTHER", None, None)).await.unwrap().value, large(3).as_bytes());
 }
 
 fn values(data: &Path) -> Vec<PathBuf> {
@@ -64,7 +64,7 @@ type Spoil = fn(&Path);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn edge_restarted_alone_serves_large_values_with_its_table_without_it_and_with_a_corrupt_one() {
-    let mut plane = left_alone().await;
+    let mut cluster = left_alone().await;
     let spoils: [Spoil; 6] = [
         |_| {},
         |data| fs::remove_dir_all(data.join("table")).unwrap(),
@@ -74,68 +74,68 @@ async fn edge_restarted_alone_serves_large_values_with_its_table_without_it_and_
         |data| corrupt(&data.join("table/db")),
     ];
     for spoil in spoils {
-        spoil(&plane.data());
-        let edge = plane.edge().await;
-        serves_both(&plane, &edge).await;
+        spoil(&cluster.data());
+        let edge = cluster.edge().await;
+        serves_both(&cluster, &edge).await;
         edge.shutdown(TIMEOUT).await.unwrap();
-        assert!(values(&plane.data()).len() >= 2);
+        assert!(values(&cluster.data()).len() >= 2);
     }
     // The rebuilt table and files take new changes too.
-    let edge = plane.edge().await;
-    plane.serve().await;
-    plane.tick();
-    let position = plane.write("CERTIFICATE", &large(4));
-    plane.tick();
-    assert_eq!(read(&edge, get(&plane, "LARGE", Some(position), None)).await.unwrap().value, large(4).as_bytes());
+    let edge = cluster.edge().await;
+    cluster.serve().await;
+    cluster.tick();
+    let position = cluster.write("CERTIFICATE", &large(4));
+    cluster.tick();
+    assert_eq!(read(&edge, get(&cluster, "LARGE", Some(position), None)).await.unwrap().value, large(4).as_bytes());
     edge.shutdown(TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn edge_with_an_empty_disk_gets_large_values_anew() {
-    let mut plane = left_alone().await;
-    fs::remove_dir_all(plane.data()).unwrap();
-    plane.serve().await;
-    let edge = plane.edge().await;
-    plane.tick();
-    let position = plane.write("THIRD", "small");
-    plane.tick();
-    read(&edge, get(&plane, "LARGE", Some(position), None)).await.unwrap();
-    serves_both(&plane, &edge).await;
+    let mut cluster = left_alone().await;
+    fs::remove_dir_all(cluster.data()).unwrap();
+    cluster.serve().await;
+    let edge = cluster.edge().await;
+    cluster.tick();
+    let position = cluster.write("THIRD", "small");
+    cluster.tick();
+    read(&edge, get(&cluster, "LARGE", Some(position), None)).await.unwrap();
+    serves_both(&cluster, &edge).await;
     edge.shutdown(TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn edge_whose_table_is_corrupt_under_it_serves_no_wrong_value() {
     const VALUES: u8 = 40;
-    let mut plane = Plane::start().await;
-    let config = plane.config(Vec::new());
+    let mut cluster = TestCluster::start().await;
+    let config = cluster.config(Vec::new());
     let edge = Edge::start(options(config.clone())).await.unwrap();
     let name = |number: u8| format!("V{number}");
     let mut position = None;
     for number in 0..VALUES {
-        plane.write(&name(number), &large(number));
-        position = Some(plane.bind(&name(number), &name(number)));
+        cluster.write(&name(number), &large(number));
+        position = Some(cluster.bind(&name(number), &name(number)));
     }
-    plane.tick();
+    cluster.tick();
     for number in 0..VALUES {
-        assert_eq!(read(&edge, get(&plane, &name(number), position, None)).await.unwrap().value, large(number).as_bytes());
+        assert_eq!(read(&edge, get(&cluster, &name(number), position, None)).await.unwrap().value, large(number).as_bytes());
     }
     // Wait until all values are in the table and none is left in memory.
     let written = async {
         while !http(&edge, "/metrics").await.contains("cinnabar_feed_values_waiting_bytes 0\n") {
-            plane.tick();
+            cluster.tick();
         }
     };
     tokio::time::timeout(TIMEOUT, written).await.unwrap();
     edge.shutdown(TIMEOUT).await.unwrap();
     let edge = Edge::start(options(config)).await.unwrap();
-    values(&plane.data()).iter().step_by(3).for_each(|value| corrupt(value));
+    values(&cluster.data()).iter().step_by(3).for_each(|value| corrupt(value));
     let heals = async {
         loop {
-            plane.tick();
+            cluster.tick();
             let mut right = 0;
             for number in 0..VALUES {
-                match read(&edge, get(&plane, &name(number), None, None)).await {
+                match read(&edge, get(&cluster, &name(number), None, None)).await {
                     Ok(found) => {
                         assert_eq!(found.value, large(number).as_bytes());
                         right += 1;

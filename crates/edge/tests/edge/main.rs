@@ -4,7 +4,7 @@
 
 mod generations;
 mod large;
-mod plane;
+mod cluster;
 mod restart;
 mod serve;
 mod trouble;

@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use edge::Edge;
-use plane::{ACCOUNT, Plane, consumer, tls_channel};
+use cluster::{ACCOUNT, TestCluster, consumer, tls_channel};
 use runtime::config::{EdgeConfig, PeerRule};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::{Request, transport::Channel};
@@ -11,7 +11,7 @@ use wire::{
     v1::{self, lookup_client::LookupClient, status_client::StatusClient},
 };
 
-use crate::plane;
+use crate::cluster;
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -19,13 +19,13 @@ pub(crate) fn unix(edge: &Edge) -> Channel {
     tonic::transport::Endpoint::from_shared(format!("unix://{}", edge.addresses().unix.display())).unwrap().connect_lazy()
 }
 
-pub(crate) fn get(plane: &Plane, variable: &str, min_position: Option<Position>, max_age_ms: Option<u64>) -> Request<v1::GetRequest> {
+pub(crate) fn get(cluster: &TestCluster, variable: &str, min_position: Option<Position>, max_age_ms: Option<u64>) -> Request<v1::GetRequest> {
     let mut request = Request::new(v1::GetRequest {
         wanted: Some(v1::Wanted { binding: variable.to_owned(), ..Default::default() }),
         freshness: Some(v1::Freshness { min_position: min_position.map(Into::into), max_age_ms }),
         ..Default::default()
     });
-    request.metadata_mut().insert("authorization", format!("Bearer {}", plane.token.text().expose()).parse().unwrap());
+    request.metadata_mut().insert("authorization", format!("Bearer {}", cluster.token.text().expose()).parse().unwrap());
     request.set_timeout(TIMEOUT);
     request
 }
@@ -67,11 +67,11 @@ pub(crate) async fn until_status(edge: &Edge, wanted: impl Fn(&edge::EdgeStatus)
 }
 
 /// Starts an edge, and waits until it has "hello" as `API_KEY`.
-async fn greeting(plane: &mut Plane, config: EdgeConfig) -> Edge {
-    let edge = Edge::start(plane::options(config)).await.unwrap();
-    plane.write("GREETING", "hello");
-    let position = plane.bind("API_KEY", "GREETING");
-    plane.tick();
+async fn greeting(cluster: &mut TestCluster, config: EdgeConfig) -> Edge {
+    let edge = Edge::start(cluster::options(config)).await.unwrap();
+    cluster.write("GREETING", "hello");
+    let position = cluster.bind("API_KEY", "GREETING");
+    cluster.tick();
     assert!(edge.serving().wait_until_reached(position, TIMEOUT).await);
     // A new edge is not ready before its first checkpoint, which follows the data.
     until(&edge, "/readyz", "HTTP/1.1 200").await;
@@ -80,34 +80,34 @@ async fn greeting(plane: &mut Plane, config: EdgeConfig) -> Edge {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn edge_serves_what_was_written_and_rejects_what_was_unbound() {
-    let mut plane = Plane::start().await;
-    let edge = plane.edge().await;
-    plane.write("GREETING", "hello");
-    let position = plane.bind("API_KEY", "GREETING");
-    plane.tick();
-    let found = read(&edge, get(&plane, "API_KEY", Some(position), None)).await.unwrap();
+    let mut cluster = TestCluster::start().await;
+    let edge = cluster.edge().await;
+    cluster.write("GREETING", "hello");
+    let position = cluster.bind("API_KEY", "GREETING");
+    cluster.tick();
+    let found = read(&edge, get(&cluster, "API_KEY", Some(position), None)).await.unwrap();
     assert_eq!((found.value.as_slice(), found.version, found.edge.as_str()), (&b"hello"[..], 1, "edge-1"));
-    let position = plane.write("GREETING", "goodbye");
-    assert_eq!(read(&edge, get(&plane, "API_KEY", Some(position), None)).await.unwrap().value, b"goodbye");
-    let position = plane.unbind("API_KEY");
-    assert_eq!(read(&edge, get(&plane, "API_KEY", Some(position), None)).await, Err(ErrorKind::NotBound));
+    let position = cluster.write("GREETING", "goodbye");
+    assert_eq!(read(&edge, get(&cluster, "API_KEY", Some(position), None)).await.unwrap().value, b"goodbye");
+    let position = cluster.unbind("API_KEY");
+    assert_eq!(read(&edge, get(&cluster, "API_KEY", Some(position), None)).await, Err(ErrorKind::NotBound));
     edge.shutdown(TIMEOUT).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn edge_answers_over_tls_to_tokens_and_to_consumers_certificates_only() {
-    let mut plane = Plane::start().await;
-    let edge = plane.edge().await;
-    plane.write("GREETING", "hello");
-    let position = plane.bind("API_KEY", "GREETING");
-    plane.tick();
-    let pki = plane.pki();
+    let mut cluster = TestCluster::start().await;
+    let edge = cluster.edge().await;
+    cluster.write("GREETING", "hello");
+    let position = cluster.bind("API_KEY", "GREETING");
+    cluster.tick();
+    let pki = cluster.pki();
     let without = tls_channel(edge.addresses().grpc, None, &pki.ca());
-    let found = LookupClient::new(without.clone()).get(get(&plane, "API_KEY", Some(position), None)).await.unwrap();
+    let found = LookupClient::new(without.clone()).get(get(&cluster, "API_KEY", Some(position), None)).await.unwrap();
     assert_eq!(found.into_inner().value, b"hello");
 
     let no_token = || {
-        let mut request = get(&plane, "API_KEY", None, None);
+        let mut request = get(&cluster, "API_KEY", None, None);
         request.metadata_mut().remove("authorization");
         request
     };
@@ -136,15 +136,15 @@ async fn edge_answers_over_tls_to_tokens_and_to_consumers_certificates_only() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn edge_maps_the_uid_of_the_socket_as_its_configuration_says() {
-    let mut plane = Plane::start().await;
-    let uid = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata(plane.dir.path()).unwrap());
-    let edge = plane
+    let mut cluster = TestCluster::start().await;
+    let uid = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata(cluster.dir.path()).unwrap());
+    let edge = cluster
         .edge_with(vec![PeerRule { user: None, uid: Some(uid), account: ACCOUNT, consumers: vec!["worker/web".parse().unwrap()] }])
         .await;
-    plane.write("GREETING", "hello");
-    let position = plane.bind("API_KEY", "GREETING");
-    plane.tick();
-    let mut request = get(&plane, "API_KEY", Some(position), None);
+    cluster.write("GREETING", "hello");
+    let position = cluster.bind("API_KEY", "GREETING");
+    cluster.tick();
+    let mut request = get(&cluster, "API_KEY", Some(position), None);
     request.metadata_mut().remove("authorization");
     assert_eq!(read(&edge, request).await.unwrap().value, b"hello");
     edge.shutdown(TIMEOUT).await.unwrap();
@@ -152,19 +152,19 @@ async fn edge_maps_the_uid_of_the_socket_as_its_configuration_says() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn edge_is_ready_when_synced_fresh_and_unlocked_and_shows_it() {
-    let mut plane = Plane::start().await;
-    plane.stop().await;
-    let edge = plane.edge().await;
+    let mut cluster = TestCluster::start().await;
+    cluster.stop().await;
+    let edge = cluster.edge().await;
     assert!(http(&edge, "/livez").await.starts_with("HTTP/1.1 200"));
     until(&edge, "/readyz", "[-] synced not ready: initial sync is not complete").await;
-    assert_eq!(read(&edge, get(&plane, "API_KEY", None, None)).await, Err(ErrorKind::NotSynced), "not absent, not unknown");
+    assert_eq!(read(&edge, get(&cluster, "API_KEY", None, None)).await, Err(ErrorKind::NotSynced), "not absent, not unknown");
     let status = StatusClient::new(unix(&edge)).show(v1::ShowStatusRequest {}).await.unwrap().into_inner();
     assert!(!status.connected && status.position.is_none());
     assert!(status.problems[0].starts_with("not connected to the control plane"), "{:?}", status.problems);
 
-    plane.serve().await;
-    let position = plane.write("GREETING", "hello");
-    plane.tick();
+    cluster.serve().await;
+    let position = cluster.write("GREETING", "hello");
+    cluster.tick();
     assert!(edge.serving().wait_until_reached(position, TIMEOUT).await);
     let ready = until(&edge, "/readyz", "HTTP/1.1 200").await;
     for check in ["accepting", "fresh", "synced", "unlocked"] {
@@ -174,7 +174,7 @@ async fn edge_is_ready_when_synced_fresh_and_unlocked_and_shows_it() {
     assert_eq!((status.position, status.unlocked, status.connected), (Some(position.into()), true, true));
     assert_eq!((status.problems.len(), status.node_name.as_str()), (0, "edge-1"));
     // Credentials that are rejected before the state is read count too. The error has a request id that the caller can quote.
-    let mut stranger = get(&plane, "API_KEY", None, None);
+    let mut stranger = get(&cluster, "API_KEY", None, None);
     stranger.metadata_mut().insert("authorization", "Bearer cbc_nonsense".parse().unwrap());
     let rejected = LookupClient::new(unix(&edge)).get(stranger).await.unwrap_err();
     let rejected = PublicError::from_status(&rejected);
@@ -188,12 +188,12 @@ async fn edge_is_ready_when_synced_fresh_and_unlocked_and_shows_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn edge_ends_a_watch_when_its_connection_is_old_enough() {
-    let mut plane = Plane::start().await;
-    let mut config = plane.config(Vec::new());
+    let mut cluster = TestCluster::start().await;
+    let mut config = cluster.config(Vec::new());
     config.connections.connection_age_max = Duration::from_millis(300);
     config.connections.request_timeout = Duration::from_millis(300);
-    let edge = greeting(&mut plane, config).await;
-    let mut watch = LookupClient::new(unix(&edge)).watch(get(&plane, "API_KEY", None, None)).await.unwrap().into_inner();
+    let edge = greeting(&mut cluster, config).await;
+    let mut watch = LookupClient::new(unix(&edge)).watch(get(&cluster, "API_KEY", None, None)).await.unwrap().into_inner();
     let end = async { while let Ok(Some(_)) = watch.message().await {} };
     tokio::time::timeout(TIMEOUT, end).await.expect("the client has to connect anew, and prove itself");
     edge.shutdown(TIMEOUT).await.unwrap();
@@ -201,13 +201,13 @@ async fn edge_ends_a_watch_when_its_connection_is_old_enough() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn edge_tells_a_client_of_http_1_which_answer_is_the_last() {
-    let mut plane = Plane::start().await;
-    let mut config = plane.config(Vec::new());
+    let mut cluster = TestCluster::start().await;
+    let mut config = cluster.config(Vec::new());
     config.connections.connection_age_max = Duration::from_secs(2);
-    let edge = greeting(&mut plane, config).await;
+    let edge = greeting(&mut cluster, config).await;
     let mut stream = tokio::net::UnixStream::connect(&edge.addresses().unix).await.unwrap();
     let request =
-        format!("GET /v1/secrets/API_KEY HTTP/1.1\r\nhost: edge\r\nauthorization: Bearer {}\r\n\r\n", plane.token.text().expose());
+        format!("GET /v1/secrets/API_KEY HTTP/1.1\r\nhost: edge\r\nauthorization: Bearer {}\r\n\r\n", cluster.token.text().expose());
     let (mut responses, mut received) = (0, Vec::new());
     loop {
         stream.write_all(request.as_bytes()).await.unwrap();
@@ -225,16 +225,16 @@ async fn edge_tells_a_client_of_http_1_which_answer_is_the_last() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn edge_answers_in_frames_on_the_same_socket_to_tokens_and_uids() {
-    let mut plane = Plane::start().await;
-    let uid = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata(plane.dir.path()).unwrap());
+    let mut cluster = TestCluster::start().await;
+    let uid = std::os::unix::fs::MetadataExt::uid(&std::fs::metadata(cluster.dir.path()).unwrap());
     let rule = PeerRule { user: None, uid: Some(uid), account: ACCOUNT, consumers: vec!["worker/web".parse().unwrap()] };
-    let config = plane.config(vec![rule]);
-    let edge = greeting(&mut plane, config).await;
-    for hello in [format!("Bearer {}", plane.token.text().expose()), String::new()] {
+    let config = cluster.config(vec![rule]);
+    let edge = greeting(&mut cluster, config).await;
+    for hello in [format!("Bearer {}", cluster.token.text().expose()), String::new()] {
         let mut stream = tokio::net::UnixStream::connect(&edge.addresses().unix).await.unwrap();
         let mut bytes = frames::PREFACE.to_vec();
         frames::append_bytes(hello.as_bytes(), &mut bytes);
-        let get = get(&plane, "API_KEY", None, None).into_inner();
+        let get = get(&cluster, "API_KEY", None, None).into_inner();
         frames::append(&v1::StreamRequest { tag: 5, get: Some(get), ..Default::default() }, &mut bytes);
         stream.write_all(&bytes).await.unwrap();
         let mut received = Vec::new();

@@ -28,13 +28,13 @@ fn make_key(node: NodeId) -> SigningKey {
     SigningKey::generate(&SimEntropy::new(node.get()))
 }
 
-struct Ground {
+struct Fixture {
     clock: Arc<ManualClock>,
     entropy: Arc<SimEntropy>,
     state: Propagated,
 }
 
-impl Ground {
+impl Fixture {
     fn new() -> Self {
         let register = |node: NodeId| {
             let record = NodeRecord {
@@ -132,10 +132,10 @@ fn held(control: &Acks) -> Option<Position> {
 
 #[test]
 fn edge_behind_a_relay_reports_nothing_until_a_receipt_is_wanted() {
-    let ground = Ground::new();
-    let control = ground.make_control();
-    let ((inbox, roll_call), mut edge) = (ground.connect_relay(&control), ground.start(EDGE, 1));
-    ground.deliver(&inbox, answer(&mut edge, &roll_call).unwrap()).unwrap();
+    let fixture = Fixture::new();
+    let control = fixture.make_control();
+    let ((inbox, roll_call), mut edge) = (fixture.connect_relay(&control), fixture.start(EDGE, 1));
+    fixture.deliver(&inbox, answer(&mut edge, &roll_call).unwrap()).unwrap();
     edge.show(at(2), Hash::ZERO);
     assert_eq!((edge.take_message(), ask(&inbox), held(&control)), (None, None, Some(at(1))));
 
@@ -146,12 +146,12 @@ fn edge_behind_a_relay_reports_nothing_until_a_receipt_is_wanted() {
     control.want(at(5));
     assert_eq!(answer(&mut edge, &ask(&inbox).unwrap()), None);
     edge.show(at(3), Hash::ZERO);
-    ground.deliver(&inbox, take_reports(&mut edge).expect("a later question does not delay the answer to an earlier one")).unwrap();
+    fixture.deliver(&inbox, take_reports(&mut edge).expect("a later question does not delay the answer to an earlier one")).unwrap();
     assert_eq!(receipt.now_or_never(), Some(Liveness { live: 1, of: 1 }));
     assert_eq!(control.row(EDGE).map(|row| (row.relay, row.level)), Some((Some(RELAY), LEVEL)));
 
     edge.show(at(5), Hash::from_bytes([7; 32]));
-    ground.deliver(&inbox, take_reports(&mut edge).unwrap()).unwrap();
+    fixture.deliver(&inbox, take_reports(&mut edge).unwrap()).unwrap();
     assert_eq!(held(&control), Some(at(3)), "another history counts for nothing");
 }
 
@@ -162,7 +162,7 @@ fn direct_edge_acknowledges_at_checkpoints_and_as_far_as_it_is_asked() {
         edge.show(at(revision), Hash::ZERO);
         edge.take_message().is_some()
     };
-    let mut edge = Ground::new().make_reporter(EDGE);
+    let mut edge = Fixture::new().make_reporter(EDGE);
     follow(&mut edge, CONTROL, 1);
     assert_eq!([2, 3].map(|revision| acknowledges(&mut edge, revision)), [true, true], "an older control node never asks");
 
@@ -178,25 +178,25 @@ fn direct_edge_acknowledges_at_checkpoints_and_as_far_as_it_is_asked() {
 
 #[test]
 fn edge_behind_a_relay_reports_trouble_at_once_and_free_space_at_the_roll_call() {
-    let ground = Ground::new();
-    let control = ground.make_control();
-    let (inbox, roll_call) = ground.connect_relay(&control);
+    let fixture = Fixture::new();
+    let control = fixture.make_control();
+    let (inbox, roll_call) = fixture.connect_relay(&control);
     let (keepers, condition) = (watch::Sender::new(KeeperReport::default()), watch::Sender::new(NodeCondition::default()));
-    let mut edge = ground.start(EDGE, 1).reporting(keepers.subscribe(), condition.subscribe());
-    ground.deliver(&inbox, answer(&mut edge, &roll_call).unwrap()).unwrap();
+    let mut edge = fixture.start(EDGE, 1).reporting(keepers.subscribe(), condition.subscribe());
+    fixture.deliver(&inbox, answer(&mut edge, &roll_call).unwrap()).unwrap();
     condition.send_modify(|condition| condition.disk_free_bytes = 5);
     assert_eq!(edge.take_message(), None);
     keepers.send_modify(|report| report.problem = "no device".repeat(999));
-    ground.deliver(&inbox, take_reports(&mut edge).unwrap()).unwrap();
+    fixture.deliver(&inbox, take_reports(&mut edge).unwrap()).unwrap();
     assert_eq!(control.keepers(EDGE).unwrap().problem.len(), KEEPER_PROBLEM_BYTES_MAX);
     let Some(Up::Reports(last)) = edge.report_failed_disk() else { panic!("no last report") };
-    ground.deliver(&inbox, last).unwrap();
+    fixture.deliver(&inbox, last).unwrap();
     assert!(control.condition(EDGE).unwrap().cannot_store);
 }
 
 /// Returns true if every altered report is rejected.
 fn are_altered_reports_rejected() -> bool {
-    let ground = Ground::new();
+    let fixture = Fixture::new();
     let changes: [fn(&mut proto::NodeReport); 5] = [
         |report| report.position = Some(at(HEAD).into()),
         |report| report.feature_level += 1,
@@ -205,13 +205,13 @@ fn are_altered_reports_rejected() -> bool {
         |report| report.node = LOWER_RELAY.get(),
     ];
     changes.into_iter().all(|change| {
-        let control = ground.make_control();
-        let (inbox, roll_call) = ground.connect_relay(&control);
-        let mut reports = answer(&mut ground.start(EDGE, 1), &roll_call).unwrap();
+        let control = fixture.make_control();
+        let (inbox, roll_call) = fixture.connect_relay(&control);
+        let mut reports = answer(&mut fixture.start(EDGE, 1), &roll_call).unwrap();
         let mut report = read_report(&reports.signed[0]).unwrap();
         change(&mut report);
         reports.signed[0].report_encoded = report.encode_to_vec().into();
-        matches!(ground.deliver(&inbox, reports), Err(BadReports::Forged(_))) && control.rows().is_empty()
+        matches!(fixture.deliver(&inbox, reports), Err(BadReports::Forged(_))) && control.rows().is_empty()
     })
 }
 
@@ -223,30 +223,30 @@ fn altered_report_ends_the_stream_and_changes_nothing() {
 
 #[test]
 fn report_by_a_key_that_is_not_registered_yet_is_ignored() {
-    let ground = Ground::new();
-    let control = ground.make_control();
-    let (inbox, roll_call) = ground.connect_relay(&control);
-    let mut reports = answer(&mut ground.start(EDGE, 1), &roll_call).unwrap();
+    let fixture = Fixture::new();
+    let control = fixture.make_control();
+    let (inbox, roll_call) = fixture.connect_relay(&control);
+    let mut reports = answer(&mut fixture.start(EDGE, 1), &roll_call).unwrap();
     (reports.signed[0].key_id, reports.signed[0].signature) = (7, vec![0; 64].into());
-    assert_eq!(ground.deliver(&inbox, reports), Ok(()));
+    assert_eq!(fixture.deliver(&inbox, reports), Ok(()));
     assert!(control.rows().is_empty());
 }
 
 /// Lets an edge lose its disk, and returns true if its report from before is ignored wherever and whenever it is repeated.
 fn are_repeated_reports_ignored() -> bool {
-    let ground = Ground::new();
-    let (control, other) = (ground.make_control(), ground.make_control());
-    let (inbox, roll_call) = ground.connect_relay(&control);
-    let old = answer(&mut ground.start(EDGE, 8), &roll_call).unwrap();
-    ground.deliver(&inbox, old.clone()).unwrap();
-    ground.pass_seconds(1);
-    ground.deliver(&inbox, answer(&mut ground.start(EDGE, 2), &roll_call).unwrap()).unwrap();
-    ground.deliver(&inbox, old.clone()).unwrap();
-    ground.deliver(&ground.connect_relay(&other).0, old).unwrap();
+    let fixture = Fixture::new();
+    let (control, other) = (fixture.make_control(), fixture.make_control());
+    let (inbox, roll_call) = fixture.connect_relay(&control);
+    let old = answer(&mut fixture.start(EDGE, 8), &roll_call).unwrap();
+    fixture.deliver(&inbox, old.clone()).unwrap();
+    fixture.pass_seconds(1);
+    fixture.deliver(&inbox, answer(&mut fixture.start(EDGE, 2), &roll_call).unwrap()).unwrap();
+    fixture.deliver(&inbox, old.clone()).unwrap();
+    fixture.deliver(&fixture.connect_relay(&other).0, old).unwrap();
 
-    let late = answer(&mut ground.start(LOWER_RELAY, 8), &roll_call).unwrap();
-    ground.clock.advance(CHALLENGE_VALID);
-    ground.deliver(&inbox, late).unwrap();
+    let late = answer(&mut fixture.start(LOWER_RELAY, 8), &roll_call).unwrap();
+    fixture.clock.advance(CHALLENGE_VALID);
+    fixture.deliver(&inbox, late).unwrap();
     held(&control) == Some(at(2)) && other.rows().is_empty() && control.row(LOWER_RELAY).is_none()
 }
 
@@ -258,96 +258,96 @@ fn repeated_or_late_report_is_ignored() {
 
 #[test]
 fn relay_cannot_make_a_control_node_take_more_reports_than_it_asks_for() {
-    let ground = Ground::new();
-    let control = ground.make_control();
-    let ((inbox, roll_call), mut edge) = (ground.connect_relay(&control), ground.start(EDGE, 1));
+    let fixture = Fixture::new();
+    let control = fixture.make_control();
+    let ((inbox, roll_call), mut edge) = (fixture.connect_relay(&control), fixture.start(EDGE, 1));
     let flood: Vec<_> = (0..100).map(|_| answer(&mut edge, &roll_call).unwrap()).collect();
-    flood.iter().for_each(|reports| ground.deliver(&inbox, reports.clone()).unwrap());
+    flood.iter().for_each(|reports| fixture.deliver(&inbox, reports.clone()).unwrap());
     assert_eq!(control.own_reports(0, usize::MAX).1, 8, "each report that is taken makes one version");
 
     let too_many = proto::Reports { signed: vec![flood[0].signed[0].clone(); REPORTS_MAX + 1], ended: Vec::new() };
-    assert_eq!(ground.deliver(&inbox, too_many), Err(BadReports::TooMany));
+    assert_eq!(fixture.deliver(&inbox, too_many), Err(BadReports::TooMany));
     let rubbish = proto::SignedReport { report_encoded: vec![0xff; 9].into(), ..Default::default() };
-    assert_eq!(ground.deliver(&inbox, proto::Reports { signed: vec![rubbish], ended: Vec::new() }), Err(BadReports::Malformed));
+    assert_eq!(fixture.deliver(&inbox, proto::Reports { signed: vec![rubbish], ended: Vec::new() }), Err(BadReports::Malformed));
 }
 
 #[test]
 fn hidden_edge_counts_as_long_as_one_that_is_cut_off() {
-    let ground = Ground::new();
-    let control = ground.make_control();
-    let (inbox, roll_call) = ground.connect_relay(&control);
-    ground.deliver(&inbox, answer(&mut ground.start(EDGE, 1), &roll_call).unwrap()).unwrap();
+    let fixture = Fixture::new();
+    let control = fixture.make_control();
+    let (inbox, roll_call) = fixture.connect_relay(&control);
+    fixture.deliver(&inbox, answer(&mut fixture.start(EDGE, 1), &roll_call).unwrap()).unwrap();
     for is_connected in [true, false] {
-        ground.clock.advance(ROLL_CALL_INTERVAL);
+        fixture.clock.advance(ROLL_CALL_INTERVAL);
         assert!(ask(&inbox).unwrap().roll_call);
         assert_eq!(control.row(EDGE).unwrap().connected, is_connected);
     }
-    ground.pass_seconds(600);
+    fixture.pass_seconds(600);
     assert_eq!(control.count_live(at(2), |_| true), Liveness { live: 0, of: 1 });
-    ground.pass_seconds(1);
+    fixture.pass_seconds(1);
     assert_eq!(control.count_live(at(2), |_| true), Liveness { live: 0, of: 0 });
 }
 
 #[test]
 fn reports_pass_two_relays_and_end_with_the_stream_of_the_lower_one() {
-    let ground = Ground::new();
-    let control = ground.make_control();
+    let fixture = Fixture::new();
+    let control = fixture.make_control();
     let make_relay = |node| {
-        let acks = Acks::new(AcksOptions::default(), ground.clock.clone());
+        let acks = Acks::new(AcksOptions::default(), fixture.clock.clone());
         acks.pass_reports(is_signed_by_ed25519);
-        (ground.make_reporter(node).passing(&acks), acks)
+        (fixture.make_reporter(node).passing(&acks), acks)
     };
     let ((mut upper, upper_acks), (mut lower, lower_acks)) = (make_relay(RELAY), make_relay(LOWER_RELAY));
-    let mut edge = ground.make_reporter(EDGE);
+    let mut edge = fixture.make_reporter(EDGE);
     let at_control = Inbox::open(&control, RELAY, &follow(&mut upper, CONTROL, 1));
     let at_upper = Inbox::open(&upper_acks, LOWER_RELAY, &follow(&mut lower, RELAY, 1));
     let at_lower = Inbox::open(&lower_acks, EDGE, &follow(&mut edge, LOWER_RELAY, 1));
 
-    ground.deliver(&at_control, take_reports(&mut upper).unwrap()).unwrap();
+    fixture.deliver(&at_control, take_reports(&mut upper).unwrap()).unwrap();
     assert_eq!(answer(&mut upper, &ask(&at_control).unwrap()), None);
-    ground.deliver(&at_upper, answer(&mut lower, &ask(&at_upper).unwrap()).unwrap()).unwrap();
+    fixture.deliver(&at_upper, answer(&mut lower, &ask(&at_upper).unwrap()).unwrap()).unwrap();
     let genuine = answer(&mut edge, &ask(&at_lower).unwrap()).unwrap();
     let mut forged = genuine.clone();
     forged.signed[0].signature = vec![0; 64].into();
-    assert_eq!(ground.deliver(&at_lower, forged), Err(BadReports::Forged(EDGE)), "an honest relay passes on no forgery");
-    ground.deliver(&at_lower, genuine).unwrap();
+    assert_eq!(fixture.deliver(&at_lower, forged), Err(BadReports::Forged(EDGE)), "an honest relay passes on no forgery");
+    fixture.deliver(&at_lower, genuine).unwrap();
     assert_eq!(lower.until_due().now_or_never(), Some(()));
-    ground.deliver(&at_upper, take_reports(&mut lower).unwrap()).unwrap();
-    ground.deliver(&at_control, take_reports(&mut upper).unwrap()).unwrap();
+    fixture.deliver(&at_upper, take_reports(&mut lower).unwrap()).unwrap();
+    fixture.deliver(&at_control, take_reports(&mut upper).unwrap()).unwrap();
     let list_places = || control.rows().iter().map(|row| (row.node, row.relay, row.connected)).collect::<Vec<_>>();
     assert_eq!(list_places(), [(LOWER_RELAY, Some(RELAY), true), (EDGE, Some(LOWER_RELAY), true)]);
 
     drop(at_upper);
-    ground.deliver(&at_control, take_reports(&mut upper).unwrap()).unwrap();
+    fixture.deliver(&at_control, take_reports(&mut upper).unwrap()).unwrap();
     assert_eq!(list_places(), [(LOWER_RELAY, Some(RELAY), false), (EDGE, Some(LOWER_RELAY), false)]);
     assert_eq!(control.count_relayed_here(), 0);
 }
 
 #[test]
 fn edge_or_relay_that_moves_raises_no_alarm_even_if_its_old_stream_stays_open() {
-    let ground = Ground::new();
-    let (first, second) = (ground.make_control(), ground.make_control());
-    let ((at_first, roll_call), mut edge) = (ground.connect_relay(&first), ground.start(EDGE, 1));
-    ground.deliver(&at_first, answer(&mut edge, &roll_call).unwrap()).unwrap();
-    ground.pass_seconds(30);
-    ground.deliver(&at_first, answer(&mut edge, &ask(&at_first).unwrap()).unwrap()).unwrap();
+    let fixture = Fixture::new();
+    let (first, second) = (fixture.make_control(), fixture.make_control());
+    let ((at_first, roll_call), mut edge) = (fixture.connect_relay(&first), fixture.start(EDGE, 1));
+    fixture.deliver(&at_first, answer(&mut edge, &roll_call).unwrap()).unwrap();
+    fixture.pass_seconds(30);
+    fixture.deliver(&at_first, answer(&mut edge, &ask(&at_first).unwrap()).unwrap()).unwrap();
 
     // The relay moves to the second control node.
-    ground.pass_seconds(5);
-    let (at_second, roll_call) = ground.connect_relay(&second);
+    fixture.pass_seconds(5);
+    let (at_second, roll_call) = fixture.connect_relay(&second);
     edge.show(at(2), Hash::ZERO);
-    ground.deliver(&at_second, answer(&mut edge, &roll_call).unwrap()).unwrap();
+    fixture.deliver(&at_second, answer(&mut edge, &roll_call).unwrap()).unwrap();
     tell(&first, &second);
     tell(&second, &first);
     assert_eq!((held(&first), held(&second)), (Some(at(2)), Some(at(2))));
 
     // The edge leaves the relay for the first control node, and the relay delivers its last report late.
     let delayed = answer(&mut edge, &roll_call).unwrap();
-    ground.pass_seconds(1);
+    fixture.pass_seconds(1);
     let (direct, _) = first.claim_with_ids(EDGE, LEVEL, follow(&mut edge, CONTROL, 2).streams.as_ref());
-    ground.pass_seconds(10);
+    fixture.pass_seconds(10);
     direct.acknowledge(at(3), LEVEL);
-    ground.deliver(&at_second, delayed).unwrap();
+    fixture.deliver(&at_second, delayed).unwrap();
     tell(&first, &second);
     tell(&second, &first);
     assert_eq!((held(&first), held(&second), second.row(EDGE).unwrap().relay), (Some(at(3)), Some(at(3)), None));
@@ -355,25 +355,25 @@ fn edge_or_relay_that_moves_raises_no_alarm_even_if_its_old_stream_stays_open() 
 
     let (_again, is_duplicate) = first.claim_with_ids(EDGE, LEVEL, follow(&mut edge, CONTROL, 3).streams.as_ref());
     assert!(!is_duplicate, "it names the stream that it has left");
-    let twin = follow(&mut ground.make_reporter(EDGE), CONTROL, 3);
+    let twin = follow(&mut fixture.make_reporter(EDGE), CONTROL, 3);
     assert!(first.claim_with_ids(EDGE, LEVEL, twin.streams.as_ref()).1);
 }
 
 #[test]
 fn two_machines_with_one_identity_raise_the_alarm_at_the_next_roll_call() {
     for is_one_control_node in [true, false] {
-        let ground = Ground::new();
-        let first = ground.make_control();
-        let second = if is_one_control_node { first.clone() } else { ground.make_control() };
-        let mut machines = [&first, &second].map(|control| (ground.connect_relay(control), ground.start(EDGE, 1)));
+        let fixture = Fixture::new();
+        let first = fixture.make_control();
+        let second = if is_one_control_node { first.clone() } else { fixture.make_control() };
+        let mut machines = [&first, &second].map(|control| (fixture.connect_relay(control), fixture.start(EDGE, 1)));
         for ((inbox, roll_call), machine) in &mut machines {
-            ground.deliver(inbox, answer(machine, roll_call).unwrap()).unwrap();
+            fixture.deliver(inbox, answer(machine, roll_call).unwrap()).unwrap();
         }
         assert!(!first.has_raised_alarm(EDGE), "so far it could be a restart");
         for _ in 0..2 {
-            ground.clock.advance(ROLL_CALL_INTERVAL);
+            fixture.clock.advance(ROLL_CALL_INTERVAL);
             for ((inbox, _), machine) in &mut machines {
-                ground.deliver(inbox, answer(machine, &ask(inbox).unwrap()).unwrap()).unwrap();
+                fixture.deliver(inbox, answer(machine, &ask(inbox).unwrap()).unwrap()).unwrap();
             }
         }
         if !is_one_control_node {
@@ -385,22 +385,22 @@ fn two_machines_with_one_identity_raise_the_alarm_at_the_next_roll_call() {
 
 #[test]
 fn page_waits_a_moment_for_fresh_positions_but_not_for_an_edge_that_is_stuck() {
-    let ground = Ground::new();
-    let control = ground.make_control();
-    let ((inbox, roll_call), mut edge) = (ground.connect_relay(&control), ground.start(EDGE, 1));
-    ground.deliver(&inbox, answer(&mut edge, &roll_call).unwrap()).unwrap();
+    let fixture = Fixture::new();
+    let control = fixture.make_control();
+    let ((inbox, roll_call), mut edge) = (fixture.connect_relay(&control), fixture.start(EDGE, 1));
+    fixture.deliver(&inbox, answer(&mut edge, &roll_call).unwrap()).unwrap();
     assert_eq!((control.refresh(at(1)).now_or_never(), ask(&inbox)), (Some(()), None));
 
     let mut page = pin!(control.refresh(at(2)));
     assert_eq!(page.as_mut().now_or_never(), None);
     edge.show(at(2), Hash::ZERO);
-    ground.deliver(&inbox, answer(&mut edge, &ask(&inbox).unwrap()).unwrap()).unwrap();
+    fixture.deliver(&inbox, answer(&mut edge, &ask(&inbox).unwrap()).unwrap()).unwrap();
     assert_eq!(page.now_or_never(), Some(()));
     assert_eq!((control.refresh(at(3)).now_or_never(), ask(&inbox)), (Some(()), None), "pages do not ask again at once");
 
-    ground.pass_seconds(1);
+    fixture.pass_seconds(1);
     let mut page = pin!(control.refresh(at(3)));
     assert_eq!(page.as_mut().now_or_never(), None);
-    ground.pass_seconds(1);
+    fixture.pass_seconds(1);
     assert_eq!((page.now_or_never(), control.refresh(at(4)).now_or_never()), (Some(()), Some(())));
 }

@@ -7,30 +7,30 @@ use seams::{Disk, Entropy, sim::SimEntropy};
 use types::Position;
 use wire::internal::{SnapshotEnd, SubscribeDown, subscribe_down::Message};
 
-use crate::harness::{Edge, Plane, batch, checkpoint, down, position_and_state_root, put};
+use crate::harness::{Edge, TestCluster, batch, checkpoint, down, position_and_state_root, put};
 
 /// The messages that take a core to revision `to`: change sets or a snapshot, and the newest tick that was applied by then. If `to` is
 /// before the tip, they come from a lagging control node that confirms old ticks.
-fn catch_up(plane: &Plane, core: &FollowerCore, to: u64, snapshot: bool) -> Vec<SubscribeDown> {
+fn catch_up(cluster: &TestCluster, core: &FollowerCore, to: u64, snapshot: bool) -> Vec<SubscribeDown> {
     let held = core.synced().map_or(0, |synced| synced.position.revision.get());
     let mut messages = Vec::new();
     if held < to && snapshot {
-        let cut = Cut::new(plane.history[to as usize].clone(), plane.sign_at(to).encode(), None, 500);
+        let cut = Cut::new(cluster.history[to as usize].clone(), cluster.sign_at(to).encode(), None, 500);
         messages.push(down(Message::SnapshotBegin(cut.begin(0))));
         messages.extend((0..cut.chunks()).map(|index| down(Message::SnapshotChunk(cut.make_chunk(index).unwrap()))));
         messages.push(down(Message::SnapshotEnd(SnapshotEnd {})));
     } else if held < to {
-        messages.push(batch(&plane.sets[held as usize..to as usize], Some(&plane.sign_at(to))));
+        messages.push(batch(&cluster.sets[held as usize..to as usize], Some(&cluster.sign_at(to))));
     }
-    let ticks = plane.ticks.iter().rev();
+    let ticks = cluster.ticks.iter().rev();
     messages.extend(
-        ticks.filter(|(revision, _)| *revision <= to).take(1).map(|(revision, time)| checkpoint(&plane.checkpoint_of(*revision, *time))),
+        ticks.filter(|(revision, _)| *revision <= to).take(1).map(|(revision, time)| checkpoint(&cluster.checkpoint_of(*revision, *time))),
     );
     messages
 }
 
 struct Run {
-    plane: Plane,
+    cluster: TestCluster,
     edge: Edge,
     entropy: SimEntropy,
     core: Option<FollowerCore>,
@@ -42,12 +42,12 @@ struct Run {
 
 impl Run {
     fn new(seed: u64) -> Self {
-        let plane = Plane::new();
-        let mut edge = Edge::new(&plane.clock);
+        let cluster = TestCluster::new();
+        let mut edge = Edge::new(&cluster.clock);
         edge.snapshot_every_bytes = 2000;
         edge.segment_bytes = 16 << 10;
         let core = Some(edge.open());
-        Self { plane, edge, entropy: SimEntropy::new(seed), core, acknowledged: None, corrupt: false, history: Vec::new() }
+        Self { cluster, edge, entropy: SimEntropy::new(seed), core, acknowledged: None, corrupt: false, history: Vec::new() }
     }
 
     fn pick(&self, below: u64) -> u64 {
@@ -58,10 +58,10 @@ impl Run {
         match self.pick(100) {
             0..35 => {
                 let content = vec![self.pick(250) as u8; self.pick(300) as usize];
-                self.plane.commit(vec![put(self.pick(30), content), put(30 + self.pick(30), "b")]);
+                self.cluster.commit(vec![put(self.pick(30), content), put(30 + self.pick(30), "b")]);
             }
             35..62 => self.deliver(),
-            62..82 => self.plane.tick(),
+            62..82 => self.cluster.tick(),
             82..90 => self.snapshot(),
             90..97 => self.crash(may_corrupt),
             _ => self.fail_a_sync(),
@@ -70,7 +70,7 @@ impl Run {
     }
 
     fn deliver(&mut self) {
-        let tip = self.plane.position().revision.get();
+        let tip = self.cluster.position().revision.get();
         let held = self.core.as_ref().and_then(FollowerCore::synced).map_or(0, |synced| synced.position.revision.get());
         let to = if self.pick(3) == 0 { held + self.pick(tip - held + 1) } else { tip };
         self.deliver_to(to.max(1), self.pick(6) == 0);
@@ -78,7 +78,7 @@ impl Run {
 
     fn deliver_to(&mut self, to: u64, snapshot: bool) {
         let Some(core) = &mut self.core else { return };
-        let messages = catch_up(&self.plane, core, to, snapshot);
+        let messages = catch_up(&self.cluster, core, to, snapshot);
         if let Ok(handled) = core.handle(messages)
             && let Some(synced) = handled.acknowledge
         {
@@ -142,7 +142,7 @@ impl Run {
     fn check(&mut self) {
         if let Some(served) = self.edge.seen.served() {
             let (position, state_root) = position_and_state_root(&served);
-            assert_eq!(state_root, self.plane.history[position.revision.get() as usize].state_root(), "at {position}");
+            assert_eq!(state_root, self.cluster.history[position.revision.get() as usize].state_root(), "at {position}");
         }
         self.history.push(format!("{:?} {:?}", self.acknowledged, self.edge.seen.position()));
     }
@@ -150,10 +150,10 @@ impl Run {
     /// Faults have ended. After a few checkpoints the edge must have everything.
     fn heal(&mut self) {
         for _ in 0..8 {
-            self.plane.tick();
-            self.deliver_to(self.plane.position().revision.get(), false);
+            self.cluster.tick();
+            self.deliver_to(self.cluster.position().revision.get(), false);
         }
-        assert_eq!(self.edge.seen.position(), Some(self.plane.position()));
+        assert_eq!(self.edge.seen.position(), Some(self.cluster.position()));
         self.check();
     }
 }
@@ -198,37 +198,37 @@ proptest! {
     /// A chain may be cut into any batches, merged, repeated and interrupted by restarts. The state is always the same.
     #[test]
     fn replay_in_any_batches_with_repeats_and_restarts_gives_the_same_state(cuts in prop::collection::vec((1_usize..6, any::<bool>(), 0_u8..4), 1..12)) {
-        let mut plane = Plane::new();
-        let mut statements = vec![plane.sign()];
+        let mut cluster = TestCluster::new();
+        let mut statements = vec![cluster.sign()];
         for _ in 0..24 {
-            plane.write(1);
-            statements.push(plane.sign());
+            cluster.write(1);
+            statements.push(cluster.sign());
         }
-        let edge = Edge::new(&plane.clock);
+        let edge = Edge::new(&cluster.clock);
         let mut core = edge.open();
         let mut from = 0;
         for (length, split, then) in cuts {
-            let to = (from + length).min(plane.sets.len());
+            let to = (from + length).min(cluster.sets.len());
             if from == to {
                 break;
             }
             let signed = &statements[to - 1];
             let messages = if split {
-                vec![batch(&plane.sets[from..to - 1], None), batch(&plane.sets[to - 1..to], Some(signed))]
+                vec![batch(&cluster.sets[from..to - 1], None), batch(&cluster.sets[to - 1..to], Some(signed))]
             } else {
-                vec![batch(&plane.sets[from..to], Some(signed))]
+                vec![batch(&cluster.sets[from..to], Some(signed))]
             };
             let messages = messages.into_iter().filter(|message| !matches!(&message.message, Some(Message::Batch(b)) if b.change_sets_encoded.is_empty()));
             core.handle(messages.collect()).unwrap();
             from = to;
             match then {
-                0 => { prop_assert!(core.handle(vec![batch(&plane.sets[..to], Some(signed))]).is_err(), "a repeat is refused"); }
+                0 => { prop_assert!(core.handle(vec![batch(&cluster.sets[..to], Some(signed))]).is_err(), "a repeat is refused"); }
                 1 => { core.close().unwrap(); core = edge.open(); }
                 2 => { edge.crash(core, &SimEntropy::new(to as u64)); core = edge.open(); }
                 _ => {}
             }
             prop_assert_eq!(core.synced().map(|s| s.position.revision.get()), Some(to as u64));
-            let expected = plane.history[to].state_root();
+            let expected = cluster.history[to].state_root();
             prop_assert_eq!(edge.seen.served().map(|served| served.state.state_root()), Some(expected));
         }
     }

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use types::{NodeId, Position};
 use wire::internal::{SubscribeDown, SubscribeUp, subscribe_up::Message as Up};
 
-use crate::harness::{CLUSTER, Dialer, EDGE, Edge, Line, Plane, at, batch, checkpoint, line, options, other_key, served, settle};
+use crate::harness::{CLUSTER, Dialer, EDGE, Edge, Line, TestCluster, at, batch, checkpoint, line, options, other_key, served, settle};
 
 /// A running follower and the handles to steer it.
 pub(crate) struct Running {
@@ -25,21 +25,21 @@ pub(crate) struct Running {
     task: JoinHandle<Result<(), FeedError>>,
 }
 
-pub(crate) fn start(plane: &Plane, core: FollowerCore, node: NodeId) -> Running {
-    start_with(plane, core, node, Arc::new(Inline))
+pub(crate) fn start(cluster: &TestCluster, core: FollowerCore, node: NodeId) -> Running {
+    start_with(cluster, core, node, Arc::new(Inline))
 }
 
-pub(crate) fn start_relaying(plane: &Plane, mut core: FollowerCore, node: NodeId, relay: &Arc<feed::Relay>) -> Running {
+pub(crate) fn start_relaying(cluster: &TestCluster, mut core: FollowerCore, node: NodeId, relay: &Arc<feed::Relay>) -> Running {
     core.feed_relay(relay.clone());
-    spawn_follower(plane, core, node, Arc::new(Inline), |follower| follower.with_hook(relay.hook()))
+    spawn_follower(cluster, core, node, Arc::new(Inline), |follower| follower.with_hook(relay.hook()))
 }
 
-fn start_with(plane: &Plane, core: FollowerCore, node: NodeId, offload: Arc<dyn Offload>) -> Running {
-    spawn_follower(plane, core, node, offload, |follower| follower)
+fn start_with(cluster: &TestCluster, core: FollowerCore, node: NodeId, offload: Arc<dyn Offload>) -> Running {
+    spawn_follower(cluster, core, node, offload, |follower| follower)
 }
 
 fn spawn_follower(
-    plane: &Plane,
+    cluster: &TestCluster,
     core: FollowerCore,
     node: NodeId,
     offload: Arc<dyn Offload>,
@@ -48,7 +48,7 @@ fn spawn_follower(
     let dialer = Dialer::default();
     let parts = FollowerParts {
         dial: Arc::new(dialer.clone()),
-        clock: plane.clock.clone(),
+        clock: cluster.clock.clone(),
         entropy: Arc::new(SimEntropy::new(node.get())),
         offload,
         keys: Arc::new(NoKeys),
@@ -76,30 +76,30 @@ impl Running {
 }
 
 /// Advances the clock in small steps while the tasks run, until `done` accepts the follower's status.
-async fn pass_until(plane: &Plane, running: &mut Running, what: &str, done: impl Fn(&FollowerStatus) -> bool) -> FollowerStatus {
+async fn pass_until(cluster: &TestCluster, running: &mut Running, what: &str, done: impl Fn(&FollowerStatus) -> bool) -> FollowerStatus {
     for _ in 0..600 {
         settle().await;
         if let Some(Ok(status)) = running.status.wait_for(&done).now_or_never() {
             return status.clone();
         }
-        plane.clock.advance(Duration::from_millis(50));
+        cluster.clock.advance(Duration::from_millis(50));
     }
     panic!("never: {what}; {:?}", running.status.borrow())
 }
 
 #[tokio::test]
 async fn follower_acknowledges_a_change_when_a_receipt_waits_without_a_tick() {
-    let mut plane = Plane::new();
-    plane.ask_for_acks();
-    let edge = Edge::new(&plane.clock);
-    let mut running = start(&plane, edge.open(), EDGE);
-    let (link, _serving) = served(&plane.publisher, EDGE, 4);
+    let mut cluster = TestCluster::new();
+    cluster.ask_for_acks();
+    let edge = Edge::new(&cluster.clock);
+    let mut running = start(&cluster, edge.open(), EDGE);
+    let (link, _serving) = served(&cluster.publisher, EDGE, 4);
     running.dialer.add(link);
-    pass_until(&plane, &mut running, "the beginning", |status| status.published == Some(at(2))).await;
-    plane.write(1);
+    pass_until(&cluster, &mut running, "the beginning", |status| status.published == Some(at(2))).await;
+    cluster.write(1);
     running.reaches(at(3)).await;
     settle().await;
-    let acks = plane.publisher.acks();
+    let acks = cluster.publisher.acks();
     assert_eq!(acks.row(EDGE).unwrap().durable, Some(at(2)));
     let live = tokio::time::timeout(Duration::from_secs(20), acks.wait_live(at(3), |_| true)).await.unwrap();
     assert_eq!(live, Liveness { live: 1, of: 1 });
@@ -107,23 +107,23 @@ async fn follower_acknowledges_a_change_when_a_receipt_waits_without_a_tick() {
 
 #[tokio::test]
 async fn follower_gets_the_tail_as_it_is_written_and_receipts_count_it() {
-    let mut plane = Plane::new();
-    let edge = Edge::new(&plane.clock);
-    let mut running = start(&plane, edge.open(), EDGE);
-    let (link, _serving) = served(&plane.publisher, EDGE, 4);
+    let mut cluster = TestCluster::new();
+    let edge = Edge::new(&cluster.clock);
+    let mut running = start(&cluster, edge.open(), EDGE);
+    let (link, _serving) = served(&cluster.publisher, EDGE, 4);
     running.dialer.add(link);
-    pass_until(&plane, &mut running, "the beginning", |status| status.published == Some(at(1))).await;
+    pass_until(&cluster, &mut running, "the beginning", |status| status.published == Some(at(1))).await;
     for _ in 0..10 {
-        plane.write(3);
-        running.reaches(plane.position()).await;
+        cluster.write(3);
+        running.reaches(cluster.position()).await;
     }
-    let live = plane.publisher.acks().wait_live(plane.position(), |_| true);
+    let live = cluster.publisher.acks().wait_live(cluster.position(), |_| true);
     let live = tokio::time::timeout(Duration::from_secs(20), live).await.unwrap();
     assert_eq!(live, Liveness { live: 1, of: 1 });
     assert_eq!(running.status.borrow().sync, SyncState::Following);
     assert_eq!(edge.seen.checkpoint(), None, "no tick, no checkpoint");
-    plane.tick();
-    let time = plane.checkpoint(0).statement.position;
+    cluster.tick();
+    let time = cluster.checkpoint(0).statement.position;
     running.until("a checkpoint", |status| status.checkpoint.is_some()).await;
     assert_eq!(edge.seen.checkpoint().map(|seen| seen.position), Some(time));
     running.end().await;
@@ -131,66 +131,66 @@ async fn follower_gets_the_tail_as_it_is_written_and_receipts_count_it() {
 
 #[tokio::test]
 async fn follower_with_an_empty_disk_bootstraps_while_writes_go_on() {
-    let mut plane = Plane::new();
-    plane.write(60);
-    let edge = Edge::new(&plane.clock);
-    let mut running = start(&plane, edge.open(), EDGE);
+    let mut cluster = TestCluster::new();
+    cluster.write(60);
+    let edge = Edge::new(&cluster.clock);
+    let mut running = start(&cluster, edge.open(), EDGE);
     // The link holds one message, and a write comes between any two. So the snapshot takes many revisions.
-    let (link, _serving) = served(&plane.publisher, EDGE, 1);
+    let (link, _serving) = served(&cluster.publisher, EDGE, 1);
     running.dialer.add(link);
     for _ in 0..300 {
-        plane.write(1);
+        cluster.write(1);
         tokio::task::yield_now().await;
     }
-    running.reaches(plane.position()).await;
-    assert_eq!(edge.seen.served().map(|served| served.state.state_root()), Some(plane.propagated().state_root()));
+    running.reaches(cluster.position()).await;
+    assert_eq!(edge.seen.served().map(|served| served.state.state_root()), Some(cluster.propagated().state_root()));
     running.end().await;
 }
 
 #[tokio::test]
 async fn follower_is_served_by_another_node_after_the_first_is_gone() {
-    let mut plane = Plane::new();
-    let edge = Edge::new(&plane.clock);
-    let mut running = start(&plane, edge.open(), EDGE);
-    let (link, first) = served(&plane.publisher, EDGE, 4);
+    let mut cluster = TestCluster::new();
+    let edge = Edge::new(&cluster.clock);
+    let mut running = start(&cluster, edge.open(), EDGE);
+    let (link, first) = served(&cluster.publisher, EDGE, 4);
     running.dialer.add(link);
-    pass_until(&plane, &mut running, "the first", |status| status.published == Some(at(1))).await;
+    pass_until(&cluster, &mut running, "the first", |status| status.published == Some(at(1))).await;
     first.abort();
     running.until("alone", |status| status.sync == SyncState::Alone).await;
-    plane.write(5);
+    cluster.write(5);
     assert_eq!(edge.seen.position(), Some(at(1)), "the last good state is served meanwhile");
     // The control node has restarted. Its window is empty, and the edge is behind it.
-    plane.restart(options());
-    let (link, _second) = served(&plane.publisher, EDGE, 4);
+    cluster.restart(options());
+    let (link, _second) = served(&cluster.publisher, EDGE, 4);
     running.dialer.add(link);
-    pass_until(&plane, &mut running, "the second", |status| status.published == Some(at(6))).await;
-    plane.write(1);
+    pass_until(&cluster, &mut running, "the second", |status| status.published == Some(at(6))).await;
+    cluster.write(1);
     running.reaches(at(7)).await;
     running.end().await;
 }
 
 #[tokio::test]
 async fn follower_drops_a_stream_that_brings_nothing_new() {
-    let plane = Plane::new();
-    let edge = Edge::new(&plane.clock);
-    let mut running = start(&plane, edge.open(), EDGE);
+    let cluster = TestCluster::new();
+    let edge = Edge::new(&cluster.clock);
+    let mut running = start(&cluster, edge.open(), EDGE);
     let (link, mut ends): (_, Line<SubscribeDown, SubscribeUp>) = line(4);
     running.dialer.add(link);
     settle().await;
     assert!(matches!(ends.receiver.recv().await.and_then(|up| up.message), Some(Up::Hello(_))));
-    plane.clock.advance(Duration::from_secs(5));
+    cluster.clock.advance(Duration::from_secs(5));
     settle().await;
     // An edge without data rejects checkpoints, so send a batch as the sign of life.
-    ends.sender.send(batch(&plane.sets, Some(&plane.sign()))).await.unwrap();
+    ends.sender.send(batch(&cluster.sets, Some(&cluster.sign()))).await.unwrap();
     running.reaches(at(1)).await;
-    plane.clock.advance(Duration::from_secs(6));
+    cluster.clock.advance(Duration::from_secs(6));
     settle().await;
     assert_eq!(running.status.borrow().peer.as_deref(), Some("memory"), "ten seconds count from the last news");
     // Repeating the same checkpoint is no sign of life.
-    let old = plane.checkpoint(1);
+    let old = cluster.checkpoint(1);
     for _ in 0..8 {
         ends.sender.send(checkpoint(&old)).await.unwrap();
-        plane.clock.advance(Duration::from_secs(3));
+        cluster.clock.advance(Duration::from_secs(3));
         settle().await;
         if running.status.borrow().peer.is_none() {
             break;
@@ -203,22 +203,22 @@ async fn follower_drops_a_stream_that_brings_nothing_new() {
 
 #[tokio::test]
 async fn follower_names_a_forged_batch_drops_the_stream_and_is_healed_by_the_next() {
-    let mut plane = Plane::new();
-    let edge = Edge::new(&plane.clock);
-    let mut running = start(&plane, edge.open(), EDGE);
+    let mut cluster = TestCluster::new();
+    let edge = Edge::new(&cluster.clock);
+    let mut running = start(&cluster, edge.open(), EDGE);
     let (link, mut ends): (_, Line<SubscribeDown, SubscribeUp>) = line(4);
     running.dialer.add(link);
     settle().await;
-    let forged = other_key().sign(plane.sign().statement, crate::harness::CONTROL, 1);
-    ends.sender.send(batch(&plane.sets, Some(&forged))).await.unwrap();
+    let forged = other_key().sign(cluster.sign().statement, crate::harness::CONTROL, 1);
+    ends.sender.send(batch(&cluster.sets, Some(&forged))).await.unwrap();
     let status = running.until("the fault", |status| status.faults == 1).await;
     assert_eq!((status.last_fault, status.published, status.sync), (Some("bad_signature"), None, SyncState::NotSynced));
     assert!(matches!(ends.receiver.recv().await.and_then(|up| up.message), Some(Up::Hello(_))));
     assert!(ends.receiver.recv().await.is_none(), "the stream is dropped");
-    plane.write(2);
-    let (link, _serving) = served(&plane.publisher, EDGE, 4);
+    cluster.write(2);
+    let (link, _serving) = served(&cluster.publisher, EDGE, 4);
     running.dialer.add(link);
-    pass_until(&plane, &mut running, "healed", |status| status.published == Some(at(3))).await;
+    pass_until(&cluster, &mut running, "healed", |status| status.published == Some(at(3))).await;
     running.end().await;
 }
 
@@ -236,21 +236,21 @@ impl Offload for Postponed {
 
 #[tokio::test]
 async fn follower_whose_disk_fails_ends_only_when_nothing_writes_to_its_directory_any_more() {
-    let mut plane = Plane::new();
-    let mut edge = Edge::new(&plane.clock);
+    let mut cluster = TestCluster::new();
+    let mut edge = Edge::new(&cluster.clock);
     edge.snapshot_every_bytes = 1;
     let offload = Arc::new(Postponed::default());
-    let mut running = start_with(&plane, edge.open(), EDGE, offload.clone());
+    let mut running = start_with(&cluster, edge.open(), EDGE, offload.clone());
     let (link, ends): (_, Line<SubscribeDown, SubscribeUp>) = line(4);
     running.dialer.add(link);
     // A snapshot file is due after this batch.
-    ends.sender.send(batch(&plane.sets, Some(&plane.sign()))).await.unwrap();
-    pass_until(&plane, &mut running, "the batch", |status| status.published == Some(at(1))).await;
+    ends.sender.send(batch(&cluster.sets, Some(&cluster.sign()))).await.unwrap();
+    pass_until(&cluster, &mut running, "the batch", |status| status.published == Some(at(1))).await;
     settle().await;
     let snapshot = offload.0.lock().unwrap().take().unwrap();
     edge.disk.set_faults(DiskFaults { sync_fails: true, ..Default::default() });
-    plane.write(1);
-    ends.sender.send(batch(&plane.sets[1..], Some(&plane.sign()))).await.unwrap();
+    cluster.write(1);
+    ends.sender.send(batch(&cluster.sets[1..], Some(&cluster.sign()))).await.unwrap();
     running.until("the failure", |status| status.last_error.is_some()).await;
     settle().await;
     assert!(!running.task.is_finished());
@@ -263,16 +263,16 @@ async fn follower_whose_disk_fails_ends_only_when_nothing_writes_to_its_director
 #[tokio::test]
 async fn follower_keeps_its_mark_while_nobody_can_be_reached() {
     use seams::Clock;
-    let plane = Plane::new();
-    let edge = Edge::new(&plane.clock);
+    let cluster = TestCluster::new();
+    let edge = Edge::new(&cluster.clock);
     let mut core = edge.open();
-    core.handle(vec![batch(&plane.sets, Some(&plane.sign()))]).unwrap();
-    let wall = plane.clock.wall();
-    core.handle(vec![checkpoint(&plane.checkpoint(wall.get()))]).unwrap();
-    let running = start(&plane, core, EDGE);
+    core.handle(vec![batch(&cluster.sets, Some(&cluster.sign()))]).unwrap();
+    let wall = cluster.clock.wall();
+    core.handle(vec![checkpoint(&cluster.checkpoint(wall.get()))]).unwrap();
+    let running = start(&cluster, core, EDGE);
     for _ in 0..10 {
         settle().await;
-        plane.clock.advance(Duration::from_secs(50));
+        cluster.clock.advance(Duration::from_secs(50));
     }
     settle().await;
     // Power is lost, so nothing is closed.

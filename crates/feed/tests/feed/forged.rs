@@ -12,20 +12,20 @@ use types::{ChainId, ClusterId, Generation, Hash, NodeId, Position, Revision, Un
 use wire::internal::{SubscribeDown, subscribe_down::Message};
 
 use crate::harness::{
-    CLUSTER, CONTROL, Edge, Plane, START_MS, at, batch, checkpoint, delete, fault_of, next_set, other_key, position_and_state_root, put,
+    CLUSTER, CONTROL, Edge, TestCluster, START_MS, at, batch, checkpoint, delete, fault_of, next_set, other_key, position_and_state_root, put,
     record, signing_key, take,
 };
 
 /// A plane at revision 5, and an edge that has followed up to revision 3.
-fn scene() -> (Plane, Edge, FollowerCore) {
-    let mut plane = Plane::new();
-    plane.write(2);
-    let edge = Edge::new(&plane.clock);
+fn fixture() -> (TestCluster, Edge, FollowerCore) {
+    let mut cluster = TestCluster::new();
+    cluster.write(2);
+    let edge = Edge::new(&cluster.clock);
     let mut core = edge.open();
-    take(&mut core, batch(&plane.sets, Some(&plane.sign())));
+    take(&mut core, batch(&cluster.sets, Some(&cluster.sign())));
     assert_eq!(edge.seen.position(), Some(at(3)));
-    plane.write(2);
-    (plane, edge, core)
+    cluster.write(2);
+    (cluster, edge, core)
 }
 
 /// A good signed statement of the state after `set`.
@@ -43,20 +43,20 @@ fn signed_again(signed: Signed<BatchStatement>, change: impl FnOnce(&mut BatchSt
 
 #[test]
 pub(crate) fn stream_that_is_wrong_is_rejected_by_name_never_shown_and_healed() {
-    let (plane, edge, mut core) = scene();
-    let (four, five) = (&plane.sets[3..4], &plane.sets[4..5]);
-    let both = &plane.sets[3..5];
-    let good = plane.sign();
-    let held = plane.history[3].clone();
+    let (cluster, edge, mut core) = fixture();
+    let (four, five) = (&cluster.sets[3..4], &cluster.sets[4..5]);
+    let both = &cluster.sets[3..5];
+    let good = cluster.sign();
+    let held = cluster.history[3].clone();
     let forged_hash = {
-        let set = &plane.sets[3];
+        let set = &cluster.sets[3];
         Arc::new(ChangeSet::from_claims(set.header, set.changes.clone(), Hash::from_bytes([9; 32])))
     };
     let changed_record = {
-        let set = &plane.sets[3];
+        let set = &cluster.sets[3];
         Arc::new(ChangeSet::from_claims(set.header, vec![put(1, "another")], set.hash))
     };
-    let left_out = Arc::new(ChangeSet::from_claims(plane.sets[3].header, vec![], plane.sets[3].hash));
+    let left_out = Arc::new(ChangeSet::from_claims(cluster.sets[3].header, vec![], cluster.sets[3].hash));
     let other_branch =
         Arc::new(ChangeSet::new(ChainId::new(0), at(4), UnixMillis::new(START_MS), Hash::from_bytes([8; 32]), vec![put(1, "x")]));
     let control_only =
@@ -79,11 +79,11 @@ pub(crate) fn stream_that_is_wrong_is_rejected_by_name_never_shown_and_healed() 
     let wrong = Hash::from_bytes([7; 32]);
     let cases: Vec<(&str, SubscribeDown, &str)> = vec![
         ("a gap", batch(five, Some(&good)), "gap"),
-        ("a repeat", batch(&plane.sets[2..5], Some(&good)), "repeat"),
-        ("out of order", batch(&[plane.sets[4].clone(), plane.sets[3].clone()], Some(&good)), "gap"),
-        ("a wrong own hash", batch(&[forged_hash, plane.sets[4].clone()], Some(&good)), "wrong_hash"),
-        ("a changed record", batch(&[changed_record, plane.sets[4].clone()], Some(&good)), "wrong_hash"),
-        ("a record left out", batch(&[left_out, plane.sets[4].clone()], Some(&good)), "malformed"),
+        ("a repeat", batch(&cluster.sets[2..5], Some(&good)), "repeat"),
+        ("out of order", batch(&[cluster.sets[4].clone(), cluster.sets[3].clone()], Some(&good)), "gap"),
+        ("a wrong own hash", batch(&[forged_hash, cluster.sets[4].clone()], Some(&good)), "wrong_hash"),
+        ("a changed record", batch(&[changed_record, cluster.sets[4].clone()], Some(&good)), "wrong_hash"),
+        ("a record left out", batch(&[left_out, cluster.sets[4].clone()], Some(&good)), "malformed"),
         ("another branch", batch(&[other_branch], Some(&good)), "wrong_previous"),
         ("a control-only record", batch(&[control_only], Some(&good)), "bad_change_set"),
         ("another chain", batch(&[other_chain], Some(&good)), "wrong_chain"),
@@ -123,7 +123,7 @@ pub(crate) fn stream_that_is_wrong_is_rejected_by_name_never_shown_and_healed() 
     // The good stream continues from here.
     let handled = take(&mut core, batch(both, Some(&good)));
     assert_eq!(handled.acknowledge.map(|synced| synced.position), Some(at(5)));
-    assert_eq!(edge.seen.served().map(|served| position_and_state_root(&served)), Some((at(5), plane.propagated().state_root())));
+    assert_eq!(edge.seen.served().map(|served| position_and_state_root(&served)), Some((at(5), cluster.propagated().state_root())));
     // The disk has the same state after a restart.
     core.close().unwrap();
     assert_eq!(edge.open().synced().map(|synced| synced.position), Some(at(5)));
@@ -147,35 +147,35 @@ fn cut_off(sets: &[Arc<ChangeSet>], signed: &Signed<BatchStatement>) -> Subscrib
 
 #[test]
 fn unsigned_change_sets_wait_for_their_signature_and_are_dropped_with_the_stream() {
-    let (plane, edge, mut core) = scene();
-    let handled = take(&mut core, batch(&plane.sets[3..4], None));
+    let (cluster, edge, mut core) = fixture();
+    let handled = take(&mut core, batch(&cluster.sets[3..4], None));
     assert!(handled.acknowledge.is_none() && !handled.fresh);
     assert_eq!(edge.seen.position(), Some(at(3)), "nothing is shown without a signature");
     core.forget_stream();
     // If the unsigned sets were still held, this batch would be rejected as a repeat.
-    take(&mut core, batch(&plane.sets[3..4], None));
-    let handled = take(&mut core, batch(&plane.sets[4..5], Some(&plane.sign())));
+    take(&mut core, batch(&cluster.sets[3..4], None));
+    let handled = take(&mut core, batch(&cluster.sets[4..5], Some(&cluster.sign())));
     assert_eq!(handled.acknowledge.map(|synced| synced.position), Some(at(5)), "parts of one batch are signed by its last");
 }
 
 #[test]
 fn good_batches_before_a_bad_one_are_kept_and_what_follows_it_is_not_looked_at() {
-    let (mut plane, edge, mut core) = scene();
-    let good = batch(&plane.sets[3..5], Some(&plane.sign()));
-    plane.write(1);
-    let mut forged = plane.sign();
+    let (mut cluster, edge, mut core) = fixture();
+    let good = batch(&cluster.sets[3..5], Some(&cluster.sign()));
+    cluster.write(1);
+    let mut forged = cluster.sign();
     forged.signature[0] ^= 1;
-    let bad = batch(&plane.sets[5..6], Some(&forged));
-    let after = batch(&plane.sets[5..6], Some(&plane.sign()));
+    let bad = batch(&cluster.sets[5..6], Some(&forged));
+    let after = batch(&cluster.sets[5..6], Some(&cluster.sign()));
     assert_eq!(fault_of(core.handle(vec![good, bad, after])), "bad_signature");
     assert_eq!(edge.seen.position(), Some(at(5)));
 }
 
 #[test]
 pub(crate) fn checkpoint_forged_is_rejected_older_is_passed_over_and_only_a_newer_one_counts() {
-    let (mut plane, edge, mut core) = scene();
-    take(&mut core, batch(&plane.sets[3..5], Some(&plane.sign())));
-    let good = plane.checkpoint(START_MS + 2000);
+    let (mut cluster, edge, mut core) = fixture();
+    take(&mut core, batch(&cluster.sets[3..5], Some(&cluster.sign())));
+    let good = cluster.checkpoint(START_MS + 2000);
     let handled = take(&mut core, checkpoint(&good));
     assert!(handled.fresh);
     assert_eq!(edge.seen.checkpoint().map(|seen| (seen.time.get(), seen.restored_wall)), Some((START_MS + 2000, None)));
@@ -190,7 +190,7 @@ pub(crate) fn checkpoint_forged_is_rejected_older_is_passed_over_and_only_a_newe
     let mut later = change(|_| {});
     // The signature covers the time, so a relay cannot make an old checkpoint look new.
     later.statement.time = UnixMillis::new(START_MS + 10_000);
-    plane.write(1);
+    cluster.write(1);
     let cases = [
         ("a flipped bit", flipped, "bad_signature"),
         ("another time", later, "bad_signature"),
@@ -200,7 +200,7 @@ pub(crate) fn checkpoint_forged_is_rejected_older_is_passed_over_and_only_a_newe
         ("another root", change(|s| s.state_root = Hash::from_bytes([1; 32])), "checkpoint_fork"),
         ("another hash", change(|s| s.chain_hash = Hash::from_bytes([1; 32])), "checkpoint_fork"),
         ("another generation", change(|s| s.position = Position::new(Generation::new(2), Revision::new(5))), "wrong_generation"),
-        ("a position not sent", plane.checkpoint(START_MS + 9000), "checkpoint_ahead"),
+        ("a position not sent", cluster.checkpoint(START_MS + 9000), "checkpoint_ahead"),
     ];
     for (case, forged, fault) in cases {
         assert_eq!(fault_of(core.handle(vec![checkpoint(&forged)])), fault, "{case}");
@@ -218,16 +218,16 @@ pub(crate) fn checkpoint_forged_is_rejected_older_is_passed_over_and_only_a_newe
 #[test]
 fn change_set_with_a_fork_in_it_is_rejected_though_signed() {
     // A control node signs a history that differs from the edge's. The edge rejects it because of the chain, though the signature is good.
-    let (plane, edge, mut core) = scene();
-    let branch = Arc::new(next_set(&plane.history[2], START_MS, vec![delete(1), put(2, "other")]));
-    let signed = signed_after(&plane.history[2], &branch);
+    let (cluster, edge, mut core) = fixture();
+    let branch = Arc::new(next_set(&cluster.history[2], START_MS, vec![delete(1), put(2, "other")]));
+    let signed = signed_after(&cluster.history[2], &branch);
     assert_eq!(fault_of(core.handle(vec![batch(&[branch], Some(&signed))])), "repeat");
     assert_eq!(edge.seen.position(), Some(at(3)));
 }
 
 #[test]
 fn rejection_of_the_server_is_told_apart() {
-    let (_, _, mut core) = scene();
+    let (_, _, mut core) = fixture();
     let rejected = |kind: wire::internal::RefusedKind| {
         crate::harness::down(Message::Refused(wire::internal::Refused {
             kind: kind.into(),
@@ -253,30 +253,30 @@ fn set_changes(set: &state::record::SignerSetRecord) -> Vec<state::Change> {
 
 #[test]
 fn signer_set_that_its_predecessor_signed_takes_over_also_through_a_snapshot_and_a_restart() {
-    let (mut plane, edge, mut core) = scene();
-    take(&mut core, batch(&plane.sets[3..5], Some(&plane.sign_with(&signing_key(), 1))));
+    let (mut cluster, edge, mut core) = fixture();
+    take(&mut core, batch(&cluster.sets[3..5], Some(&cluster.sign_with(&signing_key(), 1))));
     let mut second = crate::harness::first_set();
     (second.version, second.keys[0].key) = (2, other_key().public());
-    let unsigned = plane.next_set(set_changes(&second));
-    let signed = |plane: &Plane, set: &ChangeSet| {
-        let mut next = plane.propagated().clone();
+    let unsigned = cluster.next_set(set_changes(&second));
+    let signed = |cluster: &TestCluster, set: &ChangeSet| {
+        let mut next = cluster.propagated().clone();
         next.accept(set).unwrap();
         other_key().sign(next.batch_statement(CLUSTER), CONTROL, 2)
     };
-    assert_eq!(fault_of(core.handle(vec![batch(&[Arc::new(unsigned.clone())], Some(&signed(&plane, &unsigned)))])), "untrusted_signer_set");
+    assert_eq!(fault_of(core.handle(vec![batch(&[Arc::new(unsigned.clone())], Some(&signed(&cluster, &unsigned)))])), "untrusted_signer_set");
     second.signatures = vec![feed::sign_signer_set(&signing_key(), CONTROL, CLUSTER, &second)];
-    plane.commit(set_changes(&second));
-    let old = plane.sign_with(&signing_key(), 1);
-    assert_eq!(fault_of(core.handle(vec![batch(&plane.sets[5..], Some(&old))])), "wrong_signer_set", "the old set signs no more");
-    take(&mut core, batch(&plane.sets[5..], Some(&plane.sign_with(&other_key(), 2))));
+    cluster.commit(set_changes(&second));
+    let old = cluster.sign_with(&signing_key(), 1);
+    assert_eq!(fault_of(core.handle(vec![batch(&cluster.sets[5..], Some(&old))])), "wrong_signer_set", "the old set signs no more");
+    take(&mut core, batch(&cluster.sets[5..], Some(&cluster.sign_with(&other_key(), 2))));
     assert_eq!(edge.seen.position(), Some(at(6)));
-    assert_eq!(fault_of(core.handle(vec![checkpoint(&plane.checkpoint(START_MS + 1))])), "wrong_signer_set");
+    assert_eq!(fault_of(core.handle(vec![checkpoint(&cluster.checkpoint(START_MS + 1))])), "wrong_signer_set");
     core.close().unwrap();
     assert_eq!(edge.open().published(), Some(at(6)), "after a restart the set is reached from the pinned one again");
     // An edge that begins with a snapshot finds both sets in it.
-    let fresh = Edge::new(&plane.clock);
+    let fresh = Edge::new(&cluster.clock);
     let mut core = fresh.open();
-    let cut = feed::Cut::new(plane.propagated().clone(), plane.sign_with(&other_key(), 2).encode(), None, 1 << 20);
+    let cut = feed::Cut::new(cluster.propagated().clone(), cluster.sign_with(&other_key(), 2).encode(), None, 1 << 20);
     let chunks = (0..cut.chunks()).map(|index| crate::harness::down(Message::SnapshotChunk(cut.make_chunk(index).unwrap())));
     let begin = crate::harness::down(Message::SnapshotBegin(cut.begin(0)));
     let end = crate::harness::down(Message::SnapshotEnd(wire::internal::SnapshotEnd {}));
@@ -286,39 +286,39 @@ fn signer_set_that_its_predecessor_signed_takes_over_also_through_a_snapshot_and
 
 #[test]
 fn index_full_keeps_the_last_position_and_goes_on_once_something_was_deleted() {
-    let mut plane = Plane::new();
-    plane.write(2);
-    let mut edge = Edge::new(&plane.clock);
+    let mut cluster = TestCluster::new();
+    cluster.write(2);
+    let mut edge = Edge::new(&cluster.clock);
     edge.inline_bytes_max = usize::MAX;
-    let room = plane.propagated().bytes() + 1000;
+    let room = cluster.propagated().bytes() + 1000;
     let mut core = edge.open_bounded(storage::Drive::Inline, room);
-    take(&mut core, batch(&plane.sets, Some(&plane.sign())));
-    let held = plane.position();
-    plane.commit(vec![put(500, vec![1; 2000])]);
-    let rejected = core.handle(vec![batch(&plane.sets[plane.sets.len() - 1..], Some(&plane.sign()))]);
+    take(&mut core, batch(&cluster.sets, Some(&cluster.sign())));
+    let held = cluster.position();
+    cluster.commit(vec![put(500, vec![1; 2000])]);
+    let rejected = core.handle(vec![batch(&cluster.sets[cluster.sets.len() - 1..], Some(&cluster.sign()))]);
     assert_eq!(fault_of(rejected), "index_full");
     assert_eq!(edge.seen.position(), Some(held), "the last position that fitted stays in service");
     // The control plane makes room. The edge accepts the waiting changes together, since their result fits.
-    plane.commit(vec![delete(500)]);
+    cluster.commit(vec![delete(500)]);
     core.forget_stream();
-    take(&mut core, batch(&plane.sets[plane.sets.len() - 2..], Some(&plane.sign())));
-    assert_eq!(edge.seen.position(), Some(plane.position()));
+    take(&mut core, batch(&cluster.sets[cluster.sets.len() - 2..], Some(&cluster.sign())));
+    assert_eq!(edge.seen.position(), Some(cluster.position()));
 }
 
 #[test]
 fn signer_whose_node_is_revoked_signs_no_more_though_it_stands_in_the_set() {
-    let (plane, edge, mut core) = scene();
-    take(&mut core, batch(&plane.sets[3..5], Some(&plane.sign())));
+    let (cluster, edge, mut core) = fixture();
+    take(&mut core, batch(&cluster.sets[3..5], Some(&cluster.sign())));
     let key = TypedKey::Node { node: CONTROL }.encode();
-    let mut record = plane.propagated().node(CONTROL).unwrap().unwrap();
+    let mut record = cluster.propagated().node(CONTROL).unwrap().unwrap();
     record.revoked = Some(UnixMillis::new(START_MS));
-    let revoked = plane.next_set(vec![state::Change { key, value: Some(record.encode()) }]);
-    let mut next = plane.propagated().clone();
+    let revoked = cluster.next_set(vec![state::Change { key, value: Some(record.encode()) }]);
+    let mut next = cluster.propagated().clone();
     next.accept(&revoked).unwrap();
     let own_statement = signing_key().sign(next.batch_statement(CLUSTER), CONTROL, 1);
     assert_eq!(fault_of(core.handle(vec![batch(&[Arc::new(revoked)], Some(&own_statement))])), "revoked_signer");
     let cut = feed::Cut::new(next, own_statement.encode(), None, 1 << 20);
-    let fresh = Edge::new(&plane.clock);
+    let fresh = Edge::new(&cluster.clock);
     let chunks = (0..cut.chunks()).map(|index| crate::harness::down(Message::SnapshotChunk(cut.make_chunk(index).unwrap())));
     let begin = crate::harness::down(Message::SnapshotBegin(cut.begin(0)));
     let end = crate::harness::down(Message::SnapshotEnd(wire::internal::SnapshotEnd {}));
@@ -329,27 +329,27 @@ fn signer_whose_node_is_revoked_signs_no_more_though_it_stands_in_the_set() {
 
 #[test]
 fn change_sets_of_no_bytes_count_against_the_bound() {
-    let (_, _, mut core) = scene();
+    let (_, _, mut core) = fixture();
     let empty = wire::internal::Batch { change_sets_encoded: vec![Bytes::new(); (64 << 20) / 64 + 1], seal_encoded: Bytes::new() };
     assert_eq!(fault_of(core.handle(vec![crate::harness::down(Message::Batch(empty))])), "too_large");
 }
 
 #[test]
 fn checkpoint_from_before_a_time_reset_is_void_also_after_a_restart() {
-    let (mut plane, edge, mut core) = scene();
+    let (mut cluster, edge, mut core) = fixture();
     let (from, to) = (UnixMillis::new(START_MS + 86_400_000), UnixMillis::new(START_MS));
-    take(&mut core, batch(&plane.sets[3..], Some(&plane.sign())));
-    take(&mut core, checkpoint(&plane.checkpoint(from.get())));
-    let withheld = plane.checkpoint(from.get() + 1000);
+    take(&mut core, batch(&cluster.sets[3..], Some(&cluster.sign())));
+    take(&mut core, checkpoint(&cluster.checkpoint(from.get())));
+    let withheld = cluster.checkpoint(from.get() + 1000);
     let reset = TimeResetRecord { count: 1, position: at(6), from, to, peak: from, is_complete: true };
-    let set = plane.commit(vec![record(TypedKey::TimeReset, reset.encode())]);
-    take(&mut core, batch(&[set], Some(&plane.sign())));
+    let set = cluster.commit(vec![record(TypedKey::TimeReset, reset.encode())]);
+    take(&mut core, batch(&[set], Some(&cluster.sign())));
     for time in [START_MS + 1000, START_MS + 2000] {
         let before = core.checkpoint_time();
         assert!(before < Some(from));
         assert!(!core.handle(vec![checkpoint(&withheld)]).unwrap().fresh);
         assert_eq!(core.checkpoint_time(), before);
-        take(&mut core, checkpoint(&plane.checkpoint(time)));
+        take(&mut core, checkpoint(&cluster.checkpoint(time)));
         assert_eq!(core.checkpoint_time(), Some(UnixMillis::new(time)));
         core.close().unwrap();
         core = edge.open();
@@ -359,14 +359,14 @@ fn checkpoint_from_before_a_time_reset_is_void_also_after_a_restart() {
 #[test]
 fn restart_keeps_a_checkpoint_of_the_former_signer_set_that_is_older_than_the_change() {
     for (time, is_kept) in [(START_MS, true), (START_MS + 60_000, false)] {
-        let (mut plane, edge, mut core) = scene();
-        take(&mut core, batch(&plane.sets[3..], Some(&plane.sign())));
-        take(&mut core, checkpoint(&plane.checkpoint(time)));
+        let (mut cluster, edge, mut core) = fixture();
+        take(&mut core, batch(&cluster.sets[3..], Some(&cluster.sign())));
+        take(&mut core, checkpoint(&cluster.checkpoint(time)));
         let mut second = crate::harness::first_set();
         (second.version, second.keys[0].key) = (2, other_key().public());
         second.signatures = vec![feed::sign_signer_set(&signing_key(), CONTROL, CLUSTER, &second)];
-        let set = plane.commit(set_changes(&second));
-        take(&mut core, batch(&[set], Some(&plane.sign_with(&other_key(), 2))));
+        let set = cluster.commit(set_changes(&second));
+        take(&mut core, batch(&[set], Some(&cluster.sign_with(&other_key(), 2))));
         core.close().unwrap();
         assert_eq!(edge.open().checkpoint_time(), is_kept.then_some(UnixMillis::new(time)));
     }

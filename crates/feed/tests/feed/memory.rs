@@ -12,7 +12,7 @@ use seams::{Entropy, Table, TableError, sim::SimEntropy};
 use state::ServedState;
 use storage::{SledOptions, SplitTable, ValueFiles, open_or_set_aside, table::Visit};
 
-use crate::harness::{self, CLUSTER, CONTROL, Plane, anchor, batch, next_set, put, signing_key, take};
+use crate::harness::{self, CLUSTER, CONTROL, TestCluster, anchor, batch, next_set, put, signing_key, take};
 
 const VALUES: u64 = 1200;
 const VALUE_BYTES: usize = 32 << 10;
@@ -64,10 +64,10 @@ impl Publish for Newest {
     fn checkpoint(&self, _seen: VerifiedCheckpoint) {}
 }
 
-fn open(dir: &Path, plane: &Plane) -> (FollowerCore, Arc<Newest>) {
+fn open(dir: &Path, cluster: &TestCluster) -> (FollowerCore, Arc<Newest>) {
     let newest = Arc::new(Newest::default());
     let parts = CoreParts {
-        clock: plane.clock.clone(),
+        clock: cluster.clock.clone(),
         disk: Arc::new(RealDisk),
         tables: Box::new(Sled(dir.to_owned())),
         publish: newest.clone(),
@@ -100,9 +100,9 @@ impl Growth {
 #[test]
 fn large_values_take_no_memory_while_they_come_at_a_start_and_as_they_are_read() {
     let dir = tempfile::tempdir().unwrap();
-    let plane = Plane::new();
-    let (mut core, newest) = open(dir.path(), &plane);
-    take(&mut core, batch(&plane.sets, Some(&plane.sign())));
+    let cluster = TestCluster::new();
+    let (mut core, newest) = open(dir.path(), &cluster);
+    take(&mut core, batch(&cluster.sets, Some(&cluster.sign())));
 
     let mut growth = Growth { before: resident_kib(), most: 0 };
     let entropy = SimEntropy::new(1);
@@ -126,7 +126,7 @@ fn large_values_take_no_memory_while_they_come_at_a_start_and_as_they_are_read()
     growth.look();
     let come = growth.most;
 
-    let (core, newest) = open(dir.path(), &plane);
+    let (core, newest) = open(dir.path(), &cluster);
     assert!(matches!(core.base(), feed::Base::Table(_)), "{:?}", core.base());
     growth.look();
     let started = growth.most;

@@ -18,7 +18,7 @@ use storage::Drive;
 use types::{Generation, NodeId, Position, Revision};
 use wire::internal::{GenerationBegun, SnapshotEnd, SubscribeDown, subscribe_down::Message};
 
-use crate::harness::{CLUSTER, Edge, Plane, anchor, at, batch, checkpoint, down, position_and_state_root, recovery_key, take};
+use crate::harness::{CLUSTER, Edge, TestCluster, anchor, at, batch, checkpoint, down, position_and_state_root, recovery_key, take};
 
 /// A disk that makes a number of syncs and then fails.
 #[derive(Clone)]
@@ -114,8 +114,8 @@ fn open(edge: &Edge, disk: Fading) -> FollowerCore {
     FollowerCore::open(options, parts).unwrap()
 }
 
-fn snapshot(plane: &Plane) -> Vec<SubscribeDown> {
-    let cut = Cut::new(plane.propagated().clone(), plane.sign().encode(), None, 2000);
+fn snapshot(cluster: &TestCluster) -> Vec<SubscribeDown> {
+    let cut = Cut::new(cluster.propagated().clone(), cluster.sign().encode(), None, 2000);
     let mut messages = vec![down(Message::SnapshotBegin(cut.begin(0)))];
     messages.extend((0..cut.chunks()).map(|index| down(Message::SnapshotChunk(cut.make_chunk(index).unwrap()))));
     messages.push(down(Message::SnapshotEnd(SnapshotEnd {})));
@@ -124,19 +124,19 @@ fn snapshot(plane: &Plane) -> Vec<SubscribeDown> {
 
 #[test]
 fn power_lost_at_any_step_of_a_snapshots_installation_leaves_an_edge_that_serves_alone() {
-    let mut plane = Plane::new();
-    plane.write(20);
-    let before = plane.sign();
-    let known = plane.sets.clone();
-    plane.write(20);
-    let messages = snapshot(&plane);
+    let mut cluster = TestCluster::new();
+    cluster.write(20);
+    let before = cluster.sign();
+    let known = cluster.sets.clone();
+    cluster.write(20);
+    let messages = snapshot(&cluster);
     let mut installed = false;
     for syncs in 0..60 {
-        let edge = Edge::new(&plane.clock);
+        let edge = Edge::new(&cluster.clock);
         let disk = Fading { disk: edge.disk.clone(), left: Arc::new(AtomicU64::new(u64::MAX)) };
         let mut core = open(&edge, disk.clone());
         take(&mut core, batch(&known, Some(&before)));
-        take(&mut core, checkpoint(&plane.checkpoint_of(21, crate::harness::START_MS)));
+        take(&mut core, checkpoint(&cluster.checkpoint_of(21, crate::harness::START_MS)));
         disk.left.store(syncs, Ordering::Relaxed);
         installed |= core.handle(messages.clone()).is_ok();
         edge.crash(core, &SimEntropy::new(syncs));
@@ -144,24 +144,24 @@ fn power_lost_at_any_step_of_a_snapshots_installation_leaves_an_edge_that_serves
         let served = core.published().unwrap_or_else(|| panic!("dark after {syncs} syncs"));
         assert!(served == at(21) || served == at(41), "after {syncs} syncs");
         let revision = served.revision.get() as usize;
-        assert_eq!(edge.seen.served().map(|served| position_and_state_root(&served)), Some((served, plane.history[revision].state_root())));
+        assert_eq!(edge.seen.served().map(|served| position_and_state_root(&served)), Some((served, cluster.history[revision].state_root())));
     }
     assert!(installed, "the steps went on to the end");
 }
 
 #[test]
 fn power_lost_at_any_step_of_a_new_generation_leaves_one_or_the_other_and_never_goes_back() {
-    let mut plane = Plane::new();
-    plane.name_recovery_key(&recovery_key());
-    plane.write(20);
-    let (before, known) = (plane.sign(), plane.sets.clone());
-    let signed = plane.recover(12, 60, NodeId::new(2), &recovery_key());
+    let mut cluster = TestCluster::new();
+    cluster.name_recovery_key(&recovery_key());
+    cluster.write(20);
+    let (before, known) = (cluster.sign(), cluster.sets.clone());
+    let signed = cluster.recover(12, 60, NodeId::new(2), &recovery_key());
     let new = Position::new(Generation::new(2), Revision::new(62));
     let begun = down(Message::Generation(GenerationBegun { signed_encoded: signed.encode() }));
-    let messages: Vec<_> = [begun].into_iter().chain(snapshot(&plane)).collect();
+    let messages: Vec<_> = [begun].into_iter().chain(snapshot(&cluster)).collect();
     let mut installed = 0;
     for syncs in 0..60 {
-        let edge = Edge::new(&plane.clock);
+        let edge = Edge::new(&cluster.clock);
         let disk = Fading { disk: edge.disk.clone(), left: Arc::new(AtomicU64::new(u64::MAX)) };
         let mut core = open(&edge, disk.clone());
         take(&mut core, batch(&known, Some(&before)));

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 use types::UnixMillis;
 use wire::internal::{SubscribeDown, SubscribeUp, Welcome, subscribe_down::Message, subscribe_up::Message as Up};
 
-use crate::harness::{CLUSTER, EDGE, Edge, Line, Plane, START_MS, batch, checkpoint, down, line};
+use crate::harness::{CLUSTER, EDGE, Edge, Line, TestCluster, START_MS, batch, checkpoint, down, line};
 
 const NAMES: [&str; 3] = ["first", "second", "control"];
 const STEP_MS: u64 = 50;
@@ -65,7 +65,7 @@ impl Dial<SubscribeUp, SubscribeDown> for Network {
 }
 
 struct Tree {
-    plane: Plane,
+    cluster: TestCluster,
     /// The edge's clock.
     clock: Arc<ManualClock>,
     network: Arc<Network>,
@@ -90,7 +90,7 @@ impl Tree {
         let follower = Follower::new(Edge::new(&clock).open(), FollowerOptions::new(CLUSTER, EDGE), parts);
         let status = follower.status();
         tokio::spawn(follower.run(CancellationToken::new()));
-        Self { plane: Plane::new(), clock, network, ticks: vec![START_MS], is_ticking: true, status }
+        Self { cluster: TestCluster::new(), clock, network, ticks: vec![START_MS], is_ticking: true, status }
     }
 
     fn change(&self, peer: usize, change: impl FnOnce(&mut Upstream)) {
@@ -113,17 +113,17 @@ impl Tree {
             let Some(Up::Hello(hello)) = up.message else { continue };
             is_probe = hello.probe;
             *(if is_probe { &mut upstream.probes } else { &mut upstream.streams }) += 1;
-            let (cluster, head) = (CLUSTER.as_bytes().to_vec().into(), Some(self.plane.position().into()));
+            let (cluster, head) = (CLUSTER.as_bytes().to_vec().into(), Some(self.cluster.position().into()));
             messages.push(down(Message::Welcome(Welcome { cluster, head, ..Welcome::default() })));
             if !is_probe && hello.position.is_none() {
-                messages.push(batch(&self.plane.sets, Some(&self.plane.sign())));
+                messages.push(batch(&self.cluster.sets, Some(&self.cluster.sign())));
             }
         }
-        let until = self.plane.clock.wall().get() - if is_probe && upstream.flatters { 0 } else { upstream.delay_ms };
+        let until = self.cluster.clock.wall().get() - if is_probe && upstream.flatters { 0 } else { upstream.delay_ms };
         let newest = self.ticks.iter().rfind(|time| **time <= until).copied().unwrap_or(START_MS);
         if newest > connection.sent_ms {
             connection.sent_ms = newest;
-            messages.push(checkpoint(&self.plane.checkpoint(newest)));
+            messages.push(checkpoint(&self.cluster.checkpoint(newest)));
         }
         messages.into_iter().all(|message| connection.line.sender.try_send(message).is_ok()) && !is_probe
     }
@@ -136,9 +136,9 @@ impl Tree {
         for _ in 0..4 {
             tokio::task::yield_now().await;
         }
-        self.plane.clock.advance(Duration::from_millis(STEP_MS));
+        self.cluster.clock.advance(Duration::from_millis(STEP_MS));
         self.clock.advance(Duration::from_millis(STEP_MS));
-        let now = self.plane.clock.wall().get();
+        let now = self.cluster.clock.wall().get();
         if self.is_ticking && now.is_multiple_of(1000) {
             self.ticks.push(now);
         }
@@ -150,7 +150,7 @@ impl Tree {
         for _ in 0..seconds * 1000 / STEP_MS {
             self.step().await;
             let seen = self.status.borrow().checkpoint.map_or(START_MS, UnixMillis::get);
-            oldest = oldest.max(self.plane.clock.wall().get() - seen);
+            oldest = oldest.max(self.cluster.clock.wall().get() - seen);
         }
         oldest
     }
@@ -212,7 +212,7 @@ async fn control_plane_that_is_down_makes_nobody_reconnect_and_an_empty_edge_sti
     tree.is_ticking = false;
     tree.change(2, |control| control.is_dead = true);
     tree.pass(120).await;
-    assert_eq!(tree.status.borrow().published, Some(tree.plane.position()));
+    assert_eq!(tree.status.borrow().published, Some(tree.cluster.position()));
     assert_eq!(tree.count(|upstream| upstream.streams), [1, 0, 0]);
     assert!(tree.count(|upstream| upstream.probes)[1] < 30);
     tree.is_ticking = true;

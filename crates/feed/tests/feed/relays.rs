@@ -17,7 +17,7 @@ use wire::internal::{
 
 use crate::{
     following::{Running, start, start_relaying},
-    harness::{CLUSTER, CONTROL, EDGE, Edge, Plane, control_node, line, options, put, recovery_key, served, settle},
+    harness::{CLUSTER, CONTROL, EDGE, Edge, TestCluster, control_node, line, options, put, recovery_key, served, settle},
     serving::revoke,
 };
 
@@ -35,17 +35,17 @@ impl Handover for Named {
     }
 }
 
-fn register(plane: &mut Plane, node: NodeId, role: NodeRole) {
+fn register(cluster: &mut TestCluster, node: NodeId, role: NodeRole) {
     let record = NodeRecord { role, ..control_node(node) };
-    plane.commit(vec![Change { key: TypedKey::Node { node }.encode(), value: Some(record.encode()) }]);
+    cluster.commit(vec![Change { key: TypedKey::Node { node }.encode(), value: Some(record.encode()) }]);
 }
 
-fn plane_with_relays() -> Plane {
-    let mut plane = Plane::new();
-    plane.hand_over(Arc::new(Named));
-    register(&mut plane, UPPER, NodeRole::Relay);
-    register(&mut plane, LOWER, NodeRole::Relay);
-    plane
+fn cluster_with_relays() -> TestCluster {
+    let mut cluster = TestCluster::new();
+    cluster.hand_over(Arc::new(Named));
+    register(&mut cluster, UPPER, NodeRole::Relay);
+    register(&mut cluster, LOWER, NodeRole::Relay);
+    cluster
 }
 
 /// One process of a relay.
@@ -57,11 +57,11 @@ struct Relaying {
 
 impl Relaying {
     /// Starts a relay with a stream from `upstream`, if there is one.
-    async fn start(plane: &Plane, machine: &Edge, node: NodeId, upstream: Option<Source>) -> Self {
+    async fn start(cluster: &TestCluster, machine: &Edge, node: NodeId, upstream: Option<Source>) -> Self {
         let options = RelayOptions { stream: PublisherOptions { node, ..options() }, dir: "edge".into() };
-        let parts = RelayParts { clock: plane.clock.clone(), offload: Arc::new(Inline), disk: Arc::new(machine.disk.clone()) };
+        let parts = RelayParts { clock: cluster.clock.clone(), offload: Arc::new(Inline), disk: Arc::new(machine.disk.clone()) };
         let relay = Relay::open(options, parts);
-        let running = start_relaying(plane, machine.open(), node, &relay);
+        let running = start_relaying(cluster, machine.open(), node, &relay);
         if let Some(upstream) = upstream {
             running.dialer.add(served(&upstream, node, 64).0);
         }
@@ -69,15 +69,15 @@ impl Relaying {
         Self { node, relay, running }
     }
 
-    async fn below(plane: &Plane, node: NodeId, upstream: impl Into<Source>) -> Self {
-        Self::start(plane, &Edge::new(&plane.clock), node, Some(upstream.into())).await
+    async fn below(cluster: &TestCluster, node: NodeId, upstream: impl Into<Source>) -> Self {
+        Self::start(cluster, &Edge::new(&cluster.clock), node, Some(upstream.into())).await
     }
 
     /// Starts a relay that has a copy, but no upstream.
-    async fn alone(plane: &Plane, node: NodeId) -> Self {
-        let machine = Edge::new(&plane.clock);
-        Self::start(plane, &machine, node, Some(plane.publisher.clone().into())).await.running.end().await;
-        Self::start(plane, &machine, node, None).await
+    async fn alone(cluster: &TestCluster, node: NodeId) -> Self {
+        let machine = Edge::new(&cluster.clock);
+        Self::start(cluster, &machine, node, Some(cluster.publisher.clone().into())).await.running.end().await;
+        Self::start(cluster, &machine, node, None).await
     }
 }
 
@@ -89,9 +89,9 @@ async fn subscribe(source: &(impl Clone + Into<Source>), node: NodeId, room: usi
     link
 }
 
-fn at_head(plane: &Plane) -> Hello {
-    let chain_hash = Bytes::copy_from_slice(plane.propagated().chain_hash().as_bytes());
-    Hello { position: Some(plane.position().into()), chain_hash, ..Hello::default() }
+fn at_head(cluster: &TestCluster) -> Hello {
+    let chain_hash = Bytes::copy_from_slice(cluster.propagated().chain_hash().as_bytes());
+    Hello { position: Some(cluster.position().into()), chain_hash, ..Hello::default() }
 }
 
 /// Returns all messages that come without a move of the clock.
@@ -114,9 +114,9 @@ fn wrap(messages: Vec<Message>) -> Vec<SubscribeDown> {
 }
 
 /// Lets this much time pass in small steps.
-async fn pass(plane: &Plane, millis: u64) {
+async fn pass(cluster: &TestCluster, millis: u64) {
     for _ in 0..millis / 100 {
-        plane.clock.advance(Duration::from_millis(100));
+        cluster.clock.advance(Duration::from_millis(100));
         settle().await;
     }
 }
@@ -128,16 +128,16 @@ fn has_envelope_for(messages: &[Message], node: NodeId) -> bool {
 
 #[tokio::test]
 async fn two_relays_deep_a_subscriber_gets_the_same_signed_bytes_and_its_own_envelopes() {
-    let mut plane = plane_with_relays();
-    let upper = Relaying::below(&plane, UPPER, plane.publisher.clone()).await;
-    let lower = Relaying::below(&plane, LOWER, upper.relay.clone()).await;
+    let mut cluster = cluster_with_relays();
+    let upper = Relaying::below(&cluster, UPPER, cluster.publisher.clone()).await;
+    let lower = Relaying::below(&cluster, LOWER, upper.relay.clone()).await;
     assert_eq!(lower.relay.path(), [CONTROL, UPPER, LOWER]);
-    let mut direct = subscribe(&plane.publisher, NodeId::new(8), 64, at_head(&plane)).await;
-    let mut deep = subscribe(&lower.relay, EDGE, 64, at_head(&plane)).await;
+    let mut direct = subscribe(&cluster.publisher, NodeId::new(8), 64, at_head(&cluster)).await;
+    let mut deep = subscribe(&lower.relay, EDGE, 64, at_head(&cluster)).await;
     drain(&mut direct).await;
     assert!(has_envelope_for(&drain(&mut deep).await, EDGE));
-    plane.write(1);
-    plane.tick();
+    cluster.write(1);
+    cluster.tick();
     let sent = drain(&mut direct).await;
     assert!(matches!(sent[..], [Message::Batch(_), Message::Checkpoint(_)]), "{sent:?}");
     assert_eq!(drain(&mut deep).await, sent);
@@ -145,33 +145,33 @@ async fn two_relays_deep_a_subscriber_gets_the_same_signed_bytes_and_its_own_env
 
 #[tokio::test]
 async fn relay_that_restarts_alone_serves_a_snapshot_and_the_envelopes_that_it_kept() {
-    let mut plane = plane_with_relays();
-    plane.write(30);
-    let machine = Edge::new(&plane.clock);
-    let first = Relaying::start(&plane, &machine, UPPER, Some(plane.publisher.clone().into())).await;
-    drop(subscribe(&first.relay, EDGE, 64, at_head(&plane)).await);
-    plane.tick();
+    let mut cluster = cluster_with_relays();
+    cluster.write(30);
+    let machine = Edge::new(&cluster.clock);
+    let first = Relaying::start(&cluster, &machine, UPPER, Some(cluster.publisher.clone().into())).await;
+    drop(subscribe(&first.relay, EDGE, 64, at_head(&cluster)).await);
+    cluster.tick();
     settle().await;
     first.running.end().await;
 
-    let alone = Relaying::start(&plane, &machine, UPPER, None).await;
+    let alone = Relaying::start(&cluster, &machine, UPPER, None).await;
     let messages = drain(&mut subscribe(&alone.relay, EDGE, 64, Hello::default()).await).await;
     assert!(has_envelope_for(&messages, EDGE));
-    let mut core = Edge::new(&plane.clock).open();
+    let mut core = Edge::new(&cluster.clock).open();
     core.handle(wrap(messages)).unwrap();
-    assert_eq!(core.published(), Some(plane.position()));
+    assert_eq!(core.published(), Some(cluster.position()));
     assert!(core.checkpoint_time().is_some());
 }
 
 #[tokio::test]
 async fn relay_without_the_envelope_for_a_new_epoch_leaves_a_working_copy_alone() {
-    let mut plane = plane_with_relays();
-    let held = at_head(&plane);
+    let mut cluster = cluster_with_relays();
+    let held = at_head(&cluster);
     let (domain, epoch) = (KeyDomain::global(), KekEpoch::new(1));
     let record =
         KekEpochRecord { domain: domain.clone(), n: epoch, commitment: [0; 32], state: KekState::Active, created: UnixMillis::new(1) };
-    plane.commit(vec![Change { key: TypedKey::KekEpoch { domain, epoch }.encode(), value: Some(record.encode()) }]);
-    let Relaying { relay, running, .. } = Relaying::below(&plane, UPPER, plane.publisher.clone()).await;
+    cluster.commit(vec![Change { key: TypedKey::KekEpoch { domain, epoch }.encode(), value: Some(record.encode()) }]);
+    let Relaying { relay, running, .. } = Relaying::below(&cluster, UPPER, cluster.publisher.clone()).await;
     running.end().await;
     let messages = drain(&mut subscribe(&relay, EDGE, 64, held.clone()).await).await;
     assert!(matches!(messages[..], [Message::Welcome(_), Message::Refused(_)]), "{messages:?}");
@@ -182,110 +182,110 @@ async fn relay_without_the_envelope_for_a_new_epoch_leaves_a_working_copy_alone(
 
 #[tokio::test]
 async fn new_signers_and_a_new_generation_pass_through_a_relay() {
-    let mut plane = plane_with_relays();
-    plane.name_recovery_key(&recovery_key());
-    let relay = Relaying::below(&plane, UPPER, plane.publisher.clone()).await;
-    let mut edge = start(&plane, Edge::new(&plane.clock).open(), EDGE);
+    let mut cluster = cluster_with_relays();
+    cluster.name_recovery_key(&recovery_key());
+    let relay = Relaying::below(&cluster, UPPER, cluster.publisher.clone()).await;
+    let mut edge = start(&cluster, Edge::new(&cluster.clock).open(), EDGE);
     edge.dialer.add(served(&relay.relay, EDGE, 64).0);
     settle().await;
-    plane.adopt(&[CONTROL, NodeId::new(2)], &[CONTROL]);
-    plane.write(2);
-    edge.until("the new signers", |status| status.published == Some(plane.position())).await;
+    cluster.adopt(&[CONTROL, NodeId::new(2)], &[CONTROL]);
+    cluster.write(2);
+    edge.until("the new signers", |status| status.published == Some(cluster.position())).await;
 
     // The old control node loses its state and ends the stream, and the relay calls the restored one.
-    let (old, revision) = (plane.publisher.clone(), plane.position().revision.get());
-    plane.recover(revision - 1, 1000, NodeId::new(3), &recovery_key());
-    relay.running.dialer.add(served(&plane.publisher, UPPER, 64).0);
+    let (old, revision) = (cluster.publisher.clone(), cluster.position().revision.get());
+    cluster.recover(revision - 1, 1000, NodeId::new(3), &recovery_key());
+    relay.running.dialer.add(served(&cluster.publisher, UPPER, 64).0);
     old.replaced(&State::empty());
-    pass(&plane, 500).await;
-    let status = edge.until("the new generation", |status| status.published == Some(plane.position())).await;
+    pass(&cluster, 500).await;
+    let status = edge.until("the new generation", |status| status.published == Some(cluster.position())).await;
     assert_eq!(status.faults, 0);
 }
 
 #[tokio::test]
 async fn revoked_subscriber_gets_a_proof_and_no_change_also_when_it_comes_back_after_its_record_is_gone() {
-    let mut plane = plane_with_relays();
-    let upper = Relaying::below(&plane, UPPER, plane.publisher.clone()).await;
-    let lower = Relaying::below(&plane, LOWER, upper.relay.clone()).await;
-    let mut core = Edge::new(&plane.clock).open();
+    let mut cluster = cluster_with_relays();
+    let upper = Relaying::below(&cluster, UPPER, cluster.publisher.clone()).await;
+    let lower = Relaying::below(&cluster, LOWER, upper.relay.clone()).await;
+    let mut core = Edge::new(&cluster.clock).open();
     let mut link = subscribe(&lower.relay, EDGE, 64, Hello::default()).await;
     core.handle(wrap(drain(&mut link).await)).unwrap();
-    let held = at_head(&plane);
+    let held = at_head(&cluster);
     let mut expect_proof = |mut messages: Vec<Message>| {
         let rejection = messages.split_off(messages.len() - 1);
         assert!(!messages.iter().any(|message| matches!(message, Message::Batch(_) | Message::SnapshotBegin(_))), "{messages:?}");
         assert!(matches!(core.handle(wrap(rejection)), Err(feed::FeedError::Revoked { node: EDGE, .. })));
     };
-    revoke(&mut plane, EDGE);
-    plane.write(1);
+    revoke(&mut cluster, EDGE);
+    cluster.write(1);
     expect_proof(drain(&mut link).await);
-    plane.commit(vec![Change { key: TypedKey::Node { node: EDGE }.encode(), value: None }]);
+    cluster.commit(vec![Change { key: TypedKey::Node { node: EDGE }.encode(), value: None }]);
     settle().await;
     expect_proof(drain(&mut subscribe(&upper.relay, EDGE, 64, held).await).await);
 }
 
 #[tokio::test]
 async fn subscriber_that_is_newer_than_the_relays_copy_gets_in_when_its_record_comes() {
-    let mut plane = plane_with_relays();
-    let relay = Relaying::below(&plane, UPPER, plane.publisher.clone()).await;
+    let mut cluster = cluster_with_relays();
+    let relay = Relaying::below(&cluster, UPPER, cluster.publisher.clone()).await;
     let (newcomer, stranger) = (NodeId::new(30), NodeId::new(31));
     let mut early = subscribe(&relay.relay, newcomer, 64, Hello::default()).await;
     let mut unknown = subscribe(&relay.relay, stranger, 64, Hello::default()).await;
     assert!(drain(&mut early).await.is_empty());
-    register(&mut plane, newcomer, NodeRole::Edge);
+    register(&mut cluster, newcomer, NodeRole::Edge);
     assert!(has_envelope_for(&drain(&mut early).await, newcomer));
-    pass(&plane, 2100).await;
+    pass(&cluster, 2100).await;
     let rejected = drain(&mut unknown).await;
     assert!(matches!(&rejected[..], [Message::Refused(rejected)] if rejected.retry_after_ms == 0), "{rejected:?}");
 }
 
 #[tokio::test]
 async fn relay_gets_the_keys_of_edges_only() {
-    let plane = plane_with_relays();
+    let cluster = cluster_with_relays();
     let below = KeysWanted { added: vec![CONTROL.get(), EDGE.get(), 999], dropped: Vec::new() };
-    let messages = drain(&mut subscribe(&plane.publisher, UPPER, 64, Hello { below: Some(below), ..at_head(&plane) }).await).await;
+    let messages = drain(&mut subscribe(&cluster.publisher, UPPER, 64, Hello { below: Some(below), ..at_head(&cluster) }).await).await;
     let responses = messages.iter().filter_map(|message| if let Message::KeysBelow(below) = message { Some(&below.nodes) } else { None });
     assert_eq!(responses.flatten().map(|keys| keys.node).collect::<Vec<_>>(), [EDGE.get()]);
 }
 
 #[tokio::test]
 async fn relays_that_call_each_other_make_no_loop() {
-    let plane = plane_with_relays();
-    let relays = [Relaying::alone(&plane, UPPER).await, Relaying::alone(&plane, LOWER).await];
+    let cluster = cluster_with_relays();
+    let relays = [Relaying::alone(&cluster, UPPER).await, Relaying::alone(&cluster, LOWER).await];
     for _ in 0..3 {
         for (caller, called) in [(&relays[0], &relays[1]), (&relays[1], &relays[0])] {
             caller.running.dialer.add(served(&called.relay, caller.node, 64).0);
         }
     }
     for _ in 0..20 {
-        pass(&plane, 100).await;
+        pass(&cluster, 100).await;
         assert!(relays.iter().map(|relay| relay.relay.path().len()).sum::<usize>() <= 3, "at most one follows the other");
     }
 }
 
 #[tokio::test]
 async fn ring_of_three_relays_carries_no_change_and_opens_with_the_next_message() {
-    let (mut plane, third) = (plane_with_relays(), NodeId::new(22));
-    register(&mut plane, third, NodeRole::Relay);
-    let relays = [Relaying::alone(&plane, UPPER).await, Relaying::alone(&plane, LOWER).await, Relaying::alone(&plane, third).await];
-    let mut wires = Vec::new();
+    let (mut cluster, third) = (cluster_with_relays(), NodeId::new(22));
+    register(&mut cluster, third, NodeRole::Relay);
+    let relays = [Relaying::alone(&cluster, UPPER).await, Relaying::alone(&cluster, LOWER).await, Relaying::alone(&cluster, third).await];
+    let mut namespaces = Vec::new();
     for (caller, called) in relays.iter().zip(relays.iter().cycle().skip(1)) {
         let (link, follower) = line(64);
         caller.running.dialer.add(link);
-        wires.push((follower, served(&called.relay, caller.node, 64).0));
+        namespaces.push((follower, served(&called.relay, caller.node, 64).0));
     }
-    pass(&plane, 500).await;
-    for (follower, server) in &mut wires {
+    pass(&cluster, 500).await;
+    for (follower, server) in &mut namespaces {
         server.sender.send(follower.receiver.try_recv().unwrap()).await.unwrap();
     }
     // The test carries the messages, so that all three are welcomed before any of them knows it. Each round takes one step.
     for path_length in [2, 1] {
         let mut under_way = Vec::new();
-        for (_, server) in &mut wires {
+        for (_, server) in &mut namespaces {
             under_way.push(drain(server).await);
         }
         assert!(!under_way.iter().flatten().any(|message| matches!(message, Message::Batch(_) | Message::SnapshotBegin(_))));
-        for ((follower, _), messages) in wires.iter().zip(under_way) {
+        for ((follower, _), messages) in namespaces.iter().zip(under_way) {
             wrap(messages).into_iter().for_each(|message| follower.sender.try_send(message).unwrap());
         }
         settle().await;
@@ -295,83 +295,83 @@ async fn ring_of_three_relays_carries_no_change_and_opens_with_the_next_message(
 
 #[tokio::test]
 async fn relay_waits_a_moment_for_what_its_subscriber_has_already() {
-    let mut plane = plane_with_relays();
-    let lagging = plane.lagging(plane.position().revision.get());
-    let relay = Relaying::below(&plane, UPPER, lagging.clone()).await;
-    plane.write(1);
-    let mut ahead = subscribe(&relay.relay, EDGE, 64, at_head(&plane)).await;
-    plane.catch_up(&lagging);
+    let mut cluster = cluster_with_relays();
+    let lagging = cluster.lagging(cluster.position().revision.get());
+    let relay = Relaying::below(&cluster, UPPER, lagging.clone()).await;
+    cluster.write(1);
+    let mut ahead = subscribe(&relay.relay, EDGE, 64, at_head(&cluster)).await;
+    cluster.catch_up(&lagging);
     assert!(matches!(drain(&mut ahead).await[..], [Message::Welcome(_)]));
-    plane.write(1);
-    let mut ahead = subscribe(&relay.relay, LOWER, 64, at_head(&plane)).await;
-    pass(&plane, 600).await;
+    cluster.write(1);
+    let mut ahead = subscribe(&relay.relay, LOWER, 64, at_head(&cluster)).await;
+    pass(&cluster, 600).await;
     assert!(matches!(&drain(&mut ahead).await[..], [.., Message::Refused(rejected)] if rejected.kind() == RefusedKind::Behind));
 }
 
 #[tokio::test]
 async fn empty_subscribers_get_snapshots_in_turn_and_one_that_stalls_holds_nobody_up() {
-    let mut plane = Plane::with(PublisherOptions { turns_max: 1, ..options() });
-    plane.write(60);
+    let mut cluster = TestCluster::with(PublisherOptions { turns_max: 1, ..options() });
+    cluster.write(60);
     let queueing = || Hello { queues: true, ..Hello::default() };
-    let _stalled = subscribe(&plane.publisher, NodeId::new(30), 1, queueing()).await;
-    let mut first = subscribe(&plane.publisher, NodeId::new(31), 3, queueing()).await;
-    let mut second = subscribe(&plane.publisher, NodeId::new(32), 64, queueing()).await;
-    let mut core = Edge::new(&plane.clock).open();
+    let _stalled = subscribe(&cluster.publisher, NodeId::new(30), 1, queueing()).await;
+    let mut first = subscribe(&cluster.publisher, NodeId::new(31), 3, queueing()).await;
+    let mut second = subscribe(&cluster.publisher, NodeId::new(32), 64, queueing()).await;
+    let mut core = Edge::new(&cluster.clock).open();
     assert!(core.handle(wrap(drain(&mut second).await)).unwrap().queued);
     assert_eq!(core.progress(), Some(feed::SnapshotProgress::Queued { place: 2 }));
-    pass(&plane, 1700).await;
+    pass(&cluster, 1700).await;
     core.handle(wrap(drain(&mut second).await)).unwrap();
     assert_eq!(core.progress(), Some(feed::SnapshotProgress::Queued { place: 1 }), "it is the turn of the first");
     assert!(matches!(drain(&mut first).await.last(), Some(Message::SnapshotEnd(_))));
     core.handle(wrap(drain(&mut second).await)).unwrap();
-    assert_eq!((core.published(), core.progress()), (Some(plane.position()), None));
+    assert_eq!((core.published(), core.progress()), (Some(cluster.position()), None));
 }
 
 #[tokio::test]
 async fn change_leaves_at_once_after_a_pause_and_with_others_under_load() {
-    let mut plane = Plane::with(PublisherOptions { pause_max: Duration::from_millis(5), ..options() });
-    let mut link = subscribe(&plane.publisher, EDGE, 64, at_head(&plane)).await;
+    let mut cluster = TestCluster::with(PublisherOptions { pause_max: Duration::from_millis(5), ..options() });
+    let mut link = subscribe(&cluster.publisher, EDGE, 64, at_head(&cluster)).await;
     let mut sizes = async || -> Vec<usize> {
         let size = |message| if let Message::Batch(batch) = message { Some(batch.change_sets_encoded.len()) } else { None };
         drain(&mut link).await.into_iter().filter_map(size).collect()
     };
-    plane.clock.advance(Duration::from_millis(5));
-    plane.write(1);
+    cluster.clock.advance(Duration::from_millis(5));
+    cluster.write(1);
     assert_eq!(sizes().await, [1]);
-    plane.write(3);
+    cluster.write(3);
     assert_eq!(sizes().await, [0; 0]);
-    plane.clock.advance(Duration::from_millis(5));
+    cluster.clock.advance(Duration::from_millis(5));
     assert_eq!(sizes().await, [3]);
 }
 
 #[tokio::test]
 async fn large_state_without_streams_is_signed_for_the_first_subscriber_and_an_empty_one_gets_a_snapshot() {
-    let mut plane = Plane::with(PublisherOptions::new(CLUSTER, CONTROL));
-    let mut behind = Edge::new(&plane.clock);
+    let mut cluster = TestCluster::with(PublisherOptions::new(CLUSTER, CONTROL));
+    let mut behind = Edge::new(&cluster.clock);
     behind.inline_bytes_max = 100;
-    let (mut core, held) = (behind.open(), at_head(&plane));
-    core.handle(vec![crate::harness::batch(&plane.sets, Some(&plane.sign()))]).unwrap();
-    plane.commit_run((1..=4).map(|part| (0..2_500).map(|number| put(part * 2_500 + number, "x")).collect()).collect());
-    plane.tick();
-    core.handle(wrap(drain(&mut subscribe(&plane.publisher, EDGE, 64, held).await).await)).unwrap();
-    assert_eq!(core.published(), Some(plane.position()));
+    let (mut core, held) = (behind.open(), at_head(&cluster));
+    core.handle(vec![crate::harness::batch(&cluster.sets, Some(&cluster.sign()))]).unwrap();
+    cluster.commit_run((1..=4).map(|part| (0..2_500).map(|number| put(part * 2_500 + number, "x")).collect()).collect());
+    cluster.tick();
+    core.handle(wrap(drain(&mut subscribe(&cluster.publisher, EDGE, 64, held).await).await)).unwrap();
+    assert_eq!(core.published(), Some(cluster.position()));
     assert!(core.checkpoint_time().is_some());
-    let messages = drain(&mut subscribe(&plane.publisher, NodeId::new(8), 64, Hello::default()).await).await;
+    let messages = drain(&mut subscribe(&cluster.publisher, NodeId::new(8), 64, Hello::default()).await).await;
     assert!(matches!(messages[1], Message::SnapshotBegin(_)));
 }
 
 #[test]
 fn signature_that_a_later_one_covers_is_neither_verified_nor_stored() {
-    let mut plane = Plane::new();
-    let forged = plane.sign_with(&crate::harness::other_key(), 1);
-    plane.write(1);
-    let edge = Edge::new(&plane.clock);
+    let mut cluster = TestCluster::new();
+    let forged = cluster.sign_with(&crate::harness::other_key(), 1);
+    cluster.write(1);
+    let edge = Edge::new(&cluster.clock);
     let mut core = edge.open();
-    let batches = [(&plane.sets[..1], forged), (&plane.sets[1..], plane.sign())];
+    let batches = [(&cluster.sets[..1], forged), (&cluster.sets[1..], cluster.sign())];
     core.handle(batches.iter().map(|(sets, signed)| crate::harness::batch(sets, Some(signed))).collect()).unwrap();
     core.close().unwrap();
     edge.table.lose();
-    assert_eq!(edge.open().published(), Some(plane.position()));
+    assert_eq!(edge.open().published(), Some(cluster.position()));
 }
 
 /// Never gets the keys that it needs.
@@ -391,14 +391,14 @@ impl KeyReceiver for Lacking {
 
 #[test]
 fn relay_that_withholds_keys_does_not_count_as_alive_whatever_else_it_sends() {
-    let plane = Plane::new();
-    let mut edge = Edge::new(&plane.clock);
+    let cluster = TestCluster::new();
+    let mut edge = Edge::new(&cluster.clock);
     edge.keys = Arc::new(Lacking);
     let mut core = edge.open();
     core.begin_stream(true);
     let queued = || crate::harness::down(Message::Queued(Queued { place: 1 }));
     assert!(core.handle(vec![queued()]).unwrap().queued);
-    for messages in [vec![crate::harness::batch(&plane.sets, Some(&plane.sign())), queued()], vec![queued()]] {
+    for messages in [vec![crate::harness::batch(&cluster.sets, Some(&cluster.sign())), queued()], vec![queued()]] {
         let handled = core.handle(messages).unwrap();
         assert!(!handled.fresh && !handled.queued);
     }

@@ -31,7 +31,7 @@ use state::{Change, TypedKey};
 use types::{NodeId, UnixMillis};
 
 use self::{counters::Counters, node::Node};
-use crate::harness::{EDGE, Plane, START_MS, at, delete, options, other_key, put, recovery_key, settle};
+use crate::harness::{EDGE, TestCluster, START_MS, at, delete, options, other_key, put, recovery_key, settle};
 
 type Failure = Box<dyn Error>;
 
@@ -70,7 +70,7 @@ struct Script {
 impl Script {
     fn new(counters: &Counters) -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        Self { runtime, stage: Stage { plane: Plane::new(), nodes: BTreeMap::new(), counters: counters.clone(), out: String::new() } }
+        Self { runtime, stage: Stage { cluster: TestCluster::new(), nodes: BTreeMap::new(), counters: counters.clone(), out: String::new() } }
     }
 }
 
@@ -85,7 +85,7 @@ impl Runner for Script {
 }
 
 struct Stage {
-    plane: Plane,
+    cluster: TestCluster,
     nodes: BTreeMap<String, Node>,
     counters: Counters,
     out: String,
@@ -140,16 +140,16 @@ impl Stage {
             "commit" | "write" | "run" => self.write(command, args)?,
             "tick" => return self.tick(args.number_or(1)?).await,
             "stale-tick" => {
-                let time = self.plane.clock.wall().get() - args.millis()?;
-                self.plane.publisher.ticked(&self.plane.state, UnixMillis::new(time));
+                let time = self.cluster.clock.wall().get() - args.millis()?;
+                self.cluster.publisher.ticked(&self.cluster.state, UnixMillis::new(time));
             }
-            "pass" => self.plane.clock.advance(Duration::from_millis(args.millis()?)),
+            "pass" => self.cluster.clock.advance(Duration::from_millis(args.millis()?)),
             "clock" => self.set_clock(&args.next()?)?,
             "restart" | "restore" => self.restart(command, args)?,
             "control" | "signers" | "recovery-key" | "recover" | "forget-generation" => self.membership(command, args)?,
             "signed" => writeln!(self.out, "{}", self.counters.signed())?,
             "chain-points" => {
-                let chain_points: Vec<_> = self.plane.publisher.chain_points().iter().map(|(position, _)| position.to_string()).collect();
+                let chain_points: Vec<_> = self.cluster.publisher.chain_points().iter().map(|(position, _)| position.to_string()).collect();
                 writeln!(self.out, "chain points at {}", chain_points.join(" "))?;
             }
             "acks" => self.acks()?,
@@ -165,29 +165,29 @@ impl Stage {
             let text = format!("value of {revision};");
             [text.as_bytes(), &b"."[..].repeat(bytes)].concat()
         };
-        let next = self.plane.position().revision.get() + 1;
+        let next = self.cluster.position().revision.get() + 1;
         if command == "commit" {
             let gone = args.key("delete")?.map(delete);
             let numbers = args.0.rest_pos();
             let puts = numbers.iter().map(|number| Ok(put(number.value.parse()?, content(next))));
             let changes: Vec<Change> = puts.chain(gone.map(Ok)).collect::<Result<_, Failure>>()?;
-            self.plane.commit(changes);
+            self.cluster.commit(changes);
         } else {
             let count = args.number()?;
             let sets = (next..next + count).map(|revision| vec![put(revision % 40, content(revision))]);
             if command == "run" {
-                self.plane.commit_run(sets.collect());
+                self.cluster.commit_run(sets.collect());
             } else {
-                sets.for_each(|changes| drop(self.plane.commit(changes)));
+                sets.for_each(|changes| drop(self.cluster.commit(changes)));
             }
         }
-        writeln!(self.out, "control is at {}", self.plane.position())?;
+        writeln!(self.out, "control is at {}", self.cluster.position())?;
         Ok(())
     }
 
     async fn tick(&mut self, count: u64) -> Result<(), Failure> {
         for _ in 0..count {
-            self.plane.tick();
+            self.cluster.tick();
             self.pump().await?;
         }
         Ok(())
@@ -195,7 +195,7 @@ impl Stage {
 
     /// Sets only the wall clock, and does so on all machines. The time counts from the start.
     fn set_clock(&mut self, text: &str) -> Result<(), Failure> {
-        self.plane.clock.set_wall(UnixMillis::new(START_MS + millis(text)?));
+        self.cluster.clock.set_wall(UnixMillis::new(START_MS + millis(text)?));
         Ok(())
     }
 
@@ -206,16 +206,16 @@ impl Stage {
             options.window.sets_max = sets as usize;
         }
         if command == "restore" {
-            self.plane.restore(args.number()?, options);
+            self.cluster.restore(args.number()?, options);
         } else {
-            let chain_points = self.plane.publisher.chain_points();
-            self.plane.restart(options);
+            let chain_points = self.cluster.publisher.chain_points();
+            self.cluster.restart(options);
             if args.key("chain-points")? != Some(0) {
-                self.plane.publisher.restore_chain_points(chain_points);
+                self.cluster.publisher.restore_chain_points(chain_points);
             }
         }
         self.nodes.values_mut().for_each(Node::control_gone);
-        writeln!(self.out, "control begins at {}", self.plane.position())?;
+        writeln!(self.out, "control begins at {}", self.cluster.position())?;
         Ok(())
     }
 
@@ -223,37 +223,37 @@ impl Stage {
     fn membership(&mut self, command: &str, args: &mut Args<'_>) -> Result<(), Failure> {
         match command {
             "control" => {
-                self.plane.publish_by(NodeId::new(args.number()?));
+                self.cluster.publish_by(NodeId::new(args.number()?));
                 self.nodes.values_mut().for_each(Node::control_gone);
-                writeln!(self.out, "control node {} begins at {}", self.plane.node, self.plane.position())?;
+                writeln!(self.out, "control node {} begins at {}", self.cluster.node, self.cluster.position())?;
                 return Ok(());
             }
             "signers" => {
-                let by = args.key("by")?.map_or(self.plane.node, NodeId::new);
+                let by = args.key("by")?.map_or(self.cluster.node, NodeId::new);
                 let members: Vec<NodeId> =
                     args.0.rest_pos().iter().map(|argument| argument.value.parse().map(NodeId::new)).collect::<Result<_, _>>()?;
-                self.plane.adopt(&members, &[by]);
+                self.cluster.adopt(&members, &[by]);
             }
-            "recovery-key" => self.plane.name_recovery_key(&recovery_key()),
+            "recovery-key" => self.cluster.name_recovery_key(&recovery_key()),
             "forget-generation" => {
-                let generation = self.plane.propagated().generation();
-                self.plane.commit(vec![Change { key: TypedKey::Generation { generation }.encode(), value: None }]);
+                let generation = self.cluster.propagated().generation();
+                self.cluster.commit(vec![Change { key: TypedKey::Generation { generation }.encode(), value: None }]);
             }
             _ => {
-                let (of, above) = (args.number()?, args.key("above")?.unwrap_or(self.plane.position().revision.get()));
+                let (of, above) = (args.number()?, args.key("above")?.unwrap_or(self.cluster.position().revision.get()));
                 let node = NodeId::new(args.key("node")?.unwrap_or(2));
                 let key = if args.word("by-other-key")? { other_key() } else { recovery_key() };
-                let signed = self.plane.recover(of, above, node, &key);
+                let signed = self.cluster.recover(of, above, node, &key);
                 self.nodes.values_mut().for_each(Node::control_gone);
                 writeln!(self.out, "a generation begins at {}", signed.statement.begins)?;
             }
         }
-        writeln!(self.out, "control is at {}", self.plane.position())?;
+        writeln!(self.out, "control is at {}", self.cluster.position())?;
         Ok(())
     }
 
     fn acks(&mut self) -> Result<(), Failure> {
-        let acks = self.plane.publisher.acks().clone();
+        let acks = self.cluster.publisher.acks().clone();
         for row in acks.rows() {
             let name = self.nodes.iter().find(|(_, node)| node.id == row.node).map_or("?", |(name, _)| name);
             let holds = row.durable.map_or("nothing".into(), |position| position.to_string());
@@ -261,7 +261,7 @@ impl Stage {
             let since = if row.connected { "connected".into() } else { format!("gone for {}", words::duration(unseen)) };
             writeln!(self.out, "{name} holds {holds}, {since}")?;
         }
-        let tip = self.plane.position();
+        let tip = self.cluster.position();
         let live = acks.count_live(tip, |_| true);
         writeln!(self.out, "{tip} is live on {} of {}", live.live, live.of)?;
         Ok(())
@@ -272,7 +272,7 @@ impl Stage {
         // Only edge `a` is in the registry. The others get in because the transport has accepted them.
         let letter = name.bytes().next().map_or(0, |letter| u64::from(letter.saturating_sub(b'a')));
         let id = NodeId::new(EDGE.get() + letter);
-        let node = self.nodes.entry(name.clone()).or_insert_with(|| Node::new(&self.plane.clock, id));
+        let node = self.nodes.entry(name.clone()).or_insert_with(|| Node::new(&self.cluster.clock, id));
         if let Some(bytes) = args.key("snapshot-every")? {
             node.machine.snapshot_every_bytes = bytes;
         }
@@ -289,20 +289,20 @@ impl Stage {
             }
             "connect" if args.1.ends_with(" replaced") => {
                 args.next()?;
-                let replaced = self.plane.replaced.as_ref().ok_or("control was never recovered")?;
+                let replaced = self.cluster.replaced.as_ref().ok_or("control was never recovered")?;
                 node.connect(Some((replaced, 64)));
             }
             "connect" => {
-                node.connect(Some((&self.plane.publisher, args.key("room")?.unwrap_or(64) as usize)));
+                node.connect(Some((&self.cluster.publisher, args.key("room")?.unwrap_or(64) as usize)));
                 node.reads(args.key("reads")?.unwrap_or(u64::MAX))?;
             }
             "disconnect" => node.control_gone(),
             "hold" => node.reads(0)?,
             "release" => node.reads(u64::MAX)?,
-            "copy" => node.copy(&self.plane.publisher),
+            "copy" => node.copy(&self.cluster.publisher),
             "send" => {
                 let held = node.revision();
-                let made = hand::make(&self.plane, held, &args.next()?, args)?;
+                let made = hand::make(&self.cluster, held, &args.next()?, args)?;
                 node.send(&args.1, made, &mut self.out)?;
             }
             "close" => node.close().await?,
@@ -334,8 +334,8 @@ impl Stage {
 
 #[test]
 fn plane_restored_from_a_copy_stands_where_the_copy_was_made() {
-    let mut plane = Plane::new();
-    plane.write(4);
-    plane.restore(3, options());
-    assert_eq!((plane.position(), plane.publisher.head()), (at(3), at(3)));
+    let mut cluster = TestCluster::new();
+    cluster.write(4);
+    cluster.restore(3, options());
+    assert_eq!((cluster.position(), cluster.publisher.head()), (at(3), at(3)));
 }

@@ -18,31 +18,31 @@ use wire::internal::{
 
 use crate::{
     following::start,
-    harness::{CLUSTER, EDGE, Edge, Plane, at, batch, options, put, served, settle, signing_key},
+    harness::{CLUSTER, EDGE, Edge, TestCluster, at, batch, options, put, served, settle, signing_key},
 };
 
 #[tokio::test]
 async fn subscriber_that_does_not_read_slows_nobody_and_falls_to_a_snapshot() {
-    let mut plane = Plane::new();
-    plane.write(5);
-    let (quick_edge, slow_edge) = (Edge::new(&plane.clock), Edge::new(&plane.clock));
-    let mut quick = start(&plane, quick_edge.open(), NodeId::new(8));
-    let (link, _quick) = served(&plane.publisher, NodeId::new(8), 4);
+    let mut cluster = TestCluster::new();
+    cluster.write(5);
+    let (quick_edge, slow_edge) = (Edge::new(&cluster.clock), Edge::new(&cluster.clock));
+    let mut quick = start(&cluster, quick_edge.open(), NodeId::new(8));
+    let (link, _quick) = served(&cluster.publisher, NodeId::new(8), 4);
     quick.dialer.add(link);
-    let (mut slow, _slow) = served(&plane.publisher, EDGE, 2);
-    slow.sender.send(hello(Some((at(5), plane.history[5].chain_hash())))).await.unwrap();
+    let (mut slow, _slow) = served(&cluster.publisher, EDGE, 2);
+    slow.sender.send(hello(Some((at(5), cluster.history[5].chain_hash())))).await.unwrap();
     settle().await;
     // Write far more than the window of 16 while the slow subscriber reads nothing.
     for _ in 0..100 {
-        plane.write(1);
+        cluster.write(1);
         settle().await;
     }
     quick.until("the quick one", |status| status.published == Some(at(106))).await;
     // Now it reads the messages that were already sent, then a snapshot, then the changes after it.
     let mut core = slow_edge.open();
     core.handle(vec![batch(
-        &plane.sets[..5],
-        Some(&crate::harness::signing_key().sign(plane.history[5].batch_statement(CLUSTER), crate::harness::CONTROL, 1)),
+        &cluster.sets[..5],
+        Some(&crate::harness::signing_key().sign(cluster.history[5].batch_statement(CLUSTER), crate::harness::CONTROL, 1)),
     )])
     .unwrap();
     let mut snapshots = 0;
@@ -52,21 +52,21 @@ async fn subscriber_that_does_not_read_slows_nobody_and_falls_to_a_snapshot() {
         core.handle(vec![message]).unwrap();
     }
     assert_eq!(snapshots, 1);
-    assert_eq!(slow_edge.seen.served().map(|served| served.state.state_root()), Some(plane.propagated().state_root()));
+    assert_eq!(slow_edge.seen.served().map(|served| served.state.state_root()), Some(cluster.propagated().state_root()));
     quick.end().await;
 }
 
 #[tokio::test]
 async fn subscribers_at_the_same_point_get_the_same_bytes() {
-    let mut plane = Plane::new();
+    let mut cluster = TestCluster::new();
     let mut links = Vec::new();
     for node in 20..23 {
-        let (mut link, serving) = served(&plane.publisher, NodeId::new(node), 8);
+        let (mut link, serving) = served(&cluster.publisher, NodeId::new(node), 8);
         link.sender.send(named_hello(node, None)).await.unwrap();
         links.push((link, serving));
     }
     settle().await;
-    plane.write(1);
+    cluster.write(1);
     let mut seen = Vec::new();
     for (link, _) in &mut links {
         let mut batches = Vec::new();
@@ -121,10 +121,10 @@ async fn rejection(link: &mut Link<SubscribeUp, SubscribeDown>) -> RefusedKind {
 
 #[tokio::test]
 async fn subscription_that_cannot_be_served_is_rejected_by_its_own_kind() {
-    let mut plane = Plane::new();
-    plane.write(9);
-    plane.tick();
-    let hash = |revision: usize| plane.history[revision].chain_hash();
+    let mut cluster = TestCluster::new();
+    cluster.write(9);
+    cluster.tick();
+    let hash = |revision: usize| cluster.history[revision].chain_hash();
     let wrong = Hash::from_bytes([5; 32]);
     let change = |change: fn(&mut Hello)| {
         let mut up = hello(None);
@@ -163,75 +163,75 @@ async fn subscription_that_cannot_be_served_is_rejected_by_its_own_kind() {
         ("a newer generation", hello(Some((other_generation, hash(3)))), RefusedKind::Generation),
     ];
     for (case, up, kind) in cases {
-        let (mut link, serving) = served(&plane.publisher, EDGE, 4);
+        let (mut link, serving) = served(&cluster.publisher, EDGE, 4);
         link.sender.send(up).await.unwrap();
         assert_eq!(rejection(&mut link).await, kind, "{case}");
         assert!(matches!(serving.await.unwrap(), ServeEnd::Rejected { .. }), "{case}");
-        assert_eq!(plane.publisher.subscribers(), 0, "{case}");
+        assert_eq!(cluster.publisher.subscribers(), 0, "{case}");
     }
 }
 
 /// The node may still reach the newer generation, because it may have started from data of the generation before.
 #[tokio::test]
 async fn node_that_has_heard_no_tick_is_behind_and_not_replaced() {
-    let mut plane = Plane::new();
-    plane.write(9);
+    let mut cluster = TestCluster::new();
+    cluster.write(9);
     let newer = Some((Position::new(types::Generation::new(4), types::Revision::new(3)), Hash::ZERO));
     for kind in [RefusedKind::Behind, RefusedKind::Generation] {
-        let (mut link, _) = served(&plane.publisher, EDGE, 4);
+        let (mut link, _) = served(&cluster.publisher, EDGE, 4);
         link.sender.send(hello(newer)).await.unwrap();
         assert_eq!(rejection(&mut link).await, kind);
-        plane.tick();
+        cluster.tick();
     }
 }
 
 #[tokio::test]
 async fn subscriber_is_cut_when_revoked_doubled_or_lying() {
-    let mut plane = Plane::new();
-    plane.write(3);
-    let held = Some((at(2), plane.history[2].chain_hash()));
+    let mut cluster = TestCluster::new();
+    cluster.write(3);
+    let held = Some((at(2), cluster.history[2].chain_hash()));
 
-    let (mut old, _) = served(&plane.publisher, EDGE, 8);
+    let (mut old, _) = served(&cluster.publisher, EDGE, 8);
     old.sender.send(hello(held)).await.unwrap();
     settle().await;
-    let (mut new, serving) = served(&plane.publisher, EDGE, 8);
+    let (mut new, serving) = served(&cluster.publisher, EDGE, 8);
     new.sender.send(hello(held)).await.unwrap();
     assert_eq!(rejection(&mut old).await, RefusedKind::Duplicate, "the newer stream counts");
 
-    let (mut lying, _) = served(&plane.publisher, NodeId::new(31), 8);
+    let (mut lying, _) = served(&cluster.publisher, NodeId::new(31), 8);
     lying.sender.send(named_hello(31, held)).await.unwrap();
     lying.sender.send(ack(at(400), Hash::ZERO)).await.unwrap();
     assert_eq!(rejection(&mut lying).await, RefusedKind::Protocol, "it acknowledges what was never sent");
 
-    let (mut forked, _) = served(&plane.publisher, NodeId::new(32), 8);
+    let (mut forked, _) = served(&cluster.publisher, NodeId::new(32), 8);
     forked.sender.send(named_hello(32, held)).await.unwrap();
     forked.sender.send(ack(at(3), Hash::from_bytes([1; 32]))).await.unwrap();
     assert_eq!(rejection(&mut forked).await, RefusedKind::Fork);
 
     let key = TypedKey::Node { node: EDGE }.encode();
-    let mut record = plane.propagated().node(EDGE).unwrap().unwrap();
+    let mut record = cluster.propagated().node(EDGE).unwrap().unwrap();
     record.revoked = Some(UnixMillis::new(1));
-    plane.commit(vec![Change { key, value: Some(record.encode()) }]);
+    cluster.commit(vec![Change { key, value: Some(record.encode()) }]);
     assert_eq!(rejection(&mut new).await, RefusedKind::Revoked);
     assert!(matches!(serving.await.unwrap(), ServeEnd::Rejected { kind: RefusedKind::Revoked, .. }));
-    let (mut again, _) = served(&plane.publisher, EDGE, 8);
+    let (mut again, _) = served(&cluster.publisher, EDGE, 8);
     again.sender.send(hello(held)).await.unwrap();
     assert_eq!(rejection(&mut again).await, RefusedKind::Revoked, "and it does not come in again");
 }
 
 #[tokio::test]
 async fn subscriber_that_says_nothing_or_takes_nothing_is_given_up() {
-    let mut plane = Plane::new();
-    plane.write(3);
-    let (mut silent, _) = served(&plane.publisher, EDGE, 8);
+    let mut cluster = TestCluster::new();
+    cluster.write(3);
+    let (mut silent, _) = served(&cluster.publisher, EDGE, 8);
     settle().await;
-    plane.clock.advance(Duration::from_secs(11));
+    cluster.clock.advance(Duration::from_secs(11));
     assert_eq!(rejection(&mut silent).await, RefusedKind::TooSlow);
 
-    let (mut full, serving) = served(&plane.publisher, EDGE, 1);
+    let (mut full, serving) = served(&cluster.publisher, EDGE, 1);
     full.sender.send(hello(None)).await.unwrap();
     settle().await;
-    plane.clock.advance(Duration::from_secs(61));
+    cluster.clock.advance(Duration::from_secs(61));
     settle().await;
     assert!(serving.is_finished(), "a refusal would wait as long again");
     assert!(matches!(serving.await.unwrap(), ServeEnd::Rejected { kind: RefusedKind::TooSlow, .. }));
@@ -241,15 +241,15 @@ async fn subscriber_that_says_nothing_or_takes_nothing_is_given_up() {
 async fn streams_beyond_the_bound_are_rejected_and_a_place_is_free_again_afterwards() {
     let mut small = options();
     small.subscribers_max = 1;
-    let plane = Plane::with(small);
-    let (mut first, serving) = served(&plane.publisher, EDGE, 8);
+    let cluster = TestCluster::with(small);
+    let (mut first, serving) = served(&cluster.publisher, EDGE, 8);
     first.sender.send(hello(None)).await.unwrap();
     settle().await;
-    let (mut second, _) = served(&plane.publisher, NodeId::new(40), 8);
+    let (mut second, _) = served(&cluster.publisher, NodeId::new(40), 8);
     assert_eq!(rejection(&mut second).await, RefusedKind::Busy);
     drop(first);
     assert!(matches!(serving.await.unwrap(), ServeEnd::Closed(_)));
-    let (mut third, _) = served(&plane.publisher, NodeId::new(40), 8);
+    let (mut third, _) = served(&cluster.publisher, NodeId::new(40), 8);
     third.sender.send(named_hello(40, None)).await.unwrap();
     assert!(matches!(third.receiver.recv().await.unwrap().message, Some(Message::Welcome(_))));
 }
@@ -266,16 +266,16 @@ impl Offload for Kept {
 
 #[tokio::test]
 async fn subscribers_that_wait_for_a_snapshot_take_one_thread_between_them() {
-    let mut plane = Plane::new();
-    plane.write(60);
+    let mut cluster = TestCluster::new();
+    cluster.write(60);
     let offload = Arc::new(Kept::default());
     let parts = PublisherParts {
-        clock: plane.clock.clone(),
+        clock: cluster.clock.clone(),
         offload: offload.clone(),
         handover: Arc::new(NoHandover),
-        acks: Acks::new(AcksOptions::default(), plane.clock.clone()),
+        acks: Acks::new(AcksOptions::default(), cluster.clock.clone()),
     };
-    let publisher = Publisher::new(options(), signing_key(), parts, &plane.state);
+    let publisher = Publisher::new(options(), signing_key(), parts, &cluster.state);
     let mut links = Vec::new();
     for node in 20..25 {
         let (mut link, serving) = served(&publisher, NodeId::new(node), 64);
@@ -292,11 +292,11 @@ async fn subscribers_that_wait_for_a_snapshot_take_one_thread_between_them() {
 
 #[tokio::test]
 async fn snapshot_is_resumed_over_another_stream_at_the_chunk_that_is_missing() {
-    let mut plane = Plane::new();
-    plane.write(60);
-    let edge = Edge::new(&plane.clock);
+    let mut cluster = TestCluster::new();
+    cluster.write(60);
+    let edge = Edge::new(&cluster.clock);
     let mut core = edge.open();
-    let (mut link, serving) = served(&plane.publisher, EDGE, 1);
+    let (mut link, serving) = served(&cluster.publisher, EDGE, 1);
     link.sender.send(hello(None)).await.unwrap();
     while core.resume().is_none_or(|resume| resume.next_chunk < 2) {
         core.handle(vec![link.receiver.recv().await.unwrap()]).unwrap();
@@ -304,16 +304,16 @@ async fn snapshot_is_resumed_over_another_stream_at_the_chunk_that_is_missing() 
     drop(link);
     serving.await.unwrap();
     core.forget_stream();
-    plane.write(2);
+    cluster.write(2);
     let resume = core.resume().unwrap();
-    let (mut link, _serving) = served(&plane.publisher, EDGE, 4);
+    let (mut link, _serving) = served(&cluster.publisher, EDGE, 4);
     let mut up = hello(None);
     if let Some(Up::Hello(hello)) = &mut up.message {
         hello.resume = Some(SnapshotResume { ..resume });
     }
     link.sender.send(up).await.unwrap();
     let mut begins = Vec::new();
-    while core.published() < Some(plane.position()) {
+    while core.published() < Some(cluster.position()) {
         let message = tokio::time::timeout(Duration::from_secs(20), link.receiver.recv()).await.unwrap().unwrap();
         if let Some(Message::SnapshotBegin(begin)) = &message.message {
             begins.push(begin.first_chunk);
@@ -325,19 +325,19 @@ async fn snapshot_is_resumed_over_another_stream_at_the_chunk_that_is_missing() 
 
 #[tokio::test]
 async fn snapshot_is_resumed_though_a_smaller_one_of_the_same_state_was_made_since() {
-    let mut plane = Plane::new();
-    plane.write(60);
-    let before = Some((plane.position(), plane.propagated().chain_hash()));
-    let (mut first, serving) = served(&plane.publisher, NodeId::new(20), 64);
+    let mut cluster = TestCluster::new();
+    cluster.write(60);
+    let before = Some((cluster.position(), cluster.propagated().chain_hash()));
+    let (mut first, serving) = served(&cluster.publisher, NodeId::new(20), 64);
     first.sender.send(named_hello(20, None)).await.unwrap();
     settle().await;
     drop(first);
     serving.await.unwrap();
     for _ in 0..40 {
-        plane.commit(vec![put(1, "again and again")]);
+        cluster.commit(vec![put(1, "again and again")]);
     }
-    let mut core = Edge::new(&plane.clock).open();
-    let (mut link, serving) = served(&plane.publisher, EDGE, 1);
+    let mut core = Edge::new(&cluster.clock).open();
+    let (mut link, serving) = served(&cluster.publisher, EDGE, 1);
     link.sender.send(hello(None)).await.unwrap();
     while core.resume().is_none_or(|resume| resume.next_chunk < 2) {
         core.handle(vec![link.receiver.recv().await.unwrap()]).unwrap();
@@ -346,36 +346,36 @@ async fn snapshot_is_resumed_though_a_smaller_one_of_the_same_state_was_made_sin
     serving.await.unwrap();
     core.forget_stream();
     // This subscriber has the state of the first snapshot, so it gets only the differences.
-    let (mut other, _other) = served(&plane.publisher, NodeId::new(21), 64);
+    let (mut other, _other) = served(&cluster.publisher, NodeId::new(21), 64);
     other.sender.send(named_hello(21, before)).await.unwrap();
     settle().await;
-    let (mut link, _serving) = served(&plane.publisher, EDGE, 4);
+    let (mut link, _serving) = served(&cluster.publisher, EDGE, 4);
     let mut up = hello(None);
     if let Some(Up::Hello(hello)) = &mut up.message {
         hello.resume = core.resume();
     }
     link.sender.send(up).await.unwrap();
-    while core.published() < Some(plane.position()) {
+    while core.published() < Some(cluster.position()) {
         core.handle(vec![link.receiver.recv().await.unwrap()]).unwrap();
     }
 }
 
 #[tokio::test]
 async fn checkpoint_is_signed_only_for_a_tick_near_this_nodes_clock() {
-    let mut plane = Plane::new();
-    let (mut link, _serving) = served(&plane.publisher, EDGE, 8);
+    let mut cluster = TestCluster::new();
+    let (mut link, _serving) = served(&cluster.publisher, EDGE, 8);
     link.sender.send(hello(None)).await.unwrap();
     settle().await;
     use seams::Clock;
-    let now = plane.clock.wall().get();
+    let now = cluster.clock.wall().get();
     for far in [now - 1001, now + 1001] {
-        plane.publisher.ticked(&plane.state, UnixMillis::new(far));
+        cluster.publisher.ticked(&cluster.state, UnixMillis::new(far));
     }
-    plane.write(1);
+    cluster.write(1);
     settle().await;
-    plane.publisher.ticked(&plane.state, UnixMillis::new(now - 999));
+    cluster.publisher.ticked(&cluster.state, UnixMillis::new(now - 999));
     let mut checkpoints = Vec::new();
-    let mut core = Edge::new(&plane.clock).open();
+    let mut core = Edge::new(&cluster.clock).open();
     while checkpoints.is_empty() {
         let message = link.receiver.recv().await.unwrap();
         if let Some(Message::Checkpoint(_)) = &message.message {
@@ -398,35 +398,35 @@ impl Handover for ByPosition {
 
 #[tokio::test]
 pub(crate) async fn what_was_sent_is_no_receipt_before_it_is_acknowledged() {
-    let mut plane = Plane::new();
-    plane.write(3);
-    let (mut link, _serving) = served(&plane.publisher, EDGE, 64);
+    let mut cluster = TestCluster::new();
+    cluster.write(3);
+    let (mut link, _serving) = served(&cluster.publisher, EDGE, 64);
     link.sender.send(hello(None)).await.unwrap();
     while !matches!(link.receiver.recv().await.unwrap().message, Some(Message::Batch(batch)) if !batch.seal_encoded.is_empty()) {}
     settle().await;
-    let durable = || plane.publisher.acks().rows()[0].durable;
+    let durable = || cluster.publisher.acks().rows()[0].durable;
     assert_eq!(durable(), None, "all of it is there, and nothing is known to be durable");
-    link.sender.send(ack(at(2), plane.history[2].chain_hash())).await.unwrap();
+    link.sender.send(ack(at(2), cluster.history[2].chain_hash())).await.unwrap();
     settle().await;
     assert_eq!(durable(), Some(at(2)));
 }
 
 #[tokio::test]
 async fn envelopes_are_handed_over_on_subscribing_and_when_they_change() {
-    let mut plane = Plane::new();
-    plane.hand_over(Arc::new(ByPosition));
-    let (mut link, _serving) = served(&plane.publisher, EDGE, 64);
-    link.sender.send(hello(Some((at(1), plane.history[1].chain_hash())))).await.unwrap();
+    let mut cluster = TestCluster::new();
+    cluster.hand_over(Arc::new(ByPosition));
+    let (mut link, _serving) = served(&cluster.publisher, EDGE, 64);
+    link.sender.send(hello(Some((at(1), cluster.history[1].chain_hash())))).await.unwrap();
     let mut epochs = Vec::new();
     settle().await;
-    plane.tick();
+    cluster.tick();
     settle().await;
     for _ in 0..10 {
-        plane.commit_run((0..10).map(|number| vec![put(number, "x")]).collect());
+        cluster.commit_run((0..10).map(|number| vec![put(number, "x")]).collect());
         settle().await;
     }
-    let record = plane.propagated().node(EDGE).unwrap().unwrap();
-    plane.commit(vec![Change { key: TypedKey::Node { node: EDGE }.encode(), value: Some(record.encode()) }]);
+    let record = cluster.propagated().node(EDGE).unwrap().unwrap();
+    cluster.commit(vec![Change { key: TypedKey::Node { node: EDGE }.encode(), value: Some(record.encode()) }]);
     settle().await;
     while let Some(Ok(message)) = link.receiver.recv().now_or_never() {
         if let Some(Message::Envelopes(envelopes)) = message.message {
@@ -438,19 +438,19 @@ async fn envelopes_are_handed_over_on_subscribing_and_when_they_change() {
 
 #[tokio::test]
 async fn second_snapshot_of_a_slow_subscriber_holds_only_what_has_changed() {
-    let mut plane = Plane::new();
-    plane.write(60);
-    let edge = Edge::new(&plane.clock);
+    let mut cluster = TestCluster::new();
+    cluster.write(60);
+    let edge = Edge::new(&cluster.clock);
     let mut core = edge.open();
-    let (mut link, _serving) = served(&plane.publisher, EDGE, 1);
+    let (mut link, _serving) = served(&cluster.publisher, EDGE, 1);
     link.sender.send(hello(None)).await.unwrap();
     settle().await;
     // The window moves past the first snapshot while that is on its way.
     for _ in 0..40 {
-        plane.commit(vec![put(1, "again and again")]);
+        cluster.commit(vec![put(1, "again and again")]);
     }
     let mut sizes = Vec::new();
-    while core.published() < Some(plane.position()) {
+    while core.published() < Some(cluster.position()) {
         let message = tokio::time::timeout(Duration::from_secs(20), link.receiver.recv()).await.unwrap().unwrap();
         if let Some(Message::SnapshotBegin(begin)) = &message.message {
             sizes.push(begin.chunks);
@@ -462,12 +462,12 @@ async fn second_snapshot_of_a_slow_subscriber_holds_only_what_has_changed() {
 
 #[tokio::test]
 async fn checkpoints_go_out_also_while_writes_never_pause() {
-    let mut plane = Plane::new();
-    plane.tick();
+    let mut cluster = TestCluster::new();
+    cluster.tick();
     for _ in 0..14 {
-        plane.commit(vec![put(1, vec![7; 1500])]);
+        cluster.commit(vec![put(1, vec![7; 1500])]);
     }
-    let (mut link, _serving) = served(&plane.publisher, EDGE, 64);
+    let (mut link, _serving) = served(&cluster.publisher, EDGE, 64);
     link.sender.send(hello(None)).await.unwrap();
     settle().await;
     let mut order = Vec::new();
@@ -483,12 +483,12 @@ async fn checkpoints_go_out_also_while_writes_never_pause() {
 
 #[tokio::test]
 async fn subscriber_revoked_while_it_reads_a_snapshot_slowly_gets_no_more_of_it() {
-    let mut plane = Plane::new();
-    plane.write(60);
-    let (mut slow, serving) = served(&plane.publisher, EDGE, 1);
+    let mut cluster = TestCluster::new();
+    cluster.write(60);
+    let (mut slow, serving) = served(&cluster.publisher, EDGE, 1);
     slow.sender.send(hello(None)).await.unwrap();
     settle().await;
-    revoke(&mut plane, EDGE);
+    revoke(&mut cluster, EDGE);
     let mut chunks = 0;
     let kind = loop {
         match slow.receiver.recv().await.unwrap().message {
@@ -503,19 +503,19 @@ async fn subscriber_revoked_while_it_reads_a_snapshot_slowly_gets_no_more_of_it(
 
 #[tokio::test]
 async fn subscriber_is_not_fed_by_a_node_that_is_revoked() {
-    let mut plane = Plane::new();
-    plane.write(3);
-    revoke(&mut plane, crate::harness::CONTROL);
-    let (mut link, _serving) = served(&plane.publisher, EDGE, 8);
+    let mut cluster = TestCluster::new();
+    cluster.write(3);
+    revoke(&mut cluster, crate::harness::CONTROL);
+    let (mut link, _serving) = served(&cluster.publisher, EDGE, 8);
     link.sender.send(hello(None)).await.unwrap();
     assert_eq!(rejection(&mut link).await, RefusedKind::Unavailable, "an edge would refuse its signatures");
 }
 
 #[tokio::test]
 pub(crate) async fn position_presented_counts_only_when_its_history_is_ours_and_readers_see_it() {
-    let mut plane = Plane::new();
-    plane.write(9);
-    let own = plane.history[4].chain_hash();
+    let mut cluster = TestCluster::new();
+    cluster.write(9);
+    let own = cluster.history[4].chain_hash();
     let held_back = |hash: Hash| {
         let mut up = hello(Some((at(4), hash)));
         if let Some(Up::Hello(hello)) = &mut up.message {
@@ -531,16 +531,16 @@ pub(crate) async fn position_presented_counts_only_when_its_history_is_ours_and_
         ("held back", held_back(own), None),
         ("ours", hello(Some((at(4), own))), Some(at(4))),
     ] {
-        let (mut link, _serving) = served(&plane.publisher, EDGE, 64);
+        let (mut link, _serving) = served(&cluster.publisher, EDGE, 64);
         link.sender.send(up).await.unwrap();
         settle().await;
-        assert_eq!(plane.publisher.acks().rows()[0].durable, durable, "{case}");
+        assert_eq!(cluster.publisher.acks().rows()[0].durable, durable, "{case}");
     }
 }
 
-pub(crate) fn revoke(plane: &mut Plane, node: NodeId) {
+pub(crate) fn revoke(cluster: &mut TestCluster, node: NodeId) {
     let key = TypedKey::Node { node }.encode();
-    let mut record = plane.propagated().node(node).unwrap().unwrap();
+    let mut record = cluster.propagated().node(node).unwrap().unwrap();
     record.revoked = Some(UnixMillis::new(1));
-    plane.commit(vec![Change { key, value: Some(record.encode()) }]);
+    cluster.commit(vec![Change { key, value: Some(record.encode()) }]);
 }

@@ -10,7 +10,7 @@ use types::ClusterId;
 use wire::internal::{SnapshotBegin, SnapshotChunk, SnapshotEnd, SubscribeDown, subscribe_down::Message};
 
 use crate::harness::{
-    CLUSTER, CONTROL, Edge, Plane, at, batch, delete, down, fault_of, other_key, position_and_state_root, signing_key, take, value_key,
+    CLUSTER, CONTROL, Edge, TestCluster, at, batch, delete, down, fault_of, other_key, position_and_state_root, signing_key, take, value_key,
 };
 
 fn begin(begin: SnapshotBegin) -> SubscribeDown {
@@ -25,8 +25,8 @@ fn end() -> SubscribeDown {
     down(Message::SnapshotEnd(SnapshotEnd {}))
 }
 
-fn cut(plane: &Plane) -> Cut {
-    Cut::new(plane.propagated().clone(), plane.sign().encode(), None, 2000)
+fn cut(cluster: &TestCluster) -> Cut {
+    Cut::new(cluster.propagated().clone(), cluster.sign().encode(), None, 2000)
 }
 
 fn send(core: &mut FollowerCore, cut: &Cut) -> feed::HandleOutcome {
@@ -37,25 +37,25 @@ fn send(core: &mut FollowerCore, cut: &Cut) -> feed::HandleOutcome {
     take(core, end())
 }
 
-fn scene() -> (Plane, Edge, FollowerCore) {
-    let mut plane = Plane::new();
-    plane.write(40);
-    let edge = Edge::new(&plane.clock);
+fn fixture() -> (TestCluster, Edge, FollowerCore) {
+    let mut cluster = TestCluster::new();
+    cluster.write(40);
+    let edge = Edge::new(&cluster.clock);
     let core = edge.open();
-    (plane, edge, core)
+    (cluster, edge, core)
 }
 
 #[test]
 fn snapshot_is_installed_shown_acknowledged_and_there_after_a_restart() {
-    let (mut plane, edge, mut core) = scene();
-    let cut = cut(&plane);
+    let (mut cluster, edge, mut core) = fixture();
+    let cut = cut(&cluster);
     assert!(cut.chunks() > 2, "the scene has several chunks: {}", cut.chunks());
     let handled = send(&mut core, &cut);
     assert_eq!(handled.acknowledge.map(|synced| synced.position), Some(at(41)));
-    assert_eq!(edge.seen.served().map(|served| position_and_state_root(&served)), Some((at(41), plane.propagated().state_root())));
+    assert_eq!(edge.seen.served().map(|served| position_and_state_root(&served)), Some((at(41), cluster.propagated().state_root())));
     // The change sets after the snapshot follow.
-    plane.write(1);
-    take(&mut core, batch(&plane.sets[41..], Some(&plane.sign())));
+    cluster.write(1);
+    take(&mut core, batch(&cluster.sets[41..], Some(&cluster.sign())));
     edge.crash(core, &SimEntropy::new(1));
     let core = edge.open();
     assert_eq!(core.published(), Some(at(42)), "an empty log behind a snapshot is not a lost one");
@@ -63,8 +63,8 @@ fn snapshot_is_installed_shown_acknowledged_and_there_after_a_restart() {
 
 #[test]
 pub(crate) fn snapshot_chunk_that_is_not_proven_is_rejected_by_name_and_healed() {
-    let (plane, edge, mut core) = scene();
-    let cut = cut(&plane);
+    let (cluster, edge, mut core) = fixture();
+    let cut = cut(&cluster);
     let good = cut.make_chunk(1).unwrap();
     let records = records_of(&good);
     let encode = |records: &[(Vec<u8>, Vec<u8>)]| SnapshotChunk { records: encode(records), ..good.clone() };
@@ -140,7 +140,7 @@ fn without_first_bucket(good: &SnapshotChunk, records: &[(Vec<u8>, Vec<u8>)]) ->
 
 #[test]
 fn snapshot_whose_whole_is_wrong_is_rejected_by_name() {
-    let (plane, edge, mut core) = scene();
+    let (plane, edge, mut core) = fixture();
     let cut = cut(&plane);
     let good = cut.begin(0);
     let with_statement = |signed: Bytes| SnapshotBegin { seal_encoded: signed, ..good.clone() };
@@ -186,7 +186,7 @@ fn snapshot_whose_whole_is_wrong_is_rejected_by_name() {
 #[test]
 fn snapshot_of_another_first_signer_set_is_rejected() {
     // The whole forged history is well-formed and signed by its own signer, but this signer set is not the pinned one.
-    let (_, edge, mut core) = scene();
+    let (_, edge, mut core) = fixture();
     let forged = {
         let mut state = state::Propagated::empty();
         let mut set = crate::harness::first_set();
@@ -211,8 +211,8 @@ fn snapshot_of_another_first_signer_set_is_rejected() {
 
 #[test]
 fn snapshot_is_gone_on_with_after_the_stream_was_lost() {
-    let (plane, edge, mut core) = scene();
-    let cut = cut(&plane);
+    let (cluster, edge, mut core) = fixture();
+    let cut = cut(&cluster);
     take(&mut core, begin(cut.begin(0)));
     take(&mut core, chunk(cut.make_chunk(0).unwrap()));
     take(&mut core, chunk(cut.make_chunk(1).unwrap()));
@@ -230,8 +230,8 @@ fn snapshot_is_gone_on_with_after_the_stream_was_lost() {
 
 #[test]
 fn snapshot_that_a_full_disk_cannot_take_ends_the_core_and_is_installed_when_there_is_room() {
-    let (plane, edge, mut core) = scene();
-    let cut = cut(&plane);
+    let (cluster, edge, mut core) = fixture();
+    let cut = cut(&cluster);
     take(&mut core, begin(cut.begin(0)));
     for index in 0..cut.chunks() {
         take(&mut core, chunk(cut.make_chunk(index).unwrap()));
@@ -249,14 +249,14 @@ fn snapshot_that_a_full_disk_cannot_take_ends_the_core_and_is_installed_when_the
 
 #[test]
 fn snapshot_after_a_snapshot_sends_only_what_differs() {
-    let (mut plane, edge, mut core) = scene();
-    let first = cut(&plane);
+    let (mut cluster, edge, mut core) = fixture();
+    let first = cut(&cluster);
     send(&mut core, &first);
-    plane.commit(vec![delete(3), delete(4), crate::harness::put(60, "new")]);
-    let second = Cut::new(plane.propagated().clone(), plane.sign().encode(), Some((first.position(), first.state())), 2000);
+    cluster.commit(vec![delete(3), delete(4), crate::harness::put(60, "new")]);
+    let second = Cut::new(cluster.propagated().clone(), cluster.sign().encode(), Some((first.position(), first.state())), 2000);
     assert_eq!(second.chunks(), 1);
     send(&mut core, &second);
-    assert_eq!(edge.seen.served().map(|served| position_and_state_root(&served)), Some((at(42), plane.propagated().state_root())));
+    assert_eq!(edge.seen.served().map(|served| position_and_state_root(&served)), Some((at(42), cluster.propagated().state_root())));
     // The table has taken over the difference too.
     core.close().unwrap();
     edge.remove_files("edge/snapshots");
@@ -268,19 +268,19 @@ fn snapshot_after_a_snapshot_sends_only_what_differs() {
 pub(crate) fn snapshot_complete_takes_away_what_was_deleted_since() {
     // Regression test, found by the simulation with seed 1: an edge that held a record in a bucket rejected every complete snapshot in which
     // this bucket was empty.
-    let (mut plane, edge, mut core) = scene();
-    send(&mut core, &cut(&plane));
-    plane.commit((0..20).map(delete).collect());
-    send(&mut core, &cut(&plane));
-    assert_eq!(edge.seen.served().map(|served| position_and_state_root(&served)), Some((at(42), plane.propagated().state_root())));
+    let (mut cluster, edge, mut core) = fixture();
+    send(&mut core, &cut(&cluster));
+    cluster.commit((0..20).map(delete).collect());
+    send(&mut core, &cut(&cluster));
+    assert_eq!(edge.seen.served().map(|served| position_and_state_root(&served)), Some((at(42), cluster.propagated().state_root())));
 }
 
 #[test]
 fn snapshot_that_would_go_back_is_rejected() {
-    let (mut plane, edge, mut core) = scene();
-    let old = cut(&plane);
-    plane.write(1);
-    send(&mut core, &cut(&plane));
+    let (mut cluster, edge, mut core) = fixture();
+    let old = cut(&cluster);
+    cluster.write(1);
+    send(&mut core, &cut(&cluster));
     assert_eq!(fault_of(core.handle(vec![begin(old.begin(0))])), "snapshot_back");
     assert_eq!(edge.seen.position(), Some(at(42)));
     assert_eq!(core.resume(), None);
@@ -288,12 +288,12 @@ fn snapshot_that_would_go_back_is_rejected() {
 
 #[test]
 fn snapshot_that_batches_have_passed_is_given_up() {
-    let (mut plane, edge, mut core) = scene();
-    take(&mut core, batch(&plane.sets[..1], Some(&plane.sign_at(1))));
-    let cut = cut(&plane);
+    let (mut cluster, edge, mut core) = fixture();
+    take(&mut core, batch(&cluster.sets[..1], Some(&cluster.sign_at(1))));
+    let cut = cut(&cluster);
     take(&mut core, begin(cut.begin(0)));
-    plane.write(2);
-    take(&mut core, batch(&plane.sets[1..], Some(&plane.sign())));
+    cluster.write(2);
+    take(&mut core, batch(&cluster.sets[1..], Some(&cluster.sign())));
     assert_eq!(core.resume(), None);
     assert_eq!(fault_of(core.handle(vec![chunk(cut.make_chunk(0).unwrap())])), "protocol");
     assert_eq!(fault_of(core.handle(vec![end()])), "protocol");
@@ -304,11 +304,11 @@ fn snapshot_that_batches_have_passed_is_given_up() {
 
 #[test]
 fn snapshot_end_after_a_batch_in_one_run_of_messages_leaves_the_log_whole() {
-    let (plane, edge, mut core) = scene();
-    let whole = cut(&plane);
+    let (cluster, edge, mut core) = fixture();
+    let whole = cut(&cluster);
     let mut messages = vec![begin(whole.begin(0))];
     messages.extend((0..whole.chunks()).map(|index| chunk(whole.make_chunk(index).unwrap())));
-    messages.extend([batch(&plane.sets[..1], Some(&plane.sign_at(1))), end()]);
+    messages.extend([batch(&cluster.sets[..1], Some(&cluster.sign_at(1))), end()]);
     assert_eq!(fault_of(core.handle(messages)), "protocol");
     assert_eq!(edge.seen.position(), Some(at(1)), "what was good before it is shown");
     core.close().unwrap();
@@ -317,8 +317,8 @@ fn snapshot_end_after_a_batch_in_one_run_of_messages_leaves_the_log_whole() {
 
 #[test]
 fn snapshot_head_with_a_time_far_ahead_holds_no_edge_back_after_corruption() {
-    let (plane, edge, mut core) = scene();
-    let cut = cut(&plane);
+    let (cluster, edge, mut core) = fixture();
+    let cut = cut(&cluster);
     let mut forged = cut.begin(0);
     let mut meta = BytesMut::from(&forged.meta[..]);
     meta[49..57].copy_from_slice(&u64::MAX.to_le_bytes());
@@ -329,7 +329,7 @@ fn snapshot_head_with_a_time_far_ahead_holds_no_edge_back_after_corruption() {
     }
     take(&mut core, end());
     let now = crate::harness::START_MS;
-    take(&mut core, crate::harness::checkpoint(&plane.checkpoint(now + 1)));
+    take(&mut core, crate::harness::checkpoint(&cluster.checkpoint(now + 1)));
     core.close().unwrap();
     edge.remove_files("edge/log");
     edge.remove_files("edge/snapshots");
@@ -337,18 +337,18 @@ fn snapshot_head_with_a_time_far_ahead_holds_no_edge_back_after_corruption() {
     let mut core = edge.open();
     assert_eq!(core.published(), None);
     // A checkpoint of an older position does not prove that everything shown before is back, however late its time is.
-    take(&mut core, batch(&plane.sets[..40], Some(&plane.sign_at(40))));
-    take(&mut core, crate::harness::checkpoint(&plane.checkpoint_of(40, now + 6000)));
+    take(&mut core, batch(&cluster.sets[..40], Some(&cluster.sign_at(40))));
+    take(&mut core, crate::harness::checkpoint(&cluster.checkpoint_of(40, now + 6000)));
     assert_eq!(core.published(), None);
-    take(&mut core, batch(&plane.sets[40..], Some(&plane.sign())));
+    take(&mut core, batch(&cluster.sets[40..], Some(&cluster.sign())));
     assert_eq!(core.published(), Some(at(41)));
 }
 
 #[test]
 fn snapshot_too_large_is_rejected_at_its_beginning_or_at_the_first_chunk_too_many() {
-    let (plane, edge, core) = scene();
+    let (cluster, edge, core) = fixture();
     drop(core);
-    let cut = cut(&plane);
+    let cut = cut(&cluster);
     let mut core = edge.open_bounded(storage::Drive::Inline, 1500);
     assert_eq!(fault_of(core.handle(vec![begin(cut.begin(0))])), "index_full");
     take(&mut core, begin(SnapshotBegin { memory_bytes: 10, ..cut.begin(0) }));
@@ -358,26 +358,26 @@ fn snapshot_too_large_is_rejected_at_its_beginning_or_at_the_first_chunk_too_man
 
 #[test]
 fn snapshot_signed_by_nobody_known_is_rejected_at_its_beginning_and_a_stale_one_dropped() {
-    let (mut plane, edge, mut core) = scene();
-    take(&mut core, batch(&plane.sets, Some(&plane.sign())));
-    plane.write(1);
-    let cut = cut(&plane);
-    let signed = other_key().sign(plane.sign().statement, CONTROL, 1);
+    let (mut cluster, edge, mut core) = fixture();
+    take(&mut core, batch(&cluster.sets, Some(&cluster.sign())));
+    cluster.write(1);
+    let cut = cut(&cluster);
+    let signed = other_key().sign(cluster.sign().statement, CONTROL, 1);
     assert_eq!(fault_of(core.handle(vec![begin(SnapshotBegin { seal_encoded: signed.encode(), ..cut.begin(0) })])), "bad_signature");
     take(&mut core, begin(cut.begin(0)));
     core.forget_stream();
     assert!(core.resume().is_some());
-    take(&mut core, crate::harness::checkpoint(&plane.checkpoint_of(41, crate::harness::START_MS + 1)));
+    take(&mut core, crate::harness::checkpoint(&cluster.checkpoint_of(41, crate::harness::START_MS + 1)));
     assert_eq!(core.resume(), None, "the next stream went on without it");
     assert_eq!(edge.seen.position(), Some(at(41)));
 }
 
 #[test]
 fn snapshot_files_from_the_network_are_kept_two_at_a_time() {
-    let (mut plane, edge, mut core) = scene();
+    let (mut cluster, edge, mut core) = fixture();
     for _ in 0..4 {
-        send(&mut core, &cut(&plane));
-        plane.write(1);
+        send(&mut core, &cut(&cluster));
+        cluster.write(1);
     }
     assert_eq!(edge.files("edge/snapshots").len(), 2);
     assert_eq!(edge.seen.position(), Some(at(44)));
@@ -385,11 +385,11 @@ fn snapshot_files_from_the_network_are_kept_two_at_a_time() {
 
 #[test]
 fn snapshot_of_an_empty_window_is_shared_by_subscribers_and_follows_the_window() {
-    let mut plane = Plane::new();
-    plane.write(40);
-    let cut = Arc::new(cut(&plane));
+    let mut cluster = TestCluster::new();
+    cluster.write(40);
+    let cut = Arc::new(cut(&cluster));
     let total: usize = (0..cut.chunks()).map(|index| records_of(&cut.make_chunk(index).unwrap()).len()).sum();
-    assert_eq!(total, plane.propagated().len());
+    assert_eq!(total, cluster.propagated().len());
     assert!(cut.make_chunk(cut.chunks()).is_none());
 }
 

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use types::UnixMillis;
 use wire::internal::{SubscribeDown, SubscribeUp};
 
-use crate::harness::{CLUSTER, EDGE, Edge, Plane, at, served, settle};
+use crate::harness::{CLUSTER, EDGE, Edge, TestCluster, at, served, settle};
 
 /// A control node with its name. A node that is down has no publisher.
 type Named = (&'static str, Option<Arc<Publisher>>);
@@ -68,10 +68,10 @@ struct Running {
     task: JoinHandle<Result<(), feed::FeedError>>,
 }
 
-fn start(plane: &Plane, edge: &Edge, nodes: &Nodes) -> Running {
+fn start(cluster: &TestCluster, edge: &Edge, nodes: &Nodes) -> Running {
     let parts = FollowerParts {
         dial: Arc::new(nodes.clone()),
-        clock: plane.clock.clone(),
+        clock: cluster.clock.clone(),
         entropy: Arc::new(SimEntropy::new(5)),
         offload: Arc::new(Inline),
         keys: Arc::new(NoKeys),
@@ -84,14 +84,14 @@ fn start(plane: &Plane, edge: &Edge, nodes: &Nodes) -> Running {
 
 impl Running {
     /// Advances the clock in small steps until `done` accepts the status, and returns the time that passed.
-    async fn until(&mut self, plane: &Plane, what: &str, done: impl Fn(&FollowerStatus) -> bool) -> Duration {
-        let began = plane.clock.monotonic();
+    async fn until(&mut self, cluster: &TestCluster, what: &str, done: impl Fn(&FollowerStatus) -> bool) -> Duration {
+        let began = cluster.clock.monotonic();
         for _ in 0..4000 {
             settle().await;
             if self.status.wait_for(&done).now_or_never().is_some() {
-                return plane.clock.monotonic() - began;
+                return cluster.clock.monotonic() - began;
             }
-            plane.clock.advance(Duration::from_millis(10));
+            cluster.clock.advance(Duration::from_millis(10));
         }
         panic!("never: {what}; {:?}", self.status.borrow())
     }
@@ -107,15 +107,15 @@ fn follows(peer: &'static str) -> impl Fn(&FollowerStatus) -> bool {
 }
 
 /// Applies a tick on all these control nodes.
-fn tick(plane: &mut Plane, publishers: &[&Arc<Publisher>]) {
-    plane.tick();
-    let time = UnixMillis::new(plane.clock.wall().get());
-    publishers.iter().for_each(|publisher| publisher.ticked(&plane.state, time));
+fn tick(cluster: &mut TestCluster, publishers: &[&Arc<Publisher>]) {
+    cluster.tick();
+    let time = UnixMillis::new(cluster.clock.wall().get());
+    publishers.iter().for_each(|publisher| publisher.ticked(&cluster.state, time));
 }
 
 #[tokio::test]
 async fn upstream_that_is_behind_is_left_at_once_and_loses_and_repeats_nothing() {
-    let mut plane = Plane::new();
+    let mut plane = TestCluster::new();
     plane.write(9);
     let (ahead, behind) = (plane.publisher.clone(), plane.lagging(4));
     let nodes = Nodes::of(&[("ahead", &ahead), ("behind", &behind), ("gone", &behind)]);
@@ -146,52 +146,52 @@ async fn upstream_that_is_behind_is_left_at_once_and_loses_and_repeats_nothing()
 
 #[tokio::test]
 async fn upstreams_that_are_all_behind_are_waited_for() {
-    let mut plane = Plane::new();
-    plane.write(9);
-    let edge = Edge::new(&plane.clock);
-    let nodes = Nodes::of(&[("ahead", &plane.publisher)]);
-    let mut running = start(&plane, &edge, &nodes);
-    running.until(&plane, "the first", follows("ahead")).await;
+    let mut cluster = TestCluster::new();
+    cluster.write(9);
+    let edge = Edge::new(&cluster.clock);
+    let nodes = Nodes::of(&[("ahead", &cluster.publisher)]);
+    let mut running = start(&cluster, &edge, &nodes);
+    running.until(&cluster, "the first", follows("ahead")).await;
     running.end().await;
 
-    let (one, other) = (plane.lagging(4), plane.lagging(6));
+    let (one, other) = (cluster.lagging(4), cluster.lagging(6));
     let nodes = Nodes::of(&[("one", &one), ("other", &other)]);
-    let mut running = start(&plane, &edge, &nodes);
+    let mut running = start(&cluster, &edge, &nodes);
     for _ in 0..3000 {
         settle().await;
-        plane.clock.advance(Duration::from_millis(10));
+        cluster.clock.advance(Duration::from_millis(10));
     }
     assert!(running.status.borrow().last_error.as_ref().is_some_and(|error| error.contains("REFUSED_KIND_BEHIND")));
     let dialled = nodes.dialled();
     assert!((4..60).contains(&dialled), "{dialled} dials in half a minute");
-    plane.catch_up(&other);
-    running.until(&plane, "one caught up", follows("other")).await;
-    plane.write(1);
-    plane.catch_up(&other);
-    running.until(&plane, "the tail", |status| status.published == Some(at(11))).await;
+    cluster.catch_up(&other);
+    running.until(&cluster, "one caught up", follows("other")).await;
+    cluster.write(1);
+    cluster.catch_up(&other);
+    running.until(&cluster, "the tail", |status| status.published == Some(at(11))).await;
     running.end().await;
 }
 
 #[tokio::test]
 async fn upstream_that_is_cut_off_from_its_quorum_keeps_nobody_fresh_and_is_left_for_another() {
-    let mut plane = Plane::new();
-    plane.write(3);
-    let (quorum, alone) = (plane.publisher.clone(), plane.lagging(4));
-    let edge = Edge::new(&plane.clock);
+    let mut cluster = TestCluster::new();
+    cluster.write(3);
+    let (quorum, alone) = (cluster.publisher.clone(), cluster.lagging(4));
+    let edge = Edge::new(&cluster.clock);
     let nodes = Nodes::of(&[("alone", &alone), ("majority", &quorum)]);
-    let mut running = start(&plane, &edge, &nodes);
-    tick(&mut plane, &[&alone]);
-    running.until(&plane, "a checkpoint", |status| status.checkpoint.is_some()).await;
-    running.until(&plane, "the first", follows("alone")).await;
+    let mut running = start(&cluster, &edge, &nodes);
+    tick(&mut cluster, &[&alone]);
+    running.until(&cluster, "a checkpoint", |status| status.checkpoint.is_some()).await;
+    running.until(&cluster, "the first", follows("alone")).await;
     let vouched = edge.seen.checkpoint().unwrap().time;
     // From here on only the quorum applies ticks. The stream to the other node stays open, but brings nothing.
-    plane.write(2);
-    let left = running.until(&plane, "the other", follows("majority")).await;
+    cluster.write(2);
+    let left = running.until(&cluster, "the other", follows("majority")).await;
     assert!((Duration::from_secs(2)..Duration::from_secs(4)).contains(&left), "after {left:?}");
     assert_eq!(edge.seen.checkpoint().map(|seen| seen.time), Some(vouched), "nothing has made it younger meanwhile");
-    running.until(&plane, "what was missed", |status| status.published == Some(at(6))).await;
-    tick(&mut plane, &[]);
-    running.until(&plane, "a new checkpoint", |status| status.checkpoint > Some(vouched)).await;
+    running.until(&cluster, "what was missed", |status| status.published == Some(at(6))).await;
+    tick(&mut cluster, &[]);
+    running.until(&cluster, "a new checkpoint", |status| status.checkpoint > Some(vouched)).await;
     let seen = edge.seen.positions();
     assert!(seen.is_sorted_by(|one, next| one < next), "{seen:?}");
     running.end().await;
@@ -199,31 +199,31 @@ async fn upstream_that_is_cut_off_from_its_quorum_keeps_nobody_fresh_and_is_left
 
 #[tokio::test]
 async fn upstream_of_another_history_is_left_alone_for_its_time_and_the_others_are_not() {
-    let mut plane = Plane::new();
-    plane.write(9);
-    let good = plane.publisher.clone();
-    let edge = Edge::new(&plane.clock);
+    let mut cluster = TestCluster::new();
+    cluster.write(9);
+    let good = cluster.publisher.clone();
+    let edge = Edge::new(&cluster.clock);
     let only = Nodes::of(&[("good", &good)]);
-    let mut running = start(&plane, &edge, &only);
-    running.until(&plane, "the first", follows("good")).await;
+    let mut running = start(&cluster, &edge, &only);
+    running.until(&cluster, "the first", follows("good")).await;
     running.end().await;
 
-    let mut other = Plane::new();
+    let mut other = TestCluster::new();
     other.commit(vec![crate::harness::put(1, "another history")]);
     other.write(20);
     let nodes = Nodes::of(&[("forked", &other.publisher), ("good", &good)]);
-    let mut running = start(&plane, &edge, &nodes);
-    let waited = running.until(&plane, "the good one", follows("good")).await;
+    let mut running = start(&cluster, &edge, &nodes);
+    let waited = running.until(&cluster, "the good one", follows("good")).await;
     assert!(waited < Duration::from_millis(300), "after {waited:?}");
     assert_eq!((running.status.borrow().faults, running.status.borrow().last_fault), (1, Some("fork")));
     // The edge does not ask the forked node again within a minute, even if the good one goes down.
     nodes.down("good");
     for _ in 0..45 {
         settle().await;
-        plane.clock.advance(Duration::from_secs(1));
+        cluster.clock.advance(Duration::from_secs(1));
     }
     assert_eq!(running.status.borrow().faults, 1);
-    running.until(&plane, "asked again", |status| status.faults == 2).await;
+    running.until(&cluster, "asked again", |status| status.faults == 2).await;
     assert_eq!(edge.seen.position(), Some(at(10)), "what is held stays");
     running.end().await;
 }

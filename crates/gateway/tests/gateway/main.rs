@@ -3,5 +3,5 @@
 #![allow(clippy::expect_used, clippy::unwrap_used, clippy::panic, reason = "this is a test: it fails where it stands, and says so")]
 
 mod callers;
-mod scene;
+mod fixture;
 mod sharp_edges;

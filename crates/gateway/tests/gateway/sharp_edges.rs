@@ -3,7 +3,7 @@
 use futures::FutureExt;
 use tokio::net::TcpListener;
 
-use crate::scene::{CANDIDATE, CHAT, CHUNKED, KEY, OUTGOING, SHOP, Scene, assert_rejection};
+use crate::fixture::{CANDIDATE, CHAT, CHUNKED, KEY, OUTGOING, SHOP, Fixture, assert_rejection};
 
 fn has_piece_of_key(text: &str) -> bool {
     let (text, key) = (text.to_lowercase(), KEY.to_lowercase());
@@ -12,15 +12,15 @@ fn has_piece_of_key(text: &str) -> bool {
 
 #[tokio::test]
 async fn key_that_an_error_echoes_is_in_no_body_header_or_reason_phrase() {
-    let scene = Scene::start("").await;
+    let fixture = Fixture::start("").await;
     let piece = &KEY[5..15];
     for status in [401, 403, 407] {
-        let answer = scene.relay(&format!("{status} {piece}"), &format!("x-hint: {piece}\r\n"), "wrong key sk-Q...H8mB").await;
+        let answer = fixture.relay(&format!("{status} {piece}"), &format!("x-hint: {piece}\r\n"), "wrong key sk-Q...H8mB").await;
         assert_rejection(&answer, status, "key_refused");
         assert!(!has_piece_of_key(&answer) && !answer.contains("H8mB"), "{answer}");
     }
     let headers = format!("x-echo: Bearer {KEY}\r\n{KEY}: 1\r\nset-cookie: session=1\r\nx-request-id: 7\r\n");
-    let answer = scene.relay(&format!("402 {KEY}"), &headers, &format!("{KEY} has no credit")).await;
+    let answer = fixture.relay(&format!("402 {KEY}"), &headers, &format!("{KEY} has no credit")).await;
     assert!(answer.starts_with("HTTP/1.1 402 Payment Required\r\n") && answer.ends_with("**** has no credit"), "{answer}");
     assert!(!has_piece_of_key(&answer) && !answer.contains("set-cookie") && answer.contains("x-request-id: 7"), "{answer}");
 }
@@ -28,11 +28,11 @@ async fn key_that_an_error_echoes_is_in_no_body_header_or_reason_phrase() {
 #[tokio::test]
 async fn only_a_401_for_a_candidate_is_reported_as_its_failure() {
     for (key, status, next) in [(CANDIDATE, "401 No", KEY), (CANDIDATE, "403 No", CANDIDATE), ("sk-ordinary", "401 No", "sk-ordinary")] {
-        let scene = Scene::start("").await;
-        scene.store("main_openai_default", key);
-        scene.relay(status, "", "").await;
-        let _caller = scene.call(CHAT, "").await;
-        let (_, head) = scene.accept().await;
+        let fixture = Fixture::start("").await;
+        fixture.store("main_openai_default", key);
+        fixture.relay(status, "", "").await;
+        let _caller = fixture.call(CHAT, "").await;
+        let (_, head) = fixture.accept().await;
         assert!(head.contains(next), "{key} {status}: {head}");
     }
 }
@@ -40,10 +40,10 @@ async fn only_a_401_for_a_candidate_is_reported_as_its_failure() {
 /// The upstream repeats the caller's guess: in a header, in its text, and at the end of a chunk.
 #[tokio::test]
 async fn right_guess_at_a_part_of_the_key_is_answered_like_a_wrong_one() {
-    let scene = Scene::start("").await;
+    let fixture = Fixture::start("").await;
     let repeat = async |guess: &str| {
-        let mut caller = scene.call(CHAT, "").await;
-        let (mut upstream, _) = scene.accept().await;
+        let mut caller = fixture.call(CHAT, "").await;
+        let (mut upstream, _) = fixture.accept().await;
         upstream.answer("404 Not Found", &format!("{CHUNKED}date: today\r\nx-request-id: {guess}\r\n")).await;
         upstream.send_chunk(&format!("no model {guess}, none: {guess}")).await;
         let start = caller.read_through("none: ").await;
@@ -57,9 +57,9 @@ async fn right_guess_at_a_part_of_the_key_is_answered_like_a_wrong_one() {
 
 #[tokio::test]
 async fn answer_cannot_be_fetched_in_parts() {
-    let scene = Scene::start("").await;
-    let caller = scene.call(CHAT, "range: bytes=0-9\r\nif-range: 1\r\n").await;
-    let (mut upstream, head) = scene.accept().await;
+    let fixture = Fixture::start("").await;
+    let caller = fixture.call(CHAT, "range: bytes=0-9\r\nif-range: 1\r\n").await;
+    let (mut upstream, head) = fixture.accept().await;
     assert!(!head.contains("range"), "{head}");
     upstream.answer("206 Partial Content", "").await;
     caller.expect_rejection(502, "encoded").await;
@@ -67,12 +67,12 @@ async fn answer_cannot_be_fetched_in_parts() {
 
 #[tokio::test]
 async fn key_that_a_success_echoes_is_masked_across_chunks() {
-    let scene = Scene::start("").await;
+    let fixture = Fixture::start("").await;
     let stars = "*".repeat(KEY.len());
-    let answer = scene.relay("200 OK", &format!("x-echo: {KEY}\r\n"), &format!("{KEY} begins with sk-")).await;
+    let answer = fixture.relay("200 OK", &format!("x-echo: {KEY}\r\n"), &format!("{KEY} begins with sk-")).await;
     assert!(!has_piece_of_key(&answer) && answer.ends_with(&format!("\r\n\r\n{stars} begins with sk-")), "{answer}");
 
-    let (mut caller, mut upstream) = scene.open_stream().await;
+    let (mut caller, mut upstream) = fixture.open_stream().await;
     upstream.send_chunk(&format!("you sent {}", &KEY[..12])).await;
     caller.read_through("you sent \r\n").await;
     upstream.send_chunk(&format!("{}, sk", &KEY[12..])).await;
@@ -82,76 +82,76 @@ async fn key_that_a_success_echoes_is_masked_across_chunks() {
 
 #[tokio::test]
 async fn no_part_of_a_request_chooses_the_host() {
-    let (scene, other) = (Scene::start("").await, TcpListener::bind("127.0.0.1:0").await.unwrap());
-    let (own, elsewhere) = (scene.upstream.local_addr().unwrap(), other.local_addr().unwrap());
+    let (fixture, other) = (Fixture::start("").await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let (own, elsewhere) = (fixture.upstream.local_addr().unwrap(), other.local_addr().unwrap());
     for (line, path) in [
         (format!("GET http://{elsewhere}PREFIX/openai/models"), "/v1/models".to_owned()),
         (format!("GET /openai/models/@{elsewhere}"), format!("/v1/models/@{elsewhere}")),
     ] {
-        let _caller = scene.call(&line, &format!("host: {elsewhere}\r\nx-forwarded-host: {elsewhere}\r\n")).await;
-        let (_, head) = scene.accept().await;
+        let _caller = fixture.call(&line, &format!("host: {elsewhere}\r\nx-forwarded-host: {elsewhere}\r\n")).await;
+        let (_, head) = fixture.accept().await;
         let (first, headers) = head.split_once("\r\n").unwrap();
         assert_eq!(first, format!("GET {path} HTTP/1.1"));
         assert!(headers.contains(&format!("host: {own}\r\n")) && !headers.contains(&elsewhere.to_string()), "{head}");
     }
-    scene.call(&format!("GET /openai@{elsewhere}/models"), "").await.expect_rejection(404, "no_upstream").await;
+    fixture.call(&format!("GET /openai@{elsewhere}/models"), "").await.expect_rejection(404, "no_upstream").await;
     assert!(other.accept().now_or_never().is_none());
 }
 
 #[tokio::test]
 async fn redirect_is_neither_followed_nor_passed_on() {
-    let (scene, other) = (Scene::start("").await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let (fixture, other) = (Fixture::start("").await, TcpListener::bind("127.0.0.1:0").await.unwrap());
     let location = format!("location: http://{}/?key={KEY}\r\n", other.local_addr().unwrap());
-    let answer = scene.relay("307 Temporary Redirect", &location, "").await;
+    let answer = fixture.relay("307 Temporary Redirect", &location, "").await;
     assert_rejection(&answer, 502, "redirected");
     assert!(!answer.contains("location") && answer.contains("x-should-retry: false"), "{answer}");
     assert!(other.accept().now_or_never().is_none());
-    assert!(scene.relay("304 Not Modified", "", "").await.starts_with("HTTP/1.1 304 "));
+    assert!(fixture.relay("304 Not Modified", "", "").await.starts_with("HTTP/1.1 304 "));
 }
 
 #[tokio::test]
 async fn path_cannot_leave_what_is_allowed_however_it_is_encoded() {
-    let scene = Scene::start("").await;
+    let fixture = Fixture::start("").await;
     for escape in
         ["../keys", "%2e%2E/keys", "a%2f..%2f..%2fkeys", "%252e%252e/keys", "..%5ckeys", "a\\b", "..;/keys", "%c0%ae", "a%00", "%"]
     {
-        scene.call(&format!("GET /openai/models/{escape}"), "").await.expect_rejection(400, "bad_path").await;
+        fixture.call(&format!("GET /openai/models/{escape}"), "").await.expect_rejection(400, "bad_path").await;
     }
     for line in ["GET /openai/organization/admin_api_keys", "DELETE /openai/models/a", "POST /openai/chat%2Fcompletions"] {
-        scene.call(line, "").await.expect_rejection(403, "path_not_allowed").await;
+        fixture.call(line, "").await.expect_rejection(403, "path_not_allowed").await;
     }
-    let _caller = scene.call("GET /openai/v1/models/meta%2Fllama:3?a=%2F", "x-http-method-override: DELETE\r\n").await;
-    let (_, head) = scene.accept().await;
+    let _caller = fixture.call("GET /openai/v1/models/meta%2Fllama:3?a=%2F", "x-http-method-override: DELETE\r\n").await;
+    let (_, head) = fixture.accept().await;
     assert!(head.starts_with("GET /v1/models/meta%2Fllama:3?a=%2F HTTP/1.1\r\n") && !head.contains("DELETE"), "{head}");
 }
 
 #[tokio::test]
 async fn no_parameter_and_no_spelling_of_a_header_changes_the_method() {
-    let scene = Scene::start("").await;
+    let fixture = Fixture::start("").await;
     for query in
         ["_method=PUT", "a=1&%24HTTPMethod=PUT", "a=1;_HttpMethod=PUT", ".method=PUT", "x-http-method-override=PUT", "$userProject=a"]
     {
-        scene.call(&format!("GET /openai/models?{query}"), "").await.expect_rejection(400, "bad_path").await;
+        fixture.call(&format!("GET /openai/models?{query}"), "").await.expect_rejection(400, "bad_path").await;
     }
     let headers = "x_http_method_override: PUT\r\nx_forwarded-for: PUT\r\nopenai_project: PUT\r\nsession_id: 7\r\n";
-    let _caller = scene.call("GET /openai/models?method=card&a=_method", headers).await;
-    let (_, head) = scene.accept().await;
+    let _caller = fixture.call("GET /openai/models?method=card&a=_method", headers).await;
+    let (_, head) = fixture.accept().await;
     assert!(head.starts_with("GET /v1/models?method=card&a=_method ") && head.contains("session_id: 7") && !head.contains("PUT"), "{head}");
 }
 
 #[tokio::test]
 async fn chunked_body_of_a_get_arrives() {
-    let scene = Scene::start("").await;
-    let mut caller = scene.call("GET /openai/models", CHUNKED).await;
+    let fixture = Fixture::start("").await;
+    let mut caller = fixture.call("GET /openai/models", CHUNKED).await;
     caller.send_chunk("filter").await;
-    scene.accept().await.0.read_through("filter").await;
+    fixture.accept().await.0.read_through("filter").await;
 }
 
 #[tokio::test]
 async fn long_upload_that_the_upstream_cuts_is_not_to_be_repeated() {
-    let scene = Scene::start("").await;
-    let mut caller = scene.call(CHAT, "content-length: 8000000\r\n").await;
-    let (mut upstream, _) = scene.accept().await;
+    let fixture = Fixture::start("").await;
+    let mut caller = fixture.call(CHAT, "content-length: 8000000\r\n").await;
+    let (mut upstream, _) = fixture.accept().await;
     let start = format!("{}end", "x".repeat(70_000));
     tokio::join!(caller.send(&start), upstream.read_through("end"));
     drop(upstream);
@@ -160,9 +160,9 @@ async fn long_upload_that_the_upstream_cuts_is_not_to_be_repeated() {
 
 #[tokio::test]
 async fn rejection_of_an_upstream_arrives_although_it_closes_during_the_upload() {
-    let scene = Scene::start("").await;
-    let mut caller = scene.call(CHAT, "content-length: 8000000\r\n").await;
-    let (mut upstream, _) = scene.accept().await;
+    let fixture = Fixture::start("").await;
+    let mut caller = fixture.call(CHAT, "content-length: 8000000\r\n").await;
+    let (mut upstream, _) = fixture.accept().await;
     caller.send(&"x".repeat(30_000)).await;
     upstream.read_through("x").await;
     upstream.answer("413 Too Large", "content-length: 0\r\n").await;
@@ -173,21 +173,21 @@ async fn rejection_of_an_upstream_arrives_although_it_closes_during_the_upload()
 
 #[tokio::test]
 async fn connection_is_not_used_again_near_the_time_out_that_the_upstream_announced() {
-    let scene = Scene::start("").await;
-    let caller = scene.call(CHAT, "").await;
-    let (mut first, _) = scene.accept().await;
+    let fixture = Fixture::start("").await;
+    let caller = fixture.call(CHAT, "").await;
+    let (mut first, _) = fixture.accept().await;
     first.send("HTTP/1.1 200 OK\r\nkeep-alive: timeout=1, max=100\r\ncontent-length: 2\r\n\r\nok").await;
     assert!(caller.read_to_end().await.ends_with("ok"));
-    let _next = scene.call(CHAT, "").await;
-    scene.accept().await;
+    let _next = fixture.call(CHAT, "").await;
+    fixture.accept().await;
 }
 
 #[tokio::test]
 async fn compression_is_not_asked_for_and_not_accepted() {
-    let scene = Scene::start("").await;
+    let fixture = Fixture::start("").await;
     for encoding in ["content-encoding: gzip\r\n", "transfer-encoding: gzip, chunked\r\n"] {
-        let caller = scene.call(CHAT, "accept-encoding: gzip, br\r\n").await;
-        let (mut upstream, head) = scene.accept().await;
+        let caller = fixture.call(CHAT, "accept-encoding: gzip, br\r\n").await;
+        let (mut upstream, head) = fixture.accept().await;
         assert!(head.contains("accept-encoding: identity\r\n") && !head.contains("gzip"), "{head}");
         upstream.answer("200 OK", encoding).await;
         caller.expect_rejection(502, "encoded").await;
@@ -197,9 +197,9 @@ async fn compression_is_not_asked_for_and_not_accepted() {
 /// Each side sends its next chunk only when the other has the last one, so a buffer would stall the test.
 #[tokio::test]
 async fn chunks_pass_one_by_one_in_both_directions() {
-    let scene = Scene::start("").await;
-    let mut caller = scene.call(CHAT, CHUNKED).await;
-    let (mut upstream, _) = scene.accept().await;
+    let fixture = Fixture::start("").await;
+    let mut caller = fixture.call(CHAT, CHUNKED).await;
+    let (mut upstream, _) = fixture.accept().await;
     upstream.answer("200 OK", CHUNKED).await;
     for text in ["data: 1\n\n", "data: 2\n\n"] {
         caller.send_chunk(text).await;
@@ -211,9 +211,9 @@ async fn chunks_pass_one_by_one_in_both_directions() {
 
 #[tokio::test]
 async fn idle_time_has_a_limit_and_total_time_has_none() {
-    let scene = Scene::start("[limits]\nidle_timeout = '1s'").await;
-    let (mut caller, mut upstream) = scene.open_stream().await;
-    let unanswered = scene.call(CHAT, "").await;
+    let fixture = Fixture::start("[limits]\nidle_timeout = '1s'").await;
+    let (mut caller, mut upstream) = fixture.open_stream().await;
+    let unanswered = fixture.call(CHAT, "").await;
     let mut ticks = tokio::time::interval(std::time::Duration::from_millis(100));
     for _ in 0..25 {
         ticks.tick().await;
@@ -226,14 +226,14 @@ async fn idle_time_has_a_limit_and_total_time_has_none() {
 
 #[tokio::test]
 async fn upstream_that_breaks_cuts_the_caller_and_the_other_way_round() {
-    let scene = Scene::start("").await;
-    let (caller, mut upstream) = scene.open_stream().await;
+    let fixture = Fixture::start("").await;
+    let (caller, mut upstream) = fixture.open_stream().await;
     upstream.send_chunk("data: 1\n\n").await;
     drop(upstream);
     assert_eq!(caller.read_to_end().await, "9\r\ndata: 1\n\n\r\n", "the last chunk is missing");
 
-    let mut caller = scene.call(CHAT, CHUNKED).await;
-    let (mut upstream, _) = scene.accept().await;
+    let mut caller = fixture.call(CHAT, CHUNKED).await;
+    let (mut upstream, _) = fixture.accept().await;
     caller.send_chunk("half").await;
     upstream.read_through("half\r\n").await;
     drop(caller);
@@ -242,27 +242,27 @@ async fn upstream_that_breaks_cuts_the_caller_and_the_other_way_round() {
 
 #[tokio::test]
 async fn caller_who_leaves_cancels_the_upstream_before_and_after_the_first_byte() {
-    let scene = Scene::start("").await;
-    let caller = scene.call(CHAT, "").await;
-    let (upstream, _) = scene.accept().await;
+    let fixture = Fixture::start("").await;
+    let caller = fixture.call(CHAT, "").await;
+    let (upstream, _) = fixture.accept().await;
     drop(caller);
     upstream.read_to_end().await;
 
-    let (caller, upstream) = scene.open_stream().await;
+    let (caller, upstream) = fixture.open_stream().await;
     drop(caller);
     upstream.read_to_end().await;
 }
 
 #[tokio::test]
 async fn token_is_read_from_each_key_header_and_reaches_the_upstream_in_none() {
-    let scene = Scene::start("").await;
+    let fixture = Fixture::start("").await;
     let others = format!(
         "x-copy: token={SHOP}\r\ncookie: a=1\r\ncf-aig-metadata: 1\r\nx-forwarded-for: 1\r\nopenai-organization: 1\r\nopenai-project: 1\r\n\
          connection: x-hop\r\nx-hop: 1\r\nx-cipher: aes_cbc_mode\r\n"
     );
     for name in ["cf-aig-authorization: Bearer", "authorization: Bearer", "x-api-key:", "x-goog-api-key:", "api-key:"] {
-        let _caller = scene.call_with(CHAT, &format!("{name} {SHOP}\r\n{others}")).await;
-        let (_, head) = scene.accept().await;
+        let _caller = fixture.call_with(CHAT, &format!("{name} {SHOP}\r\n{others}")).await;
+        let (_, head) = fixture.accept().await;
         let mut lines: Vec<_> = head.trim_end().lines().skip(1).filter(|line| !line.starts_with("host: ")).collect();
         lines.sort_unstable();
         assert_eq!(lines, ["accept-encoding: identity", &format!("authorization: Bearer {KEY}"), "x-cipher: aes_cbc_mode"], "{name}");
@@ -271,55 +271,55 @@ async fn token_is_read_from_each_key_header_and_reaches_the_upstream_in_none() {
 
 #[tokio::test]
 async fn token_in_the_address_is_rejected_and_no_key_is_put_there() {
-    let scene = Scene::start("").await;
+    let fixture = Fixture::start("").await;
     for address in [format!("?key={SHOP}"), format!("/{}", SHOP.replace('_', "%5F"))] {
-        let answer = scene.call(&format!("GET /openai/models{address}"), "").await.expect_rejection(400, "bad_path").await;
+        let answer = fixture.call(&format!("GET /openai/models{address}"), "").await.expect_rejection(400, "bad_path").await;
         assert!(!answer.contains("shop0"), "{answer}");
     }
-    scene.assert_upstream_untouched().await;
+    fixture.assert_upstream_untouched().await;
 }
 
 #[tokio::test]
 async fn stored_key_loses_its_line_break_and_may_have_no_other_control_byte() {
-    let scene = Scene::start("").await;
+    let fixture = Fixture::start("").await;
     for unusable in [format!("{KEY}\r\nx-more: 1"), format!("{KEY}\0"), "\n".to_owned()] {
-        scene.store("main_openai_default", &unusable);
-        let answer = scene.call(CHAT, "").await.expect_rejection(424, "key_unusable").await;
+        fixture.store("main_openai_default", &unusable);
+        let answer = fixture.call(CHAT, "").await.expect_rejection(424, "key_unusable").await;
         assert!(answer.contains("default/main_openai_default") && !has_piece_of_key(&answer), "{answer}");
     }
-    scene.store("main_openai_default", &format!("{KEY}\r\n"));
-    let _caller = scene.call(CHAT, "").await;
-    assert!(scene.accept().await.1.contains(&format!("authorization: Bearer {KEY}\r\n")));
+    fixture.store("main_openai_default", &format!("{KEY}\r\n"));
+    let _caller = fixture.call(CHAT, "").await;
+    assert!(fixture.accept().await.1.contains(&format!("authorization: Bearer {KEY}\r\n")));
 }
 
 #[tokio::test]
 async fn permanent_fault_has_a_status_that_clients_do_not_retry() {
-    let scene = Scene::start("").await;
-    let answer = scene.call(CHAT, "cf-aig-byok-alias: team\r\n").await.expect_rejection(424, "key_missing").await;
+    let fixture = Fixture::start("").await;
+    let answer = fixture.call(CHAT, "cf-aig-byok-alias: team\r\n").await.expect_rejection(424, "key_missing").await;
     assert!(answer.contains("x-should-retry: false") && answer.contains("secret create default/main_openai_team --scope ai_gateway"));
 
-    scene.call("GET /openai/responses", "upgrade: websocket\r\n").await.expect_rejection(400, "websocket").await;
+    fixture.call("GET /openai/responses", "upgrade: websocket\r\n").await.expect_rejection(400, "websocket").await;
 
-    let caller = scene.call(CHAT, "").await;
-    drop(scene.accept().await);
+    let caller = fixture.call(CHAT, "").await;
+    drop(fixture.accept().await);
     assert!(!caller.expect_rejection(502, "unreachable").await.contains("x-should-retry"), "this fault may pass");
-    scene.assert_upstream_untouched().await;
+    fixture.assert_upstream_untouched().await;
 }
 
 #[tokio::test]
 async fn secrets_that_change_between_two_lookups_are_not_mixed() {
     let rule = "headers = { id = '{ID}', secret = '{SECRET}' }\nallow = ['GET /']\ncallers = ['*']";
-    let scene = Scene::start(&format!("[[upstream]]\nname = 'pair'\nurl = 'http://127.0.0.1:PORT'\n{rule}")).await;
-    scene.store("ID", OUTGOING);
-    scene.store("SECRET", OUTGOING);
-    let _caller = scene.call("GET /pair/", "").await;
-    let (_, head) = scene.accept().await;
+    let fixture = Fixture::start(&format!("[[upstream]]\nname = 'pair'\nurl = 'http://127.0.0.1:PORT'\n{rule}")).await;
+    fixture.store("ID", OUTGOING);
+    fixture.store("SECRET", OUTGOING);
+    let _caller = fixture.call("GET /pair/", "").await;
+    let (_, head) = fixture.accept().await;
     assert_eq!(head.matches(KEY).count(), 2, "{head}");
 }
 
 #[tokio::test]
 async fn error_code_of_a_denial_passes_only_if_it_consists_of_known_words() {
-    let scene = Scene::start("").await;
+    let fixture = Fixture::start("").await;
     for (error, code) in [
         (r#""code": "model_not_found", "type": "invalid_request_error""#, "model_not_found"),
         (r#""code": 403, "status": "PERMISSION_DENIED""#, "PERMISSION_DENIED"),
@@ -327,7 +327,7 @@ async fn error_code_of_a_denial_passes_only_if_it_consists_of_known_words() {
         (r#""code": "invalid_key_H8mB", "type": "permission_error""#, "permission_error"),
         (r#""code": "invalid_key_wxyz", "type": "permission_error""#, "permission_error"),
     ] {
-        let answer = scene.relay("403 Forbidden", "", &format!(r#"{{"error": {{{error}, "message": "sk-...H8mB"}}}}"#)).await;
+        let answer = fixture.relay("403 Forbidden", "", &format!(r#"{{"error": {{{error}, "message": "sk-...H8mB"}}}}"#)).await;
         assert_rejection(&answer, 403, "key_refused");
         assert!(answer.contains(&format!(r#""upstream_code":"{code}""#)) && answer.contains(&format!("({code})")), "{answer}");
         assert!(!answer.contains("H8mB") && !answer.contains("stored key"), "{answer}");
@@ -337,11 +337,11 @@ async fn error_code_of_a_denial_passes_only_if_it_consists_of_known_words() {
 #[tokio::test]
 async fn extended_preset_keeps_its_rules_and_sends_the_header_of_each_path() {
     let table = "[[upstream]]\nname = 'google-ai-studio'\nurl = 'http://127.0.0.1:PORT'\ncallers = ['*']";
-    let scene = Scene::start(&format!("{table}\nallow_extra = ['POST /v1beta/cachedContents']")).await;
-    scene.store("main_google-ai-studio_default", KEY);
+    let fixture = Fixture::start(&format!("{table}\nallow_extra = ['POST /v1beta/cachedContents']")).await;
+    fixture.store("main_google-ai-studio_default", KEY);
     for (path, header) in [("cachedContents", "x-goog-api-key:"), ("openai/chat/completions", "authorization: Bearer")] {
-        let _caller = scene.call(&format!("POST /google-ai-studio/v1beta/{path}"), "").await;
-        let (_, head) = scene.accept().await;
+        let _caller = fixture.call(&format!("POST /google-ai-studio/v1beta/{path}"), "").await;
+        let (_, head) = fixture.accept().await;
         assert!(head.contains(&format!("{header} {KEY}")) && head.matches(KEY).count() == 1, "{head}");
     }
 }

@@ -15,7 +15,7 @@ use seams::{
     sim::{SimDisk, SimEntropy},
 };
 
-use crate::ground::{Ground, is_complete, recovery_key};
+use crate::fixture::{Fixture, is_complete, recovery_key};
 
 /// Counts the operations that a process has left. After the last one nothing reaches the disk, not even its attempts to clean up.
 #[derive(Clone)]
@@ -82,28 +82,28 @@ impl DiskFile for Dying<Box<dyn DiskFile>> {
 
 /// Kills `work` at each of its steps, and returns their number. The work gets a store with the keeper `old`, whose file is already locked
 /// if `is_locked`. The next start has the keepers `old` and `new`, as an operator keeps them until a rotation is over.
-async fn kill_at_each_step(is_locked: bool, work: impl AsyncFn(&Ground, KeyStore) -> Result<(), KeeperError>) -> i64 {
-    let mut ground = Ground::new();
-    let (old, new) = (ground.file_keeper("old"), ground.file_keeper("new"));
+async fn kill_at_each_step(is_locked: bool, work: impl AsyncFn(&Fixture, KeyStore) -> Result<(), KeeperError>) -> i64 {
+    let mut fixture = Fixture::new();
+    let (old, new) = (fixture.file_keeper("old"), fixture.file_keeper("new"));
     for steps in 0.. {
         let mut is_done = false;
         // With seed 0 only the process dies. The others choose what a power loss leaves.
         for seed in 0..6 {
-            ground.reset_disk();
+            fixture.reset_disk();
             if is_locked {
-                ground.store(&old).open().await.unwrap();
+                fixture.store(&old).open().await.unwrap();
             }
-            let dying = Dying(ground.disk.clone(), Life(Arc::new(steps.into())));
-            is_done = work(&ground, ground.store(&old).with_disk(Arc::new(dying))).await.is_ok();
+            let dying = Dying(fixture.disk.clone(), Life(Arc::new(steps.into())));
+            is_done = work(&fixture, fixture.store(&old).with_disk(Arc::new(dying))).await.is_ok();
             if seed > 0 {
-                ground.disk.crash(&SimEntropy::new(seed));
+                fixture.disk.crash(&SimEntropy::new(seed));
             }
             // The second start follows a power loss, so the first one must have made its work durable.
             for _ in 0..2 {
-                let opened = ground.store(&format!("{old}{new}")).open().await;
+                let opened = fixture.store(&format!("{old}{new}")).open().await;
                 assert!(is_complete(&opened.unwrap_or_else(|error| panic!("step {steps}, seed {seed}: {error}"))));
-                assert_eq!(ground.clear_files(), Vec::<&Path>::new(), "step {steps}, seed {seed}");
-                ground.disk.crash(&SimEntropy::new(seed));
+                assert_eq!(fixture.clear_files(), Vec::<&Path>::new(), "step {steps}, seed {seed}");
+                fixture.disk.crash(&SimEntropy::new(seed));
             }
         }
         if is_done {
@@ -121,11 +121,11 @@ async fn locking_killed_at_any_step_loses_no_key() {
 
 #[tokio::test]
 async fn relocking_killed_at_any_step_loses_no_key() {
-    let relock = async |ground: &Ground, store: KeyStore| {
+    let relock = async |fixture: &Fixture, store: KeyStore| {
         let keys = store.open().await?;
         keys.forget_bootstrap().await?;
         keys.add_recovery_slot(recovery_key(1).public().opening).await?;
-        ground.configure(&ground.file_keeper("new"));
+        fixture.configure(&fixture.file_keeper("new"));
         keys.relock(1).await
     };
     let steps = kill_at_each_step(true, relock).await;
@@ -140,19 +140,19 @@ async fn unlocking_killed_at_any_step_loses_no_key() {
 
 #[tokio::test]
 async fn adding_keys_killed_at_any_step_loses_no_key() {
-    let (mut ground, names) = (Ground::new(), [KeyName::Identity, KeyName::Envelope, KeyName::Signing]);
+    let (mut fixture, names) = (Fixture::new(), [KeyName::Identity, KeyName::Envelope, KeyName::Signing]);
     let new = names.into_iter().fold(PrivateKeys::default(), |keys, name| keys.with(name, b"new "));
-    for keeper in [ground.file_keeper("old"), String::new()] {
+    for keeper in [fixture.file_keeper("old"), String::new()] {
         let mut is_done = false;
         for (steps, seed) in (0..24).flat_map(|steps| (0..3).map(move |seed| (steps, seed))) {
-            ground.reset_disk();
-            let before = ground.store(&keeper).open().await.unwrap();
-            let dying = Dying(ground.disk.clone(), Life(Arc::new(AtomicI64::new(steps))));
-            is_done = async { ground.store(&keeper).with_disk(Arc::new(dying)).open().await?.add_keys(&new).await }.await.is_ok();
+            fixture.reset_disk();
+            let before = fixture.store(&keeper).open().await.unwrap();
+            let dying = Dying(fixture.disk.clone(), Life(Arc::new(AtomicI64::new(steps))));
+            is_done = async { fixture.store(&keeper).with_disk(Arc::new(dying)).open().await?.add_keys(&new).await }.await.is_ok();
             if seed > 0 {
-                ground.disk.crash(&SimEntropy::new(seed));
+                fixture.disk.crash(&SimEntropy::new(seed));
             }
-            let after = ground.store(&keeper).open().await.unwrap();
+            let after = fixture.store(&keeper).open().await.unwrap();
             assert!(names.iter().all(|name| after.get(*name).unwrap().expose().ends_with(before.get(*name).unwrap().expose())));
             let are_new = names.map(|name| after.get(name).unwrap().expose().starts_with(b"new "));
             assert!(are_new == [true; 3] || !is_done && !are_new[0], "step {steps}, seed {seed}: {are_new:?}");

@@ -2,6 +2,6 @@
 #![allow(clippy::expect_used, clippy::unwrap_used, clippy::panic, reason = "this is a test: it fails where it stands, and says so")]
 
 mod crashes;
-mod ground;
+mod fixture;
 mod programs;
 mod slots;

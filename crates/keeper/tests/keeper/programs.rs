@@ -5,19 +5,19 @@ use std::{fs, time::Duration};
 use keeper::{CallError, KeeperError};
 use seams::Clock;
 
-use crate::ground::{Ground, is_complete};
+use crate::fixture::{Fixture, is_complete};
 
 /// This keeper hides nothing, but it follows the protocol.
 const WORKING: &str = "if [ $1 = wrap ]; then base64; else base64 -d; fi";
 
 #[tokio::test]
 async fn program_wraps_and_unwraps_under_the_id_of_the_file() {
-    let ground = Ground::new();
+    let fixture = Fixture::new();
     // The process that it leaves behind has its stdout, and must not hold up the response.
-    let keeper = ground.script_keeper(&format!("sleep 1000 &\n{WORKING}"));
-    ground.store(&keeper).open().await.unwrap();
-    assert!(is_complete(&ground.store(&keeper).open().await.unwrap()));
-    let calls = ground.calls();
+    let keeper = fixture.script_keeper(&format!("sleep 1000 &\n{WORKING}"));
+    fixture.store(&keeper).open().await.unwrap();
+    assert!(is_complete(&fixture.store(&keeper).open().await.unwrap()));
+    let calls = fixture.calls();
     let id = calls[0].strip_prefix("wrap ").unwrap();
     assert_eq!(id.parse::<keeper::Context>().unwrap().to_string(), id);
     assert_eq!(calls[1..], [format!("unwrap {id}"), format!("unwrap {id}")]);
@@ -25,7 +25,7 @@ async fn program_wraps_and_unwraps_under_the_id_of_the_file() {
 
 #[tokio::test]
 async fn program_that_breaks_the_protocol_locks_nothing() {
-    let ground = Ground::new();
+    let fixture = Fixture::new();
     let cases = [
         ("echo first >&2; printf 'no \\033route\\n\\n' >&2; exit 3", "wrap failed (exit status: 3): no \\u{1b}route"),
         ("seq 100000 >&2; exit 1", ": 100000"),
@@ -37,24 +37,24 @@ async fn program_that_breaks_the_protocol_locks_nothing() {
         ("head -c 32 /dev/zero", "unwrapped key does not match"),
     ];
     for (script, expected) in cases {
-        let rejection = ground.rejection(&ground.script_keeper(script)).await;
+        let rejection = fixture.rejection(&fixture.script_keeper(script)).await;
         assert!(rejection.contains("keeper script") && rejection.contains(expected), "{script}: {rejection}");
-        assert_eq!((ground.locked(), ground.clear_files().len()), (None, 4), "{script}");
+        assert_eq!((fixture.locked(), fixture.clear_files().len()), (None, 4), "{script}");
     }
 }
 
 #[tokio::test]
 async fn program_that_hangs_is_ended_with_its_children() {
-    let ground = Ground::new();
-    let keeper = ground.script_keeper("sleep 1000 & echo $! >child.new; mv child.new child; wait");
-    let rejection = ground.rejection(&format!("{keeper}timeout = '100ms'")).await;
+    let fixture = Fixture::new();
+    let keeper = fixture.script_keeper("sleep 1000 & echo $! >child.new; mv child.new child; wait");
+    let rejection = fixture.rejection(&format!("{keeper}timeout = '100ms'")).await;
     assert!(rejection.contains("timed out after 100ms"), "{rejection}");
 
     // A deadline drops the call, as this does. Here the child is sure to exist by then.
-    let (clock, store) = (runtime::RealClock::new(), ground.store(&keeper));
-    let _ = fs::remove_file(ground.at("child"));
+    let (clock, store) = (runtime::RealClock::new(), fixture.store(&keeper));
+    let _ = fs::remove_file(fixture.at("child"));
     let started = async {
-        while !ground.at("child").exists() {
+        while !fixture.at("child").exists() {
             clock.sleep(Duration::from_millis(5)).await;
         }
     };
@@ -62,7 +62,7 @@ async fn program_that_hangs_is_ended_with_its_children() {
         () = started => {}
         _ = store.open() => panic!("the program has ended"),
     }
-    let status = format!("/proc/{}/status", fs::read_to_string(ground.at("child")).unwrap().trim());
+    let status = format!("/proc/{}/status", fs::read_to_string(fixture.at("child")).unwrap().trim());
     while fs::read_to_string(&status).is_ok_and(|status| !status.contains("zombie")) {
         clock.sleep(Duration::from_millis(5)).await;
     }
@@ -70,22 +70,22 @@ async fn program_that_hangs_is_ended_with_its_children() {
 
 #[tokio::test]
 async fn rejected_credentials_are_never_tried_again_but_other_failures_are() {
-    let ground = Ground::new();
-    let keeper = ground.script_keeper(&format!("[ ! -e code ] || exit $(cat code)\n{WORKING}"));
-    let running = ground.store(&keeper).open().await.unwrap();
+    let fixture = Fixture::new();
+    let keeper = fixture.script_keeper(&format!("[ ! -e code ] || exit $(cat code)\n{WORKING}"));
+    let running = fixture.store(&keeper).open().await.unwrap();
     for (code, attempts) in [("1", 3), ("77", 1)] {
-        fs::write(ground.at("code"), code).unwrap();
-        let (before, starting) = (ground.calls().len(), ground.store(&keeper));
+        fs::write(fixture.at("code"), code).unwrap();
+        let (before, starting) = (fixture.calls().len(), fixture.store(&keeper));
         for _ in 0..3 {
             assert!(starting.open().await.err().unwrap().is_worth_waiting());
         }
-        assert_eq!(ground.calls().len() - before, attempts, "exit code {code}");
+        assert_eq!(fixture.calls().len() - before, attempts, "exit code {code}");
     }
 
-    let before = ground.calls().len();
+    let before = fixture.calls().len();
     running.test_slots().await;
     running.test_slots().await;
     assert!(matches!(running.relock(1).await, Err(KeeperError::CannotLock { problem: CallError::Rejected(_), .. })));
-    assert_eq!(ground.calls().len() - before, 1);
+    assert_eq!(fixture.calls().len() - before, 1);
     assert!(running.report().keepers[0].problem.as_ref().unwrap().contains("rejected"));
 }

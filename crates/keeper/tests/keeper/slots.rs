@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use keeper::{KeeperError, KeyName, NodeKeys, PrivateKeys};
 use seams::Disk;
 
-use crate::ground::{Ground, LOCKED, is_complete, keys, recovery_key};
+use crate::fixture::{Fixture, LOCKED, is_complete, keys, recovery_key};
 
 fn failing(keys: &NodeKeys) -> Vec<String> {
     keys.report().keepers.into_iter().filter(|keeper| keeper.problem.is_some()).map(|keeper| keeper.name).collect()
@@ -13,141 +13,141 @@ fn failing(keys: &NodeKeys) -> Vec<String> {
 
 #[tokio::test]
 async fn keys_are_locked_by_a_keeper_and_unlocked_for_a_downgrade() {
-    let ground = Ground::new();
-    let (keeper, before) = (ground.file_keeper("a"), ground.clear_files());
-    assert_eq!(ground.store("").open().await.unwrap().report().locked, None);
-    assert!(ground.store(&keeper).open().await.unwrap().report().locked.is_some());
-    assert_eq!((ground.disk.files(), ground.clear_files().len()), (vec![LOCKED.into()], 0));
-    assert!(matches!(ground.store("").open().await, Err(KeeperError::NoKeeper { .. })));
+    let fixture = Fixture::new();
+    let (keeper, before) = (fixture.file_keeper("a"), fixture.clear_files());
+    assert_eq!(fixture.store("").open().await.unwrap().report().locked, None);
+    assert!(fixture.store(&keeper).open().await.unwrap().report().locked.is_some());
+    assert_eq!((fixture.disk.files(), fixture.clear_files().len()), (vec![LOCKED.into()], 0));
+    assert!(matches!(fixture.store("").open().await, Err(KeeperError::NoKeeper { .. })));
 
-    assert!(ground.store(&keeper).unlock().await.unwrap());
-    assert_eq!((ground.locked(), ground.clear_files()), (None, before));
-    assert!(is_complete(&ground.store("").open().await.unwrap()));
+    assert!(fixture.store(&keeper).unlock().await.unwrap());
+    assert_eq!((fixture.locked(), fixture.clear_files()), (None, before));
+    assert!(is_complete(&fixture.store("").open().await.unwrap()));
 }
 
 #[tokio::test]
 async fn key_file_of_zeros_locks_nothing() {
-    let ground = Ground::new();
-    let keeper = ground.file_keeper("a");
-    fs::write(ground.at("a"), [0; 32]).unwrap();
-    assert!(ground.rejection(&keeper).await.contains("only zeros"));
+    let fixture = Fixture::new();
+    let keeper = fixture.file_keeper("a");
+    fs::write(fixture.at("a"), [0; 32]).unwrap();
+    assert!(fixture.rejection(&keeper).await.contains("only zeros"));
 }
 
 #[tokio::test]
 async fn missing_key_is_named_and_made_only_for_a_node_that_joins() {
-    let ground = Ground::new();
-    let keeper = ground.file_keeper("a");
-    ground.disk.remove_file(Path::new("/data/identity/envelope.key")).unwrap();
+    let fixture = Fixture::new();
+    let keeper = fixture.file_keeper("a");
+    fixture.disk.remove_file(Path::new("/data/identity/envelope.key")).unwrap();
     for keepers in ["", &keeper] {
-        assert!(ground.rejection(keepers).await.starts_with("/data/identity/envelope.key is missing"));
-        assert_eq!(ground.disk.files().len(), 3);
+        assert!(fixture.rejection(keepers).await.starts_with("/data/identity/envelope.key is missing"));
+        assert_eq!(fixture.disk.files().len(), 3);
     }
     let new = keys().with(KeyName::Identity, b"another than the registry may know");
-    assert!(is_complete(&ground.store(&keeper).with_new_keys(new).open().await.unwrap()));
-    assert!(ground.clear_files().is_empty());
-    ground.disk.remove_file(Path::new(LOCKED)).unwrap();
-    assert!(ground.rejection(&keeper).await.starts_with("/data/identity/keys.locked is missing"));
+    assert!(is_complete(&fixture.store(&keeper).with_new_keys(new).open().await.unwrap()));
+    assert!(fixture.clear_files().is_empty());
+    fixture.disk.remove_file(Path::new(LOCKED)).unwrap();
+    assert!(fixture.rejection(&keeper).await.starts_with("/data/identity/keys.locked is missing"));
 }
 
 #[tokio::test]
 async fn clear_key_that_is_not_in_the_locked_file_is_neither_removed_nor_replaced() {
-    let (ground, file) = (Ground::new(), Path::new("/data/identity/node.key"));
-    let keeper = ground.file_keeper("a");
-    ground.store(&keeper).open().await.unwrap();
-    ground.disk.replace(file, b"another").unwrap();
-    assert!(matches!(ground.store(&keeper).open().await, Err(KeeperError::Conflict { .. })));
-    assert!(matches!(ground.store(&keeper).unlock().await, Err(KeeperError::Conflict { .. })));
-    assert_eq!(ground.disk.read(file).unwrap(), b"another");
+    let (fixture, file) = (Fixture::new(), Path::new("/data/identity/node.key"));
+    let keeper = fixture.file_keeper("a");
+    fixture.store(&keeper).open().await.unwrap();
+    fixture.disk.replace(file, b"another").unwrap();
+    assert!(matches!(fixture.store(&keeper).open().await, Err(KeeperError::Conflict { .. })));
+    assert!(matches!(fixture.store(&keeper).unlock().await, Err(KeeperError::Conflict { .. })));
+    assert_eq!(fixture.disk.read(file).unwrap(), b"another");
 }
 
 #[tokio::test]
 async fn any_slot_opens_the_file_and_a_start_follows_the_configuration() {
-    let ground = Ground::new();
-    let (a, b) = (ground.file_keeper("a"), ground.file_keeper("b"));
-    ground.store(&a).open().await.unwrap();
+    let fixture = Fixture::new();
+    let (a, b) = (fixture.file_keeper("a"), fixture.file_keeper("b"));
+    fixture.store(&a).open().await.unwrap();
 
     // A new keeper that is dead is reported, and gets its slot at a later test.
-    fs::remove_file(ground.at("b")).unwrap();
-    let running = ground.store(&format!("{a}{b}")).open().await.unwrap();
+    fs::remove_file(fixture.at("b")).unwrap();
+    let running = fixture.store(&format!("{a}{b}")).open().await.unwrap();
     assert_eq!(failing(&running), ["b"]);
-    ground.file_keeper("b");
+    fixture.file_keeper("b");
     running.test_slots().await;
     assert!(failing(&running).is_empty());
 
-    fs::remove_file(ground.at("a")).unwrap();
-    assert_eq!(failing(&ground.store(&format!("{a}{b}")).open().await.unwrap()), ["a"]);
+    fs::remove_file(fixture.at("a")).unwrap();
+    assert_eq!(failing(&fixture.store(&format!("{a}{b}")).open().await.unwrap()), ["a"]);
 
     // A renamed keeper finds its slot, and a removed one loses it.
-    assert!(is_complete(&ground.store(&b.replace("name = 'b'", "name = 'c'")).open().await.unwrap()));
-    assert!(ground.rejection(&ground.file_keeper("a")).await.contains("no slot for it"));
+    assert!(is_complete(&fixture.store(&b.replace("name = 'b'", "name = 'c'")).open().await.unwrap()));
+    assert!(fixture.rejection(&fixture.file_keeper("a")).await.contains("no slot for it"));
 }
 
 #[tokio::test]
 async fn running_node_moves_from_a_dead_keeper_to_a_new_one() {
-    let ground = Ground::new();
-    let (old, new) = (ground.file_keeper("old"), ground.file_keeper("new"));
-    let running = ground.store(&old).with_recovery_slot(recovery_key(1).public().opening).open().await.unwrap();
-    let before = ground.locked();
-    fs::remove_file(ground.at("old")).unwrap();
+    let fixture = Fixture::new();
+    let (old, new) = (fixture.file_keeper("old"), fixture.file_keeper("new"));
+    let running = fixture.store(&old).with_recovery_slot(recovery_key(1).public().opening).open().await.unwrap();
+    let before = fixture.locked();
+    fs::remove_file(fixture.at("old")).unwrap();
     running.test_slots().await;
     assert_eq!(failing(&running), ["old"]);
 
     // No keeper is skipped, and none at all is not a way to unlock.
     for keepers in [format!("{new}{old}"), String::new(), "[[keeper]]".to_owned()] {
-        ground.configure(&keepers);
+        fixture.configure(&keepers);
         assert!(running.relock(7).await.is_err());
-        assert_eq!((ground.locked(), running.report().locked.unwrap().round), (before.clone(), 0));
+        assert_eq!((fixture.locked(), running.report().locked.unwrap().round), (before.clone(), 0));
     }
-    ground.configure(&new);
+    fixture.configure(&new);
     running.relock(7).await.unwrap();
     assert!(failing(&running).is_empty());
-    let started = ground.store(&new).open().await.unwrap();
+    let started = fixture.store(&new).open().await.unwrap();
     assert_eq!((started.report().locked.unwrap().round, started.report().has_recovery_slot), (7, true));
-    assert!(ground.store(&ground.file_keeper("old")).open().await.is_err());
+    assert!(fixture.store(&fixture.file_keeper("old")).open().await.is_err());
 }
 
 #[tokio::test]
 async fn recovery_key_opens_the_file_and_gives_a_new_device_its_slot() {
-    let ground = Ground::new();
-    let keeper = ground.file_keeper("a");
-    let running = ground.store(&keeper).open().await.unwrap();
-    let recover = async |seed| ground.store(&keeper).with_recovery_key(Some(recovery_key(seed))).open().await;
+    let fixture = Fixture::new();
+    let keeper = fixture.file_keeper("a");
+    let running = fixture.store(&keeper).open().await.unwrap();
+    let recover = async |seed| fixture.store(&keeper).with_recovery_key(Some(recovery_key(seed))).open().await;
     assert!(matches!(recover(1).await, Err(KeeperError::NoRecoverySlot { .. })));
-    fs::remove_file(ground.at("a")).unwrap();
+    fs::remove_file(fixture.at("a")).unwrap();
     running.add_recovery_slot(recovery_key(1).public().opening).await.unwrap();
     assert!(matches!(recover(2).await, Err(KeeperError::OtherRecoveryKey { .. })));
     let recovered = recover(1).await.unwrap();
     assert!(is_complete(&recovered) && recovered.report().opened_by_recovery_key);
     assert_eq!(failing(&recovered), ["a"]);
 
-    runtime::write_secret_file(&ground.at("a"), &[0xa5; 32]).unwrap();
-    assert!(ground.rejection(&keeper).await.contains("does not contain the key that encrypted"));
+    runtime::write_secret_file(&fixture.at("a"), &[0xa5; 32]).unwrap();
+    assert!(fixture.rejection(&keeper).await.contains("does not contain the key that encrypted"));
     recover(1).await.unwrap();
-    assert!(!ground.store(&keeper).open().await.unwrap().report().opened_by_recovery_key);
+    assert!(!fixture.store(&keeper).open().await.unwrap().report().opened_by_recovery_key);
 }
 
 #[tokio::test]
 async fn corruption_never_opens_as_other_keys_and_a_running_node_mends_it() {
-    let (ground, path) = (Ground::new(), Path::new(LOCKED));
-    let keeper = ground.file_keeper("a");
-    let running = ground.store(&keeper).open().await.unwrap();
-    let (good, store) = (ground.locked().unwrap(), ground.store(&keeper));
+    let (fixture, path) = (Fixture::new(), Path::new(LOCKED));
+    let keeper = fixture.file_keeper("a");
+    let running = fixture.store(&keeper).open().await.unwrap();
+    let (good, store) = (fixture.locked().unwrap(), fixture.store(&keeper));
     for at in 0..good.len() {
-        ground.disk.corrupt(path, at as u64, 1).unwrap();
+        fixture.disk.corrupt(path, at as u64, 1).unwrap();
         // Only a changed name of the slot does no harm.
         assert!(store.read().await.map_or(true, |read| read == keys()), "byte {at}");
-        ground.disk.replace(path, &good[..at]).unwrap();
+        fixture.disk.replace(path, &good[..at]).unwrap();
         assert!(matches!(store.read().await, Err(KeeperError::Corrupt { .. })), "cut to {at}");
         running.test_slots().await;
-        assert_eq!(ground.locked().unwrap(), good);
+        assert_eq!(fixture.locked().unwrap(), good);
     }
 }
 
 #[tokio::test]
 async fn bootstrap_is_gone_from_the_file_once_it_is_forgotten() {
-    let ground = Ground::new();
-    for keepers in [String::new(), ground.file_keeper("a")] {
-        let store = ground.store(&keepers).with_new_keys(PrivateKeys::default().with(KeyName::Bootstrap, b"the CA's key"));
+    let fixture = Fixture::new();
+    for keepers in [String::new(), fixture.file_keeper("a")] {
+        let store = fixture.store(&keepers).with_new_keys(PrivateKeys::default().with(KeyName::Bootstrap, b"the CA's key"));
         let running = store.open().await.unwrap();
         assert!(running.get(KeyName::Bootstrap).is_ok());
         running.forget_bootstrap().await.unwrap();
@@ -158,11 +158,11 @@ async fn bootstrap_is_gone_from_the_file_once_it_is_forgotten() {
 /// `cluster init` wrote the fixture for a cluster that never ran. It never changes, because nodes have files of this format.
 #[tokio::test]
 async fn file_of_format_1_opens_with_its_keeper_and_with_the_recovery_key() {
-    let ground = Ground::new();
-    ground.disk.replace(Path::new(LOCKED), include_bytes!("../fixtures/keys_1.locked")).unwrap();
+    let fixture = Fixture::new();
+    fixture.disk.replace(Path::new(LOCKED), include_bytes!("../fixtures/keys_1.locked")).unwrap();
     let recovery = seal::RecoveryKey::parse(include_str!("../fixtures/keys_1.recovery").trim()).unwrap();
-    let by_keeper = ground.store(&ground.file_keeper("a")).read().await.unwrap();
-    assert!(by_keeper == ground.store("").with_recovery_key(Some(recovery)).read().await.unwrap());
+    let by_keeper = fixture.store(&fixture.file_keeper("a")).read().await.unwrap();
+    assert!(by_keeper == fixture.store("").with_recovery_key(Some(recovery)).read().await.unwrap());
     assert!(by_keeper.get(KeyName::Identity).unwrap().expose().starts_with(b"-----BEGIN PRIVATE KEY"));
     assert!(by_keeper.get(KeyName::Bootstrap).unwrap().expose().starts_with(b"CBN-FND"));
 }

@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use wire::{ReaderKind, v1};
 
-use crate::{AccessOutcome, Authenticator, Caller, LookupTarget, ProvenPeer, VersionChoice, world::*};
+use crate::{AccessOutcome, Authenticator, Caller, LookupTarget, ProvenPeer, VersionChoice, fixture::*};
 
 const INTERVAL: Duration = Duration::from_secs(600);
 
@@ -11,91 +11,91 @@ pub(super) fn process(pid: i32, kind: ReaderKind, instance: Option<&str>) -> Cal
     Authenticator::default().verify_caller(&peer, None, None).unwrap().with_mark(kind, instance.map(Into::into))
 }
 
-pub(super) fn read(world: &World, caller: &Caller) -> u64 {
-    world.lookup.get(caller, &wanted("API_KEY"), unbounded()).unwrap().tag.0
+pub(super) fn read(fixture: &Fixture, caller: &Caller) -> u64 {
+    fixture.lookup.get(caller, &wanted("API_KEY"), unbounded()).unwrap().tag.0
 }
 
-pub(super) fn report_use(world: &World, caller: &Caller, tag: u64, following: bool) {
-    world.lookup.report_use(caller, &v1::ReportUseRequest { tags: vec![tag], following, ..Default::default() }).unwrap();
+pub(super) fn report_use(fixture: &Fixture, caller: &Caller, tag: u64, following: bool) {
+    fixture.lookup.report_use(caller, &v1::ReportUseRequest { tags: vec![tag], following, ..Default::default() }).unwrap();
 }
 
-fn rotate(world: &mut World) {
-    world.set(world.first(), "next");
-    world.publish();
+fn rotate(fixture: &mut Fixture) {
+    fixture.set(fixture.first(), "next");
+    fixture.publish();
 }
 
-fn list_holders(world: &World) -> Vec<String> {
-    let holders = world.serving.report_holders().unwrap().holders.into_iter().filter_map(|entry| entry.holder);
+fn list_holders(fixture: &Fixture) -> Vec<String> {
+    let holders = fixture.serving.report_holders().unwrap().holders.into_iter().filter_map(|entry| entry.holder);
     holders.map(|it| format!("v{}{} {}", it.version, if it.certain { "" } else { "?" }, it.instance).trim().to_owned()).collect()
 }
 
 #[test]
 fn read_of_one_replica_clears_no_other_even_after_that_has_exited() {
-    let (mut world, [one, two]) = (World::new(), [1, 2].map(|pid| process(pid, ReaderKind::Unmarked, None)));
+    let (mut fixture, [one, two]) = (Fixture::new(), [1, 2].map(|pid| process(pid, ReaderKind::Unmarked, None)));
     for caller in [&one, &two, &process(3, ReaderKind::Inspection, None)] {
-        read(&world, caller);
+        read(&fixture, caller);
     }
-    rotate(&mut world);
-    read(&world, &two);
-    world.lookup.get(&two, &LookupTarget { which: VersionChoice::Previous, ..wanted("API_KEY") }, unbounded()).unwrap();
-    assert_eq!(list_holders(&world), ["v1 pid=1", "v2 pid=2"]);
-    world.serving.collect_accesses().holders.is_running = Some(|pid| pid != 1);
-    read(&world, &certified("worker/web"));
-    assert_eq!(list_holders(&world), ["v1?", "v2?", "v2 pid=2"]);
-    world.edit(world.first(), |record| _ = record.versions.remove(0));
-    world.publish();
-    assert_eq!(list_holders(&world), ["v2?", "v2 pid=2"]);
+    rotate(&mut fixture);
+    read(&fixture, &two);
+    fixture.lookup.get(&two, &LookupTarget { which: VersionChoice::Previous, ..wanted("API_KEY") }, unbounded()).unwrap();
+    assert_eq!(list_holders(&fixture), ["v1 pid=1", "v2 pid=2"]);
+    fixture.serving.collect_accesses().holders.is_running = Some(|pid| pid != 1);
+    read(&fixture, &certified("worker/web"));
+    assert_eq!(list_holders(&fixture), ["v1?", "v2?", "v2 pid=2"]);
+    fixture.edit(fixture.first(), |record| _ = record.versions.remove(0));
+    fixture.publish();
+    assert_eq!(list_holders(&fixture), ["v2?", "v2 pid=2"]);
 }
 
 #[test]
 fn rendered_files_hold_what_was_reported_until_the_same_instance_reports_again() {
-    let (mut world, [first, second]) = (World::new(), [1, 2].map(|pid| process(pid, ReaderKind::Render, Some("files"))));
-    report_use(&world, &first, read(&world, &first), true);
-    rotate(&mut world);
-    let fetched = read(&world, &first);
-    assert_eq!(list_holders(&world), ["v1 render files pid=1"]);
-    world.serving.collect_accesses().holders.is_running = Some(|pid| pid != 1);
-    assert_eq!(list_holders(&world), ["v1? render files"]);
-    report_use(&world, &second, fetched, true);
-    assert_eq!(list_holders(&world), ["v2 render files pid=2"]);
+    let (mut fixture, [first, second]) = (Fixture::new(), [1, 2].map(|pid| process(pid, ReaderKind::Render, Some("files"))));
+    report_use(&fixture, &first, read(&fixture, &first), true);
+    rotate(&mut fixture);
+    let fetched = read(&fixture, &first);
+    assert_eq!(list_holders(&fixture), ["v1 render files pid=1"]);
+    fixture.serving.collect_accesses().holders.is_running = Some(|pid| pid != 1);
+    assert_eq!(list_holders(&fixture), ["v1? render files"]);
+    report_use(&fixture, &second, fetched, true);
+    assert_eq!(list_holders(&fixture), ["v2 render files pid=2"]);
 }
 
 #[test]
 fn first_read_is_due_at_once_and_repeats_are_summed_up() {
-    let world = World::new();
+    let fixture = Fixture::new();
     let read_and_take = |reads: usize| {
-        (0..reads).for_each(|_| drop(world.get()));
-        world.serving.take_access_events(INTERVAL).0.iter().map(|event| event.count).collect::<Vec<_>>()
+        (0..reads).for_each(|_| drop(fixture.get()));
+        fixture.serving.take_access_events(INTERVAL).0.iter().map(|event| event.count).collect::<Vec<_>>()
     };
     assert_eq!([read_and_take(1), read_and_take(5)], [vec![1], vec![]]);
-    world.advance(INTERVAL);
+    fixture.advance(INTERVAL);
     assert_eq!(read_and_take(2), [7]);
 }
 
 #[test]
 fn flood_of_denials_is_counted_within_bounds_and_pushes_out_no_read() {
-    let world = World::new();
+    let fixture = Fixture::new();
     for number in 0..3000 {
-        assert!(world.lookup.get(&certified(&format!("worker/w{number}")), &wanted("hunter2"), unbounded()).is_err());
-        read(&world, &process(number, ReaderKind::Unmarked, None));
+        assert!(fixture.lookup.get(&certified(&format!("worker/w{number}")), &wanted("hunter2"), unbounded()).is_err());
+        read(&fixture, &process(number, ReaderKind::Unmarked, None));
     }
-    let (events, lost) = world.serving.take_access_events(INTERVAL);
+    let (events, lost) = fixture.serving.take_access_events(INTERVAL);
     let (reads, denials): (Vec<_>, Vec<_>) = events.iter().partition(|event| matches!(event.access.outcome, AccessOutcome::Read(_)));
     assert_eq!((reads.iter().map(|event| event.count).sum::<u64>(), reads.len(), denials.len(), lost), (3000, 1025, 1000, 2000));
     assert!(denials.iter().all(|event| event.binding.is_none() && event.secret.is_none()));
-    world.advance(INTERVAL);
-    world.serving.take_access_events(INTERVAL);
-    assert!(world.lookup.get(&certified("worker/web"), &wanted("SECRET"), unbounded()).is_err());
-    assert_eq!(world.serving.take_access_events(INTERVAL).0.len(), 1, "idle rows have made room");
+    fixture.advance(INTERVAL);
+    fixture.serving.take_access_events(INTERVAL);
+    assert!(fixture.lookup.get(&certified("worker/web"), &wanted("SECRET"), unbounded()).is_err());
+    assert_eq!(fixture.serving.take_access_events(INTERVAL).0.len(), 1, "idle rows have made room");
 }
 
 #[test]
 fn holder_of_a_value_that_a_restore_has_lost_stays_listed() {
-    let mut world = World::new();
-    let backup = world.records.clone();
-    rotate(&mut world);
-    read(&world, &certified("worker/web"));
-    world.records = backup;
-    world.publish();
-    assert_eq!(list_holders(&world), ["v2?"]);
+    let mut fixture = Fixture::new();
+    let backup = fixture.records.clone();
+    rotate(&mut fixture);
+    read(&fixture, &certified("worker/web"));
+    fixture.records = backup;
+    fixture.publish();
+    assert_eq!(list_holders(&fixture), ["v2?"]);
 }

@@ -5,51 +5,51 @@ use state::TypedKey;
 use types::AccountName;
 use wire::{ErrorKind, parse::IdOrName};
 
-use crate::{Authenticator, Caller, ConsumerTarget, FreshnessTarget, LocalUserRule, LookupError, PeerPattern, ProvenPeer, world::*};
+use crate::{Authenticator, Caller, ConsumerTarget, FreshnessTarget, LocalUserRule, LookupError, PeerPattern, ProvenPeer, fixture::*};
 
-fn get(world: &World, caller: &Caller) -> Result<(String, u64), LookupError> {
-    opened(world.lookup.get(caller, &wanted("API_KEY"), unbounded()))
+fn get(fixture: &Fixture, caller: &Caller) -> Result<(String, u64), LookupError> {
+    opened(fixture.lookup.get(caller, &wanted("API_KEY"), unbounded()))
 }
 
 #[test]
 fn token_reads_until_it_is_removed() {
-    let mut world = World::new();
-    let token = world.token("worker/web", None);
-    world.publish();
+    let mut fixture = Fixture::new();
+    let token = fixture.token("worker/web", None);
+    fixture.publish();
     let caller = bearer(&token);
-    assert_eq!(get(&world, &caller), Ok(("first".to_owned(), 1)));
-    world.remove(TypedKey::ConsumerToken { hash: token.hash() });
-    let position = world.publish();
-    assert_eq!(get(&world, &caller), Err(LookupError::Revoked { what: "this token is unknown".to_owned(), position }));
+    assert_eq!(get(&fixture, &caller), Ok(("first".to_owned(), 1)));
+    fixture.remove(TypedKey::ConsumerToken { hash: token.hash() });
+    let position = fixture.publish();
+    assert_eq!(get(&fixture, &caller), Err(LookupError::Revoked { what: "this token is unknown".to_owned(), position }));
 }
 
 #[test]
 pub(super) fn token_ends_by_the_later_of_wall_clock_and_checkpoint() {
-    let mut world = World::new();
-    let token = world.token("worker/web", Some(START.plus(Duration::from_secs(60))));
-    world.publish();
+    let mut fixture = Fixture::new();
+    let token = fixture.token("worker/web", Some(START.plus(Duration::from_secs(60))));
+    fixture.publish();
     let caller = bearer(&token);
-    world.advance(Duration::from_secs(59));
-    assert!(get(&world, &caller).is_ok());
-    world.advance(Duration::from_secs(1));
-    assert_eq!(get(&world, &caller), Err(LookupError::Expired { what: "this token" }));
-    world.checkpoint();
-    world.clock.set_wall(START);
-    assert!(get(&world, &caller).is_err(), "a clock set back revives nothing that a checkpoint has seen end");
-    assert_eq!(world.clock.wall(), START);
+    fixture.advance(Duration::from_secs(59));
+    assert!(get(&fixture, &caller).is_ok());
+    fixture.advance(Duration::from_secs(1));
+    assert_eq!(get(&fixture, &caller), Err(LookupError::Expired { what: "this token" }));
+    fixture.checkpoint();
+    fixture.clock.set_wall(START);
+    assert!(get(&fixture, &caller).is_err(), "a clock set back revives nothing that a checkpoint has seen end");
+    assert_eq!(fixture.clock.wall(), START);
 }
 
 #[test]
 fn token_newer_than_the_copy_is_not_synced_when_the_request_demands_its_position() {
-    let mut world = World::new();
-    let token = world.token("worker/web", None);
+    let mut fixture = Fixture::new();
+    let token = fixture.token("worker/web", None);
     let caller = bearer(&token);
     let freshness = FreshnessTarget { min_position: Some(at(2)), ..unbounded() };
-    let before = opened(world.lookup.get(&caller, &wanted("API_KEY"), freshness));
+    let before = opened(fixture.lookup.get(&caller, &wanted("API_KEY"), freshness));
     assert_eq!(before, Err(LookupError::NotSynced), "revoked is claimed only from a copy that could know");
-    assert!(matches!(get(&world, &caller), Err(LookupError::Revoked { .. })));
-    world.publish();
-    assert!(opened(world.lookup.get(&caller, &wanted("API_KEY"), freshness)).is_ok());
+    assert!(matches!(get(&fixture, &caller), Err(LookupError::Revoked { .. })));
+    fixture.publish();
+    assert!(opened(fixture.lookup.get(&caller, &wanted("API_KEY"), freshness)).is_ok());
 }
 
 #[test]
@@ -75,39 +75,39 @@ fn token_that_is_sent_decides_alone() {
 
 #[test]
 fn certificate_reads_while_its_consumer_exists() {
-    let mut world = World::new();
-    assert!(get(&world, &certified("worker/web")).is_ok());
-    assert!(matches!(get(&world, &certified("worker/unknown")), Err(LookupError::NoConsumer { .. })));
-    world.remove(TypedKey::Consumer { consumer: consumer("worker/web") });
-    world.publish();
-    assert!(matches!(get(&world, &certified("worker/web")), Err(LookupError::NoConsumer { .. })));
+    let mut fixture = Fixture::new();
+    assert!(get(&fixture, &certified("worker/web")).is_ok());
+    assert!(matches!(get(&fixture, &certified("worker/unknown")), Err(LookupError::NoConsumer { .. })));
+    fixture.remove(TypedKey::Consumer { consumer: consumer("worker/web") });
+    fixture.publish();
+    assert!(matches!(get(&fixture, &certified("worker/web")), Err(LookupError::NoConsumer { .. })));
 }
 
 #[test]
 fn certificate_reads_no_longer_than_it_lasts_though_its_connection_does() {
-    let world = World::new();
+    let fixture = Fixture::new();
     let not_after = Some(START.plus(Duration::from_secs(60)));
     let connection = ProvenPeer { identity: Some(consumer("worker/web")), not_after, uid: None, ..Default::default() };
     let caller = Authenticator::default().verify_caller(&connection, None, None).unwrap();
-    assert!(get(&world, &caller).is_ok());
-    assert_eq!(world.lookup.whoami(&caller).unwrap().1, not_after);
-    world.advance(Duration::from_secs(60));
-    assert!(matches!(get(&world, &caller), Err(LookupError::Expired { .. })));
+    assert!(get(&fixture, &caller).is_ok());
+    assert_eq!(fixture.lookup.whoami(&caller).unwrap().1, not_after);
+    fixture.advance(Duration::from_secs(60));
+    assert!(matches!(get(&fixture, &caller), Err(LookupError::Expired { .. })));
 }
 
 #[test]
 fn caller_named_in_the_request_must_be_whom_the_credential_proves() {
-    let mut world = World::new();
-    world.consumer("worker/other");
-    let token = world.token("worker/web", None);
+    let mut fixture = Fixture::new();
+    fixture.consumer("worker/other");
+    let token = fixture.token("worker/web", None);
     let name = AccountName::new("Acme").unwrap();
     let account = state::record::AccountRecord { name: name.clone(), created: START, current_dek: None, previous_dek: None };
-    world.put(TypedKey::Account { account: ACCOUNT }, account.encode());
-    world.publish();
+    fixture.put(TypedKey::Account { account: ACCOUNT }, account.encode());
+    fixture.publish();
     let get_as = |act_as: ConsumerTarget| {
         let text = token.text();
         let caller = Authenticator::default().verify_caller(&ProvenPeer::default(), Some(text.expose()), Some(act_as)).unwrap();
-        get(&world, &caller)
+        get(&fixture, &caller)
     };
     let by_id = |account| Some(IdOrName { id: Some(account), name: None });
     let by_name = |name: &str| Some(IdOrName { id: None, name: Some(AccountName::new(name).unwrap()) });
@@ -127,7 +127,7 @@ fn caller_named_in_the_request_must_be_whom_the_credential_proves() {
 
 #[test]
 fn uid_acts_as_the_consumers_that_the_rules_allow() {
-    let world = World::new();
+    let fixture = Fixture::new();
     let rule = |uid, account, pattern| LocalUserRule { uid, account, pattern };
     let one = |text: &str| PeerPattern::One(consumer(text).kind, consumer(text).name);
     let authenticator = Authenticator::new(vec![
@@ -144,7 +144,7 @@ fn uid_acts_as_the_consumers_that_the_rules_allow() {
             None,
             wanted,
         )?;
-        get(&world, &caller).map(|_| ())
+        get(&fixture, &caller).map(|_| ())
     };
     let in_account =
         |account, text: &str| Some(ConsumerTarget { account: Some(IdOrName { id: Some(account), name: None }), ..target(text) });
@@ -172,8 +172,8 @@ fn uid_acts_as_the_consumers_that_the_rules_allow() {
 
 #[test]
 fn caller_debug_shows_no_hash_of_a_token() {
-    let mut world = World::new();
-    let token = world.token("worker/web", None);
+    let mut fixture = Fixture::new();
+    let token = fixture.token("worker/web", None);
     assert_eq!(format!("{:?}", bearer(&token)), "Caller(token)");
     assert_eq!(format!("{:?}", certified("worker/web")), "Caller(worker/web)");
 }

@@ -5,31 +5,31 @@ use std::thread;
 use bytes::Bytes;
 use wire::ErrorKind;
 
-use crate::{LookupError, Query, world::*};
+use crate::{LookupError, Query, fixture::*};
 
 #[tokio::test]
 async fn large_value_is_read_and_opened_off_the_async_threads_and_a_small_one_in_place() {
-    let mut world = World::new();
-    let (disk, value) = on_disk(&mut world);
+    let mut fixture = Fixture::new();
+    let (disk, value) = on_disk(&mut fixture);
     let (caller, here) = (certified("worker/web"), thread::current().id());
-    let small = world.lookup.fetch(&caller, &wanted("API_KEY"), unbounded()).await;
+    let small = fixture.lookup.fetch(&caller, &wanted("API_KEY"), unbounded()).await;
     assert_eq!((opened(small), disk.readers()), (Ok(("first".to_owned(), 1)), vec![]));
-    assert!(world.lookup.allow_at_once(&Query { caller: &caller, wanted: &wanted("LARGE"), freshness: unbounded() }).is_none());
+    assert!(fixture.lookup.allow_at_once(&Query { caller: &caller, wanted: &wanted("LARGE"), freshness: unbounded() }).is_none());
     assert_eq!(disk.readers(), []);
-    let large = world.lookup.fetch(&caller, &wanted("LARGE"), unbounded()).await;
+    let large = fixture.lookup.fetch(&caller, &wanted("LARGE"), unbounded()).await;
     assert_eq!(opened(large), Ok((value.clone(), 1)));
     assert!(matches!(disk.readers()[..], [thread] if thread != here));
     // The synchronous lookup reads the value on the calling thread.
-    assert_eq!(opened(world.lookup.get(&caller, &wanted("LARGE"), unbounded())), Ok((value, 1)));
+    assert_eq!(opened(fixture.lookup.get(&caller, &wanted("LARGE"), unbounded())), Ok((value, 1)));
     assert_eq!(disk.readers(), [here]);
 }
 
 #[tokio::test]
 async fn large_values_among_many_keep_their_order_and_see_one_state() {
-    let mut world = World::new();
-    let (_disk, value) = on_disk(&mut world);
+    let mut fixture = Fixture::new();
+    let (_disk, value) = on_disk(&mut fixture);
     let many = [wanted("LARGE"), wanted("NOTHING"), wanted("API_KEY"), wanted("LARGE")];
-    let outcomes = world.lookup.fetch_many(&certified("worker/web"), &many, unbounded()).await;
+    let outcomes = fixture.lookup.fetch_many(&certified("worker/web"), &many, unbounded()).await;
     let positions: Vec<_> = outcomes.iter().flatten().map(|found| found.position).collect();
     assert_eq!(positions, [at(2); 3]);
     let outcomes: Vec<_> = outcomes.into_iter().map(|outcome| opened(outcome).map_err(|error| error.kind())).collect();
@@ -38,8 +38,8 @@ async fn large_values_among_many_keep_their_order_and_see_one_state() {
 
 #[tokio::test]
 async fn large_value_that_is_missing_or_changed_is_unavailable_and_never_another() {
-    let mut world = World::new();
-    let (disk, value) = on_disk(&mut world);
+    let mut fixture = Fixture::new();
+    let (disk, value) = on_disk(&mut fixture);
     let caller = certified("worker/web");
     let kept = disk.0.lock().unwrap().values.clone();
     // Each case says what happens to a value, whether the disk keeps it, and how often the disk is told about damage.
@@ -65,12 +65,12 @@ async fn large_value_that_is_missing_or_changed_is_unavailable_and_never_another
     ];
     for (change, corrupt) in cases {
         disk.change(|values| values.retain(|_, bytes| change(bytes)));
-        let outcome = opened(world.lookup.fetch(&caller, &wanted("LARGE"), unbounded()).await);
+        let outcome = opened(fixture.lookup.fetch(&caller, &wanted("LARGE"), unbounded()).await);
         assert_eq!(outcome, Err(LookupError::Unreadable));
         assert_eq!(std::mem::take(&mut disk.0.lock().unwrap().corrupt), corrupt);
-        assert!(world.lookup.fetch(&caller, &wanted("API_KEY"), unbounded()).await.is_ok(), "what is small is served on");
+        assert!(fixture.lookup.fetch(&caller, &wanted("API_KEY"), unbounded()).await.is_ok(), "what is small is served on");
         disk.change(|values| *values = kept.clone());
-        assert_eq!(opened(world.lookup.fetch(&caller, &wanted("LARGE"), unbounded()).await), Ok((value.clone(), 1)));
+        assert_eq!(opened(fixture.lookup.fetch(&caller, &wanted("LARGE"), unbounded()).await), Ok((value.clone(), 1)));
     }
     assert_eq!(LookupError::Unreadable.kind(), ErrorKind::Unavailable);
     assert!(!LookupError::Unreadable.is_final());

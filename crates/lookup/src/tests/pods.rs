@@ -9,7 +9,7 @@ use state::{
 use types::LogIndex;
 use wire::ErrorKind;
 
-use crate::{Authenticator, ProvenPeer, world::*};
+use crate::{Authenticator, ProvenPeer, fixture::*};
 
 const URL: &str = "https://kubernetes.example";
 
@@ -22,7 +22,7 @@ fn sign(signer: &LocalIssuer, subject: &str, purpose: Purpose) -> String {
     signer.sign(&json!({"iss": URL, "sub": subject, "aud": [purpose.audience(CLUSTER)], "iat": seconds, "exp": seconds + 600})).unwrap()
 }
 
-impl World {
+impl Fixture {
     /// Trusts a new key in place of the former one.
     fn trust_new_key(&mut self, edition: u64) -> LocalIssuer {
         let signer = LocalIssuer::es256(&edition.to_string()).unwrap();
@@ -62,39 +62,39 @@ impl World {
 
 #[test]
 fn pod_reads_until_its_rule_or_key_is_gone_or_its_token_expires() {
-    let mut world = World::new();
-    world.give_to_web_pods("web", "worker/web");
-    let token = sign(&world.trust_new_key(1), "web", Purpose::Lookup);
-    assert_eq!(world.read_as_pod(&token, None), Ok(()));
+    let mut fixture = Fixture::new();
+    fixture.give_to_web_pods("web", "worker/web");
+    let token = sign(&fixture.trust_new_key(1), "web", Purpose::Lookup);
+    assert_eq!(fixture.read_as_pod(&token, None), Ok(()));
 
-    world.remove(name_rule("web"));
-    world.publish_edition(2);
-    assert_eq!(world.read_as_pod(&token, None), Err(ErrorKind::Revoked));
-    world.give_to_web_pods("web", "worker/web");
-    world.publish_edition(3);
-    assert_eq!(world.read_as_pod(&token, None), Ok(()));
+    fixture.remove(name_rule("web"));
+    fixture.publish_edition(2);
+    assert_eq!(fixture.read_as_pod(&token, None), Err(ErrorKind::Revoked));
+    fixture.give_to_web_pods("web", "worker/web");
+    fixture.publish_edition(3);
+    assert_eq!(fixture.read_as_pod(&token, None), Ok(()));
 
-    let renewed = sign(&world.trust_new_key(4), "web", Purpose::Lookup);
-    assert_eq!(world.read_as_pod(&token, None), Err(ErrorKind::Revoked));
-    assert_eq!(world.read_as_pod(&renewed, None), Ok(()));
-    world.clock.advance(Duration::from_secs(600));
-    assert_eq!(world.read_as_pod(&renewed, None), Err(ErrorKind::Revoked));
+    let renewed = sign(&fixture.trust_new_key(4), "web", Purpose::Lookup);
+    assert_eq!(fixture.read_as_pod(&token, None), Err(ErrorKind::Revoked));
+    assert_eq!(fixture.read_as_pod(&renewed, None), Ok(()));
+    fixture.clock.advance(Duration::from_secs(600));
+    assert_eq!(fixture.read_as_pod(&renewed, None), Err(ErrorKind::Revoked));
 }
 
 #[test]
 fn pod_gets_only_what_its_own_signed_claims_match() {
-    let mut world = World::new();
-    world.consumer("worker/other");
-    world.give_to_web_pods("first", "worker/other");
-    world.give_to_web_pods("second", "worker/web");
-    let signer = world.trust_new_key(1);
+    let mut fixture = Fixture::new();
+    fixture.consumer("worker/other");
+    fixture.give_to_web_pods("first", "worker/other");
+    fixture.give_to_web_pods("second", "worker/web");
+    let signer = fixture.trust_new_key(1);
     let (web, shop) = (sign(&signer, "web", Purpose::Lookup), sign(&signer, "shop", Purpose::Lookup));
-    assert_eq!(world.read_as_pod(&web, Some("worker/web")), Ok(()));
-    assert_eq!(world.read_as_pod(&web, None), Err(ErrorKind::NotBound));
-    assert_eq!(world.read_as_pod(&web, Some("worker/third")), Err(ErrorKind::Denied));
-    assert_eq!(world.read_as_pod(&shop, Some("worker/web")), Err(ErrorKind::Revoked));
-    assert_eq!(world.read_as_pod(&sign(&signer, "web", Purpose::Admission), Some("worker/web")), Err(ErrorKind::Unauthenticated));
+    assert_eq!(fixture.read_as_pod(&web, Some("worker/web")), Ok(()));
+    assert_eq!(fixture.read_as_pod(&web, None), Err(ErrorKind::NotBound));
+    assert_eq!(fixture.read_as_pod(&web, Some("worker/third")), Err(ErrorKind::Denied));
+    assert_eq!(fixture.read_as_pod(&shop, Some("worker/web")), Err(ErrorKind::Revoked));
+    assert_eq!(fixture.read_as_pod(&sign(&signer, "web", Purpose::Admission), Some("worker/web")), Err(ErrorKind::Unauthenticated));
     // This one is found under the same hash as the known token.
     let mixed = format!("{}.{}", shop.rsplit_once('.').unwrap().0, web.rsplit_once('.').unwrap().1);
-    assert_eq!(world.read_as_pod(&mixed, Some("worker/web")), Err(ErrorKind::Unauthenticated));
+    assert_eq!(fixture.read_as_pod(&mixed, Some("worker/web")), Err(ErrorKind::Unauthenticated));
 }

@@ -3,9 +3,9 @@ use std::time::Duration;
 use futures::FutureExt;
 use tokio_util::sync::CancellationToken;
 
-use crate::world::*;
+use crate::fixture::*;
 
-impl World {
+impl Fixture {
     fn is_prepared(&self) -> bool {
         let view = self.serving.view();
         self.serving.prepared().find(&self.serving, view.as_ref().unwrap(), &certified("worker/web"), (&wanted("API_KEY")).into()).is_some()
@@ -14,39 +14,39 @@ impl World {
 
 #[test]
 fn lookup_is_prepared_once_and_anew_after_a_change_behind_it() {
-    let mut world = World::new();
-    assert!(!world.is_prepared());
-    world.get().unwrap();
-    assert!(world.is_prepared());
-    world.consumer("worker/other");
-    world.publish();
-    assert!(world.is_prepared(), "that has nothing to do with it");
-    world.set(world.first(), "second");
-    world.publish();
-    assert!(!world.is_prepared());
-    assert_eq!(world.get(), Ok(("second".to_owned(), 2)));
-    assert!(world.is_prepared());
-    world.serving.keys().lock();
-    assert!(!world.is_prepared(), "its key is gone");
+    let mut fixture = Fixture::new();
+    assert!(!fixture.is_prepared());
+    fixture.get().unwrap();
+    assert!(fixture.is_prepared());
+    fixture.consumer("worker/other");
+    fixture.publish();
+    assert!(fixture.is_prepared(), "that has nothing to do with it");
+    fixture.set(fixture.first(), "second");
+    fixture.publish();
+    assert!(!fixture.is_prepared());
+    assert_eq!(fixture.get(), Ok(("second".to_owned(), 2)));
+    assert!(fixture.is_prepared());
+    fixture.serving.keys().lock();
+    assert!(!fixture.is_prepared(), "its key is gone");
 }
 
 #[test]
 fn prepared_lookup_that_is_useless_is_wiped_within_half_a_minute_and_all_are_when_the_node_is_revoked() {
-    let mut world = World::new();
-    world.get().unwrap();
-    world.unbind("worker/web", "API_KEY");
-    world.publish();
-    assert_eq!(world.serving.prepared().len(), 1);
+    let mut fixture = Fixture::new();
+    fixture.get().unwrap();
+    fixture.unbind("worker/web", "API_KEY");
+    fixture.publish();
+    assert_eq!(fixture.serving.prepared().len(), 1);
     // No checkpoint arrives, as on an edge that is cut off.
-    let mut wiping = Box::pin(world.serving.clone().wipe_useless_keys(CancellationToken::new()));
+    let mut wiping = Box::pin(fixture.serving.clone().wipe_useless_keys(CancellationToken::new()));
     for _ in 0..300 {
         assert!(wiping.as_mut().now_or_never().is_none());
-        world.advance(Duration::from_millis(100));
+        fixture.advance(Duration::from_millis(100));
     }
-    assert_eq!(world.serving.prepared().len(), 0);
+    assert_eq!(fixture.serving.prepared().len(), 0);
 
-    let world = World::new();
-    world.get().unwrap();
-    world.serving.revoke();
-    assert_eq!(world.serving.prepared().len(), 0);
+    let fixture = Fixture::new();
+    fixture.get().unwrap();
+    fixture.serving.revoke();
+    assert_eq!(fixture.serving.prepared().len(), 0);
 }

@@ -11,11 +11,11 @@ use super::{
     access::{process, read, report_use},
     watches::told,
 };
-use crate::{CandidateResult, Lookup, LookupTarget, Serving, VersionChoice, Watch, world::*};
+use crate::{CandidateResult, Lookup, LookupTarget, Serving, VersionChoice, Watch, fixture::*};
 
 const EDGE: NodeId = NodeId::new(7);
 
-pub(super) fn label_edge(world: &mut World, canary: &str) {
+pub(super) fn label_edge(fixture: &mut Fixture, canary: &str) {
     let record = NodeRecord {
         name: "edge-7".parse().unwrap(),
         role: NodeRole::Edge,
@@ -27,41 +27,41 @@ pub(super) fn label_edge(world: &mut World, canary: &str) {
         created: START,
         revoked: None,
     };
-    world.put(TypedKey::Node { node: EDGE }, record.encode());
+    fixture.put(TypedKey::Node { node: EDGE }, record.encode());
 }
 
-pub(super) fn stage(world: &mut World, stages: &[ReachedStage]) {
-    let (secret, version) = (world.first(), Version::new(2));
+pub(super) fn stage(fixture: &mut Fixture, stages: &[ReachedStage]) {
+    let (secret, version) = (fixture.first(), Version::new(2));
     let reach = Reach { domain: domain(), seed: secret, stages: stages.to_vec() };
-    world.put(
+    fixture.put(
         TypedKey::Staged { secret },
         StagedRecord { account: ACCOUNT, store: STORE, rollout: at(2), version, soak_ms: 1, reach }.encode(),
     );
 }
 
 /// Makes an edge whose first secret has version 2 as its candidate.
-pub(super) fn make_edge() -> World {
-    let mut world = World::new();
-    world.serving = Arc::new(Serving::new(world.clock.clone(), world.serving.keys().clone()).for_edge(EDGE));
-    world.lookup = Arc::new(Lookup::new(world.serving.clone(), &"edge-7".parse().unwrap()));
-    world.checkpoint();
-    let secret = world.first();
-    let candidate = world.set(secret, "second");
-    world.edit(secret, |record| (record.current, record.previous, record.candidate) = (Version::new(1), None, Some(candidate)));
-    world
+pub(super) fn make_edge() -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.serving = Arc::new(Serving::new(fixture.clock.clone(), fixture.serving.keys().clone()).for_edge(EDGE));
+    fixture.lookup = Arc::new(Lookup::new(fixture.serving.clone(), &"edge-7".parse().unwrap()));
+    fixture.checkpoint();
+    let secret = fixture.first();
+    let candidate = fixture.set(secret, "second");
+    fixture.edit(secret, |record| (record.current, record.previous, record.candidate) = (Version::new(1), None, Some(candidate)));
+    fixture
 }
 
 #[test]
 fn edge_that_gets_its_label_back_soaks_again_and_needs_a_new_reader() {
-    let mut world = make_edge();
-    stage(&mut world, &[ReachedStage::Label { key: "canary".into(), value: "true".into() }]);
+    let mut fixture = make_edge();
+    stage(&mut fixture, &[ReachedStage::Label { key: "canary".into(), value: "true".into() }]);
     let mut judge_after_soak = |canary: &str, is_read: bool| {
-        label_edge(&mut world, canary);
-        world.publish();
-        assert!(!is_read || world.get().is_ok());
-        assert_eq!(world.serving.judge_rollouts().unwrap().health, []);
-        world.advance(Duration::from_millis(1));
-        world.serving.judge_rollouts().unwrap().health.pop().map(|trial| trial.outcome)
+        label_edge(&mut fixture, canary);
+        fixture.publish();
+        assert!(!is_read || fixture.get().is_ok());
+        assert_eq!(fixture.serving.judge_rollouts().unwrap().health, []);
+        fixture.advance(Duration::from_millis(1));
+        fixture.serving.judge_rollouts().unwrap().health.pop().map(|trial| trial.outcome)
     };
     assert_eq!(judge_after_soak("true", true), Some(HealthOutcome::Healthy));
     assert_eq!(judge_after_soak("false", false), None);
@@ -70,70 +70,70 @@ fn edge_that_gets_its_label_back_soaks_again_and_needs_a_new_reader() {
 
 #[test]
 fn kept_lookups_lists_and_watches_have_the_candidate_only_while_a_stage_has_their_edge() {
-    let mut world = make_edge();
-    let (secret, candidate, caller) = (world.first(), Version::new(2), certified("worker/web"));
-    let mut watch = Watch::new(world.lookup.clone(), caller.clone(), wanted("API_KEY"), unbounded());
-    let mut expect_change_to = |world: &mut World, value: &str, version: u64| {
-        world.publish();
+    let mut fixture = make_edge();
+    let (secret, candidate, caller) = (fixture.first(), Version::new(2), certified("worker/web"));
+    let mut watch = Watch::new(fixture.lookup.clone(), caller.clone(), wanted("API_KEY"), unbounded());
+    let mut expect_change_to = |fixture: &mut Fixture, value: &str, version: u64| {
+        fixture.publish();
         let current = Ok((value.to_owned(), version));
-        assert_eq!((world.get(), told(&mut watch)), (current.clone(), Some(current)));
-        assert_eq!(world.lookup.list(&caller, unbounded()).unwrap().bound[0].version.get(), version);
+        assert_eq!((fixture.get(), told(&mut watch)), (current.clone(), Some(current)));
+        assert_eq!(fixture.lookup.list(&caller, unbounded()).unwrap().bound[0].version.get(), version);
         for which in [VersionChoice::Exact(candidate), VersionChoice::Previous] {
-            assert_eq!(world.lookup.get(&caller, &LookupTarget { which, ..wanted("API_KEY") }, unbounded()).is_ok(), version == 2);
+            assert_eq!(fixture.lookup.get(&caller, &LookupTarget { which, ..wanted("API_KEY") }, unbounded()).is_ok(), version == 2);
         }
     };
 
     let canary = ReachedStage::Label { key: "canary".into(), value: "true".into() };
-    label_edge(&mut world, "false");
-    stage(&mut world, std::slice::from_ref(&canary));
-    expect_change_to(&mut world, "first", 1);
-    label_edge(&mut world, "true");
-    expect_change_to(&mut world, "second", 2);
-    label_edge(&mut world, "false");
-    expect_change_to(&mut world, "first", 1);
-    stage(&mut world, &[canary, ReachedStage::Places { last: u64::MAX }]);
-    expect_change_to(&mut world, "second", 2);
-    world.remove(TypedKey::Staged { secret });
-    expect_change_to(&mut world, "first", 1);
+    label_edge(&mut fixture, "false");
+    stage(&mut fixture, std::slice::from_ref(&canary));
+    expect_change_to(&mut fixture, "first", 1);
+    label_edge(&mut fixture, "true");
+    expect_change_to(&mut fixture, "second", 2);
+    label_edge(&mut fixture, "false");
+    expect_change_to(&mut fixture, "first", 1);
+    stage(&mut fixture, &[canary, ReachedStage::Places { last: u64::MAX }]);
+    expect_change_to(&mut fixture, "second", 2);
+    fixture.remove(TypedKey::Staged { secret });
+    expect_change_to(&mut fixture, "first", 1);
 }
 
 /// Makes a canary in a rollout that needs evidence.
-fn make_canary() -> World {
-    let mut world = make_edge();
-    label_edge(&mut world, "true");
-    stage(&mut world, &[ReachedStage::Label { key: "canary".into(), value: "true".into() }]);
-    world.put(TypedKey::Selection { rollout: at(2) }, SelectionRecord::default().encode());
-    world.publish();
-    world
+fn make_canary() -> Fixture {
+    let mut fixture = make_edge();
+    label_edge(&mut fixture, "true");
+    stage(&mut fixture, &[ReachedStage::Label { key: "canary".into(), value: "true".into() }]);
+    fixture.put(TypedKey::Selection { rollout: at(2) }, SelectionRecord::default().encode());
+    fixture.publish();
+    fixture
 }
 
 /// Lets the soak time pass, and returns the state of the only reader.
-fn soak(world: &World) -> Option<ReaderState> {
-    world.serving.judge_rollouts().unwrap();
-    world.advance(Duration::from_millis(1));
-    Some(world.serving.judge_rollouts().unwrap().evidence[&at(2)].readers.get(&world.first())?["worker/web"])
+fn soak(fixture: &Fixture) -> Option<ReaderState> {
+    fixture.serving.judge_rollouts().unwrap();
+    fixture.advance(Duration::from_millis(1));
+    Some(fixture.serving.judge_rollouts().unwrap().evidence[&at(2)].readers.get(&fixture.first())?["worker/web"])
 }
 
 #[test]
 fn unmarked_read_is_evidence_and_an_inspection_is_not() {
     for (kind, state) in [(ReaderKind::Unmarked, Some(ReaderState::ProvenOnce)), (ReaderKind::Inspection, None)] {
-        let world = make_canary();
-        read(&world, &process(1, kind, None));
-        assert_eq!(soak(&world), state);
+        let fixture = make_canary();
+        read(&fixture, &process(1, kind, None));
+        assert_eq!(soak(&fixture), state);
     }
 }
 
 #[test]
 fn process_is_evidence_only_while_it_runs() {
-    let (world, caller) = (make_canary(), process(1, ReaderKind::Supervisor, None));
+    let (fixture, caller) = (make_canary(), process(1, ReaderKind::Supervisor, None));
     for state in [ReaderState::Trying, ReaderState::Proven] {
-        report_use(&world, &caller, read(&world, &caller), true);
-        assert_eq!(soak(&world), Some(state));
+        report_use(&fixture, &caller, read(&fixture, &caller), true);
+        assert_eq!(soak(&fixture), Some(state));
     }
-    world.serving.collect_accesses().holders.is_running = Some(|_| false);
-    assert_eq!(soak(&world), Some(ReaderState::Unconfirmed));
+    fixture.serving.collect_accesses().holders.is_running = Some(|_| false);
+    assert_eq!(soak(&fixture), Some(ReaderState::Unconfirmed));
     let restarted = make_canary();
-    restarted.serving.collect_accesses().holders = world.serving.collect_accesses().holders.clone();
+    restarted.serving.collect_accesses().holders = fixture.serving.collect_accesses().holders.clone();
     assert_eq!(soak(&restarted), Some(ReaderState::Unconfirmed));
 }
 
@@ -142,48 +142,48 @@ fn exit_of_a_plain_exec_blocks_only_if_it_came_sooner_than_with_the_old_value() 
     for (was_running, survives, state) in
         [(true, false, ReaderState::Unconfirmed), (true, true, ReaderState::Idle), (false, false, ReaderState::Idle)]
     {
-        let (world, [old, new]) = (make_canary(), [1, 2].map(|pid| process(pid, ReaderKind::Exec, None)));
+        let (fixture, [old, new]) = (make_canary(), [1, 2].map(|pid| process(pid, ReaderKind::Exec, None)));
         if was_running {
-            let previous = world.lookup.get(&old, &LookupTarget { which: VersionChoice::Previous, ..wanted("API_KEY") }, unbounded());
-            report_use(&world, &old, previous.unwrap().tag.0, false);
-            assert_eq!(soak(&world), Some(ReaderState::Holding));
+            let previous = fixture.lookup.get(&old, &LookupTarget { which: VersionChoice::Previous, ..wanted("API_KEY") }, unbounded());
+            report_use(&fixture, &old, previous.unwrap().tag.0, false);
+            assert_eq!(soak(&fixture), Some(ReaderState::Holding));
         }
-        report_use(&world, &new, read(&world, &new), false);
-        assert!(!survives || soak(&world) == Some(ReaderState::ProvenOnce));
-        world.serving.collect_accesses().holders.is_running = Some(|_| false);
-        assert_eq!(soak(&world), Some(state));
+        report_use(&fixture, &new, read(&fixture, &new), false);
+        assert!(!survives || soak(&fixture) == Some(ReaderState::ProvenOnce));
+        fixture.serving.collect_accesses().holders.is_running = Some(|_| false);
+        assert_eq!(soak(&fixture), Some(state));
     }
 }
 
 #[test]
 fn requests_need_a_success_and_only_a_series_of_errors_fails_them() {
-    let (world, caller) = (make_canary(), process(1, ReaderKind::Requests, None));
-    let report = |result| world.lookup.report_result(&caller, &wanted("API_KEY"), result);
+    let (fixture, caller) = (make_canary(), process(1, ReaderKind::Requests, None));
+    let report = |result| fixture.lookup.report_result(&caller, &wanted("API_KEY"), result);
     assert!(report(CandidateResult::Failure("never served")).is_err());
-    read(&world, &caller);
-    assert_eq!(soak(&world), Some(ReaderState::Unconfirmed));
+    read(&fixture, &caller);
+    assert_eq!(soak(&fixture), Some(ReaderState::Unconfirmed));
     for (result, times, state) in [
         (CandidateResult::Success, 1, ReaderState::Proven),
         (CandidateResult::Error, 5, ReaderState::Trying),
         (CandidateResult::Success, 1, ReaderState::Trying),
     ] {
         (0..times).for_each(|_| report(result).unwrap());
-        assert_eq!((soak(&world), world.serving.judge_rollouts().unwrap().health), (Some(state), vec![]));
+        assert_eq!((soak(&fixture), fixture.serving.judge_rollouts().unwrap().health), (Some(state), vec![]));
     }
     report(CandidateResult::Error).unwrap();
-    assert!(matches!(world.serving.judge_rollouts().unwrap().health[0].outcome, HealthOutcome::Failed { .. }));
+    assert!(matches!(fixture.serving.judge_rollouts().unwrap().health[0].outcome, HealthOutcome::Failed { .. }));
 }
 
 #[test]
 fn suspicion_fails_only_a_rollout_of_feature_level_8() {
-    let (mut world, caller) = (make_canary(), certified("worker/web"));
+    let (mut fixture, caller) = (make_canary(), certified("worker/web"));
     for failure in [None, Some(HealthOutcome::Failed { consumer: consumer("worker/web"), reason: r"no\nlogin".to_owned() })] {
         if failure.is_some() {
-            world.remove(TypedKey::Selection { rollout: at(2) });
-            world.publish();
+            fixture.remove(TypedKey::Selection { rollout: at(2) });
+            fixture.publish();
         }
-        read(&world, &caller);
-        world.lookup.report_result(&caller, &wanted("API_KEY"), CandidateResult::Suspect("no\nlogin")).unwrap();
-        assert_eq!(world.serving.judge_rollouts().unwrap().health.pop().map(|report| report.outcome), failure);
+        read(&fixture, &caller);
+        fixture.lookup.report_result(&caller, &wanted("API_KEY"), CandidateResult::Suspect("no\nlogin")).unwrap();
+        assert_eq!(fixture.serving.judge_rollouts().unwrap().health.pop().map(|report| report.outcome), failure);
     }
 }

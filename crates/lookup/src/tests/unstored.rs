@@ -10,56 +10,56 @@ use super::{
     stages::{label_edge, make_edge, stage},
     watches::told,
 };
-use crate::{LookupError, Watch, world::*};
+use crate::{LookupError, Watch, fixture::*};
 
-fn restrict(world: &mut World) {
-    let newer = world.served();
-    world.lookup.serving().restrict(&newer.state);
+fn restrict(fixture: &mut Fixture) {
+    let newer = fixture.served();
+    fixture.lookup.serving().restrict(&newer.state);
 }
 
 #[test]
 fn each_kind_of_revocation_denies_cached_lookups_and_watches() {
-    let revocations: [fn(&mut World); 7] = [
-        |world| world.lookup.serving().set_suspended(true),
-        |world| {
-            let kept = world.set(world.first(), "second");
-            world.edit(world.first(), |secret| secret.versions.retain(|entry| entry.version == kept));
+    let revocations: [fn(&mut Fixture); 7] = [
+        |fixture| fixture.lookup.serving().set_suspended(true),
+        |fixture| {
+            let kept = fixture.set(fixture.first(), "second");
+            fixture.edit(fixture.first(), |secret| secret.versions.retain(|entry| entry.version == kept));
         },
-        |world| {
-            world.set(world.first(), "second");
-            let granted_again = BindingRecord { target: world.to_secret(world.first()), created: UnixMillis::default() };
-            world.put(TypedKey::Binding { consumer: consumer("worker/web"), name: binding("API_KEY") }, granted_again.encode());
+        |fixture| {
+            fixture.set(fixture.first(), "second");
+            let granted_again = BindingRecord { target: fixture.to_secret(fixture.first()), created: UnixMillis::default() };
+            fixture.put(TypedKey::Binding { consumer: consumer("worker/web"), name: binding("API_KEY") }, granted_again.encode());
         },
-        |world| world.unbind("worker/web", "API_KEY"),
-        |world| world.remove(TypedKey::Consumer { consumer: consumer("worker/web") }),
-        |world| world.edit(world.first(), |secret| secret.scopes = ["ai-gateway".parse::<Scope>().unwrap()].into_iter().collect()),
-        |world| {
-            let other = world.secret("OTHER", "workers", "other");
-            world.bind("worker/web", "API_KEY", world.to_secret(other));
+        |fixture| fixture.unbind("worker/web", "API_KEY"),
+        |fixture| fixture.remove(TypedKey::Consumer { consumer: consumer("worker/web") }),
+        |fixture| fixture.edit(fixture.first(), |secret| secret.scopes = ["ai-gateway".parse::<Scope>().unwrap()].into_iter().collect()),
+        |fixture| {
+            let other = fixture.secret("OTHER", "workers", "other");
+            fixture.bind("worker/web", "API_KEY", fixture.to_secret(other));
         },
     ];
     for (number, revoke) in revocations.into_iter().enumerate() {
-        let mut world = World::new();
-        let mut watch = Watch::new(world.lookup.clone(), certified("worker/web"), wanted("API_KEY"), unbounded());
+        let mut fixture = Fixture::new();
+        let mut watch = Watch::new(fixture.lookup.clone(), certified("worker/web"), wanted("API_KEY"), unbounded());
         told(&mut watch).unwrap().unwrap();
 
-        revoke(&mut world);
-        restrict(&mut world);
-        assert!(world.get().is_err(), "{number}");
+        revoke(&mut fixture);
+        restrict(&mut fixture);
+        assert!(fixture.get().is_err(), "{number}");
         assert!(told(&mut watch).unwrap().is_err(), "{number}");
     }
 }
 
 #[test]
 fn revoked_token_identifies_nobody() {
-    let mut world = World::new();
-    let without_token = world.records.clone();
-    let caller = bearer(&world.token("worker/web", None));
-    world.publish();
+    let mut fixture = Fixture::new();
+    let without_token = fixture.records.clone();
+    let caller = bearer(&fixture.token("worker/web", None));
+    fixture.publish();
 
-    world.records = without_token;
-    restrict(&mut world);
-    let lookup = &world.lookup;
+    fixture.records = without_token;
+    restrict(&mut fixture);
+    let lookup = &fixture.lookup;
     let errors = [
         lookup.get(&caller, &wanted("API_KEY"), unbounded()).err(),
         lookup.list(&caller, unbounded()).err(),
@@ -70,81 +70,81 @@ fn revoked_token_identifies_nobody() {
 
 #[test]
 fn new_values_and_bindings_are_not_served() {
-    let mut world = World::new();
-    let position = world.publish();
-    world.set(world.first(), "second");
-    world.bind("worker/web", "NEW", world.to_secret(world.first()));
+    let mut fixture = Fixture::new();
+    let position = fixture.publish();
+    fixture.set(fixture.first(), "second");
+    fixture.bind("worker/web", "NEW", fixture.to_secret(fixture.first()));
 
-    restrict(&mut world);
-    assert_eq!(world.get(), Ok(("first".to_owned(), 1)));
-    assert!(world.lookup.get(&certified("worker/web"), &wanted("NEW"), unbounded()).is_err());
-    assert_eq!(world.lookup.serving().position(), Some(position));
+    restrict(&mut fixture);
+    assert_eq!(fixture.get(), Ok(("first".to_owned(), 1)));
+    assert!(fixture.lookup.get(&certified("worker/web"), &wanted("NEW"), unbounded()).is_err());
+    assert_eq!(fixture.lookup.serving().position(), Some(position));
 }
 
 #[test]
 fn denial_lasts_until_the_edge_has_caught_up() {
-    let mut world = World::new();
-    let secret = world.first();
-    let before_revocation = world.served();
-    world.unbind("worker/web", "API_KEY");
-    restrict(&mut world);
+    let mut fixture = Fixture::new();
+    let secret = fixture.first();
+    let before_revocation = fixture.served();
+    fixture.unbind("worker/web", "API_KEY");
+    restrict(&mut fixture);
 
-    world.lookup.serving().publish(before_revocation);
-    assert!(world.get().is_err());
-    assert!(world.lookup.list(&certified("worker/web"), unbounded()).unwrap().bound.is_empty());
+    fixture.lookup.serving().publish(before_revocation);
+    assert!(fixture.get().is_err());
+    assert!(fixture.lookup.list(&certified("worker/web"), unbounded()).unwrap().bound.is_empty());
 
-    world.bind("worker/web", "API_KEY", world.to_secret(secret));
-    world.publish();
-    assert!(world.get().is_ok());
+    fixture.bind("worker/web", "API_KEY", fixture.to_secret(secret));
+    fixture.publish();
+    assert!(fixture.get().is_ok());
 }
 
 #[test]
 fn aborted_candidate_gives_way_to_the_current_version() {
-    let mut world = make_edge();
-    label_edge(&mut world, "true");
-    stage(&mut world, &[ReachedStage::Label { key: "canary".into(), value: "true".into() }]);
-    world.publish();
-    assert_eq!(world.get(), Ok(("second".to_owned(), 2)));
+    let mut fixture = make_edge();
+    label_edge(&mut fixture, "true");
+    stage(&mut fixture, &[ReachedStage::Label { key: "canary".into(), value: "true".into() }]);
+    fixture.publish();
+    assert_eq!(fixture.get(), Ok(("second".to_owned(), 2)));
 
     let dropped = DroppedRecord { store: STORE, until: START, rollout: None };
-    world.put(TypedKey::Dropped { secret: world.first(), version: Version::new(2) }, dropped.encode());
-    restrict(&mut world);
-    assert_eq!(world.get(), Ok(("first".to_owned(), 1)));
+    fixture.put(TypedKey::Dropped { secret: fixture.first(), version: Version::new(2) }, dropped.encode());
+    restrict(&mut fixture);
+    assert_eq!(fixture.get(), Ok(("first".to_owned(), 1)));
 }
 
 #[test]
 fn value_moved_to_a_foreign_key_domain_is_denied() {
-    let mut world = make_edge();
+    let mut fixture = make_edge();
     let foreign = KeyDomain::new("eu").unwrap();
-    label_edge(&mut world, "false");
+    label_edge(&mut fixture, "false");
     for domain in [domain(), foreign.clone()] {
         let record = KekEpochRecord { domain: domain.clone(), n: epoch(), commitment: [0; 32], state: KekState::Active, created: START };
-        world.put(TypedKey::KekEpoch { domain, epoch: epoch() }, record.encode());
+        fixture.put(TypedKey::KekEpoch { domain, epoch: epoch() }, record.encode());
     }
-    world.publish();
-    assert!(world.get().is_ok());
+    fixture.publish();
+    assert!(fixture.get().is_ok());
 
-    for (key, bytes) in &mut world.records {
+    for (key, bytes) in &mut fixture.records {
         if let Ok(TypedKey::Value { .. }) = key.decode() {
             *bytes = ValueRecord { domain: foreign.clone(), ..ValueRecord::decode(bytes).unwrap() }.encode();
         }
     }
-    restrict(&mut world);
-    assert_eq!(world.get(), Err(LookupError::ForeignDomain { domain: foreign }));
+    restrict(&mut fixture);
+    assert_eq!(fixture.get(), Err(LookupError::ForeignDomain { domain: foreign }));
 }
 
 #[tokio::test]
 async fn vault_listing_omits_deleted_and_unscoped_secrets() {
-    let mut world = World::new();
-    let deleted = world.secret("DELETED", "workers", "value");
-    let unscoped = world.secret("UNSCOPED", "workers", "value");
-    world.bind("worker/web", "ALL", world.to_store());
-    world.publish();
-    let list = async |world: &World| world.lookup.with_tree(certified("worker/web"), |tree| tree.list("default")).await.unwrap();
-    assert_eq!(list(&world).await.len(), 3);
+    let mut fixture = Fixture::new();
+    let deleted = fixture.secret("DELETED", "workers", "value");
+    let unscoped = fixture.secret("UNSCOPED", "workers", "value");
+    fixture.bind("worker/web", "ALL", fixture.to_store());
+    fixture.publish();
+    let list = async |fixture: &Fixture| fixture.lookup.with_tree(certified("worker/web"), |tree| tree.list("default")).await.unwrap();
+    assert_eq!(list(&fixture).await.len(), 3);
 
-    world.remove(TypedKey::Secret { store: STORE, secret: deleted });
-    world.edit(unscoped, |secret| secret.scopes = ["ai-gateway".parse::<Scope>().unwrap()].into_iter().collect());
-    restrict(&mut world);
-    assert_eq!(list(&world).await, ["SECRET".to_owned()].into());
+    fixture.remove(TypedKey::Secret { store: STORE, secret: deleted });
+    fixture.edit(unscoped, |secret| secret.scopes = ["ai-gateway".parse::<Scope>().unwrap()].into_iter().collect());
+    restrict(&mut fixture);
+    assert_eq!(list(&fixture).await, ["SECRET".to_owned()].into());
 }

@@ -4,10 +4,10 @@ use futures::{FutureExt, task::noop_waker_ref};
 use state::TypedKey;
 use types::Scope;
 
-use crate::{LookupError, OpenedValue, Watch, world::*};
+use crate::{LookupError, OpenedValue, Watch, fixture::*};
 
-fn watch(world: &World) -> Watch {
-    Watch::new(world.lookup.clone(), certified("worker/web"), wanted("API_KEY"), unbounded())
+fn watch(fixture: &Fixture) -> Watch {
+    Watch::new(fixture.lookup.clone(), certified("worker/web"), wanted("API_KEY"), unbounded())
 }
 
 /// Returns what the watch reports now, or none if it waits.
@@ -21,42 +21,42 @@ pub(super) fn told(watch: &mut Watch) -> Option<Result<(String, u64), LookupErro
 
 #[test]
 fn watch_tells_the_value_now_then_each_change_once() {
-    let mut world = World::new();
-    let mut watch = watch(&world);
+    let mut fixture = Fixture::new();
+    let mut watch = watch(&fixture);
     assert_eq!(told(&mut watch), Some(Ok(("first".to_owned(), 1))));
     assert_eq!(told(&mut watch), None);
-    world.consumer("worker/unrelated");
-    world.publish();
+    fixture.consumer("worker/unrelated");
+    fixture.publish();
     assert_eq!(told(&mut watch), None, "a state that changes something else tells nothing");
-    world.set(world.first(), "second");
-    world.publish();
+    fixture.set(fixture.first(), "second");
+    fixture.publish();
     assert_eq!(told(&mut watch), Some(Ok(("second".to_owned(), 2))));
     assert_eq!(told(&mut watch), None);
 }
 
 #[test]
 fn watch_tells_another_value_with_the_same_version_after_a_restore() {
-    let mut world = World::new();
-    let backup = world.records.clone();
-    let mut watch = watch(&world);
-    world.set(world.first(), "lost");
-    world.publish();
+    let mut fixture = Fixture::new();
+    let backup = fixture.records.clone();
+    let mut watch = watch(&fixture);
+    fixture.set(fixture.first(), "lost");
+    fixture.publish();
     assert_eq!(told(&mut watch), Some(Ok(("lost".to_owned(), 2))));
-    (world.records, world.generation) = (backup, types::Generation::new(2));
-    world.set(world.first(), "second");
-    world.publish();
+    (fixture.records, fixture.generation) = (backup, types::Generation::new(2));
+    fixture.set(fixture.first(), "second");
+    fixture.publish();
     assert_eq!(told(&mut watch), Some(Ok(("second".to_owned(), 2))));
     assert_eq!(told(&mut watch), None);
 }
 
 #[test]
 fn watch_that_is_slow_is_told_only_the_newest() {
-    let mut world = World::new();
-    let mut watch = watch(&world);
+    let mut fixture = Fixture::new();
+    let mut watch = watch(&fixture);
     told(&mut watch);
     for value in ["second", "third", "fourth"] {
-        world.set(world.first(), value);
-        world.publish();
+        fixture.set(fixture.first(), value);
+        fixture.publish();
     }
     assert_eq!(told(&mut watch), Some(Ok(("fourth".to_owned(), 4))));
     assert_eq!(told(&mut watch), None);
@@ -64,42 +64,42 @@ fn watch_that_is_slow_is_told_only_the_newest() {
 
 #[test]
 fn watch_tells_of_a_binding_removed_and_made_again() {
-    let mut world = World::new();
-    let id = world.first();
-    let mut watch = watch(&world);
+    let mut fixture = Fixture::new();
+    let id = fixture.first();
+    let mut watch = watch(&fixture);
     told(&mut watch);
-    world.unbind("worker/web", "API_KEY");
-    world.publish();
+    fixture.unbind("worker/web", "API_KEY");
+    fixture.publish();
     assert!(matches!(told(&mut watch), Some(Err(error @ LookupError::NotBound { .. })) if !error.is_final()));
-    world.publish();
+    fixture.publish();
     assert_eq!(told(&mut watch), None, "the same refusal at a later position is no change");
-    world.bind("worker/web", "API_KEY", world.to_secret(id));
-    world.publish();
+    fixture.bind("worker/web", "API_KEY", fixture.to_secret(id));
+    fixture.publish();
     assert_eq!(told(&mut watch), Some(Ok(("first".to_owned(), 1))));
-    world.edit(id, |record| record.scopes = ["dex".parse::<Scope>().unwrap()].into_iter().collect());
-    world.publish();
+    fixture.edit(id, |record| record.scopes = ["dex".parse::<Scope>().unwrap()].into_iter().collect());
+    fixture.publish();
     assert!(matches!(told(&mut watch), Some(Err(LookupError::ScopeNotAllowed { .. }))));
 }
 
 #[test]
 fn watch_of_a_consumer_that_is_gone_ends() {
-    let mut world = World::new();
-    let mut watch = watch(&world);
+    let mut fixture = Fixture::new();
+    let mut watch = watch(&fixture);
     told(&mut watch);
-    world.remove(TypedKey::Consumer { consumer: consumer("worker/web") });
-    world.publish();
+    fixture.remove(TypedKey::Consumer { consumer: consumer("worker/web") });
+    fixture.publish();
     assert!(matches!(told(&mut watch), Some(Err(error)) if error.is_final()));
 }
 
 #[tokio::test]
 async fn watch_notices_staleness_without_a_new_state() {
-    let world = World::new();
-    let mut watch = watch(&world);
+    let fixture = Fixture::new();
+    let mut watch = watch(&fixture);
     watch.next().await.unwrap();
     let waiting = tokio::spawn(async move { watch.next().await.map(|_| ()) });
     // The watch sleeps on the manual clock, and looks again after each sleep.
     while !waiting.is_finished() {
-        world.advance(Duration::from_secs(86_400));
+        fixture.advance(Duration::from_secs(86_400));
         tokio::task::yield_now().await;
     }
     assert!(matches!(waiting.await.unwrap(), Err(LookupError::TooStale { bound: "edge_offline_max", .. })));
@@ -107,16 +107,16 @@ async fn watch_notices_staleness_without_a_new_state() {
 
 #[tokio::test]
 async fn reached_waits_for_the_position_and_gives_up_in_time() {
-    let mut world = World::new();
-    let serving = world.serving.clone();
+    let mut fixture = Fixture::new();
+    let serving = fixture.serving.clone();
     let waiting = tokio::spawn(async move { serving.wait_until_reached(at(2), Duration::from_secs(5)).await });
     tokio::task::yield_now().await;
-    world.publish();
+    fixture.publish();
     assert!(waiting.await.unwrap());
-    let serving = world.serving.clone();
+    let serving = fixture.serving.clone();
     let waiting = tokio::spawn(async move { serving.wait_until_reached(at(9), Duration::from_secs(5)).await });
     while !waiting.is_finished() {
-        world.advance(Duration::from_secs(5));
+        fixture.advance(Duration::from_secs(5));
         tokio::task::yield_now().await;
     }
     assert!(!waiting.await.unwrap());
@@ -124,9 +124,9 @@ async fn reached_waits_for_the_position_and_gives_up_in_time() {
 
 #[tokio::test]
 async fn lookup_that_waits_for_a_position_also_waits_for_the_first_checkpoint() {
-    let mut world = World::new();
-    let served = world.served();
-    let serving = std::sync::Arc::new(crate::Serving::new(world.clock.clone(), world.serving.keys().clone()));
+    let mut fixture = Fixture::new();
+    let served = fixture.served();
+    let serving = std::sync::Arc::new(crate::Serving::new(fixture.clock.clone(), fixture.serving.keys().clone()));
     let lookup = std::sync::Arc::new(crate::Lookup::new(serving.clone(), &"edge-1".parse().unwrap()));
     let freshness = crate::FreshnessTarget { min_position: Some(at(2)), max_age: None };
     let waiting = tokio::spawn({
@@ -137,7 +137,7 @@ async fn lookup_that_waits_for_a_position_also_waits_for_the_first_checkpoint() 
     serving.publish(served);
     tokio::task::yield_now().await;
     assert!(!waiting.is_finished(), "the age is not known yet");
-    serving.record_checkpoint(crate::Checkpoint::received(START, &*world.clock));
+    serving.record_checkpoint(crate::Checkpoint::received(START, &*fixture.clock));
     waiting.await.unwrap();
     assert!(lookup.get(&certified("worker/web"), &wanted("API_KEY"), freshness).is_ok());
 }

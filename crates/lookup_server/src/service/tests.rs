@@ -1,4 +1,4 @@
-//! These tests send each protocol to the service, over the states of [`lookup::world`].
+//! These tests send each protocol to the service, over the states of [`lookup::fixture`].
 
 mod frames;
 mod grpc;

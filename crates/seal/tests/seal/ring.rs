@@ -17,13 +17,13 @@ use types::{
 const CLUSTER: ClusterId = ClusterId::from_bytes([1; 16]);
 const ACCOUNT: AccountId = AccountId::from_bytes([2; 16]);
 
-struct World {
+struct Fixture {
     entropy: SimEntropy,
     domain: KeyDomain,
     name: SecretName,
 }
 
-impl World {
+impl Fixture {
     fn new() -> Self {
         Self { entropy: SimEntropy::new(5), domain: KeyDomain::global(), name: SecretName::new("API_KEY").unwrap() }
     }
@@ -71,152 +71,152 @@ fn wrap(minted: &MintedDek) -> DekWrap<'_> {
 
 #[test]
 fn ring_without_the_epoch_names_what_is_missing() {
-    let (world, unlocked, locked) = (World::new(), KeyRing::new(CLUSTER), KeyRing::new(CLUSTER));
-    world.install(&unlocked, 3);
-    let minted = world.mint(&unlocked, 3);
-    let sealed = world.seal(&unlocked, &minted, b"text");
-    let error = world.open(&locked, &minted, &sealed).unwrap_err();
+    let (fixture, unlocked, locked) = (Fixture::new(), KeyRing::new(CLUSTER), KeyRing::new(CLUSTER));
+    fixture.install(&unlocked, 3);
+    let minted = fixture.mint(&unlocked, 3);
+    let sealed = fixture.seal(&unlocked, &minted, b"text");
+    let error = fixture.open(&locked, &minted, &sealed).unwrap_err();
     assert!(matches!(&error, SealError::KeyUnavailable { domain, epoch } if domain.as_str() == "global" && epoch.get() == 3));
     assert_eq!(
         error.to_string(),
         "this node lacks key epoch 3 of key domain global. Connect it to an unlocked control node to receive the key; `cinnabar status` shows which are unlocked"
     );
-    assert!(locked.fingerprint(&world.domain, KekEpoch::new(3), &[]).is_err());
-    assert!(locked.mint_dek(&world.entropy, &world.domain, KekEpoch::new(3), ACCOUNT).is_err());
+    assert!(locked.fingerprint(&fixture.domain, KekEpoch::new(3), &[]).is_err());
+    assert!(locked.mint_dek(&fixture.entropy, &fixture.domain, KekEpoch::new(3), ACCOUNT).is_err());
 }
 
 #[test]
 fn kek_that_is_not_the_announced_one_is_rejected() {
-    let (world, ring) = (World::new(), KeyRing::new(CLUSTER));
+    let (fixture, ring) = (Fixture::new(), KeyRing::new(CLUSTER));
     let epoch = KekEpoch::new(1);
     let zone = KeyDomain::new("zone").unwrap();
     let wrong = [
-        ring.install_kek(&world.domain, epoch, &world.announced(1), kek(2)),
-        ring.install_kek(&world.domain, KekEpoch::new(2), &world.announced(1), kek(1)),
-        ring.install_kek(&zone, epoch, &world.announced(1), kek(1)),
-        KeyRing::new(ClusterId::from_bytes([9; 16])).install_kek(&world.domain, epoch, &world.announced(1), kek(1)),
+        ring.install_kek(&fixture.domain, epoch, &fixture.announced(1), kek(2)),
+        ring.install_kek(&fixture.domain, KekEpoch::new(2), &fixture.announced(1), kek(1)),
+        ring.install_kek(&zone, epoch, &fixture.announced(1), kek(1)),
+        KeyRing::new(ClusterId::from_bytes([9; 16])).install_kek(&fixture.domain, epoch, &fixture.announced(1), kek(1)),
     ];
     for rejected in wrong {
         assert!(matches!(rejected, Err(SealError::CommitmentMismatch { .. })));
     }
     assert!(ring.is_locked());
-    world.install(&ring, 1);
-    world.install(&ring, 1);
-    assert_eq!(ring.epochs(), [(world.domain.clone(), epoch)]);
+    fixture.install(&ring, 1);
+    fixture.install(&ring, 1);
+    assert_eq!(ring.epochs(), [(fixture.domain.clone(), epoch)]);
 }
 
 #[test]
 fn kek_removed_closes_its_values_though_the_dek_was_cached() {
-    let (world, ring) = (World::new(), KeyRing::new(CLUSTER));
-    world.install(&ring, 1);
-    world.install(&ring, 2);
-    let (old, new) = (world.mint(&ring, 1), world.mint(&ring, 2));
-    let (under_old, under_new) = (world.seal(&ring, &old, b"old"), world.seal(&ring, &new, b"new"));
-    assert!(ring.remove_kek(&world.domain, KekEpoch::new(1)));
-    assert!(!ring.remove_kek(&world.domain, KekEpoch::new(1)));
-    assert!(matches!(world.open(&ring, &old, &under_old), Err(SealError::KeyUnavailable { .. })));
-    assert_eq!(world.open(&ring, &new, &under_new).unwrap(), b"new");
-    world.install(&ring, 1);
-    assert_eq!(world.open(&ring, &old, &under_old).unwrap(), b"old");
+    let (fixture, ring) = (Fixture::new(), KeyRing::new(CLUSTER));
+    fixture.install(&ring, 1);
+    fixture.install(&ring, 2);
+    let (old, new) = (fixture.mint(&ring, 1), fixture.mint(&ring, 2));
+    let (under_old, under_new) = (fixture.seal(&ring, &old, b"old"), fixture.seal(&ring, &new, b"new"));
+    assert!(ring.remove_kek(&fixture.domain, KekEpoch::new(1)));
+    assert!(!ring.remove_kek(&fixture.domain, KekEpoch::new(1)));
+    assert!(matches!(fixture.open(&ring, &old, &under_old), Err(SealError::KeyUnavailable { .. })));
+    assert_eq!(fixture.open(&ring, &new, &under_new).unwrap(), b"new");
+    fixture.install(&ring, 1);
+    assert_eq!(fixture.open(&ring, &old, &under_old).unwrap(), b"old");
 }
 
 #[test]
 fn ring_locked_holds_nothing() {
-    let (world, ring) = (World::new(), KeyRing::new(CLUSTER));
+    let (fixture, ring) = (Fixture::new(), KeyRing::new(CLUSTER));
     assert!(ring.is_locked());
-    world.install(&ring, 1);
-    let minted = world.mint(&ring, 1);
-    let sealed = world.seal(&ring, &minted, b"text");
-    assert!(!ring.is_locked() && ring.has_epoch(&world.domain, KekEpoch::new(1)));
+    fixture.install(&ring, 1);
+    let minted = fixture.mint(&ring, 1);
+    let sealed = fixture.seal(&ring, &minted, b"text");
+    assert!(!ring.is_locked() && ring.has_epoch(&fixture.domain, KekEpoch::new(1)));
     ring.lock();
-    assert!(ring.is_locked() && !ring.has_epoch(&world.domain, KekEpoch::new(1)));
-    assert!(matches!(world.open(&ring, &minted, &sealed), Err(SealError::KeyUnavailable { .. })));
+    assert!(ring.is_locked() && !ring.has_epoch(&fixture.domain, KekEpoch::new(1)));
+    assert!(matches!(fixture.open(&ring, &minted, &sealed), Err(SealError::KeyUnavailable { .. })));
 }
 
 #[test]
 fn ring_full_rejects_another_epoch() {
-    let (world, ring) = (World::new(), KeyRing::new(CLUSTER));
+    let (fixture, ring) = (Fixture::new(), KeyRing::new(CLUSTER));
     for epoch in 1..=64 {
-        world.install(&ring, epoch);
+        fixture.install(&ring, epoch);
     }
-    let rejected = ring.install_kek(&world.domain, KekEpoch::new(65), &world.announced(65), kek(65));
+    let rejected = ring.install_kek(&fixture.domain, KekEpoch::new(65), &fixture.announced(65), kek(65));
     assert!(matches!(rejected, Err(SealError::TooManyEpochs { max: 64 })));
-    world.install(&ring, 64);
-    ring.remove_kek(&world.domain, KekEpoch::new(1));
-    world.install(&ring, 65);
+    fixture.install(&ring, 64);
+    ring.remove_kek(&fixture.domain, KekEpoch::new(1));
+    fixture.install(&ring, 65);
 }
 
 #[test]
 fn dek_rewrapped_opens_the_same_values_in_another_epoch_and_domain() {
-    let (world, ring) = (World::new(), KeyRing::new(CLUSTER));
+    let (fixture, ring) = (Fixture::new(), KeyRing::new(CLUSTER));
     let zone = KeyDomain::new("zone").unwrap();
-    world.install(&ring, 1);
-    world.install(&ring, 2);
+    fixture.install(&ring, 1);
+    fixture.install(&ring, 2);
     let announced = commitment(&KekName { cluster: CLUSTER, domain: &zone, epoch: KekEpoch::new(1) }, &kek(9)).unwrap();
     ring.install_kek(&zone, KekEpoch::new(1), &announced, kek(9)).unwrap();
 
-    let minted = world.mint(&ring, 1);
-    let sealed = world.seal(&ring, &minted, b"text");
+    let minted = fixture.mint(&ring, 1);
+    let sealed = fixture.seal(&ring, &minted, b"text");
     let name = DekName { account: ACCOUNT, dek: minted.id };
-    let from = (&world.domain, wrap(&minted));
-    let rewrapped = ring.rewrap_dek(&world.entropy, name, from, (&world.domain, KekEpoch::new(2))).unwrap();
-    let in_zone = ring.rewrap_dek(&world.entropy, name, from, (&zone, KekEpoch::new(1))).unwrap();
-    ring.remove_kek(&world.domain, KekEpoch::new(1));
+    let from = (&fixture.domain, wrap(&minted));
+    let rewrapped = ring.rewrap_dek(&fixture.entropy, name, from, (&fixture.domain, KekEpoch::new(2))).unwrap();
+    let in_zone = ring.rewrap_dek(&fixture.entropy, name, from, (&zone, KekEpoch::new(1))).unwrap();
+    ring.remove_kek(&fixture.domain, KekEpoch::new(1));
 
-    let context = world.context(&minted);
+    let context = fixture.context(&minted);
     let wrap = DekWrap { epoch: KekEpoch::new(2), bytes: rewrapped.as_bytes() };
     assert!(ring.open_value(&context, wrap, &sealed).unwrap().expose() == b"text", "a KEK rotation touches no value");
     // The zone can unwrap the DEK, and opens values that were sealed for the zone. Values for `global` still do not open there.
     let wrap = DekWrap { epoch: KekEpoch::new(1), bytes: in_zone.as_bytes() };
     let for_zone = ValueContext { domain: &zone, ..context };
     assert!(ring.open_value(&for_zone, wrap, &sealed).is_err());
-    let sealed = ring.seal_value(&world.entropy, &for_zone, wrap, b"zoned").unwrap();
+    let sealed = ring.seal_value(&fixture.entropy, &for_zone, wrap, b"zoned").unwrap();
     assert!(ring.open_value(&for_zone, wrap, &sealed).unwrap().expose() == b"zoned");
 }
 
 #[test]
 fn forged_wrap_is_rejected_though_the_dek_is_cached() {
-    let (world, ring) = (World::new(), KeyRing::new(CLUSTER));
-    world.install(&ring, 1);
-    let minted = world.mint(&ring, 1);
-    let sealed = world.seal(&ring, &minted, b"text");
-    assert!(world.open(&ring, &minted, &sealed).is_ok());
+    let (fixture, ring) = (Fixture::new(), KeyRing::new(CLUSTER));
+    fixture.install(&ring, 1);
+    let minted = fixture.mint(&ring, 1);
+    let sealed = fixture.seal(&ring, &minted, b"text");
+    assert!(fixture.open(&ring, &minted, &sealed).is_ok());
     let mut forged = minted.wrapped.as_bytes().to_vec();
     forged[20] ^= 1;
-    let rejected = ring.open_value(&world.context(&minted), DekWrap { epoch: minted.epoch, bytes: &forged }, &sealed).err();
+    let rejected = ring.open_value(&fixture.context(&minted), DekWrap { epoch: minted.epoch, bytes: &forged }, &sealed).err();
     assert!(matches!(rejected, Some(SealError::NotAuthentic { .. })));
-    assert!(world.open(&ring, &minted, &sealed).is_ok());
+    assert!(fixture.open(&ring, &minted, &sealed).is_ok());
 }
 
 #[test]
 fn value_bounds_are_checked_when_it_is_sealed() {
-    let (world, ring) = (World::new(), KeyRing::new(CLUSTER));
-    world.install(&ring, 1);
-    let minted = world.mint(&ring, 1);
+    let (fixture, ring) = (Fixture::new(), KeyRing::new(CLUSTER));
+    fixture.install(&ring, 1);
+    let minted = fixture.mint(&ring, 1);
     for len in [0, 1, 15, 16, 17, VALUE_BYTES_MAX] {
         let plain = vec![0xa5; len];
-        assert_eq!(world.open(&ring, &minted, &world.seal(&ring, &minted, &plain)).unwrap(), plain);
+        assert_eq!(fixture.open(&ring, &minted, &fixture.seal(&ring, &minted, &plain)).unwrap(), plain);
     }
-    let rejected = ring.seal_value(&world.entropy, &world.context(&minted), wrap(&minted), &vec![0; VALUE_BYTES_MAX + 1]);
+    let rejected = ring.seal_value(&fixture.entropy, &fixture.context(&minted), wrap(&minted), &vec![0; VALUE_BYTES_MAX + 1]);
     assert_eq!(rejected.unwrap_err().to_string(), "the value has 65537 bytes, but at most 65536 are allowed");
 }
 
 #[test]
 fn value_sealed_twice_has_two_nonces() {
-    let (world, ring) = (World::new(), KeyRing::new(CLUSTER));
-    world.install(&ring, 1);
-    let minted = world.mint(&ring, 1);
-    let (one, two) = (world.seal(&ring, &minted, b"text"), world.seal(&ring, &minted, b"text"));
+    let (fixture, ring) = (Fixture::new(), KeyRing::new(CLUSTER));
+    fixture.install(&ring, 1);
+    let minted = fixture.mint(&ring, 1);
+    let (one, two) = (fixture.seal(&ring, &minted, b"text"), fixture.seal(&ring, &minted, b"text"));
     assert_ne!(one.nonce(), two.nonce());
     assert_ne!(one.ciphertext_and_tag(), two.ciphertext_and_tag());
 }
 
 #[test]
 fn fingerprint_tells_content_apart_and_names_its_epoch() {
-    let (world, ring) = (World::new(), KeyRing::new(CLUSTER));
-    world.install(&ring, 1);
-    world.install(&ring, 258);
-    let of = |epoch: u32, content: &[&[u8]]| ring.fingerprint(&world.domain, KekEpoch::new(epoch), content).unwrap();
+    let (fixture, ring) = (Fixture::new(), KeyRing::new(CLUSTER));
+    fixture.install(&ring, 1);
+    fixture.install(&ring, 258);
+    let of = |epoch: u32, content: &[&[u8]]| ring.fingerprint(&fixture.domain, KekEpoch::new(epoch), content).unwrap();
     assert_eq!(of(1, &[b"ab", b"c"]), of(1, &[b"ab", b"c"]));
     assert_ne!(of(1, &[b"ab", b"c"]), of(1, &[b"a", b"bc"]));
     assert_ne!(of(1, &[b"ab", b"c"]), of(1, &[b"ab", b"c", b""]));
@@ -226,39 +226,39 @@ fn fingerprint_tells_content_apart_and_names_its_epoch() {
 
 #[test]
 fn kek_leaves_the_ring_only_wrapped_and_comes_back_the_same() {
-    let (world, control, edge) = (World::new(), KeyRing::new(CLUSTER), KeyRing::new(CLUSTER));
-    world.install(&control, 1);
-    let minted = world.mint(&control, 1);
-    let sealed = world.seal(&control, &minted, b"text");
+    let (fixture, control, edge) = (Fixture::new(), KeyRing::new(CLUSTER), KeyRing::new(CLUSTER));
+    fixture.install(&control, 1);
+    let minted = fixture.mint(&control, 1);
+    let sealed = fixture.seal(&control, &minted, b"text");
 
-    let pair = NodeKeyPair::generate(&world.entropy).unwrap();
+    let pair = NodeKeyPair::generate(&fixture.entropy).unwrap();
     let epoch = KekEpoch::new(1);
-    let envelope = control.seal_envelope(&world.entropy, &world.domain, epoch, NodeId::new(4), pair.public()).unwrap();
-    let name = KekName { cluster: CLUSTER, domain: &world.domain, epoch };
-    edge.open_envelope(NodeId::new(4), &pair, &world.domain, epoch, &world.announced(1), &envelope).unwrap();
-    assert_eq!(world.open(&edge, &minted, &sealed).unwrap(), b"text");
+    let envelope = control.seal_envelope(&fixture.entropy, &fixture.domain, epoch, NodeId::new(4), pair.public()).unwrap();
+    let name = KekName { cluster: CLUSTER, domain: &fixture.domain, epoch };
+    edge.open_envelope(NodeId::new(4), &pair, &fixture.domain, epoch, &fixture.announced(1), &envelope).unwrap();
+    assert_eq!(fixture.open(&edge, &minted, &sealed).unwrap(), b"text");
 
-    let root = FileRoot::create(&SimDisk::new(), &world.entropy, Path::new("root")).unwrap();
-    let wrapped = control.wrap_kek(&world.entropy, &root, &world.domain, epoch).unwrap();
+    let root = FileRoot::create(&SimDisk::new(), &fixture.entropy, Path::new("root")).unwrap();
+    let wrapped = control.wrap_kek(&fixture.entropy, &root, &fixture.domain, epoch).unwrap();
     let restarted = KeyRing::new(CLUSTER);
-    restarted.unlock_kek(&root, &world.domain, epoch, &world.announced(1), wrapped.as_bytes()).unwrap();
-    assert_eq!(world.open(&restarted, &minted, &sealed).unwrap(), b"text");
+    restarted.unlock_kek(&root, &fixture.domain, epoch, &fixture.announced(1), wrapped.as_bytes()).unwrap();
+    assert_eq!(fixture.open(&restarted, &minted, &sealed).unwrap(), b"text");
 
     // HPKE's base mode does not authenticate the sender. The commitment stops a KEK that a stranger has sealed.
-    let forged = seal::seal_envelope(&world.entropy, &name, NodeId::new(4), pair.public(), &kek(66)).unwrap();
-    let rejected = KeyRing::new(CLUSTER).open_envelope(NodeId::new(4), &pair, &world.domain, epoch, &world.announced(1), &forged);
+    let forged = seal::seal_envelope(&fixture.entropy, &name, NodeId::new(4), pair.public(), &kek(66)).unwrap();
+    let rejected = KeyRing::new(CLUSTER).open_envelope(NodeId::new(4), &pair, &fixture.domain, epoch, &fixture.announced(1), &forged);
     assert!(matches!(rejected, Err(SealError::CommitmentMismatch { .. })));
 }
 
 #[test]
 fn ring_shared_by_threads_opens_right_or_says_unavailable() {
-    let (world, ring) = (World::new(), KeyRing::with_cache(CLUSTER, 2));
-    world.install(&ring, 1);
-    world.install(&ring, 2);
+    let (fixture, ring) = (Fixture::new(), KeyRing::with_cache(CLUSTER, 2));
+    fixture.install(&ring, 1);
+    fixture.install(&ring, 2);
     let values: Vec<_> = (0..6u8)
         .map(|number| {
-            let minted = world.mint(&ring, 1 + u32::from(number % 2));
-            let sealed = world.seal(&ring, &minted, &[number]);
+            let minted = fixture.mint(&ring, 1 + u32::from(number % 2));
+            let sealed = fixture.seal(&ring, &minted, &[number]);
             (number, minted, sealed)
         })
         .collect();
@@ -269,7 +269,7 @@ fn ring_shared_by_threads_opens_right_or_says_unavailable() {
                 threads.spawn(|| {
                     for turn in 0..400 {
                         let (number, minted, sealed) = &values[turn % values.len()];
-                        match world.open(&ring, minted, sealed) {
+                        match fixture.open(&ring, minted, sealed) {
                             Ok(plain) => assert_eq!(plain, [*number]),
                             Err(SealError::KeyUnavailable { epoch, .. }) => assert_eq!(epoch.get(), 1),
                             Err(error) => panic!("{error}"),
@@ -280,16 +280,16 @@ fn ring_shared_by_threads_opens_right_or_says_unavailable() {
             .collect();
         threads.spawn(|| {
             while !done.load(Ordering::Relaxed) {
-                ring.remove_kek(&world.domain, KekEpoch::new(1));
-                world.install(&ring, 1);
+                ring.remove_kek(&fixture.domain, KekEpoch::new(1));
+                fixture.install(&ring, 1);
             }
         });
         let results: Vec<_> = readers.into_iter().map(|reader| reader.join()).collect();
         done.store(true, Ordering::Relaxed);
         results.into_iter().for_each(|result| result.unwrap());
     });
-    ring.remove_kek(&world.domain, KekEpoch::new(1));
+    ring.remove_kek(&fixture.domain, KekEpoch::new(1));
     for (_, minted, sealed) in values.iter().filter(|(number, ..)| number % 2 == 0) {
-        assert!(world.open(&ring, minted, sealed).is_err(), "nothing of a removed epoch stays cached");
+        assert!(fixture.open(&ring, minted, sealed).is_err(), "nothing of a removed epoch stays cached");
     }
 }

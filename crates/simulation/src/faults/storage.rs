@@ -13,7 +13,7 @@ use openraft::AsyncRuntime;
 use sim_runtime::SimRuntime;
 
 use super::Lane;
-use crate::{World, clock::until, runtime::lock, voter::Voter};
+use crate::{Simulation, clock::until, runtime::lock, voter::Voter};
 
 /// Enough for several rounds of reports.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
@@ -42,14 +42,14 @@ impl Lane<'_> {
     }
 
     pub(super) async fn strike_storage(&self, fault: StorageFault, voter: Arc<Voter>) {
-        let world = self.world;
-        if !lock(&world.todo).is_empty() {
+        let sim = self.sim;
+        if !lock(&sim.todo).is_empty() {
             return;
         }
 
         // If no further voter may lose data, one that is being repaired loses it again.
-        let mut unrepaired = world.list_unrepaired();
-        let has_spare_voter = unrepaired.len() < (world.fleet.alive().len() - 1) / 2;
+        let mut unrepaired = sim.list_unrepaired();
+        let has_spare_voter = unrepaired.len() < (sim.fleet.alive().len() - 1) / 2;
         let voter = if has_spare_voter { voter } else { unrepaired.pop().unwrap_or(voter) };
 
         match fault {
@@ -64,7 +64,7 @@ impl Lane<'_> {
             StorageFault::CorruptRunning => {
                 voter.may_stop.store(true, Ordering::Relaxed);
                 self.corrupt_file(&voter);
-                world.history.count("files corrupted under a running voter");
+                sim.history.count("files corrupted under a running voter");
                 self.pause(4_000).await;
                 voter.kill();
                 voter.expect_data_loss();
@@ -72,17 +72,17 @@ impl Lane<'_> {
         }
 
         if !voter.is_running() && self.draw(3) == 0 {
-            world.history.count("power cuts at the start after a storage fault");
+            sim.history.count("power cuts at the start after a storage fault");
             voter.disk.lose_power_after(self.draw(60));
             let _ = voter.start().await;
             self.at_the_latest(voter.disk.power_lost()).await;
             voter.crash(&self.entropy);
         }
-        world.start_voter(&voter).await;
+        sim.start_voter(&voter).await;
     }
 
     fn wipe(&self, voter: &Voter) {
-        self.world.history.count("voter logs wiped");
+        self.sim.history.count("voter logs wiped");
         voter.crash(&self.entropy);
         voter.expect_data_loss();
         voter.disk.lose("log");
@@ -92,44 +92,44 @@ impl Lane<'_> {
     }
 
     async fn wipe_and_lose_quorum(&self, voter: &Voter) {
-        let (lagging, holders) = self.world.split_others(voter);
+        let (lagging, holders) = self.sim.split_others(voter);
         for other in &lagging {
             other.crash(&self.entropy);
         }
-        self.world.await_writes(5).await;
+        self.sim.await_writes(5).await;
 
         self.wipe(voter);
         for other in &holders {
             other.crash(&self.entropy);
         }
-        self.world.start_voter(voter).await;
+        self.sim.start_voter(voter).await;
         for other in &lagging {
-            self.world.start_voter(other).await;
+            self.sim.start_voter(other).await;
         }
 
         SimRuntime::sleep(ELECTION_TIME).await;
         for other in &holders {
-            self.world.start_voter(other).await;
+            self.sim.start_voter(other).await;
         }
     }
 
     async fn roll_back(&self, voter: &Voter) {
-        let world = self.world;
+        let sim = self.sim;
         let Some(last) = voter.status().and_then(|status| status.last_log) else { return };
         let image = voter.disk.image();
         self.pause(1_000).await;
 
         let knows_more =
             |peer: &Arc<Voter>| peer.status().is_some_and(|status| status.log_ends.get(&voter.node) > Some(&(last.get() + 10)));
-        if !until(|| world.fleet.alive().iter().all(knows_more), REPORT_TIMEOUT).await {
+        if !until(|| sim.fleet.alive().iter().all(knows_more), REPORT_TIMEOUT).await {
             return;
         }
 
-        world.history.count("voters rolled back");
+        sim.history.count("voters rolled back");
         voter.crash(&self.entropy);
         voter.expect_data_loss();
         voter.disk.restore(&image);
-        world.start_voter(voter).await;
+        sim.start_voter(voter).await;
 
         // The peers would forget the rollback if the next fault crashed them first.
         let has_noticed = || voter.status().is_some_and(|status| status.data_fault.is_some() || status.last_log > Some(last));
@@ -142,7 +142,7 @@ impl Lane<'_> {
         let Some(path) = files.get(self.draw(files.len().max(1) as u64) as usize) else { return };
         let offset = self.draw(voter.disk.count_used_bytes(path).max(1));
 
-        let history = &self.world.history;
+        let history = &self.sim.history;
         history.event(format_args!("{} of voter {} is corrupt at {offset}", path.display(), voter.node));
         voter.expect_data_loss();
         if self.draw(3) == 0 {
@@ -155,7 +155,7 @@ impl Lane<'_> {
     }
 }
 
-impl World {
+impl Simulation {
     pub(crate) fn list_unrepaired(&self) -> Vec<Arc<Voter>> {
         self.fleet.alive().into_iter().filter(|voter| voter.status().is_none_or(|status| status.data_fault.is_some())).collect()
     }

@@ -5,12 +5,12 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use state::{State, record::NodeRole};
 use types::{NodeId, Position};
 
-use crate::{HEAL_MAX, World, clock::until, edge::Edge, keys::domain};
+use crate::{HEAL_MAX, Simulation, clock::until, edge::Edge, keys::domain};
 
 /// A report that a relay has dropped is made up for at the next roll call.
 const RECEIPT_MAX: Duration = HEAL_MAX.saturating_add(feed::ROLL_CALL_INTERVAL);
 
-impl World {
+impl Simulation {
     /// Returns the nodes that relay.
     pub(crate) fn relays(&self) -> impl Iterator<Item = &Arc<Edge>> {
         self.edges.iter().filter(|edge| edge.place.relays)

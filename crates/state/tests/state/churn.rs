@@ -11,11 +11,11 @@ use state::{
 };
 use types::{KekEpoch, KeyDomain, LogIndex, NodeId, UnixMillis};
 
-use crate::world::{envelope, hash, init, new_node, operator, token};
+use crate::fixture::{envelope, hash, init, new_node, operator, token};
 
 const LEADER: Principal = Principal::Node { node: NodeId::new(1) };
 
-/// Unlike [`World`](crate::world::World), this has no follower to compare after each of its many commands.
+/// Unlike [`Fixture`](crate::fixture::Fixture), this has no follower to compare after each of its many commands.
 struct Cluster {
     state: State,
     now: UnixMillis,

@@ -3,9 +3,9 @@
 use state::{CommandBody, GrantScope, MemberRef, Permission, RejectionKind, TokenHolder, limits::TOKENS_PER_MEMBER_MAX};
 use types::{FeatureLevel, TokenId, UnixMillis};
 
-use crate::world::{World, hash, id, init};
+use crate::fixture::{Fixture, hash, id, init};
 
-fn create(world: &mut World, member: &MemberRef, number: usize) -> Result<(), RejectionKind> {
+fn create(fixture: &mut Fixture, member: &MemberRef, number: usize) -> Result<(), RejectionKind> {
     let name = format!("t{number}");
     let body = CommandBody::CreateToken {
         token: TokenId::from_bytes(id(&name)),
@@ -13,24 +13,24 @@ fn create(world: &mut World, member: &MemberRef, number: usize) -> Result<(), Re
         holder: TokenHolder::Member(member.clone()),
         permission: Permission::Read,
         reach: vec![GrantScope::Cluster],
-        expires: Some(UnixMillis::new(world.clock + 60_000)),
+        expires: Some(UnixMillis::new(fixture.clock + 60_000)),
     };
-    world.root(body).result.map(drop).map_err(|rejection| rejection.kind)
+    fixture.root(body).result.map(drop).map_err(|rejection| rejection.kind)
 }
 
 /// Gives a member as many tokens as it may have, and one more after they have expired.
 fn one_more(level: u32) -> Result<(), RejectionKind> {
-    let (mut world, mut init) = (World::empty(), init());
+    let (mut fixture, mut init) = (Fixture::empty(), init());
     init.settings.feature_level = FeatureLevel::new(level);
-    world.apply(state::Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
+    fixture.apply(state::Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
     let member = MemberRef { account: None, name: "ci".parse().unwrap() };
-    world.root(CommandBody::CreateMember { member: member.clone(), grants: Vec::new() }).result.unwrap();
+    fixture.root(CommandBody::CreateMember { member: member.clone(), grants: Vec::new() }).result.unwrap();
     for number in 0..TOKENS_PER_MEMBER_MAX {
-        create(&mut world, &member, number).unwrap();
+        create(&mut fixture, &member, number).unwrap();
     }
-    assert_eq!(create(&mut world, &member, 1000), Err(RejectionKind::QuotaExceeded));
-    world.clock += 120_000;
-    create(&mut world, &member, 1001)
+    assert_eq!(create(&mut fixture, &member, 1000), Err(RejectionKind::QuotaExceeded));
+    fixture.clock += 120_000;
+    create(&mut fixture, &member, 1001)
 }
 
 #[test]

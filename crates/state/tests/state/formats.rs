@@ -13,7 +13,7 @@ use types::{
     WorkerVersionId,
 };
 
-use super::world::World;
+use super::fixture::Fixture;
 
 fn bytes16() -> impl Strategy<Value = [u8; 16]> {
     // Use few different bytes, so that keys share prefixes.
@@ -235,9 +235,9 @@ proptest! {
 
 #[test]
 fn command_cut_off_or_with_more_is_rejected() {
-    let world = World::new();
-    let bytes = world.log[0].encode();
-    assert_eq!(Command::decode(&bytes).unwrap(), world.log[0]);
+    let fixture = Fixture::new();
+    let bytes = fixture.log[0].encode();
+    assert_eq!(Command::decode(&bytes).unwrap(), fixture.log[0]);
     for length in 0..bytes.len() {
         assert!(matches!(Command::decode(&bytes[..length]), Err(CommandError::Format(_))), "{length}");
     }
@@ -248,8 +248,8 @@ fn command_cut_off_or_with_more_is_rejected() {
 
 #[test]
 fn command_of_a_newer_level_kind_or_format_is_told_apart() {
-    let world = World::new();
-    let bytes = world.command(Principal::System, None, CommandBody::Tick).encode();
+    let fixture = Fixture::new();
+    let bytes = fixture.command(Principal::System, None, CommandBody::Tick).encode();
     let with = |place: usize, byte: u8| {
         let mut bytes = bytes.to_vec();
         bytes[place] = byte;
@@ -276,8 +276,8 @@ fn command_longer_than_allowed_is_rejected() {
 
 #[test]
 fn command_shows_kind_and_length_only() {
-    let world = World::new();
-    let command = &world.log[0];
+    let fixture = Fixture::new();
+    let command = &fixture.log[0];
     assert_eq!(command.to_string(), format!("init-cluster ({} bytes)", command.encode().len()));
     let debug = format!("{command:?}{:?}", command.body);
     assert!(!debug.contains("114, 111, 111, 116"), "the hash of the token: {debug}");
@@ -297,8 +297,8 @@ fn key_bytes_of_every_length_are_kept_and_order_as_bytes_do() {
 
 #[test]
 fn change_set_bytes_round_trip_and_share_their_memory() {
-    let world = World::new();
-    let set = &world.sets[0];
+    let fixture = Fixture::new();
+    let set = &fixture.sets[0];
     let read = ChangeSet::decode(set.encoded().clone()).unwrap();
     assert_eq!(&read, set.as_ref());
     let (start, end) = (set.encoded().as_ptr() as usize, set.encoded().as_ptr() as usize + set.encoded().len());

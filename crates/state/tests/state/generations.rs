@@ -7,7 +7,7 @@ use state::{
 };
 use types::{Generation, KekEpoch, KeyDomain, NodeId, Position, Revision, UnixMillis};
 
-use crate::world::{World, account, count_session_records, hash, new_node, operator};
+use crate::fixture::{Fixture, account, count_session_records, hash, new_node, operator};
 
 const NEW: NodeId = NodeId::new(9);
 
@@ -15,10 +15,10 @@ pub(crate) fn signature(bytes: &[u8]) -> [u8; 64] {
     std::array::from_fn(|place| bytes[place % bytes.len()])
 }
 
-fn world() -> World {
-    let mut world = World::new();
-    world.root(CommandBody::CreateAccount { account: account("main"), name: "main".parse().unwrap() }).result.unwrap();
-    world
+fn fixture() -> Fixture {
+    let mut fixture = Fixture::new();
+    fixture.root(CommandBody::CreateAccount { account: account("main"), name: "main".parse().unwrap() }).result.unwrap();
+    fixture
 }
 
 pub(crate) fn beginning() -> GenerationPlan {
@@ -41,16 +41,16 @@ fn at(generation: u32, revision: u64) -> Position {
 
 #[test]
 fn generation_begins_above_what_edges_hold_and_keeps_its_statement() {
-    let world = world();
-    let begun = begin_generation(&world.state, &beginning(), signature).unwrap();
+    let fixture = fixture();
+    let begun = begin_generation(&fixture.state, &beginning(), signature).unwrap();
     // The beginning is audited like any other change. Its entry follows the restored head, and becomes the new head.
-    let (before, after) = (world.state.audit_head().unwrap(), begun.state.audit_head().unwrap());
+    let (before, after) = (fixture.state.audit_head().unwrap(), begun.state.audit_head().unwrap());
     assert_eq!((begun.audit.sequence, begun.audit.previous), (before.sequence + 1, before.hash));
     assert_eq!((after.sequence, after.hash), (begun.audit.sequence, AuditEntry::hash_of(&begun.audit.encode())));
     assert_eq!((&begun.audit.principal, begun.audit.action), (&AuditPrincipal::RecoveryKey, CommandKind::BeginGeneration));
     let (state, statement) = (&begun.state, begun.signed.statement);
-    assert_eq!((statement.begins, statement.restored), (at(2, 71), world.state.position()));
-    assert_eq!((statement.restored_hash, statement.cluster), (world.state.chain_hash(), begun.state.settings().unwrap().unwrap().cluster));
+    assert_eq!((statement.begins, statement.restored), (at(2, 71), fixture.state.position()));
+    assert_eq!((statement.restored_hash, statement.cluster), (fixture.state.chain_hash(), begun.state.settings().unwrap().unwrap().cluster));
     assert_eq!(begun.signed.signature, signature(&statement.signing_bytes()));
     assert_eq!(state.position(), at(2, 72));
     let kept = state.generation_record(Generation::new(2)).unwrap().unwrap();
@@ -59,40 +59,40 @@ fn generation_begins_above_what_edges_hold_and_keeps_its_statement() {
     assert_eq!((set.hash(statement.cluster), set.version), (statement.signer_set_hash, statement.signer_set));
     assert_eq!(state.settings().unwrap().unwrap().signer_set, 2);
     assert_eq!(state.first_signer_set().unwrap().map(|set| set.version), Some(2), "who joins now pins this one");
-    assert_eq!(world.state.first_signer_set().unwrap().map(|set| set.version), Some(1));
+    assert_eq!(fixture.state.first_signer_set().unwrap().map(|set| set.version), Some(1));
     // A removed node is revoked, and cannot open anything that is sealed from now on.
     assert_eq!(state.settings().unwrap().unwrap().dek_era, 1);
     assert_eq!(state.node(NodeId::new(1)).unwrap().unwrap().revoked, Some(UnixMillis::new(5000)));
     assert_eq!(state.node(NEW).unwrap().unwrap().created, UnixMillis::new(5000));
     let envelope = |node| state.envelope(&KeyDomain::global(), KekEpoch::new(1), EnvelopeHolder::Node(node)).unwrap();
     assert!(envelope(NEW).is_some() && envelope(NodeId::new(2)).is_some() && envelope(NodeId::new(1)).is_none());
-    assert_eq!(state.account(account("main")).unwrap(), world.state.account(account("main")).unwrap());
+    assert_eq!(state.account(account("main")).unwrap(), fixture.state.account(account("main")).unwrap());
     // Both change sets continue the chain of the restored state. The signed statement covers the first one.
     let [first, second] = &begun.sets;
-    assert_eq!((first.header.previous, first.hash, second.header.previous), (world.state.chain_hash(), statement.chain_hash, first.hash));
+    assert_eq!((first.header.previous, first.hash, second.header.previous), (fixture.state.chain_hash(), statement.chain_hash, first.hash));
     assert_eq!((first.position(), second.position()), (at(2, 71), at(2, 72)));
 }
 
 #[test]
 fn generation_is_loaded_from_its_records_and_goes_on_by_commands() {
-    let mut world = world();
-    let begun = begin_generation(&world.state, &beginning(), signature).unwrap();
+    let mut fixture = fixture();
+    let begun = begin_generation(&fixture.state, &beginning(), signature).unwrap();
     let loaded = State::from_records(begun.state.records()).unwrap();
     assert_eq!((loaded.head(), loaded.state_root()), (begun.state.head(), begun.state.state_root()));
-    assert_eq!((loaded.applied_index(), loaded.last_time()), (world.state.applied_index(), UnixMillis::new(5000)));
-    world.follower = loaded.propagated().clone();
-    world.state = loaded;
+    assert_eq!((loaded.applied_index(), loaded.last_time()), (fixture.state.applied_index(), UnixMillis::new(5000)));
+    fixture.follower = loaded.propagated().clone();
+    fixture.state = loaded;
     let body = CommandBody::CreateAccount { account: account("other"), name: "other".parse().unwrap() };
-    let applied = world.apply(operator("root"), None, body);
+    let applied = fixture.apply(operator("root"), None, body);
     assert_eq!(applied.result.unwrap().position, at(2, 73));
     let twice =
-        begin_generation(&world.state, &GenerationPlan { nodes: Vec::new(), remove: Vec::new(), ..beginning() }, signature).unwrap();
+        begin_generation(&fixture.state, &GenerationPlan { nodes: Vec::new(), remove: Vec::new(), ..beginning() }, signature).unwrap();
     assert_eq!(twice.signed.statement.begins, at(3, 74), "the restored revision counts where it is higher");
 }
 
 #[test]
 fn generation_that_cannot_begin_says_why() {
-    let world = world();
+    let fixture = fixture();
     type Change = fn(&mut GenerationPlan);
     type Expected = fn(&GenerationError) -> bool;
     let cases: [(&str, Change, Expected); 9] = [
@@ -117,12 +117,12 @@ fn generation_that_cannot_begin_says_why() {
     for (case, change, expected) in cases {
         let mut beginning = beginning();
         change(&mut beginning);
-        let error = begin_generation(&world.state, &beginning, signature).unwrap_err();
+        let error = begin_generation(&fixture.state, &beginning, signature).unwrap_err();
         assert!(expected(&error), "{case}: {error}");
     }
     assert_eq!(begin_generation(&State::empty(), &beginning(), signature).unwrap_err(), GenerationError::Empty);
     let key = TypedKey::Recovery.encode();
-    let records: Vec<_> = world.state.records().filter(|(other, _)| *other != key).collect();
+    let records: Vec<_> = fixture.state.records().filter(|(other, _)| *other != key).collect();
     // Without this record the state root does not match the head, so the records cannot be loaded.
     assert!(State::from_records(records).is_err());
     assert!(REVISIONS_SPARED > u64::from(u32::MAX));
@@ -130,7 +130,7 @@ fn generation_that_cannot_begin_says_why() {
 
 #[test]
 fn statement_of_a_generation_round_trips_and_no_byte_of_it_can_be_changed_unseen() {
-    let signed = begin_generation(&world().state, &beginning(), signature).unwrap().signed;
+    let signed = begin_generation(&fixture().state, &beginning(), signature).unwrap().signed;
     let bytes = signed.encode();
     assert_eq!(bytes.len(), 242);
     assert_eq!(SignedGeneration::decode(&bytes), Ok(signed));
@@ -151,13 +151,13 @@ fn statement_of_a_generation_round_trips_and_no_byte_of_it_can_be_changed_unseen
 
 #[test]
 fn generation_has_no_sessions_and_no_codes() {
-    let (mut world, mut init) = (World::empty(), crate::world::init());
+    let (mut fixture, mut init) = (Fixture::empty(), crate::fixture::init());
     init.settings.feature_level = state::FEATURE_LEVEL_MAX;
-    world.apply(state::Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
+    fixture.apply(state::Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
     for code in ["spent", "open"] {
-        world.root(CommandBody::CreateSignInCode { code: hash(code) }).result.unwrap();
+        fixture.root(CommandBody::CreateSignInCode { code: hash(code) }).result.unwrap();
     }
-    world.root(CommandBody::StartSession { code: hash("spent"), session: hash("session") }).result.unwrap();
-    let begun = begin_generation(&world.state, &beginning(), signature).unwrap();
-    assert_eq!([&world.state, &begun.state].map(count_session_records), [6, 0]);
+    fixture.root(CommandBody::StartSession { code: hash("spent"), session: hash("session") }).result.unwrap();
+    let begun = begin_generation(&fixture.state, &beginning(), signature).unwrap();
+    assert_eq!([&fixture.state, &begun.state].map(count_session_records), [6, 0]);
 }

@@ -13,7 +13,7 @@ use types::{ConsumerRef, KeyDomain, LogIndex, NodeId, UnixMillis};
 
 use crate::{
     generations::{beginning, signature},
-    world::{World, account, hash, init, new_node, operator, token},
+    fixture::{Fixture, account, hash, init, new_node, operator, token},
 };
 
 const LEADER: Principal = Principal::Node { node: NodeId::new(1) };
@@ -45,23 +45,23 @@ fn make_login(state: &State, name: &str) -> CommandBody {
     CommandBody::LogIn(Box::new(NewLogin { matched, member: member(), token: token(name), hash: hash(name), name: name.parse().unwrap() }))
 }
 
-impl World {
+impl Fixture {
     /// Has an issuer of each preset, a consumer, and a member who may do everything.
     fn with_issuers() -> Self {
-        let (mut world, mut init) = (Self::empty(), init());
+        let (mut fixture, mut init) = (Self::empty(), init());
         init.settings.feature_level = FEATURE_LEVEL_MAX;
-        world.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
-        world.root(CommandBody::CreateAccount { account: account("acme"), name: "acme".parse().unwrap() }).result.unwrap();
-        world.root(CommandBody::CreateConsumer { consumer: shop() }).result.unwrap();
+        fixture.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
+        fixture.root(CommandBody::CreateAccount { account: account("acme"), name: "acme".parse().unwrap() }).result.unwrap();
+        fixture.root(CommandBody::CreateConsumer { consumer: shop() }).result.unwrap();
         let grants = vec![Grant { role: Role::SuperAdministrator, scope: GrantScope::Cluster }];
-        world.root(CommandBody::CreateMember { member: member(), grants }).result.unwrap();
+        fixture.root(CommandBody::CreateMember { member: member(), grants }).result.unwrap();
         for preset in Preset::ALL {
             let url = format!("https://{}.example", preset.name());
             let settings = Box::new(IssuerSettings { url, preset, fetches_keys: false, ca_pem: None, client_id: None, scopes: Vec::new() });
             let published = IssuerKeys { keys: Vec::new(), endpoints: None };
-            world.root(CommandBody::PutIssuer { issuer: name_rule(preset).issuer, settings, published, replace: false }).result.unwrap();
+            fixture.root(CommandBody::PutIssuer { issuer: name_rule(preset).issuer, settings, published, replace: false }).result.unwrap();
         }
-        world
+        fixture
     }
 
     /// Returns the name of the reason, or `done`.
@@ -90,7 +90,7 @@ impl World {
 
 #[test]
 fn rule_on_names_or_addresses_alone_is_rejected() {
-    let mut world = World::with_issuers();
+    let mut fixture = Fixture::with_issuers();
     for (preset, claim) in [
         (Preset::Github, "/ref"),
         (Preset::Github, "/sub"),
@@ -101,21 +101,21 @@ fn rule_on_names_or_addresses_alone_is_rejected() {
         (Preset::Generic, "/email"),
         (Preset::Generic, "/hasgroups"),
     ] {
-        assert_eq!(world.add_rule(preset, claim, give_logins(1, 1)), "rule_too_wide", "{claim}");
+        assert_eq!(fixture.add_rule(preset, claim, give_logins(1, 1)), "rule_too_wide", "{claim}");
     }
-    assert_eq!(world.add_rule(Preset::Generic, "/https:~1~1example.com~1groups", give_logins(1, 1)), "done");
+    assert_eq!(fixture.add_rule(Preset::Generic, "/https:~1~1example.com~1groups", give_logins(1, 1)), "done");
 }
 
 #[test]
 fn replaced_issuer_keeps_its_use_and_takes_no_keys_of_another_with_its_url() {
-    let mut world = World::with_issuers();
+    let mut fixture = Fixture::with_issuers();
     let mut put = |issuer: &str, key: &str, client_id: Option<&str>| {
         let (url, client_id) = ("https://kubernetes.default".to_owned(), client_id.map(str::to_owned));
         let settings =
             Box::new(IssuerSettings { url, preset: Preset::Generic, fetches_keys: false, ca_pem: None, client_id, scopes: vec![] });
         let keys = vec![IssuerKey { id: key.into(), public: PublicKey::Es256 { x: key.into(), y: key.into() } }];
         let published = IssuerKeys { keys, endpoints: None };
-        world.attempt(operator("root"), CommandBody::PutIssuer { issuer: issuer.parse().unwrap(), settings, published, replace: true })
+        fixture.attempt(operator("root"), CommandBody::PutIssuer { issuer: issuer.parse().unwrap(), settings, published, replace: true })
     };
     assert_eq!([put("prod", "one", None), put("stage", "two", None), put("prod", "one", None)], ["done"; 3]);
     assert_eq!([put("third", "two", None), put("prod", "two", None)], ["issuer_has_twin"; 2]);
@@ -124,35 +124,35 @@ fn replaced_issuer_keeps_its_use_and_takes_no_keys_of_another_with_its_url() {
 
 #[test]
 fn edges_hold_only_rules_for_lookups_and_those_end_with_their_consumer() {
-    let mut world = World::with_issuers();
-    let count = |world: &World| world.follower.records().filter(|(key, _)| key.keyspace() == Some(Keyspace::LookupRule)).count();
-    assert_eq!(world.add_rule(Preset::Github, "/repository_id", give_logins(1, 1)), "done");
-    assert_eq!(world.add_rule(Preset::Kubernetes, "/sub", RuleResult::Consumer(shop())), "done");
-    assert_eq!(count(&world), 1);
-    let edition = world.follower.issuers_edition().unwrap();
-    world.root(CommandBody::DeleteConsumer { consumer: shop() }).result.unwrap();
-    assert_eq!((count(&world), world.state.rule(&name_rule(Preset::Kubernetes))), (0, Ok(None)));
-    assert_ne!(world.follower.issuers_edition().unwrap(), edition);
+    let mut fixture = Fixture::with_issuers();
+    let count = |fixture: &Fixture| fixture.follower.records().filter(|(key, _)| key.keyspace() == Some(Keyspace::LookupRule)).count();
+    assert_eq!(fixture.add_rule(Preset::Github, "/repository_id", give_logins(1, 1)), "done");
+    assert_eq!(fixture.add_rule(Preset::Kubernetes, "/sub", RuleResult::Consumer(shop())), "done");
+    assert_eq!(count(&fixture), 1);
+    let edition = fixture.follower.issuers_edition().unwrap();
+    fixture.root(CommandBody::DeleteConsumer { consumer: shop() }).result.unwrap();
+    assert_eq!((count(&fixture), fixture.state.rule(&name_rule(Preset::Kubernetes))), (0, Ok(None)));
+    assert_ne!(fixture.follower.issuers_edition().unwrap(), edition);
 }
 
 #[test]
 fn logins_keep_to_the_rate_and_the_cap_of_their_rule() {
-    let mut world = World::with_issuers();
-    world.add_rule(Preset::Github, "/repository_id", give_logins(3, 2));
-    assert_eq!(["a", "b", "c"].map(|name| world.log_in(name)), ["done", "done", "logins_too_fast"]);
-    world.clock += 60_000;
-    assert_eq!(["c", "d"].map(|name| world.log_in(name)), ["done", "too_many_logins"]);
-    world.root(CommandBody::RevokeOperatorToken { token: token("a") }).result.unwrap();
-    assert_eq!(world.log_in("d"), "done");
-    assert_eq!(world.state.totals().unwrap().operator_tokens, 1);
+    let mut fixture = Fixture::with_issuers();
+    fixture.add_rule(Preset::Github, "/repository_id", give_logins(3, 2));
+    assert_eq!(["a", "b", "c"].map(|name| fixture.log_in(name)), ["done", "done", "logins_too_fast"]);
+    fixture.clock += 60_000;
+    assert_eq!(["c", "d"].map(|name| fixture.log_in(name)), ["done", "too_many_logins"]);
+    fixture.root(CommandBody::RevokeOperatorToken { token: token("a") }).result.unwrap();
+    assert_eq!(fixture.log_in("d"), "done");
+    assert_eq!(fixture.state.totals().unwrap().operator_tokens, 1);
 }
 
 #[test]
 fn login_makes_no_token_that_outlives_it_and_replaces_no_administrator() {
-    let mut world = World::with_issuers();
-    world.add_rule(Preset::Github, "/repository_id", give_logins(1, 1));
-    world.log_in("job");
-    let end = UnixMillis::new(world.clock + LIFETIME_MS);
+    let mut fixture = Fixture::with_issuers();
+    fixture.add_rule(Preset::Github, "/repository_id", give_logins(1, 1));
+    fixture.log_in("job");
+    let end = UnixMillis::new(fixture.clock + LIFETIME_MS);
     let (token_id, hash) = (token("new"), hash("new"));
     let for_shop = |expires| CommandBody::CreateConsumerToken { consumer: shop(), token: token_id, hash, expires };
     let holder = TokenHolder::Member(member());
@@ -162,7 +162,7 @@ fn login_makes_no_token_that_outlives_it_and_replaces_no_administrator() {
         token: NewJoinToken { id: token_id, role, name: None, labels: Default::default(), uses: 1, expires: end },
     };
     let (rule, claims) = (name_rule(Preset::Generic), [("/sub".to_owned(), "me".to_owned())].into());
-    let IssuerRecord { settings, published, .. } = world.state.issuer(&rule.issuer).unwrap().unwrap();
+    let IssuerRecord { settings, published, .. } = fixture.state.issuer(&rule.issuer).unwrap().unwrap();
     let replace_keys = CommandBody::PutIssuer { issuer: rule.issuer.clone(), settings: Box::new(settings), published, replace: true };
     for (body, outcome) in [
         (replace_keys, "login_makes_no_rule"),
@@ -179,27 +179,27 @@ fn login_makes_no_token_that_outlives_it_and_replaces_no_administrator() {
         (roll("root"), "login_makes_no_token"),
         (CommandBody::RevokeOperatorToken { token: token("root") }, "last_administrator_token"),
     ] {
-        assert_eq!(world.attempt(operator("job"), body), outcome);
+        assert_eq!(fixture.attempt(operator("job"), body), outcome);
     }
-    assert_eq!(world.attempt(operator("root"), roll("job")), "login_cannot_be_rolled");
+    assert_eq!(fixture.attempt(operator("root"), roll("job")), "login_cannot_be_rolled");
 }
 
 #[test]
 fn login_ends_with_its_rule_its_member_or_a_restore() {
-    let mut world = World::with_issuers();
-    world.add_rule(Preset::Github, "/repository_id", give_logins(1, 1));
-    world.log_in("old");
-    let late = make_login(&world.state, "late");
-    world.root(CommandBody::DeleteRule { rule: name_rule(Preset::Github) }).result.unwrap();
-    world.add_rule(Preset::Github, "/repository_id", give_logins(1, 1));
-    assert_eq!([world.attempt(LEADER, late), world.log_in("new")], ["no_rule", "done"]);
-    assert_eq!((world.knows_login("old"), world.knows_login("new")), (false, true));
+    let mut fixture = Fixture::with_issuers();
+    fixture.add_rule(Preset::Github, "/repository_id", give_logins(1, 1));
+    fixture.log_in("old");
+    let late = make_login(&fixture.state, "late");
+    fixture.root(CommandBody::DeleteRule { rule: name_rule(Preset::Github) }).result.unwrap();
+    fixture.add_rule(Preset::Github, "/repository_id", give_logins(1, 1));
+    assert_eq!([fixture.attempt(LEADER, late), fixture.log_in("new")], ["no_rule", "done"]);
+    assert_eq!((fixture.knows_login("old"), fixture.knows_login("new")), (false, true));
 
-    let restored = begin_generation(&world.state, &beginning(), signature).unwrap().state;
+    let restored = begin_generation(&fixture.state, &beginning(), signature).unwrap().state;
     assert_eq!(restored.operator(hash("new")), Ok(None));
     assert!(restored.rule(&name_rule(Preset::Github)).unwrap().is_some());
-    world.root(CommandBody::DeleteMember { member: member() }).result.unwrap();
-    assert!(!world.knows_login("new"));
+    fixture.root(CommandBody::DeleteMember { member: member() }).result.unwrap();
+    assert!(!fixture.knows_login("new"));
 }
 
 #[test]
@@ -213,14 +213,14 @@ fn heavy_ten_thousand_expired_logins_leave_nothing_behind() {
 }
 
 fn expire_logins(logins: usize) {
-    let mut world = World::with_issuers();
-    world.add_rule(Preset::Github, "/repository_id", give_logins(LOGINS_MAX, LOGINS_MAX));
+    let mut fixture = Fixture::with_issuers();
+    fixture.add_rule(Preset::Github, "/repository_id", give_logins(LOGINS_MAX, LOGINS_MAX));
     let list_records = |state: &State| -> Vec<_> {
         state.records().filter(|(key, _)| !matches!(key.keyspace(), Some(Keyspace::Head | Keyspace::AuditHead))).collect()
     };
-    let (mut state, tick) = (world.state.clone(), world.command(LEADER, None, CommandBody::Tick));
+    let (mut state, tick) = (fixture.state.clone(), fixture.command(LEADER, None, CommandBody::Tick));
     let apply = |state: &mut State, ms: u64, body| {
-        let (index, stamp) = (LogIndex::new(state.applied_index().get() + 1), UnixMillis::new(world.clock + ms));
+        let (index, stamp) = (LogIndex::new(state.applied_index().get() + 1), UnixMillis::new(fixture.clock + ms));
         state.apply(index, &Command { stamp, body, ..tick.clone() }).unwrap().result.unwrap();
     };
     for number in 0..logins {
@@ -230,32 +230,32 @@ fn expire_logins(logins: usize) {
     for _ in 0..logins.div_ceil(LOGINS_SWEPT_MAX) {
         apply(&mut state, LIFETIME_MS, CommandBody::Tick);
     }
-    assert_eq!(list_records(&state), list_records(&world.state));
-    assert_eq!(state.audit_head().unwrap().sequence, world.state.audit_head().unwrap().sequence + logins as u64);
+    assert_eq!(list_records(&state), list_records(&fixture.state));
+    assert_eq!(state.audit_head().unwrap().sequence, fixture.state.audit_head().unwrap().sequence + logins as u64);
 }
 
 #[test]
 fn pod_token_admits_one_edge_and_a_revoked_machine_none() {
-    let mut world = World::with_issuers();
-    world.add_rule(Preset::Kubernetes, "/sub", RuleResult::Edge([KeyDomain::global()].into()));
-    let (matched, expires) = (match_rule(&world.state, Preset::Kubernetes), UnixMillis::new(world.clock + 600_000));
-    let admit = |world: &mut World, node: u64, machine: &str, jti: &str| {
+    let mut fixture = Fixture::with_issuers();
+    fixture.add_rule(Preset::Kubernetes, "/sub", RuleResult::Edge([KeyDomain::global()].into()));
+    let (matched, expires) = (match_rule(&fixture.state, Preset::Kubernetes), UnixMillis::new(fixture.clock + 600_000));
+    let admit = |fixture: &mut Fixture, node: u64, machine: &str, jti: &str| {
         let node = new_node(node, "worker-1", NodeRole::Edge);
         let enrol = Box::new(EnrolNode { token: hash(jti), node, envelopes: Vec::new(), authority: None, signer_set: None });
         let admission = Box::new(Admission { matched: matched.clone(), machine: hash(machine), expires });
-        world.attempt(LEADER, CommandBody::AdmitEdge { admission, enrol })
+        fixture.attempt(LEADER, CommandBody::AdmitEdge { admission, enrol })
     };
-    assert_eq!(admit(&mut world, 3, "uid-a", "one"), "done");
-    assert_eq!(admit(&mut world, 3, "uid-a", "one"), "done", "the edge has missed its answer");
-    assert_eq!(admit(&mut world, 4, "uid-a", "one"), "pod_token_spent");
-    world.root(CommandBody::RemoveNode { node: NodeId::new(3) }).result.unwrap();
-    assert_eq!(admit(&mut world, 4, "uid-a", "two"), "done");
-    world.root(CommandBody::RevokeNode { node: NodeId::new(4), epochs: Vec::new(), signer_set: None }).result.unwrap();
-    assert_eq!(admit(&mut world, 5, "uid-a", "three"), "machine_revoked");
-    assert_eq!(admit(&mut world, 5, "uid-b", "three"), "done");
+    assert_eq!(admit(&mut fixture, 3, "uid-a", "one"), "done");
+    assert_eq!(admit(&mut fixture, 3, "uid-a", "one"), "done", "the edge has missed its answer");
+    assert_eq!(admit(&mut fixture, 4, "uid-a", "one"), "pod_token_spent");
+    fixture.root(CommandBody::RemoveNode { node: NodeId::new(3) }).result.unwrap();
+    assert_eq!(admit(&mut fixture, 4, "uid-a", "two"), "done");
+    fixture.root(CommandBody::RevokeNode { node: NodeId::new(4), epochs: Vec::new(), signer_set: None }).result.unwrap();
+    assert_eq!(admit(&mut fixture, 5, "uid-a", "three"), "machine_revoked");
+    assert_eq!(admit(&mut fixture, 5, "uid-b", "three"), "done");
 
-    world.clock = expires.get();
-    world.apply(LEADER, None, CommandBody::Tick).result.unwrap();
-    assert!(world.state.records().all(|(key, _)| key.keyspace() != Some(Keyspace::SpentToken)));
-    assert_eq!(admit(&mut world, 6, "uid-c", "one"), "pod_token_spent");
+    fixture.clock = expires.get();
+    fixture.apply(LEADER, None, CommandBody::Tick).result.unwrap();
+    assert!(fixture.state.records().all(|(key, _)| key.keyspace() != Some(Keyspace::SpentToken)));
+    assert_eq!(admit(&mut fixture, 6, "uid-c", "one"), "pod_token_spent");
 }

@@ -14,4 +14,4 @@ mod rejected;
 mod rollouts;
 mod scripts;
 mod time_reset;
-mod world;
+mod fixture;

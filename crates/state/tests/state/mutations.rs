@@ -8,17 +8,17 @@ use types::mutation::{Mutation, with};
 use super::{
     rejected::{accept_rejects_each_kind_of_forgery_by_name_and_whole, apply_out_of_order_halts},
     scripts::{data_keys, requests, roles, secrets_and_versions},
-    world::{World, account},
+    fixture::{Fixture, account},
 };
 
 /// Revisions have no gaps, and a follower accepts each change set.
 fn accounts_are_made_at_one_revision_each() {
-    let mut world = World::new();
+    let mut fixture = Fixture::new();
     for number in 0..40 {
-        let before = world.state.position();
+        let before = fixture.state.position();
         let name = format!("a{number}");
-        world.root(CommandBody::CreateAccount { account: account(&name), name: name.parse().unwrap() });
-        assert_eq!(before.revision.next(), Some(world.state.position().revision));
+        fixture.root(CommandBody::CreateAccount { account: account(&name), name: name.parse().unwrap() });
+        assert_eq!(before.revision.next(), Some(fixture.state.position().revision));
     }
 }
 

@@ -6,49 +6,49 @@ use state::{
 };
 use types::{KekEpoch, KeyDomain, NodeId};
 
-use crate::world::World;
+use crate::fixture::Fixture;
 
 const CONTROL: NodeId = NodeId::new(1);
 const EDGE: NodeId = NodeId::new(2);
 
-fn replace(world: &mut World, node: NodeId, (old, new): (u8, u8), signer_set: Option<NewSignerSet>) -> Result<(), RejectionKind> {
+fn replace(fixture: &mut Fixture, node: NodeId, (old, new): (u8, u8), signer_set: Option<NewSignerSet>) -> Result<(), RejectionKind> {
     let body =
         CommandBody::ReplaceNodeKeys { node, replaces: vec![old; 44], public_key: vec![new; 44], envelope_key: vec![new; 32], signer_set };
-    world.own(body).result.map(drop).map_err(|rejection| rejection.kind)
+    fixture.own(body).result.map(drop).map_err(|rejection| rejection.kind)
 }
 
-fn replace_both() -> World {
-    let mut world = World::bootstrapped_at(9);
-    world.root(CommandBody::RequestNodeKeys { node: EDGE }).result.unwrap();
-    replace(&mut world, EDGE, (2, 20), None).unwrap();
-    world.own(CommandBody::NoteOldNodeKey { node: EDGE }).result.unwrap();
+fn replace_both() -> Fixture {
+    let mut fixture = Fixture::bootstrapped_at(9);
+    fixture.root(CommandBody::RequestNodeKeys { node: EDGE }).result.unwrap();
+    replace(&mut fixture, EDGE, (2, 20), None).unwrap();
+    fixture.own(CommandBody::NoteOldNodeKey { node: EDGE }).result.unwrap();
     let signatures = vec![SetSignature { signer: CONTROL, signature: vec![0; 64] }];
     let set = NewSignerSet { version: 2, threshold: 1, keys: vec![MemberKey { node: CONTROL, key: [10; 32] }], signatures };
-    replace(&mut world, CONTROL, (1, 10), Some(set)).unwrap();
-    world
+    replace(&mut fixture, CONTROL, (1, 10), Some(set)).unwrap();
+    fixture
 }
 
 #[test]
 fn replacement_rotates_past_an_epoch_in_flight_and_leaves_the_ca_to_the_operator() {
-    let mut world = replace_both();
-    world.root(CommandBody::RotateKek { domains: Vec::new(), reseal: false }).result.unwrap();
-    assert_eq!(world.state.kek_rotation().unwrap().unwrap().replaces, [(KeyDomain::global(), KekEpoch::new(2))]);
-    assert_eq!(world.follower.key_request(EDGE).unwrap(), None);
-    assert_eq!([CONTROL, EDGE].map(|node| world.state.replaced_keys(node).unwrap().unwrap().authority), [Some(1), None]);
-    assert!(world.state.trust().unwrap().is_none());
+    let mut fixture = replace_both();
+    fixture.root(CommandBody::RotateKek { domains: Vec::new(), reseal: false }).result.unwrap();
+    assert_eq!(fixture.state.kek_rotation().unwrap().unwrap().replaces, [(KeyDomain::global(), KekEpoch::new(2))]);
+    assert_eq!(fixture.follower.key_request(EDGE).unwrap(), None);
+    assert_eq!([CONTROL, EDGE].map(|node| fixture.state.replaced_keys(node).unwrap().unwrap().authority), [Some(1), None]);
+    assert!(fixture.state.trust().unwrap().is_none());
 }
 
 #[test]
 fn replacement_needs_the_current_key_and_an_unused_one_and_keeps_the_alert() {
-    let mut world = replace_both();
-    assert_eq!(replace(&mut world, EDGE, (2, 21), None), Err(RejectionKind::Precondition));
+    let mut fixture = replace_both();
+    assert_eq!(replace(&mut fixture, EDGE, (2, 21), None), Err(RejectionKind::Precondition));
     for used in [2, 10] {
-        assert_eq!(replace(&mut world, EDGE, (20, used), None), Err(RejectionKind::AlreadyExists));
+        assert_eq!(replace(&mut fixture, EDGE, (20, used), None), Err(RejectionKind::AlreadyExists));
     }
-    assert_eq!(replace(&mut world, CONTROL, (10, 11), None), Err(RejectionKind::InvalidArgument));
-    replace(&mut world, EDGE, (20, 21), None).unwrap();
-    assert!(world.state.replaced_keys(EDGE).unwrap().unwrap().old_key_seen.is_some());
-    world.root(CommandBody::RemoveNode { node: EDGE }).result.unwrap();
-    assert_eq!(replace(&mut world, EDGE, (21, 22), None), Err(RejectionKind::Precondition));
-    assert!(replace(&mut World::bootstrapped_at(8), EDGE, (2, 20), None).is_err());
+    assert_eq!(replace(&mut fixture, CONTROL, (10, 11), None), Err(RejectionKind::InvalidArgument));
+    replace(&mut fixture, EDGE, (20, 21), None).unwrap();
+    assert!(fixture.state.replaced_keys(EDGE).unwrap().unwrap().old_key_seen.is_some());
+    fixture.root(CommandBody::RemoveNode { node: EDGE }).result.unwrap();
+    assert_eq!(replace(&mut fixture, EDGE, (21, 22), None), Err(RejectionKind::Precondition));
+    assert!(replace(&mut Fixture::bootstrapped_at(8), EDGE, (2, 20), None).is_err());
 }

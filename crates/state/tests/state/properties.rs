@@ -11,7 +11,7 @@ use state::{
 };
 use types::{ClusterId, Comment, ConsumerRef, FeatureLevel, KekEpoch, KeyDomain, LogIndex, NodeId, UnixMillis, Version};
 
-use super::world::{World, account, dek, envelope, hash, id, new_dek, new_secret, operator, request, scopes, sealed, secret, store, token};
+use super::fixture::{Fixture, account, dek, envelope, hash, id, new_dek, new_secret, operator, request, scopes, sealed, secret, store, token};
 
 /// One random step: the kind of command, and numbers that choose its arguments.
 #[derive(Clone, Copy, Debug)]
@@ -31,16 +31,16 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 /// The command of a step. There are only a few names, so that commands often concern the same objects.
-fn body(world: &mut World, step: Step) -> CommandBody {
+fn body(fixture: &mut Fixture, step: Step) -> CommandBody {
     let Step { kind, a, b, c, .. } = step;
     let owner = account(["acme", "rival"][usize::from(a % 8 == 0)]);
     let shelf = store(["main", "side", "other"][usize::from(b % 3)]);
     let names = ["A", "B", "C", "D", "E"];
     let (one, two) = (names[usize::from(c % 5)], names[usize::from(a % 5)]);
     let consumer = ConsumerRef::parse(owner, ["worker/web", "access/site", "container/job"][usize::from(b % 3)]).unwrap();
-    let key = world.current_dek(owner).unwrap_or(dek("first"));
+    let key = fixture.current_dek(owner).unwrap_or(dek("first"));
     let key = if c % 16 == 0 { dek(&format!("k{}", a % 4)) } else { key };
-    let value = sealed(world.value_id(), key, usize::from(a) * 8);
+    let value = sealed(fixture.value_id(), key, usize::from(a) * 8);
     match kind % 34 {
         0 => CommandBody::CreateAccount { account: owner, name: "x".parse().unwrap() },
         1 | 2 => {
@@ -56,9 +56,9 @@ fn body(world: &mut World, step: Step) -> CommandBody {
             CommandBody::EditStore { account: owner, store: shelf, scopes }
         }
         4..=7 => {
-            let brings = world.current_dek(owner).is_none() || c % 8 == 0;
-            let brought = new_dek(dek(&format!("n{}", world.log.len())), KekEpoch::new(1), world.current_dek(owner));
-            let value = if brings { sealed(world.value_id(), brought.id, 16) } else { value };
+            let brings = fixture.current_dek(owner).is_none() || c % 8 == 0;
+            let brought = new_dek(dek(&format!("n{}", fixture.log.len())), KekEpoch::new(1), fixture.current_dek(owner));
+            let value = if brings { sealed(fixture.value_id(), brought.id, 16) } else { value };
             CommandBody::CreateSecrets {
                 account: owner,
                 store: shelf,
@@ -69,7 +69,7 @@ fn body(world: &mut World, step: Step) -> CommandBody {
         10 if b % 2 == 0 => {
             let same_as = Some(Version::new(u64::from(a % 3)));
             let values = vec![NewValue { secret: secret(one), value, same_as, expect: None, scopes: None, comment: None }];
-            let create = (a % 2 == 0).then(|| new_secret(two, "workers", sealed(world.value_id(), key, 16))).into_iter().collect();
+            let create = (a % 2 == 0).then(|| new_secret(two, "workers", sealed(fixture.value_id(), key, 16))).into_iter().collect();
             CommandBody::SetValues { account: owner, store: shelf, values, create, new_dek: None }
         }
         8..=10 => CommandBody::SetValue {
@@ -124,7 +124,7 @@ fn body(world: &mut World, step: Step) -> CommandBody {
             let epoch = KekEpoch::new(1 + u32::from(c % 2));
             CommandBody::MintDek {
                 account: owner,
-                dek: new_dek(dek(&format!("k{}", a % 4)), epoch, world.current_dek(owner)),
+                dek: new_dek(dek(&format!("k{}", a % 4)), epoch, fixture.current_dek(owner)),
                 grace: b % 2 == 0,
             }
         }
@@ -173,39 +173,39 @@ fn body(world: &mut World, step: Step) -> CommandBody {
             };
             CommandBody::NoteReads { reads: vec![read(one), read(two)] }
         }
-        _ => match world.state.next_job() {
+        _ => match fixture.state.next_job() {
             Some(job) if a % 2 == 0 => CommandBody::Step { job },
             _ => CommandBody::Tick,
         },
     }
 }
 
-fn run(steps: &[Step]) -> World {
-    let mut world = World::new();
+fn run(steps: &[Step]) -> Fixture {
+    let mut fixture = Fixture::new();
     for (account_name, key) in [("acme", "k1"), ("rival", "r1")] {
         let owner = account(account_name);
-        world.root(CommandBody::CreateAccount { account: owner, name: "x".parse().unwrap() });
-        world.root(CommandBody::MintDek { account: owner, dek: new_dek(dek(key), KekEpoch::new(1), None), grace: true });
+        fixture.root(CommandBody::CreateAccount { account: owner, name: "x".parse().unwrap() });
+        fixture.root(CommandBody::MintDek { account: owner, dek: new_dek(dek(key), KekEpoch::new(1), None), grace: true });
     }
     // Half of the logs rise to the newest level first.
     for level in (2..=FEATURE_LEVEL_MAX.get()).map(FeatureLevel::new).filter(|_| steps.len().is_multiple_of(2)) {
         let (node, feature_level) = (NodeId::new(1), level);
-        world.apply(Principal::Node { node }, None, CommandBody::UpdateNode { node, address: None, feature_level });
-        world.root(CommandBody::RaiseFeatureLevel { to: level }).result.unwrap();
+        fixture.apply(Principal::Node { node }, None, CommandBody::UpdateNode { node, address: None, feature_level });
+        fixture.root(CommandBody::RaiseFeatureLevel { to: level }).result.unwrap();
     }
     for step in steps {
-        world.clock += u64::from(step.wait);
+        fixture.clock += u64::from(step.wait);
         // Leaders change, and the next one's clock may be behind.
-        let ahead = world.clock;
-        world.clock -= u64::from(step.c).min(world.clock);
-        let body = body(&mut world, *step);
+        let ahead = fixture.clock;
+        fixture.clock -= u64::from(step.c).min(fixture.clock);
+        let body = body(&mut fixture, *step);
         let housekeeping = matches!(body, CommandBody::Tick | CommandBody::Step { .. } | CommandBody::NoteReads { .. });
         let principal = if housekeeping { Principal::Node { node: NodeId::new(1) } } else { operator("root") };
         let request = (step.b % 4 == 0).then(|| request(&format!("r{}", step.a % 8), &format!("c{}", step.b % 3)));
-        world.apply(principal, request, body);
-        world.clock = ahead;
+        fixture.apply(principal, request, body);
+        fixture.clock = ahead;
     }
-    world
+    fixture
 }
 
 fn replay(log: &[Command]) -> (State, Vec<state::Applied>) {
@@ -332,14 +332,14 @@ proptest! {
 
     #[test]
     fn log_equal_gives_equal_state_hashes_and_replies(steps in steps()) {
-        let world = run(&steps);
-        let (state, applied) = replay(&world.log);
-        same(&state, &world.state);
+        let fixture = run(&steps);
+        let (state, applied) = replay(&fixture.log);
+        same(&state, &fixture.state);
         is_sound(&state);
         // Each change set equals the one of the first run, byte for byte, and revisions have no gaps.
         let sets: Vec<_> = applied.iter().filter_map(|applied| applied.change_set.clone()).collect();
-        prop_assert_eq!(sets.len(), world.sets.len());
-        for ((one, other), revision) in sets.iter().zip(&world.sets).zip(1..) {
+        prop_assert_eq!(sets.len(), fixture.sets.len());
+        for ((one, other), revision) in sets.iter().zip(&fixture.sets).zip(1..) {
             prop_assert_eq!(one.encoded(), other.encoded());
             prop_assert_eq!(one.position().revision.get(), revision);
         }
@@ -354,32 +354,32 @@ proptest! {
 
     #[test]
     fn state_of_its_records_is_itself(steps in steps()) {
-        let world = run(&steps);
-        same(&State::from_records(world.state.records()).unwrap(), &world.state);
+        let fixture = run(&steps);
+        same(&State::from_records(fixture.state.records()).unwrap(), &fixture.state);
         // The state depends neither on the order of the records nor on their history.
-        let mut records: Vec<_> = world.state.records().collect();
+        let mut records: Vec<_> = fixture.state.records().collect();
         records.reverse();
-        same(&State::from_records(records).unwrap(), &world.state);
-        let of_records = Propagated::from_records(world.follower.head(), world.follower.records().map(|(k, v)| (k.clone(), v.bytes(k).unwrap())));
-        prop_assert_eq!(of_records.state_root(), world.follower.state_root());
+        same(&State::from_records(records).unwrap(), &fixture.state);
+        let of_records = Propagated::from_records(fixture.follower.head(), fixture.follower.records().map(|(k, v)| (k.clone(), v.bytes(k).unwrap())));
+        prop_assert_eq!(of_records.state_root(), fixture.follower.state_root());
     }
 
     #[test]
     fn state_goes_on_from_its_records_as_if_it_had_never_stopped(steps in steps(), cut in any::<prop::sample::Index>()) {
-        let world = run(&steps);
-        let cut = cut.index(world.log.len());
-        let (before, _) = replay(&world.log[..cut]);
+        let fixture = run(&steps);
+        let cut = cut.index(fixture.log.len());
+        let (before, _) = replay(&fixture.log[..cut]);
         let mut state = State::from_records(before.records()).unwrap();
-        for (command, index) in world.log.iter().zip(1..).skip(cut) {
+        for (command, index) in fixture.log.iter().zip(1..).skip(cut) {
             state.apply(LogIndex::new(index), command).unwrap();
         }
-        same(&state, &world.state);
+        same(&state, &fixture.state);
     }
 
     #[test]
     fn buckets_prove_every_record(steps in steps()) {
-        let world = run(&steps);
-        let state = world.state.propagated();
+        let fixture = run(&steps);
+        let state = fixture.state.propagated();
         let hashes = state.bucket_hashes();
         prop_assert_eq!(state_root_of_buckets(&hashes), Some(state.state_root()));
         let mut seen = 0;
@@ -394,10 +394,10 @@ proptest! {
 
     #[test]
     fn set_with_a_changed_byte_is_rejected_and_leaves_no_trace(steps in steps(), at in any::<prop::sample::Index>(), bit in 0..8_u8) {
-        let world = run(&steps);
-        let last = world.sets.last().unwrap();
+        let fixture = run(&steps);
+        let last = fixture.sets.last().unwrap();
         let mut follower = Propagated::empty();
-        for set in &world.sets[..world.sets.len() - 1] {
+        for set in &fixture.sets[..fixture.sets.len() - 1] {
             follower.accept(set).unwrap();
         }
         let before = follower.clone();
@@ -413,19 +413,19 @@ proptest! {
         follower.accept(last).unwrap();
         let cluster = ClusterId::from_bytes(id("cluster"));
         let statement: BatchStatement = follower.batch_statement(cluster);
-        prop_assert_eq!(statement, world.state.batch_statement(cluster));
+        prop_assert_eq!(statement, fixture.state.batch_statement(cluster));
     }
 }
 
 /// A clone keeps its contents, whatever happens to the original.
 #[test]
 fn clone_does_not_see_later_changes() {
-    let mut world = World::new();
-    world.root(CommandBody::CreateAccount { account: account("acme"), name: "x".parse().unwrap() });
-    let before = world.state.clone();
+    let mut fixture = Fixture::new();
+    fixture.root(CommandBody::CreateAccount { account: account("acme"), name: "x".parse().unwrap() });
+    let before = fixture.state.clone();
     let records: Vec<(Key, _)> = before.records().collect();
-    world.root(CommandBody::CreateStore { account: account("acme"), store: store("main"), name: "main".parse().unwrap() });
+    fixture.root(CommandBody::CreateStore { account: account("acme"), store: store("main"), name: "main".parse().unwrap() });
     assert!(before.records().eq(records));
-    assert_ne!(before.state_root(), world.state.state_root());
+    assert_ne!(before.state_root(), fixture.state.state_root());
     assert_eq!(before.next_job(), None::<JobId>);
 }

@@ -9,15 +9,15 @@ use state::{
 };
 use types::{ChainId, ConsumerRef, FeatureLevel, Generation, Hash, KekEpoch, LogIndex, Position, Revision, UnixMillis};
 
-use super::world::{World, account, dek, id, new_dek, new_secret, operator, request, sealed, store, token};
+use super::fixture::{Fixture, account, dek, id, new_dek, new_secret, operator, request, sealed, store, token};
 
 /// A world with an account and a store, and a follower that lacks the last change set.
-fn chain() -> (World, Propagated) {
-    let mut world = World::new();
-    world.root(CommandBody::CreateAccount { account: account("acme"), name: "x".parse().unwrap() });
-    let follower = world.follower.clone();
-    world.root(CommandBody::CreateStore { account: account("acme"), store: store("main"), name: "main".parse().unwrap() });
-    (world, follower)
+fn chain() -> (Fixture, Propagated) {
+    let mut fixture = Fixture::new();
+    fixture.root(CommandBody::CreateAccount { account: account("acme"), name: "x".parse().unwrap() });
+    let follower = fixture.follower.clone();
+    fixture.root(CommandBody::CreateStore { account: account("acme"), store: store("main"), name: "main".parse().unwrap() });
+    (fixture, follower)
 }
 
 fn record() -> Bytes {
@@ -46,8 +46,8 @@ type Case = (&'static str, ChangeSet, fn(&ChainError) -> bool);
 
 #[test]
 pub(crate) fn accept_rejects_each_kind_of_forgery_by_name_and_whole() {
-    let (world, follower) = chain();
-    let good = world.sets.last().unwrap().as_ref().clone();
+    let (fixture, follower) = chain();
+    let good = fixture.sets.last().unwrap().as_ref().clone();
     let claims = |change: &dyn Fn(&mut ChangeSet)| {
         let mut set = good.clone();
         change(&mut set);
@@ -65,8 +65,8 @@ pub(crate) fn accept_rejects_each_kind_of_forgery_by_name_and_whole() {
         ..SettingsRecord::defaults(types::ClusterId::from_bytes(id("cluster")))
     };
     let cases: Vec<Case> = vec![
-        ("a repeat", world.sets[1].as_ref().clone(), |e| matches!(e, ChainError::Repeat { .. })),
-        ("the first again", world.sets[0].as_ref().clone(), |e| matches!(e, ChainError::Repeat { .. })),
+        ("a repeat", fixture.sets[1].as_ref().clone(), |e| matches!(e, ChainError::Repeat { .. })),
+        ("the first again", fixture.sets[0].as_ref().clone(), |e| matches!(e, ChainError::Repeat { .. })),
         ("a gap", rehashed(&|set| set.header.position.revision = Revision::new(4)), |e| matches!(e, ChainError::Gap { .. })),
         ("another chain", rehashed(&|set| set.header.chain = ChainId::new(1)), |e| matches!(e, ChainError::Chain { .. })),
         ("a later generation", rehashed(&|set| set.header.position.generation = Generation::new(2)), |e| {
@@ -106,7 +106,7 @@ pub(crate) fn accept_rejects_each_kind_of_forgery_by_name_and_whole() {
         assert!(expected(&error), "{what}: {error:?}");
         assert_eq!((follower.head(), follower.state_root(), follower.len()), before, "{what}");
         follower.accept(&good).unwrap();
-        assert_eq!(follower.state_root(), world.state.state_root());
+        assert_eq!(follower.state_root(), fixture.state.state_root());
     }
 }
 
@@ -126,8 +126,8 @@ fn accept_of_too_many_changes_or_bytes_is_rejected() {
 
 #[test]
 fn accept_from_empty_takes_the_first_set_of_any_generation() {
-    let world = World::new();
-    let mut set = world.sets[0].as_ref().clone();
+    let fixture = Fixture::new();
+    let mut set = fixture.sets[0].as_ref().clone();
     set.header.position.generation = Generation::new(7);
     let set = ChangeSet::from_claims(set.header, set.changes.clone(), set.header.hash());
     let mut follower = Propagated::empty();
@@ -139,88 +139,88 @@ fn accept_from_empty_takes_the_first_set_of_any_generation() {
 
 #[test]
 fn apply_of_a_newer_level_halts_and_changes_nothing() {
-    let mut world = World::new();
-    let before: Vec<_> = world.state.records().collect();
+    let mut fixture = Fixture::new();
+    let before: Vec<_> = fixture.state.records().collect();
     let index = LogIndex::new(2);
-    let mut newer = world.command(operator("root"), None, CommandBody::Tick);
+    let mut newer = fixture.command(operator("root"), None, CommandBody::Tick);
     let (level, known) = (FEATURE_LEVEL_MAX.next().unwrap(), FEATURE_LEVEL_MAX);
     newer.level = level;
-    assert_eq!(world.state.apply(index, &newer).unwrap_err(), Halt::Level { index, level, known });
+    assert_eq!(fixture.state.apply(index, &newer).unwrap_err(), Halt::Level { index, level, known });
     // A level that is not the next one is rejected. That takes no knowledge of the level.
-    let raise = |to| world.command(operator("root"), None, CommandBody::RaiseFeatureLevel { to });
-    assert_eq!(world.state.check_level(index, &raise(level), known), Ok(()));
+    let raise = |to| fixture.command(operator("root"), None, CommandBody::RaiseFeatureLevel { to });
+    assert_eq!(fixture.state.check_level(index, &raise(level), known), Ok(()));
     // A node that is held at a lower level stops at the same command as an older build.
     let held = FeatureLevel::new(1);
     let edit = CommandBody::EditQuota { account: account("acme"), stores: None, secrets: Some(1), value_bytes: None };
     let second = FeatureLevel::new(2);
-    for (command, level) in [(raise(second), second), (world.command(operator("root"), None, edit), second)] {
-        assert_eq!(world.state.check_level(index, &command, held), Err(Halt::Level { index, level, known: held }));
-        assert_eq!(world.state.check_level(index, &command, known), Ok(()));
+    for (command, level) in [(raise(second), second), (fixture.command(operator("root"), None, edit), second)] {
+        assert_eq!(fixture.state.check_level(index, &command, held), Err(Halt::Level { index, level, known: held }));
+        assert_eq!(fixture.state.check_level(index, &command, known), Ok(()));
     }
-    assert!(world.state.records().eq(before));
+    assert!(fixture.state.records().eq(before));
 }
 
 #[test]
 pub(crate) fn apply_out_of_order_halts() {
-    let mut world = World::new();
-    let tick = world.command(Principal::System, None, CommandBody::Tick);
+    let mut fixture = Fixture::new();
+    let tick = fixture.command(Principal::System, None, CommandBody::Tick);
     for index in [0, 1] {
         let index = LogIndex::new(index);
-        assert_eq!(world.state.apply(index, &tick).unwrap_err(), Halt::Order { index, applied: LogIndex::new(1) });
+        assert_eq!(fixture.state.apply(index, &tick).unwrap_err(), Halt::Order { index, applied: LogIndex::new(1) });
     }
     // Indexes have gaps, because some entries of the log are not commands.
-    world.state.apply(LogIndex::new(9), &tick).unwrap();
-    assert_eq!(world.state.applied_index(), LogIndex::new(9));
+    fixture.state.apply(LogIndex::new(9), &tick).unwrap();
+    assert_eq!(fixture.state.applied_index(), LogIndex::new(9));
 }
 
 #[test]
 fn apply_on_a_corrupt_record_halts() {
-    let (world, _) = chain();
+    let (fixture, _) = chain();
     let corrupt = TypedKey::Usage { account: account("acme") }.encode();
-    let records = world.state.records().map(|(key, value)| if key == corrupt { (key, Bytes::from_static(&[1, 0])) } else { (key, value) });
+    let records = fixture.state.records().map(|(key, value)| if key == corrupt { (key, Bytes::from_static(&[1, 0])) } else { (key, value) });
     let mut state = State::from_records(records).unwrap();
     let create = CommandBody::CreateStore { account: account("acme"), store: store("b"), name: "b".parse().unwrap() };
-    let command = world.command(operator("root"), None, create);
+    let command = fixture.command(operator("root"), None, create);
     let halt = state.apply(LogIndex::new(100), &command).unwrap_err();
     assert!(matches!(halt, Halt::Corrupt(_)), "{halt:?}");
 }
 
 #[test]
 fn apply_of_more_than_a_change_set_holds_is_rejected_whole() {
-    let mut world = chain().0;
-    world.root(CommandBody::MintDek { account: account("acme"), dek: new_dek(dek("k"), KekEpoch::new(1), None), grace: true });
+    let mut fixture = chain().0;
+    fixture.root(CommandBody::MintDek { account: account("acme"), dek: new_dek(dek("k"), KekEpoch::new(1), None), grace: true });
     let quota = state::limits::Quota { secrets: 10_000, ..Default::default() };
-    world.root(CommandBody::SetQuota { account: account("acme"), quota: Some(quota) });
-    let (before, root) = (world.state.position(), world.state.state_root());
+    fixture.root(CommandBody::SetQuota { account: account("acme"), quota: Some(quota) });
+    let (before, root) = (fixture.state.position(), fixture.state.state_root());
     // The log would not accept a command of this size, but `apply` does not rely on that.
-    let items: Vec<_> = (0..130).map(|n| new_secret(&format!("S{n}"), "workers", sealed(world.value_id(), dek("k"), 65_536))).collect();
+    let items: Vec<_> = (0..130).map(|n| new_secret(&format!("S{n}"), "workers", sealed(fixture.value_id(), dek("k"), 65_536))).collect();
     let create = CommandBody::CreateSecrets { account: account("acme"), store: store("main"), items, new_dek: None };
-    let command = world.command(operator("root"), None, create);
-    let applied = world.state.apply(LogIndex::new(100), &command).unwrap();
+    let command = fixture.command(operator("root"), None, create);
+    let applied = fixture.state.apply(LogIndex::new(100), &command).unwrap();
     let rejection = applied.result.unwrap_err();
     assert_eq!(rejection.kind, RejectionKind::TooLarge, "{rejection}");
-    assert_eq!((world.state.position(), world.state.state_root()), (before, root));
-    assert_eq!(world.state.usage(account("acme")).unwrap().secrets, 0);
+    assert_eq!((fixture.state.position(), fixture.state.state_root()), (before, root));
+    assert_eq!(fixture.state.usage(account("acme")).unwrap().secrets, 0);
 }
 
 #[test]
 fn load_of_records_that_are_no_state_is_rejected() {
-    let (world, _) = chain();
+    let (fixture, _) = chain();
     let head = TypedKey::Head.encode();
-    let without = |left_out: &Key| State::from_records(world.state.records().filter(|(key, _)| key != left_out));
+    let without = |left_out: &Key| State::from_records(fixture.state.records().filter(|(key, _)| key != left_out));
     assert!(matches!(without(&head), Err(LoadError::NoHead { .. })));
     assert!(matches!(without(&TypedKey::Store { store: store("main") }.encode()), Err(LoadError::StateRoot { .. })));
     // The state root also differs if a record has moved to another key.
-    let moved = world.state.records().map(|(key, value)| {
+    let moved = fixture.state.records().map(|(key, value)| {
         let from = TypedKey::Store { store: store("main") }.encode();
         if key == from { (TypedKey::Store { store: store("gone") }.encode(), value) } else { (key, value) }
     });
     assert!(matches!(State::from_records(moved), Err(LoadError::StateRoot { .. })));
     let unknown = (Key::from_bytes(Bytes::from_static(&[0x70, 1])), Bytes::new());
-    assert!(matches!(State::from_records(world.state.records().chain([unknown])), Err(LoadError::Key(_))));
-    let torn = world.state.records().map(|(key, value)| if key == head { (key, value.slice(..5)) } else { (key, value) });
+    assert!(matches!(State::from_records(fixture.state.records().chain([unknown])), Err(LoadError::Key(_))));
+    let torn = fixture.state.records().map(|(key, value)| if key == head { (key, value.slice(..5)) } else { (key, value) });
     assert!(matches!(State::from_records(torn), Err(LoadError::Head(_))));
-    let unapplied = world.state.records().map(|(key, value)| {
+    let unapplied = fixture.state.records().map(|(key, value)| {
         let read = |value: &Bytes| HeadRecord::decode(value).unwrap();
         if key == head { (key, HeadRecord { applied: LogIndex::new(0), ..read(&value) }.encode()) } else { (key, value) }
     });
@@ -230,82 +230,82 @@ fn load_of_records_that_are_no_state_is_rejected() {
 
 #[test]
 fn request_beyond_the_bound_makes_the_oldest_forgotten_first() {
-    let mut world = chain().0;
+    let mut fixture = chain().0;
     let name = |n: u64, content: &str| request(&format!("r{n}"), content);
     // Each of these is rejected, and the rejection is remembered.
     let taken = || CommandBody::CreateAccount { account: account("acme"), name: "x".parse().unwrap() };
     for n in 0..3 {
-        world.apply(operator("root"), Some(name(n, "a")), taken());
+        fixture.apply(operator("root"), Some(name(n, "a")), taken());
     }
     // Raise the count, as if a full memory of requests lay behind these three.
     let key = TypedKey::Totals.encode();
-    let totals = TotalsRecord { requests: REQUESTS_MAX + 1, ..world.state.totals().unwrap() };
-    let records = world.state.records().map(|(k, value)| if k == key { (k, totals.encode()) } else { (k, value) });
-    world.state = State::from_records(records).unwrap();
-    world.root(CommandBody::RevokeOperatorToken { token: token("none") });
-    assert_eq!(world.state.totals().unwrap().requests, REQUESTS_MAX);
+    let totals = TotalsRecord { requests: REQUESTS_MAX + 1, ..fixture.state.totals().unwrap() };
+    let records = fixture.state.records().map(|(k, value)| if k == key { (k, totals.encode()) } else { (k, value) });
+    fixture.state = State::from_records(records).unwrap();
+    fixture.root(CommandBody::RevokeOperatorToken { token: token("none") });
+    assert_eq!(fixture.state.totals().unwrap().requests, REQUESTS_MAX);
     // The first request is forgotten, so its id can be used again. The third one is still remembered.
-    let again = |world: &mut World, n| world.apply(operator("root"), Some(name(n, "b")), taken()).result.unwrap_err().kind;
-    assert_eq!(again(&mut world, 0), RejectionKind::AlreadyExists);
-    assert_eq!(again(&mut world, 2), RejectionKind::RequestReused);
+    let again = |fixture: &mut Fixture, n| fixture.apply(operator("root"), Some(name(n, "b")), taken()).result.unwrap_err().kind;
+    assert_eq!(again(&mut fixture, 0), RejectionKind::AlreadyExists);
+    assert_eq!(again(&mut fixture, 2), RejectionKind::RequestReused);
 }
 
 #[test]
 fn request_for_what_is_missing_is_judged_anew_under_the_same_id() {
-    let mut world = chain().0;
+    let mut fixture = chain().0;
     let missing = CommandBody::RevokeOperatorToken { token: token("none") };
-    let before = world.state.totals().unwrap().requests;
-    let rejected = world.apply(operator("root"), Some(request("r", "old state")), missing).result.unwrap_err();
-    assert_eq!((rejected.kind, world.state.totals().unwrap().requests), (RejectionKind::NotFound, before));
+    let before = fixture.state.totals().unwrap().requests;
+    let rejected = fixture.apply(operator("root"), Some(request("r", "old state")), missing).result.unwrap_err();
+    assert_eq!((rejected.kind, fixture.state.totals().unwrap().requests), (RejectionKind::NotFound, before));
     // The same request is repeated, but the name was looked up again. So its command is another one.
     let body = CommandBody::CreateAccount { account: account("new"), name: "new".parse().unwrap() };
-    world.apply(operator("root"), Some(request("r", "newest state")), body).result.unwrap();
+    fixture.apply(operator("root"), Some(request("r", "newest state")), body).result.unwrap();
 }
 
 #[test]
 fn value_beyond_the_use_limit_of_its_data_key_is_to_be_resealed() {
-    let mut world = World::empty();
-    let mut init = super::world::init();
+    let mut fixture = Fixture::empty();
+    let mut init = super::fixture::init();
     init.settings.dek_uses_max = 2;
-    world.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
+    fixture.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
     let (acme, main) = (account("acme"), store("main"));
-    world.root(CommandBody::CreateAccount { account: acme, name: "x".parse().unwrap() });
-    world.root(CommandBody::CreateStore { account: acme, store: main, name: "main".parse().unwrap() });
-    world.root(CommandBody::MintDek { account: acme, dek: new_dek(dek("k"), KekEpoch::new(1), None), grace: true });
-    let create = |world: &mut World, names: &[&str]| {
-        let items = names.iter().map(|name| new_secret(name, "workers", sealed(world.value_id(), dek("k"), 8))).collect();
-        world.root(CommandBody::CreateSecrets { account: acme, store: main, items, new_dek: None }).result.map_err(|rejection| rejection.kind)
+    fixture.root(CommandBody::CreateAccount { account: acme, name: "x".parse().unwrap() });
+    fixture.root(CommandBody::CreateStore { account: acme, store: main, name: "main".parse().unwrap() });
+    fixture.root(CommandBody::MintDek { account: acme, dek: new_dek(dek("k"), KekEpoch::new(1), None), grace: true });
+    let create = |fixture: &mut Fixture, names: &[&str]| {
+        let items = names.iter().map(|name| new_secret(name, "workers", sealed(fixture.value_id(), dek("k"), 8))).collect();
+        fixture.root(CommandBody::CreateSecrets { account: acme, store: main, items, new_dek: None }).result.map_err(|rejection| rejection.kind)
     };
-    assert_eq!(create(&mut world, &["A", "B", "C"]), Err(RejectionKind::Reseal));
-    assert!(create(&mut world, &["A", "B"]).is_ok());
-    assert_eq!(create(&mut world, &["C"]), Err(RejectionKind::Reseal));
+    assert_eq!(create(&mut fixture, &["A", "B", "C"]), Err(RejectionKind::Reseal));
+    assert!(create(&mut fixture, &["A", "B"]).is_ok());
+    assert_eq!(create(&mut fixture, &["C"]), Err(RejectionKind::Reseal));
     // The rejected command has used nothing of the data key. The next caller is told to make a new one.
-    assert_eq!(world.state.dek_uses(acme, dek("k")).unwrap(), 2);
-    let now = world.state.last_time();
-    assert_eq!(world.state.sealing_dek(acme, &types::KeyDomain::global(), now).unwrap(), SealingDek::Mint { replaces: Some(dek("k")) });
+    assert_eq!(fixture.state.dek_uses(acme, dek("k")).unwrap(), 2);
+    let now = fixture.state.last_time();
+    assert_eq!(fixture.state.sealing_dek(acme, &types::KeyDomain::global(), now).unwrap(), SealingDek::Mint { replaces: Some(dek("k")) });
 }
 
 #[test]
 fn consumer_with_all_it_may_have_is_deleted_in_one_change_set() {
-    let mut world = chain().0;
+    let mut fixture = chain().0;
     let (acme, main) = (account("acme"), store("main"));
     let web = ConsumerRef::parse(acme, "worker/web").unwrap();
-    world.root(CommandBody::CreateConsumer { consumer: web.clone() });
+    fixture.root(CommandBody::CreateConsumer { consumer: web.clone() });
     let mut index = 100;
-    let mut apply = |world: &mut World, body| {
+    let mut apply = |fixture: &mut Fixture, body| {
         index += 1;
-        let command = world.command(operator("root"), None, body);
-        world.state.apply(LogIndex::new(index), &command).unwrap()
+        let command = fixture.command(operator("root"), None, body);
+        fixture.state.apply(LogIndex::new(index), &command).unwrap()
     };
     for n in 0..=BINDINGS_PER_CONSUMER_MAX {
         let name = format!("{}{n}", "B".repeat(250)).parse().unwrap();
         let bind = CommandBody::Bind { consumer: web.clone(), name, store: main, target: BoundTo::Store(main), replace: false };
-        let result = apply(&mut world, bind).result;
+        let result = apply(&mut fixture, bind).result;
         assert_eq!(result.is_err_and(|rejection| rejection.kind == RejectionKind::QuotaExceeded), n == BINDINGS_PER_CONSUMER_MAX, "{n}");
     }
-    let applied = apply(&mut world, CommandBody::DeleteConsumer { consumer: web.clone() });
+    let applied = apply(&mut fixture, CommandBody::DeleteConsumer { consumer: web.clone() });
     assert_eq!(applied.change_set.unwrap().changes.len(), BINDINGS_PER_CONSUMER_MAX as usize + 1);
-    assert!(world.state.bound_by(BoundTo::Store(main)).is_empty());
+    assert!(fixture.state.bound_by(BoundTo::Store(main)).is_empty());
 }
 
 #[test]
@@ -318,9 +318,9 @@ fn state_crosses_threads() {
 
 #[test]
 fn epoch_more_than_a_node_can_hold_is_rejected_before_any_node_meets_it() {
-    let mut world = World::new();
+    let mut fixture = Fixture::new();
     let domain = types::KeyDomain::global;
-    let mut step = |epoch: u32, step| world.root(CommandBody::KekEpoch { domain: domain(), epoch: KekEpoch::new(epoch), step }).result;
+    let mut step = |epoch: u32, step| fixture.root(CommandBody::KekEpoch { domain: domain(), epoch: KekEpoch::new(epoch), step }).result;
     let announce = |epoch: u32| state::KekStep::Announce { commitment: [epoch as u8; 32], envelopes: Vec::new() };
     let most = state::limits::OPEN_EPOCHS_MAX as u32;
     for epoch in 2..=most {
@@ -335,20 +335,20 @@ fn epoch_more_than_a_node_can_hold_is_rejected_before_any_node_meets_it() {
 
 #[test]
 fn reseal_ends_only_when_all_the_keys_that_it_has_freed_are_gone() {
-    let (mut world, mut bootstrap, acme) = (World::empty(), super::world::init(), account("acme"));
+    let (mut fixture, mut bootstrap, acme) = (Fixture::empty(), super::fixture::init(), account("acme"));
     bootstrap.settings.feature_level = FEATURE_LEVEL_MAX;
-    world.apply(Principal::System, None, CommandBody::InitCluster(Box::new(bootstrap))).result.unwrap();
-    world.root(CommandBody::CreateAccount { account: acme, name: "acme".parse().unwrap() }).result.unwrap();
+    fixture.apply(Principal::System, None, CommandBody::InitCluster(Box::new(bootstrap))).result.unwrap();
+    fixture.root(CommandBody::CreateAccount { account: acme, name: "acme".parse().unwrap() }).result.unwrap();
     for number in 0..=state::limits::ITEMS_MAX {
-        let new = new_dek(dek(&format!("k{number}")), KekEpoch::new(1), world.current_dek(acme));
-        world.root(CommandBody::MintDek { account: acme, dek: new, grace: false }).result.unwrap();
+        let new = new_dek(dek(&format!("k{number}")), KekEpoch::new(1), fixture.current_dek(acme));
+        fixture.root(CommandBody::MintDek { account: acme, dek: new, grace: false }).result.unwrap();
     }
-    world.root(CommandBody::StartReseal).result.unwrap();
+    fixture.root(CommandBody::StartReseal).result.unwrap();
     let mut finish = || {
-        let place = state::ResealCursor { job: None, id: world.state.reseals().unwrap()[0].1.id, cursor: None };
-        world.apply(Principal::Node { node: types::NodeId::new(1) }, None, CommandBody::FinishReseal(place)).result.unwrap();
-        let keys_left = world.state.epoch_uses(&types::KeyDomain::global(), KekEpoch::new(1)).unwrap();
-        (keys_left, world.state.reseals().unwrap()[0].1.ended.is_some())
+        let place = state::ResealCursor { job: None, id: fixture.state.reseals().unwrap()[0].1.id, cursor: None };
+        fixture.apply(Principal::Node { node: types::NodeId::new(1) }, None, CommandBody::FinishReseal(place)).result.unwrap();
+        let keys_left = fixture.state.epoch_uses(&types::KeyDomain::global(), KekEpoch::new(1)).unwrap();
+        (keys_left, fixture.state.reseals().unwrap()[0].1.ended.is_some())
     };
     assert_eq!([finish(), finish()], [(1, false), (0, true)]);
 }

@@ -16,35 +16,35 @@ use state::{
 };
 use types::{ConsumerRef, KekEpoch, NodeId, Position, UnixMillis, Version};
 
-use crate::world::{World, account, dek, envelope, init, new_dek, new_node, new_secret, sealed, secret, store};
+use crate::fixture::{Fixture, account, dek, envelope, init, new_dek, new_node, new_secret, sealed, secret, store};
 
 const LEADER: Principal = Principal::Node { node: NodeId::new(1) };
 const SOAK_MS: u64 = 5000;
 const PAIR: [&str; 2] = ["CERT", "KEY"];
 
-fn found() -> World {
+fn found() -> Fixture {
     found_at(types::FeatureLevel::new(8))
 }
 
-fn found_at(level: types::FeatureLevel) -> World {
-    let (mut world, mut init) = (World::empty(), init());
+fn found_at(level: types::FeatureLevel) -> Fixture {
+    let (mut fixture, mut init) = (Fixture::empty(), init());
     init.settings.feature_level = level;
-    world.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
+    fixture.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
     for edge in 3..=11 {
-        world.root(CommandBody::RegisterNode { node: new_node(edge, &format!("edge-{edge}"), NodeRole::Edge) }).result.unwrap();
+        fixture.root(CommandBody::RegisterNode { node: new_node(edge, &format!("edge-{edge}"), NodeRole::Edge) }).result.unwrap();
     }
     let (account, store, set) = (account("acme"), store("main"), [("canary".to_owned(), "true".to_owned())].into());
-    world.root(CommandBody::LabelNode { node: NodeId::new(2), set, remove: Vec::new() }).result.unwrap();
-    world.root(CommandBody::CreateAccount { account, name: "acme".parse().unwrap() }).result.unwrap();
-    world.root(CommandBody::CreateStore { account, store, name: "main".parse().unwrap() }).result.unwrap();
-    let items = PAIR.map(|name| new_secret(name, "workers", seal(&mut world))).into();
+    fixture.root(CommandBody::LabelNode { node: NodeId::new(2), set, remove: Vec::new() }).result.unwrap();
+    fixture.root(CommandBody::CreateAccount { account, name: "acme".parse().unwrap() }).result.unwrap();
+    fixture.root(CommandBody::CreateStore { account, store, name: "main".parse().unwrap() }).result.unwrap();
+    let items = PAIR.map(|name| new_secret(name, "workers", seal(&mut fixture))).into();
     let new_dek = Some(new_dek(dek("first"), KekEpoch::new(1), None));
-    world.root(CommandBody::CreateSecrets { account, store, items, new_dek }).result.unwrap();
-    world
+    fixture.root(CommandBody::CreateSecrets { account, store, items, new_dek }).result.unwrap();
+    fixture
 }
 
-fn seal(world: &mut World) -> SealedInput {
-    sealed(world.value_id(), dek("first"), 8)
+fn seal(fixture: &mut Fixture) -> SealedInput {
+    sealed(fixture.value_id(), dek("first"), 8)
 }
 
 fn canary() -> PlanStage {
@@ -59,15 +59,15 @@ fn plan(stages: &[PlanStage]) -> RolloutPlan {
     RolloutPlan { stages: stages.to_vec(), soak_ms: SOAK_MS, failures: 1, silent_edges: 0 }
 }
 
-fn make_write(world: &mut World, names: &[&str], plan: RolloutPlan) -> CommandBody {
-    let new = |name: &&str| NewValue { secret: secret(name), value: seal(world), same_as: None, expect: None, scopes: None, comment: None };
+fn make_write(fixture: &mut Fixture, names: &[&str], plan: RolloutPlan) -> CommandBody {
+    let new = |name: &&str| NewValue { secret: secret(name), value: seal(fixture), same_as: None, expect: None, scopes: None, comment: None };
     let values = names.iter().map(new).collect();
     CommandBody::SetValuesByPlan { account: account("acme"), store: store("main"), values, create: Vec::new(), new_dek: None, plan }
 }
 
-fn start(world: &mut World, names: &[&str], plan: RolloutPlan) -> Position {
-    let body = make_write(world, names, plan);
-    world.root(body).result.unwrap().position
+fn start(fixture: &mut Fixture, names: &[&str], plan: RolloutPlan) -> Position {
+    let body = make_write(fixture, names, plan);
+    fixture.root(body).result.unwrap().position
 }
 
 fn steer(rollout: Position, action: RolloutAction) -> CommandBody {
@@ -75,15 +75,15 @@ fn steer(rollout: Position, action: RolloutAction) -> CommandBody {
 }
 
 /// Lists the edges that serve a secret's candidate, according to the records that edges hold.
-fn list_reached(world: &World, name: &str) -> Vec<u64> {
-    let Some(staged) = world.follower.staged(secret(name)).unwrap() else { return Vec::new() };
-    (1..=11).filter(|node| world.follower.is_reached(staged.rollout, &staged.reach, NodeId::new(*node)).unwrap()).collect()
+fn list_reached(fixture: &Fixture, name: &str) -> Vec<u64> {
+    let Some(staged) = fixture.follower.staged(secret(name)).unwrap() else { return Vec::new() };
+    (1..=11).filter(|node| fixture.follower.is_reached(staged.rollout, &staged.reach, NodeId::new(*node)).unwrap()).collect()
 }
 
-fn report(world: &mut World, rollout: Position, stage: u32, edges: &[u64], outcome: &HealthOutcome) {
+fn report(fixture: &mut Fixture, rollout: Position, stage: u32, edges: &[u64], outcome: &HealthOutcome) {
     for edge in edges {
         let trials = vec![HealthReport { account: account("acme"), rollout, stage, outcome: outcome.clone() }];
-        world.apply(LEADER, None, CommandBody::RecordRolloutHealth { node: NodeId::new(*edge), trials }).result.unwrap();
+        fixture.apply(LEADER, None, CommandBody::RecordRolloutHealth { node: NodeId::new(*edge), trials }).result.unwrap();
     }
 }
 
@@ -92,71 +92,71 @@ fn failure() -> HealthOutcome {
 }
 
 /// Lets the soak time pass, and returns the step that is due then.
-fn soak(world: &mut World, rollout: Position) -> RolloutStep {
-    world.clock += SOAK_MS;
-    let record = world.state.rollout(account("acme"), rollout).unwrap().unwrap();
-    world.state.find_rollout_step(rollout, &record, UnixMillis::new(world.clock)).unwrap()
+fn soak(fixture: &mut Fixture, rollout: Position) -> RolloutStep {
+    fixture.clock += SOAK_MS;
+    let record = fixture.state.rollout(account("acme"), rollout).unwrap().unwrap();
+    fixture.state.find_rollout_step(rollout, &record, UnixMillis::new(fixture.clock)).unwrap()
 }
 
-fn step(world: &mut World, rollout: Position) -> Applied {
-    world.apply(LEADER, None, CommandBody::StepRollout { account: account("acme"), rollout })
+fn step(fixture: &mut Fixture, rollout: Position) -> Applied {
+    fixture.apply(LEADER, None, CommandBody::StepRollout { account: account("acme"), rollout })
 }
 
 /// Returns the current version and the number of versions.
-fn read_versions(world: &World, name: &str) -> (u64, usize) {
-    let record = world.follower.secret(store("main"), secret(name)).unwrap().unwrap();
+fn read_versions(fixture: &Fixture, name: &str) -> (u64, usize) {
+    let record = fixture.follower.secret(store("main"), secret(name)).unwrap().unwrap();
     (record.current.get(), record.versions.len())
 }
 
 /// Returns why a rollout has ended, and checks that nothing of it still runs.
-fn read_end(world: &World, rollout: Position) -> RolloutEnd {
+fn read_end(fixture: &Fixture, rollout: Position) -> RolloutEnd {
     use Keyspace::{Rollout, Selection, Staged, RolloutHealth};
-    assert!(!world.state.records().any(|(key, _)| matches!(key.keyspace(), Some(Rollout | Selection | Staged | RolloutHealth))));
-    world.state.rollout(account("acme"), rollout).unwrap().unwrap().end.unwrap().1
+    assert!(!fixture.state.records().any(|(key, _)| matches!(key.keyspace(), Some(Rollout | Selection | Staged | RolloutHealth))));
+    fixture.state.rollout(account("acme"), rollout).unwrap().unwrap().end.unwrap().1
 }
 
 #[test]
 fn rollout_moves_on_only_when_every_edge_has_reported_and_a_new_one_is_healthy() {
-    let mut world = found();
-    let id = start(&mut world, &PAIR, plan(&[canary(), share(50)]));
-    assert_eq!(PAIR.map(|name| list_reached(&world, name)), [vec![2], vec![2]]);
-    report(&mut world, id, 1, &[3], &HealthOutcome::Healthy);
-    assert_eq!(soak(&mut world, id), RolloutStep::Silent(vec!["edge-1".parse().unwrap()]), "an edge outside the stage has no say");
-    report(&mut world, id, 1, &[2], &HealthOutcome::Unread);
-    assert_eq!(soak(&mut world, id), RolloutStep::Unread);
-    assert!(step(&mut world, id).result.is_err());
-    report(&mut world, id, 1, &[2], &HealthOutcome::Healthy);
-    step(&mut world, id).result.unwrap();
+    let mut fixture = found();
+    let id = start(&mut fixture, &PAIR, plan(&[canary(), share(50)]));
+    assert_eq!(PAIR.map(|name| list_reached(&fixture, name)), [vec![2], vec![2]]);
+    report(&mut fixture, id, 1, &[3], &HealthOutcome::Healthy);
+    assert_eq!(soak(&mut fixture, id), RolloutStep::Silent(vec!["edge-1".parse().unwrap()]), "an edge outside the stage has no say");
+    report(&mut fixture, id, 1, &[2], &HealthOutcome::Unread);
+    assert_eq!(soak(&mut fixture, id), RolloutStep::Unread);
+    assert!(step(&mut fixture, id).result.is_err());
+    report(&mut fixture, id, 1, &[2], &HealthOutcome::Healthy);
+    step(&mut fixture, id).result.unwrap();
 
-    let reached = list_reached(&world, "CERT");
-    assert!(reached == list_reached(&world, "KEY") && reached[0] == 2 && (5..=6).contains(&reached.len()), "{reached:?}");
-    report(&mut world, id, 2, &reached[1..], &HealthOutcome::Unread);
-    report(&mut world, id, 1, &[2], &HealthOutcome::Healthy);
-    assert_eq!(soak(&mut world, id), RolloutStep::Silent(vec!["edge-1".parse().unwrap()]), "the canary may have failed since");
-    report(&mut world, id, 2, &[2], &HealthOutcome::Healthy);
-    assert_eq!(soak(&mut world, id), RolloutStep::Unread, "the canary does not speak for the new edges");
-    report(&mut world, id, 2, &reached[1..2], &HealthOutcome::Healthy);
-    world.root(steer(id, RolloutAction::Pause)).result.unwrap();
-    assert_eq!(soak(&mut world, id), RolloutStep::Paused);
-    world.root(steer(id, RolloutAction::Resume)).result.unwrap();
-    step(&mut world, id).result.unwrap();
-    assert_eq!((read_end(&world, id), PAIR.map(|name| read_versions(&world, name))), (RolloutEnd::Completed, [(2, 2); 2]));
+    let reached = list_reached(&fixture, "CERT");
+    assert!(reached == list_reached(&fixture, "KEY") && reached[0] == 2 && (5..=6).contains(&reached.len()), "{reached:?}");
+    report(&mut fixture, id, 2, &reached[1..], &HealthOutcome::Unread);
+    report(&mut fixture, id, 1, &[2], &HealthOutcome::Healthy);
+    assert_eq!(soak(&mut fixture, id), RolloutStep::Silent(vec!["edge-1".parse().unwrap()]), "the canary may have failed since");
+    report(&mut fixture, id, 2, &[2], &HealthOutcome::Healthy);
+    assert_eq!(soak(&mut fixture, id), RolloutStep::Unread, "the canary does not speak for the new edges");
+    report(&mut fixture, id, 2, &reached[1..2], &HealthOutcome::Healthy);
+    fixture.root(steer(id, RolloutAction::Pause)).result.unwrap();
+    assert_eq!(soak(&mut fixture, id), RolloutStep::Paused);
+    fixture.root(steer(id, RolloutAction::Resume)).result.unwrap();
+    step(&mut fixture, id).result.unwrap();
+    assert_eq!((read_end(&fixture, id), PAIR.map(|name| read_versions(&fixture, name))), (RolloutEnd::Completed, [(2, 2); 2]));
 }
 
 #[test]
 fn enough_failures_drop_all_candidates_and_the_audit_entry_says_why() {
-    let mut world = found();
-    let id = start(&mut world, &PAIR, RolloutPlan { failures: 2, ..plan(&[share(100)]) });
-    world.root(steer(id, RolloutAction::Pause)).result.unwrap();
-    report(&mut world, id, 1, &[4, 4], &failure());
-    report(&mut world, id, 1, &[4], &HealthOutcome::Healthy);
-    assert_eq!(soak(&mut world, id), RolloutStep::Paused, "an edge counts once");
-    report(&mut world, id, 1, &[5], &failure());
-    let entry = step(&mut world, id).audit.unwrap();
+    let mut fixture = found();
+    let id = start(&mut fixture, &PAIR, RolloutPlan { failures: 2, ..plan(&[share(100)]) });
+    fixture.root(steer(id, RolloutAction::Pause)).result.unwrap();
+    report(&mut fixture, id, 1, &[4, 4], &failure());
+    report(&mut fixture, id, 1, &[4], &HealthOutcome::Healthy);
+    assert_eq!(soak(&mut fixture, id), RolloutStep::Paused, "an edge counts once");
+    report(&mut fixture, id, 1, &[5], &failure());
+    let entry = step(&mut fixture, id).audit.unwrap();
 
-    let end = read_end(&world, id);
+    let end = read_end(&fixture, id);
     assert!(matches!(&end, RolloutEnd::Failed(first) if first.node.as_str() == "edge-4" && first.reason == "exit 3"), "{end:?}");
-    assert_eq!(PAIR.map(|name| read_versions(&world, name)), [(1, 1); 2]);
+    assert_eq!(PAIR.map(|name| read_versions(&fixture, name)), [(1, 1); 2]);
     assert_eq!(AuditEntry::decode(&entry.encode()).unwrap(), entry);
     assert_eq!(entry.target.secrets, PAIR.map(secret));
     assert_eq!(entry.detail.unwrap().rollouts, [RolloutEvent::Ended { rollout: id, end }]);
@@ -164,20 +164,20 @@ fn enough_failures_drop_all_candidates_and_the_audit_entry_says_why() {
 
 #[test]
 fn stage_that_has_failed_at_all_its_edges_ends_a_plan_that_allows_more_failures() {
-    let mut world = found();
-    let id = start(&mut world, &PAIR, RolloutPlan { failures: 2, ..plan(&[canary(), share(50)]) });
-    world.root(steer(id, RolloutAction::Pause)).result.unwrap();
-    report(&mut world, id, 1, &[2], &failure());
-    step(&mut world, id).result.expect("neither the soak nor the pause holds it up");
-    assert!(matches!(read_end(&world, id), RolloutEnd::Failed(_)));
+    let mut fixture = found();
+    let id = start(&mut fixture, &PAIR, RolloutPlan { failures: 2, ..plan(&[canary(), share(50)]) });
+    fixture.root(steer(id, RolloutAction::Pause)).result.unwrap();
+    report(&mut fixture, id, 1, &[2], &failure());
+    step(&mut fixture, id).result.expect("neither the soak nor the pause holds it up");
+    assert!(matches!(read_end(&fixture, id), RolloutEnd::Failed(_)));
 }
 
 #[test]
 fn share_has_exactly_its_edges_which_stay_and_differ_between_secrets() {
-    let mut world = found();
+    let mut fixture = found();
     let mut choose = |name: &str, percent: u8| -> BTreeSet<u64> {
-        start(&mut world, &[name], plan(&[share(percent)]));
-        list_reached(&world, name).into_iter().collect()
+        start(&mut fixture, &[name], plan(&[share(percent)]));
+        list_reached(&fixture, name).into_iter().collect()
     };
     let (few, half) = (choose("CERT", 1), choose("CERT", 50));
     assert_eq!((few.len(), half.len(), few.is_subset(&half)), (1, 5, true));
@@ -187,19 +187,19 @@ fn share_has_exactly_its_edges_which_stay_and_differ_between_secrets() {
 
 #[test]
 fn share_whose_edges_have_left_takes_others_and_a_plan_may_allow_silence() {
-    let mut world = found();
-    let id = start(&mut world, &PAIR, RolloutPlan { silent_edges: 1, ..plan(&[share(10), share(30)]) });
-    let node = NodeId::new(list_reached(&world, "CERT")[0]);
-    world.root(CommandBody::RemoveNode { node }).result.unwrap();
-    assert_eq!(soak(&mut world, id), RolloutStep::ChooseAgain);
-    step(&mut world, id).result.unwrap();
-    let other = list_reached(&world, "CERT");
-    assert_eq!((other.len(), soak(&mut world, id)), (1, RolloutStep::Unread), "silence may be allowed, but it is not health");
-    report(&mut world, id, 1, &other, &HealthOutcome::Healthy);
-    step(&mut world, id).result.unwrap();
-    let added: Vec<u64> = list_reached(&world, "CERT").into_iter().filter(|edge| !other.contains(edge)).collect();
-    report(&mut world, id, 2, &added, &HealthOutcome::Healthy);
-    assert_eq!(soak(&mut world, id), RolloutStep::MoveOn);
+    let mut fixture = found();
+    let id = start(&mut fixture, &PAIR, RolloutPlan { silent_edges: 1, ..plan(&[share(10), share(30)]) });
+    let node = NodeId::new(list_reached(&fixture, "CERT")[0]);
+    fixture.root(CommandBody::RemoveNode { node }).result.unwrap();
+    assert_eq!(soak(&mut fixture, id), RolloutStep::ChooseAgain);
+    step(&mut fixture, id).result.unwrap();
+    let other = list_reached(&fixture, "CERT");
+    assert_eq!((other.len(), soak(&mut fixture, id)), (1, RolloutStep::Unread), "silence may be allowed, but it is not health");
+    report(&mut fixture, id, 1, &other, &HealthOutcome::Healthy);
+    step(&mut fixture, id).result.unwrap();
+    let added: Vec<u64> = list_reached(&fixture, "CERT").into_iter().filter(|edge| !other.contains(edge)).collect();
+    report(&mut fixture, id, 2, &added, &HealthOutcome::Healthy);
+    assert_eq!(soak(&mut fixture, id), RolloutStep::MoveOn);
 }
 
 #[test]
@@ -207,16 +207,16 @@ fn change_of_one_secret_overtakes_the_whole_rollout() {
     let (account, store, secret) = (account("acme"), store("main"), secret("CERT"));
     let pointer = |to| CommandBody::MovePointer { account, store, secret, to, expect: None };
     let note = String::new;
-    let overtake = |make_body: &dyn Fn(&mut World) -> CommandBody| {
-        let mut world = found();
-        let id = start(&mut world, &PAIR, plan(&[canary()]));
-        report(&mut world, id, 1, &[2], &HealthOutcome::Unread);
-        let body = make_body(&mut world);
-        world.root(body).result.unwrap();
-        (read_end(&world, id), world.follower.secret(store, crate::world::secret("KEY")).unwrap().map(|_| read_versions(&world, "KEY")))
+    let overtake = |make_body: &dyn Fn(&mut Fixture) -> CommandBody| {
+        let mut fixture = found();
+        let id = start(&mut fixture, &PAIR, plan(&[canary()]));
+        report(&mut fixture, id, 1, &[2], &HealthOutcome::Unread);
+        let body = make_body(&mut fixture);
+        fixture.root(body).result.unwrap();
+        (read_end(&fixture, id), fixture.follower.secret(store, crate::fixture::secret("KEY")).unwrap().map(|_| read_versions(&fixture, "KEY")))
     };
     let (dropped, promoted) = (Some((1, 1)), Some((2, 2)));
-    assert_eq!(overtake(&|world| make_write(world, &["CERT"], RolloutPlan::default())), (RolloutEnd::Replaced, dropped));
+    assert_eq!(overtake(&|fixture| make_write(fixture, &["CERT"], RolloutPlan::default())), (RolloutEnd::Replaced, dropped));
     assert_eq!(overtake(&|_| pointer(PointerMove::Rollback { to: Version::new(1) })), (RolloutEnd::RolledBack, dropped));
     assert_eq!(overtake(&|_| pointer(PointerMove::Revert)), (RolloutEnd::RolledBack, dropped), "there is no previous version");
     assert_eq!(overtake(&|_| pointer(PointerMove::DropCandidate)), (RolloutEnd::Aborted { note: note() }, dropped));
@@ -227,14 +227,14 @@ fn change_of_one_secret_overtakes_the_whole_rollout() {
     assert_eq!(overtake(&|_| delete.clone()), (RolloutEnd::Deleted, dropped));
     assert_eq!(overtake(&|_| CommandBody::DeleteStore { account, store, force: true }), (RolloutEnd::Deleted, None));
 
-    let write_same_value = |world: &mut World| {
-        let same = NewValue { secret, value: seal(world), same_as: Some(Version::new(1)), expect: None, scopes: None, comment: None };
+    let write_same_value = |fixture: &mut Fixture| {
+        let same = NewValue { secret, value: seal(fixture), same_as: Some(Version::new(1)), expect: None, scopes: None, comment: None };
         CommandBody::SetValues { account, store, values: vec![same], create: Vec::new(), new_dek: None }
     };
     assert_eq!(overtake(&write_same_value), (RolloutEnd::Replaced, dropped));
-    let move_store = |world: &mut World| {
+    let move_store = |fixture: &mut Fixture| {
         let epoch = NewEpoch { domain: "eu".parse().unwrap(), epoch: KekEpoch::new(1), commitment: [0; 32], envelopes: vec![envelope(1)] };
-        world.root(CommandBody::CreateDomain { epoch }).result.unwrap();
+        fixture.root(CommandBody::CreateDomain { epoch }).result.unwrap();
         CommandBody::MoveStore { account, store, domain: "eu".parse().unwrap() }
     };
     assert_eq!(overtake(&move_store), (RolloutEnd::Moved, dropped));
@@ -242,13 +242,13 @@ fn change_of_one_secret_overtakes_the_whole_rollout() {
 
 #[test]
 fn conditional_write_replaces_a_rollout_only_if_it_expects_its_version() {
-    let mut world = found();
+    let mut fixture = found();
     let mut write = |same_as: Option<u64>, expect: u64, plan: RolloutPlan| {
         let (same_as, expect) = (same_as.map(Version::new), Some(Version::new(expect)));
-        let values = vec![NewValue { secret: secret("CERT"), value: seal(&mut world), same_as, expect, scopes: None, comment: None }];
+        let values = vec![NewValue { secret: secret("CERT"), value: seal(&mut fixture), same_as, expect, scopes: None, comment: None }];
         let (account, store) = (account("acme"), store("main"));
-        let applied = world.root(CommandBody::SetValuesByPlan { account, store, values, create: Vec::new(), new_dek: None, plan });
-        let staged = world.follower.staged(secret("CERT")).unwrap().map(|staged| staged.version.get());
+        let applied = fixture.root(CommandBody::SetValuesByPlan { account, store, values, create: Vec::new(), new_dek: None, plan });
+        let staged = fixture.follower.staged(secret("CERT")).unwrap().map(|staged| staged.version.get());
         (applied.result.err().map(|rejection| rejection.reason().unwrap().0), staged)
     };
     let (in_stages, at_once) = (|| plan(&[canary()]), RolloutPlan::default);
@@ -267,79 +267,79 @@ fn conditional_write_replaces_a_rollout_only_if_it_expects_its_version() {
 
 #[test]
 fn largest_deletion_has_room_to_end_all_rollouts_of_a_store() {
-    let (mut world, account, store) = (found_at(FEATURE_LEVEL_MAX), account("acme"), store("main"));
-    world.root(CommandBody::EditQuota { account, stores: None, secrets: Some(2000), value_bytes: None }).result.unwrap();
+    let (mut fixture, account, store) = (found_at(FEATURE_LEVEL_MAX), account("acme"), store("main"));
+    fixture.root(CommandBody::EditQuota { account, stores: None, secrets: Some(2000), value_bytes: None }).result.unwrap();
     let names: Vec<String> = (1..ITEMS_MAX + STAGED_PER_STORE_MAX).map(|number| format!("S{number}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
     for part in names.chunks(ITEMS_MAX) {
-        let items = part.iter().map(|name| new_secret(name, "workers", seal(&mut world))).collect();
-        world.root(CommandBody::CreateSecrets { account, store, items, new_dek: None }).result.unwrap();
+        let items = part.iter().map(|name| new_secret(name, "workers", seal(&mut fixture))).collect();
+        fixture.root(CommandBody::CreateSecrets { account, store, items, new_dek: None }).result.unwrap();
     }
-    let id = start(&mut world, &names[ITEMS_MAX - 1..], plan(&[canary()]));
-    let one_more = make_write(&mut world, &["CERT"], plan(&[canary()]));
-    assert_eq!(world.root(one_more).result.unwrap_err().reason().unwrap().0, "too_many_staged");
+    let id = start(&mut fixture, &names[ITEMS_MAX - 1..], plan(&[canary()]));
+    let one_more = make_write(&mut fixture, &["CERT"], plan(&[canary()]));
+    assert_eq!(fixture.root(one_more).result.unwrap_err().reason().unwrap().0, "too_many_staged");
     let secrets = names[..ITEMS_MAX].iter().map(|name| secret(name)).collect();
-    world.root(CommandBody::DeleteSecrets { account, store, secrets, force: true }).result.unwrap();
-    assert_eq!(read_end(&world, id), RolloutEnd::Deleted);
+    fixture.root(CommandBody::DeleteSecrets { account, store, secrets, force: true }).result.unwrap();
+    assert_eq!(read_end(&fixture, id), RolloutEnd::Deleted);
 }
 
 #[test]
 fn default_plan_stages_plain_writes_but_neither_urgent_ones_nor_bare_candidates() {
-    let mut world = found();
+    let mut fixture = found();
     let (account, store, secret) = (account("acme"), store("main"), secret("CERT"));
-    world.root(CommandBody::SetDefaultPlan { account, store, plan: plan(&[canary()]) }).result.unwrap();
-    let set = |world: &mut World, stage| {
-        let value = seal(world);
+    fixture.root(CommandBody::SetDefaultPlan { account, store, plan: plan(&[canary()]) }).result.unwrap();
+    let set = |fixture: &mut Fixture, stage| {
+        let value = seal(fixture);
         let body = CommandBody::SetValue { account, store, secret, value, expect: None, stage, scopes: None, comment: None, new_dek: None };
-        world.root(body).result.unwrap().body
+        fixture.root(body).result.unwrap().body
     };
-    assert!(matches!(set(&mut world, Stage::Current), ReplyBody::RolloutStarted { .. }));
-    assert_eq!((list_reached(&world, "CERT"), read_versions(&world, "CERT")), (vec![2], (1, 2)));
-    set(&mut world, Stage::Candidate);
-    assert_eq!((list_reached(&world, "CERT"), read_versions(&world, "CERT")), (Vec::new(), (1, 2)));
-    start(&mut world, &["CERT"], RolloutPlan::default());
-    assert_eq!(read_versions(&world, "CERT").0, 4);
+    assert!(matches!(set(&mut fixture, Stage::Current), ReplyBody::RolloutStarted { .. }));
+    assert_eq!((list_reached(&fixture, "CERT"), read_versions(&fixture, "CERT")), (vec![2], (1, 2)));
+    set(&mut fixture, Stage::Candidate);
+    assert_eq!((list_reached(&fixture, "CERT"), read_versions(&fixture, "CERT")), (Vec::new(), (1, 2)));
+    start(&mut fixture, &["CERT"], RolloutPlan::default());
+    assert_eq!(read_versions(&fixture, "CERT").0, 4);
 }
 
 #[test]
 fn rollout_that_is_taken_back_outdates_only_a_backup_that_has_it() {
     for is_saved in [false, true] {
-        let mut world = found();
-        let id = start(&mut world, &PAIR, plan(&[canary()]));
+        let mut fixture = found();
+        let id = start(&mut fixture, &PAIR, plan(&[canary()]));
         if is_saved {
-            world.apply(LEADER, None, CommandBody::NoteBackup { index: world.state.applied_index() }).result.unwrap();
+            fixture.apply(LEADER, None, CommandBody::NoteBackup { index: fixture.state.applied_index() }).result.unwrap();
         }
-        world.root(steer(id, RolloutAction::Abort)).result.unwrap();
-        assert_eq!(world.state.last_outdating().unwrap().is_some(), is_saved);
+        fixture.root(steer(id, RolloutAction::Abort)).result.unwrap();
+        assert_eq!(fixture.state.last_outdating().unwrap().is_some(), is_saved);
     }
 }
 
 #[test]
 fn account_forgets_the_rollouts_that_have_ended_first() {
-    let mut world = found();
-    let long = start(&mut world, &["KEY"], plan(&[canary()]));
-    let short: Vec<_> = (0..=ENDED_ROLLOUTS_KEPT).map(|_| start(&mut world, &["CERT"], plan(&[canary()]))).collect();
+    let mut fixture = found();
+    let long = start(&mut fixture, &["KEY"], plan(&[canary()]));
+    let short: Vec<_> = (0..=ENDED_ROLLOUTS_KEPT).map(|_| start(&mut fixture, &["CERT"], plan(&[canary()]))).collect();
     for id in [long, short[ENDED_ROLLOUTS_KEPT]] {
-        world.clock += 1;
-        world.root(steer(id, RolloutAction::Promote)).result.unwrap();
+        fixture.clock += 1;
+        fixture.root(steer(id, RolloutAction::Promote)).result.unwrap();
     }
-    let kept = world.state.list_rollouts(account("acme"));
+    let kept = fixture.state.list_rollouts(account("acme"));
     assert_eq!((kept.len(), kept.contains(&long), kept.contains(&short[1])), (ENDED_ROLLOUTS_KEPT, true, false));
 }
 
 #[test]
 fn deleted_secret_is_kept_without_the_candidate_of_its_rollout() {
-    let mut world = found();
-    start(&mut world, &PAIR, plan(&[canary()]));
+    let mut fixture = found();
+    start(&mut fixture, &PAIR, plan(&[canary()]));
     let (account, store, secrets) = (account("acme"), store("main"), vec![secret("CERT")]);
-    world.root(CommandBody::DeleteSecrets { account, store, secrets, force: true }).result.unwrap();
-    let kept = world.state.deleted_secret(store, secret("CERT")).unwrap().unwrap().secret;
+    fixture.root(CommandBody::DeleteSecrets { account, store, secrets, force: true }).result.unwrap();
+    let kept = fixture.state.deleted_secret(store, secret("CERT")).unwrap().unwrap().secret;
     assert_eq!((kept.candidate, kept.versions.len()), (None, 1));
 }
 
 #[test]
 fn bad_plan_is_rejected() {
-    let mut world = found();
+    let mut fixture = found();
     let unknown = PlanStage::Label { key: "canary".into(), value: "yes".into() };
     for (bad, reason) in [
         (plan(&[share(50), share(10)]), "shares_not_rising"),
@@ -348,7 +348,7 @@ fn bad_plan_is_rejected() {
         (RolloutPlan { soak_ms: u64::MAX, ..plan(&[canary()]) }, "soak_out_of_range"),
         (plan(&[share(10), unknown]), "no_edge_with_label"),
     ] {
-        let body = make_write(&mut world, &PAIR, bad);
-        assert_eq!(world.root(body).result.unwrap_err().reason().unwrap().0, reason);
+        let body = make_write(&mut fixture, &PAIR, bad);
+        assert_eq!(fixture.root(body).result.unwrap_err().reason().unwrap().0, reason);
     }
 }

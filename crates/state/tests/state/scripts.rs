@@ -28,8 +28,8 @@ use self::{
     arguments::{Args, create_token_with, duration, enrol, grant, grants, holder, member, role, rotate_authority, signer_set},
     entries::shown_entry,
 };
-use super::world::{
-    World, account, dek, envelope, hash, id, init, new_dek, new_node, new_secret, operator, request, scopes, sealed, secret, store, token,
+use super::fixture::{
+    Fixture, account, dek, envelope, hash, id, init, new_dek, new_node, new_secret, operator, request, scopes, sealed, secret, store, token,
 };
 
 type Failure = Box<dyn Error>;
@@ -88,19 +88,19 @@ scripts! {
 }
 
 struct Script {
-    world: World,
+    fixture: Fixture,
     /// Names by the hex ids that were made from them.
     names: BTreeMap<String, String>,
 }
 
 impl Script {
     fn new() -> Self {
-        Self { world: World::empty(), names: BTreeMap::new() }
+        Self { fixture: Fixture::empty(), names: BTreeMap::new() }
     }
 
     /// The command that a line stands for.
     fn body(&mut self, line: &Line, args: &mut Args<'_>) -> Result<CommandBody, Failure> {
-        let now = self.world.clock;
+        let now = self.fixture.clock;
         Ok(match line.name.as_str() {
             "init" => {
                 let mut init = init();
@@ -190,7 +190,7 @@ impl Script {
             "reseal" => {
                 let ((account, store), secret) = (args.at()?, secret(&args.next()?));
                 let version = args.version("version")?.unwrap_or(Version::new(1));
-                let record = self.world.state.secret_even_deleting(store, secret)?.ok_or("no such secret")?;
+                let record = self.fixture.state.secret_even_deleting(store, secret)?.ok_or("no such secret")?;
                 let own = record.version(version).map(|entry| entry.value_id);
                 let replaces = match args.number("replaces")? {
                     Some(number) => ValueId::from_bytes(u128::from(number).to_be_bytes()),
@@ -235,7 +235,7 @@ impl Script {
                 let (account, name) = (args.account()?, args.next()?);
                 let replaces = match args.key("replaces") {
                     Some(name) => Some(dek(&name)),
-                    None => self.world.current_dek(account),
+                    None => self.fixture.current_dek(account),
                 };
                 let epoch = KekEpoch::new(args.number("epoch")?.unwrap_or(1) as u32);
                 let grace = args.key("grace").is_none_or(|grace| grace != "no");
@@ -451,22 +451,22 @@ impl Script {
 
     /// A value under the data key that `dek=` names, or else under the current one.
     fn value(&mut self, account: AccountId, args: &mut Args<'_>) -> Result<state::SealedInput, Failure> {
-        let key = args.key("dek").map(|name| dek(&name)).or_else(|| self.world.current_dek(account));
+        let key = args.key("dek").map(|name| dek(&name)).or_else(|| self.fixture.current_dek(account));
         let length = args.number("bytes")?.unwrap_or(8) as usize;
-        Ok(sealed(self.world.value_id(), key.unwrap_or(dek("none")), length))
+        Ok(sealed(self.fixture.value_id(), key.unwrap_or(dek("none")), length))
     }
 
     /// Parses `create-secrets ACCOUNT STORE NAME... [scopes=] [dek=] [new-dek=] [bytes=]`.
     fn create_secrets(&mut self, args: &mut Args<'_>) -> Result<CommandBody, Failure> {
         let (account, store) = args.at()?;
         let scopes = args.key("scopes").unwrap_or("workers".into());
-        let replaces = args.key("replaces").map_or(self.world.current_dek(account), |name| (name != "none").then(|| dek(&name)));
+        let replaces = args.key("replaces").map_or(self.fixture.current_dek(account), |name| (name != "none").then(|| dek(&name)));
         let brought = args.key("new-dek").map(|name| new_dek(dek(&name), KekEpoch::new(1), replaces));
         let first = self.value(account, args)?;
         let mut items = Vec::new();
         for name in args.rest() {
             let mut value = first.clone();
-            value.value_id = self.world.value_id();
+            value.value_id = self.fixture.value_id();
             if let Some(brought) = &brought {
                 value.dek = brought.id;
             }
@@ -480,7 +480,7 @@ impl Script {
         let ((account, store), count) = (args.at()?, args.parse::<usize>()?);
         let mut items = Vec::new();
         for number in 0..count {
-            let value = sealed(self.world.value_id(), self.world.current_dek(account).ok_or("no data key")?, 8);
+            let value = sealed(self.fixture.value_id(), self.fixture.current_dek(account).ok_or("no data key")?, 8);
             items.push(new_secret(&format!("S{number}"), "workers", value));
         }
         Ok(CommandBody::CreateSecrets { account, store, items, new_dek: None })
@@ -553,7 +553,7 @@ impl Runner for Script {
         self.learn(line);
         let mut args = Args(line.consume_args());
         if line.name == "wait" {
-            self.world.clock += duration(&args.next()?)?;
+            self.fixture.clock += duration(&args.next()?)?;
             return Ok(String::new());
         }
         if let Some(shown) = self.look(line, &mut args)? {
@@ -571,7 +571,7 @@ impl Runner for Script {
                 let mut again = Args(line.consume_args());
                 again.key("times");
                 let body = self.body(line, &mut again)?;
-                self.world.apply(Self::principal(line)?, request, body);
+                self.fixture.apply(Self::principal(line)?, request, body);
             }
         }
         let domain = args.key("in");
@@ -580,7 +580,7 @@ impl Runner for Script {
             body = self.put_into_domain(body, &domain)?;
         }
         args.0.reject_rest()?;
-        let applied = self.world.apply(Self::principal(line)?, request, body);
+        let applied = self.fixture.apply(Self::principal(line)?, request, body);
         let shown = self.show(line, &applied)?;
         Ok(self.named(shown))
     }

@@ -3,85 +3,85 @@
 use state::{CommandBody, Grant, GrantScope, Role, State, record::NodeRole};
 use types::{NodeId, UnixMillis};
 
-use crate::world::{World, account, dek, hash, new_dek, new_node, new_secret, operator, request, sealed, secret, store, token};
+use crate::fixture::{Fixture, account, dek, hash, new_dek, new_node, new_secret, operator, request, sealed, secret, store, token};
 
 const DAY: u64 = 86_400_000;
 const NOW: UnixMillis = UnixMillis::new(10 * DAY);
 const WRONG: u64 = 400 * DAY;
 const RESET: CommandBody = CommandBody::ResetTime { to: NOW };
 
-fn create_token(world: &mut World, name: &str, days: u64) {
+fn create_token(fixture: &mut Fixture, name: &str, days: u64) {
     let (grants, expires) =
-        (vec![Grant { role: Role::SuperAdministrator, scope: GrantScope::Cluster }], Some(UnixMillis::new(world.clock + days * DAY)));
-    world
+        (vec![Grant { role: Role::SuperAdministrator, scope: GrantScope::Cluster }], Some(UnixMillis::new(fixture.clock + days * DAY)));
+    fixture
         .root(CommandBody::CreateOperatorToken { token: token(name), hash: hash(name), name: name.parse().unwrap(), grants, expires })
         .result
         .unwrap();
 }
 
-fn roll(world: &mut World, name: &str, grace_days: u64) {
-    let (new, old_until) = (format!("{name}-2"), Some(UnixMillis::new(world.clock + grace_days * DAY)));
-    world
+fn roll(fixture: &mut Fixture, name: &str, grace_days: u64) {
+    let (new, old_until) = (format!("{name}-2"), Some(UnixMillis::new(fixture.clock + grace_days * DAY)));
+    fixture
         .root(CommandBody::RollOperatorToken { replaces: token(name), token: token(&new), hash: hash(&new), expires: None, old_until })
         .result
         .unwrap();
 }
 
 /// A cluster that has been used before and while its clocks were ahead.
-fn run_ahead() -> World {
-    let mut world = World::bootstrapped_at(9);
+fn run_ahead() -> Fixture {
+    let mut fixture = Fixture::bootstrapped_at(9);
     for (name, days) in [("ana", 90), ("expired", 1), ("revoked", 900), ("rolled-before", 900), ("rolled-since", 900)] {
-        create_token(&mut world, name, days);
+        create_token(&mut fixture, name, days);
     }
-    roll(&mut world, "rolled-before", 30);
-    world.clock = WRONG;
-    roll(&mut world, "rolled-since", 2);
-    create_token(&mut world, "made-since", 3);
-    world.root(CommandBody::RevokeOperatorToken { token: token("revoked") }).result.unwrap();
+    roll(&mut fixture, "rolled-before", 30);
+    fixture.clock = WRONG;
+    roll(&mut fixture, "rolled-since", 2);
+    create_token(&mut fixture, "made-since", 3);
+    fixture.root(CommandBody::RevokeOperatorToken { token: token("revoked") }).result.unwrap();
     let (account, store) = (account("shop"), store("web"));
-    world.root(CommandBody::CreateAccount { account, name: "shop".parse().unwrap() }).result.unwrap();
-    world.root(CommandBody::CreateStore { account, store, name: "web".parse().unwrap() }).result.unwrap();
-    let items = vec![new_secret("DB", "workers", sealed(world.value_id(), dek("one"), 8))];
-    world
+    fixture.root(CommandBody::CreateAccount { account, name: "shop".parse().unwrap() }).result.unwrap();
+    fixture.root(CommandBody::CreateStore { account, store, name: "web".parse().unwrap() }).result.unwrap();
+    let items = vec![new_secret("DB", "workers", sealed(fixture.value_id(), dek("one"), 8))];
+    fixture
         .root(CommandBody::CreateSecrets { account, store, items, new_dek: Some(new_dek(dek("one"), types::KekEpoch::new(1), None)) })
         .result
         .unwrap();
-    world
+    fixture
 }
 
 #[test]
 fn reset_restores_only_tokens_that_the_wrong_time_expired() {
-    let mut world = run_ahead();
+    let mut fixture = run_ahead();
     for name in ["expired", "revoked", "rolled-before"] {
-        assert!(world.apply(operator(name), None, RESET).result.is_err(), "{name}");
-        assert_eq!(world.state.last_time().get(), WRONG);
+        assert!(fixture.apply(operator(name), None, RESET).result.is_err(), "{name}");
+        assert_eq!(fixture.state.last_time().get(), WRONG);
     }
-    let applied = world.apply(operator("ana"), None, RESET);
+    let applied = fixture.apply(operator("ana"), None, RESET);
     assert_eq!((applied.result.unwrap().time, applied.audit.unwrap().time), (NOW, NOW));
     let days_left =
-        |name| world.state.operator_by_token(hash(name)).unwrap().map_or(0, |it| it.expires.unwrap().since(NOW).as_secs() / 86_400);
+        |name| fixture.state.operator_by_token(hash(name)).unwrap().map_or(0, |it| it.expires.unwrap().since(NOW).as_secs() / 86_400);
     assert_eq!(["ana", "expired", "revoked", "rolled-before", "rolled-since", "made-since"].map(days_left), [80, 0, 0, 0, 2, 3]);
-    let written = world.state.secret(store("web"), secret("DB")).unwrap().unwrap();
+    let written = fixture.state.secret(store("web"), secret("DB")).unwrap().unwrap();
     assert_eq!(written.versions[0].created, NOW, "a later revocation must count this value as exposed");
 }
 
 #[test]
 fn stamp_from_before_a_reset_and_a_retried_reset_leave_time_alone() {
-    let (mut world, id) = (run_ahead(), Some(request("one", "reset")));
-    let first = world.apply(operator("root"), id, RESET).result.unwrap();
-    assert_eq!(world.own(CommandBody::Tick).result.unwrap().time, NOW);
-    world.clock = State::make_stamp(1, NOW).get() + 5000;
-    assert_eq!(world.apply(operator("root"), id, RESET).result.unwrap(), first);
-    assert_eq!(world.state.last_time().get(), NOW.get() + 5000);
+    let (mut fixture, id) = (run_ahead(), Some(request("one", "reset")));
+    let first = fixture.apply(operator("root"), id, RESET).result.unwrap();
+    assert_eq!(fixture.own(CommandBody::Tick).result.unwrap().time, NOW);
+    fixture.clock = State::make_stamp(1, NOW).get() + 5000;
+    assert_eq!(fixture.apply(operator("root"), id, RESET).result.unwrap(), first);
+    assert_eq!(fixture.state.last_time().get(), NOW.get() + 5000);
 }
 
 #[test]
 fn more_future_records_than_fit_into_one_command_are_all_corrected() {
-    let world = run_ahead();
-    let (mut state, mut index) = (world.state.clone(), world.log.len() as u64);
+    let fixture = run_ahead();
+    let (mut state, mut index) = (fixture.state.clone(), fixture.log.len() as u64);
     let mut apply = |principal, body| {
         index += 1;
-        state.apply(types::LogIndex::new(index), &world.command(principal, None, body)).unwrap().result.unwrap();
+        state.apply(types::LogIndex::new(index), &fixture.command(principal, None, body)).unwrap().result.unwrap();
         state.time_reset().unwrap().is_some_and(|reset| reset.is_complete)
     };
     for number in 3..2200_u64 {

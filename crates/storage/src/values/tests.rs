@@ -39,7 +39,7 @@ fn scanned(table: &dyn Table) -> BTreeMap<Vec<u8>, Vec<u8>> {
 }
 
 /// Records 1 and 0, and values 7 and 200.
-fn scene() -> (SimDisk, SplitTable) {
+fn fixture() -> (SimDisk, SplitTable) {
     let disk = SimDisk::new();
     let mut table = SplitTable::new(Box::new(MemTable::new()), files(&disk));
     let mut batch = TableBatch::default();
@@ -54,7 +54,7 @@ fn scene() -> (SimDisk, SplitTable) {
 
 #[test]
 fn split_table_shows_records_and_values_as_one_and_keeps_values_out_of_the_records() {
-    let (disk, table) = scene();
+    let (disk, table) = fixture();
     let all = scanned(&table);
     assert_eq!(all.keys().cloned().collect::<Vec<_>>(), [vec![0], vec![1], key(7), key(200)]);
     assert_eq!(all[&key(200)], value(200));
@@ -66,7 +66,7 @@ fn split_table_shows_records_and_values_as_one_and_keeps_values_out_of_the_recor
 
 #[test]
 fn split_table_removes_a_value_with_the_flush_after_its_deletion_unless_it_is_put_again() {
-    let (disk, mut table) = scene();
+    let (disk, mut table) = fixture();
     let mut batch = TableBatch::default();
     batch.delete(key(7));
     batch.delete(key(200));
@@ -83,7 +83,7 @@ fn split_table_removes_a_value_with_the_flush_after_its_deletion_unless_it_is_pu
 
 #[test]
 fn split_table_rejects_what_it_could_not_find_again() {
-    let (_, mut table) = scene();
+    let (_, mut table) = fixture();
     for key in [vec![FIRST], vec![FIRST; NAME_BYTES_MAX + 2], vec![FIRST + 1]] {
         let mut batch = TableBatch::default();
         batch.put(key, *b"x");
@@ -94,7 +94,7 @@ fn split_table_rejects_what_it_could_not_find_again() {
 
 #[test]
 fn value_file_is_stored_as_format_1_says() {
-    let (disk, _) = scene();
+    let (disk, _) = fixture();
     let stored = disk.read(Path::new("data/values/07/075d")).unwrap();
     assert_eq!(stored[..5], [1, 0xb8, 0x0b, 0, 0]);
     assert_eq!(stored[5..9], crc(&key(7), &value(7)).to_le_bytes());
@@ -105,27 +105,27 @@ fn value_file_is_stored_as_format_1_says() {
 fn value_corrupt_anywhere_is_an_error_and_removed_by_a_scan() {
     let path = Path::new("data/values/07/075d");
     for offset in [0, 1, 4, 5, 8, 9, 3008] {
-        let (disk, table) = scene();
+        let (disk, table) = fixture();
         disk.corrupt(path, offset, 0x10).unwrap();
         assert!(matches!(table.get(&key(7)), Err(TableError::Corrupt { .. })), "byte {offset}");
         assert_eq!(scanned(&table).len(), 3);
         assert_eq!((disk.read(path), table.get(&key(7)).unwrap()), (None, None));
     }
     for len in [0, 8, 9, 3008] {
-        let (disk, table) = scene();
+        let (disk, table) = fixture();
         disk.open(path, OpenMode::Write).unwrap().set_len(len).unwrap();
         assert!(matches!(table.get(&key(7)), Err(TableError::Corrupt { .. })), "{len} bytes");
         assert_eq!(scanned(&table).len(), 3);
     }
     // A complete file under the name of another one is damage too.
-    let (disk, table) = scene();
+    let (disk, table) = fixture();
     disk.rename(path, Path::new("data/values/07/0700")).unwrap();
     assert!(matches!(table.get(&[FIRST, 7, 0]), Err(TableError::Corrupt { .. })));
 }
 
 #[test]
 fn value_that_a_full_disk_cut_short_is_not_there_and_can_be_written_later() {
-    let (disk, mut table) = scene();
+    let (disk, mut table) = fixture();
     disk.set_faults(DiskFaults { capacity: Some(6100), ..DiskFaults::default() });
     let mut batch = TableBatch::default();
     batch.put(key(9), value(9));
@@ -142,7 +142,7 @@ fn value_that_a_full_disk_cut_short_is_not_there_and_can_be_written_later() {
 
 #[test]
 fn values_set_aside_go_with_their_table() {
-    let (disk, table) = scene();
+    let (disk, table) = fixture();
     files(&disk).set_aside(Path::new("data/table.damaged-1")).unwrap();
     assert!(disk.files().iter().all(|path| path.starts_with("data/table.damaged-1/values")));
     assert_eq!(scanned(&table).len(), 2);

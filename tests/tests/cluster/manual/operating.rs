@@ -5,7 +5,7 @@ use std::fs;
 use tests::process::{Extra, Fleet, Role, until};
 
 use super::{EDGES, Site, edit, json, log_in, log_in_as_new, troubleshooting, until_certified, with_held_sockets};
-use crate::cluster::ground::{log, others, text, until_diagnosed, until_no_fault};
+use crate::cluster::support::{log, others, text, until_diagnosed, until_no_fault};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_daily_operations() {

@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::PermissionsExt};
 use tests::process::{Extra, Fleet, Ports, Role, WallClock, until};
 
 use super::{Drill, EDGES, Site, edit, json, log_in, log_in_as_new, operating::remove_edge, until_certified, with_held_sockets};
-use crate::cluster::ground::{log, others, restore_disk_image, save_disk_image, text, until_diagnosed, until_no_fault};
+use crate::cluster::support::{log, others, restore_disk_image, save_disk_image, text, until_diagnosed, until_no_fault};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_fixing_what_doctor_reports() {

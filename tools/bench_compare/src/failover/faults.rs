@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use bench::launcher::{LinkFault, Wires};
+use bench::launcher::{LinkFault, Namespaces};
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::process::{Peer, until};
@@ -29,7 +29,7 @@ pub(super) const FAULTS: [(Fault, &str); 7] = [
 ];
 
 pub(super) struct Target<'a> {
-    pub(super) wires: &'a Wires,
+    pub(super) namespaces: &'a Namespaces,
     /// The leader's host comes first.
     pub(super) hosts: Vec<String>,
     pub(super) leader_pid: u32,
@@ -67,18 +67,18 @@ impl Target<'_> {
         let leader = &self.hosts[0];
         let links = || self.hosts[1..].iter().flat_map(|follower| [(leader, follower), (follower, leader)]);
 
-        links().for_each(|(from, to)| self.wires.cut(from, to).expect("the link can be cut"));
+        links().for_each(|(from, to)| self.namespaces.cut(from, to).expect("the link can be cut"));
         let measured = measure.await;
-        links().for_each(|(from, to)| self.wires.reconnect(from, to).expect("the link can be restored"));
+        links().for_each(|(from, to)| self.namespaces.reconnect(from, to).expect("the link can be restored"));
         measured
     }
 
     async fn impair_links<T>(&self, fault: LinkFault, measure: impl Future<Output = T>) -> T {
         let followers = &self.hosts[1..];
 
-        followers.iter().for_each(|follower| self.wires.impair(&[&self.hosts[0]], follower, fault).expect("the link can be impaired"));
+        followers.iter().for_each(|follower| self.namespaces.impair(&[&self.hosts[0]], follower, fault).expect("the link can be impaired"));
         let measured = measure.await;
-        followers.iter().for_each(|follower| self.wires.repair(follower).expect("the link can be restored"));
+        followers.iter().for_each(|follower| self.namespaces.repair(follower).expect("the link can be restored"));
         measured
     }
 

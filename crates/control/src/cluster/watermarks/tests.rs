@@ -23,7 +23,7 @@ fn at(revision: u64) -> Position {
 }
 
 /// Three control nodes in one process, with links that can be cut.
-struct Plane {
+struct TestCluster {
     clock: Arc<ManualClock>,
     exchanges: BTreeMap<NodeId, Arc<Exchange>>,
     silent: Mutex<BTreeSet<NodeId>>,
@@ -37,30 +37,30 @@ struct Plane {
 /// Connects one of the nodes to the others.
 struct Calls {
     own: NodeId,
-    plane: Arc<OnceLock<Arc<Plane>>>,
+    cluster: Arc<OnceLock<Arc<TestCluster>>>,
 }
 
 impl PeerCalls for Calls {
     fn other_members(&self) -> Vec<NodeId> {
-        let plane = self.plane.get().unwrap();
-        let gone = plane.gone.lock().unwrap();
-        plane.exchanges.keys().copied().filter(|node| *node != self.own && !gone.contains(node)).collect()
+        let cluster = self.cluster.get().unwrap();
+        let gone = cluster.gone.lock().unwrap();
+        cluster.exchanges.keys().copied().filter(|node| *node != self.own && !gone.contains(node)).collect()
     }
 
     fn watermarks(&self, node: NodeId) -> BoxFuture<'_, Result<Box<dyn RecvHalf<internal::WatermarksReply>>, DialError>> {
-        let plane = self.plane.get().unwrap().clone();
-        *plane.opened.lock().unwrap() += 1;
-        let (reporter, listener) = (Reporter::new(plane.exchanges[&node].clone()), self.own);
-        Box::pin(async move { Ok(Box::new(Stream { plane, node, listener, reporter }) as Box<dyn RecvHalf<_>>) })
+        let cluster = self.cluster.get().unwrap().clone();
+        *cluster.opened.lock().unwrap() += 1;
+        let (reporter, listener) = (Reporter::new(cluster.exchanges[&node].clone()), self.own);
+        Box::pin(async move { Ok(Box::new(Stream { cluster, node, listener, reporter }) as Box<dyn RecvHalf<_>>) })
     }
 
     fn ask_last_seen(&self, node: NodeId, edges: Vec<NodeId>) -> BoxFuture<'_, Result<Vec<LastSeen>, DialError>> {
-        Box::pin(async move { Ok(self.plane.get().unwrap().acks(node).list_last_seen(edges)) })
+        Box::pin(async move { Ok(self.cluster.get().unwrap().acks(node).list_last_seen(edges)) })
     }
 }
 
 struct Stream {
-    plane: Arc<Plane>,
+    cluster: Arc<TestCluster>,
     node: NodeId,
     listener: NodeId,
     reporter: Reporter,
@@ -70,8 +70,8 @@ impl RecvHalf<internal::WatermarksReply> for Stream {
     fn recv(&mut self) -> BoxFuture<'_, Result<internal::WatermarksReply, LinkClosed>> {
         Box::pin(async move {
             let reply = self.reporter.next().await;
-            let cut = self.plane.cut.lock().unwrap().contains(&(self.listener, self.node));
-            if cut || self.plane.silent.lock().unwrap().contains(&self.node) {
+            let cut = self.cluster.cut.lock().unwrap().contains(&(self.listener, self.node));
+            if cut || self.cluster.silent.lock().unwrap().contains(&self.node) {
                 std::future::pending::<()>().await;
             }
             Ok(reply)
@@ -91,20 +91,20 @@ fn begun(node: NodeId, clock: &Arc<ManualClock>) -> Arc<Exchange> {
     })
 }
 
-impl Plane {
+impl TestCluster {
     /// Starts all three nodes. Their tasks run only while a test waits.
     fn start() -> (Arc<Self>, CancellationToken) {
         let clock = Arc::new(ManualClock::at(UnixMillis::new(1_000_000)));
         let exchanges = [A, B, C].map(|node| (node, begun(node, &clock))).into();
         let (silent, gone, cut, opened, streams) = Default::default();
-        let plane = Arc::new(Self { clock, exchanges, silent, gone, cut, opened, streams });
+        let cluster = Arc::new(Self { clock, exchanges, silent, gone, cut, opened, streams });
         let (stop, known) = (CancellationToken::new(), Arc::new(OnceLock::new()));
-        known.get_or_init(|| plane.clone());
-        for (node, exchange) in &plane.exchanges {
-            let calls = Arc::new(Calls { own: *node, plane: known.clone() });
+        known.get_or_init(|| cluster.clone());
+        for (node, exchange) in &cluster.exchanges {
+            let calls = Arc::new(Calls { own: *node, cluster: known.clone() });
             tokio::spawn(listen(exchange.clone(), calls, Arc::new(SimEntropy::new(node.get())), stop.clone()));
         }
-        (plane, stop)
+        (cluster, stop)
     }
 
     fn acks(&self, node: NodeId) -> &Arc<Acks> {
@@ -138,135 +138,135 @@ impl Plane {
 
 #[tokio::test]
 async fn watermarks_of_one_node_are_known_to_all_within_a_tenth_of_a_second() {
-    let (plane, stop) = Plane::start();
-    plane
+    let (cluster, stop) = TestCluster::start();
+    cluster
         .until("all have heard each other", Duration::from_secs(5), || {
-            plane.exchanges.values().all(|e| [A, B, C].iter().filter(|n| e.standings.is_heard(**n)).count() == 2)
+            cluster.exchanges.values().all(|e| [A, B, C].iter().filter(|n| e.standings.is_heard(**n)).count() == 2)
         })
         .await;
-    plane.acknowledge(A, EDGE, 5);
-    let all = || [A, B, C].iter().all(|node| plane.acks(*node).count_live(at(5), |_| true) == Liveness { live: 1, of: 1 });
-    let took = plane.until("the edge counts everywhere", Duration::from_secs(2), all).await;
+    cluster.acknowledge(A, EDGE, 5);
+    let all = || [A, B, C].iter().all(|node| cluster.acks(*node).count_live(at(5), |_| true) == Liveness { live: 1, of: 1 });
+    let took = cluster.until("the edge counts everywhere", Duration::from_secs(2), all).await;
     assert!(took <= INTERVAL, "{took:?}");
-    assert_eq!(plane.acks(B).row(EDGE).map(|row| row.via), Some(Via::Node(A)));
-    assert_eq!(plane.exchanges[&C].standings.last_report(B).map(|known| known.standing.applied), Some(at(2)));
+    assert_eq!(cluster.acks(B).row(EDGE).map(|row| row.via), Some(Via::Node(A)));
+    assert_eq!(cluster.exchanges[&C].standings.last_report(B).map(|known| known.standing.applied), Some(at(2)));
     stop.cancel();
 }
 
 #[tokio::test]
 async fn wait_at_one_node_ends_when_the_last_edge_acknowledged_at_another() {
-    let (plane, stop) = Plane::start();
-    plane.acknowledge(A, EDGE, 5);
-    plane.acknowledge(B, NodeId::new(102), 4);
-    plane.until("both count", Duration::from_secs(5), || plane.acks(C).count_live(at(4), |_| true).live == 2).await;
-    let acks = plane.acks(C).clone();
+    let (cluster, stop) = TestCluster::start();
+    cluster.acknowledge(A, EDGE, 5);
+    cluster.acknowledge(B, NodeId::new(102), 4);
+    cluster.until("both count", Duration::from_secs(5), || cluster.acks(C).count_live(at(4), |_| true).live == 2).await;
+    let acks = cluster.acks(C).clone();
     let wait = tokio::spawn(async move { acks.wait_live(at(5), |_| true).await });
-    plane.clock.advance(Duration::from_secs(3));
+    cluster.clock.advance(Duration::from_secs(3));
     assert!(!wait.is_finished());
-    plane.acknowledge(B, NodeId::new(102), 5);
-    plane.until("the wait is over", Duration::from_secs(2), || wait.is_finished()).await;
+    cluster.acknowledge(B, NodeId::new(102), 5);
+    cluster.until("the wait is over", Duration::from_secs(2), || wait.is_finished()).await;
     assert_eq!(wait.await.unwrap(), Liveness { live: 2, of: 2 });
     stop.cancel();
 }
 
 #[tokio::test]
 async fn demand_reaches_all_nodes_without_the_usual_pause_and_is_guessed_for_an_older_one() {
-    let (plane, stop) = Plane::start();
+    let (cluster, stop) = TestCluster::start();
     let behind_relay = Some(internal::BehindRelay { relay: 100, stream: 1, signed_ms_ago: 0 });
     let row = internal::Watermark { node: EDGE.get(), connected: true, behind_relay, ..Default::default() };
-    plane.acks(A).merge(NodeId::new(4), &[parse_report(&row)]);
-    plane.acknowledge(A, NodeId::new(100), 4);
-    plane.until("A has just reported", Duration::from_secs(5), || [B, C].iter().all(|node| !plane.acks(*node).rows().is_empty())).await;
-    plane.acks(A).want(at(5));
-    plane.until("all ask their relays", INTERVAL / 5, || [B, C].iter().all(|node| plane.acks(*node).wanted() == at(5))).await;
-    assert_eq!(plane.acks(B).wanted_here(), Position::default(), "a demand is not passed on");
+    cluster.acks(A).merge(NodeId::new(4), &[parse_report(&row)]);
+    cluster.acknowledge(A, NodeId::new(100), 4);
+    cluster.until("A has just reported", Duration::from_secs(5), || [B, C].iter().all(|node| !cluster.acks(*node).rows().is_empty())).await;
+    cluster.acks(A).want(at(5));
+    cluster.until("all ask their relays", INTERVAL / 5, || [B, C].iter().all(|node| cluster.acks(*node).wanted() == at(5))).await;
+    assert_eq!(cluster.acks(B).wanted_here(), Position::default(), "a demand is not passed on");
 
     let older = internal::ControlStanding { applied: Some(at(9).into()), wanted: None, ..Default::default() };
-    plane.exchanges[&A].merge_report(NodeId::new(4), internal::WatermarksReply { rows: Vec::new(), standing: Some(older) });
-    assert_eq!(plane.acks(A).wanted(), at(9));
+    cluster.exchanges[&A].merge_report(NodeId::new(4), internal::WatermarksReply { rows: Vec::new(), standing: Some(older) });
+    assert_eq!(cluster.acks(A).wanted(), at(9));
     stop.cancel();
 }
 
 #[tokio::test]
 async fn node_that_falls_silent_leaves_its_edges_as_reported_and_is_heard_again() {
-    let (plane, stop) = Plane::start();
-    plane.acknowledge(A, EDGE, 5);
-    plane.until("it counts", Duration::from_secs(5), || plane.acks(B).count_live(at(5), |_| true).live == 1).await;
-    plane.silent.lock().unwrap().insert(A);
-    let gone = || plane.acks(B).row(EDGE).is_some_and(|row| !row.connected) && !plane.exchanges[&B].standings.is_heard(A);
-    plane.until("the silence is noticed", SILENCE_MAX + HEARTBEAT + HEARTBEAT, gone).await;
-    assert_eq!(plane.acks(B).count_live(at(5), |_| true), Liveness { live: 1, of: 1 }, "it was seen a moment ago");
-    plane.silent.lock().unwrap().clear();
-    let back = || plane.acks(B).row(EDGE).is_some_and(|row| row.via == Via::Node(A));
-    plane.until("it is heard again", Duration::from_secs(10), back).await;
+    let (cluster, stop) = TestCluster::start();
+    cluster.acknowledge(A, EDGE, 5);
+    cluster.until("it counts", Duration::from_secs(5), || cluster.acks(B).count_live(at(5), |_| true).live == 1).await;
+    cluster.silent.lock().unwrap().insert(A);
+    let gone = || cluster.acks(B).row(EDGE).is_some_and(|row| !row.connected) && !cluster.exchanges[&B].standings.is_heard(A);
+    cluster.until("the silence is noticed", SILENCE_MAX + HEARTBEAT + HEARTBEAT, gone).await;
+    assert_eq!(cluster.acks(B).count_live(at(5), |_| true), Liveness { live: 1, of: 1 }, "it was seen a moment ago");
+    cluster.silent.lock().unwrap().clear();
+    let back = || cluster.acks(B).row(EDGE).is_some_and(|row| row.via == Via::Node(A));
+    cluster.until("it is heard again", Duration::from_secs(10), back).await;
     stop.cancel();
 }
 
 #[tokio::test]
 async fn node_that_only_one_link_is_cut_to_is_known_to_live_until_nobody_hears_it() {
     const PAST_AGE: Duration = Duration::from_secs(660);
-    let (plane, stop) = Plane::start();
-    let elsewhere = |node: NodeId| plane.exchanges[&node].standings.heard_elsewhere(node).into_iter().collect::<Vec<_>>();
-    let hear = |node: NodeId| plane.exchanges[&node].standings.hears();
-    plane.acknowledge(A, NodeId::new(102), 6);
-    plane.acknowledge(B, EDGE, 5);
-    let all = || hear(A) == [B, C] && hear(B) == [A, C] && hear(C) == [A, B] && plane.acks(A).rows().len() == 2;
-    plane.until("all hear each other", Duration::from_secs(5), all).await;
-    plane.until("and say so", Duration::from_secs(2), || [A, B, C].into_iter().all(|node| elsewhere(node).is_empty())).await;
+    let (cluster, stop) = TestCluster::start();
+    let elsewhere = |node: NodeId| cluster.exchanges[&node].standings.heard_elsewhere(node).into_iter().collect::<Vec<_>>();
+    let hear = |node: NodeId| cluster.exchanges[&node].standings.hears();
+    cluster.acknowledge(A, NodeId::new(102), 6);
+    cluster.acknowledge(B, EDGE, 5);
+    let all = || hear(A) == [B, C] && hear(B) == [A, C] && hear(C) == [A, B] && cluster.acks(A).rows().len() == 2;
+    cluster.until("all hear each other", Duration::from_secs(5), all).await;
+    cluster.until("and say so", Duration::from_secs(2), || [A, B, C].into_iter().all(|node| elsewhere(node).is_empty())).await;
 
-    plane.cut.lock().unwrap().extend([(A, B), (B, A)]);
+    cluster.cut.lock().unwrap().extend([(A, B), (B, A)]);
     let noticed = || elsewhere(A) == [B] && elsewhere(B) == [A];
-    plane.until("each knows that the other lives", SILENCE_MAX + HEARTBEAT + HEARTBEAT, noticed).await;
+    cluster.until("each knows that the other lives", SILENCE_MAX + HEARTBEAT + HEARTBEAT, noticed).await;
     assert!(elsewhere(C).is_empty());
-    plane.clock.advance(PAST_AGE);
-    plane.until("C is heard again after the leap", Duration::from_secs(5), noticed).await;
+    cluster.clock.advance(PAST_AGE);
+    cluster.until("C is heard again after the leap", Duration::from_secs(5), noticed).await;
     // By its own rows alone, A would report that all edges hold what its own edge holds.
-    assert_eq!(plane.acks(A).count_live(at(6), |_| true), Liveness { live: 1, of: 1 }, "the other edge is past its age here");
-    plane.until("C knows both", Duration::from_secs(5), || plane.acks(C).count_live(at(6), |_| true) == Liveness { live: 1, of: 2 }).await;
+    assert_eq!(cluster.acks(A).count_live(at(6), |_| true), Liveness { live: 1, of: 1 }, "the other edge is past its age here");
+    cluster.until("C knows both", Duration::from_secs(5), || cluster.acks(C).count_live(at(6), |_| true) == Liveness { live: 1, of: 2 }).await;
 
-    plane.silent.lock().unwrap().insert(B);
+    cluster.silent.lock().unwrap().insert(B);
     let dead = || elsewhere(A).is_empty() && hear(A) == [C];
-    plane.until("nobody hears it, so nobody waits for it", SILENCE_MAX + HEARTBEAT * 3, dead).await;
-    plane.silent.lock().unwrap().clear();
-    plane.until("it is heard by one again", Duration::from_secs(10), || elsewhere(A) == [B]).await;
-    plane.cut.lock().unwrap().clear();
-    plane.until("the link is mended", Duration::from_secs(10), || elsewhere(A).is_empty() && hear(A) == [B, C]).await;
-    assert_eq!(plane.acks(A).count_live(at(6), |_| true), Liveness { live: 1, of: 2 });
+    cluster.until("nobody hears it, so nobody waits for it", SILENCE_MAX + HEARTBEAT * 3, dead).await;
+    cluster.silent.lock().unwrap().clear();
+    cluster.until("it is heard by one again", Duration::from_secs(10), || elsewhere(A) == [B]).await;
+    cluster.cut.lock().unwrap().clear();
+    cluster.until("the link is mended", Duration::from_secs(10), || elsewhere(A).is_empty() && hear(A) == [B, C]).await;
+    assert_eq!(cluster.acks(A).count_live(at(6), |_| true), Liveness { live: 1, of: 2 });
     stop.cancel();
 }
 
 #[tokio::test]
 async fn node_that_leaves_the_registry_is_not_listened_to_any_more() {
-    let (plane, stop) = Plane::start();
-    plane.acknowledge(A, EDGE, 5);
-    plane.until("it counts", Duration::from_secs(5), || plane.acks(B).count_live(at(5), |_| true).live == 1).await;
-    plane.gone.lock().unwrap().insert(A);
-    plane
+    let (cluster, stop) = TestCluster::start();
+    cluster.acknowledge(A, EDGE, 5);
+    cluster.until("it counts", Duration::from_secs(5), || cluster.acks(B).count_live(at(5), |_| true).live == 1).await;
+    cluster.gone.lock().unwrap().insert(A);
+    cluster
         .until("it is left", Duration::from_secs(5), || {
-            !plane.exchanges[&B].standings.is_heard(A) && !plane.exchanges[&C].standings.is_heard(A)
+            !cluster.exchanges[&B].standings.is_heard(A) && !cluster.exchanges[&C].standings.is_heard(A)
         })
         .await;
-    let opened = *plane.opened.lock().unwrap();
-    plane.acknowledge(A, EDGE, 9);
-    plane.clock.advance(Duration::from_secs(30));
-    plane.until("time passes", Duration::from_secs(30), || plane.exchanges[&B].standings.is_heard(C)).await;
-    assert_eq!(plane.acks(B).count_live(at(9), |_| true), Liveness { live: 0, of: 1 });
-    assert!(*plane.opened.lock().unwrap() <= opened + 4, "at most the ones among those that stay were opened again");
+    let opened = *cluster.opened.lock().unwrap();
+    cluster.acknowledge(A, EDGE, 9);
+    cluster.clock.advance(Duration::from_secs(30));
+    cluster.until("time passes", Duration::from_secs(30), || cluster.exchanges[&B].standings.is_heard(C)).await;
+    assert_eq!(cluster.acks(B).count_live(at(9), |_| true), Liveness { live: 0, of: 1 });
+    assert!(*cluster.opened.lock().unwrap() <= opened + 4, "at most the ones among those that stay were opened again");
     stop.cancel();
 }
 
 #[tokio::test]
 async fn telling_comes_in_portions_at_once_then_with_changes_and_heartbeats() {
-    let (plane, stop) = Plane::start();
+    let (cluster, stop) = TestCluster::start();
     stop.cancel();
-    (0..2500).for_each(|number| plane.acknowledge(A, NodeId::new(1000 + number), 1));
-    let mut reporter = Reporter::new(plane.exchanges[&A].clone());
+    (0..2500).for_each(|number| cluster.acknowledge(A, NodeId::new(1000 + number), 1));
+    let mut reporter = Reporter::new(cluster.exchanges[&A].clone());
     let mut portions = Vec::new();
     for _ in 0..3 {
         portions.push(reporter.next().await.rows.len());
     }
     assert_eq!(portions, [1000, 1000, 500], "no time has passed");
-    let clock = plane.clock.clone();
+    let clock = cluster.clock.clone();
     let next = tokio::spawn(async move {
         let mut rows = Vec::new();
         for _ in 0..2 {
@@ -275,8 +275,8 @@ async fn telling_comes_in_portions_at_once_then_with_changes_and_heartbeats() {
         }
         rows
     });
-    (0..3).for_each(|number| plane.acknowledge(A, NodeId::new(1000 + number), 2));
-    plane.until("a change and a heartbeat", Duration::from_secs(5), || next.is_finished()).await;
+    (0..3).for_each(|number| cluster.acknowledge(A, NodeId::new(1000 + number), 2));
+    cluster.until("a change and a heartbeat", Duration::from_secs(5), || next.is_finished()).await;
     let told = next.await.unwrap();
     assert_eq!(told, [(INTERVAL, 3), (INTERVAL + HEARTBEAT, 0)]);
 }
@@ -284,56 +284,56 @@ async fn telling_comes_in_portions_at_once_then_with_changes_and_heartbeats() {
 #[tokio::test]
 async fn edge_that_is_off_is_waited_for_after_a_restart_as_long_as_it_would_have_been_without_one() {
     const MINUTE: Duration = Duration::from_secs(60);
-    let (plane, stop) = Plane::start();
+    let (cluster, stop) = TestCluster::start();
     let [long_off, just_off, well] = [101, 102, 103].map(NodeId::new);
-    let known = |node: NodeId, edges: usize| plane.acks(node).rows().len() == edges;
+    let known = |node: NodeId, edges: usize| cluster.acks(node).rows().len() == edges;
     // Only A sees the first two edges, and reports them to the others.
-    plane.acknowledge(A, long_off, 5);
-    plane.until("the others know of it", Duration::from_secs(5), || known(B, 1) && known(C, 1)).await;
-    plane.streams.lock().unwrap().clear();
-    plane.until("and that it went", Duration::from_secs(5), || [B, C].iter().all(|node| !plane.acks(*node).rows()[0].connected)).await;
-    plane.clock.advance(MINUTE * 60 * 24);
-    plane.acknowledge(A, just_off, 5);
-    plane.acknowledge(B, well, 6);
-    plane.until("the others know all", Duration::from_secs(10), || known(B, 3) && known(C, 3)).await;
-    plane.streams.lock().unwrap().remove(&(A, just_off));
-    plane.until("and that it went, too", Duration::from_secs(5), || plane.acks(B).row(just_off).is_some_and(|row| !row.connected)).await;
+    cluster.acknowledge(A, long_off, 5);
+    cluster.until("the others know of it", Duration::from_secs(5), || known(B, 1) && known(C, 1)).await;
+    cluster.streams.lock().unwrap().clear();
+    cluster.until("and that it went", Duration::from_secs(5), || [B, C].iter().all(|node| !cluster.acks(*node).rows()[0].connected)).await;
+    cluster.clock.advance(MINUTE * 60 * 24);
+    cluster.acknowledge(A, just_off, 5);
+    cluster.acknowledge(B, well, 6);
+    cluster.until("the others know all", Duration::from_secs(10), || known(B, 3) && known(C, 3)).await;
+    cluster.streams.lock().unwrap().remove(&(A, just_off));
+    cluster.until("and that it went, too", Duration::from_secs(5), || cluster.acks(B).row(just_off).is_some_and(|row| !row.connected)).await;
 
     // A is killed, and its next process knows nothing.
-    plane.gone.lock().unwrap().insert(A);
-    let again = begun(A, &plane.clock);
+    cluster.gone.lock().unwrap().insert(A);
+    let again = begun(A, &cluster.clock);
     again.acks.expect_nodes([long_off, just_off, well]);
     let shared = Arc::new(OnceLock::new());
-    shared.get_or_init(|| plane.clone());
-    let calls = Arc::new(Calls { own: A, plane: shared });
+    shared.get_or_init(|| cluster.clone());
+    let calls = Arc::new(Calls { own: A, cluster: shared });
     tokio::spawn(listen(again.clone(), calls.clone(), Arc::new(SimEntropy::new(4)), stop.clone()));
     let recalling = tokio::spawn(recall(again.clone(), calls));
     let live = || again.acks.count_live(at(6), |_| true);
-    plane.until("it hears of the one that is well", Duration::from_secs(5), || live().live == 1).await;
+    cluster.until("it hears of the one that is well", Duration::from_secs(5), || live().live == 1).await;
     assert_eq!(live().of, 3, "either of the others may have been seen a moment ago");
-    let took = plane.until("the others have said when they saw them", MINUTE, || recalling.is_finished()).await;
+    let took = cluster.until("the others have said when they saw them", MINUTE, || recalling.is_finished()).await;
     assert!(took > MINUTE / 3, "who lives has the time to come back first: {took:?}");
     assert_eq!(live(), Liveness { live: 1, of: 2 }, "nobody waits for the one that is long off, and all do for the other");
     assert!(again.acks.row(long_off).unwrap().unseen_for.unwrap() >= MINUTE * 60 * 24);
-    assert_eq!(plane.acks(B).count_live(at(6), |_| true), live());
-    plane.clock.advance(MINUTE * 9);
-    plane.until("ten minutes are over for that one, too", MINUTE, || live() == Liveness { live: 1, of: 1 }).await;
+    assert_eq!(cluster.acks(B).count_live(at(6), |_| true), live());
+    cluster.clock.advance(MINUTE * 9);
+    cluster.until("ten minutes are over for that one, too", MINUTE, || live() == Liveness { live: 1, of: 1 }).await;
     stop.cancel();
 }
 
 #[tokio::test]
 async fn edges_are_waited_for_where_all_control_nodes_have_just_begun() {
-    let (plane, stop) = Plane::start();
-    [A, B, C].iter().for_each(|node| plane.acks(*node).expect_nodes([EDGE]));
+    let (cluster, stop) = TestCluster::start();
+    [A, B, C].iter().for_each(|node| cluster.acks(*node).expect_nodes([EDGE]));
     let shared = Arc::new(OnceLock::new());
-    shared.get_or_init(|| plane.clone());
-    let recalling = tokio::spawn(recall(plane.exchanges[&A].clone(), Arc::new(Calls { own: A, plane: shared })));
+    shared.get_or_init(|| cluster.clone());
+    let recalling = tokio::spawn(recall(cluster.exchanges[&A].clone(), Arc::new(Calls { own: A, cluster: shared })));
     const MINUTE: Duration = Duration::from_secs(60);
-    plane.until("it has asked again and again", MINUTE * 2, || plane.clock.monotonic() >= MINUTE).await;
-    plane.clock.advance(MINUTE * 8);
-    plane.until("they hear each other after the leap", Duration::from_secs(10), || plane.exchanges[&A].standings.hears() == [B, C]).await;
-    assert_eq!(plane.acks(A).expected(), [EDGE], "nobody knows better than to wait");
-    plane.until("nobody is expected any more", MINUTE * 2, || recalling.is_finished()).await;
-    assert!(plane.clock.monotonic() >= MINUTE * 10);
+    cluster.until("it has asked again and again", MINUTE * 2, || cluster.clock.monotonic() >= MINUTE).await;
+    cluster.clock.advance(MINUTE * 8);
+    cluster.until("they hear each other after the leap", Duration::from_secs(10), || cluster.exchanges[&A].standings.hears() == [B, C]).await;
+    assert_eq!(cluster.acks(A).expected(), [EDGE], "nobody knows better than to wait");
+    cluster.until("nobody is expected any more", MINUTE * 2, || recalling.is_finished()).await;
+    assert!(cluster.clock.monotonic() >= MINUTE * 10);
     stop.cancel();
 }

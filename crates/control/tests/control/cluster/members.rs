@@ -49,7 +49,7 @@ async fn signers_are_the_members_whoever_is_asked_for_a_removal_and_whoever_hang
     let removed = cluster.client(&[3]).cluster_remove(removal(3)).await.unwrap().member.unwrap();
     assert_eq!((removed.node_id, removed.role()), (3, v1::MemberRole::Unspecified));
     // If the response to the node was lost, it hands the same removal over again.
-    let token = seal::OperatorToken::parse(&cluster.ground(1).first_token()).unwrap().hash().to_vec();
+    let token = seal::OperatorToken::parse(&cluster.fixture(1).first_token()).unwrap().hash().to_vec();
     let again = internal::HandOverRequest {
         cluster: CLUSTER.as_bytes().to_vec(),
         from: 3,
@@ -134,7 +134,7 @@ async fn changes_of_the_membership_are_audited_before_and_after_with_who_asked_a
     second.stop().await;
 
     let head = cluster.state().await.audit_head().unwrap();
-    let log = AuditLog::open(Arc::new(RealDisk), AuditOptions::new(cluster.ground(1).data().join("audit"))).unwrap();
+    let log = AuditLog::open(Arc::new(RealDisk), AuditOptions::new(cluster.fixture(1).data().join("audit"))).unwrap();
     let stored = log.read(0..u64::MAX, usize::MAX).unwrap();
     drop(log);
     assert!(stored.windows(2).all(|pair| AuditEntry::decode(&pair[1].1).unwrap().previous == AuditEntry::hash_of(&pair[0].1)));

@@ -49,7 +49,7 @@ async fn reporter(operator: &Client, name: &str) -> String {
 
 /// Waits until a call of this principal is on the node's disk. The node keeps it there for the audit log, because no quorum can write now.
 async fn until_noted(cluster: &Cluster, node: u64, principal: &str) {
-    let dir = cluster.ground(node).data().join("notes");
+    let dir = cluster.fixture(node).data().join("notes");
     let holds = |(_, content): &(_, Vec<u8>)| content.windows(principal.len()).any(|part| part == principal.as_bytes());
     until("the refusal is on the disk", async || files(&dir).iter().any(holds).then_some(())).await;
 }
@@ -100,7 +100,7 @@ async fn node_without_a_quorum_names_no_leader_and_answers_from_its_own_view_unt
         until("the node's own words", async || {
             let mut hasty = tonic::Request::new(comment("A", "x"));
             hasty.metadata_mut().insert("grpc-timeout", "3S".parse().unwrap());
-            hasty.metadata_mut().insert("authorization", format!("Bearer {}", cluster.ground(1).first_token()).parse().unwrap());
+            hasty.metadata_mut().insert("authorization", format!("Bearer {}", cluster.fixture(1).first_token()).parse().unwrap());
             let error = PublicError::from_status(&edits.edit(hasty).await.unwrap_err());
             let is_own = matches!(error.kind, ErrorKind::Unavailable | ErrorKind::DeadlineExceeded) && !error.request_id.is_empty();
             (is_own && !error.message.starts_with("no response")).then_some(())

@@ -78,8 +78,8 @@ async fn writes_go_on_through_every_node_while_one_is_away_moves_or_is_killed_as
 async fn values_written_at_a_locked_node_are_sealed_by_one_that_has_the_keys() {
     let cluster = Cluster::new(3).await;
     cluster.register_edges(&[9]).await;
-    cluster.ground(2).lock();
-    cluster.ground(3).lock();
+    cluster.fixture(2).lock();
+    cluster.fixture(3).lock();
     let mut nodes = cluster.three().await;
     with_store(&cluster.client(&[1])).await;
     let there = cluster.once(2);
@@ -121,7 +121,7 @@ async fn values_written_at_a_locked_node_are_sealed_by_one_that_has_the_keys() {
     assert_eq!((noted.call.as_str(), noted.count), ("secrets.create", 1));
     assert!(noted.peer.ends_with(" via node:2"), "{}", noted.peer);
     // If two equal requests arrive for the first time, one of them is rejected, however close they are.
-    let rest = Rest::operator(cluster.ground(1), &nodes[1]);
+    let rest = Rest::operator(cluster.fixture(1), &nodes[1]);
     let secrets = format!("/accounts/{ACCOUNT}/secrets_store/stores/default/secrets");
     for round in 0..8 {
         let body = json!([{"name": format!("RACE_{round}"), "value": "v", "scopes": ["workers"]}]).to_string();

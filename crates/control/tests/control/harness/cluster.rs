@@ -29,7 +29,7 @@ use tonic::transport::Channel;
 use types::{FeatureLevel, NodeId, Position, UnixMillis};
 use wire::v1;
 
-use super::{CLUSTER, Ground, Node, TIMEOUT, metrics, node::reaching, pause};
+use super::{CLUSTER, Fixture, Node, TIMEOUT, metrics, node::reaching, pause};
 
 /// The files of all nodes, and the faults that a test has set for each. Nodes count from 1.
 pub(crate) struct Cluster {
@@ -42,7 +42,7 @@ pub(crate) struct Cluster {
 }
 
 struct Member {
-    ground: Ground,
+    fixture: Fixture,
     address: Mutex<SocketAddr>,
     clock: Arc<NodeClock>,
     brake: Arc<Brake>,
@@ -110,12 +110,12 @@ impl Cluster {
         let held: Vec<_> = (0..nodes).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()).collect();
         let addresses: Vec<_> = held.iter().map(|listener| listener.local_addr().unwrap()).collect();
         drop(held);
-        let mut grounds = vec![Ground::new()];
+        let mut grounds = vec![Fixture::new()];
         for node in 2..=nodes {
             grounds.push(grounds[0].beside(NodeId::new(node), &addresses[0].to_string()));
         }
         let member =
-            |(ground, address)| Member { ground, address: Mutex::new(address), clock: Arc::new(NodeClock::new()), brake: Arc::default() };
+            |(fixture, address)| Member { fixture, address: Mutex::new(address), clock: Arc::new(NodeClock::new()), brake: Arc::default() };
         let cluster = Self {
             members: grounds.into_iter().zip(addresses).map(member).collect(),
             snapshot_entries: AtomicU64::new(100_000),
@@ -131,22 +131,22 @@ impl Cluster {
 
     /// Does the work of enrolment: registers nodes, and lets all control nodes sign the feed. Node 1 must be stopped and the only voter.
     async fn join(&self, nodes: Vec<NewNode>) {
-        let log = self.ground(1).log().await;
+        let log = self.fixture(1).log().await;
         for node in nodes {
-            log.propose(self.ground(1).first_operator(), CommandBody::RegisterNode { node }).await;
+            log.propose(self.fixture(1).first_operator(), CommandBody::RegisterNode { node }).await;
         }
         let members = self
             .members
             .iter()
             .zip(1..)
-            .map(|(member, node)| MemberKey { node: NodeId::new(node), key: member.ground.signing_key().public() });
+            .map(|(member, node)| MemberKey { node: NodeId::new(node), key: member.fixture.signing_key().public() });
         let version = log.state().settings().unwrap().unwrap().signer_set + 1;
         let mut set = SignerSetRecord { version, threshold: 1, keys: members.collect(), signatures: Vec::new() };
-        let signature = feed::sign_signer_set(&self.ground(1).signing_key(), NodeId::new(1), CLUSTER, &set);
+        let signature = feed::sign_signer_set(&self.fixture(1).signing_key(), NodeId::new(1), CLUSTER, &set);
         set.signatures.push(signature);
         let SignerSetRecord { version, threshold, keys, signatures } = set;
         let set = NewSignerSet { version, threshold, keys, signatures };
-        log.propose(self.ground(1).first_operator(), CommandBody::SetSignerSet { set }).await;
+        log.propose(self.fixture(1).first_operator(), CommandBody::SetSignerSet { set }).await;
         log.close().await;
     }
 
@@ -157,9 +157,9 @@ impl Cluster {
 
     /// Registers edges. Node 1 must be stopped and the only voter.
     pub(crate) async fn register_edges(&self, edges: &[u64]) {
-        let log = self.ground(1).log().await;
+        let log = self.fixture(1).log().await;
         for edge in edges {
-            log.propose(self.ground(1).first_operator(), CommandBody::RegisterNode { node: self.new_edge(*edge) }).await;
+            log.propose(self.fixture(1).first_operator(), CommandBody::RegisterNode { node: self.new_edge(*edge) }).await;
         }
         log.close().await;
     }
@@ -168,7 +168,7 @@ impl Cluster {
         NewNode {
             name: format!("control-{node}").parse().unwrap(),
             role: NodeRole::Control,
-            envelope_key: self.ground(node).envelope_key().public().encode(),
+            envelope_key: self.fixture(node).envelope_key().public().encode(),
             address: Some(self.address(node).to_string()),
             ..self.new_edge(node)
         }
@@ -179,7 +179,7 @@ impl Cluster {
             id: NodeId::new(node),
             name: format!("edge-{node}").parse().unwrap(),
             role: NodeRole::Edge,
-            public_key: self.ground(1).certificate(NodeId::new(node)).public_key,
+            public_key: self.fixture(1).certificate(NodeId::new(node)).public_key,
             envelope_key: NodeKeyPair::generate(&OsEntropy).unwrap().public().encode(),
             labels: Default::default(),
             address: None,
@@ -191,8 +191,8 @@ impl Cluster {
         &self.members[node as usize - 1]
     }
 
-    pub(crate) fn ground(&self, node: u64) -> &Ground {
-        &self.member(node).ground
+    pub(crate) fn fixture(&self, node: u64) -> &Fixture {
+        &self.member(node).fixture
     }
 
     pub(crate) fn address(&self, node: u64) -> SocketAddr {
@@ -234,7 +234,7 @@ impl Cluster {
 
     /// The state of node 1, which must be stopped.
     pub(crate) async fn state(&self) -> State {
-        let log = self.ground(1).read().await;
+        let log = self.fixture(1).read().await;
         let state = log.state();
         log.close().await;
         state
@@ -246,7 +246,7 @@ impl Cluster {
     }
 
     fn config(&self, node: u64) -> ControlConfig {
-        let mut config = self.ground(node).config();
+        let mut config = self.fixture(node).config();
         config.listen.grpc = self.address(node);
         config.listen.advertise = None;
         config.limits.snapshot_entries = self.snapshot_entries.load(Ordering::Relaxed);
@@ -268,7 +268,7 @@ impl Cluster {
         let options =
             ControlOptions { level_max: Some(self.level_max), clock, observer, ..ControlOptions::new(self.config(node), metrics()) };
         let control = threads.spawn(Control::start(options)).await.unwrap().unwrap();
-        Node::new(control, &member.ground, Some(threads))
+        Node::new(control, &member.fixture, Some(threads))
     }
 
     /// Starts nodes 1 to 3, and returns when all of them are voters.
@@ -296,28 +296,28 @@ impl Cluster {
 
     /// A client of the first operator that tries these nodes in turn.
     pub(crate) fn client(&self, nodes: &[u64]) -> Client {
-        self.client_with(nodes, &self.ground(1).first_token())
+        self.client_with(nodes, &self.fixture(1).first_token())
     }
 
     /// A client with this token that tries these nodes in turn.
     pub(crate) fn client_with(&self, nodes: &[u64], token: &str) -> Client {
         let addresses = nodes.iter().map(|node| self.address(*node).to_string());
-        Client::new(reaching(&self.ground(1).pki, addresses, token)).unwrap()
+        Client::new(reaching(&self.fixture(1).pki, addresses, token)).unwrap()
     }
 
     /// A client of the first operator that asks one node and does not retry.
     pub(crate) fn once(&self, node: u64) -> Client {
-        self.once_with(node, &self.ground(1).first_token())
+        self.once_with(node, &self.fixture(1).first_token())
     }
 
     /// A client with this token that asks one node and does not retry.
     pub(crate) fn once_with(&self, node: u64, token: &str) -> Client {
-        Client::new(reaching(&self.ground(1).pki, [self.address(node).to_string()], token).retries(Retries::NONE)).unwrap()
+        Client::new(reaching(&self.fixture(1).pki, [self.address(node).to_string()], token).retries(Retries::NONE)).unwrap()
     }
 
     pub(crate) fn channel(&self, edge: u64, node: u64) -> Channel {
         let expect = Expect::Node { cluster: CLUSTER, node: NodeId::new(node) };
-        let tls = ClientTls::load(&self.ground(1).pki.node(NodeId::new(edge)).unwrap(), expect).unwrap();
+        let tls = ClientTls::load(&self.fixture(1).pki.node(NodeId::new(edge)).unwrap(), expect).unwrap();
         tls.channel(&self.address(node).into())
     }
 
@@ -328,7 +328,7 @@ impl Cluster {
         S: tonic::server::NamedService + Clone + Send + Sync + 'static,
         S::Future: Send,
     {
-        let tls = ServerTls::load(&self.ground(node).config().tls, ClientCertificates::Required).unwrap();
+        let tls = ServerTls::load(&self.fixture(node).config().tls, ClientCertificates::Required).unwrap();
         let at = self.address(node);
         let bind = async move {
             loop {

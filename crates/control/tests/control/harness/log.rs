@@ -9,7 +9,7 @@ use seams::Clock;
 use state::{Command, CommandBody, EnvelopeHolder, Origin, Principal, Reply, State};
 use types::{FeatureLevel, Hash, KeyDomain, StoreId, Version};
 
-use super::{CLUSTER, Ground};
+use super::{CLUSTER, Fixture};
 
 pub(crate) struct Log {
     pub(super) consensus: Consensus,
@@ -37,9 +37,9 @@ impl Log {
     }
 
     /// Opens the value of one version with the root key, in the way that an edge opens it with its KEK.
-    pub(crate) fn value(&self, ground: &Ground, store: StoreId, secret: &str, version: u64) -> Vec<u8> {
+    pub(crate) fn value(&self, fixture: &Fixture, store: StoreId, secret: &str, version: u64) -> Vec<u8> {
         let state = self.state();
-        let root = FileRoot::open(&RealDisk, &ground.at("root.key")).unwrap();
+        let root = FileRoot::open(&RealDisk, &fixture.at("root.key")).unwrap();
         let (ring, domain) = (KeyRing::new(CLUSTER), KeyDomain::global());
         let epoch = state.active_kek_epoch(&domain).unwrap().unwrap();
         let envelope = state.envelope(&domain, epoch.n, EnvelopeHolder::Root(root.root_key_id())).unwrap().unwrap();

@@ -10,32 +10,32 @@ use runtime::{
 use tokio::runtime::Runtime;
 use tonic::transport::Channel;
 
-use super::{CLUSTER, CONTROL, Ground, TIMEOUT};
+use super::{CLUSTER, CONTROL, Fixture, TIMEOUT};
 
 pub(crate) struct Node<'a> {
     pub(crate) control: Control,
-    ground: &'a Ground,
+    fixture: &'a Fixture,
     /// The node's own threads, like those of a process. None if it runs in the threads of its test.
     threads: Option<Runtime>,
 }
 
 impl<'a> Node<'a> {
-    pub(crate) fn new(control: Control, ground: &'a Ground, threads: Option<Runtime>) -> Self {
-        Self { control, ground, threads }
+    pub(crate) fn new(control: Control, fixture: &'a Fixture, threads: Option<Runtime>) -> Self {
+        Self { control, fixture, threads }
     }
 
     /// A client of the first operator, who is a super-administrator.
     pub(crate) fn operator(&self) -> Client {
-        self.client(&self.ground.first_token())
+        self.client(&self.fixture.first_token())
     }
 
     /// The first operator's `authorization` header.
     pub(crate) fn bearer(&self) -> String {
-        format!("Bearer {}", self.ground.first_token())
+        format!("Bearer {}", self.fixture.first_token())
     }
 
     pub(crate) fn client(&self, token: &str) -> Client {
-        let config = reaching(&self.ground.pki, [self.control.address().to_string()], token);
+        let config = reaching(&self.fixture.pki, [self.control.address().to_string()], token);
         Client::new(config.retries(Retries::NONE)).unwrap()
     }
 
@@ -44,7 +44,7 @@ impl<'a> Node<'a> {
         let expect = Expect::Node { cluster: CLUSTER, node: CONTROL };
         let tls = match own {
             Some(files) => ClientTls::load(files, expect).unwrap(),
-            None => ClientTls::without_certificate(&self.ground.pki.ca(), expect).unwrap(),
+            None => ClientTls::without_certificate(&self.fixture.pki.ca(), expect).unwrap(),
         };
         tls.channel(&self.control.address().into())
     }

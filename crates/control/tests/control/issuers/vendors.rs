@@ -103,8 +103,8 @@ impl Vendor {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn google_admits_by_domain_and_verified_address_and_one_call_revokes_a_person() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let google = Vendor::register(node.operator(), true).await;
     google.add_rule("reporter", &[("hd", "acme.example")]).await;
     google.add_rule("admin", &[("hd", "acme.example"), ("email", "ana@*"), ("email_verified", "true")]).await;
@@ -148,8 +148,8 @@ async fn google_admits_by_domain_and_verified_address_and_one_call_revokes_a_per
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn login_with_rules_of_two_accounts_is_listed_and_revoked_by_either_and_reveals_neither_to_the_other() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let vendor = Vendor::register(node.operator(), true).await;
     let mut administrators = Vec::new();
     for (name, role) in [("bank", Some("admin")), ("club", Some("reporter")), ("farm", None)] {
@@ -181,8 +181,8 @@ async fn login_with_rules_of_two_accounts_is_listed_and_revoked_by_either_and_re
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn entra_admits_without_userinfo_explains_an_overage_and_ignores_another_subject() {
-    let ground = Ground::new();
-    let node = ground.start().await;
+    let fixture = Fixture::new();
+    let node = fixture.start().await;
     let entra = Vendor::register(node.operator(), false).await;
     entra.add_rule("admin", &[("oid", "7"), ("tid", "8")]).await;
     entra.add_rule("deployer", &[("groups", "ops")]).await;

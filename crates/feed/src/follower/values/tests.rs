@@ -13,13 +13,13 @@ fn key(number: u8) -> Key {
 }
 
 /// Stores values above ten bytes in a table.
-struct Scene {
+struct Fixture {
     values: Arc<Values>,
     table: MemTable,
     number: u64,
 }
 
-impl Scene {
+impl Fixture {
     fn new() -> Self {
         let (values, table) = (Values::new(10), MemTable::new());
         values.attach(Some(table.reader()));
@@ -59,128 +59,128 @@ const LONG: &[u8] = b"a value of more than ten bytes";
 
 #[test]
 fn value_is_read_from_memory_until_it_is_written_and_from_the_table_then() {
-    let mut scene = Scene::new();
-    let content = scene.hold(1, LONG);
+    let mut fixture = Fixture::new();
+    let content = fixture.hold(1, LONG);
     assert_eq!((content.inline(), content.len()), (None, LONG.len()));
-    assert_eq!(scene.values.memory_bytes(), LONG.len() as u64);
-    assert_eq!((content.bytes(&key(1)).unwrap(), scene.stored()), (Bytes::from_static(LONG), 0));
+    assert_eq!(fixture.values.memory_bytes(), LONG.len() as u64);
+    assert_eq!((content.bytes(&key(1)).unwrap(), fixture.stored()), (Bytes::from_static(LONG), 0));
     // The writer has the value now, but has not written it.
-    let batch = scene.values.take_fresh(1).unwrap();
-    assert_eq!((content.bytes(&key(1)).unwrap(), scene.values.fresh_bytes()), (Bytes::from_static(LONG), 0));
-    scene.table.write(&batch).unwrap();
-    scene.values.release_written(1);
-    assert_eq!((content.bytes(&key(1)).unwrap(), scene.values.memory_bytes()), (Bytes::from_static(LONG), 0));
-    assert!(scene.values.trouble().is_none());
+    let batch = fixture.values.take_fresh(1).unwrap();
+    assert_eq!((content.bytes(&key(1)).unwrap(), fixture.values.fresh_bytes()), (Bytes::from_static(LONG), 0));
+    fixture.table.write(&batch).unwrap();
+    fixture.values.release_written(1);
+    assert_eq!((content.bytes(&key(1)).unwrap(), fixture.values.memory_bytes()), (Bytes::from_static(LONG), 0));
+    assert!(fixture.values.trouble().is_none());
 }
 
 #[test]
 fn value_of_the_bound_stays_in_memory_and_so_does_what_is_no_value() {
-    let scene = Scene::new();
-    assert!(scene.hold(1, b"ten bytes!").inline().is_some());
-    let backend: Arc<dyn LargeValues> = scene.values.clone();
+    let fixture = Fixture::new();
+    assert!(fixture.hold(1, b"ten bytes!").inline().is_some());
+    let backend: Arc<dyn LargeValues> = fixture.values.clone();
     assert!(Content::new(&TypedKey::Settings.encode(), Bytes::from_static(LONG), Some(&backend)).inline().is_some());
 }
 
 #[test]
 fn value_is_removed_when_the_last_that_names_it_is_dropped_and_not_before() {
-    let mut scene = Scene::new();
-    let (one, other) = (scene.hold(1, LONG), scene.hold(1, LONG));
-    scene.write();
+    let mut fixture = Fixture::new();
+    let (one, other) = (fixture.hold(1, LONG), fixture.hold(1, LONG));
+    fixture.write();
     drop(one);
-    scene.write();
-    assert_eq!((scene.stored(), other.bytes(&key(1)).unwrap()), (1, Bytes::from_static(LONG)));
+    fixture.write();
+    assert_eq!((fixture.stored(), other.bytes(&key(1)).unwrap()), (1, Bytes::from_static(LONG)));
     drop(other);
-    scene.write();
-    assert_eq!(scene.stored(), 0);
+    fixture.write();
+    assert_eq!(fixture.stored(), 0);
 }
 
 #[test]
 fn value_that_was_dropped_before_it_was_handed_over_leaves_nothing() {
-    let mut scene = Scene::new();
-    drop(scene.hold(1, LONG));
-    scene.write();
-    assert_eq!((scene.stored(), scene.values.memory_bytes(), scene.number), (0, 0, 0));
+    let mut fixture = Fixture::new();
+    drop(fixture.hold(1, LONG));
+    fixture.write();
+    assert_eq!((fixture.stored(), fixture.values.memory_bytes(), fixture.number), (0, 0, 0));
 }
 
 #[test]
 fn value_named_again_before_its_removal_stays() {
-    let mut scene = Scene::new();
-    let first = scene.hold(1, LONG);
-    scene.write();
+    let mut fixture = Fixture::new();
+    let first = fixture.hold(1, LONG);
+    fixture.write();
     drop(first);
     // The value waits for its removal and then gets a new handle. It is written once more, and not removed.
-    let again = scene.hold(1, LONG);
+    let again = fixture.hold(1, LONG);
     assert_eq!(again.bytes(&key(1)).unwrap(), LONG);
-    scene.write();
-    assert_eq!((scene.stored(), again.bytes(&key(1)).unwrap()), (1, Bytes::from_static(LONG)));
+    fixture.write();
+    assert_eq!((fixture.stored(), again.bytes(&key(1)).unwrap()), (1, Bytes::from_static(LONG)));
 }
 
 #[test]
 fn value_dropped_and_named_again_between_hand_over_and_writing_is_not_let_go_early() {
-    let mut scene = Scene::new();
-    let first = scene.hold(1, LONG);
-    let put = scene.values.take_fresh(1).unwrap();
+    let mut fixture = Fixture::new();
+    let first = fixture.hold(1, LONG);
+    let put = fixture.values.take_fresh(1).unwrap();
     drop(first);
-    let removed = scene.values.take_unnamed().unwrap();
-    let again = scene.hold(1, LONG);
-    let put_again = scene.values.take_fresh(3).unwrap();
-    scene.table.write(&put).unwrap();
-    scene.values.release_written(1);
-    scene.table.write(&removed).unwrap();
-    scene.values.release_written(2);
+    let removed = fixture.values.take_unnamed().unwrap();
+    let again = fixture.hold(1, LONG);
+    let put_again = fixture.values.take_fresh(3).unwrap();
+    fixture.table.write(&put).unwrap();
+    fixture.values.release_written(1);
+    fixture.table.write(&removed).unwrap();
+    fixture.values.release_written(2);
     assert_eq!(again.bytes(&key(1)).unwrap(), LONG, "in the table it is gone at this moment");
-    scene.table.write(&put_again).unwrap();
-    scene.values.release_written(3);
-    assert_eq!((again.bytes(&key(1)).unwrap(), scene.values.memory_bytes()), (Bytes::from_static(LONG), 0));
+    fixture.table.write(&put_again).unwrap();
+    fixture.values.release_written(3);
+    assert_eq!((again.bytes(&key(1)).unwrap(), fixture.values.memory_bytes()), (Bytes::from_static(LONG), 0));
 }
 
 #[test]
 fn value_that_is_missing_or_changed_in_the_table_is_never_given_and_is_trouble() {
     for change in [None, Some(b"another value of as many bytes".to_vec())] {
-        let mut scene = Scene::new();
-        let content = scene.hold(1, LONG);
-        scene.write();
+        let mut fixture = Fixture::new();
+        let content = fixture.hold(1, LONG);
+        fixture.write();
         let leaf = record_hash(&key(1), LONG);
-        scene.table.write(&TableBatch { writes: vec![(table_key(&leaf), change)] }).unwrap();
+        fixture.table.write(&TableBatch { writes: vec![(table_key(&leaf), change)] }).unwrap();
         assert!(content.bytes(&key(1)).is_err());
-        assert!(scene.values.trouble().is_some());
+        assert!(fixture.values.trouble().is_some());
     }
 }
 
 #[test]
 fn value_moved_to_another_key_is_not_given() {
-    let mut scene = Scene::new();
-    let content = scene.hold(1, LONG);
-    scene.write();
+    let mut fixture = Fixture::new();
+    let content = fixture.hold(1, LONG);
+    fixture.write();
     assert!(content.bytes(&key(2)).is_err());
 }
 
 #[test]
 fn values_of_a_table_that_was_dropped_are_read_while_they_are_there_and_no_trouble_after() {
-    let mut scene = Scene::new();
-    let content = scene.hold(1, LONG);
-    scene.write();
-    scene.values.mark_closed();
+    let mut fixture = Fixture::new();
+    let content = fixture.hold(1, LONG);
+    fixture.write();
+    fixture.values.mark_closed();
     assert!(content.bytes(&key(1)).is_ok());
-    scene.values.attach(Some(MemTable::new().reader()));
+    fixture.values.attach(Some(MemTable::new().reader()));
     assert!(content.bytes(&key(1)).is_err());
-    assert!(scene.values.trouble().is_none());
+    assert!(fixture.values.trouble().is_none());
 }
 
 #[test]
 fn values_in_memory_go_to_the_table_that_comes_after_and_the_others_are_known_to_be_lost() {
-    let mut scene = Scene::new();
-    let written = scene.hold(1, LONG);
-    scene.write();
-    let waiting = scene.hold(2, LONG);
-    drop(scene.values.take_fresh(7));
-    scene.table = MemTable::new();
-    assert!(!scene.values.begin_anew(Some(scene.table.reader())), "one lay in the old table alone");
+    let mut fixture = Fixture::new();
+    let written = fixture.hold(1, LONG);
+    fixture.write();
+    let waiting = fixture.hold(2, LONG);
+    drop(fixture.values.take_fresh(7));
+    fixture.table = MemTable::new();
+    assert!(!fixture.values.begin_anew(Some(fixture.table.reader())), "one lay in the old table alone");
     drop(written);
-    assert!(scene.values.begin_anew(Some(scene.table.reader())));
-    scene.number = 7;
-    scene.write();
-    assert_eq!((scene.stored(), waiting.bytes(&key(2)).unwrap()), (1, Bytes::from_static(LONG)));
+    assert!(fixture.values.begin_anew(Some(fixture.table.reader())));
+    fixture.number = 7;
+    fixture.write();
+    assert_eq!((fixture.stored(), waiting.bytes(&key(2)).unwrap()), (1, Bytes::from_static(LONG)));
 }
 
 fn set(state: &Propagated, changes: &BTreeMap<u8, Option<Vec<u8>>>) -> ChangeSet {
@@ -202,8 +202,8 @@ proptest! {
             1..60,
         ),
     ) {
-        let mut scene = Scene::new();
-        let (mut inline, mut elsewhere) = (Propagated::empty(), Propagated::empty_with(scene.values.clone()));
+        let mut fixture = Fixture::new();
+        let (mut inline, mut elsewhere) = (Propagated::empty(), Propagated::empty_with(fixture.values.clone()));
         let mut kept = Vec::new();
         for (at, (lengths, writes, keeps)) in steps.iter().enumerate() {
             let fill = |len: &usize| vec![at as u8; *len];
@@ -215,7 +215,7 @@ proptest! {
             elsewhere.accept(&set).unwrap();
             prop_assert!(elsewhere.accept(&set).is_err(), "a repeat");
             if *writes {
-                scene.write();
+                fixture.write();
             }
             if *keeps {
                 kept.push((inline.clone(), elsewhere.clone()));
@@ -235,17 +235,17 @@ proptest! {
             let again = loading.finish(elsewhere.head());
             prop_assert_eq!(again.state_root(), inline.state_root());
         }
-        prop_assert!(scene.values.trouble().is_none());
+        prop_assert!(fixture.values.trouble().is_none());
         // Only the last state still uses values, and nothing else may be left in the table.
         let (_, last) = kept.pop().unwrap();
         drop(kept);
-        scene.write();
+        fixture.write();
         let large = last.records().filter(|(_, content)| content.len() > 10).count();
-        prop_assert_eq!(scene.stored(), large);
+        prop_assert_eq!(fixture.stored(), large);
         drop(last);
-        scene.write();
-        prop_assert_eq!(scene.stored(), 0, "what nobody names any more is gone");
-        prop_assert_eq!(scene.values.memory_bytes(), 0);
+        fixture.write();
+        prop_assert_eq!(fixture.stored(), 0, "what nobody names any more is gone");
+        prop_assert_eq!(fixture.values.memory_bytes(), 0);
     }
 
     /// A large value counts only with its fixed weight, because its bytes are not in memory.

@@ -103,7 +103,7 @@ pub fn control_node(id: NodeId) -> NodeRecord {
 }
 
 /// A control plane that makes the chain of changes.
-pub struct Plane {
+pub struct TestCluster {
     pub clock: Arc<ManualClock>,
     pub publisher: Arc<Publisher>,
     pub state: State,
@@ -129,7 +129,7 @@ pub fn options() -> PublisherOptions {
     options
 }
 
-impl Plane {
+impl TestCluster {
     /// Starts at revision 1 with settings, the signer set and two nodes.
     pub fn new() -> Self {
         Self::with(options())
@@ -139,7 +139,7 @@ impl Plane {
         let clock = Arc::new(ManualClock::at(UnixMillis::new(START_MS)));
         let state = State::empty();
         let publisher = publisher(&clock, options, &state, Arc::new(NoHandover));
-        let mut plane = Self {
+        let mut cluster = Self {
             clock,
             publisher,
             state,
@@ -149,13 +149,13 @@ impl Plane {
             node: CONTROL,
             replaced: None,
         };
-        plane.commit(vec![
+        cluster.commit(vec![
             record(TypedKey::Settings, SettingsRecord::defaults(CLUSTER).encode()),
             record(TypedKey::SignerSet { version: 1 }, first_set().encode()),
             record(TypedKey::Node { node: CONTROL }, node("control", NodeRole::Control).encode()),
             record(TypedKey::Node { node: EDGE }, node("edge", NodeRole::Edge).encode()),
         ]);
-        plane
+        cluster
     }
 
     /// Restarts the control node's process, with an empty window.

@@ -10,28 +10,28 @@ use types::{ChainId, ClusterId, Hash, NodeId, Position, Revision, UnixMillis};
 use wire::internal::{GenerationBegun, SnapshotChunk, SnapshotEnd, SubscribeDown, subscribe_down::Message};
 
 use super::{Args, Failure};
-use crate::harness::{CONTROL, Plane, START_MS, batch, checkpoint, down, key_of, other_key, put, recovery_key, signing_key};
+use crate::harness::{CONTROL, TestCluster, START_MS, batch, checkpoint, down, key_of, other_key, put, recovery_key, signing_key};
 
 const WRONG: Hash = Hash::from_bytes([7; 32]);
 
 /// The messages with the name `what`, for an edge that holds revision `held`.
-pub(super) fn make(plane: &Plane, held: u64, what: &str, args: &mut Args<'_>) -> Result<Vec<SubscribeDown>, Failure> {
+pub(super) fn make(cluster: &TestCluster, held: u64, what: &str, args: &mut Args<'_>) -> Result<Vec<SubscribeDown>, Failure> {
     match what {
-        "checkpoint" => Ok(vec![checkpoint(&checkpoint_of(plane, held, args)?)]),
-        "snapshot" => snapshot_of(plane, held, args),
-        "generation" => read_generation_start(plane, args),
+        "checkpoint" => Ok(vec![checkpoint(&checkpoint_of(cluster, held, args)?)]),
+        "snapshot" => snapshot_of(cluster, held, args),
+        "generation" => read_generation_start(cluster, args),
         "refusal" => {
             let rejected = wire::internal::Refused { message: "because".into(), ..Default::default() };
             Ok(vec![down(Message::Refused(rejected))])
         }
-        _ => batch_of(plane, held as usize, what).map(|message| vec![message]),
+        _ => batch_of(cluster, held as usize, what).map(|message| vec![message]),
     }
 }
 
-fn batch_of(plane: &Plane, held: usize, what: &str) -> Result<SubscribeDown, Failure> {
-    let rest = plane.sets.get(held..).filter(|rest| !rest.is_empty()).ok_or("control has nothing new")?;
+fn batch_of(cluster: &TestCluster, held: usize, what: &str) -> Result<SubscribeDown, Failure> {
+    let rest = cluster.sets.get(held..).filter(|rest| !rest.is_empty()).ok_or("control has nothing new")?;
     let first = &rest[0];
-    let good = plane.sign();
+    let good = cluster.sign();
     let with = |changed: ChangeSet| [&[Arc::new(changed)], &rest[1..]].concat();
     let signed_again = |change: fn(&mut BatchStatement)| {
         let mut statement = good.statement;
@@ -42,7 +42,7 @@ fn batch_of(plane: &Plane, held: usize, what: &str) -> Result<SubscribeDown, Fai
         "good" => batch(rest, Some(&good)),
         "unsigned" => batch(rest, None),
         "gap" => batch(&rest[1..], Some(&good)),
-        "repeat" => batch(&plane.sets[held - 1..], Some(&good)),
+        "repeat" => batch(&cluster.sets[held - 1..], Some(&good)),
         "wrong-hash" => batch(&with(ChangeSet::from_claims(first.header, first.changes.clone(), WRONG)), Some(&good)),
         "changed-record" => batch(&with(ChangeSet::from_claims(first.header, vec![put(1, "another")], first.hash)), Some(&good)),
         "other-branch" => {
@@ -78,15 +78,15 @@ fn batch_of(plane: &Plane, held: usize, what: &str) -> Result<SubscribeDown, Fai
 }
 
 /// Parses `generation [WRONG]`, and makes the signed statement of control's current generation.
-fn read_generation_start(plane: &Plane, args: &mut Args<'_>) -> Result<Vec<SubscribeDown>, Failure> {
-    let generation = plane.propagated().generation();
-    let record = plane.propagated().generation_record(generation)?.ok_or("control's generation has no statement")?;
+fn read_generation_start(cluster: &TestCluster, args: &mut Args<'_>) -> Result<Vec<SubscribeDown>, Failure> {
+    let generation = cluster.propagated().generation();
+    let record = cluster.propagated().generation_record(generation)?.ok_or("control's generation has no statement")?;
     let mut signed = SignedGeneration::decode(&record.signed)?;
     let wrong = args.0.next_pos().map(|argument| argument.value.as_str());
     let key = match wrong {
         Some("by-other-key") => other_key(),
         // A control node's signing key must not be able to sign a generation.
-        Some("by-a-signer") => key_of(plane.node),
+        Some("by-a-signer") => key_of(cluster.node),
         _ => recovery_key(),
     };
     match wrong {
@@ -105,10 +105,10 @@ fn read_generation_start(plane: &Plane, args: &mut Args<'_>) -> Result<Vec<Subsc
 }
 
 /// Parses `checkpoint [time=MS] [of=REVISION] [WRONG]`. The time counts from the start.
-fn checkpoint_of(plane: &Plane, held: u64, args: &mut Args<'_>) -> Result<Signed<CheckpointStatement>, Failure> {
+fn checkpoint_of(cluster: &TestCluster, held: u64, args: &mut Args<'_>) -> Result<Signed<CheckpointStatement>, Failure> {
     let of = args.key("of")?.unwrap_or(held);
     let time = START_MS + args.key("time")?.unwrap_or(1000);
-    let mut good = plane.checkpoint_of(of, time);
+    let mut good = cluster.checkpoint_of(of, time);
     let resigned = |change: fn(&mut CheckpointStatement)| {
         let mut statement = good.statement;
         change(&mut statement);
@@ -129,10 +129,10 @@ fn checkpoint_of(plane: &Plane, held: u64, args: &mut Args<'_>) -> Result<Signed
 }
 
 /// Parses `snapshot [of=REVISION] [WRONG]`.
-fn snapshot_of(plane: &Plane, held: u64, args: &mut Args<'_>) -> Result<Vec<SubscribeDown>, Failure> {
-    let of = args.key("of")?.unwrap_or(plane.position().revision.get());
-    let (before, state) = (&plane.history[held as usize], &plane.history[of as usize]);
-    let mut signed = plane.sign_at(of);
+fn snapshot_of(cluster: &TestCluster, held: u64, args: &mut Args<'_>) -> Result<Vec<SubscribeDown>, Failure> {
+    let of = args.key("of")?.unwrap_or(cluster.position().revision.get());
+    let (before, state) = (&cluster.history[held as usize], &cluster.history[of as usize]);
+    let mut signed = cluster.sign_at(of);
     let wrong = args.0.next_pos().map(|argument| argument.value.as_str());
     if wrong == Some("by-other-key") {
         signed = other_key().sign(signed.statement, CONTROL, 1);

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use lookup::{
     Authenticator, LocalUserRule, PeerPattern, ProvenPeer,
-    world::{ACCOUNT, World, at, consumer},
+    fixture::{ACCOUNT, Fixture, at, consumer},
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio_util::sync::CancellationToken;
@@ -21,7 +21,7 @@ const LIMITS: FrameLimits = FrameLimits {
 };
 
 struct Framed {
-    world: World,
+    fixture: Fixture,
     token: String,
     stop: CancellationToken,
     service: Service,
@@ -45,12 +45,12 @@ impl Framed {
     }
 
     fn with(options: ServiceOptions) -> Self {
-        let mut world = World::new();
-        let token = world.token("worker/web", None).text().expose().to_owned();
-        world.publish();
+        let mut fixture = Fixture::new();
+        let token = fixture.token("worker/web", None).text().expose().to_owned();
+        fixture.publish();
         let (stop, node) = (CancellationToken::new(), "edge-1".parse().unwrap());
-        let service = Service::new(world.lookup.clone(), Authenticator::default(), node, options, stop.clone());
-        Self { world, token, stop, service, connection: ProvenPeer::default(), pipe_bytes: 1 << 20 }
+        let service = Service::new(fixture.lookup.clone(), Authenticator::default(), node, options, stop.clone());
+        Self { fixture, token, stop, service, connection: ProvenPeer::default(), pipe_bytes: 1 << 20 }
     }
 
     /// Opens a connection after its preface.
@@ -107,13 +107,13 @@ impl Caller {
 #[tokio::test]
 async fn frames_of_a_user_with_several_consumers_are_answered_for_the_one_that_each_names() {
     let mut framed = Framed::new();
-    framed.world.consumer("worker/other");
-    let secret = framed.world.secret("OTHER", "workers", "of the other");
-    framed.world.bind("worker/other", "API_KEY", framed.world.to_secret(secret));
-    framed.world.publish();
+    framed.fixture.consumer("worker/other");
+    let secret = framed.fixture.secret("OTHER", "workers", "of the other");
+    framed.fixture.bind("worker/other", "API_KEY", framed.fixture.to_secret(secret));
+    framed.fixture.publish();
     let peers = vec![LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any }];
     let (node, options) = ("edge-1".parse().unwrap(), ServiceOptions::default());
-    framed.service = Service::new(framed.world.lookup.clone(), Authenticator::new(peers), node, options, framed.stop.clone());
+    framed.service = Service::new(framed.fixture.lookup.clone(), Authenticator::new(peers), node, options, framed.stop.clone());
     framed.connection.uid = Some(7);
     let mut caller = framed.connect();
     caller.send(&[0; 4]).await;
@@ -218,8 +218,8 @@ async fn frame_that_waits_for_its_position_holds_up_no_other_and_so_many_wait_at
         tokio::task::yield_now().await;
     }
     assert!(caller.received.is_empty(), "two wait, so the fourth is not read");
-    framed.world.set(framed.world.first(), "second");
-    framed.world.publish();
+    framed.fixture.set(framed.fixture.first(), "second");
+    framed.fixture.publish();
     let mut tags = Vec::new();
     for _ in 0..3 {
         let (tag, outcome) = caller.reply().await.unwrap();
@@ -248,7 +248,7 @@ async fn frames_of_a_caller_who_takes_nothing_are_read_no_further_and_its_permit
     assert!(!caller.served.is_finished());
     let mut other = framed.greeted().await;
     assert_eq!(other.reply().await, Some((frames::TAG_OF_CONNECTION, Err(ErrorKind::Busy))), "it has the only permit");
-    framed.world.advance(LIMITS.write_timeout);
+    framed.fixture.advance(LIMITS.write_timeout);
     caller.served.await.unwrap();
     let mut other = framed.greeted().await;
     other.send(&one).await;
@@ -262,14 +262,14 @@ async fn connection_in_frames_ends_with_the_edge_with_age_and_when_nobody_greets
     let mut caller = framed.greeted().await;
     caller.send(&ask(1, get("API_KEY"))).await;
     assert!(caller.reply().await.is_some());
-    framed.world.advance(LIMITS.age_max);
+    framed.fixture.advance(LIMITS.age_max);
     assert_eq!((caller.reply().await, caller.reply().await), (ended.clone(), None));
 
     let mut silent = framed.connect();
     for _ in 0..10 {
         tokio::task::yield_now().await;
     }
-    framed.world.advance(LIMITS.hello_timeout);
+    framed.fixture.advance(LIMITS.hello_timeout);
     assert_eq!(silent.reply().await, None);
 
     let mut caller = framed.greeted().await;

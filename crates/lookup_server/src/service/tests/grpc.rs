@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 
 use futures::StreamExt;
 use hyper_util::rt::TokioIo;
-use lookup::{Authenticator, LocalUserRule, PeerPattern, ProvenPeer, world::*};
+use lookup::{Authenticator, LocalUserRule, PeerPattern, ProvenPeer, fixture::*};
 use tokio::net::{UnixListener, UnixStream};
 use tokio_stream::wrappers::{ReceiverStream, UnixListenerStream};
 use tokio_util::sync::CancellationToken;
@@ -20,7 +20,7 @@ use wire::{
 use crate::service::{Service, ServiceOptions};
 
 pub(super) struct Grpc {
-    pub(super) world: World,
+    pub(super) fixture: Fixture,
     pub(super) client: LookupClient<Channel>,
     stop: CancellationToken,
     token: String,
@@ -28,15 +28,15 @@ pub(super) struct Grpc {
 }
 
 pub(super) async fn grpc(peers: Vec<LocalUserRule>, options: ServiceOptions) -> Grpc {
-    let mut world = World::new();
-    let token = world.token("worker/web", None).text().expose().to_owned();
-    world.publish();
+    let mut fixture = Fixture::new();
+    let token = fixture.token("worker/web", None).text().expose().to_owned();
+    fixture.publish();
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("edge.sock");
     let listener = UnixListener::bind(&path).unwrap();
     let stop = CancellationToken::new();
     let node = "edge-1".parse().unwrap();
-    let service = Service::new(world.lookup.clone(), Authenticator::new(peers), node, options, stop.clone());
+    let service = Service::new(fixture.lookup.clone(), Authenticator::new(peers), node, options, stop.clone());
     let with_peer = |mut request: Request<()>| {
         let uid = request.extensions().get::<UdsConnectInfo>().and_then(|info| info.peer_cred).map(|peer| peer.uid());
         request.extensions_mut().insert(ProvenPeer { identity: None, not_after: None, uid, ..Default::default() });
@@ -44,7 +44,7 @@ pub(super) async fn grpc(peers: Vec<LocalUserRule>, options: ServiceOptions) -> 
     };
     let routes = tonic::service::interceptor::InterceptedService::new(service.into_server(), with_peer);
     tokio::spawn(Server::builder().add_service(routes).serve_with_incoming(UnixListenerStream::new(listener)));
-    Grpc { world, client: LookupClient::new(connect(&path).await), stop, token, _dir: dir }
+    Grpc { fixture, client: LookupClient::new(connect(&path).await), stop, token, _dir: dir }
 }
 
 async fn connect(path: &Path) -> Channel {
@@ -107,7 +107,7 @@ async fn grpc_without_a_credential_answers_nothing() {
 async fn grpc_get_many_of_a_token_that_nobody_knows_is_no_good_answer() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     // This token is in no published state.
-    let made_up = grpc.world.token("worker/web", None).text().expose().to_owned();
+    let made_up = grpc.fixture.token("worker/web", None).text().expose().to_owned();
     for wanted in [vec![want("API_KEY")], vec![]] {
         let mut request = Request::new(v1::GetManyRequest { wanted, ..Default::default() });
         request.metadata_mut().insert("authorization", format!("Bearer {made_up}").parse().unwrap());
@@ -146,10 +146,10 @@ async fn grpc_get_waits_for_its_position() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     let freshness = v1::Freshness { min_position: Some(at(3).into()), max_age_ms: None };
     let request = grpc.with_token(v1::GetRequest { freshness: Some(freshness), ..get("API_KEY") });
-    let (mut client, world) = (grpc.client.clone(), &mut grpc.world);
+    let (mut client, fixture) = (grpc.client.clone(), &mut grpc.fixture);
     let waiting = tokio::spawn(async move { client.get(request).await });
-    world.set(world.first(), "second");
-    world.publish();
+    fixture.set(fixture.first(), "second");
+    fixture.publish();
     let found = waiting.await.unwrap().unwrap().into_inner();
     assert_eq!((found.value.as_slice(), found.position), (&b"second"[..], Some(at(3).into())));
 
@@ -159,7 +159,7 @@ async fn grpc_get_waits_for_its_position() {
     let mut client = grpc.client.clone();
     let waiting = tokio::spawn(async move { client.get(request).await });
     while !waiting.is_finished() {
-        grpc.world.advance(Duration::from_secs(30));
+        grpc.fixture.advance(Duration::from_secs(30));
         tokio::task::yield_now().await;
     }
     assert_eq!(kind(waiting.await.unwrap().unwrap_err()), ErrorKind::NotSynced);
@@ -172,15 +172,15 @@ async fn grpc_watch_follows_and_ends_with_the_credential() {
     let mut watch = grpc.client.watch(request).await.unwrap().into_inner();
     let next = |reply: Option<v1::WatchReply>| reply.unwrap().outcome.unwrap().into_result().map_err(|error| error.kind);
     assert_eq!(next(watch.message().await.unwrap()).unwrap().value, b"first");
-    grpc.world.set(grpc.world.first(), "second");
-    grpc.world.publish();
+    grpc.fixture.set(grpc.fixture.first(), "second");
+    grpc.fixture.publish();
     assert_eq!(next(watch.message().await.unwrap()).unwrap().version, 2);
-    grpc.world.unbind("worker/web", "API_KEY");
-    grpc.world.publish();
+    grpc.fixture.unbind("worker/web", "API_KEY");
+    grpc.fixture.publish();
     assert_eq!(next(watch.message().await.unwrap()), Err(ErrorKind::NotBound));
     let hash = seal::ConsumerToken::parse(&grpc.token).unwrap().hash();
-    grpc.world.remove(state::TypedKey::ConsumerToken { hash });
-    grpc.world.publish();
+    grpc.fixture.remove(state::TypedKey::ConsumerToken { hash });
+    grpc.fixture.publish();
     assert_eq!(next(watch.message().await.unwrap()), Err(ErrorKind::Revoked));
     assert_eq!(watch.message().await.unwrap(), None);
 }
@@ -188,17 +188,17 @@ async fn grpc_watch_follows_and_ends_with_the_credential() {
 #[tokio::test]
 async fn grpc_watch_with_a_token_that_is_newer_than_the_copy_waits_for_it() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
-    grpc.token = grpc.world.token("worker/web", None).text().expose().to_owned();
+    grpc.token = grpc.fixture.token("worker/web", None).text().expose().to_owned();
     let freshness = v1::Freshness { min_position: Some(at(3).into()), max_age_ms: None };
     let request = |grpc: &Grpc| grpc.with_token(v1::GetRequest { freshness: Some(freshness), ..get("API_KEY") });
     let (mut client, early) = (grpc.client.clone(), request(&grpc));
     let waiting = tokio::spawn(async move { client.watch(early).await.map(drop) });
     while !waiting.is_finished() {
-        grpc.world.advance(Duration::from_secs(1));
+        grpc.fixture.advance(Duration::from_secs(1));
         tokio::task::yield_now().await;
     }
     assert_eq!(kind(waiting.await.unwrap().unwrap_err()), ErrorKind::NotSynced);
-    grpc.world.publish();
+    grpc.fixture.publish();
     let mut watch = grpc.client.watch(request(&grpc)).await.unwrap().into_inner();
     let found = watch.message().await.unwrap().unwrap().outcome.unwrap().into_result();
     assert_eq!(found.unwrap().value, b"first");
@@ -223,9 +223,9 @@ async fn grpc_watches_are_bounded_and_a_permit_is_free_again() {
 #[tokio::test]
 async fn grpc_watches_of_one_caller_leave_permits_for_others() {
     let mut grpc = grpc(vec![], ServiceOptions { watches_max: 8, ..ServiceOptions::default() }).await;
-    grpc.world.consumer("worker/other");
-    let other = grpc.world.token("worker/other", None).text().expose().to_owned();
-    grpc.world.publish();
+    grpc.fixture.consumer("worker/other");
+    let other = grpc.fixture.token("worker/other", None).text().expose().to_owned();
+    grpc.fixture.publish();
     let mut open = Vec::new();
     let error = loop {
         let request = grpc.with_token(get("API_KEY"));
@@ -245,8 +245,8 @@ async fn grpc_watches_of_one_caller_leave_permits_for_others() {
 async fn grpc_watches_and_streams_are_opened_for_callers_that_the_state_knows() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     let hash = seal::ConsumerToken::parse(&grpc.token).unwrap().hash();
-    grpc.world.remove(state::TypedKey::ConsumerToken { hash });
-    grpc.world.publish();
+    grpc.fixture.remove(state::TypedKey::ConsumerToken { hash });
+    grpc.fixture.publish();
     let request = grpc.with_token(get("API_KEY"));
     assert_eq!(kind(grpc.client.watch(request).await.unwrap_err()), ErrorKind::Revoked);
     let request = grpc.with_token(futures::stream::empty());
@@ -260,7 +260,7 @@ async fn grpc_replies_that_nobody_reads_are_bounded_and_their_bytes_come_back() 
     let grpc = grpc(vec![], ServiceOptions { reply_bytes_max: 4 * 1500, ..ServiceOptions::default() }).await;
     let node = "edge-1".parse().unwrap();
     let options = ServiceOptions { reply_bytes_max: 4 * 1500, ..ServiceOptions::default() };
-    let service = Service::new(grpc.world.lookup.clone(), Authenticator::default(), node, options, grpc.stop.clone());
+    let service = Service::new(grpc.fixture.lookup.clone(), Authenticator::default(), node, options, grpc.stop.clone());
     let first = service.get(grpc.with_token(get("API_KEY"))).await.unwrap();
     let second = service.get(grpc.with_token(get("API_KEY"))).await.unwrap_err();
     assert_eq!(kind(second), ErrorKind::Busy, "the first has not left");
@@ -284,7 +284,7 @@ async fn large_request_has_room_only_where_its_sender_is_known() {
     use tonic::codegen::{Service as _, http};
     let grpc = grpc(vec![], ServiceOptions::default()).await;
     let (node, options) = ("edge-1".parse().unwrap(), ServiceOptions::default());
-    let service = Service::new(grpc.world.lookup.clone(), Authenticator::default(), node, options, grpc.stop.clone());
+    let service = Service::new(grpc.fixture.lookup.clone(), Authenticator::default(), node, options, grpc.stop.clone());
     let unknown = seal::ConsumerToken::generate(&seams::sim::SimEntropy::new(1)).text().expose().to_owned();
     let no_room = tonic::Code::OutOfRange;
     for (call, token, expected) in [
@@ -346,7 +346,7 @@ async fn grpc_stream_answers_every_tag_and_does_not_wait_for_one_that_waits() {
     let reply = replies.message().await.unwrap().unwrap();
     assert_eq!(reply.outcome.unwrap().into_result().unwrap_err().kind, ErrorKind::InvalidArgument);
     drop(requests);
-    grpc.world.publish();
+    grpc.fixture.publish();
     let reply = replies.message().await.unwrap().unwrap();
     assert_eq!((reply.tag, reply.outcome.unwrap().into_result().unwrap().value), (0, b"first".to_vec()));
     assert_eq!(replies.message().await.unwrap(), None);
@@ -355,9 +355,9 @@ async fn grpc_stream_answers_every_tag_and_does_not_wait_for_one_that_waits() {
 #[tokio::test]
 async fn grpc_stream_says_whose_token_it_is_while_the_node_may_serve() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
-    grpc.world.consumer("container/shop");
-    let token = grpc.world.token("container/shop", None).text().expose().to_owned();
-    grpc.world.publish();
+    grpc.fixture.consumer("container/shop");
+    let token = grpc.fixture.token("container/shop", None).text().expose().to_owned();
+    grpc.fixture.publish();
     let (requests, sent) = tokio::sync::mpsc::channel(1);
     let request = grpc.with_token(ReceiverStream::new(sent));
     let mut replies = grpc.client.stream(request).await.unwrap().into_inner();
@@ -368,11 +368,11 @@ async fn grpc_stream_says_whose_token_it_is_while_the_node_may_serve() {
         identity.map(|identity| identity.consumer).ok_or_else(|| outcome.unwrap().into_result().unwrap_err().kind)
     };
     assert_eq!(identify("cbc_wrong").await, Ok(None));
-    assert_eq!(identify(&token).await, Ok(Some(lookup::world::consumer("container/shop").into())));
-    assert_eq!(identify("").await, Ok(Some(lookup::world::consumer("worker/web").into())));
-    grpc.world.advance(std::time::Duration::from_secs(8 * 86_400));
+    assert_eq!(identify(&token).await, Ok(Some(lookup::fixture::consumer("container/shop").into())));
+    assert_eq!(identify("").await, Ok(Some(lookup::fixture::consumer("worker/web").into())));
+    grpc.fixture.advance(std::time::Duration::from_secs(8 * 86_400));
     assert_eq!(identify(&token).await, Err(ErrorKind::TooStale));
-    grpc.world.serving.revoke();
+    grpc.fixture.serving.revoke();
     assert_eq!(identify(&token).await, Err(ErrorKind::Unavailable));
 }
 
@@ -381,7 +381,7 @@ async fn grpc_stream_ends_after_a_lookup_that_still_waited_when_the_requests_end
     use tonic::codegen::{Body as _, Service as _, http};
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     let node = "edge-1".parse().unwrap();
-    let service = Service::new(grpc.world.lookup.clone(), Authenticator::default(), node, ServiceOptions::default(), grpc.stop.clone());
+    let service = Service::new(grpc.fixture.lookup.clone(), Authenticator::default(), node, ServiceOptions::default(), grpc.stop.clone());
     let late = v1::Freshness { min_position: Some(at(3).into()), max_age_ms: None };
     let message = prost::Message::encode_to_vec(&v1::StreamRequest {
         tag: 1,
@@ -395,7 +395,7 @@ async fn grpc_stream_ends_after_a_lookup_that_still_waited_when_the_requests_end
     let mut body = std::pin::pin!(service.into_server().call(request).await.unwrap().into_body());
     let mut frames = futures::stream::poll_fn(|context| body.as_mut().poll_frame(context));
     assert!(futures::poll!(frames.next()).is_pending(), "the end of the requests is read while the lookup waits");
-    grpc.world.publish();
+    grpc.fixture.publish();
     assert!(frames.next().await.unwrap().unwrap().is_data());
     assert_eq!(frames.next().await.unwrap().unwrap().trailers_ref().unwrap()["grpc-status"], "0");
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use http_body_util::BodyExt;
 use lookup::{
     Authenticator, LocalUserRule, PeerPattern, ProvenPeer,
-    world::{ACCOUNT, at},
+    fixture::{ACCOUNT, at},
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tonic::codegen::http::{Request, Response, StatusCode};
@@ -23,7 +23,7 @@ impl Http {
         let grpc = grpc(vec![], ServiceOptions::default()).await;
         let (node, stop) = ("edge-1".parse().unwrap(), tokio_util::sync::CancellationToken::new());
         let authenticator = Authenticator::new(peers);
-        let service = Service::new(grpc.world.lookup.clone(), authenticator, node, ServiceOptions::default(), stop);
+        let service = Service::new(grpc.fixture.lookup.clone(), authenticator, node, ServiceOptions::default(), stop);
         Self { grpc, service }
     }
 
@@ -93,9 +93,9 @@ async fn value_stands_alone_in_the_body_and_its_version_position_and_tag_in_head
     // A waiting caller gets the next value as soon as there is one.
     let headers = vec![("authorization".to_owned(), token.clone()), ("if-none-match".to_owned(), tag)];
     let waits = tokio::spawn(ask(http.service.clone(), "/v1/secrets/API_KEY?wait=25s".to_owned(), headers));
-    let secret = http.grpc.world.first();
-    http.grpc.world.set(secret, "second");
-    http.grpc.world.publish();
+    let secret = http.grpc.fixture.first();
+    http.grpc.fixture.set(secret, "second");
+    http.grpc.fixture.publish();
     let (status, _, body) = waits.await.unwrap();
     assert_eq!((status, &*body), (StatusCode::OK, &b"second"[..]));
     let (.., previous) = http.ask("/v1/secrets/API_KEY?previous", &authorized).await;
@@ -145,17 +145,17 @@ async fn user_who_may_be_several_consumers_is_the_one_that_has_the_binding() {
     assert_eq!(http.ask("/v1/secrets", &[]).await.0, StatusCode::OK, "there is one who reads");
 
     // The binding may be newer than this node's copy.
-    let target = http.grpc.world.to_secret(http.grpc.world.first());
-    http.grpc.world.bind("worker/web", "NEW", target);
+    let target = http.grpc.fixture.to_secret(http.grpc.fixture.first());
+    http.grpc.fixture.bind("worker/web", "NEW", target);
     let waits = tokio::spawn(ask(http.service.clone(), "/v1/secrets/NEW?min_position=1.3".to_owned(), vec![]));
     tokio::task::yield_now().await;
-    http.grpc.world.publish();
+    http.grpc.fixture.publish();
     assert_eq!(waits.await.unwrap().2, b"first");
 
-    http.grpc.world.consumer("worker/other");
-    let target = http.grpc.world.to_secret(http.grpc.world.first());
-    http.grpc.world.bind("worker/other", "API_KEY", target);
-    http.grpc.world.publish();
+    http.grpc.fixture.consumer("worker/other");
+    let target = http.grpc.fixture.to_secret(http.grpc.fixture.first());
+    http.grpc.fixture.bind("worker/other", "API_KEY", target);
+    http.grpc.fixture.publish();
     for path in ["/v1/secrets", "/v1/secrets/API_KEY"] {
         let (status, _, body) = http.ask(path, &[]).await;
         assert!(status == StatusCode::BAD_REQUEST && String::from_utf8_lossy(&body).contains("/v1/consumers/"), "{path}: {body:?}");
@@ -177,7 +177,7 @@ async fn waiting_caller_gets_an_error_before_its_grpc_timeout_would_bring_an_emp
     let headers = [("if-none-match", "*"), ("grpc-timeout", "2S")];
     let mut waits = Box::pin(http.ask("/v1/secrets/API_KEY?wait=25s", &headers));
     assert!(futures::FutureExt::now_or_never(&mut waits).is_none());
-    http.grpc.world.clock.advance(Duration::from_secs(1));
+    http.grpc.fixture.clock.advance(Duration::from_secs(1));
     assert_eq!(waits.await.0, StatusCode::GATEWAY_TIMEOUT);
 }
 

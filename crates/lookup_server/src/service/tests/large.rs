@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, thread};
 
-use lookup::{Authenticator, world::on_disk};
+use lookup::{Authenticator, fixture::on_disk};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use wire::{ErrorKind, v1};
@@ -13,9 +13,9 @@ use crate::service::{Service, ServiceOptions};
 #[tokio::test]
 async fn large_value_on_a_stalled_disk_is_no_empty_secret_over_http() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
-    let (disk, _) = on_disk(&mut grpc.world);
+    let (disk, _) = on_disk(&mut grpc.fixture);
     let (node, stop) = ("edge-1".parse().unwrap(), CancellationToken::new());
-    let service = Service::new(grpc.world.lookup.clone(), Authenticator::default(), node, ServiceOptions::default(), stop);
+    let service = Service::new(grpc.fixture.lookup.clone(), Authenticator::default(), node, ServiceOptions::default(), stop);
     let token = grpc.with_token(()).metadata().get("authorization").unwrap().to_str().unwrap().to_owned();
     let request = http::Request::get("http://edge/v1/secrets/LARGE").header("authorization", token).body(()).unwrap();
     // While this thread has the lock, nobody can read from the disk.
@@ -29,7 +29,7 @@ async fn large_value_on_a_stalled_disk_is_no_empty_secret_over_http() {
     stalled.await.unwrap();
     let response = tokio::spawn(async move { service.answer_http(&request, &|| {}).await });
     while !response.is_finished() {
-        grpc.world.advance(ServiceOptions::default().timeout_max);
+        grpc.fixture.advance(ServiceOptions::default().timeout_max);
         tokio::task::yield_now().await;
     }
     assert_eq!(response.await.unwrap().status(), http::StatusCode::GATEWAY_TIMEOUT);
@@ -40,7 +40,7 @@ async fn large_value_on_a_stalled_disk_is_no_empty_secret_over_http() {
 #[tokio::test]
 async fn large_value_is_served_by_every_call() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
-    let (disk, value) = on_disk(&mut grpc.world);
+    let (disk, value) = on_disk(&mut grpc.fixture);
     let here = thread::current().id();
     let request = grpc.with_token(get("LARGE"));
     assert_eq!(grpc.client.get(request).await.unwrap().into_inner().value, value.as_bytes());

@@ -4,7 +4,7 @@ use state::{IssuerEdit, record::IssuerOptions};
 
 use super::*;
 
-impl World {
+impl Fixture {
     fn put_issuer(&mut self, name: &str, preset: Preset, client_id: Option<&str>) -> String {
         let (url, client_id) = (format!("https://{name}.example"), client_id.map(str::to_owned));
         let settings = Box::new(IssuerSettings { url, preset, fetches_keys: false, ca_pem: None, client_id, scopes: Vec::new() });
@@ -25,17 +25,17 @@ impl World {
 
 #[test]
 fn upgrade_and_replacement_give_an_existing_issuer_no_more_roles_or_claims() {
-    let mut world = World::bootstrapped_at(8);
-    world.put_issuer("old", Preset::Generic, Some("app"));
-    assert_eq!([world.try_claims("old", "memberOf=ops"), world.try_claims("old", "sub=1 ref=v*")], ["rule_too_wide", "claims_malformed"]);
+    let mut fixture = Fixture::bootstrapped_at(8);
+    fixture.put_issuer("old", Preset::Generic, Some("app"));
+    assert_eq!([fixture.try_claims("old", "memberOf=ops"), fixture.try_claims("old", "sub=1 ref=v*")], ["rule_too_wide", "claims_malformed"]);
     for node in [1, 2].map(NodeId::new) {
-        world.own(CommandBody::UpdateNode { node, address: None, feature_level: FEATURE_LEVEL_MAX }).result.unwrap();
+        fixture.own(CommandBody::UpdateNode { node, address: None, feature_level: FEATURE_LEVEL_MAX }).result.unwrap();
     }
-    world.root(CommandBody::RaiseFeatureLevel { to: state::Modifier::LEVEL }).result.unwrap();
+    fixture.root(CommandBody::RaiseFeatureLevel { to: state::Modifier::LEVEL }).result.unwrap();
     for (name, is_new) in [("old", false), ("new", true)] {
-        assert_eq!(world.put_issuer(name, Preset::Generic, Some("app")), "done");
+        assert_eq!(fixture.put_issuer(name, Preset::Generic, Some("app")), "done");
         assert_eq!(
-            world.state.issuer_options(&name.parse().unwrap()),
+            fixture.state.issuer_options(&name.parse().unwrap()),
             Ok(IssuerOptions { all_rules: is_new, userinfo: is_new, ..Default::default() })
         );
     }
@@ -43,11 +43,11 @@ fn upgrade_and_replacement_give_an_existing_issuer_no_more_roles_or_claims() {
 
 #[test]
 fn rule_needs_an_exact_claim_that_callers_cannot_choose() {
-    let mut world = World::with_issuers();
-    world.put_issuer("people", Preset::Generic, Some("app"));
-    world.put_issuer("buildkite", Preset::Generic, None);
+    let mut fixture = Fixture::with_issuers();
+    fixture.put_issuer("people", Preset::Generic, Some("app"));
+    fixture.put_issuer("buildkite", Preset::Generic, None);
     let edits = vec![IssuerEdit::IdentifyingClaims(vec!["/pipeline_id".to_owned()])];
-    world.root(CommandBody::EditIssuer { issuer: "buildkite".parse().unwrap(), edits }).result.unwrap();
+    fixture.root(CommandBody::EditIssuer { issuer: "buildkite".parse().unwrap(), edits }).result.unwrap();
     for (issuer, claims, expected) in [
         ("generic", "project_id=20 ref_path=main", "rule_needs_preset"),
         ("generic", "sub=project_path:acme/shop", "rule_needs_preset"),
@@ -66,14 +66,14 @@ fn rule_needs_an_exact_claim_that_callers_cannot_choose() {
         ("github", "repository_id=1*", "rule_too_wide"),
         ("github", "repository_id=1 ref=*", "claims_malformed"),
     ] {
-        assert_eq!(world.try_claims(issuer, claims), expected, "{issuer}: {claims}");
+        assert_eq!(fixture.try_claims(issuer, claims), expected, "{issuer}: {claims}");
     }
-    let replaced = ["generic", "buildkite", "github"].map(|name| world.put_issuer(name, Preset::Gitlab, None));
+    let replaced = ["generic", "buildkite", "github"].map(|name| fixture.put_issuer(name, Preset::Gitlab, None));
     assert_eq!(replaced, ["done", "rule_lacks_preset_claim", "issuer_differs"]);
     let (rule, claims) =
         (RuleRef { issuer: "people".parse().unwrap(), ..name_rule(Preset::Generic) }, [("/sub".to_owned(), "1".to_owned())].into());
     assert_eq!(
-        world.attempt(operator("root"), CommandBody::CreateRule { rule, claims, result: RuleResult::Consumer(shop()) }),
+        fixture.attempt(operator("root"), CommandBody::CreateRule { rule, claims, result: RuleResult::Consumer(shop()) }),
         "rule_needs_member"
     );
 }

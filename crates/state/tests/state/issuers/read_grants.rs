@@ -10,11 +10,11 @@ fn grant(expires: Option<UnixMillis>) -> CommandBody {
     CommandBody::CreateReadGrant { consumer: shop(), member: member(), expires }
 }
 
-impl World {
+impl Fixture {
     fn with_login() -> Self {
-        let mut world = Self::with_issuers();
-        assert_eq!([world.add_rule(Preset::Github, "/repository_id", give_logins(100, 100)), world.log_in("ann")], ["done"; 2]);
-        world
+        let mut fixture = Self::with_issuers();
+        assert_eq!([fixture.add_rule(Preset::Github, "/repository_id", give_logins(100, 100)), fixture.log_in("ann")], ["done"; 2]);
+        fixture
     }
 
     fn exchange(&mut self, login: &str, name: &str) -> String {
@@ -28,22 +28,22 @@ impl World {
 
 #[test]
 fn read_token_needs_a_login_and_a_grant_whatever_the_role() {
-    let mut world = World::with_login();
-    assert_eq!(world.exchange("ann", "read"), "read_not_granted");
-    assert_eq!(world.attempt(operator("ann"), grant(None)), "grant_outlives_login");
-    world.root(grant(None)).result.unwrap();
-    assert_eq!([world.exchange("root", "read"), world.exchange("ann", "read")], ["read_needs_login", "done"]);
+    let mut fixture = Fixture::with_login();
+    assert_eq!(fixture.exchange("ann", "read"), "read_not_granted");
+    assert_eq!(fixture.attempt(operator("ann"), grant(None)), "grant_outlives_login");
+    fixture.root(grant(None)).result.unwrap();
+    assert_eq!([fixture.exchange("root", "read"), fixture.exchange("ann", "read")], ["read_needs_login", "done"]);
 }
 
 #[test]
 fn read_token_expires_with_its_login_or_grant() {
     for is_grant_shorter in [false, true] {
-        let mut world = World::with_login();
-        let of_grant = is_grant_shorter.then(|| world.state.last_time().plus(Duration::from_secs(60)));
-        world.root(grant(of_grant)).result.unwrap();
-        assert_eq!(world.exchange("ann", "read"), "done");
-        let of_login = world.state.operator(hash("ann")).unwrap().unwrap().token.expires;
-        assert_eq!(world.follower.read_token(hash("read")).unwrap().unwrap().token.expires, of_grant.or(of_login));
+        let mut fixture = Fixture::with_login();
+        let of_grant = is_grant_shorter.then(|| fixture.state.last_time().plus(Duration::from_secs(60)));
+        fixture.root(grant(of_grant)).result.unwrap();
+        assert_eq!(fixture.exchange("ann", "read"), "done");
+        let of_login = fixture.state.operator(hash("ann")).unwrap().unwrap().token.expires;
+        assert_eq!(fixture.follower.read_token(hash("read")).unwrap().unwrap().token.expires, of_grant.or(of_login));
     }
 }
 
@@ -58,27 +58,27 @@ fn read_token_is_deleted_by_every_revocation_and_by_a_restore() {
         (CommandBody::DeleteIssuer { issuer: rule.issuer.clone() }, 1),
         (CommandBody::DeleteRule { rule }, 1),
     ] {
-        let mut world = World::with_login();
-        world.root(grant(None)).result.unwrap();
-        world.exchange("ann", "read");
-        world.root(CommandBody::DeleteIssuer { issuer: name_rule(Preset::Gitlab).issuer }).result.unwrap();
-        assert_eq!(world.count_read_tokens_at_edge(), 1);
-        assert_eq!(begin_generation(&world.state, &beginning(), signature).unwrap().state.read_token(hash("read")), Ok(None));
-        world.root(revocation.clone()).result.unwrap();
-        assert_eq!((world.count_read_tokens_at_edge(), world.state.list_read_grants(None).len()), (0, grants_left), "{revocation:?}");
+        let mut fixture = Fixture::with_login();
+        fixture.root(grant(None)).result.unwrap();
+        fixture.exchange("ann", "read");
+        fixture.root(CommandBody::DeleteIssuer { issuer: name_rule(Preset::Gitlab).issuer }).result.unwrap();
+        assert_eq!(fixture.count_read_tokens_at_edge(), 1);
+        assert_eq!(begin_generation(&fixture.state, &beginning(), signature).unwrap().state.read_token(hash("read")), Ok(None));
+        fixture.root(revocation.clone()).result.unwrap();
+        assert_eq!((fixture.count_read_tokens_at_edge(), fixture.state.list_read_grants(None).len()), (0, grants_left), "{revocation:?}");
     }
 }
 
 #[test]
 fn read_tokens_stay_within_their_limits_without_rejecting_anybody() {
-    let mut world = World::with_login();
-    world.root(grant(None)).result.unwrap();
+    let mut fixture = Fixture::with_login();
+    fixture.root(grant(None)).result.unwrap();
     for logins in 1..=16 {
         let login = format!("dev{logins}");
-        world.log_in(&login);
-        (0..=READ_TOKENS_PER_LOGIN_MAX).for_each(|run| assert_eq!(world.exchange(&login, &format!("{login}-{run}")), "done"));
-        assert_eq!(world.count_read_tokens_at_edge(), READ_TOKENS_MAX.min(logins * READ_TOKENS_PER_LOGIN_MAX));
+        fixture.log_in(&login);
+        (0..=READ_TOKENS_PER_LOGIN_MAX).for_each(|run| assert_eq!(fixture.exchange(&login, &format!("{login}-{run}")), "done"));
+        assert_eq!(fixture.count_read_tokens_at_edge(), READ_TOKENS_MAX.min(logins * READ_TOKENS_PER_LOGIN_MAX));
     }
-    world.root(CommandBody::DeleteConsumer { consumer: shop() }).result.unwrap();
-    assert_eq!(world.count_read_tokens_at_edge(), 0);
+    fixture.root(CommandBody::DeleteConsumer { consumer: shop() }).result.unwrap();
+    assert_eq!(fixture.count_read_tokens_at_edge(), 0);
 }

@@ -4,69 +4,69 @@ use state::{SecretEdit, limits::DROPPED_MAX};
 
 use super::*;
 
-fn retry(world: &mut World, name: &str) -> Option<Position> {
+fn retry(fixture: &mut Fixture, name: &str) -> Option<Position> {
     let body =
         CommandBody::RetryRollout { account: account("acme"), store: store("main"), secret: secret(name), version: None, plan: None };
-    world.root(body).result.ok().map(|reply| reply.position)
+    fixture.root(body).result.ok().map(|reply| reply.position)
 }
 
-fn delete_and_undelete(world: &mut World, name: &str) {
+fn delete_and_undelete(fixture: &mut Fixture, name: &str) {
     let (account, store, secret) = (account("acme"), store("main"), secret(name));
-    world.root(CommandBody::DeleteSecrets { account, store, secrets: vec![secret], force: false }).result.unwrap();
-    world.apply(LEADER, None, CommandBody::PurgeCandidates).result.unwrap();
-    world.root(CommandBody::Undelete { account, store, secret }).result.unwrap();
+    fixture.root(CommandBody::DeleteSecrets { account, store, secrets: vec![secret], force: false }).result.unwrap();
+    fixture.apply(LEADER, None, CommandBody::PurgeCandidates).result.unwrap();
+    fixture.root(CommandBody::Undelete { account, store, secret }).result.unwrap();
 }
 
 #[test]
 fn retry_restarts_the_group_without_the_secrets_that_were_written_since() {
-    let mut world = found_at(FEATURE_LEVEL_MAX);
-    start(&mut world, &PAIR, plan(&[canary()]));
-    delete_and_undelete(&mut world, "KEY");
-    assert!(PAIR.iter().all(|name| world.follower.dropped(secret(name), Version::new(2)).unwrap().is_some()));
-    retry(&mut world, "CERT").unwrap();
-    assert_eq!(PAIR.map(|name| list_reached(&world, name)), [vec![2], vec![2]]);
-    start(&mut world, &["KEY"], plan(&[]));
-    assert_eq!(retry(&mut world, "KEY"), None);
-    let id = retry(&mut world, "CERT").unwrap();
-    world.root(steer(id, RolloutAction::Promote)).result.unwrap();
-    assert_eq!(PAIR.map(|name| read_versions(&world, name)), [(2, 2), (3, 3)]);
+    let mut fixture = found_at(FEATURE_LEVEL_MAX);
+    start(&mut fixture, &PAIR, plan(&[canary()]));
+    delete_and_undelete(&mut fixture, "KEY");
+    assert!(PAIR.iter().all(|name| fixture.follower.dropped(secret(name), Version::new(2)).unwrap().is_some()));
+    retry(&mut fixture, "CERT").unwrap();
+    assert_eq!(PAIR.map(|name| list_reached(&fixture, name)), [vec![2], vec![2]]);
+    start(&mut fixture, &["KEY"], plan(&[]));
+    assert_eq!(retry(&mut fixture, "KEY"), None);
+    let id = retry(&mut fixture, "CERT").unwrap();
+    fixture.root(steer(id, RolloutAction::Promote)).result.unwrap();
+    assert_eq!(PAIR.map(|name| read_versions(&fixture, name)), [(2, 2), (3, 3)]);
 }
 
 #[test]
 fn purge_destroys_expired_candidates_but_not_one_that_became_current() {
-    let mut world = found_at(FEATURE_LEVEL_MAX);
-    let id = start(&mut world, &PAIR, plan(&[canary()]));
-    world.root(steer(id, RolloutAction::Abort)).result.unwrap();
+    let mut fixture = found_at(FEATURE_LEVEL_MAX);
+    let id = start(&mut fixture, &PAIR, plan(&[canary()]));
+    fixture.root(steer(id, RolloutAction::Abort)).result.unwrap();
     let (account, store, to) = (account("acme"), store("main"), PointerMove::Rollback { to: Version::new(2) });
-    world.root(CommandBody::MovePointer { account, store, secret: secret("KEY"), to, expect: None }).result.unwrap();
+    fixture.root(CommandBody::MovePointer { account, store, secret: secret("KEY"), to, expect: None }).result.unwrap();
     for versions in [2, 1] {
-        world.clock += world.state.limits(account).unwrap().undelete_window_ms * 2 / 3;
-        world.apply(LEADER, None, CommandBody::PurgeCandidates).result.unwrap();
-        assert_eq!(PAIR.map(|name| read_versions(&world, name)), [(1, versions), (2, 2)]);
+        fixture.clock += fixture.state.limits(account).unwrap().undelete_window_ms * 2 / 3;
+        fixture.apply(LEADER, None, CommandBody::PurgeCandidates).result.unwrap();
+        assert_eq!(PAIR.map(|name| read_versions(&fixture, name)), [(1, versions), (2, 2)]);
     }
-    assert_eq!(world.state.records().filter(|(key, _)| matches!(key.keyspace(), Some(Keyspace::Value | Keyspace::Dropped))).count(), 3);
+    assert_eq!(fixture.state.records().filter(|(key, _)| matches!(key.keyspace(), Some(Keyspace::Value | Keyspace::Dropped))).count(), 3);
 }
 
 #[test]
 fn dropped_candidates_push_out_only_each_other() {
-    let mut world = found_at(FEATURE_LEVEL_MAX);
-    (0..3).for_each(|_| _ = start(&mut world, &["KEY"], plan(&[])));
-    (0..100).for_each(|_| _ = start(&mut world, &["KEY"], plan(&[canary()])));
-    assert_eq!(read_versions(&world, "KEY"), (4, 4 + DROPPED_MAX + 1));
+    let mut fixture = found_at(FEATURE_LEVEL_MAX);
+    (0..3).for_each(|_| _ = start(&mut fixture, &["KEY"], plan(&[])));
+    (0..100).for_each(|_| _ = start(&mut fixture, &["KEY"], plan(&[canary()])));
+    assert_eq!(read_versions(&fixture, "KEY"), (4, 4 + DROPPED_MAX + 1));
 }
 
 #[test]
 fn exempt_secret_skips_the_default_plan_but_follows_an_explicit_one() {
-    let (mut world, account, store) = (found_at(FEATURE_LEVEL_MAX), account("acme"), store("main"));
-    world.root(CommandBody::SetDefaultPlan { account, store, plan: plan(&[canary()]) }).result.unwrap();
-    world
+    let (mut fixture, account, store) = (found_at(FEATURE_LEVEL_MAX), account("acme"), store("main"));
+    fixture.root(CommandBody::SetDefaultPlan { account, store, plan: plan(&[canary()]) }).result.unwrap();
+    fixture
         .root(CommandBody::ChangeSecret { account, store, secret: secret("KEY"), edits: vec![SecretEdit::SetPlanExempt(true)] })
         .result
         .unwrap();
-    delete_and_undelete(&mut world, "KEY");
-    let CommandBody::SetValuesByPlan { values, .. } = make_write(&mut world, &PAIR, plan(&[])) else { unreachable!() };
-    world.root(CommandBody::SetValues { account, store, values, create: Vec::new(), new_dek: None }).result.unwrap();
-    assert_eq!(PAIR.map(|name| read_versions(&world, name)), [(1, 2), (2, 2)]);
-    start(&mut world, &["KEY"], plan(&[canary()]));
-    assert_eq!(list_reached(&world, "KEY"), [2]);
+    delete_and_undelete(&mut fixture, "KEY");
+    let CommandBody::SetValuesByPlan { values, .. } = make_write(&mut fixture, &PAIR, plan(&[])) else { unreachable!() };
+    fixture.root(CommandBody::SetValues { account, store, values, create: Vec::new(), new_dek: None }).result.unwrap();
+    assert_eq!(PAIR.map(|name| read_versions(&fixture, name)), [(1, 2), (2, 2)]);
+    start(&mut fixture, &["KEY"], plan(&[canary()]));
+    assert_eq!(list_reached(&fixture, "KEY"), [2]);
 }

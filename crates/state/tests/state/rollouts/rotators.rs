@@ -17,7 +17,7 @@ enum Action {
 }
 
 struct Model {
-    world: World,
+    fixture: Fixture,
     seed: u64,
     database: BTreeSet<String>,
     named_users: BTreeMap<ValueId, String>,
@@ -27,14 +27,14 @@ struct Model {
 impl Model {
     fn new(seed: u64) -> Self {
         let mut model = Self {
-            world: found_at(FEATURE_LEVEL_MAX),
+            fixture: found_at(FEATURE_LEVEL_MAX),
             seed,
             database: ["owner".to_owned()].into(),
             named_users: BTreeMap::new(),
             succeeded: BTreeSet::new(),
         };
         let schedule = RotatorSchedule { every_ms: 60_000, ..Default::default() };
-        model.world.root(change(RotatorChange::Enable { others: vec![secret("KEY")], schedule })).result.unwrap();
+        model.fixture.root(change(RotatorChange::Enable { others: vec![secret("KEY")], schedule })).result.unwrap();
         model
     }
 
@@ -44,12 +44,12 @@ impl Model {
     }
 
     fn read_record(&self) -> RotatorRecord {
-        self.world.state.rotator(store("main"), secret("KEY")).unwrap().unwrap()
+        self.fixture.state.rotator(store("main"), secret("KEY")).unwrap().unwrap()
     }
 
     fn plan_rotation(&mut self) -> Vec<Action> {
         let user = format!("user-{}", self.named_users.len());
-        let values: Vec<_> = self.read_record().secrets.into_iter().map(|id| (id, seal(&mut self.world))).collect();
+        let values: Vec<_> = self.read_record().secrets.into_iter().map(|id| (id, seal(&mut self.fixture))).collect();
         self.named_users.extend(values.iter().map(|(_, value)| (value.value_id, user.clone())));
         // The last step is what a rotator sends when the response to `Publish` is lost.
         vec![
@@ -80,7 +80,7 @@ impl Model {
         match action {
             Action::Send(step) => {
                 return self
-                    .world
+                    .fixture
                     .root(CommandBody::StepRotator { account: account("acme"), store: store("main"), secret: secret("KEY"), step })
                     .result
                     .is_ok();
@@ -94,7 +94,7 @@ impl Model {
     fn operate(&mut self) {
         let (account, store, secret) = (account("acme"), store("main"), secret(PAIR[self.pick(2)]));
         let version =
-            Version::new(self.world.state.secret(store, secret).unwrap().unwrap().newest.get().saturating_sub(self.pick(4) as u64));
+            Version::new(self.fixture.state.secret(store, secret).unwrap().unwrap().newest.get().saturating_sub(self.pick(4) as u64));
         let point = |to| CommandBody::MovePointer { account, store, secret, to, expect: None };
         let (name, body) = match self.pick(14) {
             0 => ("rollback", point(PointerMove::Rollback { to: version })),
@@ -103,7 +103,7 @@ impl Model {
             3 => ("drop", point(PointerMove::DropCandidate)),
             4 => ("retry", CommandBody::RetryRollout { account, store, secret, version: Some(version), plan: None }),
             5 => ("plan", CommandBody::SetDefaultPlan { account, store, plan: plan(&[canary()][..self.pick(3).min(1)]) }),
-            6 => ("write", make_write(&mut self.world, &PAIR[..1], plan(&[]))),
+            6 => ("write", make_write(&mut self.fixture, &PAIR[..1], plan(&[]))),
             7 => ("delete", CommandBody::DeleteSecrets { account, store, secrets: vec![secret], force: true }),
             8 => ("delete store", CommandBody::DeleteStore { account, store, force: true }),
             9 => ("destroy", CommandBody::Destroy { account, store, secret, version: Some(version) }),
@@ -113,12 +113,12 @@ impl Model {
             }
             _ => ("rotate", change(RotatorChange::Rotate { is_leaked: self.pick(8) == 0 })),
         };
-        self.succeeded.extend(self.world.root(body).result.is_ok().then_some(name));
+        self.succeeded.extend(self.fixture.root(body).result.is_ok().then_some(name));
     }
 
     /// Returns the users that the current value and the candidate name.
     fn list_served(&self, name: &str) -> Vec<String> {
-        let record = self.world.state.secret(store("main"), secret(name)).unwrap().unwrap();
+        let record = self.fixture.state.secret(store("main"), secret(name)).unwrap().unwrap();
         let find_user =
             |version| self.named_users.get(&record.version(version).unwrap().value_id).map_or("owner", String::as_str).to_owned();
         [record.current].into_iter().chain(record.candidate).map(find_user).collect()
@@ -154,7 +154,7 @@ fn no_current_or_candidate_value_ever_names_a_revoked_user() {
                 "seed {seed}, step {step}"
             );
         }
-        model.world.root(change(RotatorChange::Rotate { is_leaked: true })).result.unwrap();
+        model.fixture.root(change(RotatorChange::Rotate { is_leaked: true })).result.unwrap();
         for round in 0..3 {
             for action in if round == 0 { model.plan_rotation() } else { model.plan_cleanup() } {
                 model.perform(action);
@@ -171,7 +171,7 @@ fn no_current_or_candidate_value_ever_names_a_revoked_user() {
 fn eight_waiting_users_stop_every_rotation_but_that_after_a_leak() {
     let mut model = Model::new(0);
     for (is_leaked, users) in (2..=9).chain([9]).map(|users| (false, users)).chain([(true, 9)]) {
-        model.world.root(change(RotatorChange::Rotate { is_leaked }));
+        model.fixture.root(change(RotatorChange::Rotate { is_leaked }));
         model.plan_rotation().into_iter().for_each(|action| _ = model.perform(action));
         assert_eq!(
             model.read_record().users.iter().filter(|user| user.state == UserState::Issued).count(),
@@ -184,18 +184,18 @@ fn eight_waiting_users_stop_every_rotation_but_that_after_a_leak() {
 fn departure_marks_the_users_that_the_node_may_have_served() {
     let mut model = Model::new(0);
     let remove = |model: &mut Model, node| {
-        model.world.root(CommandBody::RemoveNode { node: NodeId::new(node) }).result.unwrap();
+        model.fixture.root(CommandBody::RemoveNode { node: NodeId::new(node) }).result.unwrap();
         Vec::from_iter(model.read_record().users.into_iter().map(|user| user.lost_holders.unwrap().node.unwrap().to_string()))
     };
     assert_eq!(remove(&mut model, 3), ["edge-3"]);
-    model.world.root(change(RotatorChange::Rotate { is_leaked: false })).result.unwrap();
+    model.fixture.root(change(RotatorChange::Rotate { is_leaked: false })).result.unwrap();
     model
         .plan_rotation()
         .into_iter()
         .chain([Action::Send(RotatorStep::Survey(UserSurvey::default()))])
         .for_each(|action| _ = model.perform(action));
-    model.world.clock += 1000;
-    model.world.root(CommandBody::RegisterNode { node: new_node(12, "late", NodeRole::Edge) }).result.unwrap();
+    model.fixture.clock += 1000;
+    model.fixture.root(CommandBody::RegisterNode { node: new_node(12, "late", NodeRole::Edge) }).result.unwrap();
     assert_eq!(remove(&mut model, 12), ["edge-3", "late"]);
     assert_eq!(remove(&mut model, 4), ["edge-4", "late"]);
 }
@@ -203,21 +203,21 @@ fn departure_marks_the_users_that_the_node_may_have_served() {
 #[test]
 fn user_of_another_group_cannot_be_retired_as_unmanaged() {
     let (mut model, account, store) = (Model::new(0), account("acme"), store("main"));
-    model.world.root(change(RotatorChange::Disable)).result.unwrap();
+    model.fixture.root(change(RotatorChange::Disable)).result.unwrap();
     for secret in PAIR.map(secret) {
         let enable = RotatorChange::Enable { others: Vec::new(), schedule: RotatorSchedule { every_ms: 60_000, ..Default::default() } };
         for change in [enable, RotatorChange::Rotate { is_leaked: false }] {
-            model.world.root(CommandBody::ChangeRotator { account, store, secret, change }).result.unwrap();
+            model.fixture.root(CommandBody::ChangeRotator { account, store, secret, change }).result.unwrap();
         }
     }
     model.plan_rotation().into_iter().for_each(|action| _ = model.perform(action));
     for secret in PAIR.map(secret) {
         let step = RotatorStep::Survey(UserSurvey { unknown: vec!["user-0".into(), "owner".into()], ..Default::default() });
-        model.world.root(CommandBody::StepRotator { account, store, secret, step }).result.unwrap();
+        model.fixture.root(CommandBody::StepRotator { account, store, secret, step }).result.unwrap();
     }
     for (name, user) in [("CERT", "user-0"), ("KEY", "owner")] {
         let change = RotatorChange::Retire { user: user.into() };
-        let rejection = model.world.root(CommandBody::ChangeRotator { account, store, secret: secret(name), change }).result.unwrap_err();
+        let rejection = model.fixture.root(CommandBody::ChangeRotator { account, store, secret: secret(name), change }).result.unwrap_err();
         assert!(rejection.to_string().contains("belongs to another rotation"), "{rejection}");
     }
 }

@@ -16,7 +16,7 @@ use types::{
 };
 
 use super::Failure;
-use crate::world::{account, hash, id, new_node, scopes, secret, store, token};
+use crate::fixture::{account, hash, id, new_node, scopes, secret, store, token};
 
 /// The arguments of a line. Each is taken by name and parsed.
 pub(super) struct Args<'a>(pub(super) ArgumentConsumer<'a>);

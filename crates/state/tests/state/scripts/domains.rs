@@ -4,7 +4,7 @@ use state::{AccountEdit, BindingSource, CommandBody, NewDek, NewEpoch, SealedInp
 use types::{AccountId, KekEpoch, KeyDomain};
 
 use super::{Failure, Script, arguments::Args};
-use crate::world::envelope;
+use crate::fixture::envelope;
 
 /// Parses `create-domain NAME NODE...`, `default-domain ACCOUNT DOMAIN` and `move-store ACCOUNT STORE DOMAIN`.
 pub(super) fn parse_body(name: &str, args: &mut Args<'_>) -> Result<CommandBody, Failure> {
@@ -58,14 +58,14 @@ impl Script {
     }
 
     fn wrap_in(&self, account: AccountId, dek: &mut NewDek, domains: &[KeyDomain]) -> Result<(), Failure> {
-        dek.replaces = self.world.state.current_deks(account, &domains[0])?.current;
+        dek.replaces = self.fixture.state.current_deks(account, &domains[0])?.current;
         dek.wraps = domains.iter().map(|domain| state::record::WrappedDek { domain: domain.clone(), ..dek.wraps[0].clone() }).collect();
         Ok(())
     }
 
     /// If the domain has no data key yet, the value keeps that of `global`.
     fn seal_in(&self, account: AccountId, value: &mut SealedInput, domain: &KeyDomain) -> Result<(), Failure> {
-        value.dek = self.world.state.current_deks(account, domain)?.current.unwrap_or(value.dek);
+        value.dek = self.fixture.state.current_deks(account, domain)?.current.unwrap_or(value.dek);
         value.domain = domain.clone();
         Ok(())
     }

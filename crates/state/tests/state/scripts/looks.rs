@@ -7,12 +7,12 @@ use state::{Grant, MemberRef, SealingDek, record::SessionStage};
 use types::{NodeId, SecretScopes, UnixMillis, Version};
 
 use super::{Args, Failure, Script, holder};
-use crate::world::{account, count_session_records, dek, hash, secret, store};
+use crate::fixture::{account, count_session_records, dek, hash, secret, store};
 
 impl Script {
     /// Runs a line that only shows something. Returns `None` for any other line.
     pub(super) fn look(&self, line: &Line, args: &mut Args<'_>) -> Result<Option<String>, Failure> {
-        let state = &self.world.state;
+        let state = &self.fixture.state;
         Ok(Some(match line.name.as_str() {
             "secret" => match state.secret(store(&args.next()?), secret(&args.next()?))? {
                 None => "none".into(),
@@ -154,7 +154,7 @@ impl Script {
                 let epochs: Vec<_> = record.wraps.iter().map(|wrap| wrap.epoch.get()).collect();
                 format!("{:?} era={} epochs={epochs:?} uses={}", record.state, record.era, state.dek_uses(account, dek)?)
             }
-            "sealing-dek" => match state.sealing_dek(args.account()?, &types::KeyDomain::global(), UnixMillis::new(self.world.clock))? {
+            "sealing-dek" => match state.sealing_dek(args.account()?, &types::KeyDomain::global(), UnixMillis::new(self.fixture.clock))? {
                 SealingDek::Use(dek) => format!("use {}", dek.id),
                 SealingDek::Mint { replaces: Some(dek) } => format!("mint, replacing {dek}"),
                 SealingDek::Mint { replaces: None } => "mint the first".into(),
@@ -218,7 +218,7 @@ impl Script {
                 format!("{held:?}")
             }
             "sessions" => {
-                let now = UnixMillis::new(self.world.clock);
+                let now = UnixMillis::new(self.fixture.clock);
                 let mut valid = args.rest();
                 valid.retain(|name| matches!(state.token_of_session(SessionStage::SignedIn, hash(name), now), Ok(Some(_))));
                 format!("valid: [{}], {} records", valid.join(" "), count_session_records(state))

@@ -4,7 +4,7 @@ use state::{CommandBody, KeyEdit, ResealCursor, ResealStep, ResealedValue};
 use types::LogIndex;
 
 use super::{Args, Failure, Script, duration};
-use crate::world::{dek, sealed, secret, store};
+use crate::fixture::{dek, sealed, secret, store};
 
 impl Script {
     /// Parses `keys VERB ...`.
@@ -30,7 +30,7 @@ impl Script {
 
     /// The place of the job for all values. `id=` names another job.
     fn reseal_cursor(&self, args: &mut Args<'_>) -> Result<ResealCursor, Failure> {
-        let (_, job) = self.world.state.reseals()?.into_iter().next().ok_or("no reseal")?;
+        let (_, job) = self.fixture.state.reseals()?.into_iter().next().ok_or("no reseal")?;
         Ok(ResealCursor { job: None, id: args.number("id")?.map_or(job.id, LogIndex::new), cursor: job.cursor })
     }
 
@@ -48,7 +48,7 @@ impl Script {
 
     fn list_kept(&self, store: types::StoreId) -> Result<Vec<state::KeptSecret>, Failure> {
         let mut all: Vec<state::KeptSecret> = Vec::new();
-        while let Some(next) = self.world.state.next_kept_secret(Some(store), all.last().map(|last| (store, last.id)))? {
+        while let Some(next) = self.fixture.state.next_kept_secret(Some(store), all.last().map(|last| (store, last.id)))? {
             all.push(next);
         }
         Ok(all)
@@ -56,7 +56,7 @@ impl Script {
 
     /// Shows the data keys of a store's values, all data keys, and the jobs.
     pub(super) fn show_rotation(&self, args: &mut Args<'_>) -> Result<String, Failure> {
-        let (state, mut lines) = (&self.world.state, Vec::new());
+        let (state, mut lines) = (&self.fixture.state, Vec::new());
         for kept in self.list_kept(store(&args.next()?))? {
             let deks: Vec<_> = kept.values.values().map(|value| value.dek.to_string()).collect();
             lines.push(format!("{} under {}\n", kept.record.name, deks.join(" ")));

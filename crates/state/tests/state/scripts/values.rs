@@ -4,18 +4,18 @@ use state::{CommandBody, NewValue};
 use types::{Comment, KekEpoch, Version};
 
 use super::{Args, Failure, Script};
-use crate::world::{dek, new_dek, new_secret, scopes, sealed, secret};
+use crate::fixture::{dek, new_dek, new_secret, scopes, sealed, secret};
 
 impl Script {
     /// Parses `set-values ACCOUNT STORE [NAME...] [filled=COUNT] [create=NAME,...] [bytes=] [dek=] [new-dek=] [scopes=] [comment=]`.
     /// `expect-NAME=VERSION` and `same-NAME=VERSION` are about one secret. `filled` names the secrets that `fill` has made.
     pub(super) fn set_values(&mut self, args: &mut Args<'_>) -> Result<CommandBody, Failure> {
         let (account, store) = args.at()?;
-        let current = self.world.current_dek(account);
+        let current = self.fixture.current_dek(account);
         let new_dek = args.key("new-dek").map(|name| new_dek(dek(&name), KekEpoch::new(1), current));
         let key = args.key("dek").map(|name| dek(&name)).or(new_dek.as_ref().map(|new| new.id)).or(current).ok_or("no data key")?;
         let bytes = args.number("bytes")?.unwrap_or(8) as usize;
-        let mut seal = || sealed(self.world.value_id(), key, bytes);
+        let mut seal = || sealed(self.fixture.value_id(), key, bytes);
 
         let (scopes, comment) = (args.key("scopes").map(|names| scopes(&names)), args.key("comment").map(Comment::new).transpose()?);
         let filled = (0..args.number("filled")?.unwrap_or(0)).map(|number| format!("S{number}"));

@@ -12,7 +12,7 @@ use super::{
     Args, Failure, Script,
     arguments::{upload_worker, worker_version},
 };
-use crate::world::{hash, id, sealed, secret, store};
+use crate::fixture::{hash, id, sealed, secret, store};
 
 fn split_list(args: &mut Args<'_>, key: &str) -> Option<Vec<String>> {
     args.key(key).map(|text| text.split(',').map(str::to_owned).collect())
@@ -59,8 +59,8 @@ impl Script {
     /// A binding is `NAME:own`, `NAME:text`, `NAME:inherit` or `NAME:STORE/SECRET`. With `times=`, each version gets an id of its own.
     fn parse_upload(&mut self, account: AccountId, worker: &WorkerName, args: &mut Args<'_>) -> Result<WorkerUpload, Failure> {
         let mut version = args.next()?;
-        if self.world.state.worker_version(account, worker, worker_version(&version))?.is_some() {
-            version = format!("n{}", self.world.state.worker(account, worker)?.map_or(0, |record| record.newest + 1));
+        if self.fixture.state.worker_version(account, worker, worker_version(&version))?.is_some() {
+            version = format!("n{}", self.fixture.state.worker(account, worker)?.map_or(0, |record| record.newest + 1));
             self.names.insert(worker_version(&version).to_string(), version.clone());
         }
         let bytes = args.number("bytes")?.unwrap_or(100);
@@ -82,8 +82,8 @@ impl Script {
                 ("inherit", _) => BindingSource::Inherited,
                 ("text", _) => BindingSource::Target(WorkerTarget::Text("text".into())),
                 ("own", _) => {
-                    let (own, key) = (format!("{worker}--{name}"), self.world.current_dek(account).ok_or("no data key")?);
-                    let value = sealed(self.world.value_id(), key, 8);
+                    let (own, key) = (format!("{worker}--{name}"), self.fixture.current_dek(account).ok_or("no data key")?);
+                    let value = sealed(self.fixture.value_id(), key, 8);
                     BindingSource::Value { store: store(OWN_SECRETS_STORE), secret: secret(&own), name: own.parse()?, value }
                 }
                 (_, Some((place, named))) => {
@@ -99,7 +99,7 @@ impl Script {
 
     /// Shows the bindings of the newest version, and the versions that can read secrets.
     pub(super) fn show_serving(&self, args: &mut Args<'_>) -> Result<String, Failure> {
-        let (state, account, worker) = (&self.world.state, args.account()?, args.parse()?);
+        let (state, account, worker) = (&self.fixture.state, args.account()?, args.parse()?);
         let record = state.worker(account, &worker)?.ok_or("no such worker")?;
         let (newest, version) = state.newest_worker_version(account, &worker)?.ok_or("no version")?;
         let bindings = version.content.bindings.iter().map(|binding| match binding.target.own_value() {

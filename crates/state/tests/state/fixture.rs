@@ -123,7 +123,7 @@ pub(crate) fn init() -> InitCluster {
     }
 }
 
-pub(crate) struct World {
+pub(crate) struct Fixture {
     pub(crate) state: State,
     pub(crate) follower: Propagated,
     pub(crate) log: Vec<Command>,
@@ -132,7 +132,7 @@ pub(crate) struct World {
     values: u64,
 }
 
-impl World {
+impl Fixture {
     /// The state before any command. The clock is one second past the epoch.
     pub(crate) fn empty() -> Self {
         Self { state: State::empty(), follower: Propagated::empty(), log: Vec::new(), sets: Vec::new(), clock: 1000, values: 0 }
@@ -140,16 +140,16 @@ impl World {
 
     /// A world whose cluster has been bootstrapped.
     pub(crate) fn new() -> Self {
-        let mut world = Self::empty();
-        world.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init()))).result.unwrap();
-        world
+        let mut fixture = Self::empty();
+        fixture.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init()))).result.unwrap();
+        fixture
     }
 
     pub(crate) fn bootstrapped_at(level: u32) -> Self {
-        let (mut world, mut init) = (Self::empty(), init());
+        let (mut fixture, mut init) = (Self::empty(), init());
         init.settings.feature_level = FeatureLevel::new(level);
-        world.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
-        world
+        fixture.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
+        fixture
     }
 
     /// Applies a command of the first control node.

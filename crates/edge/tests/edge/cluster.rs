@@ -65,7 +65,7 @@ fn metrics() -> Metrics {
     METRICS.get_or_init(|| init_metrics().unwrap()).clone()
 }
 
-pub(crate) struct Plane {
+pub(crate) struct TestCluster {
     pub(crate) dir: tempfile::TempDir,
     clock: Arc<dyn Clock>,
     state: State,
@@ -97,7 +97,7 @@ impl Handover for Envelopes {
     }
 }
 
-impl Plane {
+impl TestCluster {
     /// Starts with one account, one store and the consumer `worker/web` with its token. One edge is registered.
     pub(crate) async fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();

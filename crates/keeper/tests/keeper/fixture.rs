@@ -37,17 +37,17 @@ pub(crate) fn recovery_key(seed: u64) -> RecoveryKey {
     RecoveryKey::generate(&SimEntropy::new(seed)).unwrap()
 }
 
-pub(crate) struct Ground {
+pub(crate) struct Fixture {
     pub(crate) disk: SimDisk,
     dir: tempfile::TempDir,
 }
 
-impl Ground {
+impl Fixture {
     /// The node has its keys in the clear.
     pub(crate) fn new() -> Self {
-        let mut ground = Self { disk: SimDisk::new(), dir: tempfile::tempdir().unwrap() };
-        ground.reset_disk();
-        ground
+        let mut fixture = Self { disk: SimDisk::new(), dir: tempfile::tempdir().unwrap() };
+        fixture.reset_disk();
+        fixture
     }
 
     pub(crate) fn reset_disk(&mut self) {

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use tests::process::{Fleet, Weather, until};
+use tests::process::{Fleet, LinkConditions, until};
 
-use super::ground::{clients, followed_by, go_on, judge, log, metric, others, until_diagnosed, until_no_fault, until_silent};
+use super::support::{clients, followed_by, go_on, judge, log, metric, others, until_diagnosed, until_no_fault, until_silent};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_cluster_with_cut_long_and_lossy_cables_loses_nothing() {
@@ -28,22 +28,22 @@ async fn heavy_cluster_with_cut_long_and_lossy_cables_loses_nothing() {
     }
 
     // Each round trip takes 300 ms, and the leader is killed meanwhile.
-    let long = Weather { delay: Duration::from_millis(150), lost_one_in: 0 };
-    fleet.net.weather(Weather { lost_one_in: 50, ..long });
+    let long = LinkConditions { delay: Duration::from_millis(150), lost_one_in: 0 };
+    fleet.net.set_conditions(LinkConditions { lost_one_in: 50, ..long });
     let leader = fleet.leader().await;
     fleet.kill(&leader);
     go_on(&mut writers, "leader killed over long cables").await;
     until_silent(&fleet, &leader).await;
     fleet.start_node(&leader).await;
-    fleet.net.weather(Weather::default());
+    fleet.net.set_conditions(LinkConditions::default());
     judge(&fleet, writers, readers).await;
     long_cables_keep_an_idle_cluster_together(&fleet, long).await;
 }
 
 /// Without writes, only heartbeats and the tick of each second hold a cluster together.
-async fn long_cables_keep_an_idle_cluster_together(fleet: &Fleet, long: Weather) {
+async fn long_cables_keep_an_idle_cluster_together(fleet: &Fleet, long: LinkConditions) {
     const TICKS: f64 = 8.0;
-    fleet.net.weather(long);
+    fleet.net.set_conditions(long);
     let leader = fleet.leader().await;
     let applied = || metric(fleet, &leader, "cinnabar_consensus_applied_index").unwrap_or_default();
     let before = applied();

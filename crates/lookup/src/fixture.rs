@@ -40,7 +40,7 @@ pub const STORE: StoreId = StoreId::from_bytes([4; 16]);
 /// 22 November 2026.
 pub const START: UnixMillis = UnixMillis::new(1_795_305_600_000);
 
-pub struct World {
+pub struct Fixture {
     pub clock: Arc<ManualClock>,
     pub serving: Arc<Serving>,
     pub lookup: Arc<Lookup>,
@@ -104,13 +104,13 @@ pub fn opened(outcome: Result<OpenedValue, LookupError>) -> Result<(String, u64)
     outcome.map(|found| (String::from_utf8(found.value.expose().to_vec()).unwrap(), found.version.get()))
 }
 
-impl Default for World {
+impl Default for Fixture {
     fn default() -> Self {
         Self::new()
     }
 }
 
-impl World {
+impl Fixture {
     /// Creates a world where `worker/web` has bound `API_KEY` to a secret with the scope `workers` and the value "first".
     pub fn new() -> Self {
         let entropy = SimEntropy::new(7);
@@ -122,7 +122,7 @@ impl World {
         let clock = Arc::new(ManualClock::at(START));
         let serving = Arc::new(Serving::new(clock.clone(), keys).keeping_prepared(4096));
         let lookup = Arc::new(Lookup::new(serving.clone(), &"edge-1".parse().unwrap()));
-        let mut world = Self {
+        let mut fixture = Self {
             clock,
             serving,
             lookup,
@@ -134,8 +134,8 @@ impl World {
             revision: 0,
             generation: Generation::new(1),
         };
-        world.found();
-        world
+        fixture.found();
+        fixture
     }
 
     fn found(&mut self) {

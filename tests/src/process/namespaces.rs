@@ -1,9 +1,9 @@
-//! Runs a test in a network namespace, where [`Wires`] can drop and throttle real packets. The relays of [`Net`](super::Net) accept every
+//! Runs a test in a network namespace, where [`Namespaces`] can drop and throttle real packets. The relays of [`Net`](super::Net) accept every
 //! connection and all data, so they cannot lose a handshake or an acknowledgement.
 
 use std::process::Command;
 
-pub use bench::launcher::{LinkFault, Wires};
+pub use bench::launcher::{LinkFault, Namespaces};
 
 /// This variable tells a test that it has a network of its own.
 const NETWORK_VARIABLE: &str = "CINNABAR_TEST_NETWORK";
@@ -14,7 +14,7 @@ const NETWORK_VARIABLE: &str = "CINNABAR_TEST_NETWORK";
 /// to do there. In the second process it returns true, and the test must go on.
 pub fn in_own_network(test: &str) -> bool {
     if std::env::var_os(NETWORK_VARIABLE).is_some() {
-        Wires::enable_routing().expect("routing can be enabled");
+        Namespaces::enable_routing().expect("routing can be enabled");
         return true;
     }
     let own = std::env::current_exe().expect("the system knows this test's executable");

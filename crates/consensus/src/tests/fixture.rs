@@ -118,7 +118,7 @@ impl Heard {
 pub(super) const SEGMENT_BYTES: u64 = 32 << 10;
 
 /// The parts of a voter that survive its process.
-pub(super) struct Rig {
+pub(super) struct Fixture {
     pub(super) node: NodeId,
     pub(super) disk: SimDisk,
     pub(super) drive: Drive,
@@ -128,7 +128,7 @@ pub(super) struct Rig {
     pub(super) skew: Skew,
 }
 
-impl Rig {
+impl Fixture {
     pub(super) fn new(node: u64, voters: &[u64]) -> Self {
         Self {
             node: NodeId::new(node),

@@ -20,23 +20,23 @@ const NODE: NodeId = NodeId::new(1);
 const ACCOUNT: AccountId = AccountId::from_bytes([2; 16]);
 const STORE: StoreId = StoreId::from_bytes([3; 16]);
 
-pub struct World {
+pub struct Fixture {
     pub state: State,
     pub node_key: NodeKeyPair,
     pub recovery: RecoveryKey,
     pub signing: SigningKey,
 }
 
-impl World {
+impl Fixture {
     /// Makes a cluster of one control node, with this many secrets of 2 KiB.
     pub fn new(secrets: u16) -> Self {
         let entropy = SimEntropy::new(11);
         let (node_key, recovery) = (NodeKeyPair::generate(&entropy).unwrap(), RecoveryKey::generate(&entropy).unwrap());
-        let mut world = Self { state: State::empty(), node_key, recovery, signing: SigningKey::generate(&entropy) };
-        let first_set = world.first_set();
-        world.found(first_set);
-        world.fill(secrets);
-        world
+        let mut fixture = Self { state: State::empty(), node_key, recovery, signing: SigningKey::generate(&entropy) };
+        let first_set = fixture.first_set();
+        fixture.found(first_set);
+        fixture.fill(secrets);
+        fixture
     }
 
     /// Makes a forged state, as somebody could who knows this cluster's public keys and has a signing key of their own. They cannot make
@@ -70,14 +70,14 @@ impl World {
     }
 
     fn fill(&mut self, secrets: u16) {
-        let world = self;
+        let fixture = self;
         let operator = Principal::Operator { token: TOKEN_HASH };
-        world.apply(operator, CommandBody::CreateAccount { account: ACCOUNT, name: "account".parse().unwrap() });
-        world.apply(operator, CommandBody::CreateStore { account: ACCOUNT, store: STORE, name: "store".parse().unwrap() });
+        fixture.apply(operator, CommandBody::CreateAccount { account: ACCOUNT, name: "account".parse().unwrap() });
+        fixture.apply(operator, CommandBody::CreateStore { account: ACCOUNT, store: STORE, name: "store".parse().unwrap() });
         let quota = state::limits::Quota { secrets: 1000, ..Default::default() };
-        world.apply(operator, CommandBody::SetQuota { account: ACCOUNT, quota: Some(quota) });
+        fixture.apply(operator, CommandBody::SetQuota { account: ACCOUNT, quota: Some(quota) });
         for number in 0..secrets {
-            world.secret(operator, number);
+            fixture.secret(operator, number);
         }
     }
 

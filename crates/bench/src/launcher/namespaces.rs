@@ -17,7 +17,7 @@ pub enum LinkFault {
 }
 
 #[derive(Debug, Default)]
-pub struct Wires {
+pub struct Namespaces {
     hosts: BTreeMap<String, Host>,
 }
 
@@ -35,7 +35,7 @@ fn run_line(line: &str) -> Result<()> {
     run_command(line.split(' '))
 }
 
-impl Wires {
+impl Namespaces {
     /// Prepares the new network namespace that this process runs in.
     pub fn enable_routing() -> Result<()> {
         run_line("ip link set lo up")?;
@@ -110,7 +110,7 @@ impl Wires {
         Ok(())
     }
 
-    /// Reverses [`Wires::impair`].
+    /// Reverses [`Namespaces::impair`].
     pub fn repair(&self, to: &str) -> Result<()> {
         run_line(&format!("tc qdisc del dev {} root", self.find_host(to)?.device))
     }

@@ -27,7 +27,7 @@ const ABANDON_TRIES: u32 = 20;
 const ABANDON_PAUSE: Duration = Duration::from_millis(50);
 
 /// The directory, the disk, the clock and the callers of a bench.
-pub(crate) struct Ground {
+pub(crate) struct Environment {
     pub(crate) clock: RealClock,
     pub(crate) disk: CountingDisk,
     pub(crate) rounds: u32,
@@ -37,7 +37,7 @@ pub(crate) struct Ground {
     callers: Callers,
 }
 
-impl Ground {
+impl Environment {
     /// Creates the temporary directory. The process must have its logs and metrics already.
     pub(crate) fn new(global: &Global, common: &BenchCommon, metrics: Metrics) -> Result<Self> {
         let within =

@@ -7,11 +7,11 @@ use tests::{
 };
 
 /// A cluster. Its edges can show the value of a secret.
-pub(crate) struct Ground {
+pub(crate) struct TestCluster {
     pub(crate) fleet: Fleet,
 }
 
-impl Ground {
+impl TestCluster {
     pub(crate) async fn new(edges: usize) -> Self {
         Self { fleet: Fleet::start(1, edges).await }
     }

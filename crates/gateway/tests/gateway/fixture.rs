@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 type Secrets = Arc<Mutex<HashMap<String, String>>>;
 
-pub(crate) struct Scene {
+pub(crate) struct Fixture {
     pub(crate) gateway: Running,
     pub(crate) upstream: TcpListener,
     pub(crate) dir: TempDir,
@@ -34,7 +34,7 @@ pub(crate) struct Scene {
     prefix: String,
 }
 
-impl Scene {
+impl Fixture {
     /// The preset `openai` leads to the test's upstream. In `more`, `PORT` stands for its port, and `DIR` for a temporary directory.
     pub(crate) async fn start(more: &str) -> Self {
         Self::start_with(None, more).await

@@ -33,7 +33,7 @@ pub(crate) const CLUSTER: ClusterId = ClusterId::from_bytes([0xc1; 16]);
 pub(crate) const CONTROL: NodeId = NodeId::new(1);
 pub(crate) const EDGE: NodeId = NodeId::new(101);
 
-pub(crate) struct Ground {
+pub(crate) struct Fixture {
     /// Several nodes may share this directory. It is removed with the last of them.
     dir: Arc<TempDir>,
     own: PathBuf,
@@ -41,31 +41,31 @@ pub(crate) struct Ground {
     node: NodeId,
 }
 
-impl Ground {
+impl Fixture {
     /// Makes files with which node 1 bootstraps a cluster when it starts.
     pub(crate) fn new() -> Self {
         let dir = Arc::new(tempfile::tempdir().unwrap());
         let pki = TestPki::ensure(&dir.path().join("pki"), CLUSTER, RealClock::new().wall()).unwrap();
         let own = dir.path().to_owned();
-        let ground = Self { dir, own, pki, node: CONTROL };
-        FileRoot::create(&RealDisk, &OsEntropy, &ground.at("root.key")).unwrap();
-        ground.make_keys();
+        let fixture = Self { dir, own, pki, node: CONTROL };
+        FileRoot::create(&RealDisk, &OsEntropy, &fixture.at("root.key")).unwrap();
+        fixture.make_keys();
         let token = OperatorToken::generate(&OsEntropy);
-        runtime::write_secret_file(&ground.at("operator.token"), token.text().expose().as_bytes()).unwrap();
-        ground.write_bootstrap(token.hash());
-        ground
+        runtime::write_secret_file(&fixture.at("operator.token"), token.text().expose().as_bytes()).unwrap();
+        fixture.write_bootstrap(token.hash());
+        fixture
     }
 
     /// Makes the files of another node of this cluster. That node knows the address of this one, as after joining.
     pub(crate) fn beside(&self, node: NodeId, address: &str) -> Self {
         let own = self.dir.path().join(format!("node-{node}"));
-        let ground = Self { dir: self.dir.clone(), own, pki: self.pki.clone(), node };
-        std::fs::create_dir_all(ground.data().join("identity")).unwrap();
-        runtime::write_secret_file(&ground.at("root.key"), &runtime::read_secret_file(&self.at("root.key")).unwrap()).unwrap();
-        ground.make_keys();
+        let fixture = Self { dir: self.dir.clone(), own, pki: self.pki.clone(), node };
+        std::fs::create_dir_all(fixture.data().join("identity")).unwrap();
+        runtime::write_secret_file(&fixture.at("root.key"), &runtime::read_secret_file(&self.at("root.key")).unwrap()).unwrap();
+        fixture.make_keys();
         let first = Peer { node: self.node, address: address.to_owned(), public_key: self.certificate(self.node).public_key };
-        Peers(vec![first]).write(&ground.data().join("identity/peers")).unwrap();
-        ground
+        Peers(vec![first]).write(&fixture.data().join("identity/peers")).unwrap();
+        fixture
     }
 
     fn make_keys(&self) {
