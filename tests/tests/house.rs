@@ -203,17 +203,22 @@ fn workspace_is_flat_and_virtual_and_directories_are_named_for_crates() {
     assert!(!manifest.lines().any(|line| line.trim() == "[package]"), "the root manifest is virtual");
     for package in members() {
         let dir = package.manifest_path.parent().expect("a manifest lies in a folder").as_std_path();
-        let parent = match package.name.as_str() {
-            "tests" => "",
-            "bench_compare" | "cluster_tools" => "tools",
-            _ => "crates",
-        };
+        let parent = if package.name == "tests" { "" } else { "crates" };
         assert_eq!(dir, root().join(parent).join(package.name.as_str()));
         let own = fs::read_to_string(&package.manifest_path).expect("a manifest can be read");
         assert!(own.contains("[lints]\nworkspace = true"), "{} takes the lints of the workspace", package.name);
         assert_eq!(package.license.as_deref(), Some("Apache-2.0"), "{}", package.name);
         assert_eq!(package.publish, Some(Vec::new()), "{} is not for a registry", package.name);
     }
+}
+
+/// The tests of a crate that is missing from `default-members` would never run.
+#[test]
+fn default_build_omits_only_the_tools() {
+    let metadata = MetadataCommand::new().current_dir(root()).no_deps().exec().expect("cargo metadata works");
+    let omitted = metadata.packages.iter().filter(|package| !metadata.workspace_default_members.contains(&package.id));
+    let omitted: BTreeSet<_> = omitted.map(|package| package.name.as_str()).collect();
+    assert_eq!(omitted, ["bench_compare", "cluster_tools"].into());
 }
 
 /// Tells if [`LICENCES`] satisfy an SPDX expression. A licence with an exception (WITH) is another licence, and is never allowed.
@@ -340,7 +345,6 @@ fn checkout_top_level_holds_what_the_plan_says() {
         "rustfmt.toml",
         "scripts",
         "tests",
-        "tools",
     ];
     let top: BTreeSet<String> = tracked().iter().filter_map(|path| path.split('/').next().map(str::to_owned)).collect();
     let odd: Vec<_> = top.iter().filter(|name| !name.starts_with('.') && !KNOWN.contains(&name.as_str())).collect();
