@@ -18,13 +18,16 @@ async fn main() -> Result<(), Box<dyn Error>> {
     // The client sets request ids, retries and fails over by itself.
     let config = Config::tls(env::var("CONTROL")?.split(','), tls).token(token).timeout(Duration::from_secs(60));
     let client = Client::new(config.retries(Retries { attempts_max: 100, ..Default::default() }))?;
-    let (store, mut lines) = (Some(v1::StoreRef { store, ..Default::default() }), io::stdin().lines());
+    let store = Some(v1::StoreRef { store, ..Default::default() });
+    let mut lines = io::stdin().lines();
 
     let first = v1::NewSecret { name, value: lines.next().ok_or("stdin is empty")??.into(), ..Default::default() };
     let create = v1::CreateSecretsRequest { store: store.clone(), secrets: vec![first], ..Default::default() };
     let created = client.create_secrets(create).await.map_err(describe_error)?;
     let secret = Some(v1::SecretRef { secret: created.secrets[0].id.clone(), ..Default::default() });
-    let (mut version, mut receipt, mut rollout) = (created.secrets[0].current_version, created.receipt, None);
+    let mut version = created.secrets[0].current_version;
+    let mut receipt = created.receipt;
+    let mut rollout = None;
 
     for line in lines {
         let update =

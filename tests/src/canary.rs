@@ -159,7 +159,8 @@ impl Search {
                 continue;
             }
             // This is a plain loop, because the memory of every node goes through it, and tests are built without optimisation.
-            let (mut at, last) = (start, end.min(bytes.len() - 1));
+            let mut at = start;
+            let last = end.min(bytes.len() - 1);
             while at < last {
                 let pair = [bytes[at], bytes[at + 1]];
                 if self.known[number_of(pair)] {
@@ -187,8 +188,11 @@ impl Search {
     /// Searches everything that `source` gives. Returns the number of bytes, and the first sighting of each form together with the bytes
     /// around it. The only errors are those of the source.
     pub fn stream(&self, place: &str, source: &mut impl Read) -> io::Result<(u64, BTreeSet<Sighting>)> {
-        let (mut found, mut seen) = (BTreeSet::new(), BTreeSet::new());
-        let (mut bytes, mut kept, mut before) = (vec![0; self.longest + CHUNK_BYTES], 0, 0_u64);
+        let mut found = BTreeSet::new();
+        let mut seen = BTreeSet::new();
+        let mut bytes = vec![0; self.longest + CHUNK_BYTES];
+        let mut kept = 0;
+        let mut before = 0_u64;
         loop {
             let read = match source.read(&mut bytes[kept..]) {
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
@@ -215,7 +219,8 @@ impl Search {
     /// Searches the names and contents of all files below a directory. Of the files in `except` it searches only the names. Returns the number
     /// of files, and all sightings. Files that vanish meanwhile are skipped, but a file that cannot be read fails the test.
     pub fn dir(&self, dir: &Path, except: &[PathBuf]) -> (usize, BTreeSet<Sighting>) {
-        let (mut files, mut found) = (0, BTreeSet::new());
+        let mut files = 0;
+        let mut found = BTreeSet::new();
         let mut dirs = vec![dir.to_owned()];
         while let Some(dir) = dirs.pop() {
             for entry in there(fs::read_dir(&dir), &dir).into_iter().flatten() {

@@ -120,7 +120,8 @@ fn joined(name: &Name, child: &str) -> Name {
 }
 
 fn reach<'a>(imports: &BTreeMap<&'a Name, BTreeSet<&'a Name>>, from: &'a Name) -> BTreeSet<&'a Name> {
-    let (mut reached, mut open) = (BTreeSet::new(), vec![from]);
+    let mut reached = BTreeSet::new();
+    let mut open = vec![from];
     while let Some(name) = open.pop() {
         open.extend(imports[name].iter().filter(|next| reached.insert(**next)));
     }
@@ -160,7 +161,8 @@ impl Module {
 
     /// Notes the paths in the input of a macro, which `syn` does not parse.
     fn add_paths_in(&mut self, tokens: TokenStream) {
-        let (mut path, mut colons) = (Name::new(), 0);
+        let mut path = Name::new();
+        let mut colons = 0;
         for token in tokens {
             if matches!(&token, TokenTree::Punct(sign) if sign.as_char() == ':') {
                 colons += 1;

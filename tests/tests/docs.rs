@@ -111,7 +111,8 @@ fn metrics_in(text: &str) -> BTreeSet<&str> {
 #[test]
 fn rules_and_dashboard_for_prometheus_ask_for_what_there_is_and_no_alarm_is_missing() {
     let read = |name: &str| fs::read_to_string(root().join("deploy/monitoring").join(name)).unwrap();
-    let (rules, dashboard) = (read("prometheus-rules.yml"), read("grafana-dashboard.json"));
+    let rules = read("prometheus-rules.yml");
+    let dashboard = read("grafana-dashboard.json");
     let _: serde_json::Value = serde_json::from_str(&dashboard).unwrap();
     let recorded = recorded();
     let unknown: Vec<_> =

@@ -299,7 +299,8 @@ fn deliberate_bugs_have_a_place_in_the_product_and_in_a_test() {
     let read = |paths: Vec<String>| -> Vec<String> {
         paths.into_iter().map(|path| fs::read_to_string(root().join(path)).expect("a source can be read")).collect()
     };
-    let (tests, product) = (read(tests), read(product));
+    let tests = read(tests);
+    let product = read(product);
     for mutation in Mutation::ALL {
         let name = format!("Mutation::{mutation:?}");
         let named = |text: &String| text.match_indices(&name).any(|(at, _)| !text[at + name.len()..].starts_with(char::is_alphanumeric));
@@ -362,7 +363,8 @@ fn checkout_files_name_no_directory_of_one_machine() {
         for (number, line) in text.lines().enumerate() {
             let names_one = dirs.iter().any(|dir| {
                 line.match_indices(dir).any(|(at, _)| {
-                    let (before, after) = (line[..at].chars().next_back(), line[at + dir.len()..].chars().next());
+                    let before = line[..at].chars().next_back();
+                    let after = line[at + dir.len()..].chars().next();
                     !before.is_some_and(part_of_word) && after == Some('/')
                 })
             });

@@ -31,7 +31,8 @@ impl Fixture {
     /// Makes a cluster of one control node, with this many secrets of 2 KiB.
     pub fn new(secrets: u16) -> Self {
         let entropy = SimEntropy::new(11);
-        let (node_key, recovery) = (NodeKeyPair::generate(&entropy).unwrap(), RecoveryKey::generate(&entropy).unwrap());
+        let node_key = NodeKeyPair::generate(&entropy).unwrap();
+        let recovery = RecoveryKey::generate(&entropy).unwrap();
         let mut fixture = Self { state: State::empty(), node_key, recovery, signing: SigningKey::generate(&entropy) };
         let first_set = fixture.first_set();
         fixture.found(first_set);
@@ -44,7 +45,8 @@ impl Fixture {
     pub fn forged(&self, first_set: Vec<u8>) -> Self {
         let entropy = SimEntropy::new(12);
         let recovery = RecoveryKey::parse(self.recovery.text().expose()).unwrap();
-        let (node_key, signing) = (NodeKeyPair::generate(&entropy).unwrap(), SigningKey::generate(&entropy));
+        let node_key = NodeKeyPair::generate(&entropy).unwrap();
+        let signing = SigningKey::generate(&entropy);
         let mut forged = Self { state: State::empty(), node_key, recovery, signing };
         forged.found(first_set);
         forged.fill(1);

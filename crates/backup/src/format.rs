@@ -223,7 +223,8 @@ pub(super) fn split_records(mut chunk: &[u8]) -> Option<Vec<(&[u8], &[u8])>> {
     let mut records = Vec::new();
     while !chunk.is_empty() {
         let mut fields = Fields(chunk);
-        let (key, value) = (fields.u32()? as usize, fields.u32()? as usize);
+        let key = fields.u32()? as usize;
+        let value = fields.u32()? as usize;
         records.push((fields.take(key)?, fields.take(value)?));
         chunk = fields.0;
     }

@@ -69,7 +69,8 @@ impl<R: Read> BackupReader<R> {
             return Err(corrupt(BEGINNING, 8, "checksum mismatch"));
         }
         let [.., f0, f1, f2, f3, l0, l1, l2, l3, _, _, _, _] = prefix;
-        let (format, length) = (u32::from_be_bytes([f0, f1, f2, f3]), u32::from_be_bytes([l0, l1, l2, l3]) as usize);
+        let format = u32::from_be_bytes([f0, f1, f2, f3]);
+        let length = u32::from_be_bytes([l0, l1, l2, l3]) as usize;
         if format > FORMAT {
             return Err(BackupError::Newer { got: format, known: FORMAT });
         }
@@ -134,7 +135,8 @@ impl<R: Read> BackupReader<R> {
         if self.totals.is_some() {
             return Ok(None);
         }
-        let (at, part) = (self.offset, if self.ended { "footer".to_owned() } else { format!("chunk {}", self.chunks) });
+        let at = self.offset;
+        let part = if self.ended { "footer".to_owned() } else { format!("chunk {}", self.chunks) };
         let mut kind = [0];
         read_part(&mut self.source, &mut kind, &part, at)?;
         match kind {

@@ -204,7 +204,8 @@ fn draft_before_the_cluster_or_without_a_signer_is_rejected() {
 #[test]
 fn backup_on_a_full_disk_leaves_the_one_before_and_no_half() {
     let fixture = Fixture::new(50);
-    let (disk, path) = (Arc::new(SimDisk::new()), Path::new("backups/a.cbsnap"));
+    let disk = Arc::new(SimDisk::new());
+    let path = Path::new("backups/a.cbsnap");
     let write = || {
         let mut file = PendingFile::create(disk.clone(), path).map_err(BackupError::io("create"))?;
         fixture.draft(&fixture.signing, 1).write(&mut |bytes| file.write(&bytes).map_err(BackupError::io("write")))?;

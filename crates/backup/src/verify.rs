@@ -84,7 +84,9 @@ pub fn open(source: impl Read, key: &NodeKeyPair, origin: Origin) -> Result<Open
     let header = reader.header().clone();
     let (opened_as, backup_key) = unwrap_backup_key(&header, key)?;
     let mut opener = BackupOpener::new(&backup_key, reader.header_hash());
-    let (mut records, mut hash, mut chunks): (Vec<(Key, Bytes)>, _, _) = (Vec::new(), RecordsHash::default(), 0);
+    let mut records: Vec<(Key, Bytes)> = Vec::new();
+    let mut hash = RecordsHash::default();
+    let mut chunks = 0;
     let mut plain = Vec::new();
     while let Some(chunk) = reader.next_chunk()? {
         opener.open(chunk.last, &chunk.sealed, &mut plain)?;
@@ -147,7 +149,8 @@ pub struct KeyEpochs {
 
 /// Counts the key epochs that can be opened with the key that opened the backup. Without them, its values are useless.
 pub fn key_epochs(opened: &OpenedBackup, key: &NodeKeyPair) -> Result<KeyEpochs, BackupError> {
-    let (cluster, mut found) = (opened.checked.header.cluster, KeyEpochs::default());
+    let cluster = opened.checked.header.cluster;
+    let mut found = KeyEpochs::default();
     let recipient = match opened.opened_as {
         Recipient::Node(node) => state::EnvelopeHolder::Node(node),
         Recipient::Recovery => state::EnvelopeHolder::Recovery,

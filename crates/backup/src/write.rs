@@ -46,8 +46,10 @@ impl Draft {
         for (key, value) in state.records() {
             hash.add(key.as_bytes(), &value);
         }
-        let (records, bytes) = (hash.records, hash.bytes);
-        let (id, key) = (entropy.id(), BackupKey::generate(entropy));
+        let records = hash.records;
+        let bytes = hash.bytes;
+        let id = entropy.id();
+        let key = BackupKey::generate(entropy);
         let envelope = |(recipient, public): (Recipient, NodePublicKey)| {
             Ok((recipient, seal::seal_backup_key(entropy, settings.cluster, id, recipient, &public, &key)?))
         };

@@ -47,7 +47,8 @@ pub(crate) struct BareVoter {
 impl BareVoter {
     /// Starts the voter and creates `secrets` secrets.
     pub(crate) async fn start(environment: &Environment, secrets: u32, value_bytes: u32) -> Result<Arc<Self>> {
-        let (disk, dir) = (Arc::new(environment.disk.clone()), environment.dir().join("bare"));
+        let disk = Arc::new(environment.disk.clone());
+        let dir = environment.dir().join("bare");
         disk.create_dir_all(&dir)?;
         let audit = AuditLog::open(disk.clone(), AuditOptions::new(dir.join("audit"))).context("cannot open the audit log")?;
         let consensus = Consensus::start(Options {

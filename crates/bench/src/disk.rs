@@ -89,7 +89,8 @@ pub(crate) fn probe(dir: &Path, clock: &RealClock) -> Result<Measurement> {
         file.write_all_at(&block, at * 4096)?;
     }
     file.sync_data()?;
-    let (mut latencies, started) = (Latencies::new()?, clock.monotonic());
+    let mut latencies = Latencies::new()?;
+    let started = clock.monotonic();
     for at in 0..u64::from(WRITES) {
         let began = clock.monotonic();
         file.write_all_at(&block, at % 256 * 4096)?;

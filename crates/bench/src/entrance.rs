@@ -42,7 +42,8 @@ impl Entrance {
     /// Makes the keys of an edge, and gets its certificate for `names`. The edge itself does not run for this.
     pub async fn enrol_edge(&self, layout: &Layout, name: &NodeName, names: &[String]) -> Result<Joined> {
         layout.make_dirs(&RealDisk)?;
-        let (key, envelope_key) = (NodeKey::read_or_create(&layout.tls.key)?, enrol::envelope_key(&layout.envelope_key, &OsEntropy)?);
+        let key = NodeKey::read_or_create(&layout.tls.key)?;
+        let envelope_key = enrol::envelope_key(&layout.envelope_key, &OsEntropy)?;
         let options = JoinOptions {
             layout,
             proof: Proof::JoinToken(&enrol::read_token(&self.token)?),

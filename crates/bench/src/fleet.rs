@@ -104,8 +104,10 @@ impl Fleet {
     async fn bootstrap_cluster(&mut self) -> Result<()> {
         let name = self.assign_ports("control-1".to_owned(), Role::Control)?;
         self.configure_voter(&name, None)?;
-        let (config, recovery) = (self.path(&name, "toml"), self.dir.path().join("recovery.key"));
-        let (config, recovery) = (config.display().to_string(), recovery.display().to_string());
+        let config = self.path(&name, "toml");
+        let recovery = self.dir.path().join("recovery.key");
+        let config = config.display().to_string();
+        let recovery = recovery.display().to_string();
         let init = ["--context", CONTEXT, "cluster", "init", "--config", &config, "--recovery-key-file", &recovery];
         self.run_command(&name, &init).await?;
         let contexts = cli::Contexts::load(&self.path("contexts", "toml"))?;
@@ -137,7 +139,8 @@ impl Fleet {
 
     /// Adds edges that follow the voters until there are `edges` of them, and waits until all are ready. They are named `edge-1` and so on.
     pub async fn grow_edges(&mut self, edges: u16, bar: &ProgressBar) -> Result<()> {
-        let (there, wanted) = (self.names(Role::Edge).len(), usize::from(edges));
+        let there = self.names(Role::Edge).len();
+        let wanted = usize::from(edges);
         if wanted <= there {
             return Ok(());
         }
@@ -327,7 +330,8 @@ impl Fleet {
     }
 
     fn configure_voter(&self, name: &str, token: Option<&Path>) -> Result<()> {
-        let (own, mut others) = (self.address(name)?, self.voter_addresses());
+        let own = self.address(name)?;
+        let mut others = self.voter_addresses();
         others.retain(|address| *address != own);
         let text = self.describe_node(name, token.map(|token| (token, &others[..])))?.render();
         // Switch off the limit for a single token, because the bench measures the whole cluster.

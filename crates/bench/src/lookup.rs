@@ -66,7 +66,9 @@ pub(crate) async fn run(environment: &Environment, arguments: &BenchLookup) -> R
 
     let (_, socket) = cluster.sockets()?.into_iter().next().context("there is no edge")?;
     let changing = (arguments.changes > 0).then(|| {
-        let (records, secrets, changes) = (records.clone(), arguments.secrets, arguments.changes);
+        let records = records.clone();
+        let secrets = arguments.secrets;
+        let changes = arguments.changes;
         tokio::spawn(async move { records.change_steadily(secrets, changes).await })
     });
     let mut measured = Vec::new();
@@ -125,10 +127,12 @@ const FRAME_TIMEOUT: Duration = Duration::from_secs(30);
 /// Opens the connections, and waits for the edge's first checkpoint, before which the edge does not know how old its copy is. A lookup that
 /// demands a position waits for that.
 async fn wait_for_first_response(environment: &Environment, client: &Client, records: &Records, position: types::Position) -> Result<()> {
-    let (client, records) = (client.clone(), records.clone());
+    let client = client.clone();
+    let records = records.clone();
     let freshness = v1::Freshness { min_position: Some(position.into()), max_age_ms: None };
     let ask = move |_| {
-        let (client, request) = (client.clone(), v1::GetRequest { freshness: Some(freshness), ..records.request(0) });
+        let client = client.clone();
+        let request = v1::GetRequest { freshness: Some(freshness), ..records.request(0) };
         async move { client.get(request).await.map(drop).context("the first lookup failed") }
     };
     environment.callers().run(64, ask).await.map(drop)
@@ -155,7 +159,8 @@ async fn measure_transport(
         clock: environment.clock,
         span,
     };
-    let (depth, batch) = (arguments.depth as usize, arguments.batch as usize);
+    let depth = arguments.depth as usize;
+    let batch = arguments.batch as usize;
     let all = match transport {
         Transport::Unary => environment.callers().tally(callers, |number| asking(number).unary()).await?,
         Transport::Http => environment.callers().tally(callers, |number| asking(number).http(None)).await?,
@@ -216,7 +221,8 @@ impl SocketCaller {
         tokio::spawn(connection);
         loop {
             let request = self.next_request();
-            let (reader, wanted) = (request.consumer.unwrap_or_default(), request.wanted.unwrap_or_default());
+            let reader = request.consumer.unwrap_or_default();
+            let wanted = request.wanted.unwrap_or_default();
             let path = format!("/v1/consumers/worker/{}/secrets/{}", reader.name, wanted.binding);
             let mut request = Request::get(path).header(HOST, "edge").body(Empty::<Bytes>::new())?;
             if let Some(bearer) = &bearer {
@@ -314,9 +320,12 @@ impl DirectLookups {
         let connection = ProvenPeer { uid: Some(uid), ..ProvenPeer::default() };
         let with_token = authenticator.verify_caller(&ProvenPeer::default(), Some(token), None)?;
         let as_pod = authenticator.verify_caller(&ProvenPeer::default(), Some(pod_token), None)?;
-        let (mut by_uid, mut by_token, mut by_pod_token) = (Vec::new(), Vec::new(), Vec::new());
+        let mut by_uid = Vec::new();
+        let mut by_token = Vec::new();
+        let mut by_pod_token = Vec::new();
         for number in 0..secrets {
-            let (reader, wanted) = (records.reader(number), LookupTarget::try_from(records.wanted(number))?);
+            let reader = records.reader(number);
+            let wanted = LookupTarget::try_from(records.wanted(number))?;
             if reader == records.reader(0) {
                 by_token.push((with_token.clone(), wanted.clone()));
                 by_pod_token.push((as_pod.clone(), wanted.clone()));

@@ -24,7 +24,9 @@ pub fn file_system(dir: &Path) -> String {
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     let mount = |line: &str| {
         let mut parts = line.split(' ');
-        let (device, at, kind) = (parts.next()?, parts.next()?, parts.next()?);
+        let device = parts.next()?;
+        let at = parts.next()?;
+        let kind = parts.next()?;
         dir.starts_with(at).then(|| (at.len(), format!("{kind} on {device}")))
     };
     // The longest mount point that matches holds the directory. If several are equal, the last one mounted lies on top.

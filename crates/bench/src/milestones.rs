@@ -179,7 +179,8 @@ mod tests {
     #[tokio::test]
     async fn milestones_mark_what_came_together_and_nothing_before_the_beginning() {
         let all = Milestones::new(RealClock::new(), 2, 3);
-        let (control, edges) = (all.control(), all.edges());
+        let control = all.control();
+        let edges = all.edges();
         control.applied(at(7));
         edges[0].readable(at(7));
         all.begin(at(7));

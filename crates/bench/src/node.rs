@@ -94,7 +94,8 @@ impl Process {
     }
 
     async fn health(&self, path: &str) -> io::Result<(u16, String)> {
-        let (address, path) = (self.health, path.to_owned());
+        let address = self.health;
+        let path = path.to_owned();
         tokio::task::spawn_blocking(move || launcher::fetch_page(address, &path, RESPONSE_TIMEOUT)).await?
     }
 }

@@ -80,7 +80,8 @@ async fn measure_cluster(environment: &Environment, arguments: &BenchPropagate, 
         let numbers = from..from + arguments.writes;
         let receipts = numbers.end..numbers.end + RECEIPTS;
         environment.disk.take()?;
-        let (started, worked) = (environment.clock.monotonic(), machine::processor_time());
+        let started = environment.clock.monotonic();
+        let worked = machine::processor_time();
         let writes = match arguments.rate {
             None => writer.one_by_one(numbers).await?,
             Some(rate) => writer.at_rate(numbers, rate).await?,
@@ -134,12 +135,14 @@ impl Writer<'_> {
 
     /// Sends the writes at fixed moments, whether or not the ones before have arrived.
     async fn at_rate(&self, numbers: std::ops::Range<u32>, rate: u32) -> Result<Vec<Write>> {
-        let (clock, started) = (self.environment.clock, self.environment.clock.monotonic());
+        let clock = self.environment.clock;
+        let started = self.environment.clock.monotonic();
         let room = std::sync::Arc::new(tokio::sync::Semaphore::new(AT_ONCE));
         let first = numbers.start;
         let writes = self.environment.callers().run(numbers.end - first, |offset| {
             let due = started + Duration::from_secs(1) * offset / rate;
-            let (write, room) = (self.write(first + offset), room.clone());
+            let write = self.write(first + offset);
+            let room = room.clone();
             async move {
                 clock.sleep(due.saturating_sub(clock.monotonic())).await;
                 let _permit = room.acquire().await?;
@@ -159,7 +162,9 @@ impl Writer<'_> {
         for number in numbers {
             let secret = number % self.secrets;
             let waited = self.environment.callers().run(1, |_| {
-                let (records, client, clock) = (self.records.clone(), self.client.clone(), self.environment.clock);
+                let records = self.records.clone();
+                let client = self.client.clone();
+                let clock = self.environment.clock;
                 async move {
                     let sent = clock.monotonic();
                     let position = records.set_through(&client, secret).await?;
@@ -174,7 +179,10 @@ impl Writer<'_> {
     }
 
     fn write(&self, number: u32) -> impl Future<Output = Result<Write>> + Send + 'static {
-        let (records, client, milestones, clock) = (self.records.clone(), self.client.clone(), self.milestones.clone(), self.environment.clock);
+        let records = self.records.clone();
+        let client = self.client.clone();
+        let milestones = self.milestones.clone();
+        let clock = self.environment.clock;
         let secret = number % self.secrets;
         async move {
             let sent = clock.monotonic();

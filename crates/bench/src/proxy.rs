@@ -87,7 +87,8 @@ impl Line {
         let mut server = socket.connect(self.server).await?;
         client.set_nodelay(true)?;
         server.set_nodelay(true)?;
-        let ((from_client, to_client), (from_server, to_server)) = (client.split(), server.split());
+        let (from_client, to_client) = client.split();
+        let (from_server, to_server) = server.split();
         let (up, down) = tokio::join!(self.carry(from_client, to_server), self.carry(from_server, to_client));
         up.and(down)
     }

@@ -123,15 +123,20 @@ impl Records {
         const URL: &str = "https://kubernetes.default.svc.cluster.local";
         const SUBJECT: &str = "system:serviceaccount:default:bench";
         const UID: &str = "00000000-0000-4000-8000-000000000000";
-        let (operator, signer) = (&self.operator, oidc::LocalIssuer::rs256(UID)?);
-        let (name, url, preset) = (READER.into(), URL.into(), "kubernetes".into());
+        let operator = &self.operator;
+        let signer = oidc::LocalIssuer::rs256(UID)?;
+        let name = READER.into();
+        let url = URL.into();
+        let preset = "kubernetes".into();
         let request = v1::CreateIssuerRequest { name, url, preset, keys_json: signer.keys_json(), ..Default::default() };
         operator.create_issuer(request).await.context("cannot create the issuer")?;
-        let (claims, gives) = (vec![v1::Claim { name: "sub".into(), value: SUBJECT.into() }], v1::rule::Gives::Consumer(self.reader(0)));
+        let claims = vec![v1::Claim { name: "sub".into(), value: SUBJECT.into() }];
+        let gives = v1::rule::Gives::Consumer(self.reader(0));
         let rule = v1::Rule { issuer: READER.into(), name: READER.into(), claims, gives: Some(gives), ..Default::default() };
         operator.create_rule(v1::CreateRuleRequest { rule: Some(rule), ..Default::default() }).await.context("cannot create the rule")?;
         let audience = operator.list_issuers(v1::ListIssuersRequest {}).await.context("cannot list the issuers")?.lookup_audience;
-        let (seconds, object) = (now.get() / 1000, json!({"name": READER, "uid": UID}));
+        let seconds = now.get() / 1000;
+        let object = json!({"name": READER, "uid": UID});
         Ok(signer.sign(&json!({
             "iss": URL, "sub": SUBJECT, "aud": [audience], "jti": UID, "iat": seconds, "nbf": seconds, "exp": seconds + 3600,
             "kubernetes.io": {"namespace": "default", "node": object, "pod": object, "serviceaccount": object},

@@ -97,11 +97,16 @@ async fn fill(environment: &Environment, fleet: &Fleet, arguments: &BenchScale) 
     let records = Records::begin(client.clone(), fleet.account().to_owned(), arguments.secrets, arguments.value_bytes).await?;
     let parts: Arc<Vec<_>> = Arc::new(records::parts(arguments.secrets).collect());
     let bar = environment.bar("filling", u64::from(arguments.secrets));
-    let (clock, began) = (environment.clock, environment.clock.monotonic());
+    let clock = environment.clock;
+    let began = environment.clock.monotonic();
     let filled = environment.callers().run(FILLERS, |number| {
-        let (records, client, parts, bar) = (records.clone(), client.clone(), parts.clone(), bar.clone());
+        let records = records.clone();
+        let client = client.clone();
+        let parts = parts.clone();
+        let bar = bar.clone();
         async move {
-            let (mut latencies, mut last) = (Latencies::new()?, None);
+            let mut latencies = Latencies::new()?;
+            let mut last = None;
             for numbers in parts.iter().skip(number as usize).step_by(FILLERS as usize) {
                 let began = clock.monotonic();
                 last = Some(records.create(&client, numbers.clone()).await?);

@@ -26,7 +26,8 @@ const ROWS: [(BenchRow, &str); 6] = [
 ];
 
 pub(crate) async fn run(environment: &Environment, arguments: &BenchPropagate) -> Result<Report> {
-    let (own, beside) = (machine::own_program()?, arguments.beside.as_deref());
+    let own = machine::own_program()?;
+    let beside = arguments.beside.as_deref();
     let mut report = environment.report([
         ("nodes", "each is a process with its own data directory; all links are TCP on loopback with TLS 1.3".to_owned()),
         ("values", format!("{} random bytes", arguments.value_bytes)),

@@ -116,7 +116,8 @@ pub(crate) struct Case<'a> {
 impl Case<'_> {
     /// Runs the callers for one span and returns their figures.
     pub(crate) async fn measure<F: Future<Output = Tally>>(&self, plan: &Plan, callers: impl FnOnce(Span) -> F) -> Row {
-        let (servers, own) = (coarse_processor_time(self.pids), processor_time());
+        let servers = coarse_processor_time(self.pids);
+        let own = processor_time();
         let span = Span::starting(RealClock::new(), plan.duration);
         let tally = callers(span).await;
         let each = |spent: Duration| Some(spent.as_secs_f64() * 1e6 / tally.all.max(1) as f64);

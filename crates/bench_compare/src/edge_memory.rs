@@ -30,7 +30,8 @@ pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> Section {
 }
 
 async fn measure_edges(plan: &Plan, system: &str, program: &Path, secrets: u32, versions: u32) -> Vec<Row> {
-    let (mut ours, bar) = (Ours::start_empty(plan, program, secrets).await, ProgressBar::hidden());
+    let mut ours = Ours::start_empty(plan, program, secrets).await;
+    let bar = ProgressBar::hidden();
     ours.fleet.grow_edges(1, &bar).await.expect("an edge");
     ours.records.fill(secrets, &bar).await.expect("secrets");
     let records = &ours.records;

@@ -58,7 +58,8 @@ impl Etcd {
         let (trust, files) = if tls { certificates(dir, &peers) } else { (None, Vec::new()) };
         let all = peers.iter().enumerate().map(|(number, peer)| format!("m{number}={scheme}://{peer}")).collect::<Vec<_>>().join(",");
         let starts = peers.iter().zip(&clients).enumerate().map(|(number, (peer, client))| {
-            let (peer, client) = (format!("{scheme}://{peer}"), format!("{scheme}://{client}"));
+            let peer = format!("{scheme}://{peer}");
+            let client = format!("{scheme}://{client}");
             let name = format!("m{number}");
             let arguments = [
                 ("name", name.as_str()),

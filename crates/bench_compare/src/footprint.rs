@@ -34,7 +34,8 @@ struct Footprint {
 
 /// Measures each footprint once. It takes long, and the figures vary little.
 pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> Vec<Section> {
-    let (mut sections, mut rounds) = (Vec::new(), Vec::new());
+    let mut sections = Vec::new();
+    let mut rounds = Vec::new();
     let name_size = |stored: u32| format!("{stored} secrets");
     for &stored in &plan.stored {
         let mut all = if plan.alone { Vec::new() } else { measure_others(plan, stored, said).await };
@@ -118,7 +119,8 @@ async fn etcd(plan: &Plan, stored: u32, system: &'static str, programs: &Path) -
     let client = etcd.client(4);
     let mut filling = tokio::task::JoinSet::new();
     for caller in 0..AT_ONCE {
-        let (client, plan) = (client.clone(), plan.clone());
+        let client = client.clone();
+        let plan = plan.clone();
         filling.spawn(async move {
             for number in (caller..stored).step_by(AT_ONCE as usize) {
                 client.put(caller, key(number), plan.value()).await;
@@ -127,7 +129,8 @@ async fn etcd(plan: &Plan, stored: u32, system: &'static str, programs: &Path) -
     }
     filling.join_all().await;
     let nodes = etcd.pids().len() as f64;
-    let (memory, disk) = (resident_bytes(&etcd.pids()) as f64 / nodes, disk_bytes(dir.path()) as f64 / nodes);
+    let memory = resident_bytes(&etcd.pids()) as f64 / nodes;
+    let disk = disk_bytes(dir.path()) as f64 / nodes;
     let clock = RealClock::new();
     let began = clock.monotonic();
     etcd.restart().await;
@@ -146,7 +149,8 @@ async fn redis(plan: &Plan, stored: u32) -> Footprint {
         }
     };
     futures::future::join_all((0..AT_ONCE).map(|caller| (caller, connection.clone())).map(fill)).await;
-    let (memory, disk) = (resident_bytes(&redis.pids()) as f64, disk_bytes(dir.path()) as f64);
+    let memory = resident_bytes(&redis.pids()) as f64;
+    let disk = disk_bytes(dir.path()) as f64;
     let clock = RealClock::new();
     let began = clock.monotonic();
     redis.restart().await;

@@ -53,13 +53,16 @@ struct Load {
 
 impl Load {
     fn read(system: &str, promise: &'static str, pids: &[u32], (address, path): (SocketAddr, &str), header: &str) -> Self {
-        let (system, path, header) = (system.to_owned(), path.to_owned(), header.to_owned());
+        let system = system.to_owned();
+        let path = path.to_owned();
+        let header = header.to_owned();
         Self { system, promise, pids: pids.to_vec(), address, path, header, script: String::new() }
     }
 
     /// Makes each request write to the next key, whose number is appended to the URL. `body` has `VALUE` in place of the value.
     fn write(self, plan: &Plan, method: &str, body: &str) -> Self {
-        let (body, fill) = (body.replace("VALUE", "%s%012d"), plan.value_bytes.saturating_sub(12));
+        let body = body.replace("VALUE", "%s%012d");
+        let fill = plan.value_bytes.saturating_sub(12);
         let script = format!(
             "n, fill = os.time() % 1000 * 1000000, string.rep('0', {fill})\nrequest = function() n = n + 1; \
              return wrk.format('{method}', wrk.path .. n % {}, nil, string.format('{body}', fill, n)) end",
@@ -114,10 +117,13 @@ impl Load {
 
 pub(crate) async fn measure(plan: &Plan, program: &Path, said: &impl Fn(&str)) -> [Section; 2] {
     said("https: starting Vault");
-    let (dir, value) = (plan.dir(), "0".repeat(plan.value_bytes as usize));
+    let dir = plan.dir();
+    let value = "0".repeat(plan.value_bytes as usize);
     let mut vault = Vault::start(program, dir.path(), &value).await;
-    let (kv, header) = (format!("/v1/{MOUNT}/data/bench/"), format!("X-Vault-Token: {}", vault.token));
-    let (first, any) = (kv.clone() + &key(0), key(0).replace('0', ""));
+    let kv = format!("/v1/{MOUNT}/data/bench/");
+    let header = format!("X-Vault-Token: {}", vault.token);
+    let first = kv.clone() + &key(0);
+    let any = key(0).replace('0', "");
     let in_vault = |system, promise, path: &str| Load::read(system, promise, &vault.pids(), (vault.address, path), &header);
     let systems = [(VAULT, "token and policy checked, encrypted; no audit device"), (AUDITED_VAULT, "the same, with a file audit device")];
     let mut reads: Vec<_> = systems.iter().map(|(system, promise)| in_vault(system, promise, &first)).collect();
@@ -145,9 +151,10 @@ pub(crate) async fn measure(plan: &Plan, program: &Path, said: &impl Fn(&str)) -
         // Released builds have no listener for Vault's API.
         let vault_api = (*system != OTHER_CINNABAR).then(|| ports.claim().expect("a port"));
         let address = ours.fleet.add_tls_edge("edge-1", vault_api).await.expect("an edge");
-        let (pids, promise) =
-            (ours.fleet.pids(&["edge-1".to_owned()]).expect("the edge runs"), "token and binding checked, decrypted, counted");
-        let (path, header) = (format!("/v1/secrets/{}", key(0)), format!("Authorization: Bearer {}", *token));
+        let pids = ours.fleet.pids(&["edge-1".to_owned()]).expect("the edge runs");
+        let promise = "token and binding checked, decrypted, counted";
+        let path = format!("/v1/secrets/{}", key(0));
+        let header = format!("Authorization: Bearer {}", *token);
         reads.push(Load::read(system, promise, &pids, (address, &path), &header));
         let header = format!("X-Vault-Token: {}", *token);
         reads.extend(vault_api.map(|address| Load::read("cinnabar, Vault API", promise, &pids, (address, &first), &header)));
@@ -162,13 +169,16 @@ pub(crate) async fn measure(plan: &Plan, program: &Path, said: &impl Fn(&str)) -
 
 /// Stores and binds Vault's first key as an import from Vault would.
 async fn add_imported_secret(ours: &Ours, value: &str) {
-    let (client, account, name) = (ours.leader(1).await, ours.fleet.account().to_owned(), format!("{MOUNT}--bench"));
+    let client = ours.leader(1).await;
+    let account = ours.fleet.account().to_owned();
+    let name = format!("{MOUNT}--bench");
     let store = v1::StoreRef { account: account.clone(), store: name.clone() };
     client.create_store(v1::CreateStoreRequest { account, name, ..Default::default() }).await.expect("a store");
     let value = serde_json::json!({ "value": value }).to_string().into();
     let secrets = vec![v1::NewSecret { name: key(0), value, scopes: vec!["workers".into()], ..Default::default() }];
     client.create_secrets(v1::CreateSecretsRequest { store: Some(store.clone()), secrets, ..Default::default() }).await.expect("a secret");
-    let (consumer, name) = (ours.records.request(0).consumer, types::name_store_binding(&store.store));
+    let consumer = ours.records.request(0).consumer;
+    let name = types::name_store_binding(&store.store);
     let target = Some(v1::bind_request::Target::Store(store));
     client.bind(v1::BindRequest { consumer, name, target, ..Default::default() }).await.expect("a binding");
 }

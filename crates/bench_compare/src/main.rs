@@ -140,7 +140,10 @@ fn main() -> ExitCode {
         only: arguments.only,
     };
     if arguments.quick {
-        let (writers, readers, watchers, edges) = (vec![1, 16], vec![1, 16], vec![1, 10], vec![1]);
+        let writers = vec![1, 16];
+        let readers = vec![1, 16];
+        let watchers = vec![1, 10];
+        let edges = vec![1];
         plan = Plan {
             duration: Duration::from_millis(100),
             rounds: 1,
@@ -155,7 +158,8 @@ fn main() -> ExitCode {
             ..plan
         };
     }
-    let (clock, threads) = (RealClock::new(), tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime"));
+    let clock = RealClock::new();
+    let threads = tokio::runtime::Builder::new_multi_thread().enable_all().build().expect("a runtime");
     let began = clock.monotonic();
     let say = |doing: &str| eprintln!("{:4} s: {doing}", (clock.monotonic() - began).as_secs());
     let report = threads.block_on(async {

@@ -98,13 +98,18 @@ impl Spent {
 async fn watched(plan: &Plan, watchers: u32) -> Row {
     let dir = plan.dir();
     let etcd = Etcd::start(&plan.programs, dir.path(), false).await;
-    let (writer, client) = (etcd.client(1), etcd.client(watchers));
-    let (clock, sent) = (RealClock::new(), Arc::new(AtomicU64::new(0)));
-    let (times, seen) = (Arc::new(Mutex::new(Times::new())), Arc::new(Semaphore::new(0)));
+    let writer = etcd.client(1);
+    let client = etcd.client(watchers);
+    let clock = RealClock::new();
+    let sent = Arc::new(AtomicU64::new(0));
+    let times = Arc::new(Mutex::new(Times::new()));
+    let seen = Arc::new(Semaphore::new(0));
     let mut watching = tokio::task::JoinSet::new();
     for number in 0..watchers {
         let mut events = client.watch(number, key(0)).await;
-        let (sent, times, seen) = (sent.clone(), times.clone(), seen.clone());
+        let sent = sent.clone();
+        let times = times.clone();
+        let seen = seen.clone();
         watching.spawn(async move {
             while let Ok(Some(reply)) = events.message().await {
                 let took = clock.monotonic().saturating_sub(Duration::from_nanos(sent.load(Ordering::Acquire)));
@@ -133,7 +138,8 @@ async fn watched(plan: &Plan, watchers: u32) -> Row {
 async fn followed(plan: &Plan, count: u32, data: &Path, where_to: &str) -> [Row; 2] {
     let ours = Ours::start(plan, &plan.cinnabar, 1).await;
     let edges = Edges::start(&ours, count, data).await;
-    let (mut verified, mut readable) = (Times::new(), Times::new());
+    let mut verified = Times::new();
+    let mut readable = Times::new();
     let pids = ours.voters().await;
     let mut spent = Spent::until_now(pids.clone());
     for number in 0..WARM_UP + plan.puts {

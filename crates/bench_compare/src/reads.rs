@@ -46,7 +46,8 @@ impl Turn {
 }
 
 pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> [Section; 2] {
-    let (mut unary, mut pipelined) = (Vec::new(), Vec::new());
+    let mut unary = Vec::new();
+    let mut pipelined = Vec::new();
     for round in 1..=plan.rounds {
         said(&format!("reads, round {round}: Redis"));
         let (mut one, mut many) = redis_reads(plan).await;
@@ -82,8 +83,10 @@ async fn redis_reads(plan: &Plan) -> (Vec<Row>, Vec<Row>) {
     for number in 0..plan.keys {
         connection.set(key(number), plan.value()).await;
     }
-    let (pids, bytes) = (redis.pids(), plan.value_bytes as usize);
-    let (mut one, mut many) = (Vec::new(), Vec::new());
+    let pids = redis.pids();
+    let bytes = plan.value_bytes as usize;
+    let mut one = Vec::new();
+    let mut many = Vec::new();
     for &readers in &plan.readers {
         let mut connections = Vec::new();
         for _ in 0..readers {
@@ -93,9 +96,11 @@ async fn redis_reads(plan: &Plan) -> (Vec<Row>, Vec<Row>) {
         let case = Case { case: people(readers, "caller"), system: "Redis", promise, pids: &pids };
         let row = case.measure(plan, |span| {
             all_at_once(span, readers, 1, |number| {
-                let (connection, mut turn) = (connections[number as usize].clone(), Turn::new(number, readers, plan.keys));
+                let connection = connections[number as usize].clone();
+                let mut turn = Turn::new(number, readers, plan.keys);
                 move || {
-                    let (mut connection, key) = (connection.clone(), turn.key());
+                    let mut connection = connection.clone();
+                    let key = turn.key();
                     async move { assert_eq!(connection.get(key).await, bytes) }
                 }
             })
@@ -103,9 +108,11 @@ async fn redis_reads(plan: &Plan) -> (Vec<Row>, Vec<Row>) {
         one.push(row.await);
         let row = case.measure(plan, |span| {
             all_at_once(span, readers, DEPTH, |number| {
-                let (connection, mut turn) = (connections[number as usize].clone(), Turn::new(number, readers, plan.keys));
+                let connection = connections[number as usize].clone();
+                let mut turn = Turn::new(number, readers, plan.keys);
                 move || {
-                    let (mut connection, keys) = (connection.clone(), turn.some());
+                    let mut connection = connection.clone();
+                    let keys = turn.some();
                     async move { assert_eq!(connection.get_all(keys).await, bytes * DEPTH as usize) }
                 }
             })
@@ -123,17 +130,21 @@ async fn etcd_reads(plan: &Plan) -> (Vec<Row>, Vec<Row>) {
         let some = (first..plan.keys.min(first + DEPTH)).map(|number| client.put(number, key(number), plan.value()));
         futures::future::join_all(some).await;
     }
-    let (pids, bytes) = (etcd.pids(), plan.value_bytes as usize);
-    let (mut one, mut many) = (Vec::new(), Vec::new());
+    let pids = etcd.pids();
+    let bytes = plan.value_bytes as usize;
+    let mut one = Vec::new();
+    let mut many = Vec::new();
     for &readers in &plan.readers {
         let client = etcd.client(readers.min(CONNECTIONS));
         let promise = "serializable, TCP, no TLS, plain text, no access rules";
         let case = Case { case: people(readers, "caller"), system: "etcd", promise, pids: &pids };
         let row = case.measure(plan, |span| {
             all_at_once(span, readers, 1, |number| {
-                let (client, mut turn) = (client.clone(), Turn::new(number, readers, plan.keys));
+                let client = client.clone();
+                let mut turn = Turn::new(number, readers, plan.keys);
                 move || {
-                    let (client, key) = (client.clone(), turn.key());
+                    let client = client.clone();
+                    let key = turn.key();
                     async move { assert_eq!(client.get(number, key).await, bytes) }
                 }
             })
@@ -141,9 +152,11 @@ async fn etcd_reads(plan: &Plan) -> (Vec<Row>, Vec<Row>) {
         one.push(row.await);
         let row = case.measure(plan, |span| {
             all_at_once(span, readers, DEPTH, |number| {
-                let (client, mut turn) = (client.clone(), Turn::new(number, readers, plan.keys));
+                let client = client.clone();
+                let mut turn = Turn::new(number, readers, plan.keys);
                 move || {
-                    let (client, keys) = (client.clone(), turn.some());
+                    let client = client.clone();
+                    let keys = turn.some();
                     async move {
                         let all = keys.into_iter().map(|key| client.get(number, key));
                         assert_eq!(futures::future::join_all(all).await.iter().sum::<usize>(), bytes * DEPTH as usize);
@@ -160,16 +173,19 @@ async fn our_reads(plan: &Plan, system: &str, program: &Path) -> (Vec<Row>, Vec<
     let mut ours = Ours::start(plan, program, plan.keys).await;
     let pids = [ours.add_edge(plan.keys).await];
     let bytes = plan.value_bytes as usize;
-    let (mut one, mut many) = (Vec::new(), Vec::new());
+    let mut one = Vec::new();
+    let mut many = Vec::new();
     for &readers in &plan.readers {
         let reader = ours.reader(readers.min(CONNECTIONS));
         let promise = "UNIX socket, gRPC; caller, binding and scope checked, value decrypted";
         let case = Case { case: people(readers, "caller"), system: &format!("{system}, gRPC"), promise, pids: &pids };
         let row = case.measure(plan, |span| {
             all_at_once(span, readers, 1, |number| {
-                let (reader, mut turn) = (reader.clone(), Turn::new(number, readers, plan.keys));
+                let reader = reader.clone();
+                let mut turn = Turn::new(number, readers, plan.keys);
                 move || {
-                    let (reader, key) = (reader.clone(), turn.number());
+                    let reader = reader.clone();
+                    let key = turn.number();
                     async move { assert_eq!(reader.get(key).await, bytes) }
                 }
             })
@@ -181,9 +197,11 @@ async fn our_reads(plan: &Plan, system: &str, program: &Path) -> (Vec<Row>, Vec<
         }
         let row = case.measure(plan, |span| {
             all_at_once(span, readers, DEPTH, |number| {
-                let (stream, mut turn) = (streams[number as usize].clone(), Turn::new(number, readers, plan.keys));
+                let stream = streams[number as usize].clone();
+                let mut turn = Turn::new(number, readers, plan.keys);
                 move || {
-                    let (stream, keys) = (stream.clone(), turn.numbers());
+                    let stream = stream.clone();
+                    let keys = turn.numbers();
                     async move { assert_eq!(stream.lock().await.get_all(keys).await, bytes * DEPTH as usize) }
                 }
             })
@@ -198,9 +216,11 @@ async fn our_reads(plan: &Plan, system: &str, program: &Path) -> (Vec<Row>, Vec<
         let case = Case { case: people(readers, "caller"), system: &format!("{system}, plain HTTP"), promise, pids: &pids };
         let row = case.measure(plan, |span| {
             all_at_once(span, readers, 1, |number| {
-                let (connection, mut turn) = (connections[number as usize].clone(), Turn::new(number, readers, plan.keys));
+                let connection = connections[number as usize].clone();
+                let mut turn = Turn::new(number, readers, plan.keys);
                 move || {
-                    let (connection, key) = (connection.clone(), turn.number());
+                    let connection = connection.clone();
+                    let key = turn.number();
                     async move { assert_eq!(connection.lock().await.get(key).await, bytes) }
                 }
             })
@@ -215,9 +235,11 @@ async fn our_reads(plan: &Plan, system: &str, program: &Path) -> (Vec<Row>, Vec<
         let case = Case { case: people(readers, "caller"), system: &format!("{system}, frames"), promise, pids: &pids };
         let row = case.measure(plan, |span| {
             all_at_once(span, readers, 1, |number| {
-                let (frames, mut turn) = (frames[number as usize].clone(), Turn::new(number, readers, plan.keys));
+                let frames = frames[number as usize].clone();
+                let mut turn = Turn::new(number, readers, plan.keys);
                 move || {
-                    let (frames, key) = (frames.clone(), turn.number());
+                    let frames = frames.clone();
+                    let key = turn.number();
                     async move { assert_eq!(frames.lock().await.get(key).await, bytes) }
                 }
             })
@@ -225,9 +247,11 @@ async fn our_reads(plan: &Plan, system: &str, program: &Path) -> (Vec<Row>, Vec<
         one.push(row.await);
         let row = case.measure(plan, |span| {
             all_at_once(span, readers, DEPTH, |number| {
-                let (frames, mut turn) = (frames[number as usize].clone(), Turn::new(number, readers, plan.keys));
+                let frames = frames[number as usize].clone();
+                let mut turn = Turn::new(number, readers, plan.keys);
                 move || {
-                    let (frames, keys) = (frames.clone(), turn.numbers());
+                    let frames = frames.clone();
+                    let keys = turn.numbers();
                     async move { assert_eq!(frames.lock().await.get_all(keys).await, bytes * DEPTH as usize) }
                 }
             })

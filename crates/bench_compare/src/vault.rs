@@ -42,7 +42,8 @@ impl Vault {
             std::fs::write(dir.join(name), text).expect("a file");
             dir.join(name).display().to_string()
         };
-        let (certificate, private) = (write("vault.pem", identity.cert.pem()), write("vault.key", identity.signing_key.serialize_pem()));
+        let certificate = write("vault.pem", identity.cert.pem());
+        let private = write("vault.key", identity.signing_key.serialize_pem());
         let nodes = addresses.iter().enumerate().map(|(number, [api, cluster])| {
             let data = dir.join(number.to_string());
             std::fs::create_dir(&data).expect("a folder");
@@ -54,7 +55,8 @@ impl Vault {
             let arguments = ["server".to_owned(), format!("-config={}", write(&format!("{number}.json"), configuration.to_string()))];
             Peer::run(command(program).current_dir(dir).env(NO_METADATA, "true").args(arguments), &dir.join(format!("{number}.log")))
         });
-        let (nodes, address) = (nodes.collect(), addresses[0][0]);
+        let nodes = nodes.collect();
+        let address = addresses[0][0];
         let mut vault = Self {
             nodes,
             program: program.to_owned(),

@@ -42,15 +42,18 @@ pub(crate) async fn measure(plan: &Plan, said: &impl Fn(&str)) -> Section {
 }
 
 async fn measure_etcd(plan: &Plan, etcd: &Etcd, system: &str, promise: &str) -> Vec<Row> {
-    let (pids, mut rows) = (etcd.pids(), Vec::new());
+    let pids = etcd.pids();
+    let mut rows = Vec::new();
     for &writers in &plan.writers {
         let client = etcd.client(writers.min(CONNECTIONS));
         let case = Case { case: people(writers, "writer"), system, promise, pids: &pids };
         let row = case.measure(plan, |span| {
             all_at_once(span, writers, 1, |number| {
-                let (client, plan) = (client.clone(), plan.clone());
+                let client = client.clone();
+                let plan = plan.clone();
                 move || {
-                    let (client, value) = (client.clone(), plan.value());
+                    let client = client.clone();
+                    let value = plan.value();
                     async move { client.put(number, key(number), value).await }
                 }
             })
@@ -62,16 +65,19 @@ async fn measure_etcd(plan: &Plan, etcd: &Etcd, system: &str, promise: &str) -> 
 
 /// Measures each number of writers. With `among`, each write goes to any of that many secrets. Otherwise each writer has its own.
 pub(crate) async fn measure_ours(plan: &Plan, ours: &Ours, system: &str, writers: &[u32], among: Option<u32>) -> Vec<Row> {
-    let (pids, mut rows) = (ours.voters().await, Vec::new());
+    let pids = ours.voters().await;
+    let mut rows = Vec::new();
     for &writers in writers {
         let client = ours.leader(writers.min(CONNECTIONS)).await;
         let promise = "on a majority's disks; TLS among all, token, access checked, value encrypted, audited";
         let case = Case { case: people(writers, "writer"), system, promise, pids: &pids };
         let row = case.measure(plan, |span| {
             all_at_once(span, writers, 1, |number| {
-                let (client, records) = (client.clone(), ours.records.clone());
+                let client = client.clone();
+                let records = ours.records.clone();
                 move || {
-                    let (client, records) = (client.clone(), records.clone());
+                    let client = client.clone();
+                    let records = records.clone();
                     let secret = among.map_or(number, |secrets| u32::from_be_bytes(OsEntropy::bytes()) % secrets);
                     async move { _ = records.set_through(&client, secret).await.expect("a write") }
                 }

@@ -182,7 +182,8 @@ impl Contexts {
         let has_windows_lines = text.contains("\r\n");
         let mut document: DocumentMut = text.parse().map_err(invalid)?;
         let after = toml::to_string(self).map_err(|error| disk(io::Error::other(error)))?;
-        let (before, after): (DocumentMut, DocumentMut) = (read.parse().map_err(invalid)?, after.parse().map_err(invalid)?);
+        let before: DocumentMut = read.parse().map_err(invalid)?;
+        let after: DocumentMut = after.parse().map_err(invalid)?;
         apply_changes(document.as_table_mut(), before.as_table(), after.as_table());
         let written = document.to_string();
         let text = if has_windows_lines { written.replace("\r\n", "\n").replace('\n', "\r\n") } else { written };
@@ -323,12 +324,14 @@ mod tests {
     #[test]
     fn contexts_saved_keep_links_comments_and_what_others_wrote() {
         let dir = tempfile::tempdir().unwrap();
-        let (file, link) = (dir.path().join("dots.toml"), dir.path().join("contexts.toml"));
+        let file = dir.path().join("dots.toml");
+        let link = dir.path().join("contexts.toml");
         let text = "# mine\ncurrent = \"a\"\n\n# the old cluster\n[contexts.a]\ncontrol = \"h:1\" # by cable\nca = \"\"\ntoken = \"t\"\n";
         fs::write(&file, text).unwrap();
         fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
         std::os::unix::fs::symlink("dots.toml", &link).unwrap();
-        let (mut one, mut other) = (Contexts::load(&link).unwrap(), Contexts::load(&link).unwrap());
+        let mut one = Contexts::load(&link).unwrap();
+        let mut other = Contexts::load(&link).unwrap();
         one.contexts.insert("b".into(), Context { control: "h:2".into(), ..Context::default() });
         one.save(&link).unwrap();
         other.current = Some("b".into());

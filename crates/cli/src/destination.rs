@@ -191,7 +191,8 @@ mod tests {
     #[test]
     fn file_and_device_need_force_and_only_the_file_is_replaced() {
         let dir = tempfile::tempdir().unwrap();
-        let (file, device) = (dir.path().join("file"), dir.path().join("device"));
+        let file = dir.path().join("file");
+        let device = dir.path().join("device");
         fs::write(&file, "an older one").unwrap();
         symlink("/dev/null", &device).unwrap();
         for path in [&file, &device] {

@@ -53,7 +53,9 @@ impl GitHub {
     }
 
     pub(crate) async fn fetch_token(&self, audience: &str, timeout: Duration) -> Result<String, Failure> {
-        let (start, within, mut backoff) = (Instant::now(), timeout / 3, RETRY);
+        let start = Instant::now();
+        let within = timeout / 3;
+        let mut backoff = RETRY;
         loop {
             let error = match tokio::time::timeout(within, ask_github(&self.url, &self.credential, audience)).await {
                 Ok(Ok(token)) => return Ok(token),

@@ -109,7 +109,9 @@ impl<'a> Rotator<'a> {
     }
 
     async fn run_forever(&self, check_every: Duration) {
-        let (mut last, mut idle, interval) = (Ok(()), check_every, POLL_INTERVAL.min(check_every));
+        let mut last = Ok(());
+        let mut idle = check_every;
+        let interval = POLL_INTERVAL.min(check_every);
         loop {
             let result = match self.fetch_record().await {
                 Ok(record) if idle >= check_every || has_work(&record) && record.check_error.is_empty() => {

@@ -137,9 +137,11 @@ impl Session {
     /// Lets a client wait for its server as long as `--timeout` says. When the usual attempts have failed, which takes about a second, the
     /// person learns what the command waits for.
     pub(crate) fn add_patience(&self, config: Config, whom: String) -> Config {
-        let (out, said) = (self.out, AtomicBool::new(false));
+        let out = self.out;
+        let said = AtomicBool::new(false);
         config.timeout(self.global.timeout).patience(move |error| {
-            let (public, cause) = (&error.error, error.error.argument("cause"));
+            let public = &error.error;
+            let cause = error.error.argument("cause");
             // Waiting does not help with these.
             let is_final =
                 [reason::CERTIFICATE_INVALID, reason::ISSUER_UNKNOWN, reason::CONNECTION_FORBIDDEN].contains(&public.reason.as_str());
@@ -297,7 +299,8 @@ fn explain_bad_context(error: ConfigError) -> Failure {
 
 /// Describes a wait that ended while some edges lacked the position.
 fn describe_missing(position: Position, reply: &v1::WaitLiveReply) -> String {
-    let (live, known) = (reply.edges_live, reply.edges_known);
+    let live = reply.edges_live;
+    let known = reply.edges_known;
     let missing = known.saturating_sub(live) as usize;
     // The reply names only the first edges, and only to callers who may see names.
     let shown = &reply.behind[..reply.behind.len().min(LAGGARDS_SHOWN)];
@@ -309,8 +312,8 @@ fn describe_missing(position: Position, reply: &v1::WaitLiveReply) -> String {
     let advice = match &reply.behind_relays[..] {
         [] => "See `cinnabar status`".to_owned(),
         [only] if only.edges as usize >= missing => {
-            let (who, silent) =
-                (if missing == 1 { "It is" } else { "All of them are" }, if only.silent { ", which is silent or was removed" } else { "" });
+            let who = if missing == 1 { "It is" } else { "All of them are" };
+            let silent = if only.silent { ", which is silent or was removed" } else { "" };
             format!("{who} downstream of {}{silent}. See `cinnabar fleet --tree`", only.relay)
         }
         relays => format!("By relay: {}. See `cinnabar fleet --tree`", display::tree::describe_missing(relays, RELAYS_SHOWN)),

@@ -138,7 +138,8 @@ const SILENT: Duration = Duration::from_secs(1);
 /// Reads a file, or stdin for `-`. Stdin or a named pipe may stay open without anybody writing to it, as under some CI runners. So the
 /// reading happens in a thread, which is left behind when the time is over.
 fn read_within(timeout: Duration, path: &Path, bytes_max: usize, what: &str) -> Result<Zeroizing<Vec<u8>>, Failure> {
-    let (source, shown) = (path.to_owned(), if path == Path::new("-") { "stdin".to_owned() } else { path.display().to_string() });
+    let source = path.to_owned();
+    let shown = if path == Path::new("-") { "stdin".to_owned() } else { path.display().to_string() };
     let (sender, receiver) = sync_channel(1);
     std::thread::spawn(move || sender.send(open(&source).and_then(|opened| read_at_most(opened, bytes_max))));
     let silent = SILENT.min(timeout);

@@ -121,10 +121,18 @@ impl Client {
     /// # Errors
     /// Returns [`ConfigError`] if an address, certificate or key cannot be used.
     pub fn new(config: Config) -> Result<Self, ConfigError> {
-        let (token, timeout, retries, servers) = (config.token.clone().map(Arc::new), config.timeout, config.retries, config.servers());
-        let (reader, patience, changes_seen) = (config.reader.clone(), config.patience.clone(), config.changes_seen.clone());
-        let (remote, every, trust) = (config.remote.clone(), config.trust_asked_every, Trust::new(config)?);
-        let (current, turn) = (AtomicUsize::new(0), AtomicUsize::new(0));
+        let token = config.token.clone().map(Arc::new);
+        let timeout = config.timeout;
+        let retries = config.retries;
+        let servers = config.servers();
+        let reader = config.reader.clone();
+        let patience = config.patience.clone();
+        let changes_seen = config.changes_seen.clone();
+        let remote = config.remote.clone();
+        let every = config.trust_asked_every;
+        let trust = Trust::new(config)?;
+        let current = AtomicUsize::new(0);
+        let turn = AtomicUsize::new(0);
         let shared = Arc::new(Shared { trust, servers, current, turn, remote, reader, retries, patience, changes_seen });
         let client = Self { shared, timeout, token: token.clone(), is_patient: true };
         if let Some(every) = every {
@@ -175,7 +183,8 @@ impl Client {
         let failover = if has_others && ticket.repeatable { ticket.failover } else { Failover::Never };
         let is_upload = ticket.changes && request.encoded_len() > UPLOAD_BYTES_MIN;
         // A frozen server gets at most half of the time, so that another one can respond.
-        let (mut attempts, mut silence) = (0, SILENCE_MAX.min(self.timeout / 2));
+        let mut attempts = 0;
+        let mut silence = SILENCE_MAX.min(self.timeout / 2);
         loop {
             let (server, route) = self.pick_route();
             let begun = Instant::now();
@@ -185,7 +194,9 @@ impl Client {
             request.set_timeout(round_up_to_millis(end.saturating_duration_since(begun)));
             attempts += 1;
             let trace = |outcome: &str| {
-                let (took, server, id) = (begun.elapsed(), &*route.server, &ticket.id);
+                let took = begun.elapsed();
+                let server = &*route.server;
+                let id = &ticket.id;
                 tracing::debug!(call, server, request = id, attempt = attempts, ?took, outcome, "called");
             };
             let channel = if is_upload { route.uploads.clone() } else { route.channel.clone() };
@@ -256,7 +267,9 @@ impl Client {
         Q: Clone,
         F: Future<Output = Result<Response<A>, Status>>,
     {
-        let (ticket, deadline, mut attempts) = (Ticket::read(), Instant::now() + self.timeout, 0);
+        let ticket = Ticket::read();
+        let deadline = Instant::now() + self.timeout;
+        let mut attempts = 0;
         loop {
             let (server, route) = self.pick_route();
             attempts += 1;

@@ -98,7 +98,8 @@ pub(crate) fn make_routes(config: &Config) -> Result<Vec<Route>, ConfigError> {
                     let make = |keep_alive| {
                         make_tcp_channel(address, tls.server_name.as_deref(), connector.clone(), config.remote.clone(), keep_alive)
                     };
-                    let (channel, uploads) = (make(KEEP_ALIVE_TIMEOUT)?, make(UPLOAD_KEEP_ALIVE_TIMEOUT)?);
+                    let channel = make(KEEP_ALIVE_TIMEOUT)?;
+                    let uploads = make(UPLOAD_KEEP_ALIVE_TIMEOUT)?;
                     routes.push(Route { channel, uploads, server: address.as_str().into() });
                 }
             }
@@ -157,7 +158,11 @@ fn make_tcp_channel(
     let name = ServerName::try_from(server_name.unwrap_or(&host).to_owned()).map_err(|_| reject())?;
     let last_edge = Arc::default();
     let connector = tower::service_fn(move |_: Uri| {
-        let (host, name, tls, remote, last_edge) = (host.clone(), name.clone(), tls.clone(), remote.clone(), Arc::clone(&last_edge));
+        let host = host.clone();
+        let name = name.clone();
+        let tls = tls.clone();
+        let remote = remote.clone();
+        let last_edge = Arc::clone(&last_edge);
         connect_timeout(CONNECT_TIMEOUT, async move {
             let dial = |tls| dial_tls((&host, port), name.clone(), tls);
             match remote {
@@ -176,7 +181,8 @@ impl Remote {
         F: Future<Output = io::Result<TlsStream<TcpStream>>>,
     {
         let tls = tls_config(&Tls { ca_pem: (self.read_ca)()?, ..Tls::default() }, false).map_err(io::Error::other)?;
-        let (tls, wanted) = (TlsConnector::from(Arc::new(tls)), last.lock().clone());
+        let tls = TlsConnector::from(Arc::new(tls));
+        let wanted = last.lock().clone();
         let identify = |stream: &TlsStream<TcpStream>| read_subject(stream.get_ref().1.peer_certificates()?.first()?);
         let mut stream = dial(tls.clone()).await?;
         for _ in 0..REDIALS_MAX {

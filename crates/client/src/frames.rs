@@ -149,7 +149,8 @@ impl Frames {
     fn take_reply(&mut self) -> Result<Option<v1::StreamReply>, PublicError> {
         let broken = |error: FrameError| PublicError::new(ErrorKind::Internal, error.to_string());
         let Some((frame, rest)) = frames::split(&self.received, frames::REPLY_BYTES_MAX).map_err(broken)? else { return Ok(None) };
-        let (reply, used) = (frames::decode(frame).map_err(broken)?, self.received.len() - rest.len());
+        let reply = frames::decode(frame).map_err(broken)?;
+        let used = self.received.len() - rest.len();
         self.received.advance(used);
         Ok(Some(reply))
     }

@@ -67,7 +67,8 @@ impl Client {
     /// See [`Client::report_failure`].
     pub async fn report_result(&self, get: v1::GetRequest, result: v1::UseResult, failure: Option<&str>) -> Result<(), ClientError> {
         const CALL: &str = "lookup.report_failure";
-        let (result, failure) = (result.into(), failure.map(str::to_owned));
+        let result = result.into();
+        let failure = failure.map(str::to_owned);
         let request = v1::StreamRequest { tag: 1, get: Some(get), result, failure, ..Default::default() };
         let opened = self.open(CALL, request, |channel, request| async move {
             let mut replies = LookupClient::new(channel).stream(request.map(tokio_stream::once)).await?.into_inner();

@@ -145,7 +145,8 @@ async fn server_that_restarts_is_found_again() {
 async fn call_of_a_patient_client_waits_for_its_server_and_ends_when_patience_does() {
     let server = Server::unix(Script::default()).await;
     let (socket, _dir) = server.stop().await;
-    let (asked, seen) = (Arc::new(AtomicU32::new(0)), Arc::new(AtomicBool::new(false)));
+    let asked = Arc::new(AtomicU32::new(0));
+    let seen = Arc::new(AtomicBool::new(false));
     let patient = |most: u32| {
         let asked = asked.clone();
         let config = Config::unix(&socket).retries(QUICK).changes_seen(seen.clone());
@@ -309,7 +310,8 @@ async fn client_follows_its_cluster_from_authority_to_authority_and_keeps_the_li
 
 #[tokio::test]
 async fn list_that_no_server_is_verified_by_is_not_taken_over_and_calls_go_on() {
-    let (authority, other) = (Authority::new(), Authority::new());
+    let authority = Authority::new();
+    let other = Authority::new();
     let server = Server::tls(&authority, Script::default()).await;
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("ca.pem");
@@ -336,7 +338,8 @@ async fn list_that_no_server_is_verified_by_is_not_taken_over_and_calls_go_on() 
 
 #[tokio::test]
 async fn client_that_makes_no_calls_asks_by_itself_when_it_was_told_to() {
-    let (authority, other) = (Authority::new(), Authority::new());
+    let authority = Authority::new();
+    let other = Authority::new();
     let server = Server::tls(&authority, Script::default()).await;
     let tls = Tls { ca_pem: authority.ca_pem(), ..Default::default() };
     let client = Client::new(Config::tls([&server.address], tls).trust_asked_every(Duration::ZERO)).unwrap();
@@ -352,7 +355,8 @@ async fn client_that_makes_no_calls_asks_by_itself_when_it_was_told_to() {
 
 #[tokio::test]
 async fn list_that_somebody_put_into_the_file_is_taken_over_while_the_client_lives() {
-    let (first, second) = (Authority::new(), Authority::new());
+    let first = Authority::new();
+    let second = Authority::new();
     // This server behaves like an edge: it does not report any list.
     let server = Server::tls(&first, Script::default()).await;
     let dir = tempfile::tempdir().unwrap();
@@ -419,7 +423,8 @@ async fn remote_edge_is_kept_after_one_closed_connection_and_left_after_two_by_e
     for kind in ["get", "watch", "stream", "report"] {
         for (closes, edge) in [(1, 0), (2, 1)] {
             let first = Server::tls(&authority, Script::failing(std::iter::repeat_with(closed).take(closes))).await;
-            let (second, ca) = (Server::tls(&authority, Script::default()).await, authority.ca_pem());
+            let second = Server::tls(&authority, Script::default()).await;
+            let ca = authority.ca_pem();
             let config = Config::edges(vec![first.address.clone(), second.address.clone()], move || Ok(ca.clone())).unwrap();
             let client = Client::new(config.retries(QUICK)).unwrap();
             let has_succeeded = match kind {
@@ -487,7 +492,8 @@ async fn nothing_printed_shows_a_token_or_a_key() {
 
 /// Makes one call with a client of three servers, and returns how many attempts each of them got.
 async fn count_attempts<T>(scripts: [Script; 3], call: impl AsyncFn(Client) -> Result<T, crate::ClientError>) -> [usize; 3] {
-    let (authority, mut addresses) = (Authority::new(), Vec::new());
+    let authority = Authority::new();
+    let mut addresses = Vec::new();
     for script in &scripts {
         addresses.push(Server::tls(&authority, script.clone()).await.address);
     }
@@ -516,15 +522,19 @@ async fn response_that_blocks_its_connection_is_not_cut_off() {
         io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
         net::{TcpListener, TcpStream},
     };
-    let (authority, slow, other) = (Authority::new(), Script::default(), Script::default());
-    let (server, proxy) = (Server::tls(&authority, slow.clone()).await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let authority = Authority::new();
+    let slow = Script::default();
+    let other = Script::default();
+    let server = Server::tls(&authority, slow.clone()).await;
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let host = server.address.rsplit_once(':').unwrap().0;
     let addresses = vec![format!("{host}:{}", proxy.local_addr().unwrap().port()), Server::tls(&authority, other.clone()).await.address];
     tokio::spawn(async move {
         for mut is_blocked in [true, false] {
             let (mut from_client, mut to_client) = proxy.accept().await.unwrap().0.into_split();
             let (from_server, mut to_server) = TcpStream::connect(&server.address).await.unwrap().into_split();
-            let (mut from_server, slow) = (BufReader::new(from_server), slow.clone());
+            let mut from_server = BufReader::new(from_server);
+            let slow = slow.clone();
             tokio::spawn(async move { tokio::io::copy(&mut from_client, &mut to_server).await });
             tokio::spawn(async move {
                 while let Ok(bytes @ [_, ..]) = from_server.fill_buf().await {

@@ -94,7 +94,8 @@ impl Trust {
 
     /// Drops the connections if `is_due` says so. No call takes a route in between.
     pub(crate) fn reconnect_if(&self, is_due: impl FnOnce() -> bool) {
-        let (config, mut routes) = (self.config(), self.routes.write());
+        let config = self.config();
+        let mut routes = self.routes.write();
         // This cannot fail, because the same settings have made the present routes.
         if is_due()
             && let Ok(new) = connect::make_routes(&config)

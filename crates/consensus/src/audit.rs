@@ -157,7 +157,9 @@ impl AuditLog {
     /// Returns the stored entries of a range of sequences, in order, until `bytes_max` is reached. Returns at least one if there is one.
     /// Entries that were cut, or that this voter never had, are missing. Blocks. Writers wait only while a part is opened.
     pub fn read(&self, sequences: std::ops::Range<u64>, bytes_max: usize) -> Result<Vec<(u64, Bytes)>, Arc<LogError>> {
-        let (mut entries, mut bytes, mut at) = (Vec::new(), 0, sequences.start);
+        let mut entries = Vec::new();
+        let mut bytes = 0;
+        let mut at = sequences.start;
         while at < sequences.end && (bytes < bytes_max || entries.is_empty()) {
             let Some(LentPart { from, end, reader }) = self.parts.lock().lend_part_from(at)? else { break };
             let range = at.saturating_sub(from)..reader.next_index().min(sequences.end.saturating_sub(from));
@@ -223,7 +225,8 @@ impl AuditLog {
         // These are two statements, so that the lock is not held while the disk is read.
         let part = self.parts.lock().begun_before(time)?;
         let Some(LentPart { from, reader, .. }) = part else { return Ok(self.parts.lock().first()) };
-        let (mut low, mut high) = (0, reader.next_index());
+        let mut low = 0;
+        let mut high = reader.next_index();
         while low < high {
             let middle = low.midpoint(high);
             let stored = reader.read(middle..middle + 1, 1)?.pop();

@@ -69,7 +69,9 @@ impl<R: Runtime> Voter<R> {
     /// Makes a change, here or at the leader. Every change may be repeated, so this retries until the deadline.
     pub(crate) async fn change_anywhere(self: &Arc<Self>, change: Change) -> Result<NodeId, ChangeError> {
         let deadline = R::Instant::now() + self.timing.deadline;
-        let (mut backoff, mut unknown, mut attempts) = (RETRIES, false, 0);
+        let mut backoff = RETRIES;
+        let mut unknown = false;
+        let mut attempts = 0;
         loop {
             self.check_running().map_err(|reason| ChangeError::Unavailable { reason: format!("this node has stopped: {reason}") })?;
             let left = deadline - R::Instant::now();
@@ -137,7 +139,8 @@ impl<R: Runtime> Voter<R> {
             Ok(room) => room,
             Err(response) => return response,
         };
-        let (voter, deadline) = (self.clone(), R::Instant::now() + within);
+        let voter = self.clone();
+        let deadline = R::Instant::now() + within;
         // Shutdown waits for the room, and so for this task.
         let work = R::spawn(async move {
             let _room = room;
@@ -225,7 +228,8 @@ impl<R: Runtime> Voter<R> {
     }
 
     async fn remove_member(&self, node: u64, force: bool, interrupted: bool, deadline: R::Instant) -> Result<u64, Unfinished> {
-        let (members, id) = (self.members(), NodeId::new(node));
+        let members = self.members();
+        let id = NodeId::new(node);
         if !members.is_member(id) {
             // The interrupted change may have been this removal.
             return if interrupted { Ok(node) } else { Err(LeaderResponse::Rejected(format!("node {node} is not a member of the cluster"))) };

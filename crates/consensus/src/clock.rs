@@ -127,7 +127,9 @@ impl<R: Runtime> Voter<R> {
     }
 
     fn next_stamp(&self, known: &ClockReadings, log_time: (u16, UnixMillis)) -> (UnixMillis, Stamps) {
-        let (wall, now, mut stamps) = (self.clock.wall(), self.clock.monotonic(), known.stamps);
+        let wall = self.clock.wall();
+        let now = self.clock.monotonic();
+        let mut stamps = known.stamps;
         stamps.follow_log(log_time, now);
         let agreed = match known.judge_own_clock(offset(wall, now)) {
             Verdict::Agrees => Some(wall),
@@ -208,10 +210,12 @@ impl<R: Runtime> Voter<R> {
     }
 
     async fn read_clocks(&self) {
-        let (members, (own, _)) = (self.members(), self.own_offset());
+        let members = self.members();
+        let (own, _) = self.own_offset();
         let others = members.voters.iter().filter(|(node, _)| *node != self.node);
         let read = join_all(others.map(async |(node, address)| (*node, self.read_clock(*node, address).await))).await;
-        let (now, log_time) = (self.clock.monotonic(), self.read_log_time());
+        let now = self.clock.monotonic();
+        let log_time = self.read_log_time();
         let mut known = self.clocks.lock();
         known.store(self.node, &members, &read);
         known.own_then = Some(own);

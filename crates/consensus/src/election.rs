@@ -76,7 +76,8 @@ impl<R: Runtime> Voter<R> {
 
     /// Asks for pre-votes until a leader is heard. `known_since` is when the vote last changed before this began.
     async fn ask_for_pre_votes(&self, known_since: Option<R::Instant>) -> Result<(), Fatal<R>> {
-        let (end, pause_max) = (R::Instant::now() + self.timing.election_max, self.timing.election_min / 4);
+        let end = R::Instant::now() + self.timing.election_max;
+        let pause_max = self.timing.election_min / 4;
         let mut backoff = Backoff::new(pause_max / 8, pause_max);
         while R::Instant::now() < end {
             back_off::<R>(&mut backoff).await;

@@ -123,7 +123,8 @@ impl Reader {
         }
         let mut nodes = BTreeMap::new();
         for _ in 0..self.u16()? {
-            let (node, length) = (self.u64()?, self.u16()?);
+            let node = self.u64()?;
+            let length = self.u16()?;
             let address = String::from_utf8(self.take(length.into())?.into()).map_err(|_| self.malformed("address is not UTF-8"))?;
             nodes.insert(node, BasicNode { addr: address });
         }
@@ -226,7 +227,8 @@ pub(crate) fn put_entry(out: &mut BytesMut, entry: &Entry) {
 /// Decodes the entry at `index`. A command shares the memory of its record.
 pub(crate) fn decode_entry(index: u64, record: Bytes) -> Result<Entry, FormatError> {
     let mut reader = Reader::new("log record", record)?;
-    let (kind, term) = (reader.u8()?, reader.u64()?);
+    let kind = reader.u8()?;
+    let term = reader.u64()?;
     let payload = match kind {
         BLANK => EntryPayload::Blank,
         COMMAND => EntryPayload::Normal(Proposal(reader.rest())),

@@ -75,7 +75,8 @@ impl<R: Runtime> Gather<R> {
         let mut inner = self.0.lock();
         inner.on_their_way -= finished;
         let is_due = inner.is_group_due();
-        let (mut group, mut bytes) = (Vec::new(), 0);
+        let mut group = Vec::new();
+        let mut bytes = 0;
         while is_due
             && group.len() < GROUP_COMMANDS_MAX
             && let Some(next) = inner.waiting.pop_front_if(|next| group.is_empty() || bytes + next.command.len() <= GROUP_BYTES_MAX)

@@ -364,7 +364,9 @@ impl<R: Runtime> RaftSnapshotBuilder<Types<R>> for SnapshotBuilder<R> {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
-        let (snapshots, standing, state) = (self.snapshots.clone(), self.standing.clone(), self.state.clone());
+        let snapshots = self.snapshots.clone();
+        let standing = self.standing.clone();
+        let state = self.state.clone();
         let core = self.core.clone();
         let written = self.offload.run(move || {
             if !mutation::is_on(Mutation::AuditLeftBehind) {

@@ -216,7 +216,8 @@ impl<R: Runtime> Peer<R> {
 
         let mut offset = if held.received < length { held.received } else { 0 };
         loop {
-            let (snapshots, opened) = (self.snapshots.clone(), file.clone());
+            let snapshots = self.snapshots.clone();
+            let opened = file.clone();
             let wanted = (length - offset).min(self.transport.snapshot_chunk_bytes().clamp(1, size.bytes) as u64) as usize;
             let bytes = self.offload.run(move || snapshots.read(&opened, offset, wanted)).await.map_err(read_failed)?;
             let last = offset + wanted as u64 == length;

@@ -376,7 +376,8 @@ impl Contents {
     /// Builds the state chunk by chunk, so that the file is never in memory as a whole. The state root takes the place of the file's hash.
     fn read(reader: SnapshotReader) -> Result<Self, SnapshotError> {
         let mut reader = reader.without_hash();
-        let (path, label) = (reader.path().to_owned(), Label::decode(reader.meta().clone()));
+        let path = reader.path().to_owned();
+        let label = Label::decode(reader.meta().clone());
         let mut failure = None;
         let chunks = std::iter::from_fn(|| reader.next_chunk().unwrap_or_else(|error| failure.replace(error).and(None)));
         let mut records = chunks.fuse().flatten().map(|(key, value)| (Key::from_bytes(&key), value));

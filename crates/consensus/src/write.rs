@@ -66,7 +66,8 @@ impl<R: Runtime> Voter<R> {
         deadline: &Deadline<'_, R>,
     ) -> Result<Reply, ProposeError> {
         // After a lost attempt the command may be in the log. From then on only a reply or a rejection of `apply` tells the outcome.
-        let (mut backoff, mut lost) = (RETRIES, false);
+        let mut backoff = RETRIES;
+        let mut lost = false;
         let reason = loop {
             match self.check_running() {
                 Ok(()) => {}

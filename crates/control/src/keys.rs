@@ -145,7 +145,8 @@ pub(crate) fn find_missing_epoch(core: &Core, state: &State) -> Result<Option<Ke
 /// Opens every epoch that this root key wraps, or that is sealed for this node, and puts it into the ring. If an active epoch is then
 /// still missing, the node is locked.
 pub(crate) fn unlock(core: &Core, root: Option<&dyn RootProvider>) -> Result<(), UnlockError> {
-    let (ring, state) = (&core.ring, &core.consensus.local_state());
+    let ring = &core.ring;
+    let state = &core.consensus.local_state();
     for epoch in all_epochs(state)? {
         if epoch.state == KekState::Destroyed || ring.has_epoch(&epoch.domain, epoch.n) {
             continue;
@@ -190,7 +191,8 @@ pub(crate) fn refresh_ring(core: &Core, state: &State) -> Vec<String> {
                 continue;
             }
         };
-        let (key, commitment) = (&core.enrolment.envelope_key(), Hash::from_bytes(epoch.commitment));
+        let key = &core.enrolment.envelope_key();
+        let commitment = Hash::from_bytes(epoch.commitment);
         match core.ring.open_envelope(core.node, key, &epoch.domain, epoch.n, &commitment, &envelope.bytes) {
             Ok(()) => tracing::info!(domain = %epoch.domain, epoch = %epoch.n, "loaded a key epoch"),
             Err(error) => problems.push(format!("epoch {} of domain {}: {}", epoch.n, epoch.domain, types::with_causes(&error))),
@@ -312,7 +314,10 @@ pub(crate) async fn make_next_epoch(
     let newest = all_epochs(state).map_err(corrupt)?.into_iter().filter(|epoch| epoch.domain == *domain).map(|epoch| epoch.n).max();
     let full = || PublicError::new(ErrorKind::Precondition, "the cluster has run out of key epoch numbers");
     let epoch = newest.map_or(Some(KekEpoch::new(1)), KekEpoch::next).ok_or_else(full)?;
-    let (cluster, entropy, root, domain) = (core.cluster, core.entropy.clone(), root_key::open_for_sealing(core, state), domain.clone());
+    let cluster = core.cluster;
+    let entropy = core.entropy.clone();
+    let root = root_key::open_for_sealing(core, state);
+    let domain = domain.clone();
     let make = move || {
         let root = root.as_ref().map(|root| root as &dyn RootProvider);
         let NewKek { kek, commitment, envelopes } =

@@ -49,8 +49,10 @@ impl PageRequest {
         last_account: &str,
     ) -> Result<Self, PublicError> {
         let (who, here) = futures::try_join!(api.call(v1::WhoAmIRequest {}), api.call(v1::ListAllowedRequest::default()))?;
-        let (path, query) = (uri.path().to_owned(), Fields::from_query(uri.query().unwrap_or_default().as_bytes()));
-        let (anywhere, last_account) = (here.within.clone(), last_account.to_owned());
+        let path = uri.path().to_owned();
+        let query = Fields::from_query(uri.query().unwrap_or_default().as_bytes());
+        let anywhere = here.within.clone();
+        let last_account = last_account.to_owned();
         Ok(Self { site, api, base, path, params, query, form: Fields::default(), who, account: None, last_account, anywhere, here })
     }
 

@@ -80,7 +80,8 @@ impl Listener {
             tasks.spawn("follow the certificate", Box::pin(follow_certificate(tls, is_failing, stop.clone())));
         }
         let mut connections = accept_browsers(self.socket, self.tls, AcceptLimits::from(limits), &tasks);
-        let (spawner, limits) = (tasks.clone(), limits.clone());
+        let spawner = tasks.clone();
+        let limits = limits.clone();
         let accepting = async move {
             while let Some(Some(Ok(connection))) = spawner.token().run_until_cancelled(connections.next()).await {
                 spawner.spawn("browser", Box::pin(serve_browser(connection, pages.clone(), limits.clone(), spawner.token().clone())));
@@ -102,7 +103,8 @@ impl Server {
 }
 
 async fn serve_browser(connection: BrowserConnection, pages: Router, limits: ConnectionLimits, stop: CancellationToken) {
-    let (peer, within) = (connection.peer().clone(), limits.request_timeout);
+    let peer = connection.peer().clone();
+    let within = limits.request_timeout;
     let response = service_fn(move |mut request: http::Request<Incoming>| {
         request.extensions_mut().insert(peer.clone());
         pages.clone().oneshot(request.map(|body| limit_arrival(Body::new(body), within)))

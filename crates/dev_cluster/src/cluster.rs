@@ -78,7 +78,8 @@ impl Cluster {
 
     /// Waits until clients can connect. After a long sleep, the control node first has to renew its certificate.
     async fn wait_for_control(&self) -> Result<()> {
-        let (clock, operator) = (RealClock::new(), self.operator(1)?);
+        let clock = RealClock::new();
+        let operator = self.operator(1)?;
         let deadline = clock.monotonic() + RESPONSE_TIMEOUT;
         loop {
             match operator.who_am_i(v1::WhoAmIRequest::default()).await {

@@ -270,7 +270,8 @@ impl Dir<'_> {
             })?;
             write_checked_file(&edge.tls.cert, certificates_pem([certificate.as_slice()]).as_bytes())?;
         }
-        let (name, certificate) = (edge.node.name.clone(), edge.tls.cert.clone());
+        let name = edge.node.name.clone();
+        let certificate = edge.tls.cert.clone();
         let (role, envelope_key) = if edge.only_relays() { (RegisteredRole::Relay, None) } else { (RegisteredRole::Edge, Some(public)) };
         Ok(Registered { id, name, role, certificate, envelope_key })
     }

@@ -212,7 +212,8 @@ mod tests {
     #[test]
     fn replaced_file_has_its_mode_and_follows_no_link_that_was_left_beside_it() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, other) = (dir.path().join("app.env"), dir.path().join("other"));
+        let path = dir.path().join("app.env");
+        let other = dir.path().join("other");
         fs::write(&other, "theirs").unwrap();
         for (access, mode) in [(None, 0o600), (Some(FileAccess { mode: 0o640, owner: None, group: None }), 0o640)] {
             std::os::unix::fs::symlink(&other, dir.path().join(format!("app.env.{}", std::process::id()))).unwrap();

@@ -53,7 +53,8 @@ pub fn describe_caller(principal: &AuditPrincipalLine, shared: &BTreeSet<&str>) 
 
 /// Describes the most specific object that an entry is about, and what has happened to its rollouts.
 pub fn describe_target(entry: &AuditEntryLine, shared: &BTreeSet<&str>) -> String {
-    let (object, rollouts) = (describe_object(entry, shared), &entry.target.rollouts);
+    let object = describe_object(entry, shared);
+    let rollouts = &entry.target.rollouts;
     if rollouts.is_empty() { object } else { format!("{object}: {}", join_first(rollouts, ROLLOUTS_SHOWN)) }
 }
 

@@ -66,7 +66,8 @@ pub fn arrange(nodes: &[FleetNode]) -> Vec<Branch<'_>> {
     for &node in &sorted {
         followers.entry(find_upstream(node)).or_default().push(node);
     }
-    let (mut tree, mut placed) = (Vec::<Branch<'_>>::new(), BTreeSet::new());
+    let mut tree = Vec::<Branch<'_>>::new();
+    let mut placed = BTreeSet::new();
     // Reports of different ages can form a circle. It has no root, so any of its nodes becomes one.
     for root in followers.remove(&None).unwrap_or_default().into_iter().chain(sorted) {
         let mut waiting = vec![(root, None)];
@@ -86,7 +87,8 @@ pub fn arrange(nodes: &[FleetNode]) -> Vec<Branch<'_>> {
 fn count_below(tree: &mut [Branch<'_>]) {
     for index in (0..tree.len()).rev() {
         let Branch { node, parent: Some(parent), below, .. } = tree[index] else { continue };
-        let (sum, pace) = (&mut tree[parent].below, Pace::of(node));
+        let sum = &mut tree[parent].below;
+        let pace = Pace::of(node);
         sum.nodes += below.nodes + 1;
         sum.behind += below.behind + u64::from(pace == Pace::Behind);
         sum.silent += below.silent + u64::from(pace == Pace::Silent);

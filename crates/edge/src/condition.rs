@@ -50,7 +50,9 @@ impl ConditionWatch {
     /// Keeps `reports` up to date until `stop` is cancelled. The follower is told only of changes that matter, and twice a minute.
     pub(crate) async fn run(self: Arc<Self>, reports: watch::Sender<NodeCondition>, stop: CancellationToken) {
         let clock = Arc::clone(self.source.lookup.serving().clock());
-        let (mut told, mut unready_before, mut stale_looks) = (clock.wall().get(), None, 0);
+        let mut told = clock.wall().get();
+        let mut unready_before = None;
+        let mut stale_looks = 0;
         let mut sampler = Sampler::default();
         while stop.run_until_cancelled(sleep_to_beat(&*clock, POLL_INTERVAL)).await.is_some() {
             let measuring = Arc::clone(&self);

@@ -59,7 +59,8 @@ pub(crate) struct Probe {
 impl Upstreams {
     /// Takes relays in order of preference, and control nodes.
     pub fn new(relays: Vec<HostPort>, endpoints: Vec<HostPort>) -> Self {
-        let (count, addresses) = (relays.len(), [relays, endpoints].concat());
+        let count = relays.len();
+        let addresses = [relays, endpoints].concat();
         Self(Arc::new(UpstreamList {
             configured: addresses.len(),
             addresses: Mutex::new(addresses),

@@ -29,7 +29,8 @@ pub(crate) fn start(jobs: &Jobs, serving: Arc<Serving>, upstreams: Upstreams, to
 impl Discovery {
     async fn refresh(&mut self) -> JobResult {
         let Some(served) = self.serving.served_state() else { return Ok(Outcome::Skipped) };
-        let (current, file) = (list_control_nodes(&served.state)?, self.file.clone());
+        let current = list_control_nodes(&served.state)?;
+        let file = self.file.clone();
         self.upstreams.set_discovered(current.addresses());
         if current != self.saved {
             self.saved = tokio::task::spawn_blocking(move || current.write(&file).map(|()| current)).await??;

@@ -103,7 +103,8 @@ impl Edge {
             .map_err(|source| EdgeError::NodeKey { path: node_keys.path(KeyName::Envelope), source })?;
         runtime::prepare_room(data);
         let listen = &config.listen;
-        let (rules, callers_wait) = (Rules::new(&config.peer, &config.unit), !passed.is_empty());
+        let rules = Rules::new(&config.peer, &config.unit);
+        let callers_wait = !passed.is_empty();
         let listeners = Listeners::bind(list_listeners(&config), passed, rules.clone()).await?;
         let (health_listener, health) = bind_tcp("listen.health", listen.health).await?;
         let (relay_listener, relay_address) = match &config.relay {
@@ -120,8 +121,9 @@ impl Edge {
             ClientTls::load(&identity, Expect::AcceptedBy(Arc::new(judge(cluster, Arc::clone(&serving), peers.clone()))))
                 .map(ClientTls::for_node_calls)
         };
-        let (client_tls, relay_tls, renewing_tls) =
-            (load_client(Upstream::control)?, load_client(Upstream::relay)?, load_client(Upstream::renewal)?);
+        let client_tls = load_client(Upstream::control)?;
+        let relay_tls = load_client(Upstream::relay)?;
+        let renewing_tls = load_client(Upstream::renewal)?;
         let port_tls = config.relay.as_ref().map(|_| ServerTls::load(&identity, ClientCertificates::Required)).transpose()?;
         let upstreams = Upstreams::new(config.control.relays.clone(), config.control.endpoints.clone());
         let relay = config.relay.as_ref().map(|wanted| relay::open(wanted, (cluster, node), data.join("feed"), &clock, &disk));
@@ -232,7 +234,8 @@ impl Edge {
         let access_log = start_reports(&config, &lookup, &jobs, &reporter, entropy);
         if let (Some(wanted), Some(listener), Some(tls), Some(relay)) = (&config.relay, relay_listener, port_tls, relay) {
             let limits = AcceptLimits { entrance: listeners.entrance(), ..AcceptLimits::from(&config.connections) };
-            let (serving, upstreams) = (Arc::clone(lookup.serving()), upstreams.clone());
+            let serving = Arc::clone(lookup.serving());
+            let upstreams = upstreams.clone();
             let RelayConfig { tunnels_max, nodes_only, .. } = *wanted;
             let port = RelayPort { listener, tls: tls.with_feed(), limits, tunnels_max, nodes_only, relay, serving, upstreams };
             tasks.spawn("relay", Box::pin(port.serve(tasks.token().child_token())));
@@ -346,7 +349,8 @@ fn renewal(
     entropy: Arc<dyn seams::Entropy>,
 ) -> Renewal {
     let doubted = upstreams.doubted();
-    let (layout, wall_clock) = (Layout::edge(config), Arc::clone(&clock));
+    let layout = Layout::edge(config);
+    let wall_clock = Arc::clone(&clock);
     // This answer has no signature. It counts only once the certificate has expired, because the feed can then no longer send its proof.
     let on_revoked = move || {
         if layout.certificate().is_ok_and(|own| own.is_expired(wall_clock.wall())) {
@@ -397,7 +401,8 @@ fn make_offer(
         pipelined_max: config.limits.lookups_pipelined_max,
         request_timeout: config.connections.request_timeout,
     };
-    let (lookup, name) = (Arc::clone(lookup), config.node.name.clone());
+    let lookup = Arc::clone(lookup);
+    let name = config.node.name.clone();
     let offer = Offer::lookups(lookup, authenticator.clone(), name, limits, readiness, tasks.token().child_token());
     let offer = offer.with_http(crate::local_view::router(Arc::clone(source), authenticator.clone()));
     let status = StatusServer::new(StatusService { source: Arc::clone(source), authenticator });

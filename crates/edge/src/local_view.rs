@@ -28,7 +28,8 @@ pub(crate) fn router(source: Arc<StatusSource>, authenticator: Authenticator) ->
 }
 
 fn read_view(source: &StatusSource, state: &Propagated, consumer: &ConsumerPattern, rules_edition: u64) -> Result<LocalView, RecordError> {
-    let (mut accounts, mut obstacles) = (Vec::new(), Vec::new());
+    let mut accounts = Vec::new();
+    let mut obstacles = Vec::new();
     for row in state::read_all_pages(|after| state.accounts(after, PAGE_MAX, |_| true)) {
         let (account, record) = row?;
         obstacles.extend(source.lookup.serving().is_revoked().then(|| (account, "it was removed or revoked".to_owned())));

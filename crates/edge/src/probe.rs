@@ -21,8 +21,10 @@ const RETRY: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(
 
 /// Runs until it is dropped.
 pub(crate) async fn probe_tunnel(source: Arc<StatusSource>, reporter: Reporter, entropy: Arc<dyn Entropy>) {
-    let (clock, probe) = (&reporter.clock, reporter.upstreams.probe());
-    let (mut due, mut failures) = (Duration::ZERO, 0);
+    let clock = &reporter.clock;
+    let probe = reporter.upstreams.probe();
+    let mut due = Duration::ZERO;
+    let mut failures = 0;
     loop {
         sleep_to_beat(&**clock, POLL_INTERVAL).await;
         // Without a feed, the whole control plane may be down.

@@ -65,7 +65,8 @@ impl RelayPort {
         let mut subscribers = accept_at_relay(listener, tls, limits, tunnels, &tasks);
         let accepting = async {
             while let Some(connection) = subscribers.next().await {
-                let (stop, stream) = (tasks.token().child_token(), serve_connection(connection, Arc::clone(&relay), Arc::clone(&serving)));
+                let stop = tasks.token().child_token();
+                let stream = serve_connection(connection, Arc::clone(&relay), Arc::clone(&serving));
                 tasks.spawn("feed subscriber", Box::pin(async move { stop.run_until_cancelled(stream).await.unwrap_or_default() }));
             }
         };
@@ -89,7 +90,8 @@ async fn wait_for_revocation(serving: &Serving) {
 }
 
 async fn serve_connection(connection: TlsConnection, relay: Arc<Relay>, serving: Arc<Serving>) {
-    let (peer, clock) = (connection.peer().clone(), serving.clock());
+    let peer = connection.peer().clone();
+    let clock = serving.clock();
     let server = FrameServer::new(connection, Arc::new(RealClock::new()));
     let Some((node, certificate)) = peer.certificate().and_then(|certificate| Some((certificate.identity.node()?, certificate))) else {
         return server.reject(RefusedKind::NotRegistered, "replication requires a node certificate".to_owned()).await;

@@ -49,7 +49,8 @@ impl Reporter {
         let mut endpoints = self.upstreams.list_for_calls();
         // The same server comes last. It may be frozen, or the connection may only have outlived its certificate.
         endpoints.sort_by_key(|endpoint| connection.as_ref().is_some_and(|(kept, _)| kept == endpoint));
-        let (mut endpoints, mut error) = (endpoints.into_iter(), "no control node is configured".to_owned());
+        let mut endpoints = endpoints.into_iter();
+        let mut error = "no control node is configured".to_owned();
         while let Some((to, channel)) = connection.take().or_else(|| endpoints.next().map(|to| (to.clone(), self.tls.channel(&to)))) {
             error = match timeout(&*self.clock, deadline, call(channel.clone(), report.clone())).await {
                 Some(Ok(_)) => {

@@ -210,7 +210,8 @@ impl Checks {
 pub(crate) async fn watch(source: Arc<StatusSource>, checks: Arc<Checks>, cancel: CancellationToken) {
     let clock = Arc::clone(source.lookup.serving().clock());
     let mut positions = source.lookup.serving().watch_position();
-    let (mut logged, mut before) = (Vec::new(), Vec::new());
+    let mut logged = Vec::new();
+    let mut before = Vec::new();
     loop {
         let status = source.read_status();
         checks.update(&status);
@@ -238,7 +239,8 @@ pub(crate) async fn watch(source: Arc<StatusSource>, checks: Arc<Checks>, cancel
 
 /// Waits until the edge has a copy that it may serve, and its keys. It waits for at most [`RESPONSIVE_TIMEOUT`], and not if it is revoked.
 pub(crate) async fn wait_until_answering(source: &StatusSource) {
-    let (serving, clock) = (source.lookup.serving(), source.lookup.serving().clock());
+    let serving = source.lookup.serving();
+    let clock = source.lookup.serving().clock();
     let end = clock.monotonic().saturating_add(RESPONSIVE_TIMEOUT);
     loop {
         let status = source.read_status();

@@ -169,7 +169,8 @@ mod tests {
     #[test]
     fn upstream_is_judged_by_the_registry_and_an_expired_one_only_renews() {
         let judged = |record: Option<NodeRecord>, told: &[(u64, &[u8])], expired, renewing| {
-            let (upstream, server) = (upstream(told, renewing), node(CLUSTER, 7));
+            let upstream = upstream(told, renewing);
+            let server = node(CLUSTER, 7);
             upstream.check_certificate(NodeId::new(7), &server, record.as_ref(), upstream.peers.find(NodeId::new(7)), expired)
         };
         let relayed = |record: Option<NodeRecord>| {

@@ -112,7 +112,8 @@ impl Workers {
             match self.fetch(endpoint, hash).await {
                 Ok(content) => {
                     // A new file is the moment to remove those that no version names any more.
-                    let (kept, mut named) = (content.clone(), self.served()?.state.worker_scripts().map_err(corrupt)?);
+                    let kept = content.clone();
+                    let mut named = self.served()?.state.worker_scripts().map_err(corrupt)?;
                     named.insert(hash);
                     self.files.run(move |files| files.put(&kept).and_then(|_| files.keep_only(&named))).await.map_err(unusable)?;
                     return Ok(content);
@@ -162,7 +163,8 @@ impl IntoResponse for JsonError {
 
 /// Answers with the plan. A caller who has it already, and says how long to wait, gets the next one as soon as there is one.
 async fn plan(State(workers): State<Arc<Workers>>, request: Request) -> Result<Response, JsonError> {
-    let (peer, mut rules) = (request.extensions().get::<Peer>().cloned(), workers.authenticator.watch_rules());
+    let peer = request.extensions().get::<Peer>().cloned();
+    let mut rules = workers.authenticator.watch_rules();
     let known = request.headers().get(header::IF_NONE_MATCH).cloned();
     let wait = parse_wait(request.uri().query().unwrap_or_default())?;
     let clock = workers.serving.clock();
@@ -322,9 +324,11 @@ fn version_plan(
     record: &WorkerVersionRecord,
     bound: &[BindingPlan],
 ) -> Result<VersionPlan, RecordError> {
-    let (content, mut bindings) = (&record.content, Vec::new());
+    let content = &record.content;
+    let mut bindings = Vec::new();
     for binding in &content.bindings {
-        let (name, path) = (binding.name.clone(), secret_path(consumer, &binding.name));
+        let name = binding.name.clone();
+        let path = secret_path(consumer, &binding.name);
         bindings.push(match &binding.target {
             WorkerTarget::Secret { store, name: secret_name, .. } => {
                 BindingPlan::Secret { name, store_id: store.to_string(), secret_name: secret_name.to_string(), path }

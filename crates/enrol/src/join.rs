@@ -129,7 +129,8 @@ pub async fn describe_token(
     let tls = ClientTls::joining(token.cluster(), token.ca())?.for_node_calls();
     let deadline = clock.monotonic().saturating_add(within);
     loop {
-        let (mut attempts, mut may_pass) = (Vec::new(), false);
+        let mut attempts = Vec::new();
+        let mut may_pass = false;
         for endpoint in endpoints {
             let request = DescribeJoinRequest { token: token.expose_secret().to_vec() };
             match await_response(clock, EnrolClient::new(tls.channel(endpoint)).describe(request)).await {
@@ -157,7 +158,8 @@ async fn ask_until_admitted<'a>(
     let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     loop {
         let request = options.proof.add_to(request.clone())?;
-        let (mut attempts, mut believed) = (Vec::new(), options.endpoints.is_empty());
+        let mut attempts = Vec::new();
+        let mut believed = options.endpoints.is_empty();
         for endpoint in options.endpoints {
             let mut client = EnrolClient::new(tls.channel(endpoint));
             match await_response(options.clock, client.join(request.clone())).await {
@@ -205,7 +207,8 @@ impl CheckedReply {
     fn check(options: &JoinOptions<'_>, endpoint: &HostPort, reply: &JoinReply) -> Result<Self, EnrolError> {
         let wrong = |detail: &str| EnrolError::Reply { endpoint: endpoint.to_string(), detail: detail.to_owned() };
         let pin = options.proof.pin();
-        let (cluster, node) = (pin.cluster, NodeId::new(reply.node));
+        let cluster = pin.cluster;
+        let node = NodeId::new(reply.node);
         let certificates: Vec<Vec<u8>> = reply.certificates.iter().map(|der| der.to_vec()).collect();
         let leaf = PeerCertificate::read(certificates.first().ok_or_else(|| wrong("it contains no certificate"))?)?;
         if leaf.identity != (PeerIdentity::Node { cluster, node }) || leaf.public_key != options.key.public_key() {
@@ -325,12 +328,15 @@ mod tests {
             signers: at("signers"),
             peers: at("peers"),
         };
-        let (clock, entropy) = (ManualClock::at(NOW), SimEntropy::new(1));
+        let clock = ManualClock::at(NOW);
+        let entropy = SimEntropy::new(1);
         let (issuer, _) = Issuer::create("CA", Validity::lease(NOW, DAY)).unwrap();
         let (stranger, _) = Issuer::create("another CA", Validity::lease(NOW, DAY)).unwrap();
         let token = JoinToken::generate(&entropy, CLUSTER, issuer.fingerprint(), signers(1).hash(CLUSTER));
-        let (key, other) = (NodeKey::generate().unwrap(), NodeKey::generate().unwrap());
-        let (name, endpoint) = ("edge-1".parse().unwrap(), "control-1:7400".parse().unwrap());
+        let key = NodeKey::generate().unwrap();
+        let other = NodeKey::generate().unwrap();
+        let name = "edge-1".parse().unwrap();
+        let endpoint = "control-1:7400".parse().unwrap();
         let pair = NodeKeyPair::generate(&entropy).unwrap();
         let options = JoinOptions {
             key: &key,

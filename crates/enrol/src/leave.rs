@@ -35,7 +35,8 @@ pub async fn leave(
 ) -> Result<String, EnrolError> {
     let judge = AnyControlNode { cluster: layout.certificate()?.identity.cluster(), peers: Peers::read(&layout.peers)? };
     let tls = ClientTls::load(identity, Expect::AcceptedBy(Arc::new(judge)))?.for_node_calls();
-    let (end, mut backoff) = (clock.monotonic().saturating_add(within), Backoff::new(RETRY_MIN, RETRY_MAX));
+    let end = clock.monotonic().saturating_add(within);
+    let mut backoff = Backoff::new(RETRY_MIN, RETRY_MAX);
     loop {
         let mut attempts = Vec::new();
         for endpoint in endpoints {

@@ -254,7 +254,8 @@ impl Renewal {
         self.require_serving_certificate(memory);
         self.replace_keys_when_due(memory).await;
         let Some(held) = memory.held.clone() else { return POLL_INTERVAL };
-        let (now, life) = (self.now(), held.not_after.since(held.not_before));
+        let now = self.now();
+        let life = held.not_after.since(held.not_before);
         self.report_validity(memory, &held, now);
         let is_early = now < held.not_before;
         if std::mem::replace(&mut memory.was_early, is_early) != is_early {
@@ -368,7 +369,8 @@ impl Renewal {
             Err(error) => tracing::error!(node = %self.name, %error, "this node's certificate cannot be read"),
         }
         if let Some(held) = &memory.held {
-            let (end, now) = (held.not_after.get() as f64, self.now().get() as f64);
+            let end = held.not_after.get() as f64;
+            let now = self.now().get() as f64;
             metrics::gauge!("cinnabar_certificate_expiry_seconds", "node" => self.name.to_string()).set((end - now) / 1e3);
         }
     }
@@ -493,7 +495,8 @@ impl Renewal {
     }
 
     fn log_failure(&self, held: &PeerCertificate, error: &EnrolError, again_in: Duration) {
-        let (now, life) = (self.now(), held.not_after.since(held.not_before));
+        let now = self.now();
+        let life = held.not_after.since(held.not_before);
         let left = held.not_after.since(now);
         let error = types::with_causes(error);
         if held.is_expired(now) {

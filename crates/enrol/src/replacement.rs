@@ -48,7 +48,9 @@ impl KeyReplacement {
         if read_newest_key(&self.keys).ok()? != held.public_key {
             return Some(ReplacementStep::Certify);
         }
-        let (state, node, report) = (self.holder.read_state()?, held.identity.node()?, self.keys.report());
+        let state = self.holder.read_state()?;
+        let node = held.identity.node()?;
+        let report = self.keys.report();
         // Below this level, the node may go back to a release that cannot read several keys.
         state.settings().ok()?.filter(|settings| settings.feature_level >= CommandKind::ReplaceNodeKeys.level())?;
         let registered = state.node(node).ok()?.filter(|record| record.revoked.is_none())?.public_key;

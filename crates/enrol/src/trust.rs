@@ -58,7 +58,8 @@ impl Trust {
 
     /// Returns true if this list should replace a file's content. It must have a later version, or the same version with fewer CAs left.
     pub fn supersedes(&self, pem: &str) -> bool {
-        let (version, count) = (trust_version(pem), pem.matches("-----BEGIN CERTIFICATE-----").count());
+        let version = trust_version(pem);
+        let count = pem.matches("-----BEGIN CERTIFICATE-----").count();
         !self.certificates.is_empty() && (self.version > version || self.version == version && self.certificates.len() < count)
     }
 
@@ -98,7 +99,8 @@ mod tests {
         let path = dir.path().join("ca.pem");
         let validity = Validity::lease(UnixMillis::new(1_800_000_000_000), Duration::from_secs(3600));
         let authority = |name: &str| Issuer::create(name, validity).unwrap().0.certificate().to_vec();
-        let (old, new) = (authority("1"), authority("2"));
+        let old = authority("1");
+        let new = authority("2");
         write_secret_file(&path, certificates_pem([old.as_slice()]).as_bytes()).unwrap();
         assert_eq!(Trust::version_in(&path), 0);
         let second = Trust::from_reply(2, [new.clone(), b"no certificate".to_vec()]).unwrap();

@@ -285,8 +285,10 @@ async fn authorities_that_the_state_does_not_come_to_name_are_believed_for_a_whi
     let forged = |version| Trust { version, certificates: vec![own.certificate().to_vec()] };
     assert!(real.write_if_newer(&ca).unwrap());
     let thief = Arc::new(Thief(fixture.authority.clone(), Mutex::new(Some(forged(u32::MAX)))));
-    let (named, taken) = (real.clone(), Arc::new(AtomicUsize::new(0)));
-    let (taking, path) = (taken.clone(), ca.clone());
+    let named = real.clone();
+    let taken = Arc::new(AtomicUsize::new(0));
+    let taking = taken.clone();
+    let path = ca.clone();
     let renewal = Renewal {
         layout: fixture.layout.clone(),
         identity: (&fixture.layout.tls).into(),

@@ -334,7 +334,8 @@ impl Acks {
             let now = self.now();
             self.lock().rows.range(first..).find(|(node, row)| awaited(**node, row, now)).map(|(node, _)| *node)
         };
-        let (mut changed, mut first) = (self.changed.changes(), NodeId::new(0));
+        let mut changed = self.changed.changes();
+        let mut first = NodeId::new(0);
         while let Some(node) = find_from(first) {
             first = node;
             changed.changed().await;
@@ -409,7 +410,8 @@ impl Acks {
         let now = self.now();
         let inner = self.lock();
         let changed = inner.changes.range(after.saturating_add(1)..).take(most);
-        let (mut reports, mut version) = (Vec::new(), after);
+        let mut reports = Vec::new();
+        let mut version = after;
         for (changed, node) in changed {
             version = *changed;
             reports.extend(inner.rows.get(node).and_then(|row| row.report_own(*node, now)));

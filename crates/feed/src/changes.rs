@@ -102,7 +102,8 @@ mod tests {
         let order = Arc::new(Mutex::new(Vec::new()));
         let mut waiting = futures::stream::FuturesUnordered::new();
         for number in 0..20 {
-            let (mut changes, order) = (changing.changes(), order.clone());
+            let mut changes = changing.changes();
+            let order = order.clone();
             waiting.push(async move {
                 changes.changed().await;
                 order.lock().push(number);

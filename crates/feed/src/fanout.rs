@@ -167,7 +167,8 @@ impl Fanout {
 
     /// Takes the change sets that lead to `state`, and wakes the streams.
     pub(crate) fn advance(&self, sets: &[Arc<ChangeSet>], state: &Propagated, sealing: Sealing, touched: &Touched) {
-        let (point, is_sealed) = (signing_point(state, &sealing), !matches!(sealing, Sealing::Skipped));
+        let point = signing_point(state, &sealing);
+        let is_sealed = !matches!(sealing, Sealing::Skipped);
         let may_serve = touched.has_registry().then(|| match &self.key {
             Some(key) => key.select(state, self.options.node).is_some(),
             None => is_sealed && !is_revoked(state, self.options.node),
@@ -361,7 +362,9 @@ impl Fanout {
     pub(crate) fn batch_frames(&self, from: Position, tail: Tail) -> Arc<[Frame]> {
         let signed = &mut *self.signed.lock();
         get_or_make(&mut signed.batches, (from, tail.end.position), || {
-            let (mut batches, mut batch, mut bytes) = (Vec::new(), proto::Batch::default(), 0);
+            let mut batches = Vec::new();
+            let mut batch = proto::Batch::default();
+            let mut bytes = 0;
             for set in tail.sets {
                 if bytes > 0 && bytes + set.len() > self.options.batch_bytes_max {
                     batches.push(std::mem::take(&mut batch));

@@ -142,7 +142,8 @@ fn register_counters() {
 impl Publisher {
     pub fn new(options: PublisherOptions, key: SigningKey, parts: PublisherParts, state: &State) -> Arc<Self> {
         register_counters();
-        let (PublisherParts { clock, offload, handover, acks }, key) = (parts, Arc::new(Signers::new(key)));
+        let PublisherParts { clock, offload, handover, acks } = parts;
+        let key = Arc::new(Signers::new(key));
         let fanout = Fanout::new(options, Some(key.clone()), clock, offload, acks);
         let applied =
             Applied { state: state.clone(), waiting: Vec::new(), released: None, is_unsealed: false, tick: None, unsigned_since: None };

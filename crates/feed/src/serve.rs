@@ -87,7 +87,8 @@ async fn serve(
     session: &Session,
     wanted: &Wanted<'_>,
 ) -> Result<(), ServeEnd> {
-    let (fanout, node) = (source.fanout(), session.node);
+    let fanout = source.fanout();
+    let node = session.node;
     let _permit = fanout.take_permit().ok_or_else(|| reject(RefusedKind::Busy, "replication stream limit reached"))?;
     let hello = admit::receive_hello(receiver, fanout, session).await?;
     let greeting = Greeting::read(&hello)?;
@@ -106,7 +107,8 @@ async fn serve(
         wanted.update(below);
     }
     drop(hello);
-    let (level, is_relay) = (greeting.level, greeting.is_relay);
+    let level = greeting.level;
+    let is_relay = greeting.is_relay;
     let downward = Downward::new(sender, source, node, wanted, &upward, greeting);
     let Err(end) = tokio::select! {
         biased;

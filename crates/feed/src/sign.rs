@@ -262,7 +262,8 @@ impl Trust {
     /// in `state`. It also notes which members the registry of `state` has revoked. If `state` has a newer generation, the check starts at
     /// that generation's first set, which the recovery key must have signed for.
     pub(crate) fn follow(&self, state: &Propagated) -> Result<Self, Fault> {
-        let (version, generation) = (set_in_force(state), state.generation());
+        let version = set_in_force(state);
+        let generation = state.generation();
         let known = self.set.as_ref().filter(|_| generation == self.generation);
         let trusted = known.map_or(0, |set| set.version);
         if version == 0 || version < trusted {
@@ -336,7 +337,8 @@ impl Trust {
 
     /// Checks that a member of the current set made this signature, and that its node is not revoked.
     pub(crate) fn verify<T: Statement>(&self, what: &'static str, at: Position, signed: &Signed<T>) -> Result<(), Fault> {
-        let (signer, got) = (signed.signer, signed.signer_set);
+        let signer = signed.signer;
+        let got = signed.signer_set;
         let want = self.set.as_ref().map_or(0, |set| set.version);
         let set = self.set.as_ref().filter(|_| got == want).ok_or(Fault::WrongSignerSet { what, at, got, want })?;
         let key = set.key_of(signer).ok_or(Fault::UnknownSigner { what, at, signer, set: want })?;
@@ -479,7 +481,8 @@ mod tests {
 
     #[test]
     fn revocation_is_believed_by_the_signature_of_a_set_that_descends_from_the_one_known() {
-        let (first, second) = (set(1, 1, &[1, 2]), signed_by(set(2, 1, &[2, 3]), &[1]));
+        let first = set(1, 1, &[1, 2]);
+        let second = signed_by(set(2, 1, &[2, 3]), &[1]);
         let mut trust = Trust::new(CLUSTER, Anchor::from_signer_set(CLUSTER, &first));
         trust.set = Some(Arc::new(first.clone()));
         let rejected = |cluster: ClusterId, signer: u64, version: u32, sets: &[&SignerSetRecord]| proto::Refused {

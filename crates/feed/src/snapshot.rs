@@ -55,7 +55,10 @@ impl Cut {
         let hashes = state.bucket_hashes();
         let held = base.map_or_else(|| Propagated::empty().bucket_hashes(), |(_, base)| base.bucket_hashes());
         let mut chunks = Vec::new();
-        let (mut chunk, mut bytes, mut records_bytes, mut memory_bytes) = (Vec::new(), 0, 0, 0);
+        let mut chunk = Vec::new();
+        let mut bytes = 0;
+        let mut records_bytes = 0;
+        let mut memory_bytes = 0;
         for bucket in (0..BUCKETS).filter(|bucket| hashes[usize::from(*bucket)] != held[usize::from(*bucket)]) {
             let mut size = 0;
             for (key, content) in state.bucket_records(bucket..bucket + 1) {

@@ -139,7 +139,8 @@ impl Window {
         // A replay may repeat change sets that the window has already.
         let old_tip = self.tip.position;
         for set in sets.iter().skip_while(|set| set.header.position <= old_tip) {
-            let (position, previous) = (set.header.position, set.header.previous);
+            let position = set.header.position;
+            let previous = set.header.previous;
             if previous != self.tip.chain_hash {
                 self.entries.clear();
                 self.bytes = 0;
@@ -148,7 +149,8 @@ impl Window {
             self.add_chain_point_if_due(position, set.hash);
             self.tip.position = position;
             self.tip.chain_hash = set.hash;
-            let (encoded, time) = (set.encoded().clone(), set.header.time);
+            let encoded = set.encoded().clone();
+            let time = set.header.time;
             self.entries.push_back(Entry { position, previous, hash: set.hash, encoded, signable: None, seal: None, time });
         }
         if tip.chain_hash != self.tip.chain_hash {
@@ -256,7 +258,9 @@ impl Window {
     }
 
     fn collect_tail(&self, skip: usize, bytes_max: usize) -> Option<Tail> {
-        let (mut bytes, mut take, mut end) = (0, 0, None);
+        let mut bytes = 0;
+        let mut take = 0;
+        let mut end = None;
         for (index, entry) in (skip..).zip(self.entries.range(skip.min(self.entries.len())..)) {
             bytes += entry.encoded.len();
             if bytes > if end.is_some() { bytes_max } else { UNSIGNED_BYTES_MAX } {
@@ -298,7 +302,8 @@ impl Window {
     /// Adds a chain point for the tip, and makes [`Window::add_chain_point_if_due`] add one for each revision up to the next regular chain
     /// point. It drops the oldest dense runs if there are too many.
     fn begin_at_tip(&mut self) {
-        let (every, tip) = (self.limits.chain_point_every.max(1), self.tip.position.revision.get());
+        let every = self.limits.chain_point_every.max(1);
+        let tip = self.tip.position.revision.get();
         if tip == 0 {
             // No other history can part from this one before the first change set.
             return;

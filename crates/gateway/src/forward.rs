@@ -104,7 +104,8 @@ impl Gateway {
     }
 
     async fn report_to_rollouts(&self, upstream: &Upstream, keys: &[Key], answer: &mut Response<PeekedBody>) {
-        let (health, status) = (&upstream.key_health, answer.status());
+        let health = &upstream.key_health;
+        let status = answer.status();
         if keys.iter().any(|key| key.candidate.is_some()) {
             let body = if health.needs_body(status) { answer.body_mut().peek().await } else { Vec::new() };
             let Some(result) = health.judge(status, &body) else { return };
@@ -172,7 +173,8 @@ impl Gateway {
 
 /// Checks method and path against the upstream's rules, and returns the URI to call.
 fn route(upstream: &Upstream, head: &Parts, path: &str, record: &mut Record) -> Result<Uri, RequestError> {
-    let (path, query) = (SafePath::check(upstream.shorten(path)).ok_or(RequestError::BadPath)?, head.uri.query());
+    let path = SafePath::check(upstream.shorten(path)).ok_or(RequestError::BadPath)?;
+    let query = head.uri.query();
     if !upstream.allows(&head.method, &path) {
         record.note_denied_path(head.method.as_str(), path.raw());
         return Err(RequestError::PathNotAllowed);

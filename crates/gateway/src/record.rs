@@ -63,8 +63,10 @@ impl Record {
 
 impl Drop for Record {
     fn drop(&mut self) {
-        let (caller, upstream) = (self.caller.take().unwrap_or_default(), self.upstream.take().unwrap_or_default());
-        let (status, ms) = (self.status.map(|status| status.as_u16()), self.clock.monotonic().as_micros() as f64 / 1000.0);
+        let caller = self.caller.take().unwrap_or_default();
+        let upstream = self.upstream.take().unwrap_or_default();
+        let status = self.status.map(|status| status.as_u16());
+        let ms = self.clock.monotonic().as_micros() as f64 / 1000.0;
         let Self { outcome, key_version, ref cause, has_masked, .. } = *self;
         if caller.is_empty() {
             // Strangers must not be able to fill the log.

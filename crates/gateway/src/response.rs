@@ -26,7 +26,8 @@ pub(crate) struct Filtered {
 
 pub(crate) async fn filter_response(answer: Response<PeekedBody>, keys: Vec<Key>, record: &mut Record) -> Result<Filtered, RequestError> {
     let (head, mut body) = answer.into_parts();
-    let (status, mut headers) = (head.status, head.headers);
+    let status = head.status;
+    let mut headers = head.headers;
     if matches!(status.as_u16(), 401 | 403 | 407) && !keys.is_empty() {
         let code = error_code::read_error_code(&body.peek().await).filter(|code| Masker::new(keys).mask_text(code.as_bytes()).is_none());
         record.cause.clone_from(&code);

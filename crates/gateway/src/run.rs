@@ -75,8 +75,10 @@ pub async fn run(config: GatewayConfig, metrics: Metrics) -> Result<Running, Run
     let sockets = upstreams.sockets().map(|socket| Ok((Arc::new(socket.clone()), bind_socket(socket)?)));
     let sockets = sockets.collect::<Result<Vec<_>, RunError>>()?;
 
-    let (tasks, readiness) = (TokioSpawn::new(Handle::current(), CancellationToken::new()), Readiness::new());
-    let (upstreams, callers) = (Arc::new(RwLock::new(upstreams)), Arc::new(Callers::new(&config.limits)));
+    let tasks = TokioSpawn::new(Handle::current(), CancellationToken::new());
+    let readiness = Readiness::new();
+    let upstreams = Arc::new(RwLock::new(upstreams));
+    let callers = Arc::new(Callers::new(&config.limits));
     let remote = RemoteLink::new(&config, http_address.port()).map_err(|message| RunError::Config { key: "edge", message })?;
     let make_edge = || Edge::new(&config, remote.clone());
     let make = || Ok(Gateway::new(&config, make_edge(), upstreams.clone(), callers.clone(), pooled_client(config.ca_file.as_deref())?));
@@ -135,7 +137,8 @@ fn serve_listener<S: AsyncRead + AsyncWrite + Unpin + Send + 'static>(
             let Ok(stream) = accepted else { continue };
             let origin = Origin { socket: socket.clone(), peer: stream.peer().clone(), activity: Activity::default() };
             let ServingThread { gateway, tasks } = threads.choose();
-            let (gateway, stop) = (gateway.clone(), tasks.token().child_token());
+            let gateway = gateway.clone();
+            let stop = tasks.token().child_token();
             let serving = async move {
                 match move_here(stream) {
                     Ok(stream) => serve_connection(gateway, origin, stream, stop).await,

@@ -39,7 +39,8 @@ impl ServingThreads {
             Ok(ServingThread { gateway: Arc::new(make()?), tasks: tasks.on_runtime(handle.clone()) })
         };
         let count = thread::available_parallelism().map_or(1, NonZero::get).min(THREADS_MAX);
-        let (first, others) = (start_one()?, (1..count).map(|_| start_one()).collect::<Result<_, RunError>>()?);
+        let first = start_one()?;
+        let others = (1..count).map(|_| start_one()).collect::<Result<_, RunError>>()?;
         Ok(Self { first, others, _end_threads: end_threads })
     }
 

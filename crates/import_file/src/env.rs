@@ -358,7 +358,8 @@ fn read_to_line_end(rest: &mut Cursor<'_>) -> Result<String, String> {
 /// `\n`, which shells never write there.
 fn read_shell_word(rest: &mut Cursor<'_>) -> Result<String, String> {
     let mut value = Zeroizing::new(Vec::new());
-    let (mut quote, mut was_quoted) = (None, false);
+    let mut quote = None;
+    let mut was_quoted = false;
     while let Some(character) = rest.peek() {
         if quote.is_none() && matches!(character, ' ' | '\t' | '\n') {
             break;

@@ -66,8 +66,12 @@ fn recognise_other_file(members: &[(String, Part)]) -> Option<&'static str> {
 
 /// Reads one secret from the members of its object. In an array the name is one of them.
 fn read_secret(line: usize, key: Option<String>, members: Vec<(String, Part)>, parsed: &mut ParsedFile) {
-    let (mut name, mut value, mut scopes, mut comment) = (key.clone(), None, None, None);
-    let (mut faults, mut unknown) = (Vec::new(), Vec::new());
+    let mut name = key.clone();
+    let mut value = None;
+    let mut scopes = None;
+    let mut comment = None;
+    let mut faults = Vec::new();
+    let mut unknown = Vec::new();
     for (member, part) in members {
         match (member.as_str(), part.node) {
             ("name", _) if key.is_some() => faults.push("the key is already the secret's name, so delete `name`".to_owned()),
@@ -227,7 +231,8 @@ impl<'de> Visitor<'de> for TreeReader<'_> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut sequence: A) -> Result<Part, A::Error> {
-        let (line, mut parts) = (self.0.get(), Vec::new());
+        let line = self.0.get();
+        let mut parts = Vec::new();
         while let Some(part) = sequence.next_element_seed(self)? {
             parts.push(part);
         }
@@ -235,7 +240,8 @@ impl<'de> Visitor<'de> for TreeReader<'_> {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Part, A::Error> {
-        let (line, mut members) = (self.0.get(), Vec::new());
+        let line = self.0.get();
+        let mut members = Vec::new();
         while let Some(name) = map.next_key()? {
             let line = self.0.get();
             members.push((name, Part { line, ..map.next_value_seed(self)? }));
@@ -250,7 +256,8 @@ mod tests {
 
     #[test]
     fn json_is_read_in_its_three_shapes() {
-        let (workers, both) = (vec!["workers".to_owned()], vec!["workers".to_owned(), "ai_gateway".to_owned()]);
+        let workers = vec!["workers".to_owned()];
+        let both = vec!["workers".to_owned(), "ai_gateway".to_owned()];
         for (text, wanted) in [
             (r#"{"A": "1", "B": "two\nlines"}"#, vec![("A", "1", None, None), ("B", "two\nlines", None, None)]),
             (

@@ -10,7 +10,8 @@ pub struct Mount {
 
 /// Returns none for any other secrets engine than KV. Reading from one could create credentials.
 pub fn read_mount(response: &str) -> Option<Mount> {
-    let (path, engine): (String, String) = (read_field(response, &["data", "path"])?, read_field(response, &["data", "type"])?);
+    let path: String = read_field(response, &["data", "path"])?;
+    let engine: String = read_field(response, &["data", "type"])?;
     let is_versioned = read_field::<String>(response, &["data", "options", "version"]).is_some_and(|version| version == "2");
     matches!(engine.as_str(), "kv" | "generic").then(|| Mount { path: path.trim_end_matches('/').to_owned(), is_versioned })
 }

@@ -52,8 +52,10 @@ impl CommandKeeper {
 
     /// A library that crashes or hangs takes only the child with it, and every call has a fresh login.
     pub(crate) fn pkcs11(config: &KeeperConfig) -> Self {
-        let (module, pin_file) = (config.module.clone().unwrap_or_default(), config.pin_file.clone().unwrap_or_default());
-        let (token, key) = (config.token.as_deref().unwrap_or_default(), config.key.as_deref().unwrap_or_default());
+        let module = config.module.clone().unwrap_or_default();
+        let pin_file = config.pin_file.clone().unwrap_or_default();
+        let token = config.token.as_deref().unwrap_or_default();
+        let key = config.key.as_deref().unwrap_or_default();
         let arguments = [
             "keeper".to_owned(),
             "pkcs11".to_owned(),

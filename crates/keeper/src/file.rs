@@ -31,7 +31,8 @@ impl FileKeeper {
         // A key in text form gains and loses its line break when people copy it.
         let key = if bytes.is_ascii() { bytes.trim_ascii() } else { &bytes };
         if key.len() < KEY_BYTES {
-            let (path, got) = (self.path.display(), key.len());
+            let path = self.path.display();
+            let got = key.len();
             return Err(CallError::Failed(format!("{path} has {got} bytes, but a key needs at least {KEY_BYTES} random bytes")));
         }
         Ok(Zeroizing::new(key.to_vec()))

@@ -41,7 +41,8 @@ impl Keepers {
 
     /// Makes a file with a new id and a new lock key, and a proven slot for every keeper. It writes nothing.
     pub(crate) async fn lock(&self, content: Content) -> Result<OpenFile, KeeperError> {
-        let (id, key) = (Context(self.entropy.id()), LockKey::generate(&*self.entropy));
+        let id = Context(self.entropy.id());
+        let key = LockKey::generate(&*self.entropy);
         let mut slots = Vec::new();
         for config in &self.configs {
             let slot = self.make_slot(config, id, &key).await;

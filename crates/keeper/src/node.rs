@@ -96,7 +96,8 @@ impl NodeKeys {
     pub(crate) fn new(files: KeyFiles, keepers: Keepers, config_file: Option<ConfigFile>, held: Held, by_recovery_key: bool) -> Self {
         let mut report = Report { keepers: list_keepers(&keepers, None), opened_by_recovery_key: by_recovery_key, ..Report::default() };
         describe_file(&mut report, &held);
-        let (keys, report) = (Mutex::new(held.keys().clone()), Mutex::new(report));
+        let keys = Mutex::new(held.keys().clone());
+        let report = Mutex::new(report);
         Self(Arc::new(Shared { files, clock: keepers.clock.clone(), config_file, turn: Current { keepers, held }.into(), keys, report }))
     }
 
@@ -224,7 +225,8 @@ impl NodeKeys {
 
     async fn renew_slots_in_turn(&self, current: &mut Current) {
         let (Held::Locked(open), false) = (&current.held, current.keepers.configs.is_empty()) else { return };
-        let (keepers, round) = (current.keepers.clone(), open.content.locked.round);
+        let keepers = current.keepers.clone();
+        let round = open.content.locked.round;
         if let Err(error) = self.lock_with(current, keepers, round).await {
             tracing::error!(error = types::with_causes(&error), "cannot update the slots in the encrypted key file; retrying");
             if let KeeperError::CannotLock { keeper, problem } = error {
@@ -234,7 +236,8 @@ impl NodeKeys {
     }
 
     async fn lock_with(&self, current: &mut Current, keepers: Keepers, round: u64) -> Result<(), KeeperError> {
-        let (files, locked) = (&self.0.files, Locked { round, at: keepers.clock.wall() });
+        let files = &self.0.files;
+        let locked = Locked { round, at: keepers.clock.wall() };
         let is_protected = matches!(&current.held, Held::Locked(open) if open.content.is_protected);
         let content = Content { locked, is_protected, recovery: current.held.recovery().cloned(), keys: current.held.keys().clone() };
         let open = keepers.lock(content).await?;

@@ -55,7 +55,8 @@ impl KeyStore {
     }
 
     fn new(files: KeyFiles, keepers: &[KeeperConfig], load_keepers: fn(&Path) -> Result<Vec<KeeperConfig>, ConfigError>) -> Self {
-        let (keepers, new_keys) = (Keepers::new(keepers.to_vec()), PrivateKeys::default());
+        let keepers = Keepers::new(keepers.to_vec());
+        let new_keys = PrivateKeys::default();
         Self { files, keepers, load_keepers, config_file: None, new_keys, recovery_slot: None, recovery_key: None }
     }
 
@@ -132,7 +133,9 @@ impl KeyStore {
 
     /// Has each keeper open the locked file, if there is one, and wrap and unwrap a key that is then thrown away. It writes nothing.
     pub async fn try_keepers(&self) -> Result<Vec<KeeperTestResult>, KeeperError> {
-        let (file, entropy, mut trials) = (self.files.read_locked()?, &*self.keepers.entropy, Vec::new());
+        let file = self.files.read_locked()?;
+        let entropy = &*self.keepers.entropy;
+        let mut trials = Vec::new();
         for config in &self.keepers.configs {
             let opened = match &file {
                 Some(file) => Some(self.keepers.open(config, file).await.map(drop)),
@@ -142,7 +145,8 @@ impl KeyStore {
             let has_slot = file.as_ref().is_some_and(|file| file.slot(&config.name).is_some());
             let old_slot = opened.as_ref().and_then(|opened| opened.as_ref().err()).filter(|_| has_slot).map(ToString::to_string);
             let new_slot = self.keepers.make_slot(config, Context(entropy.id()), &LockKey::generate(entropy)).await.err();
-            let (works, opens_file) = (new_slot.is_none(), opened.map(|opened| opened.is_ok()));
+            let works = new_slot.is_none();
+            let opens_file = opened.map(|opened| opened.is_ok());
             let problem = new_slot.map(|problem| problem.to_string()).or(old_slot);
             trials.push(KeeperTestResult { name: config.name.clone(), kind: config.kind, works, opens_file, problem });
         }

@@ -90,8 +90,10 @@ impl Serving {
     /// Brings the accesses up to date, and locks them.
     pub fn collect_accesses(&self) -> MutexGuard<'_, Accesses> {
         let mut accesses = self.accesses.lock();
-        let (new_rows, view) = (self.table.take_new_rows(), self.view());
-        let (now, state) = (Moment::read(&**self.clock()), view.as_ref().map(|view| &view.state));
+        let new_rows = self.table.take_new_rows();
+        let view = self.view();
+        let now = Moment::read(&**self.clock());
+        let state = view.as_ref().map(|view| &view.state);
         let mut names = NameFinder::default();
         for row in new_rows {
             let name = state.and_then(|state| names.find(state, &row.access).ok()).unwrap_or_default();
@@ -112,11 +114,14 @@ impl Serving {
 
     /// Returns the events that are due, and the number of lookups that found no room. A new row is due at once, and repeats `every` so often.
     pub fn take_access_events(&self, every: Duration) -> (Vec<AccessEvent>, u64) {
-        let (mut accesses, now, mut events) = (self.collect_accesses(), self.clock().monotonic(), Vec::new());
+        let mut accesses = self.collect_accesses();
+        let now = self.clock().monotonic();
+        let mut events = Vec::new();
         accesses.rows.retain_mut(|tracked| {
             let is_closed = now >= tracked.last.monotonic + ROW_IDLE_MAX && self.table.close(&tracked.row);
             if let Some((count, first)) = tracked.unlogged.take_if(|_| is_closed || tracked.logged.is_none_or(|at| now >= at + every)) {
-                let (KnownName { account_name, secret, binding, .. }, access) = (tracked.name.clone(), tracked.row.access.clone());
+                let KnownName { account_name, secret, binding, .. } = tracked.name.clone();
+                let access = tracked.row.access.clone();
                 events.push(AccessEvent { access, account_name, secret, binding, count, first, last: tracked.last.wall });
                 tracked.logged = Some(now);
             }

@@ -109,7 +109,8 @@ impl Checkpoint {
         if let Some(age) = self.received {
             return Age::Known(age.saturating_add(elapsed));
         }
-        let (wall, least) = (clock.wall(), self.passed.since(self.time).saturating_add(elapsed));
+        let wall = clock.wall();
+        let least = self.passed.since(self.time).saturating_add(elapsed);
         if wall >= self.over { Age::Known(wall.since(self.time).max(least)) } else { Age::AtLeast(least) }
     }
 
@@ -168,7 +169,8 @@ mod tests {
         let clock = ManualClock::at(at(0));
         let checkpoint = Checkpoint::restored(at(10_000), at(12_000), at(12_000), &clock);
         assert_eq!(checkpoint.age(&clock), Age::AtLeast(Duration::from_secs(2)));
-        let (demand, week) = (Duration::MAX, Duration::from_secs(7 * 86_400));
+        let demand = Duration::MAX;
+        let week = Duration::from_secs(7 * 86_400);
         assert!(!checkpoint.age(&clock).within(demand) && checkpoint.age(&clock).may_be_within(week));
         clock.advance(Duration::from_secs(3));
         assert_eq!(checkpoint.age(&clock), Age::AtLeast(Duration::from_secs(5)));

@@ -260,7 +260,8 @@ impl Fixture {
             (record.current, record.newest) = (newest, newest);
             name = Some(record.name.clone());
         });
-        let (domain, name) = (domain(), name.unwrap());
+        let domain = domain();
+        let name = name.unwrap();
         let context = ValueContext { account: ACCOUNT, store: STORE, secret: id, name: &name, value_id, dek: self.dek.id, domain: &domain };
         let wrap = DekWrap { epoch: epoch(), bytes: self.dek.wrapped.as_bytes() };
         let sealed = self.serving.keys().seal_value(&self.entropy, &context, wrap, value.as_bytes()).unwrap();

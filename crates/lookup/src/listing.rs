@@ -74,12 +74,15 @@ impl Lookup {
 
     /// Takes a client's report of the values that it has in use.
     pub fn report_use(&self, caller: &Caller, report: &v1::ReportUseRequest) -> Result<v1::ReportUseReply, LookupError> {
-        let (serving, view) = (self.serving(), self.serving().view());
+        let serving = self.serving();
+        let view = self.serving().view();
         let view = view.as_deref().ok_or(LookupError::NotSynced)?;
         let consumer = view.identify(serving, caller)?;
         let pending = report.pending_tags.iter().map(|tag| (*tag, false));
         let tags: BTreeMap<u64, bool> = report.tags.iter().map(|tag| (*tag, true)).chain(pending).collect();
-        let (mut values, mut has_candidate, now) = (Vec::new(), false, serving.clock().wall());
+        let mut values = Vec::new();
+        let mut has_candidate = false;
+        let now = serving.clock().wall();
         list_readable(view, &consumer, |id, record| {
             for entry in record.versions.iter().filter(|entry| tags.contains_key(&entry.value_id.tag())) {
                 has_candidate |= record.candidate == Some(entry.version);
@@ -123,8 +126,11 @@ impl Lookup {
 /// Lists the secrets that a consumer may read, under the consumer's own names for them. A list that is too long is rejected and not cut,
 /// because a service would start without the other secrets.
 fn list_readable(view: &View, consumer: &ConsumerRef, mut visit: impl FnMut(SecretId, &SecretRecord)) -> Result<Listing, LookupError> {
-    let (mut found, mut unreadable, mut exclusions) = (Vec::new(), Vec::new(), Vec::new());
-    let (state, scope) = (&view.state, Scope::of_kind(consumer.kind));
+    let mut found = Vec::new();
+    let mut unreadable = Vec::new();
+    let mut exclusions = Vec::new();
+    let state = &view.state;
+    let scope = Scope::of_kind(consumer.kind);
     let mut add = |binding: &BindingName, secret: Option<SecretName>, id: SecretId, record: &SecretRecord| -> Result<bool, LookupError> {
         let current = find_staged(view, id, record)?.map_or(record.current, |(candidate, _)| candidate);
         let entry = record.version(current).ok_or(LookupError::Corrupt)?;
@@ -158,7 +164,8 @@ fn list_readable(view: &View, consumer: &ConsumerRef, mut visit: impl FnMut(Secr
                 unreadable.push((name, reason));
             }
             BindingTarget::Store { store, .. } => {
-                let (mut is_empty, mut admits_all) = (true, true);
+                let mut is_empty = true;
+                let mut admits_all = true;
                 for secret in state::read_all_pages(|after| state.secrets(store, after, PAGE_MAX)) {
                     let (id, record) = secret?;
                     is_empty = false;
@@ -177,7 +184,9 @@ fn list_readable(view: &View, consumer: &ConsumerRef, mut visit: impl FnMut(Secr
 pub fn count_excluded(state: &Propagated, store: StoreId, kind: ConsumerKind) -> Result<Option<v1::ScopeExclusion>, RecordError> {
     let Some(record) = state.store(store)? else { return Ok(None) };
     let inherited = state.store_scopes(store)?.unwrap_or(ScopeSet::WORKERS);
-    let (mut total, mut inheriting, mut own) = (0, 0, 0);
+    let mut total = 0;
+    let mut inheriting = 0;
+    let mut own = 0;
     for secret in state::read_all_pages(|after| state.secrets(store, after, PAGE_MAX)) {
         total += 1;
         match secret?.1.scopes {
@@ -185,7 +194,8 @@ pub fn count_excluded(state: &Propagated, store: StoreId, kind: ConsumerKind) ->
             SecretScopes::Own(scopes) => own += u64::from(!scopes.admits(kind)),
         }
     }
-    let (store_name, scope) = (record.name.to_string(), Scope::of_kind(kind).name().to_owned());
+    let store_name = record.name.to_string();
+    let scope = Scope::of_kind(kind).name().to_owned();
     let store_scopes = inherited.iter().map(|scope| scope.name().to_owned()).collect();
     let excludes = inheriting + own > 0 || total == 0 && !inherited.admits(kind);
     Ok(excludes.then_some(v1::ScopeExclusion { store_name, scope, store_scopes, total, inheriting, own }))

@@ -67,7 +67,8 @@ impl Lookup {
 
     /// Adds those who have read since the last call to `waiting`, for the daily record of reads.
     pub async fn queue_readers(self: &Arc<Self>, waiting: &mut Vec<SecretReader>) {
-        let (lookup, mut queue) = (self.clone(), std::mem::take(waiting));
+        let lookup = self.clone();
+        let mut queue = std::mem::take(waiting);
         let work = move || {
             lookup.counters.readers_left_out.increment(lookup.serving.collect_accesses().queue_readers(&mut queue));
             queue
@@ -97,7 +98,9 @@ impl Lookup {
         if let Some(outcome) = self.allow_in_memory(self.serving.view().as_deref(), query) {
             return outcome;
         }
-        let (caller, wanted, freshness) = (query.caller.clone(), query.wanted.clone(), query.freshness);
+        let caller = query.caller.clone();
+        let wanted = query.wanted.clone();
+        let freshness = query.freshness;
         let allow = move |lookup: &Self| {
             lookup.allow_blocking(lookup.serving.view().as_deref(), &Query { caller: &caller, wanted: &wanted, freshness }, |_| ())
         };
@@ -161,7 +164,8 @@ impl Lookup {
     /// Decides a lookup that was prepared before. Returns none for every other one, and for one that must be rejected: [`Lookup::allow`]
     /// says why.
     pub fn allow_again(&self, caller: &Caller, target: RawTarget<'_>) -> Option<Allowed> {
-        let (serving, view) = (&*self.serving, self.serving.view());
+        let serving = &*self.serving;
+        let view = self.serving.view();
         let view = view.as_deref().filter(|_| !serving.is_revoked())?;
         let prepared = serving.prepared().find(serving, view, caller, target)?;
         let age = check_freshness(serving, view, FreshnessTarget::default()).ok()?;
@@ -208,7 +212,9 @@ impl Lookup {
     pub fn open(&self, allowed: &Allowed) -> Result<OpenedValue, LookupError> {
         let Allowed { prepared, position, age } = allowed;
         let value = self.count_opened(prepared, prepared.value.open())?;
-        let (version, tag, secret) = (prepared.version, prepared.tag, prepared.read.secret);
+        let version = prepared.version;
+        let tag = prepared.tag;
+        let secret = prepared.read.secret;
         Ok(OpenedValue {
             value,
             version,
@@ -238,7 +244,8 @@ impl Lookup {
 
     /// Counts a denial in the metrics and the access log, and hands the error back.
     pub fn deny(&self, caller: &Caller, wanted: Option<&LookupTarget>, error: impl Into<LookupError>) -> LookupError {
-        let (error, view) = (error.into(), self.serving.view());
+        let error = error.into();
+        let view = self.serving.view();
         self.counters.count_rejection(error.kind());
         self.serving.table.count_denial(caller.describe(&self.serving, view.as_ref().map(|view| &view.state)), error.kind(), wanted);
         error
@@ -325,7 +332,8 @@ impl Lookup {
     /// # Errors
     /// Returns the errors of a lookup, or [`LookupError::NoCandidateServed`].
     pub fn report_result(&self, caller: &Caller, wanted: &LookupTarget, result: CandidateResult<'_>) -> Result<(), LookupError> {
-        let (view, query) = (self.serving.view(), Query { caller, wanted, freshness: FreshnessTarget::default() });
+        let view = self.serving.view();
+        let query = Query { caller, wanted, freshness: FreshnessTarget::default() };
         let permitted = check_permission(&self.serving, require_view(&self.serving, view.as_deref(), &query)?, &query)?;
         let rollout = match choose_version(&permitted, wanted) {
             // The candidate may have been dropped a moment ago.

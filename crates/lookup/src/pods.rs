@@ -88,7 +88,8 @@ impl PodTokens {
             return Ok(known);
         }
         let (valid, rules, consumers) = check_token(token, self, state, now)?;
-        let (subject, pod) = (format!("{}:{}", valid.issuer, valid.describe_holder()).into(), valid.describe_pod().map(Into::into));
+        let subject = format!("{}:{}", valid.issuer, valid.describe_holder()).into();
+        let pod = valid.describe_pod().map(Into::into);
         let accepted = Arc::new(AcceptedToken { token: token.clone(), edition, expires: valid.expires, consumers, rules, subject, pod });
 
         let mut all = self.accepted.write();

@@ -179,7 +179,8 @@ pub(crate) fn check_freshness(serving: &Serving, view: &View, freshness: Freshne
         return Err(LookupError::Suspended);
     }
 
-    let (age, position) = (serving.age(), view.position());
+    let age = serving.age();
+    let position = view.position();
     if let Some(wanted) = freshness.min_position.filter(|wanted| *wanted > position && !mutation::is_on(Mutation::MinPositionIgnored)) {
         return Err(LookupError::BehindPosition { position, wanted });
     }

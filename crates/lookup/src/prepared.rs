@@ -154,7 +154,8 @@ impl PreparedLookups {
         let Some(slots) = self.slots.get() else { return };
         let part = slots.len() / SWEEPS;
         let sweep = self.sweep.fetch_add(1, Ordering::Relaxed);
-        let (begin, drops_idle) = (sweep % SWEEPS * part, sweep / SWEEPS % IDLE_ROUNDS == IDLE_ROUNDS - 1);
+        let begin = sweep % SWEEPS * part;
+        let drops_idle = sweep / SWEEPS % IDLE_ROUNDS == IDLE_ROUNDS - 1;
         // An entry without a row gets another chance to find one.
         let is_idle = |kept: &Prepared| drops_idle && (!kept.used.swap(false, Ordering::Relaxed) || kept.read.row.is_none());
         for slot in &slots[begin..begin + part] {

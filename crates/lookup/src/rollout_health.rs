@@ -153,7 +153,8 @@ impl Serving {
     /// # Errors
     /// Returns [`LookupError`] if the copy is corrupt.
     pub fn judge_rollouts(&self) -> Result<RolloutReports, LookupError> {
-        let (view, mut reports) = (self.view().clone().filter(|_| !self.only_relays), RolloutReports::default());
+        let view = self.view().clone().filter(|_| !self.only_relays);
+        let mut reports = RolloutReports::default();
         let Some((edge, view)) = view.and_then(|view| Some((view.edge?, view))) else { return Ok(reports) };
         let mut running = BTreeMap::<Position, Vec<(SecretId, StagedRecord)>>::new();
         for (secret, staged) in view.state.all_staged()?.into_iter().filter(|(_, staged)| !view.foreign.contains(&staged.reach.domain)) {
@@ -164,11 +165,14 @@ impl Serving {
         if running.is_empty() {
             return Ok(reports);
         }
-        let (mut accesses, now) = (self.collect_accesses(), Moment::read(&**self.clock()));
+        let mut accesses = self.collect_accesses();
+        let now = Moment::read(&**self.clock());
         accesses.holders.rollouts.retain(|rollout, _| running.contains_key(rollout));
         for (rollout, secrets) in running {
             let StagedRecord { account, reach, soak_ms, .. } = &secrets[0].1;
-            let (stage, soak, needs_evidence) = (reach.stage(), Duration::from_millis(*soak_ms), view.state.selection(rollout)?.is_some());
+            let stage = reach.stage();
+            let soak = Duration::from_millis(*soak_ms);
+            let needs_evidence = view.state.selection(rollout)?.is_some();
             let is_reached = view.state.is_reached(rollout, reach, edge)?;
             let mut health = self.health.0.lock();
             let notes = health.entry(rollout).or_default();

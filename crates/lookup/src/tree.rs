@@ -75,7 +75,9 @@ impl Lookup {
 }
 
 fn list_branches(view: &View, consumer: &ConsumerRef) -> Result<(Vec<Branch>, Vec<BindingName>), LookupError> {
-    let (state, mut branches, mut dangling) = (&view.state, Vec::new(), Vec::new());
+    let state = &view.state;
+    let mut branches = Vec::new();
+    let mut dangling = Vec::new();
     for found in state::read_all_pages(|after| state.bindings(consumer, after, PAGE_MAX, |_| true)) {
         let (binding, record) = found?;
         if let Some(newer) = &view.unstored
@@ -120,7 +122,9 @@ impl Tree<'_> {
 
     /// Lists the readable entries of a directory. Those of subdirectories end with `/`.
     pub fn list(&self, directory: &str) -> Result<BTreeSet<String>, LookupError> {
-        let (state, mut keys, mut out_of_scope) = (&self.view.state, BTreeSet::new(), None);
+        let state = &self.view.state;
+        let mut keys = BTreeSet::new();
+        let mut out_of_scope = None;
         for branch in self.branches.iter().filter(|branch| branch.exists) {
             let is_above = strip_directory(directory, &branch.directory).is_some();
             let secrets: Box<dyn Iterator<Item = _>> = match &branch.secret {
@@ -190,9 +194,11 @@ impl Tree<'_> {
     /// Tells if the path names a secret or a store that the caller would have to bind, or lies in an unbound or deleted store below a
     /// bound one.
     fn exists_unbound(&self, path: &str) -> Result<bool, LookupError> {
-        let (state, whole) = (&self.view.state, (path, ""));
+        let state = &self.view.state;
+        let whole = (path, "");
         let splits = path.match_indices('/').map(|(index, _)| (&path[..index], &path[index + 1..])).chain([whole]);
-        let (mut is_below_bound, mut is_in_unbound) = (false, false);
+        let mut is_below_bound = false;
+        let mut is_in_unbound = false;
         for (name, rest) in splits.map_while(|(directory, rest)| Some((StoreName::new(vault_path::to_name(directory)).ok()?, rest))) {
             let Some((store, _)) = state.store_by_name(self.consumer.account, &name)? else {
                 is_in_unbound |= self.dangling.iter().any(|binding| binding.as_str() == name_store_binding(name.as_str()));
@@ -210,7 +216,9 @@ impl Tree<'_> {
     }
 
     fn deny_scope(&self, branch: &Branch, wanted: Option<&LookupTarget>) -> LookupError {
-        let (consumer, binding, scope) = (self.consumer.clone(), branch.binding.clone(), Scope::of_kind(self.consumer.kind));
+        let consumer = self.consumer.clone();
+        let binding = branch.binding.clone();
+        let scope = Scope::of_kind(self.consumer.kind);
         self.lookup.deny(self.caller, wanted, LookupError::ScopeNotAllowed { consumer, binding, scope })
     }
 

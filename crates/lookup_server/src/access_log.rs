@@ -58,7 +58,8 @@ impl AccessLog {
         served_until: Option<UnixMillis>,
         jobs: &Jobs,
     ) -> Arc<Self> {
-        let (losses, (queue, batches)) = (Arc::new(Losses::new(node, serving.clock().clone())), mpsc::sync_channel(QUEUED_BATCHES_MAX));
+        let losses = Arc::new(Losses::new(node, serving.clock().clone()));
+        let (queue, batches) = mpsc::sync_channel(QUEUED_BATCHES_MAX);
         if config.enabled {
             let sink = Sink::new(choose_path(config, &node.data_dir), role, config.bytes_max.bytes());
             let writer = Writer::new(sink, config, node, losses.clone());
@@ -66,7 +67,8 @@ impl AccessLog {
             drop(std::thread::Builder::new().name("access-log".into()).spawn(move || writer.run(&batches)));
         }
         let holders = HolderFile::restore(&node.data_dir, &serving, served_until);
-        let (log, every) = (Arc::new(Self { serving, queue: config.enabled.then_some(queue), losses, holders }), config.every);
+        let log = Arc::new(Self { serving, queue: config.enabled.then_some(queue), losses, holders });
+        let every = config.every;
         let job = Job { backoff: Backoff::new(COLLECT_INTERVAL, COLLECT_INTERVAL), writes_files: true, ..Job::new("access_log", COLLECT_INTERVAL) };
         jobs.start(job, log.clone(), move |log| step(log.run_blocking(move |log| log.queue_events(every, None))));
         let job = Job { writes_files: true, ..Job::new("save_holders", COLLECT_INTERVAL) };

@@ -47,7 +47,8 @@ impl Listeners {
     /// Binds the addresses for which no socket was passed.
     pub async fn bind(addresses: ListenAddresses<'_>, mut passed: PassedSockets, rules: Rules) -> Result<Self, BindError> {
         let mut adopt = |listener: Option<_>| listener.map_or(Ok(None), |(key, listen)| take_unix(&mut passed, key, listen));
-        let (unix, credentials) = (adopt(addresses.unix)?, adopt(addresses.credentials)?);
+        let unix = adopt(addresses.unix)?;
+        let credentials = adopt(addresses.credentials)?;
         let tls = addresses.tls.map_or(Ok(None), |(key, address)| take_tcp(&mut passed, key, address))?;
         let vault = addresses.vault.map_or(Ok(None), |(key, address, _)| take_tcp(&mut passed, key, address))?;
         // Say this before binding, because such a socket may hold the port.
@@ -95,11 +96,15 @@ impl Listeners {
     /// Serves until the token of `tasks` is cancelled.
     pub fn open(self, offer: Offer, limits: &ConnectionLimits, tls: ServerTls, tasks: &TokioSpawn, clock: &Arc<dyn Clock>) {
         let accept = AcceptLimits { entrance: self.entrance, ..AcceptLimits::from(limits) };
-        let (service, routes) = (offer.service, offer.routes.prepare());
+        let service = offer.service;
+        let routes = offer.routes.prepare();
         let retrying = self.rules.clone().retry_unknown_users(Arc::clone(clock));
         tasks.spawn("find users", Box::pin(tasks.token().child_token().run_until_cancelled_owned(retrying).map(drop)));
         if let Some(socket) = self.credentials {
-            let (accept, service, rules, spawn) = (accept.clone(), service.clone(), self.rules, tasks.clone());
+            let accept = accept.clone();
+            let service = service.clone();
+            let rules = self.rules;
+            let spawn = tasks.clone();
             let opening = async move {
                 if let Some(socket) = spawn.token().run_until_cancelled(socket.bind_when_needed(&rules)).await.flatten() {
                     credentials::serve(accept_unix(socket, &accept, &spawn), service, rules, &spawn);
@@ -108,7 +113,8 @@ impl Listeners {
             tasks.spawn("open credentials", Box::pin(opening));
         }
         if !self.strays.is_empty() {
-            let (strays, clock) = (self.strays, Arc::clone(clock));
+            let strays = self.strays;
+            let clock = Arc::clone(clock);
             let turning = async move { turn_away(&strays, &*clock).await };
             tasks.spawn("turn away", Box::pin(tasks.token().child_token().run_until_cancelled_owned(turning).map(drop)));
         }

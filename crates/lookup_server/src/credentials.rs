@@ -48,7 +48,8 @@ pub(crate) fn serve(
         let mut incoming = std::pin::pin!(incoming);
         while let Some(accepted) = incoming.next().await {
             let Ok(connection) = accepted else { continue };
-            let (service, rules) = (service.clone(), rules.clone());
+            let service = service.clone();
+            let rules = rules.clone();
             spawn.spawn("credential", Box::pin(async move { answer_connection(connection, &service, &rules).await }));
         }
     };

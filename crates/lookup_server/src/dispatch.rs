@@ -59,7 +59,8 @@ impl Dispatcher {
         tasks: &TokioSpawn,
     ) -> ReceiverStream<io::Result<AnyAuthority<C>>> {
         let (server, taken) = mpsc::channel(READY_MAX);
-        let (dispatcher, spawn) = (self.clone(), tasks.clone());
+        let dispatcher = self.clone();
+        let spawn = tasks.clone();
         let accepting = async move {
             let mut incoming = std::pin::pin!(incoming);
             while let Some(accepted) = incoming.next().await {

@@ -65,13 +65,15 @@ pub(crate) fn serve<S>(
     let cutting = cut.clone();
     // The client learns of the end when the connection has reached its maximum age, and calls under way finish. tonic's own grace would
     // cut the connection without a word. A watch can last for ever, so it is cut after the time that a call may take.
-    let (age_max, timer) = (limits.connection_age_max + limits.request_timeout, clock.clone());
+    let age_max = limits.connection_age_max + limits.request_timeout;
+    let timer = clock.clone();
     let open = TaskTracker::new();
     let lingering = stream::once(linger(open.clone())).filter_map(|()| ready(None));
     let incoming = incoming.map(move |connection| {
         // A connection may have been served on the fast path before.
         let age = connection.as_ref().map_or(Duration::ZERO, |connection| connection.connect_info().age());
-        let (old, stopped) = (timer.sleep(age_max.saturating_sub(age)), cutting.clone().cancelled_owned());
+        let old = timer.sleep(age_max.saturating_sub(age));
+        let stopped = cutting.clone().cancelled_owned();
         connection.map(|connection| connection.cut_after(Box::pin(open.track_future(select(old, Box::pin(stopped)).map(drop)))))
     });
     let server = Server::builder()

@@ -163,7 +163,10 @@ const CODES: [u32; 30] = [0, 0, 0, 0, 10, 26, 32, 6, 0, 5, 3, 2, 6, 2, 3, 0, 0, 
 
 /// Counts the characters of a Huffman-coded string.
 fn count_characters(coded: &[u8]) -> usize {
-    let (mut count, mut code, mut first, mut length) = (0, 0_u32, 0_u32, 0);
+    let mut count = 0;
+    let mut code = 0_u32;
+    let mut first = 0_u32;
+    let mut length = 0;
     for bit in coded.iter().flat_map(|byte| (0..8).rev().map(move |at| u32::from(byte >> at & 1))) {
         code = code << 1 | bit;
         first <<= 1;
@@ -182,9 +185,11 @@ fn count_characters(coded: &[u8]) -> usize {
 /// has too many rare characters with longer codes, it stays as it is.
 fn write_letters(coded: &mut [u8]) {
     const LETTERS: [(u32, u8); 4] = [(5, 0b00011), (6, 0b10_0011), (7, 0b111_0100), (8, 0b1111_1100)];
-    let (letters, bits) = (count_characters(coded), coded.len() * 8);
+    let letters = count_characters(coded);
+    let bits = coded.len() * 8;
     let Some(mut spare) = bits.checked_sub(letters * 5).filter(|spare| *spare <= letters * 3) else { return };
-    let (mut written, mut length) = (0_u32, 0);
+    let mut written = 0_u32;
+    let mut length = 0;
     let mut bytes = coded.iter_mut();
     for _ in 0..letters {
         let more = spare.min(3);
@@ -284,7 +289,8 @@ mod tests {
         let (first, rest) = sent.split_at(4);
         let connection = AnyAuthority::new(first, server);
         let serving = async {
-            let (mut server, mut seen) = (h2::server::handshake(connection).await.unwrap(), Vec::new());
+            let mut server = h2::server::handshake(connection).await.unwrap();
+            let mut seen = Vec::new();
             while seen.len() < 3 {
                 let (request, _) = server.accept().await.unwrap().unwrap();
                 seen.push(request.uri().authority().unwrap().to_string());

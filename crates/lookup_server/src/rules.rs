@@ -98,7 +98,8 @@ mod tests {
 
     #[test]
     fn peer_rule_needs_uid_account_and_a_pattern_that_fits() {
-        let (own, other) = (AccountId::from_bytes([7; 16]), AccountId::from_bytes([8; 16]));
+        let own = AccountId::from_bytes([7; 16]);
+        let other = AccountId::from_bytes([8; 16]);
         let cases: [(&[&str], _, _, _, _); 8] = [
             (&["*"], 1000, own, "worker/web", true),
             (&["*"], 0, own, "worker/web", false),

@@ -263,7 +263,8 @@ impl Service {
         });
         let unreadable = unreadable.collect();
         let permit = self.take_reply_permit(&caller, bytes)?;
-        let (bound, exclusions) = (bound.collect(), listed.exclusions);
+        let bound = bound.collect();
+        let exclusions = listed.exclusions;
         Ok(reply_with_permit(permit, v1::ListBoundReply { consumer: Some(consumer), bound, position, unreadable, exclusions }))
     }
 
@@ -336,23 +337,27 @@ impl Watching {
 #[tonic::async_trait]
 impl v1::lookup_server::Lookup for Service {
     async fn get(&self, request: Request<v1::GetRequest>) -> Result<Response<v1::Found>, Status> {
-        let (credential, call_id) = (Credential::from_request(&request), CallId::from_headers(request.metadata().as_ref()));
+        let credential = Credential::from_request(&request);
+        let call_id = CallId::from_headers(request.metadata().as_ref());
         self.answer_get(credential, request.into_inner()).await.map_err(|error| self.report_error("get", call_id.text(), &error))
     }
 
     async fn get_many(&self, request: Request<v1::GetManyRequest>) -> Result<Response<v1::GetManyReply>, Status> {
-        let (credential, call_id) = (Credential::from_request(&request), CallId::from_headers(request.metadata().as_ref()));
+        let credential = Credential::from_request(&request);
+        let call_id = CallId::from_headers(request.metadata().as_ref());
         self.answer_get_many(credential, request.into_inner()).await.map_err(|error| self.report_error("get_many", call_id.text(), &error))
     }
 
     async fn list(&self, request: Request<v1::ListBoundRequest>) -> Result<Response<v1::ListBoundReply>, Status> {
-        let (credential, call_id) = (Credential::from_request(&request), CallId::from_headers(request.metadata().as_ref()));
+        let credential = Credential::from_request(&request);
+        let call_id = CallId::from_headers(request.metadata().as_ref());
         let listed = self.list_bound(credential, request.into_inner()).await;
         listed.map_err(|error| self.report_error("list", call_id.text(), &error))
     }
 
     async fn report_use(&self, request: Request<v1::ReportUseRequest>) -> Result<Response<v1::ReportUseReply>, Status> {
-        let (credential, call_id) = (Credential::from_request(&request), CallId::from_headers(request.metadata().as_ref()));
+        let credential = Credential::from_request(&request);
+        let call_id = CallId::from_headers(request.metadata().as_ref());
         let consumer = request.get_ref().consumer.clone().map(ConsumerTarget::try_from).transpose().map_err(LookupError::from);
         let taken =
             consumer.and_then(|named| self.lookup.report_use(&credential.verify_caller(&self.authenticator, named)?, request.get_ref()));
@@ -362,7 +367,8 @@ impl v1::lookup_server::Lookup for Service {
     type WatchStream = Pin<Box<dyn Stream<Item = Result<v1::WatchReply, Status>> + Send>>;
 
     async fn watch(&self, request: Request<v1::GetRequest>) -> Result<Response<Self::WatchStream>, Status> {
-        let (credential, call_id) = (Credential::from_request(&request), CallId::from_headers(request.metadata().as_ref()));
+        let credential = Credential::from_request(&request);
+        let call_id = CallId::from_headers(request.metadata().as_ref());
         let begun = self.begin_watch(credential, request.into_inner()).await;
         let watching = begun.map_err(|error| self.report_error("watch", call_id.text(), &error))?;
         Ok(Response::new(Box::pin(stream::unfold(watching, Watching::step))))
@@ -371,7 +377,8 @@ impl v1::lookup_server::Lookup for Service {
     type StreamStream = Pin<Box<dyn Stream<Item = Result<v1::StreamReply, Status>> + Send>>;
 
     async fn stream(&self, request: Request<Streaming<v1::StreamRequest>>) -> Result<Response<Self::StreamStream>, Status> {
-        let (credential, call_id) = (Credential::from_request(&request), CallId::from_headers(request.metadata().as_ref()));
+        let credential = Credential::from_request(&request);
+        let call_id = CallId::from_headers(request.metadata().as_ref());
         let permit = self.take_stream_permit(&credential).map_err(|error| self.report_error("stream", call_id.text(), &error))?;
         let lookups = StreamLookups::new(self.clone(), credential);
         let pipeline = Pipeline { lookups, requests: request.into_inner(), ended: false, _permit: permit };

@@ -47,7 +47,8 @@ pub fn bootstrap_cluster(config: &ControlConfig) -> Result<NewCluster> {
     runtime::write_checked_file(&layout.tls.ca, authority.certificate_pem().as_bytes())?;
     runtime::write_checked_file(&layout.tls.cert, authority.certify_control(config, cluster, node, &own.identity)?.as_bytes())?;
 
-    let (recovery, operator) = (RecoveryKey::generate(&OsEntropy)?, OperatorToken::generate(&OsEntropy));
+    let recovery = RecoveryKey::generate(&OsEntropy)?;
+    let operator = OperatorToken::generate(&OsEntropy);
     let public = recovery.public();
     let bootstrap = BootstrapData {
         cluster,

@@ -126,7 +126,9 @@ impl Plan<'_> {
     }
 
     fn print_summary(&self, out: Output, new: &NewCluster, had_root: bool, in_force: bool) -> Result<()> {
-        let (config, cluster, node) = (self.config, new.bootstrap.cluster, new.node);
+        let config = self.config;
+        let cluster = new.bootstrap.cluster;
+        let node = new.node;
         let root = config.keys.root.display();
         out.line(&format!("cluster    {cluster}"))?;
         out.line(&format!("node       {node} ({}), reachable at {}", config.node.name, config.advertise()))?;

@@ -45,7 +45,8 @@ async fn test(global: &Global, config: &Path) -> Result<(), Failure> {
     let rows: Vec<_> = trials
         .map(|KeeperTestResult { name, kind, works, opens_file, problem }| Tested { name, kind: kind.to_string(), works, opens_file, problem })
         .collect();
-    let (out, file) = (Output::new(global), store.files().locked().display());
+    let out = Output::new(global);
+    let file = store.files().locked().display();
     out.rows(&["keeper", "kind", "works", "decrypts the file"], &rows, |row| {
         let word = |yes: bool| if yes { "yes" } else { "no" };
         [row.name.as_str(), &row.kind, word(row.works), row.opens_file.map_or("-", word)].map(str::to_owned).into()
@@ -137,7 +138,8 @@ const fn count_unreadable_keys(error: &ConfigError) -> usize {
 /// This is the child process of a `pkcs11` keeper.
 fn call_hsm(global: &Global, arguments: &KeeperPkcs11) -> Result<(), Failure> {
     let KeeperPkcs11 { module, token, key, pin_file, operation, file_id } = arguments;
-    let (key, context) = (HsmKey { module, token, key, pin_file }, file_id.parse().map_err(Failure::usage)?);
+    let key = HsmKey { module, token, key, pin_file };
+    let context = file_id.parse().map_err(Failure::usage)?;
     match if operation == "wrap" { key.wrap(context, io::stdin()) } else { key.unwrap(context, io::stdin()) } {
         Ok(bytes) => Output::new(global).bytes(&bytes, false),
         Err(CallError::Rejected(why)) => Err(Failure::with_code(EXIT_REJECTED, why)),

@@ -15,7 +15,8 @@ use crate::keepers::unless_interrupted;
 
 pub async fn run(global: &Global, config: &Path) -> Result<(), Failure> {
     let config: EdgeConfig = config::load(config).map_err(misused)?;
-    let (layout, out) = (Layout::edge(&config), Output::new(global));
+    let layout = Layout::edge(&config);
+    let out = Output::new(global);
     let certificate = layout.tls.cert.display();
     let has_joined = layout.tls.cert.try_exists();
     if !has_joined.map_err(|error| Failure::failed(format!("cannot access {certificate}: {error}. Run this as the node's user")))? {

@@ -20,9 +20,13 @@ use crate::snapshot::read_recovery_key;
 const LIFETIME: Duration = Duration::from_secs(86_400);
 
 pub async fn run(global: &Global, key: Option<&Path>, at: Option<(String, PathBuf)>) -> Result<(), Failure> {
-    let (key, entropy, now) = (read_recovery_key(key, global)?, OsEntropy, RealClock::default().wall());
+    let key = read_recovery_key(key, global)?;
+    let entropy = OsEntropy;
+    let now = RealClock::default().wall();
     let token = OperatorToken::generate(&entropy);
-    let (id, hash, expires) = (TokenId::from_bytes(entropy.id()), Hash::from_bytes(token.hash()), now.plus(LIFETIME));
+    let id = TokenId::from_bytes(entropy.id());
+    let hash = Hash::from_bytes(token.hash());
+    let expires = now.plus(LIFETIME);
     let statement = AccessStatement { token: id, hash, expires, signed: now };
     let request = internal::RecoverRequest {
         token_id: id.as_bytes().to_vec().into(),

@@ -42,7 +42,8 @@ pub(crate) struct StoppedNode {
 impl StoppedNode {
     /// Opens the node's signing key, and applies its whole log. Blocks.
     pub(crate) fn read(global: &Global, dir: &Path, arguments: &FromData) -> Result<Self, Failure> {
-        let (shown, raft) = (dir.display(), dir.join("raft"));
+        let shown = dir.display();
+        let raft = dir.join("raft");
         match raft.join("log").metadata() {
             Ok(_) => {}
             Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
@@ -97,7 +98,8 @@ impl StoppedNode {
     /// Says how far the node's copy reaches.
     pub(crate) fn warn_of_its_end(&self, out: Output) {
         let Salvaged { state, unconfirmed, end: (term, index), .. } = &self.salvaged;
-        let (name, time) = (&self.name, runtime::date(state.last_time().get()));
+        let name = &self.name;
+        let time = runtime::date(state.last_time().get());
         out.warn(&format!(
             "the log of {name} ends at term {term}, index {index}, {time}. Writes that never reached this node are missing. If other \
              control nodes survive, use the one with the highest term, then the highest index"

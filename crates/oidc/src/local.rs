@@ -56,7 +56,8 @@ impl LocalIssuer {
     }
 
     pub(crate) fn sign_with_header(&self, header: &Value, claims: &Value) -> Result<String, SigningError> {
-        let (message, random) = (format!("{}.{}", encode(header.to_string()), encode(claims.to_string())), SystemRandom::new());
+        let message = format!("{}.{}", encode(header.to_string()), encode(claims.to_string()));
+        let random = SystemRandom::new();
         let signature = match &self.pair {
             Pair::Rs256(pair) => {
                 let mut signature = vec![0; pair.public_modulus_len()];

@@ -83,8 +83,10 @@ fn times_are_judged_by_our_clock_and_a_pod_gets_an_hour() {
 
 #[test]
 fn token_chooses_neither_its_algorithm_nor_its_key() {
-    let (signer, stranger) = (LocalIssuer::rs256("one").unwrap(), LocalIssuer::es256("one").unwrap());
-    let (issuers, claims) = ([register("ci", &signer, None)], claims_with(&json!({})));
+    let signer = LocalIssuer::rs256("one").unwrap();
+    let stranger = LocalIssuer::es256("one").unwrap();
+    let issuers = [register("ci", &signer, None)];
+    let claims = claims_with(&json!({}));
     let rejection = |text: &str| SignedToken::verify(text, &issuers).err();
     let good = signer.sign(&claims).unwrap();
     assert_eq!(rejection(&good), None);
@@ -103,7 +105,8 @@ fn token_chooses_neither_its_algorithm_nor_its_key() {
 
 #[test]
 fn issuers_with_one_url_are_told_apart_by_key_and_client() {
-    let (east, west) = (LocalIssuer::es256("east").unwrap(), LocalIssuer::es256("west").unwrap());
+    let east = LocalIssuer::es256("east").unwrap();
+    let west = LocalIssuer::es256("west").unwrap();
     let issuers = [register("east", &east, None), register("people", &west, Some("app")), register("west", &west, None)];
     let verify = |changes: Value| SignedToken::verify(&west.sign(&claims_with(&changes)).unwrap(), &issuers).unwrap();
     assert_eq!(verify(json!({})).issuer.as_str(), "west");

@@ -107,7 +107,8 @@ mod tests {
     #[test]
     fn answer_counts_only_for_the_attempt_and_the_provider_that_began_it() {
         let provider = v1::LoginProvider { url: "https://id.example".into(), ..Default::default() };
-        let (ours, theirs) = (SignIn::begin(), SignIn::begin());
+        let ours = SignIn::begin();
+        let theirs = SignIn::begin();
         let read = |attempt: &SignIn, rest: &str| {
             let query = format!("state={}&{rest}", attempt.derive("state"));
             SignIn::resume(ours.expose()).unwrap().read_response(&provider, "", &query)

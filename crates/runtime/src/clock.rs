@@ -72,7 +72,8 @@ mod tests {
     fn clock_wall_is_of_this_century_and_monotonic_never_goes_back() {
         let clock = RealClock::new();
         assert!(clock.wall() > UnixMillis::new(1_700_000_000_000));
-        let (first, second) = (clock.monotonic(), clock.monotonic());
+        let first = clock.monotonic();
+        let second = clock.monotonic();
         assert!(second >= first);
     }
 

@@ -136,7 +136,8 @@ const MISTAKES_MAX: usize = 20;
 
 /// Parses and checks `text`. `path` appears only in messages.
 pub fn parse<C: Checks>(path: &Path, text: &str) -> Result<C, ConfigError> {
-    let (mut mistakes, mut wrong_keys) = (Vec::new(), Vec::<String>::new());
+    let mut mistakes = Vec::new();
+    let mut wrong_keys = Vec::<String>::new();
     let mut rest = text.to_owned();
     // The parser stops at the first mistake. Blank that part out and parse again, to find them all.
     let config = loop {

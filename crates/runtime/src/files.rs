@@ -167,7 +167,8 @@ pub fn read_checked_file(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = fs::read(path)?;
     let Some(rest) = bytes.strip_prefix(CHECK.as_bytes()) else { return Ok(bytes) };
     let end = rest.iter().position(|byte| *byte == b'\n').unwrap_or(rest.len());
-    let (line, content) = (&rest[..end], rest.get(end + 1..).unwrap_or_default());
+    let line = &rest[..end];
+    let content = rest.get(end + 1..).unwrap_or_default();
     if std::str::from_utf8(line).ok().and_then(|line| line.parse().ok()) != Some(sha256(content)) {
         return Err(io::Error::new(io::ErrorKind::InvalidData, Corrupt));
     }
@@ -207,7 +208,8 @@ mod tests {
     #[test]
     fn directory_of_a_new_volume_is_empty() {
         let dir = tempfile::tempdir().unwrap();
-        let (volume, file) = (dir.path().join("volume"), dir.path().join("volume/chain"));
+        let volume = dir.path().join("volume");
+        let file = dir.path().join("volume/chain");
         assert_eq!(first_entry(&volume).unwrap(), None);
         fs::create_dir_all(volume.join("lost+found")).unwrap();
         assert_eq!(first_entry(&volume).unwrap(), None);

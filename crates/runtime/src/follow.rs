@@ -120,7 +120,8 @@ mod tests {
         let clock = Arc::new(Pauses::default());
         let mut follower = Follower::new(clock.clone(), Duration::from_secs(5));
         let followed = tokio::spawn(async move {
-            let (mut states, mut notices) = (Vec::new(), Vec::new());
+            let mut states = Vec::new();
+            let mut notices = Vec::new();
             for read in [Ok(1), Err('a'), Err('a'), Err('b'), Err('b'), Err('b'), Ok(2), Ok(3), Err('b'), Ok(4)] {
                 states.extend(follower.try_next(async { read }, |notice| notices.push(format!("{notice:?}"))).await);
             }

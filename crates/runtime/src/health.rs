@@ -282,11 +282,13 @@ mod tests {
     async fn health_is_ready_only_when_every_check_is() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
-        let (readiness, cancel) = (Readiness::new(), CancellationToken::new());
+        let readiness = Readiness::new();
+        let cancel = CancellationToken::new();
         let server = tokio::spawn(serve(listener, readiness.clone(), init_metrics().unwrap(), cancel.clone()));
 
         assert!(request(address, "/readyz").await.starts_with("HTTP/1.1 503"), "nothing to check yet");
-        let (disk, feed) = (readiness.check("disk"), readiness.check("feed"));
+        let disk = readiness.check("disk");
+        let feed = readiness.check("feed");
         assert!(request(address, "/livez").await.starts_with("HTTP/1.1 200"));
         disk.ready();
         let response = request(address, "/readyz").await;

@@ -159,7 +159,9 @@ impl Jobs {
         let failures = metrics::counter!("cinnabar_job_failures_total", &labels);
         last_success.set(f64::NAN);
         let first = self.clock.monotonic() + job.delay;
-        let (stop, mut due, mut streak) = (self.tasks.token(), first, None);
+        let stop = self.tasks.token();
+        let mut due = first;
+        let mut streak = None;
         while stop.run_until_cancelled(self.sleep_towards(due)).await.is_some() {
             if !(self.may_run)() {
                 self.failing.lock().remove(job.name);

@@ -127,10 +127,14 @@ fn accept_tcp<C: Send + 'static, F: Future<Output = io::Result<C>> + Send + 'sta
 ) -> ReceiverStream<io::Result<C>> {
     let (ready, taken) = mpsc::channel(READY_MAX);
     let slots = Slots::new(&limits);
-    let (cancel, handshakes) = (tasks.token().child_token(), tasks.clone());
+    let cancel = tasks.token().child_token();
+    let handshakes = tasks.clone();
     let accepting = async move {
         while let Some((stream, address, slot)) = next_tcp(&listener, &slots, &cancel).await {
-            let (displaced, ready, timeout, ending) = (slot.cut().clone(), ready.clone(), limits.handshake_timeout, cancel.clone());
+            let displaced = slot.cut().clone();
+            let ready = ready.clone();
+            let timeout = limits.handshake_timeout;
+            let ending = cancel.clone();
             let greeted = greet(stream, address, slot);
             let greeting = async move {
                 let finished = displaced.run_until_cancelled(tokio::time::timeout(timeout, greeted));

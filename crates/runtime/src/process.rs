@@ -20,7 +20,8 @@ static INHERITED: OnceLock<Inherited> = OnceLock::new();
 /// unreadable for others. It also raises the soft limit of open files to the hard limit, because every connection is an open file.
 /// A server must not start if this fails.
 pub fn harden() -> io::Result<()> {
-    let (core, files) = (getrlimit(Resource::Core), getrlimit(Resource::Nofile));
+    let core = getrlimit(Resource::Core);
+    let files = getrlimit(Resource::Nofile);
     setrlimit(Resource::Core, Rlimit { current: Some(0), ..core })?;
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
     let umask = rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
@@ -96,7 +97,8 @@ pub fn cancelled_by_signals(hangup: Hangup) -> io::Result<CancellationToken> {
     let token = CancellationToken::new();
     let ends = |kind| matches!(hangup, Hangup::Ends) || kind != SignalKind::hangup();
     for kind in ENDING.into_iter().chain(FOREIGN).chain((hangup != Hangup::Reloads).then_some(SignalKind::hangup())) {
-        let (mut signals, cancel) = (signal(kind)?, token.clone());
+        let mut signals = signal(kind)?;
+        let cancel = token.clone();
         let ends = ends(kind) && !FOREIGN.contains(&kind);
         tokio::spawn(async move {
             while signals.recv().await.is_some() {

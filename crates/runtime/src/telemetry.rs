@@ -65,7 +65,8 @@ impl<S: tracing::Subscriber> Layer<S> for RaftThrottle {
         if *source.level() > tracing::Level::WARN || !source.target().starts_with("openraft") {
             return true;
         }
-        let (now, mut quiet_until) = (self.clock.monotonic(), self.quiet_until.lock());
+        let now = self.clock.monotonic();
+        let mut quiet_until = self.quiet_until.lock();
         let is_due = quiet_until.get(&source.callsite()).is_none_or(|until| now >= *until);
         if is_due {
             quiet_until.insert(source.callsite(), now + Duration::from_secs(60));
@@ -208,7 +209,8 @@ fn describe() {
     for row in MANUAL.lines() {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
         let ["", name, kind, _unit, _labels, meaning, ""] = cells[..] else { continue };
-        let (name, meaning) = (name.trim_matches('`'), meaning.replace('`', ""));
+        let name = name.trim_matches('`');
+        let meaning = meaning.replace('`', "");
         match kind {
             "counter" => metrics::describe_counter!(name, meaning),
             "gauge" => metrics::describe_gauge!(name, meaning),
@@ -224,7 +226,8 @@ mod tests {
 
     #[test]
     fn metrics_second_call_shows_the_same_and_histograms_have_buckets() {
-        let (first, second) = (init_metrics().unwrap(), init_metrics().unwrap());
+        let first = init_metrics().unwrap();
+        let second = init_metrics().unwrap();
         metrics::histogram!("cinnabar_test_seconds").record(3e-6);
         metrics::histogram!("cinnabar_test_entries").record(3.0);
         first.handle.run_upkeep();
@@ -253,7 +256,8 @@ mod tests {
 
     #[test]
     fn repeated_raft_warning_is_logged_once_a_minute() {
-        let (clock, log) = (Arc::new(seams::sim::ManualClock::default()), tempfile::NamedTempFile::new().unwrap());
+        let clock = Arc::new(seams::sim::ManualClock::default());
+        let log = tempfile::NamedTempFile::new().unwrap();
         let throttle = RaftThrottle { clock: clock.clone(), quiet_until: Mutex::default() };
         tracing::subscriber::with_default(tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish().with(throttle), || {
             for _ in 0..90 {

@@ -190,8 +190,11 @@ mod tests {
     #[test]
     fn backup_key_opens_for_its_recipient_and_backup_only() {
         let entropy = SimEntropy::new(3);
-        let (pair, other) = (NodeKeyPair::generate(&entropy).unwrap(), NodeKeyPair::generate(&entropy).unwrap());
-        let (cluster, backup, node) = (ClusterId::from_bytes([1; 16]), [2; 16], NodeId::new(4));
+        let pair = NodeKeyPair::generate(&entropy).unwrap();
+        let other = NodeKeyPair::generate(&entropy).unwrap();
+        let cluster = ClusterId::from_bytes([1; 16]);
+        let backup = [2; 16];
+        let node = NodeId::new(4);
         let key = BackupKey::generate(&entropy);
         let sealed = seal_backup_key(&entropy, cluster, backup, node, pair.public(), &key).unwrap();
         assert_eq!(sealed.len(), crate::ENVELOPE_BYTES);

@@ -25,7 +25,8 @@ pub(crate) struct CachedDek {
 
 impl CachedDek {
     pub(crate) fn new(context: &ValueContext<'_>, wrapped: WrappedDek, dek: &Dek) -> Self {
-        let (domain, account) = (context.domain.clone(), context.account);
+        let domain = context.domain.clone();
+        let account = context.account;
         Self { domain, account, wrapped, values: value::extract_prk(dek), used: AtomicBool::new(true) }
     }
 
@@ -143,7 +144,8 @@ mod tests {
 
     #[test]
     fn cache_full_drops_what_was_not_used() {
-        let (fixture, mut cache) = (Fixture::new(), DekCache::new(3));
+        let fixture = Fixture::new();
+        let mut cache = DekCache::new(3);
         for number in 0..3 {
             fixture.insert(&mut cache, number, 1);
         }
@@ -159,7 +161,8 @@ mod tests {
     #[test]
     fn cache_never_grows_beyond_its_bound() {
         for max in [0, 1, 2, 7] {
-            let (fixture, mut cache) = (Fixture::new(), DekCache::new(max));
+            let fixture = Fixture::new();
+            let mut cache = DekCache::new(max);
             for number in 0..100 {
                 fixture.insert(&mut cache, number % 13, u32::from(number % 3));
                 assert!(fixture.finds(&cache, number % 13, u32::from(number % 3)), "what was kept last is there");
@@ -170,10 +173,13 @@ mod tests {
 
     #[test]
     fn cache_serves_only_the_same_account_domain_and_wrap() {
-        let (fixture, mut cache) = (Fixture::new(), DekCache::new(3));
+        let fixture = Fixture::new();
+        let mut cache = DekCache::new(3);
         fixture.insert(&mut cache, 1, 1);
-        let (other_domain, context) = (KeyDomain::new("zone").unwrap(), fixture.context(1));
-        let (wrap, other_bytes) = (DekWrap { epoch: KekEpoch::new(1), bytes: fixture.wrapped.as_bytes() }, [2; WRAPPED_DEK_BYTES]);
+        let other_domain = KeyDomain::new("zone").unwrap();
+        let context = fixture.context(1);
+        let wrap = DekWrap { epoch: KekEpoch::new(1), bytes: fixture.wrapped.as_bytes() };
+        let other_bytes = [2; WRAPPED_DEK_BYTES];
         assert!(cache.find(&context, wrap).is_some());
         assert!(cache.find(&ValueContext { account: AccountId::from_bytes([9; 16]), ..context }, wrap).is_none());
         assert!(cache.find(&ValueContext { domain: &other_domain, ..context }, wrap).is_none());
@@ -183,7 +189,8 @@ mod tests {
 
     #[test]
     fn cache_drops_the_deks_of_an_epoch_and_no_others() {
-        let (fixture, mut cache) = (Fixture::new(), DekCache::new(9));
+        let fixture = Fixture::new();
+        let mut cache = DekCache::new(9);
         for (number, epoch) in [(1, 1), (1, 2), (2, 1), (3, 2)] {
             fixture.insert(&mut cache, number, epoch);
         }

@@ -85,7 +85,8 @@ pub(crate) fn seal_into(
 pub(crate) fn open_into(cipher: &Aes256Gcm, nonce: &[u8], associated_data: &[u8], sealed: &[u8], out: &mut [u8]) -> Option<()> {
     let (text, tag) = sealed.split_at_checked(sealed.len().checked_sub(TAG_BYTES)?)?;
     let buffer = InOutBuf::new(text, out).ok()?;
-    let (nonce, tag): (&Nonce<_>, &Tag) = (nonce.try_into().ok()?, tag.try_into().ok()?);
+    let nonce: &Nonce<_> = nonce.try_into().ok()?;
+    let tag: &Tag = tag.try_into().ok()?;
     cipher.decrypt_inout_detached(nonce, associated_data, buffer, tag).ok()
 }
 
@@ -141,7 +142,8 @@ mod tests {
 
     #[test]
     fn open_rejected_leaves_no_plaintext_behind() {
-        let (key, nonce) = ([7; 32], [9; NONCE_BYTES]);
+        let key = [7; 32];
+        let nonce = [9; NONCE_BYTES];
         let mut sealed = [0; 5 + TAG_BYTES];
         seal_into(&cipher(&key), &nonce, b"here", b"CANRY", &mut sealed).unwrap();
         let mut out = [0; 5];
@@ -151,7 +153,8 @@ mod tests {
 
     #[test]
     fn lengths_that_do_not_fit_are_rejected_without_panic() {
-        let (aes, nonce) = (cipher(&[7; 32]), [9; NONCE_BYTES]);
+        let aes = cipher(&[7; 32]);
+        let nonce = [9; NONCE_BYTES];
         for len in [0, 4, 20, 22] {
             assert!(seal_into(&aes, &nonce, b"", b"12345", &mut vec![0; len]).is_err(), "{len}");
         }

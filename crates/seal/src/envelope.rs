@@ -230,7 +230,9 @@ pub(crate) fn open_bytes(
 }
 
 fn header() -> [u8; HEADER_BYTES] {
-    let ([k0, k1], [d0, d1], [a0, a1]) = (KEM_ID.to_be_bytes(), KDF_ID.to_be_bytes(), AEAD_ID.to_be_bytes());
+    let [k0, k1] = KEM_ID.to_be_bytes();
+    let [d0, d1] = KDF_ID.to_be_bytes();
+    let [a0, a1] = AEAD_ID.to_be_bytes();
     [FORMAT, k0, k1, d0, d1, a0, a1]
 }
 

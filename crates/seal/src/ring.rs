@@ -176,7 +176,8 @@ impl KeyRing {
         from: (&KeyDomain, DekWrap<'_>),
         to: (&KeyDomain, KekEpoch),
     ) -> Result<WrappedDek, SealError> {
-        let (old, new) = (self.epoch(from.0, from.1.epoch)?, self.epoch(to.0, to.1)?);
+        let old = self.epoch(from.0, from.1.epoch)?;
+        let new = self.epoch(to.0, to.1)?;
         let wrapped = WrappedDek::decode(name.dek, from.1.bytes)?;
         let dek = deks::unwrap(&old.wrapping, &self.name(from.0, from.1.epoch), name, &wrapped)?;
         deks::wrap(entropy, &new.wrapping, &self.name(to.0, to.1), name, &dek)

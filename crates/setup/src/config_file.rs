@@ -53,7 +53,8 @@ pub(crate) struct ConfigFile {
 
 impl ConfigFile {
     pub(crate) fn read(machine: &Machine<'_>, role: &str) -> Result<Self, Failure> {
-        let (path, data) = (machine.locate(&format!("{role}.toml")), machine.locate_data(role));
+        let path = machine.locate(&format!("{role}.toml"));
+        let data = machine.locate_data(role);
         let existing = match fs::read(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(Failure::failed(format!("cannot read {path}: {error}"))),
@@ -82,13 +83,16 @@ impl ConfigFile {
             draft.settings.entry("keeper").or_insert(keepers);
         }
         let is_edited = |text: &str| text.split_once('\n').is_none_or(|(header, body)| header != format_header(body));
-        let (path, kept) = (Path::new(&self.path), self.existing.as_ref().filter(|text| is_in_use || is_edited(text)));
+        let path = Path::new(&self.path);
+        let kept = self.existing.as_ref().filter(|text| is_in_use || is_edited(text));
         let Some(kept) = kept else { return config::parse(path, self.new.insert(draft.render())).map_err(misused) };
-        let (config, found) = (config::parse(path, kept).map_err(misused)?, kept.parse::<Table>().map_err(misused)?);
+        let config = config::parse(path, kept).map_err(misused)?;
+        let found = kept.parse::<Table>().map_err(misused)?;
         for (section, key) in draft.chosen {
             let pick = |file: &Table| file.get(section).and_then(|keys| if key.is_empty() { Some(keys) } else { keys.get(key) }).cloned();
             if pick(&found) != pick(&draft.settings) {
-                let (path, key) = (&self.path, format!("{section}.{key}"));
+                let path = &self.path;
+                let key = format!("{section}.{key}");
                 let advice = "Nothing was changed: use the original options, or edit that file and restart the node";
                 return Err(Failure::usage(format!("`{}` in {path} differs from these options. {advice}", key.trim_end_matches('.'))));
             }
@@ -103,7 +107,8 @@ impl ConfigFile {
 
 pub(crate) fn print_dry_run(machine: &Machine<'_>, files: &[&ConfigFile], mut steps: Vec<String>) -> Result<(), Failure> {
     steps.extend(machine.has_systemd().then(|| "enable and start the systemd units, with access to their keepers".to_owned()));
-    let (out, new) = (machine.out, files.iter().filter_map(|file| Some((&file.path, file.new.as_ref()?))));
+    let out = machine.out;
+    let new = files.iter().filter_map(|file| Some((&file.path, file.new.as_ref()?)));
     if out.is_json() {
         return out.json(&serde_json::json!({ "files": new.collect::<std::collections::BTreeMap<_, _>>(), "steps": steps }));
     }

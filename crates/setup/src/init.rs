@@ -61,7 +61,8 @@ pub(crate) async fn run(global: &Global, arguments: &InitArgs) -> Result<(), Fai
         return print_dry_run(machine, &[&files.0, &files.1], Vec::from_iter(is_new.then_some(step)));
     }
 
-    let (mut out, is_unfinished) = (machine.out, is_new || provision.exists());
+    let mut out = machine.out;
+    let is_unfinished = is_new || provision.exists();
     if is_unfinished {
         keepers::prepare(machine, &init.control.keeper)?;
         if bootstrap.exists() {
@@ -97,7 +98,8 @@ impl<'a> Init<'a> {
         files: &mut (ConfigFile, ConfigFile),
         is_new: bool,
     ) -> Result<Self, Failure> {
-        let (name, advertise) = (machine.arguments.name.as_deref(), machine.arguments.advertise.as_deref().unwrap_or_default());
+        let name = machine.arguments.name.as_deref();
+        let advertise = machine.arguments.advertise.as_deref().unwrap_or_default();
         let shared = "snapshots = { every = '1h', keep = 168 }\ndashboard = {}".parse().map_err(failed)?;
         let control: ControlConfig = files.0.decide(settings::draft_control(machine, name, advertise, shared)?, !is_new)?;
         let mut draft = settings::draft_edge(machine, "edge", name.map(|name| format!("{name}-edge")).as_deref())?;
@@ -170,7 +172,8 @@ impl<'a> Init<'a> {
 
     async fn bootstrap(&self, recovery: &Destination) -> Result<(), Failure> {
         let new = bootstrap_cluster(&self.control).map_err(failed)?;
-        let (key, mut file) = (format!("{}\n", new.recovery.text().expose()), recovery.open()?);
+        let key = format!("{}\n", new.recovery.text().expose());
+        let mut file = recovery.open()?;
         runtime::write_secret_file(self.machine.locate("init.bootstrap").as_ref(), runtime::sha256(key.as_bytes()).as_bytes())
             .map_err(failed)?;
         file.write(key.as_bytes())?;
@@ -197,7 +200,8 @@ impl<'a> Init<'a> {
 
     /// Creates the account and joins the edge. Unless the control node is running, it runs in this process for that long.
     async fn provision(&self, token_file: &Path) -> Result<(), Failure> {
-        let (metrics, mut config) = (telemetry::init_metrics().map_err(failed)?, self.control.clone());
+        let metrics = telemetry::init_metrics().map_err(failed)?;
+        let mut config = self.control.clone();
         config.snapshots.every = DurationOrNever::NEVER;
         let is_stopped = DataLock::acquire(&config.node.data_dir).is_ok();
         let control =

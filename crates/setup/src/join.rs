@@ -47,12 +47,14 @@ impl<'a> Join<'a> {
         if arguments.token_file.to_string_lossy().starts_with(JoinToken::PREFIX) {
             return Err(Failure::usage("pass the token in a file or on stdin, because other users can see arguments"));
         }
-        let (machine, options) = (Machine::inspect(global, &arguments.machine)?, &arguments.machine);
+        let machine = Machine::inspect(global, &arguments.machine)?;
+        let options = &arguments.machine;
         let bytes = cli::value::read(Some(&*arguments.token_file).filter(|file| *file != Path::new("-")), "join token", global.timeout)?;
         let text = types::decode_text(&bytes).map_err(misused)?;
         // The file may hold the whole output of `node token create`.
         let text = text.split(|c: char| c.is_whitespace() || c == '"').find(|word| word.starts_with(JoinToken::PREFIX)).unwrap_or(&text);
-        let (token, mut hints) = (JoinToken::parse(text).map_err(misused)?, text.split('@').skip(1));
+        let token = JoinToken::parse(text).map_err(misused)?;
+        let mut hints = text.split('@').skip(1);
         let role = hints.next().and_then(|hint| ["control", "edge", "relay"].into_iter().find(|role| *role == hint));
         let addresses: Vec<_> =
             if arguments.relay.is_empty() { hints.collect() } else { arguments.relay.iter().map(String::as_str).collect() };
@@ -113,7 +115,8 @@ impl<'a> Join<'a> {
     async fn set_up_edge(mut self, mut file: ConfigFile) -> Result<(), Failure> {
         let configured: Vec<_> = self.upstreams.iter().map(HostPort::to_string).collect();
         let terms = self.fetch_terms(file.parse_existing::<EdgeConfig>()?.as_ref().map(Layout::edge)).await?;
-        let (machine, has_relays) = (&self.machine, !self.arguments.relay.is_empty());
+        let machine = &self.machine;
+        let has_relays = !self.arguments.relay.is_empty();
         let mut draft = settings::draft_edge(machine, self.role, self.choose_name(terms.as_ref())?)?;
         draft.set("control", if has_relays { "relays" } else { "endpoints" }, configured);
         draft.chosen.extend(has_relays.then_some(("control", "relays")));
@@ -163,7 +166,8 @@ impl<'a> Join<'a> {
             }
             let data = self.machine.locate_data(self.role);
             // A restore keeps the cluster's id, but not its first signers. The old control nodes would form a second cluster.
-            let (pinned, signers) = (runtime::read_checked_file(&layout.signers).map_err(failed)?, self.token.signers());
+            let pinned = runtime::read_checked_file(&layout.signers).map_err(failed)?;
+            let signers = self.token.signers();
             let is_same = pinned.trim_ascii() == signers.to_string().as_bytes()
                 || SignerSetRecord::decode(&pinned).is_ok_and(|set| set.hash(self.token.cluster()) == signers);
             if self.role == "control" && !is_same {

@@ -39,7 +39,8 @@ const GENERATE_CREDENTIAL: &str =
 
 pub(crate) fn parse_option(machine: &Machine<'_>, role: &str, text: &str) -> Result<Table, Failure> {
     let mut parts = text.split(',');
-    let (kind, names) = (parts.next(), KINDS.map(|(name, _)| name).join(", "));
+    let kind = parts.next();
+    let names = KINDS.map(|(name, _)| name).join(", ");
     let (name, required) =
         KINDS.into_iter().find(|(name, _)| Some(*name) == kind).ok_or_else(|| Failure::usage(format!("--keeper takes one of {names}")))?;
     let usage = || Failure::usage(format!("write `--keeper {name}{}`", required.iter().map(|key| format!(",{key}=…")).collect::<String>()));

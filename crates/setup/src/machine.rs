@@ -73,7 +73,8 @@ impl<'a> Machine<'a> {
     /// Starts a node under systemd, and waits until it is ready.
     pub(crate) async fn start_node(&self, role: &str, data: &Path, health: SocketAddr, is_new: bool) -> Result<(), Failure> {
         let Some(User { uid, gid, .. }) = &self.service_user else { return Ok(()) };
-        let (unit, clock) = (format!("cinnabar-{role}"), RealClock::new());
+        let unit = format!("cinnabar-{role}");
+        let clock = RealClock::new();
         self.out.say(&format!("starting {unit}"));
         if is_new || data.metadata().map_err(failed)?.uid() != uid.as_raw() {
             run_tool("systemctl", &["enable", &unit])?;
@@ -89,7 +90,8 @@ impl<'a> Machine<'a> {
         run_tool("systemctl", &["start", "--no-block", &unit])?;
         // The keeper and the first sync can each take a whole timeout.
         let deadline = clock.monotonic().saturating_add(self.timeout.saturating_mul(3));
-        let (client, url) = (runtime::http::pooled_client(None).map_err(failed)?, format!("http://{health}/readyz"));
+        let client = runtime::http::pooled_client(None).map_err(failed)?;
+        let url = format!("http://{health}/readyz");
         loop {
             let reason = match seams::timeout(&clock, self.timeout, query_node(client.clone(), &url)).await {
                 Some(Ok((true, _))) => return Ok(()),

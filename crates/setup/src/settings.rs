@@ -31,7 +31,8 @@ fn format_loopback(machine: &Machine<'_>, offset: u16, default: u16) -> String {
 }
 
 fn draft_node(machine: &Machine<'_>, role: &str, name: Option<&str>) -> Result<Draft, Failure> {
-    let (arguments, mut draft) = (machine.arguments, Draft::default());
+    let arguments = machine.arguments;
+    let mut draft = Draft::default();
     let host = rustix::system::uname().nodename().to_string_lossy().to_ascii_lowercase().replace(|c: char| !c.is_ascii_alphanumeric(), "-");
     let host = host[..host.len().min(55)].trim_matches('-');
     let default = if role == "edge" { host.to_owned() } else { format!("{host}-{role}") };
@@ -50,7 +51,8 @@ fn draft_node(machine: &Machine<'_>, role: &str, name: Option<&str>) -> Result<D
 
 /// `shared` holds the settings that all control nodes have in common.
 pub(crate) fn draft_control(machine: &Machine<'_>, name: Option<&str>, advertise: &str, shared: Table) -> Result<Draft, Failure> {
-    let (arguments, port) = (machine.arguments, choose_port(machine, 0, CONTROL_PORT));
+    let arguments = machine.arguments;
+    let port = choose_port(machine, 0, CONTROL_PORT);
     let (advertise, listen) = parse_advertise(machine, advertise, port)?;
 
     let mut draft = draft_node(machine, "control", name)?;
@@ -118,7 +120,8 @@ pub(crate) fn find_own_address(peer: &HostPort) -> Option<IpAddr> {
 
 /// A certificate's private key never travels between nodes, so a node without its own copy serves only on loopback.
 fn draft_dashboard(machine: &Machine<'_>, draft: &mut Draft, advertise: &HostPort, listen: IpAddr) {
-    let (arguments, shared) = (machine.arguments, draft.settings.remove("dashboard"));
+    let arguments = machine.arguments;
+    let shared = draft.settings.remove("dashboard");
     if shared.is_none() && arguments.dashboard_cert.is_none() && arguments.dashboard_url.is_none() {
         return;
     }
@@ -144,7 +147,8 @@ fn draft_dashboard(machine: &Machine<'_>, draft: &mut Draft, advertise: &HostPor
 
 /// Drafts an edge or a relay, without its upstreams.
 pub(crate) fn draft_edge(machine: &Machine<'_>, role: &str, name: Option<&str>) -> Result<Draft, Failure> {
-    let (mut draft, first_port) = (draft_node(machine, role, name)?, if role == "relay" { 7610 } else { 7500 });
+    let mut draft = draft_node(machine, role, name)?;
+    let first_port = if role == "relay" { 7610 } else { 7500 };
     let socket = |path: String, mode: &str| Table::from_iter([("path".to_owned(), Value::from(path)), ("mode".to_owned(), mode.into())]);
     draft.set("listen", "grpc", format_loopback(machine, 3, first_port));
     draft.set("listen", "health", format_loopback(machine, 4, first_port + 1));
@@ -188,7 +192,8 @@ fn require_free(mut addresses: impl Iterator<Item = SocketAddr>) -> Result<(), F
 /// Copies the dashboard's certificate and key, because the originals are usually readable only by root.
 pub(crate) fn install_certificate(machine: &Machine<'_>) -> Result<(), Failure> {
     let install = |(source, name): (&Path, &str)| {
-        let (content, copy) = (fs::read(source).map_err(failed)?, machine.locate(name));
+        let content = fs::read(source).map_err(failed)?;
+        let copy = machine.locate(name);
         if fs::read(&copy).is_ok_and(|existing| existing != content) {
             return Err(Failure::usage(format!("{copy} exists and differs from {}: remove it first", source.display())));
         }
@@ -199,7 +204,8 @@ pub(crate) fn install_certificate(machine: &Machine<'_>) -> Result<(), Failure> 
 }
 
 pub(crate) fn describe_control(config: &ControlConfig) -> Vec<(&'static str, String)> {
-    let (backups, off) = (&config.snapshots, || "off".to_owned());
+    let backups = &config.snapshots;
+    let off = || "off".to_owned();
     vec![
         ("control node", config.node.name.to_string()),
         ("address", config.advertise().to_string()),

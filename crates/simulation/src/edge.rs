@@ -203,7 +203,8 @@ impl Following {
     /// state that was published.
     async fn run(self, mut follower: Follower, running: Running) {
         loop {
-            let (status, revocation) = (follower.status(), follower.revocation());
+            let status = follower.status();
+            let revocation = follower.revocation();
             *lock(&running.status) = status.borrow().clone();
             let watched = tokio::select! {
                 biased;
@@ -314,7 +315,8 @@ impl Edge {
         // This is so small that most values of a run count as large.
         core.inline_bytes_max = 32;
         (core.segment_bytes, core.snapshot_every_bytes) = (self.sizes.segment_bytes, self.sizes.snapshot_every_bytes);
-        let (relay, epochs) = (self.place.relays.then(|| self.open_relay(clock.clone())), Epochs::new(self.node));
+        let relay = self.place.relays.then(|| self.open_relay(clock.clone()));
+        let epochs = Epochs::new(self.node);
         let following = Following {
             core,
             node: self.node,
@@ -366,7 +368,8 @@ impl Edge {
 
     fn listen(&self, relay: Arc<Relay>, process: Process) {
         let accept = Arc::new(move |node, link| {
-            let (relay, session) = (relay.clone(), Session { public_key: Some(node_key(node).public().to_vec()), ..Session::new(node) });
+            let relay = relay.clone();
+            let session = Session { public_key: Some(node_key(node).public().to_vec()), ..Session::new(node) };
             process.spawn(async move {
                 let _end = serve_subscriber(link, relay, session).await;
             });

@@ -121,7 +121,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 impl<'a> Lane<'a> {
     /// Creates a lane with randomness of its own. It goes on for `least`, and then until `enough` has happened.
     pub(super) fn new(sim: &'a Simulation, seed: u64, least: Duration, enough: &'a (dyn Fn() -> bool + Sync)) -> Self {
-        let (entropy, kills) = (SimEntropy::new(seed), SimEntropy::new(seed ^ 0x9_0000));
+        let entropy = SimEntropy::new(seed);
+        let kills = SimEntropy::new(seed ^ 0x9_0000);
         Self { sim, entropy, kills, until: elapsed() + least, latest: elapsed() + least * LONGEST, enough }
     }
 
@@ -375,7 +376,8 @@ impl<'a> Lane<'a> {
     }
 
     async fn strike_network(&self, fault: NetFault) {
-        let (sim, network) = (self.sim, &self.sim.network);
+        let sim = self.sim;
+        let network = &self.sim.network;
         let voters: Vec<NodeId> = sim.fleet.alive().iter().map(|voter| voter.node).collect();
         let one = self.of(&voters);
         let leader = sim.fleet.leader().map_or(one, |(_, leader)| leader.node);

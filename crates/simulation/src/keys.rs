@@ -55,7 +55,8 @@ pub(super) struct Value {
 
 impl Keys {
     pub(super) fn new(seed: u64, oracle: Oracle) -> Self {
-        let (entropy, ring) = (SimEntropy::new(seed), Arc::new(KeyRing::new(CLUSTER)));
+        let entropy = SimEntropy::new(seed);
+        let ring = Arc::new(KeyRing::new(CLUSTER));
         let keys = Self { ring, commitment: [0; 32], entropy, oracle, inner: Mutex::default() };
         Self { commitment: keys.make_next_epoch().1, ..keys }
     }
@@ -68,7 +69,8 @@ impl Keys {
     /// that are behind need them.
     pub(super) fn make_next_epoch(&self) -> (KekEpoch, [u8; 32]) {
         lock(&self.inner).epoch += 1;
-        let (epoch, kek) = (self.epoch(), Kek::generate(&self.entropy));
+        let epoch = self.epoch();
+        let kek = Kek::generate(&self.entropy);
         let announced = commitment(&KekName { cluster: CLUSTER, domain: &domain(), epoch }, &kek).expect("a name");
         self.ring.install_kek(&domain(), epoch, &announced, kek).expect("the key of its commitment");
         (epoch, *announced.as_bytes())
@@ -76,7 +78,8 @@ impl Keys {
 
     /// Wraps a data key under the newest epoch.
     pub(super) fn rewrap(&self, dek: &DekRecord, from: KekEpoch) -> Rewrap {
-        let (domain, epoch) = (domain(), self.epoch());
+        let domain = domain();
+        let epoch = self.epoch();
         let old = DekWrap { epoch: from, bytes: &dek.wrap(&domain).expect("a wrap").bytes };
         let wrapped = self.ring.rewrap_dek(&self.entropy, DekName { account: ACCOUNT, dek: dek.id }, (&domain, old), (&domain, epoch));
         let bytes = wrapped.expect("a data key that opens").as_bytes().to_vec();

@@ -142,7 +142,8 @@ impl Report {
 pub fn run(seed: u64, plan: Plan, trace: bool) -> Report {
     let mut runtime = NodeRuntime::with_seed(seed);
     let history = History::new(trace);
-    let (inside, alarms) = (history.clone(), Alarms::default());
+    let inside = history.clone();
+    let alarms = Alarms::default();
     let heard = alarms.clone();
     let whole = async move { Box::pin(Simulation::new(seed, plan, inside, heard).run(seed)).await };
     metrics::with_local_recorder(&alarms, || runtime.block_on(whole));
@@ -216,7 +217,8 @@ impl Simulation {
         let places = if plan.has_tree(seed) { tree::lay_out_tree(seed % 4 == 3) } else { tree::lay_out_flat() };
         let edges = places.into_iter().map(edge).collect();
         network.configure(nodes);
-        let (todo, revoke) = (Mutex::default(), Mutex::default());
+        let todo = Mutex::default();
+        let revoke = Mutex::default();
         let justified = AtomicU64::new(0);
         Self {
             plan,
@@ -294,7 +296,8 @@ impl Simulation {
     }
 
     async fn faults(&self, seed: u64) {
-        let (counted, leaders) = (|what| self.history.counted(what), self.history.counted("leader changes"));
+        let counted = |what| self.history.counted(what);
+        let leaders = self.history.counted("leader changes");
         let has_counted = || counted("acknowledged") >= ACKNOWLEDGED_MIN && counted("leader changes") > leaders;
         let enough = || self.plan.focus.is_some() || has_counted();
         let lane = |number: u64| Lane::new(self, seed ^ 0xfa_017 ^ number << 50, FAULTS, &enough);
@@ -339,7 +342,8 @@ impl Simulation {
         while self.fleet.get(NodeId::new(number)).is_some() {
             number += 1;
         }
-        let (node, skew) = (NodeId::new(number), Skew::new(self.draws.number() as i64 % 400));
+        let node = NodeId::new(number);
+        let skew = Skew::new(self.draws.number() as i64 % 400);
         self.fleet.add(Arc::new(Voter::new(node, Vec::new(), self.draws.number(), self.sizes, skew, self.shared.clone())));
         self.network.configure(self.fleet.alive().iter().map(|voter| voter.node).collect());
         node
@@ -387,7 +391,8 @@ impl Simulation {
             return;
         }
         for edge in &self.edges {
-            let (shown, status) = (self.oracle.shown(edge.node), edge.status());
+            let shown = self.oracle.shown(edge.node);
+            let status = edge.status();
             self.history.event(format_args!("edge {} shows {shown:?}: {status:?}", edge.node));
         }
         self.history.violated("healing", format_args!("not all edges show {head} {HEAL_MAX:?} after the faults ended"));
@@ -409,7 +414,8 @@ impl Simulation {
             return self.history.violated("healing", format_args!("the newest state cannot be read after the faults ended"));
         };
         self.oracle.ended(&state);
-        let (at, served) = (state.position(), state.state_root());
+        let at = state.position();
+        let served = state.state_root();
         let same = |voter: &Arc<Voter>| voter.local_state().is_some_and(|local| local.position() == at && local.state_root() == served);
         if !until(|| self.fleet.alive().iter().all(same), HEAL_MAX).await {
             let at = |voter: &Arc<Voter>| (voter.node, voter.local_state().map(|local| local.position()), voter.status());
@@ -446,7 +452,8 @@ impl Simulation {
         if self.alarms.forks() > 0 {
             self.history.violated("P3", format_args!("{} times an edge was said to have another history", self.alarms.forks()));
         }
-        let (raised, justified) = (self.alarms.went_back(), self.justified.load(Ordering::Relaxed));
+        let raised = self.alarms.went_back();
+        let justified = self.justified.load(Ordering::Relaxed);
         if raised != justified && !self.expects_alarms.load(Ordering::Relaxed) {
             self.history.violated(
                 "P8",

@@ -190,7 +190,8 @@ impl Client {
     }
 
     async fn create(&self, own: &mut Own) {
-        let (secret, value) = (SecretId::from_bytes(self.entropy.id()), ValueId::from_bytes(self.entropy.id()));
+        let secret = SecretId::from_bytes(self.entropy.id());
+        let value = ValueId::from_bytes(self.entropy.id());
         let comment = self.text();
         let name: SecretName = format!("S-{}", to_hex(&secret.as_bytes()[..6])).parse().expect("a name");
         let item = NewSecret {
@@ -213,7 +214,8 @@ impl Client {
     async fn set(&self, own: &Own, index: usize) -> After {
         let slot = &own.slots[index];
         let value = ValueId::from_bytes(self.entropy.id());
-        let (mut expect, mut expected) = (None, if slot.unsure { Expect::Anything } else { Expect::Done });
+        let mut expect = None;
+        let mut expected = if slot.unsure { Expect::Anything } else { Expect::Done };
         if let Some(current) = slot.current.filter(|_| !slot.unsure) {
             match self.draw(10) {
                 0 | 1 => expect = Some(current),
@@ -291,8 +293,10 @@ impl Client {
 
     async fn new_token(&self, own: &mut Own) {
         let token = ConsumerToken::generate(&self.entropy);
-        let (id, hash) = (TokenId::from_bytes(self.entropy.id()), token.hash());
-        let (authenticator, text) = (Authenticator::default(), token.text());
+        let id = TokenId::from_bytes(self.entropy.id());
+        let hash = token.hash();
+        let authenticator = Authenticator::default();
+        let text = token.text();
         let account = Some(AccountTarget { id: Some(own.consumer.account), name: None });
         let named = ConsumerTarget { account, kind: own.consumer.kind, name: own.consumer.name.clone() };
         let caller = |named| authenticator.verify_caller(&ProvenPeer::default(), Some(text.expose()), named).expect("a token");

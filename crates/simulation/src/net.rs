@@ -511,7 +511,8 @@ impl Network {
 
     fn open(&self, edge: NodeId, upstream: NodeId) -> Option<Link<SubscribeUp, SubscribeDown>> {
         let accept = lock(&self.0.state).accept.get(&upstream).cloned()?;
-        let (up, down) = (Direction::new(self, edge, upstream), Direction::new(self, upstream, edge));
+        let up = Direction::new(self, edge, upstream);
+        let down = Direction::new(self, upstream, edge);
         self.pipes(|_| false);
         lock(&self.0.state).pipes.extend([up.clone() as Arc<dyn Pipe>, down.clone()]);
         accept(

@@ -186,7 +186,8 @@ async fn revoke_edge(client: &Client, edge: NodeId) {
 
 /// Creates and revokes an operator's token. No voter may do anything that is sent with it afterwards.
 async fn try_revoked_token(client: &Client) {
-    let (token, mut hash) = (TokenId::from_bytes(client.entropy.id()), [0; 32]);
+    let token = TokenId::from_bytes(client.entropy.id());
+    let mut hash = [0; 32];
     client.entropy.fill(&mut hash);
     let grants = vec![Grant { role: Role::Admin, scope: GrantScope::Account(ACCOUNT) }];
     let body = CommandBody::CreateOperatorToken { token, hash, name: "late".parse().expect("a name"), grants, expires: None };

@@ -48,7 +48,8 @@ impl PeerTransport for Port {
         request: Bytes,
         deadline: Duration,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
-        let (network, from) = (self.network.clone(), self.from);
+        let network = self.network.clone();
+        let from = self.from;
         Box::pin(async move {
             let (done, response) = oneshot::channel();
             drop(SimRuntime::spawn(async move {

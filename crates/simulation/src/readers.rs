@@ -59,7 +59,9 @@ impl Client {
         for known in &*lock(&self.shared.known) {
             for Token { hash: token, caller, .. } in &known.tokens {
                 let freshness = FreshnessTarget { min_position: Some(least), max_age: None };
-                let (token, consumer, store) = (*token, known.consumer.clone(), known.store.clone());
+                let token = *token;
+                let consumer = known.consumer.clone();
+                let store = known.store.clone();
                 let of_store = known.secrets.iter().map(|secret| (store.clone(), Some(secret.clone())));
                 let single = known.bindings.iter().map(|binding| (binding.clone(), None));
                 for (binding, secret) in of_store.chain(single) {

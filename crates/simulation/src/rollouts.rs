@@ -59,7 +59,9 @@ pub(super) async fn roll_out(client: Client, edges: Vec<Arc<Edge>>) {
 
 impl Stager {
     async fn act(&mut self) {
-        let (client, store, first) = (&self.client, self.store, self.secrets[0].0);
+        let client = &self.client;
+        let store = self.store;
+        let first = self.secrets[0].0;
         // The voter may be behind, as a control node may be that plans a command.
         let Some(state) = client.shared.fleet.somebody(client.draw(u64::MAX)).and_then(|voter| voter.local_state()) else { return };
         let exists = state.secret(store, first).expect("a secret").is_some();
@@ -89,7 +91,8 @@ impl Stager {
 
     /// The label `mark` is new each time, because the oracle expects a change set of each write.
     fn plan_label(&self) -> CommandBody {
-        let (node, is_canary) = (EDGES[self.client.draw(EDGES.len() as u64) as usize], self.client.draw(2) == 0);
+        let node = EDGES[self.client.draw(EDGES.len() as u64) as usize];
+        let is_canary = self.client.draw(2) == 0;
         let set = [("canary".to_owned(), is_canary.to_string()), ("mark".to_owned(), self.client.draw(u64::MAX).to_string())].into();
         CommandBody::LabelNode { node, set, remove: Vec::new() }
     }
@@ -105,14 +108,15 @@ impl Stager {
             let value = self.client.sealed(self.store, *secret, name, ValueId::from_bytes(self.client.entropy.id()));
             NewValue { secret: *secret, value, same_as: None, expect: None, scopes: None, comment: None }
         };
-        let (values, plan) =
-            (self.secrets.iter().map(seal).collect(), RolloutPlan { stages, soak_ms: SOAK_MS, failures: 1, silent_edges: 0 });
+        let values = self.secrets.iter().map(seal).collect();
+        let plan = RolloutPlan { stages, soak_ms: SOAK_MS, failures: 1, silent_edges: 0 };
         CommandBody::SetValuesByPlan { account: ACCOUNT, store: self.store, values, create: Vec::new(), new_dek: None, plan }
     }
 
     /// Lets each service read its secret, and returns the secrets that were read.
     fn run_services(&mut self) -> BTreeSet<SecretId> {
-        let (all, mut read) = (lock(&self.client.shared.known), BTreeSet::new());
+        let all = lock(&self.client.shared.known);
+        let mut read = BTreeSet::new();
         let Some((known, token)) = all.iter().find(|known| known.consumer == self.consumer).and_then(|it| Some((it, it.tokens.last()?)))
         else {
             return read;
@@ -133,7 +137,8 @@ impl Stager {
     }
 
     async fn report_and_step(&mut self, rollout: Position) {
-        let (in_use, leader) = (self.run_services(), self.client.as_node());
+        let in_use = self.run_services();
+        let leader = self.client.as_node();
         let judge = |edge: &Arc<Edge>| Some((edge.node, edge.lookup()?.serving().judge_rollouts().expect("a sound copy")));
         let reports: Vec<_> = self.edges.iter().filter_map(judge).collect();
         for (node, report) in reports.iter().filter(|(_, report)| !report.health.is_empty()) {

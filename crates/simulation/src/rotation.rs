@@ -24,7 +24,8 @@ pub(super) async fn replace_data_key(client: &Client, grace: bool) {
     if grace {
         return;
     }
-    let (secret, value) = (SecretId::from_bytes(client.entropy.id()), ValueId::from_bytes(client.entropy.id()));
+    let secret = SecretId::from_bytes(client.entropy.id());
+    let value = ValueId::from_bytes(client.entropy.id());
     let name: SecretName = "LATE".parse().expect("a name");
     let Some(sealed) = client.shared.keys.seal_under_the_last(value, client.value(STORE, secret, &name)) else { return };
     let scopes = std::iter::once("workers".parse().expect("a scope")).collect();
@@ -34,9 +35,11 @@ pub(super) async fn replace_data_key(client: &Client, grace: bool) {
 }
 
 pub(super) async fn rotate_and_reseal(sim: &Simulation, operator: &Client) {
-    let (leader, keys) = (operator.as_node(), &operator.shared.keys);
+    let leader = operator.as_node();
+    let keys = &operator.shared.keys;
     operator.insist_unnumbered(CommandBody::RotateKek { domains: Vec::new(), reseal: true }).await;
-    let (old, (new, commitment)) = (keys.epoch(), keys.make_next_epoch());
+    let old = keys.epoch();
+    let (new, commitment) = keys.make_next_epoch();
     let step = |epoch, step| CommandBody::KekEpoch { domain: domain(), epoch, step };
     leader.insist(step(new, KekStep::Announce { commitment, envelopes: Vec::new() })).await;
     leader.insist(step(new, KekStep::Activate)).await;

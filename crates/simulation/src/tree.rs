@@ -47,7 +47,8 @@ pub(super) fn lay_out_flat() -> Vec<Place> {
 
 /// Returns the places of a tree. Its circle has two relays, or all three.
 pub(super) fn lay_out_tree(has_long_circle: bool) -> Vec<Place> {
-    let ([inner, leaf, other], [top, second]) = (EDGES, RELAYS);
+    let [inner, leaf, other] = EDGES;
+    let [top, second] = RELAYS;
     let place = |node, role, relays, prefers: &[NodeId]| Place { node, role, relays, prefers: prefers.to_vec(), reaches_voters: true };
     vec![
         place(inner, NodeRole::Edge, true, &[second, top]),

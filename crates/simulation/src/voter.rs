@@ -71,7 +71,8 @@ impl VoterSizes {
             chain_point_every: CHAIN_POINT_INTERVAL,
             ..WindowLimits::default()
         };
-        let (batch_bytes_max, chunk_bytes) = (self.batch_bytes, self.chunk_bytes);
+        let batch_bytes_max = self.batch_bytes;
+        let chunk_bytes = self.chunk_bytes;
         PublisherOptions { window, batch_bytes_max, chunk_bytes, turns_max: 1, ..PublisherOptions::new(CLUSTER, node) }
     }
 }
@@ -217,11 +218,13 @@ impl Voter {
                 return Err(error);
             }
         };
-        let (term, led) = (consensus.status().term, self.term_led.load(Ordering::Relaxed));
+        let term = consensus.status().term;
+        let led = self.term_led.load(Ordering::Relaxed);
         if term < led {
             self.shared.history.violated("P1", format_args!("voter {} has led in term {led}, and begins in term {term}", self.node));
         }
-        let (owner, clocked) = (process.clone(), publisher);
+        let owner = process.clone();
+        let clocked = publisher;
         let accept = Arc::new(move |edge, link| {
             let publisher = clocked.clone();
             owner.spawn(async move {

@@ -48,7 +48,8 @@ fn heavy_simulation_keeps_its_promises_with_a_long_circle_of_relays() {
 
 #[test]
 fn heavy_simulation_of_the_same_seed_has_the_same_history() {
-    let (first, second) = (run_kept(1), run_kept(1));
+    let first = run_kept(1);
+    let second = run_kept(1);
     assert_eq!((&first.hash, first.events), (&second.hash, second.events), "a seed has two histories: something in it is not simulated");
     assert!(first.count("faults of relays") > 0 && first.count("times of a relay that lies") > 0, "the seed has no tree");
     assert!(first.count("KEKs rotated") > 0 && first.count("reseals") > 0, "no keys were rotated");

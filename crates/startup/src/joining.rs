@@ -40,7 +40,8 @@ const OPERATOR_TOKEN_LEFT: &str = "the operator token from the restore is still 
 
 /// Opens a control node's keys, and joins it to its cluster unless it is a member already.
 pub async fn control(config: &ControlConfig, store: KeyStore, metrics: &Metrics) -> Result<NodeKeys, Failure> {
-    let (layout, data) = (Layout::control(config), &config.node.data_dir);
+    let layout = Layout::control(config);
+    let data = &config.node.data_dir;
     check_visible(&layout.tls.cert)?;
     let keys = if layout.is_enrolled() {
         let _lock = lock(data)?;
@@ -153,7 +154,8 @@ fn choose_pod_files(config: &EdgeConfig) -> Option<(&Path, &Path)> {
 }
 
 async fn wait_for_pin(file: &Path) -> Result<JoinPin, Failure> {
-    let (clock, mut backoff) = (RealClock::new(), Backoff::new(PAUSE_MIN, PAUSE_MAX));
+    let clock = RealClock::new();
+    let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
     while matches!(file.try_exists(), Ok(false)) {
         tracing::warn!(file = %file.display(), "waiting for the cluster's pin: get it from `cinnabar issuer audiences` and write \
             it to this file");
@@ -196,7 +198,9 @@ async fn wait_for_token(file: &Path) -> Result<JoinToken, Failure> {
         // Docker makes a directory where the file to mount is missing.
         return Err(Failure::usage(format!("{} is a directory, but must be a file containing a join token", file.display())));
     }
-    let (clock, mut backoff, mut was_wrong) = (RealClock::new(), Backoff::new(PAUSE_MIN, PAUSE_MAX), false);
+    let clock = RealClock::new();
+    let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+    let mut was_wrong = false;
     loop {
         let is_missing = match std::fs::read(file) {
             Ok(found) => Zeroizing::new(found).trim_ascii().is_empty(),

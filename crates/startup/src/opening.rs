@@ -27,7 +27,8 @@ pub(crate) async fn open_keys(store: &KeyStore, health: SocketAddr, metrics: &Me
     }
     let unbound = |error| Failure::failed(format!("cannot listen on {health} (listen.health): {error}"));
     let (listener, _) = runtime::listen::bind_tcp("listen.health", health).await.map_err(failed)?;
-    let (readiness, stop) = (Readiness::new(), CancellationToken::new());
+    let readiness = Readiness::new();
+    let stop = CancellationToken::new();
     let check = readiness.check("keepers");
     check.not_ready("waiting for a response");
     // The server takes the port over when this returns.
@@ -42,7 +43,9 @@ pub(crate) async fn open_keys(store: &KeyStore, health: SocketAddr, metrics: &Me
 }
 
 async fn try_until_open(store: &KeyStore, check: &Check) -> Result<NodeKeys, Failure> {
-    let (clock, mut backoff, mut said) = (RealClock::new(), Backoff::new(PAUSE_MIN, PAUSE_MAX), None);
+    let clock = RealClock::new();
+    let mut backoff = Backoff::new(PAUSE_MIN, PAUSE_MAX);
+    let mut said = None;
     loop {
         let reason = match Box::pin(store.open()).await {
             Err(error) if error.is_worth_waiting() => types::with_causes(&error),

@@ -236,7 +236,8 @@ pub struct RoleSet(u8);
 
 impl RoleSet {
     const fn new(roles: &[Role]) -> Self {
-        let (mut bits, mut place) = (0, 0);
+        let mut bits = 0;
+        let mut place = 0;
         while place < roles.len() {
             bits |= 1 << roles[place] as u8;
             place += 1;
@@ -373,7 +374,8 @@ const TABLE: [RightRule; 25] = [
 
 impl Right {
     pub const ALL: [Self; TABLE.len()] = {
-        let (mut all, mut place) = ([Self::ReadMetadata; TABLE.len()], 0);
+        let mut all = [Self::ReadMetadata; TABLE.len()];
+        let mut place = 0;
         while place < TABLE.len() {
             all[place] = TABLE[place].right;
             place += 1;
@@ -445,7 +447,8 @@ mod tests {
     #[test]
     fn permission_read_allows_what_only_looks() {
         let everything = vec![Grant { role: Role::SuperAdministrator, scope: GrantScope::Cluster }];
-        let (read, edit) = (Rights::new(Permission::Read, everything.clone(), &[]), Rights::new(Permission::Edit, everything, &[]));
+        let read = Rights::new(Permission::Read, everything.clone(), &[]);
+        let edit = Rights::new(Permission::Edit, everything, &[]);
         for right in Right::ALL {
             let looks = [Right::ReadMetadata, Right::ReadTokens, Right::ReadAudit, Right::ReadCluster].contains(&right);
             assert_eq!(read.allows(right, GrantScope::Store(A, S)), looks, "{}", right.name());

@@ -126,7 +126,8 @@ const WHAT: &str = "a command";
 impl Command {
     /// Returns the bytes of the log entry, in the layout of the module's header.
     pub fn encode(&self) -> Bytes {
-        let ([l0, l1, l2, l3], [k0, k1]) = (self.level.get().to_be_bytes(), self.body.kind().number().to_be_bytes());
+        let [l0, l1, l2, l3] = self.level.get().to_be_bytes();
+        let [k0, k1] = self.body.kind().number().to_be_bytes();
         let rest = (self.principal, self.stamp, self.request, &self.origin, &self.body);
         if self.modifiers.is_empty() {
             format::encode_behind(&[FORMAT, l0, l1, l2, l3, k0, k1], &rest).into()

@@ -237,7 +237,8 @@ pub fn begin_generation(
     let propagated = records.iter().filter(|(key, _)| key.is_propagated());
     let changes: Vec<Change> = propagated.map(|(key, value)| Change { key: key.clone(), value: value.clone() }).collect();
     let begin = ChangeSet::new(from.chain, begins, time, from.hash, changes);
-    let (count, bytes) = (begin.changes.len(), begin.encoded().len());
+    let count = begin.changes.len();
+    let bytes = begin.encoded().len();
     if count > CHANGES_MAX || bytes > CHANGE_SET_BYTES_MAX {
         return Err(GenerationError::TooLarge { changes: count, bytes });
     }
@@ -375,7 +376,8 @@ fn build_signer_set(
     nodes: &BTreeMap<NodeId, NodeRecord>,
 ) -> Result<SignerSetRecord, GenerationError> {
     let reject = |detail: String| Err(GenerationError::Signers(detail));
-    let (keys, threshold) = (&beginning.signers, beginning.threshold);
+    let keys = &beginning.signers;
+    let threshold = beginning.threshold;
     if !SignerSetRecord::is_well_formed(keys, threshold) {
         return reject(format!(
             "a signer set needs 1 to {SIGNERS_MAX} members in ascending id order, and a threshold between 1 and the member count"

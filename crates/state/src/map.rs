@@ -76,7 +76,8 @@ impl Records {
 
     /// Builds the tree from the bottom up, from records with rising keys.
     pub(crate) fn from_sorted(records: impl ExactSizeIterator<Item = Content>) -> Self {
-        let (len, mut bytes) = (records.len(), 0);
+        let len = records.len();
+        let mut bytes = 0;
         let mut level = fill_nodes(records, |records| {
             bytes += records.iter().map(weigh).sum::<u64>();
             (records[0].key().clone(), Node::Leaf(records))
@@ -326,7 +327,8 @@ impl Node {
 
     /// Counts the records whose keys are below `start`.
     fn count_below(&self, start: &[u8]) -> usize {
-        let (mut below, mut node) = (0, self);
+        let mut below = 0;
+        let mut node = self;
         loop {
             match node {
                 Self::Leaf(records) => return below + records.partition_point(|own| own.key().as_bytes() < start),
@@ -386,7 +388,8 @@ impl<'a> RecordIter<'a> {
             Bound::Excluded(start) => key.as_bytes() <= start,
             Bound::Unbounded => false,
         };
-        let (mut above, mut node) = (Vec::new(), root);
+        let mut above = Vec::new();
+        let mut node = root;
         loop {
             match node {
                 Node::Leaf(records) => {
@@ -409,7 +412,8 @@ impl<'a> RecordIter<'a> {
 
     /// Starts behind the first `skip` records.
     fn skipping(root: &'a Node, mut skip: usize) -> Self {
-        let (mut above, mut node) = (Vec::new(), root);
+        let mut above = Vec::new();
+        let mut node = root;
         loop {
             match node {
                 Node::Leaf(records) => return Self { above, leaf: records.get(skip..).unwrap_or_default().iter() },

@@ -82,7 +82,8 @@ pub(crate) mod versions {
 
     #[inline]
     fn entry(bytes: &[u8; ENTRY_BYTES]) -> VersionEntry {
-        let ([version, created], value_id) = ([0, 24].map(|at| number(bytes, at)), &bytes[8..24]);
+        let [version, created] = [0, 24].map(|at| number(bytes, at));
+        let value_id = &bytes[8..24];
         let mut id = [0; 16];
         id.copy_from_slice(value_id);
         VersionEntry { version: Version::new(version), value_id: ValueId::from_bytes(id), created: UnixMillis::new(created) }

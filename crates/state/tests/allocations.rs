@@ -32,7 +32,8 @@ fn make_value(fixture: &mut Fixture) -> SealedInput {
 }
 
 fn bootstrap_cluster() -> Fixture {
-    let (mut fixture, mut init) = (Fixture::empty(), fixture::init());
+    let mut fixture = Fixture::empty();
+    let mut init = fixture::init();
     init.settings.feature_level = FEATURE_LEVEL_MAX;
     init.settings.quota = Quota { secrets: u32::MAX, ..Quota::default() };
     fixture.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
@@ -113,7 +114,8 @@ fn write_allocates_little_and_secret_takes_little_memory() {
         let calls: usize = writes.iter().map(|stats| stats[node].allocations + stats[node].reallocations).sum();
         (calls / WRITES, writes.iter().map(|stats| stats[node].bytes_allocated).sum::<usize>() / WRITES)
     };
-    let (at_control, at_edge) = (average(0), average(1));
+    let at_control = average(0);
+    let at_edge = average(1);
     println!("a secret takes {for_each_secret} bytes, `apply` {at_control:?} and an edge {at_edge:?}");
     assert!(at_control.0 <= 110 && at_control.1 <= 24_500, "allocations and bytes of `apply`: {at_control:?}");
     assert!(at_edge.0 <= 42 && at_edge.1 <= 8000, "allocations and bytes at an edge: {at_edge:?}");

@@ -105,7 +105,8 @@ pub fn normalise_path(path: &str) -> String {
 
 /// Decodes the escapes of letters, digits and `-._~`, writes the others in upper case, and escapes what may not stand in a path.
 fn normalise_escapes(path: &str) -> String {
-    let (mut normal, mut rest) = (String::with_capacity(path.len()), path.as_bytes());
+    let mut normal = String::with_capacity(path.len());
+    let mut rest = path.as_bytes();
     while let [first, after @ ..] = rest {
         let digit = |at: usize| char::from(*after.get(at)?).to_digit(16);
         let escaped = digit(0).zip(digit(1)).filter(|_| *first == b'%').map(|(high, low)| (high * 16 + low) as u8);

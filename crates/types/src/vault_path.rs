@@ -5,7 +5,8 @@
 
 /// Returns the name for a path. It may exceed the length limit of names.
 pub fn to_name(path: &str) -> String {
-    let (bytes, mut name) = (path.as_bytes(), String::new());
+    let bytes = path.as_bytes();
+    let mut name = String::new();
     for (index, &byte) in bytes.iter().enumerate() {
         let neighbours = [bytes[..index].last(), bytes.get(index + 1)];
         match byte {
@@ -21,7 +22,8 @@ pub fn to_name(path: &str) -> String {
 
 /// Returns the path for a name. A name that no path maps to, such as `a---b`, is its own path.
 pub fn from_name(name: &str) -> String {
-    let (mut rest, mut path) = (name.as_bytes(), Vec::new());
+    let mut rest = name.as_bytes();
+    let mut path = Vec::new();
     while let Some(&first) = rest.first() {
         let (byte, length) = if rest.starts_with(b"--") { (b'/', 2) } else { read_escape(rest).map_or((first, 1), |byte| (byte, 4)) };
         path.push(byte);

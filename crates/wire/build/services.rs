@@ -17,12 +17,15 @@ pub(crate) fn generate(descriptors: &FileDescriptorSet) -> Result<String, std::f
     let files: Vec<_> = descriptors.file.iter().filter(|file| file.package() == "cinnabar.v1").collect();
     let messages = files.iter().flat_map(|file| &file.message_type);
     let with_id: Vec<_> = messages.filter(|message| message.field.iter().any(|field| field.name() == "request_id")).collect();
-    let (mut table, mut changes) = (String::new(), String::new());
+    let mut table = String::new();
+    let mut changes = String::new();
     for file in files {
         for (service_index, service) in file.service.iter().enumerate().filter(|(_, service)| service.name() != LOOKUP) {
-            let (mut unary, mut streams) = (String::new(), String::new());
+            let mut unary = String::new();
+            let mut streams = String::new();
             for (method_index, method) in service.method.iter().enumerate() {
-                let (request, row) = (short_name(method.input_type()), describe_method(method));
+                let request = short_name(method.input_type());
+                let row = describe_method(method);
                 if method.server_streaming() {
                     writeln!(streams, "{}Stream = {row};", method.name())?;
                     continue;
@@ -43,7 +46,8 @@ pub(crate) fn generate(descriptors: &FileDescriptorSet) -> Result<String, std::f
                 let comment = find_comment(file, service_index, method_index);
                 writeln!(unary, "{comment:?} {retry} {} = {row};", name_client_method(request))?;
             }
-            let (name, module) = (service.name(), snake_case(service.name()));
+            let name = service.name();
+            let module = snake_case(service.name());
             writeln!(table, "{name} {module} {module}_server {module}_client::{name}Client {{ {unary} }} streams {{ {streams} }}")?;
         }
     }
@@ -54,7 +58,8 @@ pub(crate) fn generate(descriptors: &FileDescriptorSet) -> Result<String, std::f
 }
 
 fn describe_method(method: &MethodDescriptorProto) -> String {
-    let (name, function) = (method.name(), snake_case(method.name()));
+    let name = method.name();
+    let function = snake_case(method.name());
     format!("{name} {function} {}({}) -> {}", function.to_uppercase(), short_name(method.input_type()), short_name(method.output_type()))
 }
 

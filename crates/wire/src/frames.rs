@@ -207,7 +207,9 @@ mod tests {
         let get = |wanted| v1::GetRequest { consumer: Some(consumer.clone()), wanted: Some(wanted), freshness: None };
         let of_store = v1::Wanted { binding: "ALL".into(), secret: "DB".into(), ..Default::default() };
         let frame = v1::StreamRequest { tag: 300, get: Some(get(of_store.clone())), ..Default::default() }.encode_to_vec();
-        let (encoded, binding, secret) = (consumer.encode_to_vec(), b"ALL", b"DB");
+        let encoded = consumer.encode_to_vec();
+        let binding = b"ALL";
+        let secret = b"DB";
         assert_eq!(BorrowedRequest::read(&frame), Some(BorrowedRequest { tag: 300, consumer: &encoded, binding, secret }));
         let frame = request(1).encode_to_vec();
         assert_eq!(BorrowedRequest::read(&frame), Some(BorrowedRequest { tag: 1, consumer: b"", binding: b"DB", secret: b"" }));

@@ -323,7 +323,11 @@ mod tests {
         let mut table = TABLE_HEADER.to_owned();
         for kind in ErrorKind::all() {
             let again = if kind.retryable() { "yes" } else { "no" };
-            let (name, code, http, exit, advice) = (kind.name(), kind.code(), kind.http_status(), kind.exit_code(), kind.advice());
+            let name = kind.name();
+            let code = kind.code();
+            let http = kind.http_status();
+            let exit = kind.exit_code();
+            let advice = kind.advice();
             table += &format!("| `{name}` | {code:?} | {http} | {again} | {exit} | {advice} |\n");
         }
         table

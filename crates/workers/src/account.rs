@@ -160,7 +160,8 @@ impl Account {
 
     /// Tells if a chain of service bindings leads from one worker to another.
     fn reaches(&self, from: &str, to: &str) -> bool {
-        let (mut seen, mut waiting) = (BTreeSet::new(), vec![from]);
+        let mut seen = BTreeSet::new();
+        let mut waiting = vec![from];
         while let Some(name) = waiting.pop() {
             if let Some(worker) = self.workers.get(name).filter(|_| seen.insert(name)) {
                 waiting.extend(worker.slots.values().flat_map(|slot| slot.plan.called_workers()));

@@ -122,7 +122,8 @@ impl EdgeSocket {
     async fn exchange(&self, request: Builder, body: Bytes) -> Result<(StatusCode, EdgeResponse), BoxError> {
         let response = self.client.request(request.body(Full::new(body))?).await?;
         let etag = response.headers().get(ETAG).and_then(|tag| tag.to_str().ok()).map(str::to_owned);
-        let (status, body) = (response.status(), response.into_body().collect().await?.to_bytes());
+        let status = response.status();
+        let body = response.into_body().collect().await?.to_bytes();
         Ok((status, EdgeResponse { etag, body }))
     }
 }

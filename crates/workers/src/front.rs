@@ -122,7 +122,8 @@ impl Front {
 
     async fn serve_connection(self: Arc<Self>, stream: TcpStream, from: SocketAddr, permit: Permit, cancel: CancellationToken) {
         let service = service_fn(move |request: Request<Incoming>| {
-            let (front, permit) = (self.clone(), permit.clone());
+            let front = self.clone();
+            let permit = permit.clone();
             async move {
                 let request = request.map(|body| Upload::new(body, front.clock.clone()));
                 Ok::<_, std::convert::Infallible>(front.answer(from, request, permit).await.unwrap_or_else(ErrorResponse::into_response))

@@ -56,7 +56,8 @@ mod tests {
     #[test]
     fn workers_are_ready_unless_none_of_them_answers() {
         let readiness = Readiness::new();
-        let (check, mut health) = (readiness.check("workers"), Health::default());
+        let check = readiness.check("workers");
+        let mut health = Health::default();
         let worker = |name, has_fault| Standing { name, shares: &[], lead: None, is_starting: false, has_fault, is_behind: false };
         health.add(&worker("new", false), [].into_iter());
         health.update(&check);

@@ -114,7 +114,8 @@ impl Life {
     }
 
     async fn watch(&self, mut process: Process) {
-        let (worker, version) = (&self.program.main.worker, &self.program.main.version);
+        let worker = &self.program.main.worker;
+        let version = &self.program.main.version;
         let (target, traffic) = Target::connect(version, process.dir());
         self.send(Event::Listens(target)).await;
         let drained = async {
@@ -148,7 +149,9 @@ impl Life {
             }
             let mut probe = std::pin::pin!(traffic.probe());
             // Count rounds, not time: a machine that was suspended must not look like a hang.
-            let (mut responses, mut silent, mut is_busy) = (traffic.count_responses(), Duration::ZERO, false);
+            let mut responses = traffic.count_responses();
+            let mut silent = Duration::ZERO;
+            let mut is_busy = false;
             while timeout(clock, BUSY_AFTER, &mut probe).await.is_none() {
                 // Under load the probe waits behind callers. That is no hang as long as they get answers.
                 let before = std::mem::replace(&mut responses, traffic.count_responses());

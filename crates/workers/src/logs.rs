@@ -67,7 +67,8 @@ impl<R: AsyncRead + Unpin> Pipe<R> {
                 return None;
             }
             let end = bytes.iter().position(|byte| *byte == b'\n');
-            let (length, is_whole) = (end.unwrap_or(bytes.len()), end.is_some() || bytes.is_empty());
+            let length = end.unwrap_or(bytes.len());
+            let is_whole = end.is_some() || bytes.is_empty();
             self.line.extend_from_slice(&bytes[..length.min(LINE_BYTES_MAX + 1 - self.line.len())]);
             self.reader.consume(length + usize::from(end.is_some()));
             if is_whole {
@@ -162,7 +163,8 @@ mod tests {
     #[tokio::test]
     async fn pipe_is_read_on_after_a_long_line_and_after_bytes_that_are_no_text() {
         let bytes = [&vec![b'x'; 2 * LINE_BYTES_MAX][..], b"\n\xff\nlast"].concat();
-        let (mut pipe, mut lines) = (Pipe::new(&bytes[..]), Vec::new());
+        let mut pipe = Pipe::new(&bytes[..]);
+        let mut lines = Vec::new();
         while let Some(line) = pipe.next(&logs()).await {
             lines.push(format!("{line:?}"));
         }

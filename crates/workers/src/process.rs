@@ -69,13 +69,15 @@ impl Process {
             .spawn()
             .map_err(failed)?;
         let (Some(out), Some(err)) = (child.stdout.take(), child.stderr.take()) else { return Err(StartError::Late(Duration::ZERO)) };
-        let (mut out, mut err) = (Pipe::new(out), Pipe::new(err));
+        let mut out = Pipe::new(out);
+        let mut err = Pipe::new(err);
         let within = START_TIMEOUT + START_TIMEOUT_PER_NODE * u32::try_from(versions).unwrap_or(u32::MAX);
         let listening = wait_until_listening(&mut child, &mut out, &mut err, &logs);
         timeout(clock, within, listening).await.ok_or(StartError::Late(within))??;
         tokio::spawn(async move {
             // Both end with the process.
-            let (out, err) = (logs.follow(out), logs.follow(err));
+            let out = logs.follow(out);
+            let err = logs.follow(err);
             futures::join!(out, err);
         });
         Ok(Self { child, dir })
@@ -132,7 +134,8 @@ async fn wait_until_listening(
     err: &mut Pipe<ChildStderr>,
     logs: &Logs,
 ) -> Result<(), StartError> {
-    let (mut listening, mut messages) = (0, Vec::new());
+    let mut listening = 0;
+    let mut messages = Vec::new();
     while listening < SOCKETS {
         let line = tokio::select! {
             Some(line) = out.next(logs) => line,

@@ -63,7 +63,8 @@ impl Routing {
     pub(crate) fn new(config: &WorkersConfig) -> Self {
         let hosts = config.account.iter().flat_map(|account| account.hosts.iter().map(|host| (host, account.id.to_ascii_lowercase())));
         let configured = config.route.iter().filter_map(|route| {
-            let (worker, account) = (route.worker.clone(), route.account.as_deref().map(str::to_ascii_lowercase));
+            let worker = route.worker.clone();
+            let account = route.account.as_deref().map(str::to_ascii_lowercase);
             Some(ConfiguredRoute { pattern: route.pattern.parse().ok()?, worker, account })
         });
         Self {
@@ -75,7 +76,9 @@ impl Routing {
     }
 
     pub(crate) fn with_plan(&self, plan: &Plan) -> Self {
-        let (owners, confined, configured) = (self.owners.clone(), self.confined.clone(), self.configured.clone());
+        let owners = self.owners.clone();
+        let confined = self.confined.clone();
+        let configured = self.configured.clone();
         let mut next = Self { owners, confined, configured, plans: self.plans + 1, ..Self::default() };
         let ages: HashMap<_, _> = self.claims.iter().map(|claim| (claim.subject(), claim.since)).collect();
         for (account, worker) in plan.accounts.iter().flat_map(|account| account.workers.iter().map(|worker| (&account.id, worker))) {

@@ -56,10 +56,14 @@ pub async fn run(config: WorkersConfig, clock: Arc<dyn Clock>, metrics: Metrics)
     let dir = dir.map_err(|source| RunError::Dir { dir: place, source })?;
     let (http, http_address) = bind_tcp("listen.http", config.listen.http).await?;
     let (health, health_address) = bind_tcp("listen.health", config.listen.health).await?;
-    let (tasks, cancel, readiness) = (TaskTracker::new(), CancellationToken::new(), Readiness::new());
+    let tasks = TaskTracker::new();
+    let cancel = CancellationToken::new();
+    let readiness = Readiness::new();
     tasks.spawn(health::serve(health, readiness.clone(), metrics, cancel.clone()));
     let edge = EdgeSocket::new(&config.edge.socket, clock.clone());
-    let ((plan, plans), (table, tables), (report, reports)) = (watch::channel(None), watch::channel(None), watch::channel(None));
+    let (plan, plans) = watch::channel(None);
+    let (table, tables) = watch::channel(None);
+    let (report, reports) = watch::channel(None);
     // The processes are needed until the front has answered its last request.
     let drained = CancellationToken::new();
     let serving = Arc::new(Front::new(tables, config.limits.clone(), clock.clone())).serve(http, cancel.clone());

@@ -79,9 +79,11 @@ struct Live {
 /// Runs what `plans` names until `stop` is cancelled. While there is no plan, nothing runs.
 pub(crate) async fn supervise(starter: Starter, mut plans: watch::Receiver<Option<Plan>>, outlets: Outlets, stop: CancellationToken) {
     let (sender, mut events) = mpsc::channel(EVENTS_MAX);
-    let (routing, tasks) = (Arc::new(Routing::new(&starter.config)), TaskTracker::new());
+    let routing = Arc::new(Routing::new(&starter.config));
+    let tasks = TaskTracker::new();
     let launcher = Launcher { starter: Arc::new(starter), events: sender, tasks: tasks.clone(), launched: 0 };
-    let (accounts, runs) = (BTreeMap::new(), BTreeMap::new());
+    let accounts = BTreeMap::new();
+    let runs = BTreeMap::new();
     let mut supervisor = Supervisor { launcher, outlets, routing, accounts, runs, retired: Vec::new(), has_plan: false, is_warm: false };
     let mut batch = Vec::new();
     loop {
@@ -136,7 +138,8 @@ impl Supervisor {
                 let fault = run.count_failure(fault);
                 let reason = fault.reason.clone();
                 if account.note_failed(service, fault) {
-                    let (worker, version) = (&service.worker, &service.version);
+                    let worker = &service.worker;
+                    let version = &service.version;
                     tracing::error!(worker, version, reason, "this version failed to start; any previous version keeps running");
                 }
             }
@@ -178,7 +181,8 @@ impl Supervisor {
 
     fn publish(&mut self) {
         let mut health = Health { contested: self.routing.contested_hosts(), ..Health::default() };
-        let (mut workers, mut report) = (HashMap::new(), Report::default());
+        let mut workers = HashMap::new();
+        let mut report = Report::default();
         for (id, account) in &self.accounts {
             for standing in account.standings() {
                 let find_live = |version: &str| self.runs.get(&(id.clone(), Service::new(standing.name, version)))?.live.as_ref();

@@ -54,7 +54,8 @@ impl Memory {
 
     /// Searches the memory as it is now, without the program's own code and constants. Returns the number of bytes and all sightings.
     pub fn search(&mut self, search: &Search, name: &str) -> (u64, BTreeSet<Sighting>) {
-        let (mut bytes, mut found) = (0, BTreeSet::new());
+        let mut bytes = 0;
+        let mut found = BTreeSet::new();
         for mapping in self.mappings() {
             // A part that was unmapped meanwhile can be neither read nor dumped, so it is skipped.
             for (start, end) in self.held(&mapping).unwrap_or_default() {
@@ -111,7 +112,9 @@ impl Memory {
 /// Reads a line such as `7f2e54000000-7f2e54134000 rw-p 00000000 00:00 0 [heap]`. Returns none if this part is not searched.
 fn mapping(line: &str) -> Option<Mapping> {
     let mut words = line.split_whitespace();
-    let (range, rights, inode) = (words.next()?, words.next()?, words.nth(2)?);
+    let range = words.next()?;
+    let rights = words.next()?;
+    let inode = words.nth(2)?;
     let kernels = words.next().is_some_and(|name| name.starts_with("[v"));
     if kernels || !rights.starts_with('r') || !rights.contains('w') && inode != "0" {
         return None;

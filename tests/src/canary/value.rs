@@ -90,7 +90,8 @@ impl Canary {
     /// Reads the value at an edge's socket, as soon as the edge has it. If the value is not written yet, this does nothing.
     pub async fn read(&self, socket: &Path) {
         let Some((token, bound)) = self.written.clone() else { return };
-        let (socket, value) = (socket.to_owned(), self.value.clone());
+        let socket = socket.to_owned();
+        let value = self.value.clone();
         and_hang_up(async move || {
             let token = Token::new(token).expect("a token");
             let client = Client::new(Config::unix(socket).token(token).retries(Retries::NONE)).expect("a client");

@@ -39,7 +39,8 @@ impl SoftHsm {
 
     /// Returns the `[[keeper]]` for a key of the HSM in `dir`.
     pub fn section(dir: &Path, key: &str) -> String {
-        let (dir, module) = (dir.display(), module());
+        let dir = dir.display();
+        let module = module();
         format!(
             "\n[[keeper]]\nname = 'hsm'\nkind = 'pkcs11'\nmodule = '{}'\ntoken = 'cinnabar'\nkey = '{key}'\npin_file = '{dir}/pin'\nenv = {{ SOFTHSM2_CONF = '{dir}/conf' }}\n",
             module.display()
@@ -103,7 +104,8 @@ impl SoftTpm {
 
     /// Returns the `[[keeper]]` that uses the TPM in `dir`, through the recipe in `deploy/keepers`.
     pub fn section(dir: &Path) -> String {
-        let (recipe, bin) = (concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/keepers/tpm"), installed("keepers").join("bin"));
+        let recipe = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/keepers/tpm");
+        let bin = installed("keepers").join("bin");
         format!(
             "\n[[keeper]]\nname = 'tpm'\nkind = 'command'\ncommand = ['{recipe}']\nenv = {{ TPM2TOOLS_TCTI = 'swtpm:path={}/s', PATH = '{}:/usr/bin:/bin' }}\n",
             dir.display(),

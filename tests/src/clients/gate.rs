@@ -55,11 +55,15 @@ impl Gate {
         let address = listener.local_addr().expect("an address");
         let (seen, losing): (Arc<Mutex<Vec<Seen>>>, Arc<AtomicUsize>) = Default::default();
         let mut tasks = JoinSet::new();
-        let (rest, in_seen, in_losing) = (rest.showing(&[]), seen.clone(), losing.clone());
+        let rest = rest.showing(&[]);
+        let in_seen = seen.clone();
+        let in_losing = losing.clone();
         tasks.spawn(async move {
             let mut connections = JoinSet::new();
             while let Ok((stream, _)) = listener.accept().await {
-                let (rest, seen, losing) = (rest.clone(), in_seen.clone(), in_losing.clone());
+                let rest = rest.clone();
+                let seen = in_seen.clone();
+                let losing = in_losing.clone();
                 connections.spawn(async move {
                     // A client may hang up at any time, so ignore errors.
                     let _ = pass(BufStream::new(stream), rest, &seen, &losing).await;

@@ -27,7 +27,8 @@ impl Provider {
     }
 
     pub async fn start_with(programs: &Programs, scheme: &str) -> Self {
-        let (mut ports, mut command) = (Ports::default(), programs.command(Path::new("node")));
+        let mut ports = Ports::default();
+        let mut command = programs.command(Path::new("node"));
         let address = ports.claim().expect("a free port");
         command.args([Self::PROGRAM, "serve", &address.port().to_string()]);
         let server = Daemon::start(&mut command, address, programs.home().join("provider.log")).await;
@@ -57,7 +58,8 @@ impl Signer {
 
     /// Creates the issuer that has the name of this preset.
     pub async fn register(operator: &Cli, preset: &str) -> Self {
-        let (url, keys) = (format!("https://{preset}.example"), LocalIssuer::es256(preset).expect("a key"));
+        let url = format!("https://{preset}.example");
+        let keys = LocalIssuer::es256(preset).expect("a key");
         let run = operator.pipe(keys.keys_json().as_bytes(), &["issuer", "create", preset, "--url", &url, "--keys", "-"]).await;
         assert_eq!(run.code, 0, "{run:?}");
         Self { url, keys: Arc::new(keys) }
@@ -65,7 +67,8 @@ impl Signer {
 
     /// Makes a token of ten minutes with these further claims.
     pub fn sign(&self, audience: &str, claims: &Value) -> String {
-        let (now, id) = (RealClock::wall_millis() / 1000, types::to_hex(&runtime::OsEntropy::bytes::<16>()));
+        let now = RealClock::wall_millis() / 1000;
+        let id = types::to_hex(&runtime::OsEntropy::bytes::<16>());
         let mut all = json!({ "iss": self.url, "aud": audience, "iat": now, "nbf": now, "exp": now + 600, "jti": id });
         all.as_object_mut().unwrap().extend(claims.as_object().unwrap().clone());
         self.keys.sign(&all).expect("a signature")
@@ -73,7 +76,8 @@ impl Signer {
 
     /// Answers a job's requests for a token as GitHub does, for as long as the test runs.
     pub async fn serve_as_github(&self, claims: Value) -> SocketAddr {
-        let (listener, signer) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), self.clone());
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let signer = self.clone();
         let address = listener.local_addr().unwrap();
         let response = service_fn(move |request: Request<Incoming>| {
             assert_eq!(request.headers()["authorization"], format!("Bearer {}", Self::RUNNER_TOKEN));

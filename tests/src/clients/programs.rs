@@ -47,7 +47,8 @@ impl Programs {
         fs::create_dir_all(home).expect("a folder");
         let ca = home.join("ca.pem");
         fs::write(&ca, ca_pem).expect("a file");
-        let (text, ca) = (home.display().to_string(), ca.display().to_string());
+        let text = home.display().to_string();
+        let ca = ca.display().to_string();
         let cache = clients().join("cache").display().to_string();
         let path = std::env::var("PATH").expect("programs are found by PATH");
         let own = [

@@ -163,7 +163,8 @@ impl<'a> Pipeline<'a> {
             "sub": "project_path:acme/shop:ref_type:branch:ref:main", "project_path": "acme/shop", "project_id": "7",
             "ref_path": "refs/heads/main", "ref": "main", "job_id": "4712",
         });
-        let (ca, vars) = (home.with_extension("ca"), home.with_extension("vars"));
+        let ca = home.with_extension("ca");
+        let vars = home.with_extension("vars");
         let shown = |path: &Path| path.display().to_string();
         fs::write(&ca, &self.ca).unwrap();
         for round in rounds {
@@ -234,7 +235,8 @@ mod tests {
     /// Because of this, it is enough to run several rounds of only one recipe.
     #[test]
     fn recipes_call_wrangler_in_the_same_way() {
-        let (github, gitlab) = (github(&recipe("github-actions.yml"), "wrangler"), gitlab(&recipe("gitlab-ci.yml"), "wrangler"));
+        let github = github(&recipe("github-actions.yml"), "wrangler");
+        let gitlab = gitlab(&recipe("gitlab-ci.yml"), "wrangler");
         let calls = |steps: &[Step]| steps.iter().map(|step| step.script.matches("wrangler").count()).sum::<usize>();
         let script = github.iter().find(|step| step.script.contains("wrangler")).unwrap();
         assert!(gitlab[0].script.contains(script.script.trim()), "{}\n{}", gitlab[0].script, script.script);

@@ -84,10 +84,12 @@ fn exports() -> Vec<Vec<u8>> {
 
 /// Writes the file that a node exports for these entries.
 fn written(entries: &[AuditEntryLine]) -> Vec<u8> {
-    let (first, last) = (entries.first().expect("entries"), entries.last().expect("entries"));
+    let first = entries.first().expect("entries");
+    let last = entries.last().expect("entries");
     let hash = |text: &str| text.parse::<Hash>().expect("a hash");
     let cut = (first.sequence > 1).then(|| {
-        let (sequence, hash) = (first.sequence - 1, hash(&first.previous));
+        let sequence = first.sequence - 1;
+        let hash = hash(&first.previous);
         let cut = AuditCut { sequence, hash, index: LogIndex::new(sequence + 100), time: UnixMillis::new(5), signature: None };
         let signature = hex(&key().sign_bytes(&cut.signing_bytes(CLUSTER, NODE)));
         AuditCutLine { sequence, hash: hash.to_string(), index: cut.index.get(), time_ms: cut.time.get(), node: NODE.get(), signature }

@@ -27,7 +27,8 @@ fn recovery() -> &'static (RecoveryKey, BackupKey, Vec<u8>) {
     static KEYS: OnceLock<(RecoveryKey, BackupKey, Vec<u8>)> = OnceLock::new();
     KEYS.get_or_init(|| {
         let entropy = SimEntropy::new(3);
-        let (recovery, key) = (RecoveryKey::generate(&entropy).expect("a key"), BackupKey::generate(&entropy));
+        let recovery = RecoveryKey::generate(&entropy).expect("a key");
+        let key = BackupKey::generate(&entropy);
         let envelope = seal::seal_backup_key(&entropy, CLUSTER, ID, seal::Recipient::Recovery, &recovery.public().opening, &key);
         (recovery, key, envelope.expect("sealed"))
     })
@@ -64,7 +65,9 @@ fn backup(chunks: &[Vec<u8>]) -> Vec<u8> {
     bytes.extend_from_slice(&[0; 68]);
     crc(&mut bytes, after_prefix);
     for (number, chunk) in chunks.iter().enumerate() {
-        let (at, last, mut sealed) = (bytes.len(), number + 1 == chunks.len(), Vec::new());
+        let at = bytes.len();
+        let last = number + 1 == chunks.len();
+        let mut sealed = Vec::new();
         sealer.seal(last, chunk, &mut sealed).expect("sealed");
         bytes.push(if last { 2 } else { 1 });
         bytes.extend_from_slice(&(sealed.len() as u32).to_be_bytes());

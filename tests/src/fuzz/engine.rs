@@ -136,7 +136,8 @@ fn fail(target: &'static Target, plan: &Plan, input: &[u8], why: &str) -> ! {
     let loud = panic::take_hook();
     panic::set_hook(Box::new(|_| {}));
     let mut small = input.to_vec();
-    let (mut piece, mut tries) = (small.len() / 2, 0);
+    let mut piece = small.len() / 2;
+    let mut tries = 0;
     while piece > 0 && tries < SMALLER_TRIES {
         let mut at = 0;
         while at < small.len() && tries < SMALLER_TRIES {

@@ -88,8 +88,10 @@ fn cuts() -> &'static [(SnapshotBegin, SnapshotChunk)] {
         let cut = |state: &state::State| {
             let cut = |signed| Cut::new(state.propagated().clone(), signed, None, CHUNK_BYTES);
             let unsigned = cut(Bytes::new());
-            let (chain, position) = (ChainId::new(0), unsigned.position());
-            let (chain_hash, state_root) = (unsigned.chain_hash(), unsigned.state_root());
+            let chain = ChainId::new(0);
+            let position = unsigned.position();
+            let chain_hash = unsigned.chain_hash();
+            let state_root = unsigned.state_root();
             let statement = BatchStatement { cluster: CLUSTER, chain, position, chain_hash, state_root };
             let cut = cut(Signed { statement, signer: NodeId::new(1), signer_set: 1, signature: [5; 64] }.encode());
             Some((cut.begin(0), cut.make_chunk(0)?))

@@ -90,7 +90,8 @@ fn pack(disk: &SimDisk) -> Vec<u8> {
 
 /// Finds the ranges of the name and the content of each file.
 fn parts(input: &[u8]) -> Vec<(std::ops::Range<usize>, std::ops::Range<usize>)> {
-    let (mut parts, mut at) = (Vec::new(), 0);
+    let mut parts = Vec::new();
+    let mut at = 0;
     while let Some(length) = input.get(at) {
         let name = at + 1..at + 1 + usize::from(*length);
         let Some(length) = input.get(name.end..).and_then(<[u8]>::first_chunk) else { break };
@@ -124,7 +125,8 @@ fn log(input: &[u8]) -> Seen {
     };
     let (bounds, _) = reader.bounds();
     let read = |reader: &storage::LogReader| reader.read(bounds.clone(), 1 << 16).map_err(|error| error.to_string());
-    let (entries, slots) = (read(&reader), (reader.slot(Slot::Vote), reader.slot(Slot::Committed)));
+    let entries = read(&reader);
+    let slots = (reader.slot(Slot::Vote), reader.slot(Slot::Committed));
     let cut = writer.torn_end().is_some();
     writer.close().expect("a log that opened closes");
     // The first opening may have mended the log. The second one must find the same entries.
@@ -168,7 +170,8 @@ fn repair_segment(file: &mut [u8]) {
     let crc = crc32c::crc32c(&file[..508]);
     put_crc(file, 508, crc);
     let segment: [u8; 8] = file[16..24].try_into().expect("eight bytes");
-    let (mut at, mut chain) = (512, crc);
+    let mut at = 512;
+    let mut chain = crc;
     while file.get(at..at + 4) == Some(b"CNBB") {
         let length = u32_at(file, at + 4).unwrap_or_default() as usize;
         let end = (at + 24 + length).next_multiple_of(512).min(file.len());
@@ -200,7 +203,8 @@ fn snapshots() -> Vec<Vec<u8>> {
 }
 
 fn snapshot(bytes: &[u8]) -> Seen {
-    let (disk, path) = (SimDisk::new(), Path::new("file.snap"));
+    let disk = SimDisk::new();
+    let path = Path::new("file.snap");
     disk.open(path, OpenMode::CreateNew).expect("a new file").write_all_at(bytes, 0).expect("written");
     match SnapshotReader::open(&disk, path).and_then(SnapshotReader::verify) {
         Ok(info) => {
@@ -218,7 +222,8 @@ fn repair_snapshot(input: &mut [u8]) {
     let Some(head) = input.get(..32) else { return };
     let crc = crc32c::crc32c_append(crc32c::crc32c(head), input.get(36..chunks_at).unwrap_or_default());
     put_crc(input, 32, crc);
-    let (mut at, mut chunks) = (chunks_at, 0_u32);
+    let mut at = chunks_at;
+    let mut chunks = 0_u32;
     while at + 20 <= footer {
         let end = (at + 20 + u32_at(input, at + 8).unwrap_or_default() as usize).min(footer);
         let crc = crc32c::crc32c_append(crc32c::crc32c(&input[at..at + 16]), &input[at + 20..end]);

@@ -60,7 +60,8 @@ fn once(random: &mut Random, target: &Target, input: &mut Vec<u8>, others: &[Vec
             insert(input, to, &piece);
         }
         9 => {
-            let (byte, count) = (random.number() as u8, random.below(32));
+            let byte = random.number() as u8;
+            let count = random.below(32);
             insert(input, at, &vec![byte; count]);
         }
         10 => {

@@ -204,7 +204,9 @@ fn frames() -> Vec<Vec<u8>> {
 /// Takes whole frames from the front until none is left.
 fn frame(bytes: &[u8]) -> Seen {
     use wire::frames::{append_bytes, decode, split};
-    let (mut rest, mut count, mut read) = (bytes, 0, 0);
+    let mut rest = bytes;
+    let mut count = 0;
+    let mut read = 0;
     loop {
         match split(rest, 4096) {
             Ok(Some((frame, left))) => {

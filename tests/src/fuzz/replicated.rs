@@ -59,7 +59,8 @@ pub(super) fn history() -> &'static History {
 
 impl History {
     fn replay(&mut self, mut log: &[u8]) {
-        let (mut state, mut index) = (State::empty(), 0);
+        let mut state = State::empty();
+        let mut index = 0;
         while let Some((length, rest)) = log.split_first_chunk() {
             let (bytes, rest) = rest.split_at(u32::from_be_bytes(*length) as usize);
             let command = Command::decode(bytes).expect("the golden log decodes");
@@ -176,13 +177,18 @@ pub(super) fn generation() -> Vec<u8> {
 }
 
 fn statements() -> Vec<Vec<u8>> {
-    let (cluster, chain, position, chain_hash) = (CLUSTER, ChainId::new(0), AT, Hash::ZERO);
+    let cluster = CLUSTER;
+    let chain = ChainId::new(0);
+    let position = AT;
+    let chain_hash = Hash::ZERO;
     let backup = BackupStatement { cluster, chain, position, chain_hash, state_root: Hash::ZERO, header: Hash::ZERO };
     vec![batch_statement(), signed(backup), checkpoint(), generation()]
 }
 
 fn checkpoint() -> Vec<u8> {
-    let (chain_hash, state_root, time) = (Hash::ZERO, Hash::ZERO, UnixMillis::new(77));
+    let chain_hash = Hash::ZERO;
+    let state_root = Hash::ZERO;
+    let time = UnixMillis::new(77);
     signed(CheckpointStatement { cluster: CLUSTER, chain: ChainId::new(0), position: AT, chain_hash, state_root, time })
 }
 

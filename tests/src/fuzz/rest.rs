@@ -211,7 +211,8 @@ fn request(bytes: &[u8], token: &str) -> Option<Request<Bytes>> {
     *request.uri_mut() = Uri::try_from(&first[space + 1..]).ok()?;
     for line in lines {
         let Some(colon) = line.iter().position(|byte| *byte == b':') else { continue };
-        let (name, value) = (HeaderName::from_bytes(&line[..colon]), HeaderValue::from_bytes(line[colon + 1..].trim_ascii()));
+        let name = HeaderName::from_bytes(&line[..colon]);
+        let value = HeaderValue::from_bytes(line[colon + 1..].trim_ascii());
         if let (Ok(name), Ok(value)) = (name, value) {
             request.headers_mut().append(name, value);
         }
@@ -261,7 +262,8 @@ impl Node {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
         let dir = tempfile::tempdir().expect("a folder");
         let at = |name: &str| dir.path().join(name);
-        let (cluster, id) = (ClusterId::from_bytes([0xc1; 16]), NodeId::new(1));
+        let cluster = ClusterId::from_bytes([0xc1; 16]);
+        let id = NodeId::new(1);
         let pki = TestPki::ensure(&at("pki"), cluster, RealClock::new().wall()).expect("a CA");
         FileRoot::create(&RealDisk, &OsEntropy, &at("root.key")).expect("a root key");
         let write = |name: &str, bytes: &[u8]| runtime::write_secret_file(&at(name), bytes).expect("a file");
@@ -292,7 +294,8 @@ impl Node {
     fn answer(&self, request: Request<Bytes>) -> RestResponse {
         let what = format!("{} {}", request.method(), request.uri());
         let response = self.runtime.block_on((self.answering)(request));
-        let (status, headers) = (response.status(), response.headers());
+        let status = response.status();
+        let headers = response.headers();
         assert!(!matches!(status.as_u16(), 500 | 503), "{what}: {status}: {:?}", response.body());
         assert!(headers.contains_key("cf-ray"), "{what}: no label");
         let grpc = headers.get("content-type").is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
@@ -352,11 +355,14 @@ impl Node {
 fn whole(bytes: &[u8]) -> Seen {
     let node = Node::of_this_process();
     let Some(request) = request(bytes, &node.token) else { return Seen::Rejected("no HTTP".into()) };
-    let (method, path, marked) = (request.method().clone(), request.uri().path().to_owned(), only_as_a_value(&request));
+    let method = request.method().clone();
+    let path = request.uri().path().to_owned();
+    let marked = only_as_a_value(&request);
     let answer = node.answer(request);
     let said = answer.body.to_string();
     assert!(!marked || !said.contains(CANARY), "a value is shown: {said}");
-    let (code, message) = (&answer.body["errors"][0]["code"], &answer.body["errors"][0]["message"]);
+    let code = &answer.body["errors"][0]["code"];
+    let message = &answer.body["errors"][0]["message"];
     if answer.status.is_success() && method == Method::POST && path.ends_with("/secrets") {
         same_when_shown(&node, &path, &answer);
     }

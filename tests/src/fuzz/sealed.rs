@@ -98,8 +98,11 @@ fn material() -> &'static Material {
     static MATERIAL: OnceLock<Material> = OnceLock::new();
     MATERIAL.get_or_init(|| {
         let entropy = SimEntropy::new(1);
-        let (domain, node) = (KeyDomain::global(), NodeKeyPair::generate(&entropy).expect("a key"));
-        let (root, kek, dek) = (RootKey::generate(&entropy), Kek::generate(&entropy), Dek::generate(&entropy));
+        let domain = KeyDomain::global();
+        let node = NodeKeyPair::generate(&entropy).expect("a key");
+        let root = RootKey::generate(&entropy);
+        let kek = Kek::generate(&entropy);
+        let dek = Dek::generate(&entropy);
         let name = kek_name(&domain);
         let ring = seal::KeyRing::new(CLUSTER);
         let commitment = seal::commitment(&name, &kek).expect("a commitment");

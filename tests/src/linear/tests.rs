@@ -221,7 +221,8 @@ fn by_force(calls: &[Call], key: Option<u64>, left: &mut Vec<usize>) -> bool {
         if left.iter().any(|other| calls[*other].ended < call.began) {
             continue;
         }
-        let (mut after, told) = (key, call.outcome);
+        let mut after = key;
+        let told = call.outcome;
         let right = answer(&mut after, call.op, 0);
         let same = match (told, right) {
             (Outcome::Unknown, _) => true,
@@ -298,7 +299,8 @@ proptest! {
 /// The search must end quickly even when eight clients make some hundred operations on one key and some answers are lost.
 #[test]
 fn search_of_eight_clients_ends() {
-    let (mut calls, mut key) = (Vec::new(), None);
+    let mut calls = Vec::new();
+    let mut key = None;
     for round in 0..60_u64 {
         for client in 0..8_u64 {
             let op = match (round + client) % 4 {
@@ -308,7 +310,8 @@ fn search_of_eight_clients_ends() {
                 _ => Op::Read,
             };
             let outcome = answer(&mut key, op, 0);
-            let (began, ended) = (round * 100 + client, round * 100 + 50 + (client * 5) % 8);
+            let began = round * 100 + client;
+            let ended = round * 100 + 50 + (client * 5) % 8;
             calls.push(if (round * 8 + client) % 41 == 7 { lost(began, op) } else { call(began, ended, op, outcome) });
         }
     }

@@ -54,13 +54,15 @@ impl List {
     }
 
     fn take_out(&mut self, place: usize) {
-        let (before, behind) = (self.before[place], self.behind[place]);
+        let before = self.before[place];
+        let behind = self.behind[place];
         self.behind[before] = behind;
         self.before[behind] = before;
     }
 
     fn put_back(&mut self, place: usize) {
-        let (before, behind) = (self.before[place], self.behind[place]);
+        let before = self.before[place];
+        let behind = self.behind[place];
         self.behind[before] = place;
         self.before[behind] = place;
     }
@@ -95,7 +97,10 @@ pub(super) fn check(calls: &[Call]) -> Result<(), Call> {
     let mut tried: HashSet<(Vec<u64>, Key)> = HashSet::new();
     // The applied operations: the call's number, the place of its beginning, and the state before it.
     let mut path: Vec<(usize, usize, Key)> = Vec::new();
-    let (mut key, mut place, mut furthest, mut stuck) = (None, 0, 0, None);
+    let mut key = None;
+    let mut place = 0;
+    let mut furthest = 0;
+    let mut stuck = None;
     while left > 0 {
         match list.next(place) {
             Some((at, Event::Begin(number))) => {

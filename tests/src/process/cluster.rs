@@ -33,7 +33,8 @@ impl Cluster {
             fs::create_dir(dir.path().join(name)).expect("a folder");
         }
         let data = dir.path().join("data");
-        let (data_text, count) = (data.display().to_string(), edges.max(1).to_string());
+        let data_text = data.display().to_string();
+        let count = edges.max(1).to_string();
         let prepared = command(&["dev", "--prepare", "--data", &data_text, "--edges", &count], &[]).output().expect("the binary starts");
         assert!(prepared.status.success(), "{}", String::from_utf8_lossy(&prepared.stderr));
         let account = fs::read_to_string(data.join("account")).expect("the account's id").trim().to_owned();
@@ -51,11 +52,13 @@ impl Cluster {
 
     /// Gives the cluster ports of its own, so that they are free when a server is started again.
     fn move_ports(&mut self) {
-        let (grpc, health) = (self.ports.claim().expect("a free port"), self.ports.claim().expect("a free port"));
+        let grpc = self.ports.claim().expect("a free port");
+        let health = self.ports.claim().expect("a free port");
         self.configure_control(|config| (config.listen.grpc, config.listen.health) = (grpc, health));
         let control = self.control_config().listen.grpc;
         for number in 1..=self.edges.len() {
-            let (grpc, health) = (self.ports.claim().expect("a free port"), self.ports.claim().expect("a free port"));
+            let grpc = self.ports.claim().expect("a free port");
+            let health = self.ports.claim().expect("a free port");
             self.configure_edge(number, |config| {
                 config.control.endpoints = vec![control.into()];
                 (config.listen.grpc, config.listen.health) = (grpc, health);
@@ -240,7 +243,8 @@ impl Cluster {
     }
 
     async fn add_context(&self, cli: &Cli) {
-        let (address, ca) = (self.control_config().listen.grpc.to_string(), self.data().join("tls/ca.pem").display().to_string());
+        let address = self.control_config().listen.grpc.to_string();
+        let ca = self.data().join("tls/ca.pem").display().to_string();
         let add = ["context", "add", CONTEXT, "--control", &address, "--ca", &ca, "--account", &self.account];
         let run = cli.pipe(self.operator_token().as_bytes(), &add).await;
         assert_eq!(run.code, 0, "{run:?}");

@@ -181,12 +181,16 @@ impl Fleet {
         let power = matches!(extra.disks, Disks::Forgetful | Disks::Lying).then(|| Power::new(dir.path(), extra.disks == Disks::Lying));
         let environment = environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
         let environment = environment.chain(power.iter().flat_map(Power::environment)).collect();
-        let (nodes, net, namespaces, ports) = (BTreeMap::new(), Net::default(), Namespaces::default(), Ports::default());
+        let nodes = BTreeMap::new();
+        let net = Net::default();
+        let namespaces = Namespaces::default();
+        let ports = Ports::default();
         let mut fleet = Self { canary: Canary::random(), nodes, net, namespaces, cli, ports, extra, environment, power, dir };
         let first = "control-1";
         fleet.place(first, Role::Control).await;
         fleet.configure(first, None);
-        let (config, recovery) = (fleet.config_text(first), fleet.recovery_key().display().to_string());
+        let config = fleet.config_text(first);
+        let recovery = fleet.recovery_key().display().to_string();
         let account = ["--account", ACCOUNT];
         let init = ["cluster", "init", "--config", &config, "--context", CONTEXT, "--recovery-key-file", &recovery];
         fleet.cli.ok(&[&account[..], &init[..]].concat()).await;
@@ -229,7 +233,8 @@ impl Fleet {
 
     /// Chooses the addresses of a new node, and starts its relay. If nodes are [apart](Extra::apart), it gets a network of its own instead.
     async fn place(&mut self, name: &str, role: Role) {
-        let (mut grpc, mut health) = (self.ports.claim().expect("a free port"), self.ports.claim().expect("a free port"));
+        let mut grpc = self.ports.claim().expect("a free port");
+        let mut health = self.ports.claim().expect("a free port");
         if self.extra.apart {
             let address = self.namespaces.add_host(name).expect("the node gets a network").into();
             grpc.set_ip(address);
@@ -247,7 +252,8 @@ impl Fleet {
 
     /// Writes a node's configuration file. A node that is to join needs `token`, the file with its join token.
     fn configure(&self, name: &str, token: Option<&Path>) {
-        let (node, controls) = (&self.nodes[name], self.list_controls_except(name));
+        let node = &self.nodes[name];
+        let controls = self.list_controls_except(name);
         let config = self.describe_node(name, token.map(|token| (token, &controls[..])));
         let mut text = match node.role {
             Role::Control => config.render() + &format!("advertise = \"{}\"\n", node.relay),
@@ -365,7 +371,8 @@ impl Fleet {
             self.node(name).sockets = Some([tcp.into(), unix.into()]);
         }
         let log = self.logs().join(format!("{name}.log"));
-        let (file, node) = (self.config_text(name), &self.nodes[name]);
+        let file = self.config_text(name);
+        let node = &self.nodes[name];
         let as_caller = (node.relay != node.grpc).then(|| self.net.environment(self.dir(), name));
         let environment =
             preload::merge(self.environment.iter().cloned().chain(as_caller.into_iter().flatten()).chain(self.list_sync_variables(name)));

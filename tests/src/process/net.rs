@@ -83,8 +83,10 @@ impl Net {
     /// Starts a relay. Whoever connects to `from` reaches the server `name` at `to`.
     pub async fn relay(&mut self, name: &str, from: SocketAddr, to: SocketAddr) {
         let listener = TcpListener::bind(from).await.expect("the relay's port is free");
-        let (name, callers) = (name.to_owned(), self.callers.clone());
-        let (cuts, conditions) = (self.cuts.clone(), self.conditions.clone());
+        let name = name.to_owned();
+        let callers = self.callers.clone();
+        let cuts = self.cuts.clone();
+        let conditions = self.conditions.clone();
         let task = tokio::spawn(async move {
             let mut links = JoinSet::new();
             while let Ok((caller, peer)) = listener.accept().await {
@@ -197,7 +199,8 @@ impl Link {
         }
         let Ok(server) = TcpStream::connect(to).await else { return };
         let _ = (caller.set_nodelay(true), server.set_nodelay(true));
-        let ((from_caller, to_caller), (from_server, to_server)) = (caller.into_split(), server.into_split());
+        let (from_caller, to_caller) = caller.into_split();
+        let (from_server, to_server) = server.into_split();
         tokio::select! {
             () = self.clone().pump(from_caller, to_server, Direction::ToServer) => {}
             () = self.clone().pump(from_server, to_caller, Direction::ToCaller) => {}
@@ -212,7 +215,8 @@ impl Link {
 
     /// Reads what one side sends, and notes for each read when it must arrive at the other side.
     async fn send(self, mut from: OwnedReadHalf, direction: Direction, on_the_way: mpsc::Sender<(Duration, Vec<u8>)>) {
-        let (clock, mut bytes) = (RealClock::new(), vec![0; CHUNK_BYTES]);
+        let clock = RealClock::new();
+        let mut bytes = vec![0; CHUNK_BYTES];
         for count in 1_u32.. {
             let Ok(read @ 1..) = from.read(&mut bytes).await else { return };
             let conditions = *self.conditions.borrow();
@@ -280,7 +284,8 @@ mod tests {
     #[tokio::test]
     async fn cut_between_two_sides_holds_bytes_back_until_it_is_mended_and_knows_who_calls() {
         let mut ports = Ports::default();
-        let (relay, server) = (ports.claim().expect("a free port"), ports.claim().expect("a free port"));
+        let relay = ports.claim().expect("a free port");
+        let server = ports.claim().expect("a free port");
         let mut net = Net::default();
         echo(server).await;
         net.relay("server", relay, server).await;
@@ -306,7 +311,8 @@ mod tests {
     #[tokio::test]
     async fn cut_of_one_direction_lets_the_other_through() {
         let mut ports = Ports::default();
-        let (relay, server) = (ports.claim().expect("a free port"), ports.claim().expect("a free port"));
+        let relay = ports.claim().expect("a free port");
+        let server = ports.claim().expect("a free port");
         let mut net = Net::default();
         echo(server).await;
         net.relay("server", relay, server).await;
@@ -328,14 +334,16 @@ mod tests {
     #[tokio::test]
     async fn cable_that_is_long_brings_everything_late_and_in_order() {
         let mut ports = Ports::default();
-        let (relay, server) = (ports.claim().expect("a free port"), ports.claim().expect("a free port"));
+        let relay = ports.claim().expect("a free port");
+        let server = ports.claim().expect("a free port");
         let mut net = Net::default();
         echo(server).await;
         net.relay("server", relay, server).await;
         let delay = Duration::from_millis(20);
         net.set_conditions(LinkConditions { delay, lost_one_in: 3 });
         let mut stream = connect_as(&net, "client", relay).await;
-        let (clock, mut byte) = (RealClock::new(), [0]);
+        let clock = RealClock::new();
+        let mut byte = [0];
         for number in 0..5 {
             let start = clock.monotonic();
             stream.write_all(&[number]).await.unwrap();

@@ -68,7 +68,8 @@ impl Power {
 
     /// Undoes all changes since the last cut that were not synced. None of the processes may run.
     pub fn cut(&self) -> Lost {
-        let (mut lost, mut durable) = (Lost::default(), BTreeMap::new());
+        let mut lost = Lost::default();
+        let mut durable = BTreeMap::new();
         for note in self.read().iter().rev() {
             let covered = durable.entry(note.inode).or_insert((0, 0));
             match note.kind {
@@ -190,7 +191,8 @@ def sync(name):
 
     fn fixture(lies: bool) -> (tempfile::TempDir, Power, PathBuf) {
         let dir = tempfile::TempDir::new().unwrap();
-        let (power, data) = (Power::new(dir.path(), lies), dir.path().join("data"));
+        let power = Power::new(dir.path(), lies);
+        let data = dir.path().join("data");
         fs::create_dir(&data).unwrap();
         for name in ["a", "b", "c", "d"] {
             fs::write(data.join(name), format!("{name} before")).unwrap();

@@ -9,7 +9,8 @@ use std::{
 
 /// Builds a library from `source` with the system's C compiler, unless it is already in `dir`.
 pub(super) fn library(dir: &Path, name: &str, source: &str) -> PathBuf {
-    let (file, library) = (dir.join(format!("{name}.c")), dir.join(format!("{name}.so")));
+    let file = dir.join(format!("{name}.c"));
+    let library = dir.join(format!("{name}.so"));
     if !library.exists() {
         fs::write(&file, source).expect("the source can be written");
         let built = Command::new("cc").args(["-shared", "-fPIC", "-O1", "-o"]).arg(&library).arg(&file).output().expect("cc runs");

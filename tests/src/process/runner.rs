@@ -30,7 +30,8 @@ impl Runner {
     /// Like [`start`](Self::start), beside whatever answers at `socket`. Its files lie in `dir`.
     pub async fn start_at(socket: &Path, dir: &Path, log: &Path, name: &str, workerd: &Path, more: &str) -> Self {
         let mut ports = Ports::default();
-        let (http, health) = (ports.claim().expect("a free port"), ports.claim().expect("a free port"));
+        let http = ports.claim().expect("a free port");
+        let health = ports.claim().expect("a free port");
         let file = dir.join(format!("{name}.toml"));
         let text = format!(
             "[edge]\nsocket = {:?}\n[listen]\nhttp = \"{http}\"\nhealth = \"{health}\"\n[workerd]\nprogram = {:?}\n{more}",
@@ -39,7 +40,8 @@ impl Runner {
         );
         fs::write(&file, text).expect("the configuration can be written");
         // The process keeps its sockets in the test's directory, so that nothing is left behind when it is killed.
-        let (file, place) = (file.display().to_string(), dir.display().to_string());
+        let file = file.display().to_string();
+        let place = dir.display().to_string();
         let environment = [("RUNTIME_DIRECTORY", place.as_str())];
         let mut server = Server::start(name, &["worker", "run", "--config", &file], &environment, log, Some(health));
         server.becomes_ready().await;

@@ -21,7 +21,8 @@ pub async fn until<T>(what: &str, look: impl AsyncFnMut() -> Result<T, String>) 
 pub async fn until_within<T>(patience: Duration, what: &str, mut look: impl AsyncFnMut() -> Result<T, String>) -> T {
     let clock = RealClock::new();
     let end = clock.monotonic() + patience;
-    let (mut said, mut pause) = ("the first look did not end".to_owned(), PAUSE_MIN);
+    let mut said = "the first look did not end".to_owned();
+    let mut pause = PAUSE_MIN;
     loop {
         let left = end.saturating_sub(clock.monotonic());
         match tokio::time::timeout(left, look()).await {

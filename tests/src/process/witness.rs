@@ -48,7 +48,8 @@ impl Writers {
             writers.bound = operator.create_bound(&secret(number), b"0").await;
             let sent = Sent::default();
             writers.sent.push(sent.clone());
-            let (heard, ending) = (heard.clone(), writers.ending.clone());
+            let heard = heard.clone();
+            let ending = writers.ending.clone();
             writers.tasks.spawn(async move { write_on(&operator, number, &sent, &heard, &ending).await });
         }
         writers
@@ -241,9 +242,11 @@ impl Readers {
         let (reads, ending): (Arc<AtomicU64>, Arc<AtomicBool>) = Default::default();
         let mut tasks = JoinSet::new();
         for (name, reader) in readers {
-            let (reads, ending) = (reads.clone(), ending.clone());
+            let reads = reads.clone();
+            let ending = ending.clone();
             tasks.spawn(async move {
-                let (mut seen, clock) = ((Position::default(), 0), RealClock::new());
+                let mut seen = (Position::default(), 0);
+                let clock = RealClock::new();
                 let mut failures = Vec::new();
                 loop {
                     match reader.get(&secret(0)).await {

@@ -60,8 +60,10 @@ async fn count_versions(fleet: &Fleet) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn dashboard_protects_every_answer_and_takes_forms_only_from_itself_and_once() {
     let fleet = start(1, 0, None).await;
-    let (address, pages) = (fleet.dashboard("control-1"), sign_in(&fleet, &fleet.credentials().1).await);
-    let (stranger, path) = (Pages::stranger(address, &pages.origin), in_account("/stores/default/secrets/TAKEN/value"));
+    let address = fleet.dashboard("control-1");
+    let pages = sign_in(&fleet, &fleet.credentials().1).await;
+    let stranger = Pages::stranger(address, &pages.origin);
+    let path = in_account("/stores/default/secrets/TAKEN/value");
     let form = [("source", "generate"), ("length", "40"), ("request_id", "0123456789abcdef0123456789abcdef")];
     let mut responses = vec![
         (200, stranger.get("/sign-in").await),
@@ -72,7 +74,8 @@ async fn dashboard_protects_every_answer_and_takes_forms_only_from_itself_and_on
         (403, pages.send("GET", &path, &[("Host", &format!("localhost:{}", address.port()))], &[]).await),
         (403, pages.send("POST", &path, &[("Host", pages.host())], &form).await),
     ];
-    let (other_port, longer) = (format!("http://{}", fleet.address("control-1")), format!("{}.example", pages.origin));
+    let other_port = format!("http://{}", fleet.address("control-1"));
+    let longer = format!("{}.example", pages.origin);
     for origin in [other_port.as_str(), &longer, &format!("https://{address}"), "http://other.example", "null", ""] {
         let headers = [("Host", pages.host()), ("Origin", origin)];
         responses.push((403, pages.send("POST", &path, &headers, &form).await));
@@ -102,7 +105,8 @@ async fn dashboard_protects_every_answer_and_takes_forms_only_from_itself_and_on
 #[tokio::test(flavor = "multi_thread")]
 async fn rollouts_are_started_and_steered_by_commands_and_forms() {
     let fleet = start(1, 1, None).await;
-    let (cli, pages) = (&fleet.cli, sign_in(&fleet, &fleet.credentials().1).await);
+    let cli = &fleet.cli;
+    let pages = sign_in(&fleet, &fleet.credentials().1).await;
     let rollout = async |word: &str| cli.ok(&["--format", "json", "rollout", word, "default/TAKEN"]).await.json();
     let page = in_account("/stores/default/secrets/TAKEN");
 
@@ -142,7 +146,8 @@ async fn dashboard_loses_no_binding_of_people_at_different_nodes_and_no_session_
     assert!(cookie.starts_with("__Host-") && ["; Secure", "; HttpOnly", "; SameSite=Lax"].iter().all(|part| cookie.contains(part)));
     assert_eq!(Pages::stranger(nodes[1], URL).post("/sign-in", &[("code", &code)]).await.status, 401, "a link works once");
 
-    let (pages, path) = (Pages::sign_in(nodes[0], URL, &token.token).await, in_account("/workers/shop/bind"));
+    let pages = Pages::sign_in(nodes[0], URL, &token.token).await;
+    let path = in_account("/workers/shop/bind");
     let mut expected = Vec::new();
     for (prefix, save_version) in [("DEPLOYED", ""), ("SAVED", "yes")] {
         let variables = [0, 1, 2].map(|number| format!("{prefix}_{number}"));
@@ -165,7 +170,8 @@ async fn dashboard_loses_no_binding_of_people_at_different_nodes_and_no_session_
     assert!(rejected.status >= 400 && !fetch_newest(&fleet).await.1, "Deploy would have shipped versions that were only saved");
 
     fleet.kill("control-1");
-    let (pages, path) = (pages.at(nodes[1]), in_account("/stores/default/secrets/TAKEN/value"));
+    let pages = pages.at(nodes[1]);
+    let path = in_account("/stores/default/secrets/TAKEN/value");
     until("the session to go on at another node", async || {
         let response = pages.post(&path, &[("value", "new"), ("request_id", "0123456789abcdef0123456789abcdef")]).await;
         assert_ne!(response.status, 401, "the session is no longer valid");
@@ -193,7 +199,8 @@ async fn dashboard_loses_no_binding_of_people_at_different_nodes_and_no_session_
 #[tokio::test(flavor = "multi_thread")]
 async fn dashboard_form_from_before_a_change_does_no_harm_and_one_that_half_worked_can_go_on() {
     let fleet = start(1, 0, None).await;
-    let (operator, pages) = (fleet.operator(), sign_in(&fleet, &fleet.credentials().1).await);
+    let operator = fleet.operator();
+    let pages = sign_in(&fleet, &fleet.credentials().1).await;
     let created = pages.post("/accounts", &[("name", "second")]).await;
     let second = created.header("location").and_then(|url| url.split_once("/accounts/")).unwrap().1;
     assert!(pages.get(&format!("/accounts/{second}")).await.text().contains("No stores yet"), "opening a page creates nothing");

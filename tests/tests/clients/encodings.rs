@@ -42,10 +42,13 @@ impl Tenant {
 
 /// Paths that might lead from `mine` to `theirs` if some part of the server read them in its own way.
 fn ways(mine: &Tenant, theirs: &Tenant) -> Vec<Vec<u8>> {
-    let (a, b) = (&mine.account, &theirs.account);
+    let a = &mine.account;
+    let b = &theirs.account;
     let rest_of = |tenant: &Tenant| tenant.path().split_off("/client/v4/accounts/".len() + 32);
-    let (own, other) = (rest_of(mine), rest_of(theirs));
-    let (root, upper) = ("/client/v4/accounts", b.to_uppercase());
+    let own = rest_of(mine);
+    let other = rest_of(theirs);
+    let root = "/client/v4/accounts";
+    let upper = b.to_uppercase();
     // One character of the other account's id, to be written in other ways.
     let (first, tail) = b.split_at(1);
     let digit = first.as_bytes()[0];
@@ -176,7 +179,8 @@ async fn paths_are_read_in_one_way(cluster: &TestCluster, (mine, theirs): &(Tena
     let mut rest = root.token(token);
     let patch = json!({ "comment": "taken over" }).to_string();
     let new = json!([{ "name": "PLANTED", "value": "v", "scopes": ["workers"] }]).to_string();
-    let (mut rejected, mut asked) = (0, 0);
+    let mut rejected = 0;
+    let mut asked = 0;
     for way in ways(mine, theirs) {
         let shown = String::from_utf8_lossy(&way).into_owned();
         // Some of these paths may be read as the first account's own secret. Reading that is allowed. The other methods are skipped,
@@ -273,7 +277,8 @@ async fn ids_of_another_account_are_answered_as_unknown_ones(cluster: &TestClust
                     }
                     (response.status, header_names(&response), errors)
                 });
-                let (one, two) = (told.next().unwrap(), told.next().unwrap());
+                let one = told.next().unwrap();
+                let two = told.next().unwrap();
                 assert_eq!(one, two, "{role}: {method} {theirs}");
                 // A token learns for certain that something does not exist only in its own account.
                 let expected = if theirs.contains(&mine.account) { 404 } else { 403 };

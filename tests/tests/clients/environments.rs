@@ -59,7 +59,8 @@ async fn variable_takes_only_declared_writes_and_a_secret_never_becomes_one() {
     let listed = succeed(fleet, "", "secret list default --plain").await;
     let listed: Vec<_> = listed.as_array().unwrap().iter().map(|row| ["name", "value"].map(|field| row[field].as_str().unwrap())).collect();
     assert_eq!(listed, [["PORT", "80"], ["PORT_COPY", "80"]]);
-    let (versions, root) = (succeed(fleet, "", "secret versions default/PORT").await, succeed(fleet, "", "whoami").await["name"].take());
+    let versions = succeed(fleet, "", "secret versions default/PORT").await;
+    let root = succeed(fleet, "", "whoami").await["name"].take();
     assert_eq!([0, 1, 2].map(|place| versions[place]["author"].clone()), ["ana".into(), root.clone(), root]);
     assert_eq!(fleet.reader("edge-1").get_at("PORT", fleet.operator().bind("PORT", "PORT").await).await.unwrap().value, b"80");
 }

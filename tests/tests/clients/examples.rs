@@ -121,7 +121,8 @@ async fn upstream() -> SocketAddr {
 
 async fn answer(stream: TcpStream) -> std::io::Result<()> {
     let mut stream = BufReader::new(stream);
-    let (mut head, mut length) = (Vec::new(), 0);
+    let mut head = Vec::new();
+    let mut length = 0;
     loop {
         let mut line = String::new();
         stream.read_line(&mut line).await?;

@@ -86,10 +86,13 @@ fn read_in_shell(file: &Path) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn reader_of_each_format_gets_the_exact_value_or_render_rejects() {
     let cluster = Cluster::start(1).await;
-    let (operator, home) = (cluster.operator(), tempfile::tempdir().unwrap());
-    let (programs, home) = (Programs::new(home.path(), ""), home.path());
+    let operator = cluster.operator();
+    let home = tempfile::tempdir().unwrap();
+    let programs = Programs::new(home.path(), "");
+    let home = home.path();
     operator.found().await;
-    let (socket, out) = (cluster.edge_config(1).listen.unix.path, home.join("out"));
+    let socket = cluster.edge_config(1).listen.unix.path;
+    let out = home.join("out");
     let mut plan = format!("consumer = 'worker/{CONSUMER}'\nedge = {socket:?}\nfolder = {out:?}\n");
     for (number, (value, _)) in VALUES.iter().enumerate() {
         operator.create_bound(&format!("V{number}"), value.as_bytes()).await;

@@ -32,11 +32,15 @@ struct Fixture {
 
 impl Fixture {
     async fn new() -> Self {
-        let (uid, account) = (rustix::process::getuid().as_raw(), Fleet::ACCOUNT);
+        let uid = rustix::process::getuid().as_raw();
+        let account = Fleet::ACCOUNT;
         let edge = format!("\n[[peer]]\nuid = {uid}\naccount = \"{account}\"\nconsumers = [\"gateway/main\"]\n");
         let cluster = TestCluster { fleet: Fleet::start_with(1, 1, Extra { edge, ..Extra::default() }).await };
-        let (fleet, mut ports) = (&cluster.fleet, Ports::default());
-        let (provider, listen, health) = (ports.claim().unwrap(), ports.claim().unwrap(), ports.claim().unwrap());
+        let fleet = &cluster.fleet;
+        let mut ports = Ports::default();
+        let provider = ports.claim().unwrap();
+        let listen = ports.claim().unwrap();
+        let health = ports.claim().unwrap();
         let child = Command::new("python3").args(["-c", PROVIDER, &provider.port().to_string()]).kill_on_drop(true).spawn().unwrap();
 
         let mut config = format!("account = \"{account}\"\nlisten = \"{listen}\"\nhealth = \"{health}\"\n");
@@ -50,7 +54,8 @@ impl Fixture {
         fleet.cli.ok(&["bind", "gateway/main", "--store", "default"]).await;
         let token = create_application(fleet, "container/shop").await;
 
-        let (file, socket) = (fleet.dir().join("gateway.toml"), fleet.socket("edge-1"));
+        let file = fleet.dir().join("gateway.toml");
+        let socket = fleet.socket("edge-1");
         fs::write(&file, config).unwrap();
         let arguments = ["gateway", "run", "--config", file.to_str().unwrap(), "--edge", socket.to_str().unwrap()];
         let gateway = Server::start("gateway", &arguments, &[], &fleet.logs().join("gateway.log"), Some(health));
@@ -90,7 +95,8 @@ async fn create_application(fleet: &Fleet, consumer: &str) -> String {
 /// Checks the lines that `sdks.py` and `sdks.mjs` print.
 fn check_report(report: &str) {
     for (library, key_end) in [("openai", "111"), ("anthropic", "222")] {
-        let (greeting, secret) = (format!("Hello! Your key ends in {key_end}."), format!("main_{library}_missing"));
+        let greeting = format!("Hello! Your key ends in {key_end}.");
+        let secret = format!("main_{library}_missing");
         for (case, words) in [
             ("whole", &[greeting.as_str()][..]),
             ("stream", &[&greeting]),
@@ -144,7 +150,8 @@ export default {
 #[tokio::test(flavor = "multi_thread")]
 async fn worker_of_the_announcement_gets_an_answer_with_its_own_key_and_without() {
     let fixture = Fixture::new().await;
-    let (cluster, base) = (&fixture.cluster, &fixture.base);
+    let cluster = &fixture.cluster;
+    let base = &fixture.base;
     store(&cluster.fleet, "OWN_KEY", "sk-of-the-worker-333", "workers").await;
     store(&cluster.fleet, "TOKEN", &fixture.token, "workers").await;
     let user = cluster.user("team", &cluster.fleet.credentials().1, Some(Fleet::ACCOUNT));

@@ -70,9 +70,11 @@ fn create_checkout(dir: &Path, dev: &Dev) {
 async fn heavy_quick_start_of_the_gateway_does_as_printed() {
     let mut dev = Dev::new();
     dev.serve().await;
-    let (checkout, mut ports) = (tempfile::tempdir().unwrap(), Ports::default());
+    let checkout = tempfile::tempdir().unwrap();
+    let mut ports = Ports::default();
     create_checkout(checkout.path(), &dev);
-    let (contexts, library) = (dev.path("contexts.toml"), installed("python-ai"));
+    let contexts = dev.path("contexts.toml");
+    let library = installed("python-ai");
     let environment = [("CINNABAR_CONFIG", contexts.as_str()), ("PYTHONPATH", library.to_str().unwrap())];
     let mut shell = Shell::open(&Programs::new(checkout.path(), "").without("SSL_CERT_FILE").with(&environment));
 
@@ -88,7 +90,8 @@ async fn heavy_quick_start_of_the_gateway_does_as_printed() {
         steps = steps.replace(&format!("<{port}>"), &address.port().to_string());
     }
 
-    let (mut printed, mut compared) = (String::new(), 0);
+    let mut printed = String::new();
+    let mut compared = 0;
     for block in steps.split("```").skip(1).step_by(2) {
         match block.split_once('\n').unwrap() {
             ("sh", commands) if commands.contains("pip install") => {}

@@ -110,12 +110,15 @@ impl Load {
     }
 
     fn write(&mut self, number: usize) {
-        let (account, mut client) = (self.accounts[number % 2].clone(), self.roaming(number));
+        let account = self.accounts[number % 2].clone();
+        let mut client = self.roaming(number);
         let told: Arc<Mutex<Told>> = Arc::default();
         self.told.push(told.clone());
-        let (acknowledged, ending) = (self.acknowledged.clone(), self.ending.clone());
+        let acknowledged = self.acknowledged.clone();
+        let ending = self.ending.clone();
         self.tasks.spawn(async move {
-            let (secrets, mut id) = (account.secrets(), String::new());
+            let secrets = account.secrets();
+            let mut id = String::new();
             for count in 0_usize.. {
                 let key = format!("writer-{number}-{count}");
                 if count.is_multiple_of(CREATE_INTERVAL) {
@@ -144,19 +147,24 @@ impl Load {
     }
 
     fn read(&mut self, number: usize) {
-        let (mine, theirs) = (self.accounts[number % 2].clone(), self.accounts[1 - number % 2].clone());
-        let (mut client, clock) = (self.roaming(number), RealClock::new());
+        let mine = self.accounts[number % 2].clone();
+        let theirs = self.accounts[1 - number % 2].clone();
+        let mut client = self.roaming(number);
+        let clock = RealClock::new();
         // This reader follows a writer of its own account, and also tries to read a secret of the other account.
-        let (followed, foreign) = (self.told[number].clone(), self.told[(number + 1) % self.clients].clone());
+        let followed = self.told[number].clone();
+        let foreign = self.told[(number + 1) % self.clients].clone();
         let next = own((number + 1) % self.clients);
-        let (read, ending) = (self.read.clone(), self.ending.clone());
+        let read = self.read.clone();
+        let ending = self.ending.clone();
         self.tasks.spawn(async move {
             let mut seen = 0;
             while !ending.load(Ordering::Relaxed) {
                 let listed =
                     client.ask("GET", &format!("{}?search={}&per_page=100", mine.secrets(), own(number)), None, &Value::Null).await;
                 for secret in listed.result().as_array().unwrap() {
-                    let (name, store) = (text(secret, "name"), text(secret, "store_id"));
+                    let name = text(secret, "name");
+                    let store = text(secret, "store_id");
                     let writer: usize = name.trim_start_matches('W').split('_').next().unwrap().parse().unwrap();
                     assert_eq!((writer % 2, store), (number % 2, mine.store.clone()), "{name} is another account's");
                 }
@@ -223,7 +231,8 @@ async fn heavy_writers_and_readers_over_rest_lose_double_and_leak_nothing_when_l
     }
     let accounts: [_; 2] = made.try_into().ok().unwrap();
     let nodes = cluster.fleet.names(Role::Control).iter().map(|name| cluster.fleet.address(name)).collect();
-    let (told, tasks) = (Vec::new(), JoinSet::new());
+    let told = Vec::new();
+    let tasks = JoinSet::new();
     let (acknowledged, read, ending) = Default::default();
     let clients = drill_number("CINNABAR_DRILL_CLIENTS", CLIENTS);
     let mut load = Load { clients, accounts, nodes, first: first.clone(), told, acknowledged, read, ending, tasks };
@@ -274,7 +283,8 @@ async fn judge(load: &Load, rest: &mut Rest) {
 
 /// A consumer must read the value that was written last.
 async fn values(cluster: &TestCluster, load: &Load) {
-    let (operator, reader) = (cluster.fleet.operator(), cluster.fleet.reader("edge-1"));
+    let operator = cluster.fleet.operator();
+    let reader = cluster.fleet.reader("edge-1");
     for (number, told) in load.told.iter().enumerate().step_by(2) {
         let last = Some(locked(told).last.clone()).filter(|last| !last.is_empty()).unwrap_or_else(|| "0".to_owned());
         let mut secret = operator.secret(&own(number));

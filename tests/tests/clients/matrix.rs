@@ -55,7 +55,10 @@ const GONE: &str = "gone";
 impl Tenant {
     async fn new(fleet: &Fleet, name: &str) -> Self {
         let client = fleet.operator().client;
-        let (consumer, binding, member, worker) = ("shop", "BOUND", "clerk", "site");
+        let consumer = "shop";
+        let binding = "BOUND";
+        let member = "clerk";
+        let worker = "site";
         let made = client.create_account(v1::CreateAccountRequest { name: name.into(), ..Default::default() }).await.unwrap();
         let account = made.account.unwrap().id;
         let new = v1::CreateStoreRequest { account: account.clone(), name: "store".into(), ..Default::default() };
@@ -159,7 +162,8 @@ impl Caller {
             for role in Role::ALL.into_iter().filter(|role| *role != Role::Backup || account.is_none()) {
                 for permission in Permission::ALL {
                     let grants = vec![grant(role.name(), account.as_deref().unwrap_or_default())];
-                    let (name, permission_name) = (format!("{}-{}", role.name(), permission.name()), permission.name().to_owned());
+                    let name = format!("{}-{}", role.name(), permission.name());
+                    let permission_name = permission.name().to_owned();
                     let new = v1::CreateTokenRequest { name, grants, permission: permission_name, ..Default::default() };
                     let token = fleet.operator().client.create_token(new).await.unwrap().token;
                     callers.push(Self { role, permission, account: account.clone(), token });
@@ -264,7 +268,8 @@ async fn wrong_calls(fleet: &Fleet, tenant: &Tenant, callers: &[Caller], select:
             let expected = caller.expected(need, &tenant.account, named);
             if got != expected {
                 let of = if own { "own" } else { "other" };
-                let (name, caller) = (call.name, caller.shown());
+                let name = call.name;
+                let caller = caller.shown();
                 wrong.push(format!("{name} of the {of} account as {caller}: {got:?}, not {expected:?}: {:?}", response.error));
             }
         }

@@ -77,7 +77,8 @@ impl Fixture {
 
     /// Creates the service's secret and consumer, and returns its token.
     async fn register(&self, name: &str, kind: Kind) -> String {
-        let (cli, secret) = (&self.cluster.fleet.cli, format!("default/{name}"));
+        let cli = &self.cluster.fleet.cli;
+        let secret = format!("default/{name}");
         let created = cli.pipe(format!("good-{name}-0").as_bytes(), &["secret", "create", &secret, "--scope", "workers,ai_gateway"]).await;
         assert_eq!(created.code, 0, "{created:?}");
         let (consumer, binding) = match kind {
@@ -97,7 +98,8 @@ impl Fixture {
     async fn start_instance(&mut self, name: &str, kind: Kind, edge: &str, token: &str) {
         let fleet = &self.cluster.fleet;
         let [config, file, log] = ["toml", "value", "log"].map(|end| format!("{}/{name}-{edge}.{end}", fleet.dir().display()));
-        let (consumer, socket) = (format!("worker/{name}"), fleet.socket(edge).display().to_string());
+        let consumer = format!("worker/{name}");
+        let socket = fleet.socket(edge).display().to_string();
         let check = format!("echo {edge} $V >>{}; case $V in good*) ;; *) exit 1;; esac", self.seen.display());
         let service = format!("{check}; exec /bin/sleep 999");
         let arguments = match kind {
@@ -110,7 +112,8 @@ impl Fixture {
                 vec!["render", &config, "--watch"]
             }
             Kind::Gateway => {
-                let ([listen, health], account) = ([(); 2].map(|()| self.ports.claim().unwrap()), Fleet::ACCOUNT);
+                let [listen, health] = [(); 2].map(|()| self.ports.claim().unwrap());
+                let account = Fleet::ACCOUNT;
                 let url = start_google(edge.to_owned(), self.seen.clone()).await;
                 let own = format!("account = '{account}'\nlisten = '{listen}'\nhealth = '{health}'\ntoken_file = {file:?}");
                 fs::write(&config, format!("{own}\n[[upstream]]\nname = 'google-ai-studio'\nurl = 'http://{url}'\ncallers = ['*']"))
@@ -151,7 +154,8 @@ impl Fixture {
     async fn roll_out(&self, name: &str, value: &str) -> v1::Rollout {
         let guide = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/guides/rollouts.md")).unwrap();
         let stages = guide.split_whitespace().skip_while(|word| *word != "--stages").nth(1).unwrap();
-        let (fleet, operator) = (&self.cluster.fleet, self.cluster.fleet.operator());
+        let fleet = &self.cluster.fleet;
+        let operator = self.cluster.fleet.operator();
         let run =
             fleet.cli.pipe(value.as_bytes(), &["secret", "set", &format!("default/{name}"), "--stages", stages, "--soak", "2s"]).await;
         assert_eq!(run.code, 0, "{run:?}");
@@ -169,7 +173,8 @@ impl Fixture {
     async fn check_service(&self, (name, _, edges): &Service, rounds: usize) {
         for round in 1..=rounds {
             let [bad, good] = ["bad", "good"].map(|quality| format!("{quality}-{name}-{round}"));
-            let (failed, promoted) = (self.roll_out(name, &bad).await, self.roll_out(name, &good).await);
+            let failed = self.roll_out(name, &bad).await;
+            let promoted = self.roll_out(name, &good).await;
             assert_eq!((failed.state(), failed.stage), (RolloutState::Failed, if edges.contains(&1) { 1 } else { 2 }), "{failed:?}");
             assert_eq!(promoted.state(), RolloutState::Promoted, "{promoted:?}");
             self.until_used(&good, edges.len()).await;

@@ -22,7 +22,8 @@ async fn person_signs_in_on_the_command_line_and_across_two_dashboards_and_gets_
     let kept = fleet.cli.pipe(b"", &["login", "--oidc", "--id-token-file", "-"]).await;
     assert!(kept.stderr.contains("has a long-lived token"), "{kept:?}");
 
-    let (cinnabar, control) = (binary().display().to_string(), fleet.address("control-2").to_string());
+    let cinnabar = binary().display().to_string();
+    let control = fleet.address("control-2").to_string();
     let variables = [("CINNABAR", cinnabar.as_str()), ("CONTROL", &control), ("PROGRAM", Provider::PROGRAM), ("BROWSER", "./browser")];
     let person = Provider::prepare_person(&fleet.dir().join("person")).with(&variables);
     fs::write(person.home().join("cluster.pem"), fleet.credentials().0).unwrap();
@@ -69,15 +70,19 @@ async fn person_signs_in_on_the_command_line_and_across_two_dashboards_and_gets_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn confidential_client_signs_in_through_a_proxy_after_a_key_rotation_and_logs_out() {
-    let (home, mut ports, secret) = (tempfile::tempdir().unwrap(), Ports::default(), format!("{}+/~:", letters(30)));
-    let (address, redirect) = (ports.claim().unwrap(), format!("http://localhost:{}/done", ports.claim().unwrap().port()));
+    let home = tempfile::tempdir().unwrap();
+    let mut ports = Ports::default();
+    let secret = format!("{}+/~:", letters(30));
+    let address = ports.claim().unwrap();
+    let redirect = format!("http://localhost:{}/done", ports.claim().unwrap().port());
     let config = format!("Listen 127.0.0.1\nPort {}\nBasicAuth node letmein\nLogLevel Connect\n", address.port());
     let proxy = Daemon::start_proxy("tinyproxy", &["-d"], &config, address, home.path()).await;
     let environment = [("https_proxy", &*format!("http://node:letmein@{address}")), ("no_proxy", ".internal,127.0.0.1")];
     let fleet = Fleet::bootstrapped(Extra { direct: true, ..Default::default() }, &environment, false).await;
 
-    let ([cert, key], cinnabar, control) =
-        (make_certificate(home.path()), binary().display().to_string(), fleet.address("control-1").to_string());
+    let [cert, key] = make_certificate(home.path());
+    let cinnabar = binary().display().to_string();
+    let control = fleet.address("control-1").to_string();
     fs::write(&key, [fs::read(&cert).unwrap(), fs::read(&key).unwrap()].concat()).unwrap();
     let person = Provider::prepare_person(home.path()).with(&[
         ("NODE_EXTRA_CA_CERTS", &cert),

@@ -22,8 +22,10 @@ async fn until_readiness(server: &Server, status: u16) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn edge_joins_by_its_pod_and_programs_beside_it_follow_their_token_files() {
-    let (fleet, mut ports) = (Fleet::start(1, 0).await, Ports::default());
-    let (cli, kubernetes) = (&fleet.cli, Signer::register(&fleet.cli, "kubernetes").await);
+    let fleet = Fleet::start(1, 0).await;
+    let mut ports = Ports::default();
+    let cli = &fleet.cli;
+    let kubernetes = Signer::register(&fleet.cli, "kubernetes").await;
     let audiences = cli.ok(&["--format", "json", "issuer", "audiences"]).await.json();
     let place = |name: &str| fleet.dir().join(name).display().to_string();
     let project = |file: &str, purpose: &str, account: &str| {
@@ -32,7 +34,8 @@ async fn edge_joins_by_its_pod_and_programs_beside_it_follow_their_token_files()
         runtime::write_secret_file(Path::new(file), kubernetes.sign(&text(&audiences, purpose), &claims).as_bytes()).unwrap();
     };
     let allow = async |account: &str, result: &[&str]| {
-        let (rule, account) = (format!("kubernetes/{account}"), format!("shop/{account}"));
+        let rule = format!("kubernetes/{account}");
+        let account = format!("shop/{account}");
         cli.ok(&[&["issuer", "rule", "create", &rule, "--service-account", &account], result].concat()).await;
     };
     let start = |command: &[&str], config: String, health| {
@@ -48,7 +51,9 @@ async fn edge_joins_by_its_pod_and_programs_beside_it_follow_their_token_files()
     assert!(unmatched.stderr.contains("no rule matches"), "{unmatched:?}");
     allow("edge", &["--edge"]).await;
     assert!(cli.ok(&["issuer", "test", &own]).await.stdout.contains("matches; grants an edge"));
-    let (control, grpc, health) = (fleet.address("control-1"), ports.claim().unwrap(), ports.claim().unwrap());
+    let control = fleet.address("control-1");
+    let grpc = ports.claim().unwrap();
+    let health = ports.claim().unwrap();
     let config = format!(
         "[node]\nname = 'machine-1'\ndata_dir = '{data}'\n[control]\nendpoints = ['{control}']\n\
          [listen]\ngrpc = '{grpc}'\nhealth = '{health}'\nunix.path = '{socket}'\n[join]\npod_token_file = '{own}'\npin_file = '{pin}'\n"
@@ -68,7 +73,9 @@ async fn edge_joins_by_its_pod_and_programs_beside_it_follow_their_token_files()
 
     // A deleted rule ends a token at once, so the test need not wait until it expires.
     project(&gate, "lookup", "old");
-    let (account, listen, health) = (Fleet::ACCOUNT, ports.claim().unwrap(), ports.claim().unwrap());
+    let account = Fleet::ACCOUNT;
+    let listen = ports.claim().unwrap();
+    let health = ports.claim().unwrap();
     let config = format!("account = '{account}'\nlisten = '{listen}'\nhealth = '{health}'\nedge = '{socket}'\ntoken_file = '{gate}'\n");
     let gateway = start(&["gateway", "run"], config, health);
     until_readiness(&gateway, 200).await;
@@ -86,7 +93,9 @@ async fn start_edge(fleet: &Fleet, kubernetes: &Signer, ports: &mut Ports, (name
     let claims = json!({ "sub": "system:serviceaccount:shop:edge", "kubernetes.io": { "node": { "name": name, "uid": uid } } });
     runtime::write_secret_file(&token, kubernetes.sign(&text(&audiences, "admission"), &claims).as_bytes()).unwrap();
     fs::write(&pin, text(&audiences, "pin")).unwrap();
-    let (control, grpc, health) = (fleet.address("control-1"), ports.claim().unwrap(), ports.claim().unwrap());
+    let control = fleet.address("control-1");
+    let grpc = ports.claim().unwrap();
+    let health = ports.claim().unwrap();
     let settings = format!(
         "[node]\nname = '{name}'\ndata_dir = {data:?}\n[control]\nendpoints = ['{control}']\n\
          [listen]\ngrpc = '{grpc}'\nhealth = '{health}'\nunix.path = {socket:?}\n\
@@ -100,7 +109,8 @@ async fn start_edge(fleet: &Fleet, kubernetes: &Signer, ports: &mut Ports, (name
 #[tokio::test(flavor = "multi_thread")]
 async fn edge_of_a_pod_joins_again_from_its_old_disk_unless_its_machine_is_barred() {
     let extra = Extra { control: "\n[certificates]\nlifetime = '5s'\n".to_owned(), direct: true, ..Extra::default() };
-    let (fleet, mut ports) = (Fleet::start_with(1, 0, extra).await, Ports::default());
+    let fleet = Fleet::start_with(1, 0, extra).await;
+    let mut ports = Ports::default();
     let kubernetes = Signer::register(&fleet.cli, "kubernetes").await;
     fleet.cli.ok(&["issuer", "rule", "create", "kubernetes/edges", "--service-account", "shop/edge", "--edge"]).await;
     let mut start = async |uid: &str| start_edge(&fleet, &kubernetes, &mut ports, ("machine", uid), "kept").await;
@@ -141,7 +151,8 @@ async fn revocation_names_the_rule_that_could_admit_the_machine_of_an_edge_with_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restore_bars_the_machine_of_a_revoked_edge_and_not_that_of_a_removed_one() {
-    let (mut fleet, mut ports) = (Fleet::start(1, 0).await, Ports::default());
+    let mut fleet = Fleet::start(1, 0).await;
+    let mut ports = Ports::default();
     let kubernetes = Signer::register(&fleet.cli, "kubernetes").await;
     fleet.cli.ok(&["issuer", "rule", "create", "kubernetes/edges", "--service-account", "shop/edge", "--edge"]).await;
     let dir = fleet.dir().to_owned();
@@ -165,7 +176,8 @@ async fn restore_bars_the_machine_of_a_revoked_edge_and_not_that_of_a_removed_on
     fleet.lose_disk("control-1");
     let restored =
         fleet.cli.ok(&["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export]).await;
-    let (told, lost) = (format!("{restored:?}"), ["the rule kubernetes/later was created after the backup", "its machine can join again"]);
+    let told = format!("{restored:?}");
+    let lost = ["the rule kubernetes/later was created after the backup", "its machine can join again"];
     assert!(lost.iter().all(|line| told.contains(line)), "{told}");
     fleet.start_node("control-1").await;
     // A restore replaces the certificate authority, and with it the pin.

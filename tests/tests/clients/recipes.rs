@@ -9,7 +9,8 @@ async fn heavy_recipes_for_ci_systems_write_secrets_and_write_them_again() {
     let cluster = TestCluster::new(1).await;
     let fleet = &cluster.fleet;
     let (ca, _) = fleet.credentials();
-    let (control, socket) = (fleet.address("control-1").to_string(), fleet.socket("edge-1").display().to_string());
+    let control = fleet.address("control-1").to_string();
+    let socket = fleet.socket("edge-1").display().to_string();
     let reading = ["--edge", socket.as_str(), "-a", Fleet::ACCOUNT];
     let pipeline = Pipeline::new(&fleet.cli, (&control, &ca), Fleet::ACCOUNT, &reading).await;
     pipeline.github(&fleet.dir().join("github"), &["1", "2"]).await;

@@ -70,10 +70,12 @@ impl Fixture {
     }
 
     fn spawn(&self, line: &str, edges: &str) -> Server {
-        let (line, [ca, token, config]) = (self.expand(line), ["~/ca.pem", "~/token", "~/own.toml"].map(|path| self.expand(path)));
+        let line = self.expand(line);
+        let [ca, token, config] = ["~/ca.pem", "~/token", "~/own.toml"].map(|path| self.expand(path));
         let environment =
             [("CINNABAR_CONFIG", &*config), ("CINNABAR_EDGE", edges), ("CINNABAR_CA_FILE", &ca), ("CINNABAR_CONSUMER_TOKEN_FILE", &token)];
-        let (words, count) = (line.split(' ').collect::<Vec<_>>(), if edges.is_empty() { 1 } else { environment.len() });
+        let words = line.split(' ').collect::<Vec<_>>();
+        let count = if edges.is_empty() { 1 } else { environment.len() };
         Server::start(words[0], &words, &environment[..count], &self.fleet.dir().join(format!("{}.out", words[0])), None)
     }
 
@@ -97,7 +99,8 @@ async fn until_logged(server: &Server, wanted: &str) {
 
 /// Sends each connection to the next server. Returns its URL, and the number of connections so far.
 async fn balance(servers: [SocketAddr; 2]) -> (String, Arc<Mutex<usize>>) {
-    let (listener, count) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::new(Mutex::new(0)));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let count = Arc::new(Mutex::new(0));
     let result = (format!("https://{}", listener.local_addr().unwrap()), count.clone());
     tokio::spawn(async move {
         for server in servers.into_iter().cycle() {
@@ -128,9 +131,11 @@ async fn serve(respond: impl Fn(&str) -> String + Clone + Send + 'static) -> Soc
 #[tokio::test(flavor = "multi_thread")]
 async fn remote_readers_survive_a_renewed_token_the_loss_of_their_edge_and_a_ca_rotation() {
     let mut fixture = Fixture::start(2, Extra::default()).await;
-    let (first, edges) = (fixture.issue_token("shop").await, [fixture.url("edge-1"), fixture.url("edge-2")].join(","));
+    let first = fixture.issue_token("shop").await;
+    let edges = [fixture.url("edge-1"), fixture.url("edge-2")].join(",");
     fixture.write("render.toml", "consumer = 'shop'\n[[file]]\npath = '~/db'\nsecret = 'shop/DB'\n");
-    let (service, watch) = (fixture.spawn_service(&edges), fixture.spawn("watch shop shop/DB", &edges));
+    let service = fixture.spawn_service(&edges);
+    let watch = fixture.spawn("watch shop shop/DB", &edges);
     let _render = fixture.spawn("render ~/render.toml --watch", &edges);
     let change = async |fixture: &Fixture, version: u32| {
         let value = format!("value{version}");
@@ -185,7 +190,8 @@ async fn remote_exec_behind_a_load_balancer_keeps_its_edge_reports_there_and_rej
     fixture.pipe("newest", "secret set shop/DB").await;
     until_logged(&service, "started with newest").await;
     fixture.fleet.kill("edge-1");
-    let (before, starts) = (*connections.lock(), service.log().matches("started with").count());
+    let before = *connections.lock();
+    let starts = service.log().matches("started with").count();
     until("attempts at the stale edge", async || (*connections.lock() > before + 12).then_some(()).ok_or_else(String::new)).await;
     fixture.pipe("last", "secret set shop/DB").await;
     fixture.fleet.start_node("edge-1").await;
@@ -209,15 +215,16 @@ async fn plain_remote_exec_is_no_evidence_for_a_rollout() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn remote_gateway_identifies_its_clients_and_fails_over_only_to_a_current_edge() {
-    let (mut fixture, mut ports) = (Fixture::start(2, Extra::default()).await, Ports::default());
+    let mut fixture = Fixture::start(2, Extra::default()).await;
+    let mut ports = Ports::default();
     fixture.fleet.add_to_tree("relay", Tier::Relay, &[]).await;
     fixture.fleet.add_to_tree("stale", Tier::Edge, &["relay"]).await;
     fixture.pipe("KEY=api-key", "app create gateway/main --from -").await;
     let created = fixture.operate("consumer token create shop").await;
     let client = text(&created, "token");
     fixture.issue_token("gateway/main").await;
-    let (upstream, [listen, health]) =
-        (serve(|key| format!("valid: {}", key == "api-key")).await, [(); 2].map(|()| ports.claim().unwrap()));
+    let upstream = serve(|key| format!("valid: {}", key == "api-key")).await;
+    let [listen, health] = [(); 2].map(|()| ports.claim().unwrap());
     let own = format!("account = '{}'\nstore = 'main'\nlisten = '{listen}'\nhealth = '{health}'", Fleet::ACCOUNT);
     let rules = "callers = ['worker/shop']\nallow = ['GET /*']\nheaders.authorization = '{KEY}'";
     fixture.write("gateway.toml", &format!("{own}\n[[upstream]]\nname = 'api'\nurl = 'http://{upstream}'\n{rules}"));
@@ -241,8 +248,8 @@ async fn remote_gateway_identifies_its_clients_and_fails_over_only_to_a_current_
 async fn developer_reads_only_while_granted_and_is_named_in_the_logs() {
     let control = "\n[lookups]\ngrpc = '127.0.0.1:0'\n".to_owned();
     let fixture = Fixture::start(1, Extra { control, ..Extra::default() }).await;
-    let (company, audience) =
-        (Signer::register(&fixture.fleet.cli, "generic").await, text(&fixture.operate("issuer audiences").await, "login"));
+    let company = Signer::register(&fixture.fleet.cli, "generic").await;
+    let audience = text(&fixture.operate("issuer audiences").await, "login");
     fixture.operate("role grant developers super-administrator").await;
     fixture.operate("issuer rule create generic/dev --claim groups=dev --member developers").await;
     fixture.write("id.jwt", &company.sign(&audience, &json!({ "sub": "ann", "groups": ["dev"] })));
@@ -296,11 +303,14 @@ async fn reading_recipes_work_without_the_control_plane_and_github_masks_reach_o
     };
     let (github, step) = prepare("github", include_str!("../../../deploy/ci/github-read.yml"), "run: |").await;
     let (gitlab, script) = prepare("gitlab", include_str!("../../../deploy/ci/gitlab-read.yml"), "  - ").await;
-    let (audience, edge) = (text(&fixture.operate("issuer audiences").await, "lookup"), fixture.url("edge-1"));
+    let audience = text(&fixture.operate("issuer audiences").await, "lookup");
+    let edge = fixture.url("edge-1");
     fixture.fleet.kill("control-1");
 
     let service = github.serve_as_github(json!({ "sub": "s", "repository_id": "7", "ref": "refs/heads/main", "event_name": "push" })).await;
-    let (url, ca, temporary) = (format!("http://{service}/token?api-version=2.0"), fixture.fleet.credentials().0, fixture.expand("~"));
+    let url = format!("http://{service}/token?api-version=2.0");
+    let ca = fixture.fleet.credentials().0;
+    let temporary = fixture.expand("~");
     let job = [
         ("RUNNER_TEMP", &*temporary),
         ("CINNABAR_EDGE", &edge),
@@ -322,7 +332,8 @@ async fn reading_recipes_work_without_the_control_plane_and_github_masks_reach_o
     }
     assert!(run_step(4, &job[..3], &step).await.stderr.contains("id-token: write"));
 
-    let (now, ca) = (runtime::RealClock::wall_millis() / 1000, fixture.expand("~/ca.pem"));
+    let now = runtime::RealClock::wall_millis() / 1000;
+    let ca = fixture.expand("~/ca.pem");
     for (seconds, id, code, said) in
         [(3600, "7", 0, "11\n"), (7200, "7", 4, "`timeout` in GitLab"), (3600, "8", 4, "project_id=8 ref_path=")]
     {
@@ -336,7 +347,8 @@ async fn reading_recipes_work_without_the_control_plane_and_github_masks_reach_o
 #[tokio::test(flavor = "multi_thread")]
 async fn new_signing_key_is_fetched_on_first_use_at_a_limited_rate() {
     let [old, new, unpublished] = ["old", "new", "unpublished"].map(|id| LocalIssuer::es256(id).unwrap());
-    let (published, bearer) = (Arc::new(Mutex::new((old.keys_json(), 0))), tempfile::NamedTempFile::new().unwrap());
+    let published = Arc::new(Mutex::new((old.keys_json(), 0)));
+    let bearer = tempfile::NamedTempFile::new().unwrap();
     fs::write(&bearer, "own-token\n").unwrap();
     let served = published.clone();
     let api = serve(move |bearer| {
@@ -348,7 +360,8 @@ async fn new_signing_key_is_fetched_on_first_use_at_a_limited_rate() {
     let fixture = Fixture::start(1, Extra { control, ..Extra::default() }).await;
     fixture.operate("issuer create kubernetes --url https://localhost:1").await;
     fixture.operate("issuer rule create kubernetes/shop --claim sub=shop --consumer shop --wait").await;
-    let (audience, now) = (text(&fixture.operate("issuer audiences").await, "lookup"), runtime::RealClock::wall_millis() / 1000);
+    let audience = text(&fixture.operate("issuer audiences").await, "lookup");
+    let now = runtime::RealClock::wall_millis() / 1000;
     let read = async |key: &LocalIssuer, expires: u64, timeout: &str| {
         fixture.write(
             "token",

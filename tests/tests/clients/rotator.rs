@@ -61,9 +61,11 @@ fn list_commands() -> Vec<String> {
 impl Fixture {
     /// Follows the guide up to the first rotation.
     async fn start(kind: &str, controls: usize, edges: usize) -> Self {
-        let (fleet, mut ports) = (Fleet::start_with(controls, edges, Extra { direct: true, ..Default::default() }).await, Ports::default());
-        let ([port, second], home, postgres) =
-            ([(); 2].map(|()| ports.claim().unwrap().port().to_string()), fleet.dir().join("db"), installed("postgres"));
+        let fleet = Fleet::start_with(controls, edges, Extra { direct: true, ..Default::default() }).await;
+        let mut ports = Ports::default();
+        let [port, second] = [(); 2].map(|()| ports.claim().unwrap().port().to_string());
+        let home = fleet.dir().join("db");
+        let postgres = installed("postgres");
         let path = format!(
             "{}/bin:{}:{}:{}/bin",
             home.display(),
@@ -163,7 +165,8 @@ impl Fixture {
     }
 
     async fn wait_for_connection(&self, name: &str) {
-        let (count, describe) = (|| self.read(&format!("{name}.ok")).len(), || self.read(&format!("{name}.log")) + &self.read("errors"));
+        let count = || self.read(&format!("{name}.ok")).len();
+        let describe = || self.read(&format!("{name}.log")) + &self.read("errors");
         let before = count();
         until("a connection", async || (count() > before + 1).then_some(()).ok_or_else(describe)).await;
     }
@@ -208,7 +211,8 @@ fn join_states(group: &Value) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn guide_works_and_a_plain_exec_and_a_frozen_edge_keep_their_user() {
-    let (mut fixture, guide) = (Fixture::start("postgres", 1, 2).await, list_commands());
+    let mut fixture = Fixture::start("postgres", 1, 2).await;
+    let guide = list_commands();
     assert!(fixture.run(&guide[2..5].join("\n")).await.contains("waiting for the overlap"));
     for command in
         ["secret set shop/DATABASE_URL <<<old", "secret copy shop/DATABASE_URL default/COPY", "secret copy shop/DATABASE_URL shop/COPY"]
@@ -296,7 +300,8 @@ async fn heavy_twenty_rotations_with_crashes_a_failover_and_a_bad_canary_fail_no
     fixture.run("cinnabar node label edge-1 canary=true; cinnabar rollout default shop --stages canary=true --soak 2s").await;
     let _direct = fixture.start_service("direct", "edge-1", "--on-change restart", "$PORT").await;
     let _pooled = fixture.start_service("pooled", "edge-2", "--on-change restart", "$SECOND").await;
-    let (mut rotators, mut crashes) = ([(); 2].map(|()| fixture.spawn("rotator", RUN)), 0);
+    let mut rotators = [(); 2].map(|()| fixture.spawn("rotator", RUN));
+    let mut crashes = 0;
     let points: Vec<_> =
         ["create", "test", "list", "revoke"].into_iter().flat_map(|verb| [format!("before-{verb}"), format!("after-{verb}")]).collect();
     for round in 0..20 {
@@ -356,7 +361,8 @@ async fn heavy_restores_of_cinnabar_and_of_the_database_end_with_one_working_use
 
     fixture.fleet.kill("control-1");
     fixture.fleet.lose_disk("control-1");
-    let (file, hidden) = (fixture.fleet.config("control-1"), fixture.ports.claim().unwrap());
+    let file = fixture.fleet.config("control-1");
+    let hidden = fixture.ports.claim().unwrap();
     let restore = format!("cinnabar snapshot restore backup --config {file:?} --recovery-key-file {:?} 2>&1", fixture.fleet.recovery_key());
     assert!(fixture.run(&restore).await.contains("rotator.md#restores"));
     let usual = fs::read_to_string(&file).unwrap();
@@ -440,7 +446,8 @@ async fn heavy_wrong_url_stopped_replica_crashed_repair_and_moved_store_are_all_
     assert!(fixture.expect(1, &format!("admin psql -c 'ALTER ROLE shop REPLICATION'; {ROTATE}; {RUN} --once")).await.contains("REPLICATION"));
     fixture.run("admin psql -c 'ALTER ROLE shop NOREPLICATION'").await;
     fixture.run(&format!("{ROTATE}; {RUN} --once; {}; {RUN} --once", list_commands()[5])).await;
-    let (leaked, stopped) = (fixture.assert_only_login().await, fixture.ports.claim().unwrap());
+    let leaked = fixture.assert_only_login().await;
+    let stopped = fixture.ports.claim().unwrap();
     fixture.expect(1, &format!("{ROTATE} --leaked; REPLICAS={stopped} {RUN} --once")).await;
     assert_eq!(fixture.run(&format!("admin psql -Atc \"SELECT rolcanlogin FROM pg_roles WHERE rolname = '{leaked}'\"")).await, "f\n");
     fixture.run(&format!("{RUN} --once")).await;

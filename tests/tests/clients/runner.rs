@@ -46,7 +46,8 @@ async fn read_until(stream: &mut TcpStream, text: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn last_version_that_started_answers_callers_and_bindings_until_a_better_one_listens() {
     let stage = Stage::new("").await;
-    let (good, web) = (saying("1", "good"), worker("web", &[&version("1", FORWARD, &[call_api(None)])]));
+    let good = saying("1", "good");
+    let web = worker("web", &[&version("1", FORWARD, &[call_api(None)])]);
     stage.deploy(&[&worker("api", &[&good]), &web]);
     stage.until_reported(&["api.1 running", "web.1 running"]).await;
 
@@ -232,7 +233,8 @@ async fn deploy_in_a_row(changes: u32) {
 
     let is_done = AtomicBool::new(false);
     let callers = join_all(["api.localhost", "web.localhost"].repeat(4).into_iter().map(async |host| {
-        let (mut visitor, mut versions) = (runner.visitor(host).await, Vec::new());
+        let mut visitor = runner.visitor(host).await;
+        let mut versions = Vec::new();
         while !is_done.load(Ordering::Relaxed) {
             let response = visitor.ask("/", &[], ["", "a body"][versions.len() % 2]).await;
             assert_eq!(response.status, 200, "{host}: {response:?}");
@@ -241,7 +243,8 @@ async fn deploy_in_a_row(changes: u32) {
         versions
     }));
     let changes = async {
-        let (mut rest, secrets) = (cluster.rest("control-1"), format!("/client/v4/accounts/{}/workers/scripts/api/secrets", Fleet::ACCOUNT));
+        let mut rest = cluster.rest("control-1");
+        let secrets = format!("/client/v4/accounts/{}/workers/scripts/api/secrets", Fleet::ACCOUNT);
         for round in 1..=rounds {
             deploy_api(round).await;
             rest.ask("PUT", &secrets, &json!({ "name": "KEY", "text": format!("key-{round}"), "type": "secret_text" })).await.result();

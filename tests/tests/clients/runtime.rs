@@ -80,7 +80,8 @@ async fn workerd_of_ones_own_reads_what_is_bound_to_its_consumer() {
     let socket = cluster.fleet.socket("edge-1").display().to_string();
     let printed = cluster.fleet.cli.ok(&["worker", "config", "worker/web", "--edge", &socket]).await.stdout;
 
-    let (dir, mut ports) = (cluster.fleet.dir().join("own"), Ports::default());
+    let dir = cluster.fleet.dir().join("own");
+    let mut ports = Ports::default();
     let address = ports.claim().unwrap();
     fs::create_dir(&dir).unwrap();
     fs::write(dir.join("web.capnp"), printed.replace("127.0.0.1:8080", &address.to_string())).unwrap();

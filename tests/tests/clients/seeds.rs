@@ -161,7 +161,8 @@ async fn guides_do_as_printed_in_pipelines_in_our_commands_in_curl_and_by_reques
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_guides_do_as_printed_in_wrangler() {
-    let (cluster, blocks) = (TestCluster::new(0).await, BLOCKS.iter().collect::<Vec<_>>());
+    let cluster = TestCluster::new(0).await;
+    let blocks = BLOCKS.iter().collect::<Vec<_>>();
     replay(&cluster, "theirs", Wrangler::New.call(), &blocks, |block| block.wrangler).await;
 }
 

@@ -21,11 +21,12 @@ struct Fixture {
 impl Fixture {
     async fn start() -> Self {
         let edge = "\n[vault]\nkv1_mounts = ['team/old']\n".to_owned();
-        let (mut fleet, mut ports, mut urls) =
-            (Fleet::start_with(1, 2, Extra { edge, direct: true, ..Default::default() }).await, Ports::default(), Vec::new());
+        let mut fleet = Fleet::start_with(1, 2, Extra { edge, direct: true, ..Default::default() }).await;
+        let mut ports = Ports::default();
+        let mut urls = Vec::new();
         for name in ["edge-1", "edge-2"] {
-            let (address, mut config) =
-                (ports.claim().unwrap(), fs::read_to_string(fleet.config(name)).unwrap().parse::<toml::Table>().unwrap());
+            let address = ports.claim().unwrap();
+            let mut config = fs::read_to_string(fleet.config(name)).unwrap().parse::<toml::Table>().unwrap();
             config["listen"].as_table_mut().unwrap().insert("vault".into(), address.to_string().into());
             fleet.stop(name).await;
             fs::write(fleet.config(name), config.to_string()).unwrap();
@@ -37,7 +38,8 @@ impl Fixture {
             ("OTHER_EDGE", &urls[1]),
             ("VAULT_CACERT", "ca.pem"),
         ]);
-        let (signer, fixture) = (Signer::register(&fleet.cli, "kubernetes").await, Self { fleet, programs, urls, ports });
+        let signer = Signer::register(&fleet.cli, "kubernetes").await;
+        let fixture = Self { fleet, programs, urls, ports };
         for name in ["other", "shop"] {
             fixture.operate(&format!("consumer create container/{name}")).await;
             fixture.operate(&format!("issuer rule create kubernetes/{name} --service-account shop/web --consumer container/{name}")).await;
@@ -161,9 +163,11 @@ async fn hvac_reads_only_what_is_bound_without_the_control_plane_and_an_empty_ed
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_imported_mounts_equal_vault_and_real_clients_read_them_without_the_control_plane() {
-    let (mut fixture, tools) = (Fixture::start().await, installed("ecosystem").join("files"));
+    let mut fixture = Fixture::start().await;
+    let tools = installed("ecosystem").join("files");
     let address = fixture.ports.claim().unwrap();
-    let (url, mut command) = (format!("http://{address}"), fixture.programs.command(&tools.join("bin/vault")));
+    let url = format!("http://{address}");
+    let mut command = fixture.programs.command(&tools.join("bin/vault"));
     command.args(["server", "-dev", "-dev-no-store-token", "-dev-root-token-id=root", &format!("-dev-listen-address={address}")]);
     let vault = Daemon::start(&mut command, address, fixture.programs.home().join("vault.log")).await;
     until("Vault to start", async || vault.read_log().contains("Root Token").then_some(()).ok_or_else(|| vault.read_log())).await;

@@ -27,7 +27,8 @@ fn config(store: &str, bindings: &[(&str, &str)]) -> String {
 async fn heavy_migration_and_rotation_end_without_a_failed_request_and_a_broken_deploy_is_reported() {
     let cluster = TestCluster::new(1).await;
     let token = cluster.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
-    let (user, cli) = (cluster.user("team", &token, Some(Fleet::ACCOUNT)), &cluster.fleet.cli);
+    let user = cluster.user("team", &token, Some(Fleet::ACCOUNT));
+    let cli = &cluster.fleet.cli;
     let run = async |stdin: &str, arguments: &[&str]| run_wrangler(Wrangler::Old, &user, stdin, arguments).await;
     let store = cluster.store_id().await;
     let create = async |name: &str, value: &str| {

@@ -33,7 +33,8 @@ fn id(run: &Run) -> String {
 
 /// Runs each command as an administrator of the account.
 async fn commands(which: Wrangler, cluster: &TestCluster) {
-    let (fleet, operator) = (&cluster.fleet, cluster.fleet.operator());
+    let fleet = &cluster.fleet;
+    let operator = cluster.fleet.operator();
     let token = cluster.token("team", &[format!("super-administrator@{}", Fleet::ACCOUNT)]).await;
     let user = cluster.user("team", &token, Some(Fleet::ACCOUNT));
     let wrangler = async |stdin: &str, arguments: &[&str]| done(which, &user, stdin, arguments).await;
@@ -59,7 +60,8 @@ async fn commands(which: Wrangler, cluster: &TestCluster) {
     let value = format!("{}\ntwo", fleet.canary().value());
     let create = ["secret", "create", &store, "--name", "API_KEY", "--scopes", "workers,ai_gateway", "--comment", "first of all"];
     let run = wrangler(&format!("{value} \n\n"), &create).await;
-    let (secret, row) = (id(&run), rows(&run).remove(0));
+    let secret = id(&run);
+    let row = rows(&run).remove(0);
     assert_eq!(row[..5], ["API_KEY", &secret, &store, "first of all", "ai_gateway, workers"].map(str::to_owned));
     assert!(["pending", "active"].contains(&row[5].as_str()), "{row:?}");
     assert_eq!(read("API_KEY").await, value);
@@ -96,7 +98,8 @@ async fn rejections(which: Wrangler, cluster: &TestCluster) {
     let mine = cluster.account("mine").await;
     let edit = cluster.token("edit", &["admin", "deployer"].map(|role| format!("{role}@{mine}"))).await;
     let look = cluster.token("look", &[format!("reporter@{mine}")]).await;
-    let (editor, viewer) = (cluster.user("edit", &edit, Some(&mine)), cluster.user("look", &look, Some(&mine)));
+    let editor = cluster.user("edit", &edit, Some(&mine));
+    let viewer = cluster.user("look", &look, Some(&mine));
     let no = async |user: &Programs, stdin: &str, arguments: &[&str], words: &str| rejected(which, user, stdin, arguments, words).await;
 
     let store = id(&done(which, &editor, "", &["store", "create", "team"]).await);

@@ -36,7 +36,8 @@ async fn run_script(programs: &Programs, code: i32, script: &str) -> Run {
 
 /// The leader is the first address, which clients take for the server's name by default.
 async fn prepare_project(fleet: &Fleet) -> Programs {
-    let (leader, mut nodes) = (fleet.leader().await, fleet.names(Role::Control));
+    let leader = fleet.leader().await;
+    let mut nodes = fleet.names(Role::Control);
     nodes.sort_by_key(|name| *name != leader);
     let programs = Programs::new(&fleet.dir().join("src/writer"), &fleet.credentials().0).with(&[
         ("CONTROL", &nodes.iter().map(|name| fleet.address(name).to_string()).collect::<Vec<_>>().join(",")),
@@ -55,7 +56,8 @@ async fn prepare_project(fleet: &Fleet) -> Programs {
 }
 
 async fn write_through_failover(fleet: &mut Fleet, programs: &Programs, commands: &[&str]) {
-    let (operator, leader) = (fleet.operator(), fleet.leader().await);
+    let operator = fleet.operator();
+    let leader = fleet.leader().await;
     let read_log = |index: usize| fs::read_to_string(programs.home().join(format!("{index}.log"))).unwrap_or_default();
     let wait_for_version = async |index: usize, version: u64| {
         let request = v1::ShowSecretRequest { secret: Some(operator.secret(&format!("KEY{index}"))) };

@@ -122,7 +122,8 @@ pub(crate) async fn control_node_is_stolen(fleet: &mut Fleet) {
     let operator = fleet.operator();
     operator.live(operator.create_bound("STOLEN", b"1").await).await;
     let thief = Thief::rob(fleet, "control-3").await;
-    let (edge, control) = (configured(fleet, "edge-3", "grpc"), configured(fleet, "control-1", "grpc"));
+    let edge = configured(fleet, "edge-3", "grpc");
+    let control = configured(fleet, "control-1", "grpc");
     let first = context(fleet).ca;
     let server = thief.serve().await;
     let forged = thief.consumer(first.clone(), &edge);

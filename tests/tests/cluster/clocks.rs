@@ -79,7 +79,8 @@ async fn clocks_that_were_a_year_ahead_need_one_command_and_lose_no_write() {
 async fn six_days_without_the_control_plane_https_and_the_relay_still_serve() {
     let (_dir, clock, mut fleet) = start(&[]).await;
     let made = fleet.cli.ok(&["--format", "json", "consumer", "token", "create", "worker/web", "--wait"]).await.json();
-    let (header, identity) = (format!("Authorization: Bearer {}", made["token"].as_str().unwrap()), fleet.data("edge-1").join("identity"));
+    let header = format!("Authorization: Bearer {}", made["token"].as_str().unwrap());
+    let identity = fleet.data("edge-1").join("identity");
 
     // An upgraded edge has no serving certificate yet.
     fleet.stop("edge-1").await;

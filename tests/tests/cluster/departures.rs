@@ -9,7 +9,8 @@ use super::{support::text, revocation::until_rejected};
 /// Restarts both edges, so that `edge-2` is the only upstream of `edge-1`.
 async fn put_behind_relay(fleet: &mut Fleet, ports: &mut Ports) {
     let relay = ports.claim().unwrap();
-    let (relaying, behind) = (format!("[relay]\nlisten = '{relay}'\n[control]\n"), format!("[control]\nrelays = ['{relay}']\n# "));
+    let relaying = format!("[relay]\nlisten = '{relay}'\n[control]\n");
+    let behind = format!("[control]\nrelays = ['{relay}']\n# ");
     for (edge, section) in [("edge-2", relaying), ("edge-1", behind)] {
         fleet.stop(edge).await;
         fs::write(fleet.config(edge), fs::read_to_string(fleet.config(edge)).unwrap().replace("[control]\n", &section)).unwrap();
@@ -19,7 +20,8 @@ async fn put_behind_relay(fleet: &mut Fleet, ports: &mut Ports) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn edge_leaves_with_its_own_identity_frees_its_name_and_can_still_be_revoked() {
-    let (mut fleet, mut ports) = (Fleet::start_with(1, 2, Extra { direct: true, ..Extra::default() }).await, Ports::default());
+    let mut fleet = Fleet::start_with(1, 2, Extra { direct: true, ..Extra::default() }).await;
+    let mut ports = Ports::default();
     put_behind_relay(&mut fleet, &mut ports).await;
     let operator = fleet.operator();
     operator.live(operator.create_bound("A", b"before").await).await;

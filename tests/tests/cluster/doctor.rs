@@ -85,7 +85,8 @@ async fn doctor_names_each_failing_node_until_no_control_node_is_left() {
 async fn node_with_an_unusable_dashboard_or_backup_directory_starts_and_doctor_says_why() {
     let mut fleet = Fleet::start(1, 0).await;
     let file = fleet.config("control-1");
-    let (usual, taken) = (fs::read_to_string(&file).unwrap(), std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let usual = fs::read_to_string(&file).unwrap();
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let no_files = "listen = '127.0.0.1:0'\nurl = 'https://secrets.example'\ncert = '/none.pem'\nkey = '/none.key'".to_owned();
     for (dashboard, cause) in [(no_files, "/none.pem"), (format!("listen = '{}'", taken.local_addr().unwrap()), "dashboard.listen")] {
         fleet.stop("control-1").await;

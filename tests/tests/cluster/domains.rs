@@ -43,7 +43,8 @@ impl Thief {
 
     /// Returns every plaintext that these keys open. A data key counts if any wrap that it ever had can be opened, in whatever domain.
     fn open_all(&self, history: &[State]) -> BTreeSet<String> {
-        let (ring, entropy) = (self.collect_epochs(history), runtime::OsEntropy);
+        let ring = self.collect_epochs(history);
+        let entropy = runtime::OsEntropy;
         // The thief wraps each data key under a KEK of its own, because a key ring opens a value only with a wrap of the value's domain.
         let forged = KekEpoch::new(u32::MAX);
         for domain in history.last().unwrap().domains() {
@@ -56,7 +57,11 @@ impl Thief {
             for (secret, record, ()) in state.all_secrets(None, 100, |_, _| Ok(Some(()))).unwrap().items {
                 for value_id in record.versions.iter().map(|entry| entry.value_id) {
                     let value = state.value(secret, value_id).unwrap().unwrap();
-                    let (account, store, name, dek, domain) = (record.account, record.store, &record.name, value.dek, &value.domain);
+                    let account = record.account;
+                    let store = record.store;
+                    let name = &record.name;
+                    let dek = value.dek;
+                    let domain = &value.domain;
                     let context = ValueContext { account, store, secret, name, value_id, dek, domain };
                     for wrap in history.iter().filter_map(|state| state.dek(account, dek).unwrap()).flat_map(|dek| dek.wraps) {
                         let from = (&wrap.domain, DekWrap { epoch: wrap.epoch, bytes: &wrap.bytes });
@@ -180,7 +185,8 @@ async fn store_is_moved(fleet: &Fleet) {
 
 /// Loses the control node, and restores it from a backup. That makes a new epoch in each domain.
 async fn restore(fleet: &mut Fleet) {
-    let (backup, config) = (text(&fleet.dir().join("domains.cbsnap")), text(&fleet.config("control-1")));
+    let backup = text(&fleet.dir().join("domains.cbsnap"));
+    let config = text(&fleet.config("control-1"));
     fleet.cli.ok(&["snapshot", "save", &backup]).await;
     fleet.kill("control-1");
     fleet.lose_disk("control-1");

@@ -84,7 +84,8 @@ async fn followers_start_an_election_for_a_killed_leader_but_not_for_a_frozen_on
 /// is drawn from the seed.
 fn order(fleet: &Fleet, leader: &str) -> Vec<String> {
     let first = [leader.to_owned(), "edge-1".to_owned(), others(fleet, leader).remove(0)];
-    let (entropy, nodes) = (SimEntropy::new(seed()), [fleet.names(Role::Control), fleet.names(Role::Edge)].concat());
+    let entropy = SimEntropy::new(seed());
+    let nodes = [fleet.names(Role::Control), fleet.names(Role::Edge)].concat();
     let drawn = std::iter::repeat_with(move || {
         let mut order: Vec<_> = nodes.iter().map(|name| (entropy.number(), name.clone())).collect();
         order.sort();
@@ -178,7 +179,8 @@ async fn heavy_leader_frozen_or_cut_off_under_writers_is_followed_by_another_and
 async fn name_made_anew_is_found_by_a_sleeper(fleet: &mut Fleet) {
     let leader = fleet.leader().await;
     let sleeper = others(fleet, &leader).remove(0);
-    let (there, awake) = (fleet.operator_at(&[&sleeper]), fleet.operator_at(&[&leader]));
+    let there = fleet.operator_at(&[&sleeper]);
+    let awake = fleet.operator_at(&[&leader]);
     awake.create_bound("A", b"1").await;
     for round in 0..4_u32 {
         there.client.who_am_i(v1::WhoAmIRequest {}).await.unwrap();

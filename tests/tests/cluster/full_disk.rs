@@ -109,8 +109,8 @@ async fn heavy_disk_that_is_full_or_breaks_stops_a_voter_and_leaves_an_edge_serv
     })
     .await;
     // The edge keeps trying. Its files need space in any order, but sooner or later the log must name one of them.
-    let (file, wanted) =
-        (text(&fleet.data("edge-1")), ["replication failed; serving the last verified state and retrying", "the disk is full"]);
+    let file = text(&fleet.data("edge-1"));
+    let wanted = ["replication failed; serving the last verified state and retrying", "the disk is full"];
     until("the edge to name the file", async || {
         let logged = log(&fleet, "edge-1");
         let named = |line: &str| line.contains(&file) && wanted.iter().all(|words| line.contains(words));
@@ -140,7 +140,8 @@ async fn heavy_disk_that_is_full_or_breaks_stops_a_voter_and_leaves_an_edge_serv
     until_it_keeps_nothing(&mut fleet, "edge-2", &operator).await;
     // Both nodes have named their disks in their last reports.
     until_diagnosed(&fleet, &[("control_silent", &node), ("disk_failing", &node), ("disk_failing", "edge-2")]).await;
-    let (reader, position) = (fleet.reader("edge-2"), operator.set("SHOWN", b"not kept").await.1);
+    let reader = fleet.reader("edge-2");
+    let position = operator.set("SHOWN", b"not kept").await.1;
     assert_eq!(reader.get("SHOWN").await.unwrap().value, b"without the leader", "what is not durable is not shown");
     assert!(reader.get_at("SHOWN", position).await.is_err());
     assert!(readers.end().await > 0, "an edge serves on from a disk that it can only read");

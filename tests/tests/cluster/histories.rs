@@ -147,7 +147,8 @@ impl Caller {
     }
 
     async fn send(&self, key: u32, op: Op) -> Result<Outcome, ClientError> {
-        let (operator, client) = (&self.operator, &self.operator.client);
+        let operator = &self.operator;
+        let client = &self.operator.client;
         Ok(match op {
             Op::Create { value } => Outcome::Written { version: 1, position: operator.try_create(&name(key), &text(value)).await? },
             Op::Set { value, expect } => {
@@ -232,7 +233,8 @@ async fn seen_under_faults(fleet: &mut Fleet) -> History {
         order.rotate_left(number as usize % controls.len());
         let mut operator = fleet.operator_at(&order);
         operator.client = operator.client.timeout(PATIENT);
-        let (stage, entropy) = (stage.clone(), SimEntropy::new(u64::from(number)));
+        let stage = stage.clone();
+        let entropy = SimEntropy::new(u64::from(number));
         Caller { number, operator, stage, entropy, seen: BTreeMap::new(), values: 0 }
     });
     let mut making: JoinSet<Caller> = callers.map(Caller::create_all).collect();
@@ -339,7 +341,8 @@ fn with_writes_out_of_order(history: &History) -> History {
         (0..lying.calls.len()).filter(|place| matches!(lying.calls[*place].outcome, Outcome::Written { .. })).collect();
     let first = *written.iter().min_by_key(|place| lying.calls[**place].ended).expect("something was written");
     let last = *written.iter().max_by_key(|place| lying.calls[**place].began).expect("something was written");
-    let (one, other) = (lying.calls[first].outcome, lying.calls[last].outcome);
+    let one = lying.calls[first].outcome;
+    let other = lying.calls[last].outcome;
     let (Outcome::Written { position: low, version: old }, Outcome::Written { position: high, version: new }) = (one, other) else {
         unreachable!("found by their outcomes")
     };

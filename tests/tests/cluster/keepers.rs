@@ -106,7 +106,8 @@ async fn stolen_directories_open_nothing_and_a_lost_root_leaves_the_recovery_key
     // A thief has each directory as a power cut left it, and devices of the same kind with the same labels and PIN.
     let nodes = [&CONTROLS[..], &["edge-1"]].concat();
     nodes.iter().for_each(|node| fleet.kill(node));
-    let (_thiefs_hsm, _thiefs_tpm) = (SoftHsm::new(&at("thief")), SoftTpm::start(&at("tpm2")).await);
+    let _thiefs_hsm = SoftHsm::new(&at("thief"));
+    let _thiefs_tpm = SoftTpm::start(&at("tpm2")).await;
     for node in nodes {
         assert_eq!(clear_keys(&fleet, node, &open_keys(&fleet, node).await), Vec::<PathBuf>::new());
         let own = fs::read(fleet.config(node)).unwrap();
@@ -135,7 +136,8 @@ async fn stolen_directories_open_nothing_and_a_lost_root_leaves_the_recovery_key
     hsms[1].delete_key("root-1");
     starts_waiting(&mut fleet, "control-2", "no AES key has the label").await;
     fleet.stop("control-2").await;
-    let (config, health) = (text(&fleet.config("control-2")), configured(&fleet, "control-2", "health").parse().unwrap());
+    let config = text(&fleet.config("control-2"));
+    let health = configured(&fleet, "control-2", "health").parse().unwrap();
     assert!(fleet.cli.expect(1, &["keeper", "test", "--config", &config]).await.stderr.contains("next startup would block"));
     hsms[1].make_key("root-2", "--sensitive");
     set_keepers(&fleet, "control-2", &SoftHsm::section(&at("control-2"), "root-2"));
@@ -157,13 +159,15 @@ async fn heavy_cluster_takes_keepers_through_kills_and_is_restored_and_unlocked(
 
     // An edge that has joined makes no new key in place of a lost one.
     fleet.kill("edge-1");
-    let (key, aside) = (fleet.data("edge-1").join("identity/envelope.key"), fleet.dir().join("aside"));
+    let key = fleet.data("edge-1").join("identity/envelope.key");
+    let aside = fleet.dir().join("aside");
     fs::rename(&key, &aside).unwrap();
     assert!(fails_to_start(&mut fleet, "edge-1").await.contains("envelope.key is missing") && !key.exists());
     fs::rename(&aside, &key).unwrap();
 
     // This keeper hides nothing. It kills its node at the call that a file names.
-    let (script, deadly) = (fleet.dir().join("keeper.sh"), fleet.dir().join("deadly"));
+    let script = fleet.dir().join("keeper.sh");
+    let deadly = fleet.dir().join("deadly");
     let lines = format!("[ $1 != \"$(cat {})\" ] || kill -9 $PPID\nif [ $1 = wrap ]; then base64; else base64 -d; fi\n", text(&deadly));
     fs::write(&script, lines).unwrap();
     let keeper = format!("\n[[keeper]]\nname = 'script'\nkind = 'command'\ncommand = ['/bin/sh', '{}']\n", text(&script));
@@ -184,7 +188,8 @@ async fn heavy_cluster_takes_keepers_through_kills_and_is_restored_and_unlocked(
     assert!(log(&fleet, "control-1").contains("the root key file can decrypt values"));
 
     // A restore writes only locked keys. It replaces the CA, so both nodes renew their certificates with keys from memory.
-    let (backup, config) = (text(&fleet.dir().join("all.cbsnap")), text(&fleet.config("control-1")));
+    let backup = text(&fleet.dir().join("all.cbsnap"));
+    let config = text(&fleet.config("control-1"));
     fleet.cli.ok(&["snapshot", "save", &backup]).await;
     fleet.kill("control-1");
     fleet.lose_disk("control-1");

@@ -53,7 +53,8 @@ async fn keys_from_before_the_first_keeper_decrypt_no_new_value_and_raise_an_ale
     let report = until_diagnosed(&fleet, &[("old_keys_hold_ca", "control-3")]).await;
     assert_eq!(["edge-1", "control-3"].map(|node| find_seen(&report, "old_key_used", node)), [None, None]);
 
-    let (backup, old_key) = (text(&fleet.dir().join("all.cbsnap")), text(&fleet.data("control-3").join("identity/envelope.key")));
+    let backup = text(&fleet.dir().join("all.cbsnap"));
+    let old_key = text(&fleet.data("control-3").join("identity/envelope.key"));
     fleet.cli.ok(&["snapshot", "save", &backup]).await;
     fleet.cli.ok(&["snapshot", "verify", &backup, "--config", &text(&fleet.config("control-3"))]).await;
     launch_thief(&mut fleet, "edge-1", &edge);
@@ -97,7 +98,8 @@ async fn heavy_replacement_survives_a_kill_after_each_step_and_a_restore_from_be
     fleet.operator().create_bound("DB", b"before").await;
     fleet.add_to_tree("relay-1", Tier::Relay, &[]).await;
     fleet.add_to_tree("edge-1", Tier::Edge, &["relay-1"]).await;
-    let (backup, config) = (text(&fleet.dir().join("all.cbsnap")), text(&fleet.config("control-1")));
+    let backup = text(&fleet.dir().join("all.cbsnap"));
+    let config = text(&fleet.config("control-1"));
     fleet.cli.ok(&["snapshot", "save", &backup]).await;
     for node in ["edge-1", "relay-1", "control-1"] {
         let request = wire::v1::RotateNodeKeysRequest { node: node.into(), ..Default::default() };
@@ -166,7 +168,8 @@ async fn restore_with_an_audit_export_keeps_replaced_keys_invalid() {
     fleet.lose_disk("control-1");
     launch_thief(&mut fleet, "edge-1", &stolen);
 
-    let (config, key) = (text(&fleet.config("control-1")), text(&fleet.recovery_key()));
+    let config = text(&fleet.config("control-1"));
+    let key = text(&fleet.recovery_key());
     let restore = ["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &key, "--audit", &export];
     assert!(fleet.cli.expect(1, &restore).await.stderr.contains("add --audit-signer"));
     fleet.cli.ok(&[&restore[..], &["--audit-signer", verified["signed_by"].as_str().unwrap()]].concat()).await;

@@ -42,7 +42,8 @@ async fn until_following(fleet: &Fleet, edge: &str, relay: &str) {
 /// Deploys a worker with this script, and returns the hash of its module.
 async fn deploy(fleet: &Fleet, content: &'static str) -> String {
     let module = v1::WorkerModule { name: "index.js".into(), kind: "esm".into(), content: content.into(), ..Default::default() };
-    let (main_module, compatibility_date) = (module.name.clone(), "2025-09-01".into());
+    let main_module = module.name.clone();
+    let compatibility_date = "2025-09-01".into();
     let script = v1::WorkerScript { main_module, modules: vec![module], compatibility_date, ..Default::default() };
     let worker = Some(v1::WorkerRef { account: Fleet::ACCOUNT.into(), name: "shop".into() });
     let upload = v1::UploadWorkerRequest { worker, script: Some(script), deploy: true, ..Default::default() };

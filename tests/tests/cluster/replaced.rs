@@ -18,7 +18,8 @@ async fn called(client: &Client) -> Result<String, String> {
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_cluster_whose_disks_are_all_lost_one_by_one_loses_nothing_and_clients_follow_its_authorities() {
     let mut fleet = Fleet::start(3, 2).await;
-    let (first, file) = (context(&fleet), fleet.dir().join("trust.pem"));
+    let first = context(&fleet);
+    let file = fleet.dir().join("trust.pem");
     let addresses: Vec<_> = fleet.names(Role::Control).iter().map(|name| configured(&fleet, name, "grpc")).collect();
     // The configuration of a program that starts with what was true at the beginning.
     let begun = || {

@@ -23,7 +23,8 @@ fn backups(dir: &Path) -> Vec<String> {
 
 /// The report of `snapshot verify` with the recovery key. It is `None` if the backup was deleted meanwhile, as happens to the oldest ones.
 async fn verified(fleet: &Fleet, file: &Path) -> Option<serde_json::Value> {
-    let (file, recovery) = (text(file), text(&fleet.recovery_key()));
+    let file = text(file);
+    let recovery = text(&fleet.recovery_key());
     let run = fleet.cli.quiet(&["--format", "json", "snapshot", "verify", &file, "--recovery-key-file", &recovery]).await;
     if run.stderr.contains("cannot open") { None } else { Some(run.json()) }
 }
@@ -91,7 +92,8 @@ async fn heavy_cluster_is_saved_by_hand_and_by_schedule_and_restored_under_its_r
 
     // A backup can be verified without a cluster: with no key, with the recovery key, or with a node's own key.
     let backup = fleet.dir().join("yesterday.cbsnap");
-    let (file, recovery) = (text(&backup), text(&fleet.recovery_key()));
+    let file = text(&backup);
+    let recovery = text(&fleet.recovery_key());
     assert_eq!(join_tokens(&fleet).await, 4);
     fleet.cli.ok(&["snapshot", "save", &file]).await;
     assert_eq!(fs::metadata(&backup).unwrap().permissions().mode() & 0o777, 0o600);
@@ -217,12 +219,14 @@ async fn control_plane_of_before_and_one_restored_apart_are_followed_by_no_edge(
     let operator = fleet.operator();
     let position = operator.create_bound("KEPT", b"as it was saved").await;
     operator.live(position).await;
-    let (file, recovery) = (text(&fleet.dir().join("a.cbsnap")), text(&fleet.recovery_key()));
+    let file = text(&fleet.dir().join("a.cbsnap"));
+    let recovery = text(&fleet.recovery_key());
     let token = fleet.cli.ok(&["--format", "json", "node", "token", "list"]).await.json()[0]["token_id"].as_str().unwrap().to_owned();
     fleet.cli.ok(&["snapshot", "save", &file]).await;
     // The control node is thought lost, and the backup is restored onto an empty disk.
     fleet.kill("control-1");
-    let (data, before) = (fleet.data("control-1"), fleet.dir().join("before"));
+    let data = fleet.data("control-1");
+    let before = fleet.dir().join("before");
     fs::rename(&data, &before).unwrap();
     let config = text(&fleet.config("control-1"));
     fleet.cli.ok(&["snapshot", "restore", &file, "--config", &config, "--recovery-key-file", &recovery]).await;
@@ -295,7 +299,8 @@ async fn second_restore_that_supersedes_the_first_is_followed_and_keeps_its_revo
     let mut fleet = Fleet::start(1, 2).await;
     fleet.operator().create_bound("DB", b"saved").await;
     let [file, first] = ["a.cbsnap", "first.cbsnap"].map(|name| text(&fleet.dir().join(name)));
-    let (config, recovery) = (text(&fleet.config("control-1")), text(&fleet.recovery_key()));
+    let config = text(&fleet.config("control-1"));
+    let recovery = text(&fleet.recovery_key());
     let restore = ["snapshot", "restore", &file, "--config", &config, "--recovery-key-file", &recovery];
     fleet.cli.ok(&["snapshot", "save", &file]).await;
     fleet.cli.expect(2, &[&restore[..], &["--supersede", &file, "--dry-run"]].concat()).await;

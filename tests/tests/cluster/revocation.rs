@@ -101,7 +101,8 @@ async fn edge_is_stolen(fleet: &mut Fleet) {
     operator.live(after).await;
 
     // The edge cannot know that it is revoked. Like any edge that is cut off, it serves its old data for `edge_offline_max`.
-    let (cut_off, well) = (fleet.reader("edge-1"), fleet.reader("edge-2"));
+    let cut_off = fleet.reader("edge-1");
+    let well = fleet.reader("edge-2");
     assert_eq!(well.get_at("A", after).await.unwrap().value, b"after");
     assert_eq!(cut_off.get("A").await.unwrap().value, b"before");
 

@@ -32,7 +32,8 @@ impl Patient {
     async fn start(operator: Operator) -> Self {
         operator.create_bound("PATIENT", b"first").await;
         let (writes, ending): (Arc<AtomicU64>, Arc<AtomicBool>) = Default::default();
-        let (counted, end) = (writes.clone(), ending.clone());
+        let counted = writes.clone();
+        let end = ending.clone();
         let task = tokio::spawn(async move {
             while !end.load(Ordering::Relaxed) {
                 let count = counted.load(Ordering::Relaxed);

@@ -66,8 +66,9 @@ async fn heavy_rollout_survives_a_new_leader_an_outage_a_restore_and_an_edge_tha
     until_read(&fleet, "edge-1", "new").await;
     until_rollout(&fleet, RolloutState::Waiting, 2, "edge-2").await;
 
-    let (backup, config, recovery) =
-        (text(&fleet.dir().join("saved.cbsnap")), text(&fleet.config("control-1")), text(&fleet.recovery_key()));
+    let backup = text(&fleet.dir().join("saved.cbsnap"));
+    let config = text(&fleet.config("control-1"));
+    let recovery = text(&fleet.recovery_key());
     fleet.cli.ok(&["snapshot", "save", &backup]).await;
     for control in fleet.names(Role::Control) {
         fleet.kill(&control);
@@ -132,7 +133,8 @@ async fn failures_of_exec_render_and_other_programs_take_the_value_back() {
 async fn restore_repeats_the_abort_and_the_pause_that_came_after_its_backup() {
     let mut fleet = Fleet::start(1, 1).await;
     let [backup, export] = ["saved.cbsnap", "audit.jsonl"].map(|name| text(&fleet.dir().join(name)));
-    let (config, recovery) = (text(&fleet.config("control-1")), text(&fleet.recovery_key()));
+    let config = text(&fleet.config("control-1"));
+    let recovery = text(&fleet.recovery_key());
     for name in ["DB", "API"] {
         fleet.operator().create_bound(name, b"old").await;
         let run = fleet.cli.pipe(b"wrong", &["secret", "set", &format!("default/{name}"), "--stages", "50%", "--soak", "1h"]).await;
@@ -210,7 +212,8 @@ async fn crash_is_no_evidence_while_a_process_of_the_command_lingers() {
     let fleet = start(1).await;
     roll_out(&fleet, "wrong", "canary=true", "2s").await;
     until_inspected(&fleet, "wrong").await;
-    let (socket, gate) = (text(&fleet.socket("edge-1")), text(&fleet.dir().join("gate")));
+    let socket = text(&fleet.socket("edge-1"));
+    let gate = text(&fleet.dir().join("gate"));
     let script = r#"[ "$DB" != old ] || exit 0; trap '' TERM; (until [ -e "$0" ]; do sleep 0.1; done; echo lingered) & exit 3"#;
     let command = ["exec", "worker/web", "--edge", &socket, "--on-change", "restart", "--", "/bin/sh", "-c", script, &gate];
     let open_gate = async {
@@ -226,8 +229,10 @@ async fn exec_ends_if_its_command_dies_of_a_candidate_and_has_no_value_to_go_bac
     let fleet = start(1).await;
     roll_out(&fleet, "wrong", "canary=true", "1h").await;
     until_read(&fleet, "edge-1", "wrong").await;
-    let (socket, running) = (text(&fleet.socket("edge-1")), fleet.dir().join("running"));
-    let (script, file) = (r#": >"$0"; while [ -e "$0" ]; do sleep 0.1; done; exit 3"#, text(&running));
+    let socket = text(&fleet.socket("edge-1"));
+    let running = fleet.dir().join("running");
+    let script = r#": >"$0"; while [ -e "$0" ]; do sleep 0.1; done; exit 3"#;
+    let file = text(&running);
     let command = ["exec", "worker/web", "--edge", &socket, "--on-change", "restart", "--", "/bin/sh", "-c", script, &file];
     let unbind = async {
         until("the command to run", async || running.exists().then_some(()).ok_or_else(|| "it has not started".to_owned())).await;
@@ -300,7 +305,8 @@ async fn cancelled_candidate_is_visible_unreadable_resealed_and_can_be_retried()
 #[tokio::test(flavor = "multi_thread")]
 async fn immediate_retry_makes_the_supervisor_try_the_value_again() {
     let fleet = start(1).await;
-    let (socket, fixed) = (text(&fleet.socket("edge-1")), text(&fleet.dir().join("fixed")));
+    let socket = text(&fleet.socket("edge-1"));
+    let fixed = text(&fleet.dir().join("fixed"));
     let script = r#"[ $DB = old ] || [ -e "$0" ] || exit 1; exec /bin/sleep 600"#;
     let exec = ["exec", "worker/web", "--edge", &socket, "--on-change", "restart", "--spread", "0s", "--", "/bin/sh", "-c", script, &fixed];
     let _service = Server::start("service", &exec, &[], &fleet.logs().join("service.log"), None);

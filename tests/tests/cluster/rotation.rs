@@ -123,11 +123,13 @@ async fn assert_all_is_new(operator: &Operator, count: usize) -> v1::ResealStatu
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_root_and_kek_rotate_and_values_are_resealed_under_load_and_readers_notice_nothing() {
-    let (count, outside) = (drill_number("CINNABAR_DRILL_VALUES", 100_000), tempfile::tempdir().unwrap());
+    let count = drill_number("CINNABAR_DRILL_VALUES", 100_000);
+    let outside = tempfile::tempdir().unwrap();
     runtime::write_secret_file(&outside.path().join("root"), &[7; 32]).unwrap();
     let keeper = format!("\n[[keeper]]\nname = 'root'\nkind = 'file'\npath = {:?}\n", outside.path().join("root"));
     let fleet = Fleet::start_with(3, 2, Extra { control: keeper.clone(), edge: keeper, direct: true, ..Extra::default() }).await;
-    let (operator, ending) = (fleet.operator(), Arc::new(AtomicBool::new(false)));
+    let operator = fleet.operator();
+    let ending = Arc::new(AtomicBool::new(false));
     fill_store(&operator, count).await;
     let show = async || operator.client.show_secret(v1::ShowSecretRequest { secret: Some(operator.secret("S1")) }).await.unwrap();
     let shown = show().await;
@@ -148,13 +150,15 @@ async fn heavy_root_and_kek_rotate_and_values_are_resealed_under_load_and_reader
     }
 
     let job = assert_all_is_new(&operator, count).await;
-    let (writes, silence) = (writers.acknowledged(), writers.longest_silence());
+    let writes = writers.acknowledged();
+    let silence = writers.longest_silence();
     judge(&fleet, writers, readers).await;
     // Edges get the resealed value as a change, so its position moves, and it is pending until they have caught up, as they now have.
     assert_eq!(v1::Secret { changed: shown.changed, ..show().await }, shown, "the version, the times and the tag stay the same");
     ending.store(true, Ordering::Relaxed);
     let lookups: usize = callers.into_iter().map(|caller| caller.join().unwrap()).sum();
-    let (values, millis) = (job.values_resealed, (job.ended_ms - job.began_ms).max(1));
+    let values = job.values_resealed;
+    let millis = (job.ended_ms - job.began_ms).max(1);
     println!("{values} values resealed in {millis} ms: {} a second", values * 1000 / millis);
     println!("meanwhile {lookups} lookups, none failed or changed; {writes} writes, none for at most {silence:?}");
 }
@@ -163,7 +167,8 @@ async fn heavy_root_and_kek_rotate_and_values_are_resealed_under_load_and_reader
 async fn heavy_rotation_and_reseal_end_although_the_leader_is_killed_after_each_step_that_shows() {
     let count = 600;
     let mut fleet = Fleet::start_with(3, 1, Extra { direct: true, ..Extra::default() }).await;
-    let (operator, ending) = (fleet.operator(), Arc::new(AtomicBool::new(false)));
+    let operator = fleet.operator();
+    let ending = Arc::new(AtomicBool::new(false));
     fill_store(&operator, count).await;
     let caller = read_on(&fleet.socket("edge-1"), count, ending.clone());
 

@@ -58,8 +58,11 @@ async fn survivor_of_three_gives_every_acknowledged_write_and_edges_follow_witho
     fleet.kill(&leader);
     fleet.lose_disk(&lost);
     fleet.lose_disk(&leader);
-    let (data, config, recovery) = (text(&fleet.data(&survivor)), text(&fleet.config(&survivor)), text(&fleet.recovery_key()));
-    let (backup, export) = (text(&fleet.dir().join("survivor.cbsnap")), text(&fleet.dir().join("survivor.jsonl")));
+    let data = text(&fleet.data(&survivor));
+    let config = text(&fleet.config(&survivor));
+    let recovery = text(&fleet.recovery_key());
+    let backup = text(&fleet.dir().join("survivor.cbsnap"));
+    let export = text(&fleet.dir().join("survivor.jsonl"));
     let save = ["snapshot", "save", &backup, "--from-data", &data];
     assert!(fleet.cli.expect(2, &save).await.stderr.contains("in use by a running node"));
     fleet.kill(&survivor);
@@ -119,7 +122,10 @@ async fn restore_keeps_what_was_withdrawn_and_a_revocation_brings_a_backup() {
     while parts.next().await.unwrap().is_some() {}
     assert_eq!(nightly.list_fleet(Default::default()).await.unwrap_err().kind(), wire::ErrorKind::Denied);
     let path = |name: &str| text(&fleet.dir().join(name));
-    let (archive, export, altered, restored) = (path("a.cbsnap"), path("audit.jsonl"), path("altered.jsonl"), path("b.cbsnap"));
+    let archive = path("a.cbsnap");
+    let export = path("audit.jsonl");
+    let altered = path("altered.jsonl");
+    let restored = path("b.cbsnap");
     fleet.cli.ok(&["snapshot", "save", &archive]).await;
 
     fleet.kill("edge-eu");
@@ -145,7 +151,8 @@ async fn restore_keeps_what_was_withdrawn_and_a_revocation_brings_a_backup() {
     fleet.lose_disk("control-1");
 
     // Neither a mistake nor a dry run leaves anything behind.
-    let (config, recovery) = (text(&fleet.config("control-1")), text(&fleet.recovery_key()));
+    let config = text(&fleet.config("control-1"));
+    let recovery = text(&fleet.recovery_key());
     let restore = ["snapshot", "restore", &archive, "--config", &config, "--recovery-key-file", &recovery];
     let lines = fs::read_to_string(&export).unwrap();
     fs::write(&altered, lines.split_inclusive('\n').filter(|line| !line.contains("\"revoke-node\"")).collect::<String>()).unwrap();
@@ -235,7 +242,8 @@ async fn restore_repeats_the_withdrawals_of_two_histories_and_names_a_gap() {
     fleet.kill("control-1");
     fleet.lose_disk("control-1");
 
-    let (config, recovery) = (text(&fleet.config("control-1")), text(&fleet.recovery_key()));
+    let config = text(&fleet.config("control-1"));
+    let recovery = text(&fleet.recovery_key());
     let restore = ["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery];
     let list_withdrawn =
         |report: &Value| report["withdrawn"].as_array().unwrap().iter().map(|access| access["kind"].clone()).collect::<Vec<_>>();

@@ -158,7 +158,8 @@ impl Types {
         let mut section = Section { path, presence, is_repeated: false, meaning, keys: Vec::new() };
         let mut below = Vec::new();
         for field in item.fields.iter().filter(|field| !has_serde_option(&field.attrs, "skip")) {
-            let (name, doc) = (field.ident.as_ref().unwrap().to_string(), read_doc(&field.attrs));
+            let name = field.ident.as_ref().unwrap().to_string();
+            let doc = read_doc(&field.attrs);
             let path = section.qualify(&name);
             let (outer, inner) = split_type(&field.ty);
             let held = inner.map_or(outer.clone(), |inner| split_type(inner).0);

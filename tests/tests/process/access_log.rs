@@ -67,7 +67,8 @@ async fn read_until_lost(cluster: &Cluster) {
 async fn log_has_every_lookup_of_every_protocol_and_no_value_or_token() {
     let (mut cluster, path) = start().await;
     let made = cluster.cli().await.ok(&["--format", "json", "consumer", "token", "create", "worker/web", "--wait"]).await.json();
-    let (token, socket) = (made["token"].as_str().unwrap(), cluster.edge_config(1).listen.unix.path);
+    let token = made["token"].as_str().unwrap();
+    let socket = cluster.edge_config(1).listen.unix.path;
     for name in ["DB", "DB", VALUE] {
         let request = cluster.reader(1).request(name);
         for config in [cluster.socket_client(1, None), cluster.edge_client(1, Some(token), None)] {
@@ -136,11 +137,14 @@ async fn blocked_pipe_stops_no_lookup() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rsyslog_sample_forwards_each_line() {
-    let ((cluster, path), collector) = (start().await, TcpListener::bind("127.0.0.1:0").await.unwrap());
-    let (logs, port) = (cluster.logs().display().to_string(), collector.local_addr().unwrap().port().to_string());
+    let (cluster, path) = start().await;
+    let collector = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let logs = cluster.logs().display().to_string();
+    let port = collector.local_addr().unwrap().port().to_string();
     let sample = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/monitoring/rsyslog-access-log.conf")).unwrap();
     let sample = sample.replace("siem.example", "127.0.0.1").replace("5140", &port).replace("/var/log", &logs);
-    let (config, top) = (format!("{logs}/rsyslog.conf"), installed("rsyslog"));
+    let config = format!("{logs}/rsyslog.conf");
+    let top = installed("rsyslog");
     fs::write(
         &config,
         format!("global(workDirectory=\"{logs}\" net.enableDNS=\"off\")\n{sample}action(type=\"omfile\" file=\"/dev/null\")\n"),
@@ -150,7 +154,8 @@ async fn rsyslog_sample_forwards_each_line() {
     let mut rsyslog = tokio::process::Command::new(top.join("bin/rsyslogd"));
     let _running = rsyslog.args(["-n", "-iNONE", "-f", &config]).env("RSYSLOG_MODDIR", modules).kill_on_drop(true).spawn().unwrap();
     let receiving = async {
-        let (mut lines, mut received) = (tokio::io::BufReader::new(collector.accept().await.unwrap().0).lines(), Vec::new());
+        let mut lines = tokio::io::BufReader::new(collector.accept().await.unwrap().0).lines();
+        let mut received = Vec::new();
         cluster.reader(1).get("DB").await.unwrap();
         while count(&received, "read") == 0 {
             received.push(serde_json::from_str(&lines.next_line().await.unwrap().unwrap()).unwrap());
@@ -189,7 +194,9 @@ async fn control_node_that_has_just_joined_has_lost_no_reads() {
 async fn usage_shows_an_old_holder_across_a_restart_and_names_an_edge_that_cannot_know() {
     const USAGE: &str = "secret usage default/DB";
     let (mut cluster, _) = start().await;
-    let (cli, operator, socket) = (cluster.cli().await, cluster.operator(), cluster.edge_config(1).listen.unix.path);
+    let cli = cluster.cli().await;
+    let operator = cluster.operator();
+    let socket = cluster.edge_config(1).listen.unix.path;
     let exec = ["exec", "worker/web", "--edge", socket.to_str().unwrap(), "--", "/bin/sleep", "600"];
     let service = Server::start("service", &exec, &[], &cluster.logs().join("service.log"), None);
     let pid = format!("pid={}", service.pid());

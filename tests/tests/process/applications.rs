@@ -196,7 +196,8 @@ async fn secrets_in_files_are_replaced_whole_and_their_service_is_told() {
     let conf_of = |value: &str| format!("password = {}\n", serde_json::to_string(value).unwrap());
     operator.live(operator.create_bound("DB", value.as_bytes()).await).await;
     let dir = tempfile::tempdir().unwrap();
-    let (plan, socket) = (dir.path().join("render.toml"), cluster.edge_config(1).listen.unix.path);
+    let plan = dir.path().join("render.toml");
+    let socket = cluster.edge_config(1).listen.unix.path;
     fs::write(dir.path().join("shop.template"), "password = {{ secret(\"DB\") | tojson }}\n").unwrap();
     let text = format!(
         "consumer = \"worker/{CONSUMER}\"\nedge = {socket:?}\nfolder = \"{out}\"\n\
@@ -221,7 +222,8 @@ async fn secrets_in_files_are_replaced_whole_and_their_service_is_told() {
     let service = Service(render(&["--watch"]).spawn().unwrap());
     operator.set("DB", b"two").await;
     until("the files to have the new value", async || {
-        let (conf, told) = (read("shop.conf"), dir.path().join("out/told").exists());
+        let conf = read("shop.conf");
+        let told = dir.path().join("out/told").exists();
         if conf == conf_of("two") && told { Ok(()) } else { Err(format!("{conf:?}, told: {told}")) }
     })
     .await;

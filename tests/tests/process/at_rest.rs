@@ -14,12 +14,14 @@ const PUBLIC: &[&str] = &["account", "cluster", "edge-1.node.pub", "edge-2.node.
 /// Checks all files of a cluster that has two edges, and a command line with a context.
 pub(super) fn files_dirs_and_sockets_belong_to_their_owner_alone(cluster: &Cluster) {
     let mut dirs = vec![cluster.data(), cluster.cli_dir()];
-    let (mut files, mut sockets) = (Vec::new(), 0);
+    let mut files = Vec::new();
+    let mut sockets = 0;
     while let Some(dir) = dirs.pop() {
         for entry in fs::read_dir(dir).unwrap() {
             let path: PathBuf = entry.unwrap().path();
             let metadata = fs::symlink_metadata(&path).unwrap();
-            let (mode, kind) = (metadata.permissions().mode() & 0o7777, metadata.file_type());
+            let mode = metadata.permissions().mode() & 0o7777;
+            let kind = metadata.file_type();
             let name = path.file_name().unwrap().to_str().unwrap().to_owned();
             if kind.is_dir() {
                 assert_eq!(mode, 0o700, "{}", path.display());

@@ -51,7 +51,8 @@ async fn wrong_input_is_named_and_both_servers_serve_on() {
 async fn control_node_names_the_field_that_is_wrong(cluster: &Cluster) {
     let operator = cluster.operator();
     let long = "n".repeat(256);
-    let (one, client) = (|item| vec![item], &operator.client);
+    let one = |item| vec![item];
+    let client = &operator.client;
 
     judge(vec![
         ("an empty name", create(&operator, one(item(""))).await, InvalidArgument, "secrets[0].name"),

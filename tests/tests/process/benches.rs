@@ -6,7 +6,8 @@ use tests::process::{binary, run_within};
 
 #[tokio::test]
 async fn heavy_bench_of_trees_measures_every_row_and_leaves_nothing_behind() {
-    let (dir, data) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let data = tempfile::tempdir().unwrap();
     let mut bench = std::process::Command::new(binary());
     bench.args(["bench", "propagate", "--rows", "all", "--tiny", "--rounds", "1", "--secrets", "10", "--format", "json", "--data"]);
     bench.arg(data.path());

@@ -85,7 +85,8 @@ async fn use_values_everywhere() -> Used {
     cluster.start_control().await;
     cluster.start_edge(1).await;
     cluster.start_edge(2).await;
-    let (canaries, mut said) = (Canaries::new(), Said::default());
+    let canaries = Canaries::new();
+    let mut said = Said::default();
     let operator = cluster.operator();
     operator.found().await;
     let (_, consumer_token) = operator.consumer_token().await;
@@ -160,7 +161,8 @@ async fn heavy_marked_values_are_in_no_memory_or_environment() {
 /// No value may be in memory once all clients that sent or read one have hung up. A name is no secret and must be found, which proves that
 /// the search works.
 async fn remembered(cluster: &Cluster, values: &[Needle], name: &str) {
-    let (values, known) = (Search::new(&values.iter().collect::<Vec<_>>()), Search::new(&[&Needle::of("a name", name.as_bytes())]));
+    let values = Search::new(&values.iter().collect::<Vec<_>>());
+    let known = Search::new(&[&Needle::of("a name", name.as_bytes())]);
     for server in cluster.servers() {
         let limits = fs::read_to_string(format!("/proc/{}/limits", server.pid())).unwrap();
         let core = limits.lines().find_map(|line| line.strip_prefix("Max core file size")).unwrap();
@@ -200,8 +202,11 @@ async fn use_environments_as_every_role(operator: &Operator, canaries: &Canaries
     fn show(response: Result<impl prost::Message, ClientError>) -> String {
         response.map_or_else(|error| format!("{error:?}"), |reply| String::from_utf8_lossy(&reply.encode_to_vec()).into_owned())
     }
-    let (root, source, word) = (&operator.client, operator.store(), canaries.word.as_bytes());
-    let (account, named) = (source.account.clone(), |store: &str| Some(v1::StoreRef { store: store.into(), ..source.clone() }));
+    let root = &operator.client;
+    let source = operator.store();
+    let word = canaries.word.as_bytes();
+    let account = source.account.clone();
+    let named = |store: &str| Some(v1::StoreRef { store: store.into(), ..source.clone() });
     root.create_store(v1::CreateStoreRequest { account: account.clone(), name: "other".into(), ..Default::default() }).await.unwrap();
     let create = vec![item("HIDDEN", word), item("PORT", b"port-8080")];
     root.set_variables(v1::SetValuesRequest { store: Some(source.clone()), create, ..Default::default() }.with_plain(vec!["PORT".into()]))
@@ -211,7 +216,8 @@ async fn use_environments_as_every_role(operator: &Operator, canaries: &Canaries
         let grants = vec![v1::TokenGrant { role: role.name().into(), ..Default::default() }];
         let token =
             root.create_token(v1::CreateTokenRequest { name: role.name().into(), grants, ..Default::default() }).await.unwrap().token;
-        let (client, names) = (root.token(client::Token::new(token).unwrap()), || vec!["HIDDEN".to_owned(), "PORT".to_owned()]);
+        let client = root.token(client::Token::new(token).unwrap());
+        let names = || vec!["HIDDEN".to_owned(), "PORT".to_owned()];
         let set = |name| v1::SetValueRequest { secret: Some(operator.secret(name)), value: word.to_vec(), ..Default::default() };
         said.0.push(show(client.set_value(set("PORT")).await));
         said.0.push(show(client.set_variables(set("HIDDEN").with_plain("HIDDEN".into())).await));
@@ -316,7 +322,8 @@ async fn rejected(cluster: &Cluster, operator: &Operator, canaries: &Canaries, s
     let many = (0..100).map(|number| item(&format!("N{number}"), value)).collect();
     said.error("over the quota", create(operator.store(), many).await, &[ErrorKind::QuotaExceeded]);
     let set = |request_id: &str, value: &[u8], expect_version| {
-        let (secret, request_id) = (Some(operator.secret("TEXT")), request_id.to_owned());
+        let secret = Some(operator.secret("TEXT"));
+        let request_id = request_id.to_owned();
         client.set_value(v1::SetValueRequest { secret, value: value.into(), expect_version, request_id, ..Default::default() })
     };
     said.error("another version", set("", value, Some(1)).await, &[ErrorKind::Precondition]);
@@ -451,7 +458,8 @@ async fn leave_canary_everywhere(expected: &[&str]) {
     fs::create_dir(&leaves).unwrap();
     let file = leaves.join(format!("{value}.toml"));
     fs::copy(cluster.edge_file(1), &file).unwrap();
-    let (log, health) = (leaves.join("log"), cluster.edge_config(1).listen.health);
+    let log = leaves.join("log");
+    let health = cluster.edge_config(1).listen.health;
     let leaky = Server::start("leaky", &["edge", "--config", &file.display().to_string()], &[("LEAK", &value)], &log, Some(health));
     until("the node to answer", async || leaky.health("/livez").map_err(|error| error.to_string())).await;
     let left = leaves.join("left");

@@ -227,7 +227,8 @@ async fn lines_for_rest_work_as_they_are_pasted(dev: &Dev) {
     let call = "cinnabar context";
     assert!(lines.matches(call).count() == 2 && !lines.contains("scripts/"), "{lines}");
     let script = lines.replace(call, &format!("{} context", binary().display()));
-    let (file, home) = (dev.path("contexts.toml"), dev.path("home"));
+    let file = dev.path("contexts.toml");
+    let home = dev.path("home");
     let programs = Programs::new(Path::new(&home), "").without("NODE_EXTRA_CA_CERTS").with(&[("CINNABAR_CONFIG", &file)]);
     let run = programs.shell(&Wrangler::Old.call(), b"", &script).await;
     assert_eq!(run.code, 0, "{script}\n{run:?}");
@@ -403,8 +404,11 @@ async fn import_over_an_api_takes_names_there_and_values_from_a_file(dev: &Dev) 
     cli.ok(&["store", "create", "second"]).await;
     let known = cli.ok(&["--format", "json", "context", "env"]).await.json();
     let known = |name: &str| known[name].as_str().unwrap().to_owned();
-    let (token, file) = (known("CLOUDFLARE_API_TOKEN"), dev.path("values.json"));
-    let (url, account, ca) = (known("CLOUDFLARE_API_BASE_URL"), known("CLOUDFLARE_ACCOUNT_ID"), known("NODE_EXTRA_CA_CERTS"));
+    let token = known("CLOUDFLARE_API_TOKEN");
+    let file = dev.path("values.json");
+    let url = known("CLOUDFLARE_API_BASE_URL");
+    let account = known("CLOUDFLARE_ACCOUNT_ID");
+    let ca = known("NODE_EXTRA_CA_CERTS");
     let import =
         ["--format", "json", "secret", "import", "second", "--from-api", &url, "--from-account", &account, "--from-store", "first"];
     let import = [&import[..], &["--ca", &ca]].concat();

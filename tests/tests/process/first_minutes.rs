@@ -79,7 +79,9 @@ impl Dev {
     /// Starts `dev --serve`, and returns when it has proved itself and the canary was written and read. It then runs until `stop`, or until
     /// this value is dropped.
     pub(crate) async fn serve(&mut self) {
-        let (data, context, log) = (self.path("data"), self.path("contexts.toml"), self.path("dev.log"));
+        let data = self.path("data");
+        let context = self.path("contexts.toml");
+        let log = self.path("dev.log");
         let environment = [("CINNABAR_CONFIG", context.as_str())];
         let serving = self.anew(async || {
             let mut server = Server::start("dev", &["dev", "--serve", "--data", &data], &environment, Path::new(&log), None);
@@ -177,7 +179,8 @@ fn certificate(dev: &Dev, node: &str) -> PeerCertificate {
 
 /// Replaces the certificate of a node with an expired one, as after a long sleep. Returns the node's public key.
 fn expire_certificate(dev: &Dev, node: &str) -> Vec<u8> {
-    let (tls, held) = (PathBuf::from(dev.path("data/tls")), certificate(dev, node));
+    let tls = PathBuf::from(dev.path("data/tls"));
+    let held = certificate(dev, node);
     let long_ago = UnixMillis::new(1_600_000_000_000);
     let (ca, key) = TestPki::ensure(&tls, dev.cluster().parse().unwrap(), long_ago).unwrap().authority().unwrap();
     let validity = Validity::lease(long_ago, Duration::from_secs(86_400));
@@ -312,6 +315,7 @@ async fn rejections(dev: &Dev, cli: &Cli) {
     // Exit code 6 means that the caller may try again, and 7 that the time was up.
     let ahead = cli.expect(6, &["get", "worker/web", "API_KEY", "--min-position", "1.999999", "--timeout", "1s"]).await;
     assert!(ahead.stderr.contains("[not_synced, "), "{ahead:?}");
-    let (context, data) = (dev.path("contexts.toml"), dev.path("data"));
+    let context = dev.path("contexts.toml");
+    let data = dev.path("data");
     assert!(fs::read_to_string(context).unwrap().contains(&format!("{data}/edge-1.sock")), "the context names the sockets");
 }

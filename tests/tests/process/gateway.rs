@@ -36,8 +36,11 @@ impl Fixture {
         cluster.configure_edge(1, |config| config.control.reads_every = "100ms".parse().unwrap());
         cluster.start_control().await;
         cluster.start_edge(1).await;
-        let (cli, mut ports) = (cluster.cli().await, Ports::default());
-        let (listen, health, (upstream, arrivals)) = (ports.claim().unwrap(), ports.claim().unwrap(), start_upstream().await);
+        let cli = cluster.cli().await;
+        let mut ports = Ports::default();
+        let listen = ports.claim().unwrap();
+        let health = ports.claim().unwrap();
+        let (upstream, arrivals) = start_upstream().await;
         let file = cluster.data().join("gateway.toml");
         let text = format!(
             "account = '{}'\nlisten = '{listen}'\nhealth = '{health}'\n[log]\nfilter = 'trace'\n\
@@ -84,7 +87,8 @@ impl Fixture {
     /// Sends a request in the background. The task returns the status and the body.
     fn call(&self, token: &str) -> tokio::task::JoinHandle<(u16, String)> {
         let request = Request::get(format!("/v1/{}/main/openai/models?user=in-the-query", self.cluster.account()));
-        let (request, listen) = (request.header("x-api-key", token).body(Empty::<Bytes>::new()).unwrap(), self.listen);
+        let request = request.header("x-api-key", token).body(Empty::<Bytes>::new()).unwrap();
+        let listen = self.listen;
         tokio::spawn(async move {
             let stream = TokioIo::new(TcpStream::connect(listen).await.unwrap());
             let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.unwrap();
@@ -112,10 +116,12 @@ impl Fixture {
 }
 
 async fn start_upstream() -> (SocketAddr, mpsc::Receiver<Arrival>) {
-    let (listener, (tell, arrivals)) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), mpsc::channel(1));
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (tell, arrivals) = mpsc::channel(1);
     let address = listener.local_addr().unwrap();
     let echo = service_fn(move |request: Request<Incoming>| {
-        let (tell, header) = (tell.clone(), request.headers()["authorization"].to_str().unwrap().to_owned());
+        let tell = tell.clone();
+        let header = request.headers()["authorization"].to_str().unwrap().to_owned();
         async move {
             let (hold, released) = oneshot::channel();
             tell.send((header.clone(), hold)).await.unwrap();
@@ -162,7 +168,8 @@ async fn gateway_follows_rotation_and_revocation_at_the_next_request_and_logs_no
     fixture.cli.ok(&["unbind", "gateway/main", "--store", "default", "--wait"]).await;
     fixture.expect_rejection(&token, 424, "cinnabar bind gateway/main --store default").await;
 
-    let (metrics, log) = (fixture.gateway.health("/metrics").unwrap().1, fixture.gateway.log());
+    let metrics = fixture.gateway.health("/metrics").unwrap().1;
+    let log = fixture.gateway.log();
     for line in [
         r#"cinnabar_gateway_requests_total{caller="container/shop",upstream="openai",status="200",outcome="answered"} 4"#,
         r#"cinnabar_gateway_requests_total{caller="",upstream="",status="401",outcome="bad_token"} 201"#,

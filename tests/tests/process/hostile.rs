@@ -69,7 +69,8 @@ fn assert_unharmed(server: &mut Server, before: u64) {
 
 /// Opens `count` connections, sends `first` on each, and returns them open.
 async fn open(address: SocketAddr, count: usize, first: &'static [u8]) -> Vec<TcpStream> {
-    let (mut opening, mut held) = (JoinSet::new(), Vec::new());
+    let mut opening = JoinSet::new();
+    let mut held = Vec::new();
     for _ in 0..count {
         opening.spawn(async move {
             let mut stream = TcpStream::connect(address).await.ok()?;
@@ -110,7 +111,8 @@ async fn heavy_strangers_who_flood_stall_and_send_garbage_hold_up_no_honest_clie
 
 /// New honest clients connect, write and read while strangers fill all places.
 async fn idle_connections_displace_each_other(cluster: &Cluster, before: (u64, u64)) {
-    let (control, edge) = (cluster.control_config().listen.grpc, cluster.edge_config(1).listen.grpc);
+    let control = cluster.control_config().listen.grpc;
+    let edge = cluster.edge_config(1).listen.grpc;
     let places = cluster.edge_config(1).connections.connections_max;
     assert!(places < 5000 && cluster.servers().all(|server| displaced(server) == 0), "{places}");
 
@@ -118,7 +120,8 @@ async fn idle_connections_displace_each_other(cluster: &Cluster, before: (u64, u
     for (address, first) in [(control, &b""[..]), (edge, b""), (control, HALF_HELLO), (edge, HALF_HELLO)] {
         held.extend(open(address, IDLE / 4, first).await);
         // New clients, because a connection that is already open would prove nothing.
-        let (fresh, value) = (cluster.operator(), format!("s3cret {}", held.len()));
+        let fresh = cluster.operator();
+        let value = format!("s3cret {}", held.len());
         let (_, position) = fresh.set("API_KEY", value.as_bytes()).await;
         assert_eq!(cluster.reader(1).get_at("API_KEY", position).await.expect("the edge serves").value, value.as_bytes());
     }
@@ -144,7 +147,8 @@ async fn floods_and_slow_writers_are_survived(cluster: &Cluster) {
     let over = Arc::new(AtomicBool::new(false));
     let mut attackers = JoinSet::new();
     for _ in 0..32 {
-        let (over, ca) = (over.clone(), cluster.ca_pem());
+        let over = over.clone();
+        let ca = cluster.ca_pem();
         attackers.spawn(async move {
             let mut made = 0;
             while !over.load(Ordering::Relaxed) {
@@ -252,7 +256,8 @@ async fn heavy_edge_and_leader_without_descriptors_serve_who_is_connected_lose_n
     let reader = fleet.reader("edge-1");
     reader.get("COUNTER_0").await.unwrap();
     let before = resident(fleet.server("edge-1"));
-    let (address, socket) = (fleet.address("edge-1"), fleet.socket("edge-1"));
+    let address = fleet.address("edge-1");
+    let socket = fleet.socket("edge-1");
     let (held, limit) = without_descriptors(fleet.server("edge-1"), address).await;
     let mut local = Vec::new();
     for _ in 0..100 {
@@ -270,7 +275,8 @@ async fn heavy_edge_and_leader_without_descriptors_serve_who_is_connected_lose_n
     assert_unharmed(fleet.server("edge-1"), before);
 
     let leader = fleet.leader().await;
-    let (address, before) = (fleet.address(&leader), resident(fleet.server(&leader)));
+    let address = fleet.address(&leader);
+    let before = resident(fleet.server(&leader));
     let (held, limit) = without_descriptors(fleet.server(&leader), address).await;
     // The cluster must take writes, through this node or through another.
     go_on(&mut writers, &format!("no descriptors at {leader}")).await;
@@ -289,7 +295,8 @@ async fn heavy_edge_and_leader_without_descriptors_serve_who_is_connected_lose_n
 /// reserved for it.
 async fn announced_messages_take_no_room(cluster: &Cluster) {
     const HEALTH: &str = "/grpc.health.v1.Health/Check";
-    let (control, edge) = (cluster.control_config().listen.grpc, cluster.edge_config(1).listen.grpc);
+    let control = cluster.control_config().listen.grpc;
+    let edge = cluster.edge_config(1).listen.grpc;
     for (address, path, bytes) in [
         (control, HEALTH, 4 << 20),
         (edge, HEALTH, 4 << 20),
@@ -299,7 +306,8 @@ async fn announced_messages_take_no_room(cluster: &Cluster) {
         let channel = raw::connect(address, &cluster.ca_pem(), None);
         let announced = [&[0][..], &bytes.to_be_bytes()].concat();
         let calls = (0..200).map(|_| {
-            let (mut channel, announced) = (channel.clone(), announced.clone());
+            let mut channel = channel.clone();
+            let announced = announced.clone();
             async move { raw::begin_only(&mut channel, path, None, announced).await.unwrap() }
         });
         for response in futures::future::join_all(calls).await {
@@ -311,7 +319,8 @@ async fn announced_messages_take_no_room(cluster: &Cluster) {
 
 /// Sends bytes that are no message, and messages that are far too large. The callers show no token, so the server must keep nothing of it.
 async fn garbage_and_oversize_are_answered_or_closed(cluster: &Cluster) {
-    let (control, edge) = (cluster.control_config().listen.grpc, cluster.edge_config(1).listen.grpc);
+    let control = cluster.control_config().listen.grpc;
+    let edge = cluster.edge_config(1).listen.grpc;
     for address in [control, edge] {
         for bytes in
             [&b"GET / HTTP/1.1\r\nhost: x\r\n\r\n"[..], b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", &[0xff; 4096], &[0x16, 3, 1, 0xff, 0xff]]

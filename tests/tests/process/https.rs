@@ -13,7 +13,8 @@ async fn one_https_connection_gets_values_before_and_after_an_error() {
     operator.found().await;
     let (_, token) = operator.consumer_token().await;
     operator.live(operator.create_bound("DB", b"one").await).await;
-    let (ca, address) = (cluster.data().join("trusted.pem"), cluster.edge_config(1).listen.grpc);
+    let ca = cluster.data().join("trusted.pem");
+    let address = cluster.edge_config(1).listen.grpc;
     fs::write(&ca, cluster.ca_pem()).unwrap();
 
     let fetch = async |version: &str, header: &str, names: &[&str]| {

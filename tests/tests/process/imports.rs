@@ -23,7 +23,8 @@ async fn certificate_and_key_change_together_or_not_at_all() {
     dev.serve().await;
     let cli = dev.cli();
     cli.ok(&["bind", "worker/web", "--store", "default"]).await;
-    let (cert, key) = (format!("CERT={}", dev.path("cert.pem")), format!("KEY={}", dev.path("key.pem")));
+    let cert = format!("CERT={}", dev.path("cert.pem"));
+    let key = format!("KEY={}", dev.path("key.pem"));
     let import = ["secret", "import", "default", "--update", "--from-file", &cert, "--from-file", &key, "--wait"];
     fs::write(dev.path("cert.pem"), CERT).unwrap();
     cli.pipe(b"old", &["secret", "create", "default/CERT", "--wait"]).await;
@@ -88,7 +89,8 @@ async fn binding_to_a_store_reports_the_imported_secrets_that_scopes_exclude() {
     for (file, scope) in [("A=a\nB=b\n", "store"), ("C=c\n", "containers"), ("D=d\n", "dex")] {
         assert_eq!(cli.pipe(file.as_bytes(), &["secret", "import", "app", "-", "--scope", scope]).await.code, 0);
     }
-    let (exec, fix) = ("exec container/api -- /bin/true", "store edit app --scope workers,containers");
+    let exec = "exec container/api -- /bin/true";
+    let fix = "store edit app --scope workers,containers";
     for command in ["bind container/api --store app --wait", "binding list", exec] {
         let said = run(command).await;
         assert!(said.contains("3 of 4 secrets in app") && said.contains(fix), "{command}: {said}");

@@ -46,7 +46,8 @@ impl Fixture {
         let contexts = dir.path().join("cli/contexts.toml");
         let cli = Cli::new(&dir.path().join("cli"), &contexts);
         let mut ports = Ports::default();
-        let (control, health) = (ports.claim().unwrap(), ports.claim().unwrap());
+        let control = ports.claim().unwrap();
+        let health = ports.claim().unwrap();
         let fixture = Self { canary: Canary::random(), ports, cli, control, health, extra, dir };
         let data = fixture.at("control-1");
         fs::write(
@@ -123,8 +124,11 @@ impl Fixture {
 
     /// Writes the configuration of a control node that joins, and returns its health address.
     fn second_control(&mut self, name: &str, token: &Path) -> SocketAddr {
-        let (grpc, health) = (self.ports.claim().unwrap(), self.ports.claim().unwrap());
-        let (data, first, extra) = (self.at(name), self.control, self.extra);
+        let grpc = self.ports.claim().unwrap();
+        let health = self.ports.claim().unwrap();
+        let data = self.at(name);
+        let first = self.control;
+        let extra = self.extra;
         let text = format!(
             "[node]\nname = \"{name}\"\ndata_dir = {data:?}\n[listen]\ngrpc = \"{grpc}\"\nhealth = \"{health}\"\n[log]\nformat = \"pretty\"\n[join]\ntoken_file = {token:?}\nendpoints = [\"{first}\"]\n{extra}\n"
         );
@@ -134,8 +138,12 @@ impl Fixture {
 
     /// Writes the configuration of an edge, and returns its health address.
     fn edge(&mut self, name: &str, account: &str, join: &str) -> SocketAddr {
-        let (grpc, health, uid) = (self.ports.claim().unwrap(), self.ports.claim().unwrap(), rustix::process::getuid().as_raw());
-        let (data, socket, control) = (self.at(name), self.socket(name), self.control);
+        let grpc = self.ports.claim().unwrap();
+        let health = self.ports.claim().unwrap();
+        let uid = rustix::process::getuid().as_raw();
+        let data = self.at(name);
+        let socket = self.socket(name);
+        let control = self.control;
         let text = format!(
             "[node]\nname = \"{name}\"\ndata_dir = {data:?}\n[control]\nendpoints = [\"{control}\"]\nreconnect_max = \"500ms\"\n[listen]\ngrpc = \"{grpc}\"\nhealth = \"{health}\"\nunix = {{ path = {socket:?}, mode = \"0600\" }}\n[log]\nformat = \"pretty\"\n[[peer]]\nuid = {uid}\naccount = \"{account}\"\nconsumers = [\"*\"]\n{join}\n"
         );
@@ -165,7 +173,9 @@ impl Fixture {
         let lost = self.at("lost");
         fs::create_dir(&lost).unwrap();
         let cli = Cli::new(&lost, &lost.join("contexts.toml"));
-        let (control, ca, key) = (self.control.to_string(), self.text("control-1/identity/ca.pem"), self.text("recovery.key"));
+        let control = self.control.to_string();
+        let ca = self.text("control-1/identity/ca.pem");
+        let key = self.text("recovery.key");
         let at = ["--control", &control, "--ca", &ca];
         let made = cli.ok(&[&["--format", "json", "token", "recover", "--recovery-key-file", &key], &at[..]].concat()).await.json();
         let added = cli.pipe(made["token"].as_str().unwrap().as_bytes(), &[&["context", "add", "back"], &at[..]].concat()).await;

@@ -25,7 +25,8 @@ async fn sigterm_drains_acknowledged_writes_are_kept_and_the_rest_is_rejected() 
         operator.create_bound(&name, b"0").await;
         let config = cluster.control_client(Some(&cluster.operator_token()), None).retries(Retries::NONE);
         let client = Client::new(config).unwrap();
-        let (secret, acknowledged) = (operator.secret(&name), acknowledged.clone());
+        let secret = operator.secret(&name);
+        let acknowledged = acknowledged.clone();
         writers.spawn(async move {
             for count in 1.. {
                 let value = format!("{number}-{count}").into_bytes();

@@ -84,7 +84,8 @@ fn slept_pki(cluster: &Cluster) -> TestPki {
 }
 
 async fn expired_certificate_gets_a_fresh_one_and_nothing_else(cluster: &Cluster) {
-    let (slept, now) = (slept_pki(cluster), RealClock::new().wall());
+    let slept = slept_pki(cluster);
+    let now = RealClock::new().wall();
     for node in [1, 101] {
         let files = slept.node(NodeId::new(node)).unwrap();
         let own = PeerCertificate::read_pem(&files.cert).unwrap();
@@ -125,7 +126,8 @@ async fn message_that_never_comes_ends_its_call(cluster: &Cluster) {
     // This makes as many calls as one connection may have. If one of them kept its place, the last call could never begin.
     let mut calls = JoinSet::new();
     for _ in 0..places {
-        let (mut channel, token) = (channel.clone(), token.clone());
+        let mut channel = channel.clone();
+        let token = token.clone();
         calls.spawn(
             async move { raw::begin_only(&mut channel, "/cinnabar.v1.Secrets/SetValue", Some(&token), vec![0, 0, 0x7f, 0, 0]).await },
         );

@@ -20,7 +20,8 @@ fn read_tls_error(error: &std::io::Error) -> &rustls::Error {
 #[tokio::test(flavor = "multi_thread")]
 async fn own_listeners_and_clients_reject_tls_1_2() {
     let cluster = Cluster::start(1).await;
-    let (control, mut roots) = (cluster.control_config(), RootCertStore::empty());
+    let control = cluster.control_config();
+    let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(cluster.ca_pem().as_bytes()).unwrap()).unwrap();
     let old = ClientConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS12]).unwrap();
     let old = TlsConnector::from(Arc::new(old.with_root_certificates(roots).with_no_client_auth()));
@@ -39,7 +40,8 @@ async fn own_listeners_and_clients_reject_tls_1_2() {
         let error = old.accept(listener.accept().await.unwrap().0).await.unwrap_err();
         assert_eq!(read_tls_error(&error), &rustls::Error::PeerIncompatible(rustls::PeerIncompatible::Tls12NotOfferedOrEnabled));
     };
-    let (of_node, host) = (ClientTls::without_certificate(&control.tls.ca, Expect::Host { cluster: None }).unwrap(), address.into());
+    let of_node = ClientTls::without_certificate(&control.tls.ca, Expect::Host { cluster: None }).unwrap();
+    let host = address.into();
     assert!(tokio::join!(of_node.connect(&host), expect_no_offer()).0.is_err());
     let config = Config::tls([address.to_string()], Tls { ca_pem: made.cert.pem(), ..Default::default() }).retries(Retries::NONE);
     let reader = Reader::new(Client::new(config).unwrap(), cluster.account());

@@ -87,7 +87,8 @@ impl Machine {
     }
 
     async fn shell(&self, user: &str, script: &str) -> String {
-        let (keeper, root) = (self.keeper.id().to_string(), self.dir.path().join("machine"));
+        let keeper = self.keeper.id().to_string();
+        let root = self.dir.path().join("machine");
         let mut command = Command::new("nsenter");
         command.args(["--target", &keeper, "--mount", "--net", "--", "chroot", &format!("--userspec={user}")]).arg(root);
         command.args(["env", "--ignore-environment", "--chdir=/srv/ana", "HOME=/srv/ana"]);

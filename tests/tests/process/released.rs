@@ -74,7 +74,8 @@ impl Release {
 async fn data_of_every_release_is_opened_and_clients_see_the_same() {
     for release in releases() {
         let cluster = Cluster::unpack(&release);
-        let (control, _edge) = (cluster.start_control().await, cluster.start_edge().await);
+        let control = cluster.start_control().await;
+        let _edge = cluster.start_edge().await;
         compare_responses(&release, &cluster).await;
         write_and_undelete(&cluster).await;
 
@@ -91,13 +92,15 @@ async fn data_of_every_release_is_opened_and_clients_see_the_same() {
 async fn data_of_every_release_rises_to_the_highest_level_and_clients_see_the_same() {
     for release in releases() {
         let cluster = Cluster::unpack(&release);
-        let (control, edge) = (cluster.start_control().await, cluster.start_edge().await);
+        let control = cluster.start_control().await;
+        let edge = cluster.start_edge().await;
         cluster.raise_to_highest_level().await;
         compare_responses(&release, &cluster).await;
 
         edge.kill();
         control.kill();
-        let (control, _edge) = (cluster.start_control().await, cluster.start_edge().await);
+        let control = cluster.start_control().await;
+        let _edge = cluster.start_edge().await;
         compare_responses(&release, &cluster).await;
         write_and_undelete(&cluster).await;
 
@@ -130,7 +133,8 @@ async fn heavy_data_of_each_later_release_takes_a_keeper_and_rotates_and_clients
 async fn add_keeper_and_rotate(releases: impl IntoIterator<Item = Release>) {
     for release in releases {
         let cluster = Cluster::unpack(&release);
-        let (mut control, edge) = (cluster.start_control().await, cluster.start_edge().await);
+        let mut control = cluster.start_control().await;
+        let edge = cluster.start_edge().await;
         let old_roots = if cluster.has_released_keeper() {
             cluster.raise_to_highest_level().await;
             vec![RELEASED_KEEPER]
@@ -159,7 +163,8 @@ async fn add_keeper_and_rotate(releases: impl IntoIterator<Item = Release>) {
         for old_root in old_roots {
             fs::remove_file(cluster.path(old_root)).unwrap();
         }
-        let (control, _edge) = (cluster.start_control().await, cluster.start_edge().await);
+        let control = cluster.start_control().await;
+        let _edge = cluster.start_edge().await;
         compare_responses(&release, &cluster).await;
         write_and_undelete(&cluster).await;
 

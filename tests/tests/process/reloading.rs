@@ -30,7 +30,9 @@ async fn reload_changes_the_rules_for_open_connections_and_a_bad_file_changes_no
     let operator = cluster.operator();
     operator.found().await;
     operator.live(operator.create_bound("DB", b"one").await).await;
-    let (reader, file, rules) = (cluster.reader(1), cluster.edge_file(1), cluster.edge_config(1).peer);
+    let reader = cluster.reader(1);
+    let file = cluster.edge_file(1);
+    let rules = cluster.edge_config(1).peer;
     let mut watch = Client::new(cluster.socket_client(1, None)).unwrap().watch(reader.request("DB"));
     assert_eq!(watch.next().await.unwrap().unwrap().value, b"one");
     let has_failed = || {

@@ -50,7 +50,9 @@ impl Machine {
 
     /// Starts `render`, with its messages in the file `log`.
     fn render(&self, log: &str, more: &[&str]) -> Server {
-        let (plan, notify, path) = (self.path("render.toml"), self.path("notify"), std::env::var("PATH").unwrap());
+        let plan = self.path("render.toml");
+        let notify = self.path("notify");
+        let path = std::env::var("PATH").unwrap();
         let environment = [("PATH", path.as_str()), ("NOTIFY_SOCKET", notify.to_str().unwrap())];
         Server::start("render", &[&["render", plan.to_str().unwrap()], more].concat(), &environment, &self.path(log), None)
     }
@@ -64,12 +66,15 @@ impl Machine {
 #[tokio::test(flavor = "multi_thread")]
 async fn render_and_watch_say_once_that_their_token_is_rejected_and_go_on_with_the_next_one() {
     let machine = Machine::start(&[("DB", "one")]).await;
-    let ((id, old), (_, new)) = (machine.operator.consumer_token().await, machine.operator.consumer_token().await);
+    let (id, old) = machine.operator.consumer_token().await;
+    let (_, new) = machine.operator.consumer_token().await;
     machine.operator.live(machine.operator.set("DB", b"first").await.1).await;
     machine.write("token", &old);
     machine.plan("token_file = 'HERE/token'\n[[file]]\npath = 'db'\nsecret = 'DB'");
     let _render = machine.render("log", &["--watch", "--quiet"]);
-    let (consumer, socket, token) = (format!("worker/{CONSUMER}"), machine.socket(), machine.path("token"));
+    let consumer = format!("worker/{CONSUMER}");
+    let socket = machine.socket();
+    let token = machine.path("token");
     let arguments = ["watch", &consumer, "DB", "--edge", &socket, "--token-file", token.to_str().unwrap()];
     let _watch = Server::start("watch", &arguments, &[], &machine.path("watched"), None);
     machine.until_has("db", "first").await;
@@ -224,7 +229,8 @@ async fn rotate_pair(pairs: usize) {
         .plan(&format!("[[file]]\npath = 'crt'\nsecret = 'CERT'\n{reload}\n[[file]]\npath = 'key'\ntemplate = 'key.template'\n{reload}"));
     let _render = machine.render("log", &["--watch"]);
     machine.until_has("pairs", "0 0\n").await;
-    let (cli, mut rotations) = (machine.cluster.cli().await, 0);
+    let cli = machine.cluster.cli().await;
+    let mut rotations = 0;
     for reloads in 1..=pairs {
         until("the next reload", async || {
             while machine.read("pairs").lines().count() <= reloads {

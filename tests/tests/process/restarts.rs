@@ -105,7 +105,8 @@ async fn restart_under_lookups(restarts: u32, rate: u32) {
     let mut cluster = Cluster::prepare(1);
     cluster.configure_edge(1, |config| config.log.filter = "info".to_owned());
     cluster.start_control().await;
-    let (held, socket) = (HeldSockets::bind(&cluster), cluster.edge_config(1).listen.unix.path);
+    let held = HeldSockets::bind(&cluster);
+    let socket = cluster.edge_config(1).listen.unix.path;
     let mut edge = held.start_edge(&cluster);
     let operator = cluster.operator();
     operator.found().await;
@@ -116,7 +117,8 @@ async fn restart_under_lookups(restarts: u32, rate: u32) {
     until("the edge to have the secret", async || over_tls.get_at("DB", position).await.map_err(|error| format!("{error:?}"))).await;
 
     let kinds = ["HTTP, a connection each", "HTTP, kept alive", "frames", "gRPC", "gRPC over TLS"];
-    let (stop, tallies) = (CancellationToken::new(), kinds.map(|_| Mutex::new(Tally::default())));
+    let stop = CancellationToken::new();
+    let tallies = kinds.map(|_| Mutex::new(Tally::default()));
     // These callers come at a steady rate, however long the earlier ones wait. They never try again.
     let ticks = IntervalStream::new(tokio::time::interval(Duration::from_secs(1) / rate)).take_until(stop.cancelled());
     let once = ticks.for_each_concurrent(WAITING_MAX, |_| count(&tallies[0], async { ask(&mut connect(&socket).await?).await }));
@@ -173,7 +175,8 @@ async fn restart_under_lookups(restarts: u32, rate: u32) {
 #[tokio::test(flavor = "multi_thread")]
 async fn edge_that_cannot_serve_a_held_socket_turns_its_callers_away() {
     let cluster = Cluster::prepare(1);
-    let (held, config) = (HeldSockets::bind(&cluster), cluster.edge_config(1));
+    let held = HeldSockets::bind(&cluster);
+    let config = cluster.edge_config(1);
     let is_turned_away = async |words: &str| {
         let mut waiting = connect(&config.listen.unix.path).await.unwrap();
         let edge = held.start_edge(&cluster);

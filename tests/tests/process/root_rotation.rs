@@ -22,7 +22,8 @@ async fn read_keepers(fleet: &Fleet) -> Value {
 #[tokio::test]
 async fn heavy_root_rotation_ends_after_the_leader_was_killed_in_it_and_an_edge_was_off() {
     let outside = tempfile::tempdir().unwrap();
-    let (old_key, script) = (outside.path().join("old"), outside.path().join("new"));
+    let old_key = outside.path().join("old");
+    let script = outside.path().join("new");
     runtime::write_secret_file(&old_key, &[7; 32]).unwrap();
     fs::write(&script, NEW_KEEPER).unwrap();
     let old = format!("\n[[keeper]]\nname = 'old'\nkind = 'file'\npath = {old_key:?}\n");

@@ -65,7 +65,8 @@ impl Site {
     fn start(&mut self, machine: &str) {
         self.stop(machine);
         for (role, command) in [("control", "control"), ("edge", "edge"), ("relay", "edge")] {
-            let (name, config) = (format!("{machine}.{role}"), self.at(&format!("{machine}/{role}.toml")));
+            let name = format!("{machine}.{role}");
+            let config = self.at(&format!("{machine}/{role}.toml"));
             if config.exists() {
                 let server = Server::start(&name, &[command, "--config", config.to_str().unwrap()], &[], &self.at(&name), None);
                 self.servers.insert(name, server);
@@ -100,7 +101,8 @@ async fn production_guide_takes_at_most_13_commands_and_survives_the_loss_of_the
     let page = include_str!("../../../docs/getting-started/production-cluster.md").split("## Production checklist").next().unwrap();
     let commands: Vec<_> = page.lines().filter_map(|line| line.strip_prefix("$ ")).collect();
     assert!(commands.len() <= 13, "{commands:#?}");
-    let (mut site, mut machines) = (Site::new(), ["one", "two", "three", "web"].into_iter());
+    let mut site = Site::new();
+    let mut machines = ["one", "two", "three", "web"].into_iter();
     for command in commands.iter().filter_map(|line| Some(line.split_once("cinnabar ")?.1)) {
         let localise = |word: &str| match word {
             "tpm" => "file,path=~/keeper.key".to_owned(),
@@ -203,7 +205,8 @@ async fn init_continues_after_a_failure_at_every_keeper_call() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn init_and_join_replace_no_cluster_and_no_edited_file() {
-    let (mut site, init) = (Site::new(), "init --advertise 127.0.0.1");
+    let mut site = Site::new();
+    let init = "init --advertise 127.0.0.1";
     assert!(site.set_up(0, "one", &format!("{init} --dry-run")).await.contains("[snapshots]"));
     assert!(!site.at("one").exists() && !site.at("contexts.toml").exists());
     for wrong in ["0.0.0.0", "192.0.2.1", "https://x/", "127.0.0.1 --keeper vault"] {
@@ -245,7 +248,8 @@ async fn init_and_join_replace_no_cluster_and_no_edited_file() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn app_create_checks_first_and_changes_nothing_that_exists() {
-    let (site, create) = (Site::with_cluster().await, "app create shop --from ~/.env --user $USER");
+    let site = Site::with_cluster().await;
+    let create = "app create shop --from ~/.env --user $USER";
     let config = site.read("one/edge.toml").replace('\n', "\r\n") + "# mine";
     fs::write(site.at("one/edge.toml"), &config).unwrap();
     site.run(0, &format!("{create} --dry-run")).await;

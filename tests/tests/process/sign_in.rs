@@ -10,7 +10,8 @@ async fn dashboard_is_off_until_configured_and_the_command_finds_the_node_that_s
     let off = fleet.cli.quiet(&["dashboard"]).await;
     assert!(off.code != 0 && off.stdout.is_empty() && off.stderr.contains("add [dashboard]"), "{off:?}");
 
-    let (mut ports, file) = (Ports::default(), fleet.config("control-2"));
+    let mut ports = Ports::default();
+    let file = fleet.config("control-2");
     let address = ports.claim().unwrap();
     fs::write(&file, format!("{}\n[dashboard]\nlisten = \"{address}\"\n", fs::read_to_string(&file).unwrap())).unwrap();
     fleet.stop("control-2").await;

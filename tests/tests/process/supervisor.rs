@@ -60,7 +60,8 @@ struct Bench {
 
 impl Bench {
     async fn start() -> Self {
-        let (cluster, dir) = (Cluster::start(1).await, tempfile::tempdir().unwrap());
+        let cluster = Cluster::start(1).await;
+        let dir = tempfile::tempdir().unwrap();
         let operator = cluster.operator();
         operator.found().await;
         operator.live(operator.create_bound("KEY", b"one").await).await;
@@ -166,7 +167,8 @@ async fn command_gets_each_signal_once_and_ignores_what_was_ignored() {
     bench.until_logged(&expected).await;
     let (supervisor, _) = bench.read_ids().await;
     kill_process(front, Signal::HUP).unwrap();
-    let (to_front, to_group) = (|signal| kill_process(front, signal), |signal| kill_process_group(front, signal));
+    let to_front = |signal| kill_process(front, signal);
+    let to_group = |signal| kill_process_group(front, signal);
     for (signal, name) in [(Signal::INT, "SIGINT"), (Signal::QUIT, "SIGQUIT"), (Signal::ALARM, "SIGALRM")] {
         for send in [&to_front as &dyn Fn(_) -> _, &to_group] {
             send(signal).unwrap();
@@ -217,7 +219,8 @@ async fn supervisor_waits_for_orphans_and_keeps_a_command_that_could_not_start_a
     let status = format!("/proc/{}/status", bench.read("orphan"));
     until("the orphan to go", async || Some(bench.read(&status)).filter(|text| !text.is_empty()).map_or(Ok(()), Err)).await;
 
-    let (start, away) = (bench.dir.path().join("start"), bench.dir.path().join("away"));
+    let start = bench.dir.path().join("start");
+    let away = bench.dir.path().join("away");
     fs::rename(&start, &away).unwrap();
     bench.cluster.operator().set("KEY", b"two").await;
     until("the reason", async || Some(bench.read("said")).filter(|said| !said.contains("cannot run ./start")).map_or(Ok(()), Err)).await;

@@ -39,7 +39,8 @@ impl NodeConfig<'_> {
     /// This user may read as `reader`: an account and a pattern of consumers. Without it, the node only relays. The text ends within
     /// `[control]`.
     pub fn render_edge(&self, edge: &Place, reader: Option<(&str, &str)>) -> String {
-        let (socket, uid) = (self.directory.join(format!("{}.sock", self.name)), rustix::process::getuid().as_raw());
+        let socket = self.directory.join(format!("{}.sock", self.name));
+        let uid = rustix::process::getuid().as_raw();
         let mut text = Self { grpc: edge.tls.unwrap_or(self.grpc), ..*self }.render();
         text += &format!("unix = {{ path = {socket:?}, mode = \"0600\" }}\n");
         text.extend(edge.vault.map(|address| format!("vault = \"{address}\"\n")));

@@ -29,7 +29,8 @@ pub(super) async fn measure(run: &Run<'_>, report: &mut Report) -> Result<()> {
         Some(program) => Some(start_empty_edge(run, program).await?),
         None => None,
     };
-    let (own, beside) = (start_empty_edge(run, run.own).await?, beside.as_ref());
+    let own = start_empty_edge(run, run.own).await?;
+    let beside = beside.as_ref();
     report.rows.extend([
         compare("bootstrap: an empty edge to ready", "s", own.ready, beside.map(|start| start.ready))?,
         compare("bootstrap: until it is idle", "cpu s", own.processor, beside.map(|start| start.processor))?,
@@ -46,7 +47,8 @@ pub(super) async fn measure(run: &Run<'_>, report: &mut Report) -> Result<()> {
 }
 
 async fn start_empty_edge(run: &Run<'_>, program: &Path) -> Result<Start> {
-    let (edge, secrets) = (edge_name(0), run.sizes.bootstrap_secrets);
+    let edge = edge_name(0);
+    let secrets = run.sizes.bootstrap_secrets;
     let mut fleet = Fleet::start(program, run.environment.dir(), 1).await?;
     fleet.grow_edges(1, &run.environment.bar("starting an edge", 1)).await?;
     fleet.stop_node(&edge).await?;
@@ -63,7 +65,8 @@ async fn start_empty_edge(run: &Run<'_>, program: &Path) -> Result<Start> {
     let ready = fleet.start_node(&edge).await?.as_secs_f64();
     let pid = fleet.process(&edge)?.pid();
     wait_until_idle(run, pid).await;
-    let (processor, (_, peak)) = (usage::coarse_processor_time(&[pid]).as_secs_f64(), usage::memory(pid));
+    let processor = usage::coarse_processor_time(&[pid]).as_secs_f64();
+    let (_, peak) = usage::memory(pid);
     Ok(Start { ready, processor, peak_mib: peak as f64 / f64::from(1 << 20) })
 }
 

@@ -33,7 +33,8 @@ struct ControlCost {
 }
 
 pub(super) async fn measure_control(run: &Run<'_>, report: &mut Report) -> Result<()> {
-    let (relays, edges) = (run.sizes.relays, run.sizes.edges_behind_relays);
+    let relays = run.sizes.relays;
+    let edges = run.sizes.edges_behind_relays;
     let beside = match run.beside {
         Some(program) => Some(measure_direct_edges(run, program).await?.2),
         None => None,
@@ -54,13 +55,15 @@ pub(super) async fn measure_control(run: &Run<'_>, report: &mut Report) -> Resul
         }
     }
     let tree = measure_voters(run, &mut stage, &followers, run.sizes.report_period).await?;
-    let (usage, calls) = (Usage::read(&pids), edges.min(READER_REPORTS));
+    let usage = Usage::read(&pids);
+    let calls = edges.min(READER_REPORTS);
     for (identity, relay) in identities.iter().zip(addresses.iter().cycle()).take(calls) {
         identity.report_readers(*relay).await?;
     }
     let readers_us = to_us(usage.spent_since()) / calls as f64;
 
-    let (few, many) = (format!("{relays} direct edges"), format!("{edges} edges behind {relays} relays"));
+    let few = format!("{relays} direct edges");
+    let many = format!("{edges} edges behind {relays} relays");
     let receipt = |what: &str, cost: &ControlCost| {
         Measurement::new(format!("control: a change with its receipt, {what}"), 1, &cost.receipts, None)
             .with_figure("cpu us", cost.change_with_receipt)
@@ -88,7 +91,8 @@ async fn measure_direct_edges(run: &Run<'_>, program: &Path) -> Result<(Stage, I
     let mut stage = run.start_stage(program, run.sizes.voters, run.secrets).await?;
     let mut identities = Identities::default();
     identities.grow(run, &stage.fleet, run.sizes.relays).await?;
-    let (voters, mut followers) = (stage.fleet.voter_addresses(), Followers::new(run.environment.clock));
+    let voters = stage.fleet.voter_addresses();
+    let mut followers = Followers::new(run.environment.clock);
     for (identity, voter) in identities.iter().zip(voters.iter().cycle()) {
         followers.add(identity, Upstream::Control(*voter), None)?;
     }
@@ -97,7 +101,8 @@ async fn measure_direct_edges(run: &Run<'_>, program: &Path) -> Result<(Stage, I
 }
 
 async fn measure_voters(run: &Run<'_>, stage: &mut Stage, followers: &Followers, length: Duration) -> Result<ControlCost> {
-    let (clock, bar) = (run.environment.clock, run.environment.bar("writing", 2));
+    let clock = run.environment.clock;
+    let bar = run.environment.bar("writing", 2);
     // A question about the cluster's status can make all edges report, so it comes before the receipt that ends the preparation.
     let pids = stage.voter_pids().await?;
     let first = stage.change_secret().await?;
@@ -106,7 +111,8 @@ async fn measure_voters(run: &Run<'_>, stage: &mut Stage, followers: &Followers,
     let streams = followers.streams();
     let change = stage.measure_change(&pids, CONTROL_RATE, length).await?;
     bar.inc(1);
-    let (usage, mut receipts) = (Usage::read(&pids), Latencies::new()?);
+    let usage = Usage::read(&pids);
+    let mut receipts = Latencies::new()?;
     for _ in 0..run.sizes.receipts {
         let sent = clock.monotonic();
         let position = stage.change_secret().await?;
@@ -138,7 +144,8 @@ pub(super) async fn measure_feeders(run: &Run<'_>, report: &mut Report) -> Resul
     let pid = stage.fleet.process(&relay_name(0))?.pid();
     let relay = measure_streams(run, &mut stage, &identities, Upstream::Relay(address), pid).await?;
     for (node, cost) in [("control node", control), ("relay", relay)] {
-        let (time, memory) = (beside.as_ref().map(|cost| cost.change_us), beside.as_ref().map(|cost| cost.memory_kib));
+        let time = beside.as_ref().map(|cost| cost.change_us);
+        let memory = beside.as_ref().map(|cost| cost.memory_kib);
         let row = compare(format!("feeder: {node}, for each edge and change"), "cpu us", cost.change_us, time)?;
         report.rows.push(row.with_figure("cpu us without edges", cost.alone_us));
         report.rows.push(compare(format!("feeder: {node}, memory of a stream"), "KiB", cost.memory_kib, memory)?);
@@ -157,7 +164,8 @@ async fn measure_control_feeder(run: &Run<'_>, program: &Path) -> Result<(Stage,
     let mut stage = run.start_stage(program, 1, run.sizes.caught_up_secrets).await?;
     let mut identities = Identities::default();
     identities.grow(run, &stage.fleet, run.sizes.streams).await?;
-    let (address, pid) = (stage.fleet.voter_addresses()[0], stage.voter_pids().await?[0]);
+    let address = stage.fleet.voter_addresses()[0];
+    let pid = stage.voter_pids().await?[0];
     let cost = measure_streams(run, &mut stage, &identities, Upstream::Control(address), pid).await?;
     Ok((stage, identities, cost))
 }

@@ -129,7 +129,8 @@ impl Followers {
             Upstream::Control(address) => Upstreams::new(Vec::new(), list(address)?),
             Upstream::Relay(address) => Upstreams::new(list(address)?, Vec::new()),
         };
-        let (tls, signer) = (identity.load_tls()?, NodeSigner::load(files)?);
+        let tls = identity.load_tls()?;
+        let signer = NodeSigner::load(files)?;
         let reporter = Reporter::new(cluster, node, FEATURE_LEVEL_MAX, Arc::new(self.clock), Arc::new(OsEntropy));
         let mut follower = Follower {
             cluster,
@@ -139,7 +140,8 @@ impl Followers {
             held: Arc::new(Mutex::new(held)),
         };
         self.held.push(follower.held.clone());
-        let (log, clock) = (self.log.clone(), self.clock);
+        let log = self.log.clone();
+        let clock = self.clock;
         self.running.spawn(async move {
             loop {
                 log.dialled.fetch_add(1, Ordering::Relaxed);

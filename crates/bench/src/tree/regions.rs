@@ -61,7 +61,8 @@ pub(super) async fn measure(run: &Run<'_>, report: &mut Report) -> Result<()> {
         Some(program) => measure_program(run, program, &[Trouble::None, Trouble::Leaders]).await?,
         None => Vec::new(),
     };
-    let (delays, edges) = (run.sizes.delays_ms, run.sizes.delays_ms.len() * run.sizes.edges_in_region);
+    let delays = run.sizes.delays_ms;
+    let edges = run.sizes.delays_ms.len() * run.sizes.edges_in_region;
     let slowest_us = delays.iter().copied().max().unwrap_or(1) as f64 * 1000.0;
     let summarise = |what: String, latencies: &Latencies| Measurement::new(what, edges as u32, latencies, None);
     for (trouble, own) in measure_program(run, run.own, &[Trouble::None, Trouble::Relays, Trouble::Leaders]).await? {
@@ -89,7 +90,8 @@ pub(super) async fn measure(run: &Run<'_>, report: &mut Report) -> Result<()> {
 async fn measure_program(run: &Run<'_>, program: &Path, troubles: &[Trouble]) -> Result<Vec<(Trouble, Delays)>> {
     let Stage { mut fleet, mut records, .. } = run.start_stage(program, run.sizes.voters, 1).await?;
     records.bind(1, 1, &ProgressBar::hidden()).await?;
-    let (mut proxies, mut regions) = (Vec::new(), Vec::new());
+    let mut proxies = Vec::new();
+    let mut regions = Vec::new();
     for &delay in run.sizes.delays_ms {
         let first = proxies.len();
         for voter in fleet.voter_addresses() {
@@ -113,7 +115,8 @@ async fn measure_program(run: &Run<'_>, program: &Path, troubles: &[Trouble]) ->
     fleet.add_edges(places.collect(), &run.environment.bar("starting edges", edges as u64)).await?;
 
     let mut readers = Readers::start(&fleet, &records, edges, run.environment.clock)?;
-    let (bar, mut measured) = (run.environment.bar("writing to regions", troubles.len() as u64), Vec::new());
+    let bar = run.environment.bar("writing to regions", troubles.len() as u64);
+    let mut measured = Vec::new();
     for &trouble in troubles {
         readers.wait_for(records.set(0).await?).await?;
         let end = run.environment.clock.monotonic() + run.sizes.phase;
@@ -157,7 +160,9 @@ async fn make_trouble(run: &Run<'_>, fleet: &mut Fleet, trouble: Trouble, end: D
         Trouble::Relays => Duration::from_secs(3),
         Trouble::Leaders => Duration::from_secs(5),
     };
-    let (clock, every, regions) = (run.environment.clock, every.min(run.sizes.phase), run.sizes.delays_ms.len());
+    let clock = run.environment.clock;
+    let every = every.min(run.sizes.phase);
+    let regions = run.sizes.delays_ms.len();
     let mut due = clock.monotonic() + every / 5;
     for turn in 0.. {
         if due >= end {
@@ -190,7 +195,8 @@ impl Readers {
     fn start(fleet: &Fleet, records: &Records, edges: usize, clock: RealClock) -> Result<Self> {
         let mut readers = Self { clock, seen: Vec::new(), running: JoinSet::new() };
         for number in 0..edges {
-            let (client, seen) = (dev_cluster::cluster::consumer(&fleet.socket(&edge_name(number)), 1)?, Seen::default());
+            let client = dev_cluster::cluster::consumer(&fleet.socket(&edge_name(number)), 1)?;
+            let seen = Seen::default();
             readers.running.spawn(watch_edge(client.clone(), records.request(0), clock, seen.clone()));
             readers.running.spawn(read_edge(client, records.request(0), clock));
             readers.seen.push(seen);
@@ -230,7 +236,8 @@ impl Readers {
 }
 
 async fn watch_edge(client: Client, request: v1::GetRequest, clock: RealClock, seen: Seen) -> Result<Infallible> {
-    let (mut watch, mut last) = (client.watch(request), Position::default());
+    let mut watch = client.watch(request);
+    let mut last = Position::default();
     loop {
         let found = watch.next().await?.map_err(|error| anyhow!("an edge rejected a watch: {error}"))?;
         last = check_order(last, &found)?;

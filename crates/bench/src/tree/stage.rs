@@ -113,7 +113,8 @@ impl Run<'_> {
 
     /// Returns the median over the rounds of the microseconds that these processes spend on a change.
     pub(super) async fn measure_rounds(&self, stage: &mut Stage, pids: &[u32], rate: u32) -> Result<f64> {
-        let (bar, mut rounds) = (self.environment.bar("writing", u64::from(self.environment.rounds)), Vec::new());
+        let bar = self.environment.bar("writing", u64::from(self.environment.rounds));
+        let mut rounds = Vec::new();
         for _ in 0..self.environment.rounds {
             rounds.push(stage.measure_change(pids, rate, self.sizes.round).await?);
             bar.inc(1);
@@ -143,7 +144,8 @@ impl Stage {
         let pause = Duration::from_secs(1) / rate;
         let changes = (length.div_duration_f64(pause).round() as u32).max(1);
         self.clock.sleep(SETTLE).await;
-        let (usage, began) = (Usage::read(pids), self.clock.monotonic());
+        let usage = Usage::read(pids);
+        let began = self.clock.monotonic();
         for number in 1..=changes {
             self.change_secret().await?;
             self.clock.sleep((began + pause * number).saturating_sub(self.clock.monotonic())).await;
@@ -154,7 +156,8 @@ impl Stage {
     /// Makes no change for a time. Returns the microseconds that these processes spent in each second.
     pub(super) async fn measure_idle(&self, pids: &[u32], length: Duration) -> f64 {
         self.clock.sleep(SETTLE).await;
-        let (usage, began) = (Usage::read(pids), self.clock.monotonic());
+        let usage = Usage::read(pids);
+        let began = self.clock.monotonic();
         self.clock.sleep(length).await;
         to_us(usage.spent_since()) / (self.clock.monotonic() - began).as_secs_f64()
     }

@@ -25,7 +25,8 @@ struct Load {
 }
 
 pub(super) async fn measure(run: &Run<'_>, report: &mut Report) -> Result<()> {
-    let (clock, sizes) = (run.environment.clock, run.sizes);
+    let clock = run.environment.clock;
+    let sizes = run.sizes;
     let mut stage = run.start_stage(run.own, sizes.voters, run.secrets).await?;
     let mut proxies = Vec::new();
     for voter in stage.fleet.voter_addresses() {
@@ -36,7 +37,8 @@ pub(super) async fn measure(run: &Run<'_>, report: &mut Report) -> Result<()> {
     let places = (0..sizes.storm_edges).map(|number| Place { relays: rotate(&relays, number), ..Place::default() });
     let edges = enrol_edges(run, &mut stage.fleet, places.collect()).await?;
 
-    let (pids, bar) = (stage.voter_pids().await?, run.environment.bar("starting all edges at once", 2));
+    let pids = stage.voter_pids().await?;
+    let bar = run.environment.bar("starting all edges at once", 2);
     let count_bytes = || proxies.iter().map(Proxy::bytes).sum::<u64>();
     let begin = || (Usage::read(&pids), count_bytes(), clock.monotonic());
     let end = |(usage, bytes, began): (Usage, u64, Duration)| Load {
@@ -59,7 +61,8 @@ pub(super) async fn measure(run: &Run<'_>, report: &mut Report) -> Result<()> {
     let row = Measurement::new("storm: an empty edge to ready", edges.len() as u32, &latencies, None);
     report.rows.push(row.with_figure("s for the first", first.as_secs_f64()).with_figure("s for all", storm.seconds));
     for (what, storm_total, idle_total) in [("cpu ms", storm.processor_ms, idle.processor_ms), ("KiB", storm.kib, idle.kib)] {
-        let (busy, calm) = (storm_total / storm.seconds, idle_total / idle.seconds);
+        let busy = storm_total / storm.seconds;
+        let calm = idle_total / idle.seconds;
         let row =
             Measurement::state(format!("storm: control plane, {what} a second"))?.with_figure("storm", busy).with_figure("idle", calm);
         let extra = (busy - calm) * storm.seconds / edges.len() as f64;

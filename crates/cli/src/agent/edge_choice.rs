@@ -28,7 +28,8 @@ pub(super) fn choose_edge(session: &Session, arguments: &EdgeArgs) -> Result<Edg
     if let Some(text) = wanted.as_ref().filter(|text| text.contains('/')) {
         return if text.contains("://") { parse_urls(text) } else { Ok(EdgeChoice::Socket(text.into())) };
     }
-    let (context, is_local) = (find_context(session)?.unwrap_or_default(), session.global.context.is_none());
+    let context = find_context(session)?.unwrap_or_default();
+    let is_local = session.global.context.is_none();
     let signs_in = context.oidc || context.token.is_empty() && !context.control.is_empty();
     match (context.edges.iter().find(|edge| wanted.as_ref().is_none_or(|name| edge.name == *name)), wanted) {
         (_, None) if !context.edge_urls.is_empty() => parse_urls(&context.edge_urls.join(",")),

@@ -54,7 +54,9 @@ impl EdgeReader {
         source: &EdgeArgs,
         (kind, instance): (ReaderKind, String),
     ) -> Result<Self, Failure> {
-        let (edge, timeout, mut issued) = (choose_edge(session, source)?, session.global.timeout, None);
+        let edge = choose_edge(session, source)?;
+        let timeout = session.global.timeout;
+        let mut issued = None;
         let is_remote = matches!(edge, EdgeChoice::Remote(_));
         let mut fetch = async |credential: &Credential| {
             Ok::<_, Failure>(issued.insert(Box::pin(credential.fetch(&consumer, timeout)).await?).lookup_addresses.clone())

@@ -35,7 +35,8 @@ impl InUse {
 
     /// Sends each change at once, and repeats the report as a sign of life.
     pub(super) async fn keep_reporting(&self, edge: &EdgeReader, out: crate::Output) -> Infallible {
-        let (mut changes, mut pause) = (self.0.subscribe(), REPEAT_INTERVAL);
+        let mut changes = self.0.subscribe();
+        let mut pause = REPEAT_INTERVAL;
         let mut was_rejected = false;
         loop {
             let report = changes.borrow_and_update().clone();

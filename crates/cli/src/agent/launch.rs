@@ -138,7 +138,8 @@ impl Launch {
                 }
             };
             self.candidates.extend(Candidate::recognise(wanted, &found).map(|candidate| (name.clone(), candidate)));
-            let (tag, value) = (found.tag, Zeroizing::new(found.value));
+            let tag = found.tag;
+            let value = Zeroizing::new(found.value);
             if !value.contains(&0) {
                 self.values.push((Variable { tag, ..variable }, value));
                 continue;
@@ -179,7 +180,8 @@ impl Launch {
             let message = format!("the secrets exceed the environment size limit ({limit} KiB). The largest are {largest}. {advice}");
             return Err(Failure::with_code(NOT_RUNNABLE, message));
         }
-        let (count, largest) = (self.values.len() - first, self.name_largest_from(first));
+        let count = self.values.len() - first;
+        let largest = self.name_largest_from(first);
         let message = format!("environment size limit reached ({limit} KiB): skipped {count} of the secrets, such as {largest}. {advice}");
         self.left_out.insert(0, message);
         self.values.truncate(first);

@@ -59,7 +59,8 @@ async fn render_files(session: &Session, arguments: &RenderArgs) -> Result<(), F
         consumer.account.clone_from(account);
     }
     let mark = (wire::ReaderKind::Render, in_use::name_rendered_files(&arguments.file));
-    let (suspects, in_use) = (Suspects::default(), InUse::default());
+    let suspects = Suspects::default();
+    let in_use = InUse::default();
     let source = EdgeArgs { edge: plan.edge.clone(), ca: plan.ca_file.clone(), token_file: plan.token_file.clone() };
     let edge = EdgeReader::new(session, consumer, &source, mark).await?;
     let listed = loop {
@@ -104,7 +105,8 @@ async fn follow_changes(
     mut basis: Basis,
     mut templates: Vec<Option<Vec<u8>>>,
 ) -> Result<(), Failure> {
-    let (mut following, suspects) = (edge.follow(session, POLL_INTERVAL), sets.suspects);
+    let mut following = edge.follow(session, POLL_INTERVAL);
+    let suspects = sets.suspects;
     loop {
         // Look at the disk before the pause, so that an editor has time to finish a template.
         let before = std::mem::replace(&mut templates, read_templates(plan));

@@ -208,7 +208,8 @@ impl Supervisor {
         mut next_start: impl Future<Output = Launch> + Unpin,
         tell_of_end: oneshot::Sender<WaitStatus>,
     ) -> Result<Launch, WaitStatus> {
-        let (mut prepared, mut tell_of_end) = (None, Some(tell_of_end));
+        let mut prepared = None;
+        let mut tell_of_end = Some(tell_of_end);
         loop {
             if let Some(status) = self.tree.child_status().filter(|_| prepared.is_none() && !self.is_told_to_end())
                 && let Some(tell) = tell_of_end.take()

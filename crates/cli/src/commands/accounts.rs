@@ -151,7 +151,8 @@ fn warn_about_undelete(session: &Session, quota: &v1::Quota) {
     } else if quota.undelete_bytes_max < quota.value_bytes_max {
         session.out.say("--undelete-bytes is below the maximum value size; a deleted secret is retained only if all its versions fit");
     } else if quota.secrets_max > quota.undelete_secrets_max {
-        let (kept, wanted) = (quota.undelete_secrets_max, quota.secrets_max);
+        let kept = quota.undelete_secrets_max;
+        let wanted = quota.secrets_max;
         session.out.say(&format!(
             "only the newest {kept} deleted secrets are retained. To match the account's secret limit, use `--undelete-secrets {wanted}`"
         ));

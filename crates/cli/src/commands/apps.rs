@@ -27,21 +27,20 @@ async fn create(session: &Session, arguments: &AppCreate) -> Result<(), Failure>
         return Err(Failure::usage("specify one app, such as shop"));
     };
     let name = name.as_str().parse::<StoreName>().map_err(misused)?.to_string();
-    let (reading, import) = (
-        ReadOptions { form: form.map(Into::into), skip_empty: *skip_empty },
-        ImportArgs { store: name.clone(), yes: *yes, plain: plain.clone(), ..Default::default() },
-    );
+    let reading = ReadOptions { form: form.map(Into::into), skip_empty: *skip_empty };
+    let import = ImportArgs { store: name.clone(), yes: *yes, plain: plain.clone(), ..Default::default() };
     let entries = from.as_deref().map(|file| import::read(file, reading, session.global.timeout)).transpose()?.unwrap_or_default();
     imports::review_file(session, &import, &entries)?;
 
-    let (edge, client) = (LocalEdge::find(session, access)?, session.control()?);
+    let edge = LocalEdge::find(session, access)?;
+    let client = session.control()?;
     let account = client.show_account(v1::ShowAccountRequest { account: session.account()? }).await?.id.parse().map_err(misused)?;
     if let Some(edge) = &edge {
         edge.check_can_allow(account).await?;
     }
     let request = v1::CreateAppRequest { consumer: Some(session.consumer(&format!("{kind}/{name}"))?), dry_run: true, reuse: false };
-    let (store, app) =
-        (session.store(&name)?, client.create_app(request.clone()).await.map_err(|error| fetch::explain_old_node(error, "create apps"))?);
+    let store = session.store(&name)?;
+    let app = client.create_app(request.clone()).await.map_err(|error| fetch::explain_old_node(error, "create apps"))?;
     let secrets = if app.has_store { fetch::secrets(&client, &store).await? } else { Vec::new() };
     let (kept, new): (Vec<Entry>, Vec<_>) = entries.into_iter().partition(|entry| secrets.iter().any(|known| known.name == entry.name));
     imports::check_quota(&client, &store.account, new.len(), new.iter().map(|entry| entry.value.len()).max().unwrap_or(0)).await?;

@@ -133,7 +133,8 @@ pub(super) async fn export(session: &Session, arguments: AuditExport) -> Result<
     let mut file = destination.open()?;
     let mut parts = client.export_audit(v1::ExportAuditRequest { filter: Some(filter) }).await?;
     let bar = if destination.is_stdout() { ProgressBar::hidden() } else { session.out.show_spinner("exporting".to_owned()) };
-    let (mut whole, mut end) = (false, None);
+    let mut whole = false;
+    let mut end = None;
     while let Some(part) = parts.next().await? {
         let line = match part {
             Part::Begin(begin) => {

@@ -107,7 +107,8 @@ fn print_authorities(session: &Session, reply: v1::ShowAuthorityReply) -> Result
     if former && report.behind.is_empty() {
         session.out.say(&format!("all nodes ({}) have certificates from the current CA", report.nodes));
     } else if !report.behind.is_empty() {
-        let (count, names) = (report.behind.len(), join_first(&report.behind, NAMED_MAX));
+        let count = report.behind.len();
+        let names = join_first(&report.behind, NAMED_MAX);
         session.out.say(&format!("{count} of {} nodes still need a certificate from the new CA: {names}", report.nodes));
     }
     Ok(())

@@ -34,7 +34,8 @@ async fn find_link(session: &Session) -> Result<v1::SignInCode, Failure> {
     if !first.url.is_empty() {
         return Ok(first);
     }
-    let (nodes, mut silent) = (session.each_control(RESPONSE_TIMEOUT)?, Vec::new());
+    let nodes = session.each_control(RESPONSE_TIMEOUT)?;
+    let mut silent = Vec::new();
     for (address, client) in nodes.iter().filter(|_| nodes.len() > 1) {
         match client.create_sign_in_code(v1::CreateSignInCodeRequest {}).await {
             Ok(code) if !code.url.is_empty() => return Ok(code),

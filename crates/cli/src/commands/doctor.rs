@@ -117,7 +117,8 @@ pub(super) async fn run(session: &Session, all: bool) -> Result<(), Failure> {
 async fn fetch_diagnosis(session: &Session) -> Result<Diagnosis, Failure> {
     let ask = async |(address, client): (String, client::Client)| (address, client.diagnose(v1::DiagnoseRequest {}).await);
     let mut responses: FuturesUnordered<_> = session.each_control(RESPONSE_TIMEOUT)?.into_iter().map(ask).collect();
-    let (mut leaderless, mut errors) = (Vec::new(), BTreeMap::new());
+    let mut leaderless = Vec::new();
+    let mut errors = BTreeMap::new();
     let is_removed = |reply: &v1::DiagnoseReply| reply.findings.iter().any(|finding| finding.kind() == v1::FindingKind::Removed);
     while let Some((address, response)) = responses.next().await {
         match response {
@@ -139,7 +140,8 @@ async fn fetch_diagnosis(session: &Session) -> Result<Diagnosis, Failure> {
 
 /// Makes findings of the failed calls. An error that is about the caller, such as a wrong token, says nothing about the cluster.
 fn diagnose_from_here(errors: BTreeMap<String, ClientError>) -> Result<Diagnosis, Failure> {
-    let (mut rejecting, mut unreachable) = (Vec::new(), Vec::new());
+    let mut rejecting = Vec::new();
+    let mut unreachable = Vec::new();
     for (address, error) in errors {
         let public = &error.error;
         let case = |seen: String| CaseRow { node: Some(address), seen };

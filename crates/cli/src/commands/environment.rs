@@ -244,7 +244,8 @@ mod tests {
     #[test]
     fn authorities_of_the_user_stay_beside_the_clusters_and_come_once() {
         let dir = tempfile::tempdir().unwrap();
-        let (company, all) = (dir.path().join("company.pem"), dir.path().join("all.pem"));
+        let company = dir.path().join("company.pem");
+        let all = dir.path().join("all.pem");
         fs::write(&company, "COMPANY\n").unwrap();
         let both = join_authorities([company.clone(), dir.path().join("missing")], "OWN\n");
         assert_eq!(both, "COMPANY\nOWN\n");

@@ -54,7 +54,8 @@ impl From<v1::FleetNode> for FleetRow {
 
 impl From<v1::UnregisteredNode> for FleetRow {
     fn from(node: v1::UnregisteredNode) -> Self {
-        let (seen, durable) = (time_or_none(node.seen_ms), format_position(None));
+        let seen = time_or_none(node.seen_ms);
+        let durable = format_position(None);
         Self { role: "unregistered", node_id: node.node_id, durable, seen, address: Some(node.address), ..Self::default() }
     }
 }
@@ -120,7 +121,9 @@ pub(super) async fn run(session: &Session) -> Result<(), Failure> {
 }
 
 fn warn_of_unregistered(session: &Session, node: &v1::UnregisteredNode) {
-    let (number, address, seen) = (node.node_id, &node.address, format_time(node.seen_ms));
+    let number = node.node_id;
+    let address = &node.address;
+    let seen = format_time(node.seen_ms);
     session.out.warn(&format!(
         "node {number} at {address} is not registered, but connected at {seen}. It may be serving values from before a restore: empty its \
          data directory and rejoin it"

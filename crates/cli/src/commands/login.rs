@@ -44,7 +44,8 @@ pub(super) async fn log_out(session: &Session, user: Option<String>) -> Result<(
         session.out.say(&format!("logins revoked: {count}. The person can sign in again unless they are disabled at the provider"));
         return Ok(());
     }
-    let (name, token) = (session.context_name()?, session.context()?.token);
+    let name = session.context_name()?;
+    let token = session.context()?.token;
     if !token.is_empty()
         && let Err(error) = session.control()?.log_out(v1::LogOutRequest {}).await
         && !(rejects_caller(error.kind()) && session.context()?.oidc)

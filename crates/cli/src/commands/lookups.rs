@@ -29,7 +29,8 @@ struct ValueRow<'a> {
 }
 
 pub(super) async fn get(session: &Session, arguments: LookupArgs) -> Result<(), Failure> {
-    let (edge, request) = (make_reader(session, &arguments, String::new()).await?, build_request(session, &arguments)?);
+    let edge = make_reader(session, &arguments, String::new()).await?;
+    let request = build_request(session, &arguments)?;
     let found = edge.call(async |client| client.get(request.clone()).await).await?;
     edge.mask([&found])?;
     print_value(session, found, arguments.raw)
@@ -44,11 +45,13 @@ pub(super) async fn watch(session: &Session, arguments: LookupArgs) -> Result<()
 }
 
 async fn print_new_values(session: &Session, arguments: &LookupArgs) -> Result<(), Failure> {
-    let (edge, mut request) = (make_reader(session, arguments, name_supervisor()).await?, build_request(session, arguments)?);
+    let edge = make_reader(session, arguments, name_supervisor()).await?;
+    let mut request = build_request(session, arguments)?;
     // A caller that is rejected from the start has made a mistake, so that ends the command.
     let mut first = open_watch(&edge, &request).await?.1.ok();
     let mut following = edge.follow(session, Duration::ZERO);
-    let (mut open, mut shown) = (None, None);
+    let mut open = None;
+    let mut shown = None;
     loop {
         let found = match first.take() {
             Some(found) => found,

@@ -253,7 +253,8 @@ async fn remove(session: &Session, node: String, yes: bool) -> Result<(), Failur
     let client = session.control()?;
     let reply = client.remove_node(v1::RemoveNodeRequest { node, ..Default::default() }).await?;
     let node = reply.node.unwrap_or_default();
-    let (is_relay, row) = (node.role() == v1::NodeRole::Relay, NodeRow::from(node));
+    let is_relay = node.role() == v1::NodeRole::Relay;
+    let row = NodeRow::from(node);
     if !row.left {
         session.out.say(&format!("{} (id {}) is already revoked", row.node, row.node_id));
         return Ok(());
@@ -264,17 +265,20 @@ async fn remove(session: &Session, node: String, yes: bool) -> Result<(), Failur
         warn_of_followers(session, &client, &row).await;
     }
     if reply.new_keys_ms != 0 {
-        let (at, node) = (format_time(reply.new_keys_ms), row.node_id);
+        let at = format_time(reply.new_keys_ms);
+        let node = row.node_id;
         session.out.say(&format!("key rotation starts at {at}. If the node may be compromised, run `cinnabar node revoke {node}`"));
     }
     Ok(())
 }
 
 async fn remove_unseen(session: &Session, unseen_for: Duration, dry_run: bool, yes: bool) -> Result<(), Failure> {
-    let (client, unseen_for_ms) = (session.control()?, to_millis(unseen_for));
+    let client = session.control()?;
+    let unseen_for_ms = to_millis(unseen_for);
     let ask = |dry_run| client.remove_unseen_nodes(v1::RemoveUnseenNodesRequest { unseen_for_ms, dry_run });
     let found = ask(true).await?;
-    let (count, time) = (found.nodes.len() as u64 + found.remaining, format_duration(unseen_for_ms));
+    let count = found.nodes.len() as u64 + found.remaining;
+    let time = format_duration(unseen_for_ms);
     if dry_run || count == 0 {
         session.out.say(&format!("edges not seen for {time}: {count}"));
         return print_nodes(session, found.nodes);
@@ -305,7 +309,8 @@ async fn revoke(session: &Session, node: String, keep_authority: bool, yes: bool
     let reply = client.revoke_node(request).await?;
     let node = reply.node.unwrap_or_default();
     let role = node.role();
-    let (issued, had_keys) = (role == v1::NodeRole::Control && !keep_authority, role != v1::NodeRole::Relay);
+    let issued = role == v1::NodeRole::Control && !keep_authority;
+    let had_keys = role != v1::NodeRole::Relay;
     let row = NodeRow::from(node);
     let keys = if had_keys { "its keys cannot decrypt new values" } else { "it held no decryption keys" };
     session.out.say(&format!("revoked {} (id {}): it can no longer connect, and {keys}", row.node, row.node_id));
@@ -423,7 +428,8 @@ async fn print_exposure(session: &Session, node: String) -> Result<(), Failure> 
     let rows: Vec<ExposedRow> = secrets.into_iter().map(row).collect();
     session.out.rows(&["account", "secret", "versions", "current", "deleted"], &rows, |row| {
         let versions: Vec<String> = row.versions.iter().map(u64::to_string).collect();
-        let (current, deleted) = (yes_or_no(row.current), some_or_dash(row.deleted.as_ref()));
+        let current = yes_or_no(row.current);
+        let deleted = some_or_dash(row.deleted.as_ref());
         vec![row.account.clone(), format!("{}/{}", row.store, row.secret), versions.join(","), current, deleted]
     })
 }

@@ -28,7 +28,8 @@ pub(super) async fn follow_job<T>(
         let style = ProgressStyle::with_template("{human_pos} of {human_len} {msg} {wide_bar} {elapsed}");
         ProgressBar::no_length().with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar())).with_message(what.to_owned())
     });
-    let (started, mut last_line) = (Instant::now(), None::<(Instant, u64)>);
+    let started = Instant::now();
+    let mut last_line = None::<(Instant, u64)>;
     loop {
         let (progress, response) = ask().await.inspect_err(|_| bar.finish_and_clear())?;
         if progress.is_finished || within.is_some_and(|within| started.elapsed() >= within) {

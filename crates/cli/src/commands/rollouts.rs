@@ -126,8 +126,8 @@ pub(super) async fn run(session: &Session, command: RolloutCommand) -> Result<()
         RolloutCommand::Promote(arguments) => steer(session, &client, RolloutAction::Promote, arguments).await,
         RolloutCommand::Abort(arguments) => steer(session, &client, RolloutAction::Abort, arguments).await,
         RolloutCommand::Retry { secret, exact, plan, wait } => {
-            let (found, plan) =
-                (fetch::secret(&client, session.secret(&secret)?).await?, (!plan.stages.is_empty()).then(|| build_plan(&plan)));
+            let found = fetch::secret(&client, session.secret(&secret)?).await?;
+            let plan = (!plan.stages.is_empty()).then(|| build_plan(&plan));
             let secret = session.secret_by_id(&found)?;
             if found.staged_version != 0 && exact.is_some() {
                 warn_of_siblings(session, &client, &secret).await;
@@ -284,7 +284,8 @@ async fn follow(session: &Session, client: &Client, request: v1::ShowRolloutRequ
             return Ok(rollout);
         }
         let state = if rollout.state() == RolloutState::Waiting { rollout.reason.as_str() } else { name_state(rollout.state()) };
-        let (progress, state) = (format!("stage {}, {}", describe_stage(&rollout), describe_edges(&rollout)), escape_invisible(state));
+        let progress = format!("stage {}, {}", describe_stage(&rollout), describe_edges(&rollout));
+        let state = escape_invisible(state);
         let line = format!("{progress}: {state}");
         bar.set_length(list_stages(&rollout).len() as u64 + 1);
         bar.set_position(rollout.stage.into());
@@ -327,9 +328,11 @@ async fn pause() {
 
 /// Fails unless the rollout was promoted, and otherwise waits until the edges know that.
 async fn confirm_promotion(session: &Session, client: &Client, rollout: &v1::Rollout) -> Result<(), Failure> {
-    let (name, took) = (name_secrets(rollout), display::format_duration(rollout.ended_ms.saturating_sub(rollout.began_ms)));
+    let name = name_secrets(rollout);
+    let took = display::format_duration(rollout.ended_ms.saturating_sub(rollout.began_ms));
     if rollout.state() != RolloutState::Promoted {
-        let (stage, reason) = (describe_stage(rollout), escape_invisible(&rollout.reason));
+        let stage = describe_stage(rollout);
+        let reason = escape_invisible(&rollout.reason);
         return Err(Failure::failed(format!("the new value of {name} was rolled back after {took}, at stage {stage}: {reason}")));
     }
     session.out.say(&format!("the new value of {name} was promoted after {took}"));

@@ -67,7 +67,8 @@ pub(super) async fn run(session: &Session, command: RotatorCommand) -> Result<()
             print_groups(session, listed.map_err(|error| explain_old_node(error, "rotate secrets"))?.rotators)
         }
         RotatorCommand::Enable { secrets, every, overlap, deadline } => {
-            let (client, secrets) = (session.control()?, secrets.iter().map(|name| session.secret(name)).collect::<Result<Vec<_>, _>>()?);
+            let client = session.control()?;
+            let secrets = secrets.iter().map(|name| session.secret(name)).collect::<Result<Vec<_>, _>>()?;
             let (first, others) = secrets
                 .split_first()
                 .filter(|(first, others)| others.iter().all(|other| other.store == first.store))
@@ -86,7 +87,8 @@ pub(super) async fn run(session: &Session, command: RotatorCommand) -> Result<()
             print_groups(session, vec![fetch_group(&client, first).await?.0])
         }
         RotatorCommand::Disable { secret } => {
-            let (client, secret) = (session.control()?, session.secret(&secret)?);
+            let client = session.control()?;
+            let secret = session.secret(&secret)?;
             let (group, _) = fetch_group(&client, &secret).await?;
             change(&client, &secret, Change::Disable(true)).await?;
             session.out.say(&format!("automatic rotation is off for {}", group.secrets.join(", ")));
@@ -150,7 +152,8 @@ async fn wait_for_rotation(
     leaked: bool,
 ) -> Result<(v1::Rotator, Option<v1::Receipt>), Failure> {
     let is_new = |user: &v1::RotatedUser| user.state() == UserState::Current && before.users.iter().all(|old| old.name != user.name);
-    let (mut waited, mut limit) = (Duration::ZERO, session.global.timeout);
+    let mut waited = Duration::ZERO;
+    let mut limit = session.global.timeout;
     while waited < limit {
         let (group, receipt) = fetch_group(client, secret).await?;
         let has = |state| group.users.iter().any(|user| user.state() == state);
@@ -202,7 +205,8 @@ fn warn_of_other_users(session: &Session, group: &v1::Rotator) {
 }
 
 fn print_groups(session: &Session, groups: Vec<v1::Rotator>) -> Result<(), Failure> {
-    let (out, rows) = (session.out, groups.into_iter().map(GroupRow::from).collect::<Vec<_>>());
+    let out = session.out;
+    let rows = groups.into_iter().map(GroupRow::from).collect::<Vec<_>>();
     if out.is_json() {
         return out.json(&rows);
     }

@@ -138,7 +138,8 @@ pub(super) async fn list(
     }
     if deleted {
         return session.out.rows(&["name", "id", "deleted", "undelete until", "comment"], &rows, |row| {
-            let (deleted, until) = (some_or_dash(row.deleted.as_ref()), some_or_dash(row.undelete_until.as_ref()));
+            let deleted = some_or_dash(row.deleted.as_ref());
+            let until = some_or_dash(row.undelete_until.as_ref());
             vec![name(row), row.id.clone(), deleted, until, or_dash(&row.comment)]
         });
     }
@@ -156,7 +157,8 @@ pub(super) async fn list(
 pub(super) async fn add_values(session: &Session, client: &Client, rows: &mut [SecretRow]) -> Result<(), Failure> {
     let parts = rows.chunk_by_mut(|one, next| one.store_id == next.store_id).flat_map(|rows| rows.chunks_mut(50));
     for part in parts.filter(|part| part.iter().any(|row| row.plain)).collect::<Vec<_>>() {
-        let (store, variables) = (Some(session.store(&part[0].store_id)?), part.iter().map(|row| row.id.clone()).collect());
+        let store = Some(session.store(&part[0].store_id)?);
+        let variables = part.iter().map(|row| row.id.clone()).collect();
         for read in client.read_variables(v1::ReadVariablesRequest { store, variables }).await?.variables {
             let Some(row) = part.iter_mut().find(|row| row.id == read.id) else { continue };
             (row.value, row.version) = (Some(String::from_utf8_lossy(&read.value).into_owned()), read.version);
@@ -178,9 +180,12 @@ async fn fetch_matching(
     filter: &v1::SecretFilter,
     deleted: bool,
 ) -> Result<Vec<v1::Secret>, Failure> {
-    let (mut secrets, mut token) = (Vec::new(), String::new());
+    let mut secrets = Vec::new();
+    let mut token = String::new();
     loop {
-        let (store, page, sent) = (Some(store.clone()), Some(v1::Page { size: 0, token }), Some(filter.clone()));
+        let store = Some(store.clone());
+        let page = Some(v1::Page { size: 0, token });
+        let sent = Some(filter.clone());
         let reply = match deleted {
             true => client.list_deleted_secrets(v1::ListDeletedSecretsRequest { store, page, filter: sent }).await?,
             false => client.list_secrets(v1::ListSecretsRequest { store, page, filter: sent }).await?,

@@ -57,7 +57,8 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             let value =
                 value::read_or_generate(&value, &format!("new value of {secret}"), session.global.timeout, |said| session.out.say(said))?;
             rollouts::warn_of_siblings(session, &client, &reference).await;
-            let (secret, value) = (Some(reference), value.to_vec());
+            let secret = Some(reference);
+            let value = value.to_vec();
             let plan = rollouts::choose_plan(&staging);
             let stage = rollouts::choose_stage(plan.as_ref());
             let request = v1::SetValueRequest { secret, value, expect_version: cas, scopes, comment, stage, plan, ..Default::default() };
@@ -74,7 +75,8 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
             let expires_ms = expires.as_deref().map(|text| if text == NEVER { Ok(0) } else { parse_expiry(session, text) }).transpose()?;
             let rotate_every_ms =
                 rotate_every.as_deref().map(|text| if text == NEVER { Ok(0) } else { parse_rotation(text) }).transpose()?;
-            let (secret, scopes) = (Some(session.secret(&secret)?), list(scopes));
+            let secret = Some(session.secret(&secret)?);
+            let scopes = list(scopes);
             let request = v1::EditSecretRequest { secret, scopes, comment, expires_ms, rotate_every_ms, ..Default::default() };
             let steps = [list(remove_scopes).map(Edit::RemoveScopes), list(add_scopes).map(Edit::AddScopes)];
             let reply = edit_secret(session, &client, request, steps.into_iter().flatten().collect()).await?;
@@ -109,8 +111,8 @@ pub(super) async fn run(session: &Session, command: SecretCommand) -> Result<(),
                 // The source may be named by its id alone, and a store by its name or its id. So ask the cluster which store this is.
                 let found = fetch::secret(&client, reference.clone()).await?;
                 if copy.store != found.store_id && copy.store != found.store_name {
-                    let (source, scopes) =
-                        (Some(session.store(&found.store_id)?), (!scopes.is_empty()).then_some(v1::ScopeList { scopes }));
+                    let source = Some(session.store(&found.store_id)?);
+                    let scopes = (!scopes.is_empty()).then_some(v1::ScopeList { scopes });
                     let request = v1::CopySecretsRequest {
                         source,
                         target: copy.store,

@@ -104,7 +104,8 @@ async fn run_secret(session: &Session, command: AliasSecretCommand) -> Result<()
         }
         AliasSecretCommand::List { store, page, place } => {
             let session = open_session(session, place).await?;
-            let (client, store) = (session.control()?, session.store(&store)?);
+            let client = session.control()?;
+            let store = session.store(&store)?;
             let mut rows: Vec<_> = fetch::secrets(&client, &store).await?.into_iter().map(SecretRow::from).collect();
             rows.sort_by(|a, b| a.name.cmp(&b.name));
             session.out.rows(&["name", "id", "comment", "scopes", "status", "created", "modified"], select_page(&rows, page), |row| {
@@ -117,7 +118,8 @@ async fn run_secret(session: &Session, command: AliasSecretCommand) -> Result<()
         }
         AliasSecretCommand::Update { store, which, scopes, comment, value, place } => {
             let session = open_session(session, place).await?;
-            let (reference, scopes) = (make_secret_ref(&session, &store, &which)?, trim_scopes(scopes));
+            let reference = make_secret_ref(&session, &store, &which)?;
+            let scopes = trim_scopes(scopes);
             if !scopes.is_empty() {
                 usage::warn_of_secret(&session, &session.control()?, &reference, &scopes).await?;
             }
@@ -130,7 +132,8 @@ async fn run_secret(session: &Session, command: AliasSecretCommand) -> Result<()
             let client = session.control()?;
             // Look the secret up first. Then the deletion can name it by its id, and the last line can show that id.
             let found = fetch::secret(&client, reference).await?;
-            let (store, id) = (Some(session.store(&found.store_id)?), found.id);
+            let store = Some(session.store(&found.store_id)?);
+            let id = found.id;
             let request = v1::DeleteSecretsRequest { store, secrets: vec![id.clone()], ..Default::default() };
             let command = format!("secret delete {}/{}", found.store_name, found.name);
             client.delete_secrets(request).await.map_err(|error| explain_rejected_delete(&session, error, &command))?;
@@ -153,7 +156,8 @@ fn explain_rejected_delete(session: &Session, error: ClientError, command: &str)
         return error.into();
     }
     let option = |flag: &str, value: &Option<String>| value.as_ref().map(|value| format!(" {flag} {value}")).unwrap_or_default();
-    let (context, account) = (option("-c", &session.global.context), option("-a", &session.global.account));
+    let context = option("-c", &session.global.context);
+    let account = option("-a", &session.global.account);
     Failure::with_advice(&error, &format!("To delete it anyway: `cinnabar {command} --force{context}{account}`"))
 }
 

@@ -91,7 +91,8 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
             let headers = ["name", "id", "deleted", "secrets", "undelete until"];
             domains::print_rows(session, ("domain", StoreRow::domains), &headers, &rows, |row| {
                 let secrets = row.deleted_secrets.unwrap_or_default().to_string();
-                let (deleted, until) = (some_or_dash(row.deleted.as_ref()), some_or_dash(row.undelete_until.as_ref()));
+                let deleted = some_or_dash(row.deleted.as_ref());
+                let until = some_or_dash(row.undelete_until.as_ref());
                 vec![row.name.clone(), row.id.clone(), deleted, secrets, until]
             })
         }
@@ -131,12 +132,14 @@ pub(super) async fn run(session: &Session, command: StoreCommand) -> Result<(), 
 }
 
 async fn compare_stores(session: &Session, client: &Client, left: &str, right: &str, only_missing: bool) -> Result<(), Failure> {
-    let (one, other) = (Some(session.store(left)?), Some(session.store(right)?));
+    let one = Some(session.store(left)?);
+    let other = Some(session.store(right)?);
     let request = v1::CompareStoresRequest { left: one, right: other, only_missing, skip: 0, take: COMPARED_AT_ONCE };
     let mut rows = Vec::new();
     let last = loop {
         let mut page = client.compare_stores(v1::CompareStoresRequest { skip: rows.len() as u64, ..request.clone() }).await?;
-        let (is_full, present) = (page.names.len() == COMPARED_AT_ONCE as usize, |version| (version > 0).then_some(version));
+        let is_full = page.names.len() == COMPARED_AT_ONCE as usize;
+        let present = |version| (version > 0).then_some(version);
         rows.extend(page.names.drain(..).map(|pair| ComparedRow {
             name: pair.name,
             left_version: present(pair.left_version),
@@ -159,7 +162,8 @@ async fn compare_many(session: &Session, client: &Client, stores: Vec<String>, o
         present: Vec<bool>,
     }
     let request = v1::CompareManyStoresRequest { account: session.account()?, stores, only_missing, skip: 0, take: COMPARED_AT_ONCE };
-    let (mut rows, mut total) = (Vec::new(), 1);
+    let mut rows = Vec::new();
+    let mut total = 1;
     while (rows.len() as u64) < total {
         let page = client.compare_many_stores(v1::CompareManyStoresRequest { skip: rows.len() as u64, ..request.clone() }).await?;
         total = page.total;

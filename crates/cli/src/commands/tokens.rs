@@ -53,7 +53,8 @@ fn parse_reach(text: &str) -> v1::TokenReach {
 }
 
 fn describe_reach(out: Output, reach: &v1::TokenReach) -> String {
-    let (account, store) = (out.name_or_id(&reach.account_name, &reach.account), out.name_or_id(&reach.store_name, &reach.store));
+    let account = out.name_or_id(&reach.account_name, &reach.account);
+    let store = out.name_or_id(&reach.store_name, &reach.store);
     if store.is_empty() { account.to_owned() } else { format!("{account}/{store}") }
 }
 

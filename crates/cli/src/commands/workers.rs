@@ -106,7 +106,8 @@ pub(super) async fn run(session: &Session, command: WorkerCommand) -> Result<(),
             wait_for_runners(session, &client, worker, list_shares(&shown)).await
         }
         WorkerCommand::Unroute { name } => {
-            let (worker, routes) = (Some(make_worker_ref(session, name.clone())?), Some(v1::WorkerLabels::default()));
+            let worker = Some(make_worker_ref(session, name.clone())?);
+            let routes = Some(v1::WorkerLabels::default());
             client.edit_worker(v1::EditWorkerRequest { worker, routes, ..Default::default() }).await?;
             session.out.say(&format!("{name} has no routes and no domains"));
             Ok(())
@@ -200,7 +201,8 @@ fn describe_failure(worker: &v1::Worker) -> Option<String> {
         || "no other version is serving".to_owned(),
         |other| format!("{} is serving with its previous secrets", shorten_id(&other.version_id)),
     );
-    let (version, reason) = (shorten_id(&run.version_id), run.reason.split_whitespace().collect::<Vec<_>>().join(" "));
+    let version = shorten_id(&run.version_id);
+    let reason = run.reason.split_whitespace().collect::<Vec<_>>().join(" ");
     let reason = escape_invisible(&reason);
     Some(format!(
         "{}: version {version} failed to start on {} of {} runners, and {instead}. On {}: {reason}",
@@ -288,7 +290,8 @@ async fn patch(
 /// Waits until every runner runs the versions. It fails as soon as one runner cannot start one.
 #[expect(clippy::disallowed_methods, reason = "an operator's command waits in the real world")]
 async fn wait_for_runners(session: &Session, client: &Client, worker: v1::WorkerRef, shares: &[v1::WorkerShare]) -> Result<(), Failure> {
-    let (started, request) = (Instant::now(), v1::ShowWorkerRequest { worker: Some(worker) });
+    let started = Instant::now();
+    let request = v1::ShowWorkerRequest { worker: Some(worker) };
     loop {
         let shown = client.show_worker(request.clone()).await?;
         if list_shares(&shown) != shares {

@@ -79,7 +79,8 @@ impl Vault {
 
     /// Reads every secret below `directory`, sorted by path.
     pub(crate) async fn read_all(&self, mount: &Mount, directory: &str, progress: &ProgressBar) -> Result<Vec<VaultSecret>, Failure> {
-        let (mut directories, mut paths) = (vec![format!("{directory}/")], Vec::new());
+        let mut directories = vec![format!("{directory}/")];
+        let mut paths = Vec::new();
         while !directories.is_empty() {
             let mut lists =
                 stream::iter(std::mem::take(&mut directories)).map(|directory| self.list(mount, directory)).buffered(CONCURRENT_REQUESTS);
@@ -123,7 +124,8 @@ impl Vault {
     /// Returns none if Vault has nothing at this path.
     #[expect(clippy::disallowed_methods, reason = "a command waits in real time")]
     async fn get(&self, path: &str, query: &str) -> Result<Option<String>, Failure> {
-        let (url, mut attempt) = (format!("{}/v1/{}{query}", self.address, utf8_percent_encode(path, ESCAPED)), 1);
+        let url = format!("{}/v1/{}{query}", self.address, utf8_percent_encode(path, ESCAPED));
+        let mut attempt = 1;
         loop {
             let sent = tokio::time::timeout(self.timeout, self.send(&url)).await;
             let (kind, cause) = match sent {

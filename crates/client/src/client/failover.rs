@@ -32,7 +32,8 @@ impl Client {
             }
             let mut others = JoinSet::new();
             for other in (0..self.shared.servers).filter(|other| *other != server) {
-                let (client, channel) = (self.clone(), self.trust().routes(|routes| routes[other].channel.clone()));
+                let client = self.clone();
+                let channel = self.trust().routes(|routes| routes[other].channel.clone());
                 others.spawn(async move { (client.probe_health(channel, step).await, other) });
             }
             let own = self.probe_route(route, step).await;

@@ -100,7 +100,9 @@ impl Bench {
         let mut tasks = JoinSet::new();
         let end = self.clock.monotonic() + Duration::from_secs(seconds);
         for number in 0..writers {
-            let (mut way, clock, what) = (way.clone(), self.clock.clone(), what.to_owned());
+            let mut way = way.clone();
+            let clock = self.clock.clone();
+            let what = what.to_owned();
             tasks.spawn(async move {
                 let mut times = Vec::new();
                 for count in 0_u64.. {
@@ -122,7 +124,9 @@ impl Bench {
     async fn fill(&self, operator: &Operator, from: usize, to: usize) {
         for start in (from..to).step_by(BATCH) {
             let one = |number: usize| {
-                let (name, value, scopes) = (format!("LISTED_{number:07}"), vec![b'v'; VALUE_BYTES], vec!["workers".to_owned()]);
+                let name = format!("LISTED_{number:07}");
+                let value = vec![b'v'; VALUE_BYTES];
+                let scopes = vec!["workers".to_owned()];
                 v1::NewSecret { name, value, scopes, ..Default::default() }
             };
             let secrets = (start..to.min(start + BATCH)).map(one).collect();
@@ -132,7 +136,8 @@ impl Bench {
     }
 
     async fn lists(&self, operator: &Operator, count: usize) {
-        let (mut rest, last) = (self.rest.clone(), count.div_ceil(100));
+        let mut rest = self.rest.clone();
+        let last = count.div_ceil(100);
         let queries = [
             ("first page", "per_page=100".to_owned()),
             ("last page", format!("per_page=100&page={last}")),

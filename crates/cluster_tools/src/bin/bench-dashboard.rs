@@ -46,7 +46,9 @@ async fn fill(operator: &Operator, count: usize) {
 
 /// Prints one row of the table. The time includes a new connection, and ends with the last byte.
 async fn measure(pages: &Pages, rounds: u16, what: &str, path: &str, expected: &str) {
-    let (clock, mut times, mut bytes) = (RealClock::new(), Vec::new(), 0);
+    let clock = RealClock::new();
+    let mut times = Vec::new();
+    let mut bytes = 0;
     for _ in 0..rounds {
         let begin = clock.monotonic();
         let response = pages.get(path).await;
@@ -61,19 +63,22 @@ async fn measure(pages: &Pages, rounds: u16, what: &str, path: &str, expected: &
 #[tokio::main]
 async fn main() {
     let Arguments { secrets, nodes, rounds } = Arguments::parse();
-    let (mut cluster, mut ports) = (Cluster::prepare(0), Ports::default());
+    let mut cluster = Cluster::prepare(0);
+    let mut ports = Ports::default();
     prepare(&cluster.data(), nodes, ChosenPorts::EachStart, Admission::Registered).expect("keys and certificates for the edges");
     let address = ports.claim().expect("a free port");
     cluster.configure_control(|config| config.dashboard = Some(DashboardConfig::plain(address)));
     cluster.start_control().await;
-    let (operator, count) = (cluster.operator(), secrets as usize);
+    let operator = cluster.operator();
+    let count = secrets as usize;
     operator.found().await;
     let quota = v1::SetQuotaRequest { account: cluster.account().into(), secrets_max: Some(secrets.into()), ..Default::default() };
     operator.client.set_quota(quota).await.expect("a quota");
     fill(&operator, count).await;
 
     let pages = Pages::sign_in(address, &format!("http://{address}"), &cluster.operator_token()).await;
-    let (store, middle) = (format!("/accounts/{}/stores/{STORE}", cluster.account()), name_secret(count / 2));
+    let store = format!("/accounts/{}/stores/{STORE}", cluster.account());
+    let middle = name_secret(count / 2);
     println!("{secrets} secrets, {nodes} registered edges, {rounds} rounds\n\n| page | median | slowest | bytes |\n|---|---|---|---|");
     for (what, path, expected) in [
         ("secrets by name, first page", store.clone(), name_secret(0)),

@@ -137,7 +137,8 @@ impl Bench {
     }
 
     async fn changes(&self, changes: usize, versions: &[String; 2]) {
-        let (mut values, mut deployments) = (Vec::new(), Vec::new());
+        let mut values = Vec::new();
+        let mut deployments = Vec::new();
         for number in 0..changes {
             let value = format!("value-{number}");
             self.operator.set("API_KEY", value.as_bytes()).await;
@@ -160,7 +161,8 @@ async fn shares(bench: &Bench, versions: &[String; 2], requests: usize) {
     let is_first = |response: &tests::process::Visited| response.version == versions[0];
     bench.until_everywhere("reader", is_first).await;
     bench.until_everywhere("reader", |response| !is_first(response)).await;
-    let (mut visitor, mut count) = (bench.edges[0].visitor(&host("reader")).await, 0);
+    let mut visitor = bench.edges[0].visitor(&host("reader")).await;
+    let mut count = 0;
     for _ in 0..requests {
         count += usize::from(is_first(&visitor.ask("/", &[], "").await));
     }

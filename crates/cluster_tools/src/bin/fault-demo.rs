@@ -140,9 +140,11 @@ async fn tour(fleet: &mut Fleet, view: &View) {
 
 /// Breaks a node, waits until writes go on, and repairs it.
 async fn suffer(fleet: &mut Fleet, view: &View, fault: Fault, name: &str) {
-    let (before, failed) = (view.writes(), view.failed.load(Ordering::Relaxed));
+    let before = view.writes();
+    let failed = view.failed.load(Ordering::Relaxed);
     fault.strike(fleet, name);
-    let (struck, mut silence) = (view.clock.monotonic(), Duration::ZERO);
+    let struck = view.clock.monotonic();
+    let mut silence = Duration::ZERO;
     while view.writes() < before + WRITES_AFTER {
         silence = silence.max(view.since_last_write());
         view.clock.sleep(Duration::from_millis(5)).await;
@@ -191,7 +193,8 @@ impl Fault {
 async fn live(fleet: &mut Fleet, view: &View, mut keyboard: Keyboard) {
     let names: Vec<String> = fleet.names(Role::Control).into_iter().chain(fleet.names(Role::Edge)).collect();
     println!("  a number chooses a node, then: k kills   f freezes   x cuts off   r restarts, thaws, mends   q quits");
-    let (mut chosen, mut shown) = (0, String::new());
+    let mut chosen = 0;
+    let mut shown = String::new();
     loop {
         let pressed = tokio::select! {
             biased;

@@ -202,9 +202,12 @@ impl Parts {
     /// Stores entries durably. Each run without gaps goes in one write to the part that it belongs to.
     pub(super) fn store(&mut self, mut entries: VecDeque<AuditEntry>) -> Result<(), LogError> {
         while let Some(first) = entries.front() {
-            let (sequence, time) = (first.sequence, first.time);
-            let (mut records, mut bytes) = (Vec::new(), 0);
-            let (mut expected, mut last) = (sequence, time);
+            let sequence = first.sequence;
+            let time = first.time;
+            let mut records = Vec::new();
+            let mut bytes = 0;
+            let mut expected = sequence;
+            let mut last = time;
             while bytes < APPEND_BYTES_MAX
                 && let Some(entry) = entries.pop_front_if(|entry| entry.sequence == expected)
             {
@@ -222,7 +225,8 @@ impl Parts {
     }
 
     fn append(&mut self, sequence: u64, time: UnixMillis, records: Vec<Bytes>, bytes: u64) -> Result<(), LogError> {
-        let (full, options) = (part_bytes(&self.options), &self.options);
+        let full = part_bytes(&self.options);
+        let options = &self.options;
         let fits = |open: &OpenPart| open.next() == sequence && open.bytes < full && !options.is_old(open.begun, time);
         if !self.open.as_ref().is_some_and(fits) {
             self.close_part(time)?;
@@ -309,7 +313,9 @@ impl Parts {
         let last = reader.read(next.saturating_sub(1)..next, 1).map_err(unshared)?.pop();
         let Some((at, stored)) = last else { return Ok(None) };
         let entry = self.decode(&part.name, &stored)?;
-        let (hash, index, time) = (AuditEntry::hash_of(&stored), entry.index, entry.time);
+        let hash = AuditEntry::hash_of(&stored);
+        let index = entry.index;
+        let time = entry.time;
         Ok(Some(AuditCut { sequence: part.from + at, hash, index, time, signature: None }))
     }
 

@@ -53,11 +53,13 @@ pub(super) fn measure_append_header<R: Runtime>(request: &AppendEntriesRequest<T
 pub(super) fn decode_append<R: Runtime>(bytes: Bytes) -> Result<AppendEntriesRequest<Types<R>>, FormatError> {
     let mut reader = Reader::new("append request", bytes)?;
     let vote = reader.vote()?;
-    let (prev_log_id, leader_commit) = (reader.log_id_option()?, reader.log_id_option()?);
+    let prev_log_id = reader.log_id_option()?;
+    let leader_commit = reader.log_id_option()?;
     let first = prev_log_id.as_ref().map_or(0, |id| id.index.saturating_add(1));
     let mut entries = Vec::new();
     for nth in 0..u64::from(reader.u32()?) {
-        let (index, length) = (reader.u64()?, reader.u32()?);
+        let index = reader.u64()?;
+        let length = reader.u32()?;
         // openraft trusts its peers here. Without this check, a gap would be written into the log.
         if first.checked_add(nth) != Some(index) {
             return Err(reader.malformed("entries are not consecutive"));
@@ -184,7 +186,8 @@ pub(super) fn encode_vote_response<R: Runtime>(response: &VoteResponse<Types<R>>
 
 pub(super) fn decode_vote_response<R: Runtime>(bytes: Bytes) -> Result<VoteResponse<Types<R>>, FormatError> {
     let mut reader = Reader::new("vote response", bytes)?;
-    let (vote, granted) = (reader.vote()?, reader.flag()?);
+    let vote = reader.vote()?;
+    let granted = reader.flag()?;
     let response = VoteResponse::new(vote, reader.log_id_option()?, granted);
     reader.end().map(|()| response)
 }

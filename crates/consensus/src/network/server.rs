@@ -152,7 +152,9 @@ impl<R: Runtime> Server<R> {
             let received = self.incoming.lock().as_ref().filter(|transfer| transfer.is_of(&chunk)).map_or(0, |held| held.file.received);
             return Ok(SnapshotResponse { vote, received }.encode());
         };
-        let (bytes, length, meta) = (chunk.bytes, chunk.length, chunk.meta);
+        let bytes = chunk.bytes;
+        let length = chunk.length;
+        let meta = chunk.meta;
         let snapshots = self.snapshots.clone();
         let stored = self.offload.run(move || match snapshots.receive(&mut transfer.file, &bytes) {
             Ok(()) => Ok(transfer),
@@ -171,7 +173,8 @@ impl<R: Runtime> Server<R> {
             self.discard(given_up).await;
             return Ok(SnapshotResponse { vote, received }.encode());
         }
-        let (snapshots, wanted) = (self.snapshots.clone(), meta.clone());
+        let snapshots = self.snapshots.clone();
+        let wanted = meta.clone();
         let finished = self.offload.run(move || snapshots.finish(transfer.file, &wanted)).await;
         let snapshot = finished.map_err(|error| {
             let leader = vote.leader_id.voted_for;

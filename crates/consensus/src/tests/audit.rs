@@ -99,7 +99,8 @@ fn entries_that_are_too_old_are_cut_and_the_record_of_the_cut_names_the_last() {
         emit(&log, std::slice::from_ref(entry));
         log.sync().unwrap();
     }
-    let (kept, cut) = (sequences(&log), log.cut().unwrap());
+    let kept = sequences(&log);
+    let cut = log.cut().unwrap();
     assert!((16..=18).contains(&kept.len()) && kept.last() == Some(&40), "{kept:?}");
     let last = &entries[cut.sequence as usize - 1];
     let hash = AuditEntry::hash_of(&last.encode());
@@ -129,10 +130,8 @@ fn part_that_was_half_removed_is_gone_at_the_next_start() {
         log.sync().unwrap();
     }
     drop(log);
-    let (first, text) = (
-        disk.files()[0].clone(),
-        "format 1\nsequence 1\nhash 0000000000000000000000000000000000000000000000000000000000000000\nindex 101\ntime 1\nend\n",
-    );
+    let first = disk.files()[0].clone();
+    let text = "format 1\nsequence 1\nhash 0000000000000000000000000000000000000000000000000000000000000000\nindex 101\ntime 1\nend\n";
     let cut = disk.open(&PathBuf::from("audit/cut"), OpenMode::CreateNew).unwrap();
     cut.write_all_at(text.as_bytes(), 0).unwrap();
     disk.remove_file(&first).unwrap();
@@ -186,7 +185,8 @@ fn entries_of_many_parts_are_read_without_a_gap_however_little_is_taken_at_a_tim
         log.store_waiting().unwrap();
     }
     for bytes_max in [1, 300, 5_000, 40_000, usize::MAX] {
-        let (mut at, end) = (1, 1000);
+        let mut at = 1;
+        let end = 1000;
         while at < end {
             let read = log.read(at..end, bytes_max).unwrap();
             let sequences: Vec<u64> = read.iter().map(|(sequence, _)| *sequence).collect();
@@ -248,7 +248,8 @@ fn log_that_was_cut_continues_from_a_signed_record_that_cannot_be_changed() {
     drop(log);
     // Read the log back from its files, like somebody who has nothing else.
     let log = open();
-    let (cut, kept) = (log.cut().unwrap(), log.read(0..u64::MAX, usize::MAX).unwrap());
+    let cut = log.cut().unwrap();
+    let kept = log.read(0..u64::MAX, usize::MAX).unwrap();
     let by_node = |node: NodeId, bytes: &[u8], signature: &[u8; 64]| node == NODE && *signature == sum(bytes);
     cut.verify(CLUSTER, by_node).unwrap();
     let rest = &entries[cut.sequence as usize..];

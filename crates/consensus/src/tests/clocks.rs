@@ -74,7 +74,8 @@ fn leader_steps_down_only_when_no_voter_can_call_it_and_another_can_lead() {
     simulate(7, async {
         let cluster = Cluster::start(7, 2).await;
         assert!(cluster.write(0).await);
-        let (first, nodes) = (cluster.leader().await, cluster.nodes());
+        let first = cluster.leader().await;
+        let nodes = cluster.nodes();
         let [leader, one, other] = [0, 1, 2].map(|offset| nodes[(first + offset) % 3]);
         let inbound = [(one, leader), (other, leader)];
         // One follower can still call it; no follower can call anybody; and only one follower is left.
@@ -101,7 +102,8 @@ async fn leader_steps(seed: u64, step: i64) {
     assert!(cluster.write(0).await);
     watched(&cluster, BEHIND_MAX_MS, async {
         let wrong = cluster.leader().await;
-        let (node, voter) = (cluster.nodes()[wrong], &cluster.voters[wrong]);
+        let node = cluster.nodes()[wrong];
+        let voter = &cluster.voters[wrong];
         within(5, "the clocks are known", async || cluster.voters.iter().all(|voter| standing(voter) == ClockStatus::Agrees)).await;
         cluster.rigs[wrong].skew.set(step);
         for number in 1..=20 {

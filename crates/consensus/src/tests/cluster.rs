@@ -53,7 +53,8 @@ impl PeerTransport for Port {
         request: Bytes,
         _deadline: Duration,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
-        let (net, from) = (self.net.clone(), self.from);
+        let net = self.net.clone();
+        let from = self.from;
         Box::pin(async move {
             if rpc == PeerRpc::Snapshot {
                 net.parts.lock().push(request.clone());
@@ -249,7 +250,8 @@ pub(super) fn leader_without_quorum_neither_acknowledges_nor_reads() {
         let cluster = Cluster::start(5, 0).await;
         assert!(cluster.write(0).await);
         let leader = cluster.leader().await;
-        let (deposed, node) = (&cluster.voters[leader], cluster.nodes()[leader]);
+        let deposed = &cluster.voters[leader];
+        let node = cluster.nodes()[leader];
         cluster.net.isolate(node, &cluster.nodes());
         let (read, written) = futures::join!(deposed.linearizable(), deposed.propose(create_account_once(1)));
         assert!(matches!(read, Err(ReadError::Unavailable { .. })), "{:?}", read.err());
@@ -270,7 +272,8 @@ fn exited_leader_is_replaced_before_any_timeout_even_if_one_survivor_lags() {
             assert!(cluster.write(0).await);
             cluster.agree().await;
             let led = cluster.leader().await;
-            let (leader, term) = (cluster.nodes()[led], cluster.voters[led].status().term);
+            let leader = cluster.nodes()[led];
+            let term = cluster.voters[led].status().term;
             let [one, other] = [1, 2].map(|step| &cluster.voters[(led + step) % 3]);
             if seed % 2 == 0 {
                 cluster.net.isolate(leader, &[one.status().node]);
@@ -328,7 +331,8 @@ fn mistaken_voter_and_outdated_suspicions_cause_no_election_on_a_lossy_network()
             assert!(cluster.write(0).await);
             cluster.agree().await;
             let led = cluster.leader().await;
-            let (leader, term) = (cluster.nodes()[led], cluster.voters[led].status().term);
+            let leader = cluster.nodes()[led];
+            let term = cluster.voters[led].status().term;
             for number in 1..=5 {
                 let [one, other] = [1, 2].map(|step| &cluster.voters[(led + step) % 3]);
                 futures::join!(one.replace_leader(leader, term), other.replace_leader(leader, term - 1));
@@ -348,7 +352,8 @@ fn voters_mistaken_in_turn_cause_no_election_and_still_replace_a_leader_that_exi
             assert!(cluster.write(0).await);
             cluster.agree().await;
             let led = cluster.leader().await;
-            let (leader, term) = (cluster.nodes()[led], cluster.voters[led].status().term);
+            let leader = cluster.nodes()[led];
+            let term = cluster.voters[led].status().term;
             let [one, other] = [1, 2].map(|step| &cluster.voters[(led + step) % 3]);
             for mistaken in [one, other, one] {
                 mistaken.replace_leader(leader, term).await;
@@ -507,7 +512,8 @@ fn voters_that_start_again_elect_at_once_but_leave_a_leader_alone() {
         SimRuntime::timeout(crate::Timing::default().election_min, recovered).await.expect("no election timeout has to pass").unwrap();
 
         let leader = cluster.leader().await;
-        let (follower, term) = ((leader + 1) % 3, cluster.voters[leader].status().term);
+        let follower = (leader + 1) % 3;
+        let term = cluster.voters[leader].status().term;
         cluster.voters[follower].shutdown().await;
         // The follower can ask both others for votes, but does not hear the leader.
         cluster.net.cut.lock().insert((cluster.rigs[leader].node, cluster.rigs[follower].node));

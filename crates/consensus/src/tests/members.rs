@@ -134,7 +134,8 @@ fn change_that_was_interrupted_is_finished_by_the_next_one() {
         assert!(cluster.write(0).await);
         cluster.join(4).await;
         let leader = cluster.leader().await;
-        let (node, other) = (cluster.nodes()[leader], (leader + 1) % 3);
+        let node = cluster.nodes()[leader];
+        let other = (leader + 1) % 3;
         cluster.voters[leader].add_learner(NodeId::new(4), "voter-4").await.unwrap();
         cluster.agree().await;
         cluster.net.isolate(node, &cluster.nodes());
@@ -187,7 +188,8 @@ fn removal_of_the_leader_hands_over_first_and_writes_go_on() {
         assert!(cluster.write(0).await);
         cluster.agree().await;
         let leader = cluster.leader().await;
-        let (node, other) = (cluster.nodes()[leader], &cluster.voters[(leader + 1) % 3]);
+        let node = cluster.nodes()[leader];
+        let other = &cluster.voters[(leader + 1) % 3];
         let started = now();
         other.remove(node, false).await.unwrap();
         other.propose(create_account_once(1)).await.unwrap();
@@ -205,7 +207,8 @@ fn removal_right_after_an_election_waits_until_the_voters_have_answered() {
         cluster.agree().await;
         let leader = cluster.leader().await;
         let [next, third] = [1, 2].map(|step| (leader + step) % 3);
-        let (asked, node) = (&cluster.voters[next], cluster.nodes()[next]);
+        let asked = &cluster.voters[next];
+        let node = cluster.nodes()[next];
         let removal = async {
             until("it leads", || asked.status().leader == Some(node)).await;
             asked.remove(cluster.nodes()[third], false).await
@@ -223,10 +226,12 @@ fn removal_that_costs_the_quorum_is_rejected_unless_forced() {
         assert!(cluster.write(0).await);
         cluster.agree().await;
         let leader = cluster.leader().await;
-        let (dead, alive) = ((leader + 1) % 3, (leader + 2) % 3);
+        let dead = (leader + 1) % 3;
+        let alive = (leader + 2) % 3;
         cluster.net.isolate(cluster.nodes()[dead], &cluster.nodes());
         SimRuntime::sleep(Duration::from_secs(5)).await;
-        let (voter, alive) = (&cluster.voters[leader], cluster.nodes()[alive]);
+        let voter = &cluster.voters[leader];
+        let alive = cluster.nodes()[alive];
         let rejected = voter.remove(alive, false).await.unwrap_err();
         assert!(matches!(&rejected, ChangeError::Rejected { reason } if reason.contains("would lose quorum")), "{rejected}");
         // The dead voter may go. Then the other one may go too, because the last voter is a quorum by itself.
@@ -287,7 +292,8 @@ fn leader_that_shuts_down_hands_over_first() {
         assert!(cluster.write(0).await);
         cluster.agree().await;
         let leader = cluster.leader().await;
-        let (node, term) = (cluster.nodes()[leader], cluster.voters[leader].status().term);
+        let node = cluster.nodes()[leader];
+        let term = cluster.voters[leader].status().term;
         let started = now();
         let other = &cluster.voters[(leader + 1) % 3];
         let follow = async {

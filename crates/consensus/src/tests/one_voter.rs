@@ -77,7 +77,8 @@ pub(super) fn crash_again_and_again(seed: u64) {
                 voter.propose(init(&[1])).await.unwrap();
             }
             for writer in 0..8_u64 {
-                let (voter, acknowledged) = (voter.clone(), acknowledged.clone());
+                let voter = voter.clone();
+                let acknowledged = acknowledged.clone();
                 drop(SimRuntime::spawn(async move {
                     for step in 0..20_u64 {
                         let number = round * 1000 + writer * 100 + step + 1;

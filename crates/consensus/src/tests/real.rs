@@ -85,7 +85,8 @@ fn voter_on_real_files_keeps_its_state_through_restarts_and_a_corrupt_snapshot_f
 
 #[test]
 fn voter_seeded_with_a_state_from_elsewhere_goes_on_from_it_alone() {
-    let (before, dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let before = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(async {
         let voter = start(before.path()).await;

@@ -54,7 +54,8 @@ pub(crate) enum CallerIdentity {
 impl Caller {
     /// Finds the caller's token or node in the state. A missing token, an unknown one and an expired one get the same answer.
     pub(crate) fn identify(state: &State, call: &Call, now: UnixMillis) -> Result<Self, PublicError> {
-        let (needs, trace) = (call.need.and_then(Need::right), call.trace.clone());
+        let needs = call.need.and_then(Need::right);
+        let trace = call.trace.clone();
         if let Some(session) = call.session()
             && state.token_of_session(SessionStage::SignedIn, session, now).map_err(error::corrupt)?.is_none()
         {
@@ -203,7 +204,8 @@ impl Caller {
             return Ok(());
         }
         if matches!(self.identity, CallerIdentity::Operator { .. }) && self.rights.has_role(right, target) {
-            let (what, needed) = (right.name(), right.permission().name());
+            let what = right.name();
+            let needed = right.permission().name();
             let message = format!("this token is read-only, so it may not {what}: use a token with the {needed} permission");
             return Err(PublicError::new(ErrorKind::Denied, message));
         }

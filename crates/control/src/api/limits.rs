@@ -226,7 +226,8 @@ mod tests {
     #[test]
     fn token_over_its_rate_waits_as_long_as_it_is_told_and_others_do_not() {
         let (limits, clock) = limits(Rates { writes_per_second: 10, writes_burst: 5, ..Rates::default() });
-        let (one, other) = ([1; 32], [2; 32]);
+        let one = [1; 32];
+        let other = [2; 32];
         for _ in 0..5 {
             limits.count_write(&one).unwrap();
         }

@@ -192,7 +192,9 @@ pub(crate) fn unknown_hand_over() -> PublicError {
 }
 
 async fn run_attached<M, R>(operation: &'static Operation<M, R>, core: Arc<Core>, call: Call, message: M) -> Result<R, PublicError> {
-    let (name, started, limit) = (operation.declaration.name, core.clock.monotonic(), call.time_left(&core));
+    let name = operation.declaration.name;
+    let started = core.clock.monotonic();
+    let limit = call.time_left(&core);
     let work = operation.function.start(core.clone(), call.clone(), message);
     let late = || Err(PublicError::new(ErrorKind::DeadlineExceeded, format!("no response within {limit:.1?}")));
     let result = timeout(&*core.clock, limit, work).await.unwrap_or_else(late);
@@ -211,11 +213,14 @@ async fn run_change<M: Change, R: Message + Default>(
     mut call: Call,
     mut message: M,
 ) -> Result<R, PublicError> {
-    let (name, started, received) = (operation.declaration.name, core.clock.monotonic(), call.clone());
+    let name = operation.declaration.name;
+    let started = core.clock.monotonic();
+    let received = call.clone();
     let result = async {
         call.count_change(&core)?;
         let in_message = parse::request_id(&std::mem::take(message.request_id()))?;
-        let (id, key_use) = (call.request_id.take().or(in_message), (operation.key_use)(&message));
+        let id = call.request_id.take().or(in_message);
+        let key_use = (operation.key_use)(&message);
         call.sent = id.map(|id| encode_request(id, name, &mut message, operation.map_field, key_use));
         let busy = "this node is busy with too many concurrent changes: try again in a moment";
         let place = acquire_permit(&core.changes, busy, Duration::from_millis(50))?;

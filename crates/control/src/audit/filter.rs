@@ -269,7 +269,8 @@ impl Filter {
     }
 
     fn matches(&self, entry: &AuditEntry) -> bool {
-        let (target, detail) = (&entry.target, entry.detail.as_ref());
+        let target = &entry.target;
+        let detail = entry.detail.as_ref();
         let rejected = match &entry.outcome {
             AuditOutcome::Rejected(rejection) => Some(rejection.kind),
             AuditOutcome::Done { .. } | AuditOutcome::Noted { .. } => None,

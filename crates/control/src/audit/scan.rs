@@ -56,7 +56,8 @@ pub(crate) fn scan<T>(
         Some(cursor) => low = low.max(cursor.saturating_add(1)),
         None => {}
     }
-    let (mut seen_bytes, mut kept_bytes) = (0, 0);
+    let mut seen_bytes = 0;
+    let mut kept_bytes = 0;
     while low < high {
         let mut entries = match span.newest_first {
             true => log.read_last(low..high, STEP)?,

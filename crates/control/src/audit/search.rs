@@ -43,7 +43,8 @@ pub(crate) async fn search<T: Send + 'static>(
     let mut search = Search { span, least, end: core.clock.monotonic().saturating_add(within), items: Vec::new() };
     let mut places = None;
     loop {
-        let (select, span) = (select.clone(), search.span.clone());
+        let select = select.clone();
+        let span = search.span.clone();
         let work = move |log: &AuditLog| scan(log, &span, |entry, _| Some(select(entry)).filter(|items| !items.is_empty()));
         let page = match &places {
             None => read_log(core, work).await?,

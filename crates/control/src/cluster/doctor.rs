@@ -97,12 +97,14 @@ pub(crate) async fn refresh_stock_if_quick(core: &Arc<Core>, state: &State) -> R
     if core.doctor.stock().took > STOCK_QUICK {
         return Ok(());
     }
-    let (core, state) = (core.clone(), state.clone());
+    let core = core.clone();
+    let state = state.clone();
     run_blocking(move || take_stock(&core, &state)).await?.map_err(corrupt)
 }
 
 fn take_stock(core: &Core, state: &State) -> Result<(), state::RecordError> {
-    let (started, now) = (core.clock.monotonic(), core.now());
+    let started = core.clock.monotonic();
+    let now = core.now();
     let is_first = |operator: &state::Operator| {
         operator.token.name.as_str() == FIRST_OPERATOR && operator.token.expires.is_none_or(|expires| expires > now)
     };
@@ -240,7 +242,8 @@ async fn publish_findings(core: &Arc<Core>, lagging: &mut Vec<(String, FindingKi
         return Ok(Outcome::Skipped);
     }
     let leader = core.leader().await;
-    let (diagnosis, leads) = (diagnose(core, core.consensus.local_state(), leader).await?, leader == Some(core.node));
+    let diagnosis = diagnose(core, core.consensus.local_state(), leader).await?;
+    let leads = leader == Some(core.node);
     set_gauges(&diagnosis, leads);
     *lagging = if leads { log_lagging(&diagnosis.findings, lagging) } else { Vec::new() };
     let edges = diagnosis.summary.map_or(0, |summary| summary.edges);

@@ -16,7 +16,8 @@ const UNLIST_INTERVAL: Duration = Duration::from_secs(10 * 60);
 pub(crate) fn start_jobs(core: &Arc<Core>) {
     let job = Job { delay: INTERVAL, ..Job::new("unlist_nodes", UNLIST_INTERVAL) };
     core.leader_jobs().start(job, core.clone(), |core| step(unlist_due_nodes(core)));
-    let (core, mut gone) = (core.clone(), None);
+    let core = core.clone();
+    let mut gone = None;
     core.jobs.clone().watch(Job { delay: INTERVAL, ..Job::new("forget_nodes", INTERVAL) }, move || {
         let gone_now = count_gone(&core).ok();
         if std::mem::replace(&mut gone, gone_now) != gone_now {
@@ -32,7 +33,8 @@ fn count_gone(core: &Core) -> Result<u32, RecordError> {
 
 /// A row with an open stream stays for now, because that stream is about to tell its node.
 fn forget_acknowledgements(core: &Core) {
-    let (state, acks) = (core.consensus.local_state(), core.publisher.acks());
+    let state = core.consensus.local_state();
+    let acks = core.publisher.acks();
     for row in acks.rows().iter().filter(|row| !row.connected) {
         if state.node_even_former(row.node).is_ok_and(|record| record.is_some_and(|record| record.revoked.is_some())) {
             acks.forget(row.node);
@@ -49,7 +51,8 @@ async fn unlist_due_nodes(core: &Core) -> Result<Outcome, PublicError> {
     }
     let now = keys::now(core, &state);
     let list = move || -> Result<Vec<_>, RecordError> {
-        let (highest, mut due) = (state.highest_node()?, Vec::new());
+        let highest = state.highest_node()?;
+        let mut due = Vec::new();
         for node in state.each_node() {
             let (node, record) = node?;
             due.extend((node != highest && record.is_due_to_be_unlisted(now)).then_some(node));

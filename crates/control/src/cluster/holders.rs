@@ -22,7 +22,8 @@ pub(crate) fn collect_holders(
 ) -> Result<v1::ListHoldersReply, RecordError> {
     let reports = core.usage.holders.list();
     let is_wanted = |holder: &v1::SecretHolder| holder.error.is_empty() != request.denied && [0, holder.version].contains(&request.version);
-    let (mut holders, mut unreported) = (Vec::new(), Vec::new());
+    let mut holders = Vec::new();
+    let mut unreported = Vec::new();
     for found in state.each_node() {
         let (id, node) = found?;
         if !serves_lookups(&node) {
@@ -62,7 +63,9 @@ fn serves_lookups(node: &NodeRecord) -> bool {
 
 /// Names the nodes that had joined by then, and have been silent for less than `time`. A control node counts at most from its own start.
 pub(crate) fn list_newly_silent(core: &Core, state: &State, joined_by: UnixMillis, time: Duration) -> Result<Vec<String>, RecordError> {
-    let (reports, now, mut names) = (core.usage.holders.list(), core.clock.monotonic(), Vec::new());
+    let reports = core.usage.holders.list();
+    let now = core.clock.monotonic();
+    let mut names = Vec::new();
     for found in state.each_node() {
         let (id, node) = found?;
         let silent_since = reports.get(&id).map_or(Duration::ZERO, |report| report.expires);
@@ -83,7 +86,8 @@ fn explain_gap(
     let Some(Received { content, at, expires, .. }) = report else {
         return Some("no report (down, not upgraded, or not heard from yet)".to_owned());
     };
-    let (position, now) = (Position::from(content.position?), core.clock.monotonic());
+    let position = Position::from(content.position?);
+    let now = core.clock.monotonic();
     let created = record.version(types::Version::new(version)).map_or(record.created, |entry| entry.created);
     let gaps = [
         (now >= *expires, format!("no report for {}", roughly(now.saturating_sub(*at)))),

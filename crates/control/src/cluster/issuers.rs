@@ -73,7 +73,8 @@ pub(crate) async fn identify_holder(
             identified if !identified.rules.is_empty() => return Ok(identified),
             // Do not say what the rules ask for: anybody can get a valid token from a public issuer.
             Identified { token, .. } => {
-                let (issuer, holder) = (&token.issuer, token.describe_holder());
+                let issuer = &token.issuer;
+                let holder = token.describe_holder();
                 let holder = token.find_label().map_or_else(|| holder.clone(), |label| format!("{label} (sub={holder})"));
                 let help = match token.describe_groups(1300) {
                     Some(groups) => {
@@ -190,7 +191,8 @@ pub(crate) fn start_job(core: &Arc<Core>) {
 async fn refresh_all(core: &Arc<Core>) -> Result<(), PublicError> {
     let issuers = core.consensus.local_state().issuers().map_err(corrupt)?;
     let outcomes = join_all(issuers.iter().map(|(issuer, record)| refresh_keys(core, issuer, record)).collect::<Vec<_>>()).await;
-    let (before, mut failures) = (core.doctor.fetch_failures(), FetchFailures::new());
+    let before = core.doctor.fetch_failures();
+    let mut failures = FetchFailures::new();
     for ((issuer, record), outcome) in issuers.iter().zip(outcomes) {
         match (&outcome, before.contains_key(issuer)) {
             (Err(error), false) => {

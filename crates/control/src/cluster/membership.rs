@@ -31,7 +31,8 @@ pub(crate) fn watch(core: &Arc<Core>, check: Check) {
     let mut was_member = false;
     let mut has_logged = false;
     core.jobs.clone().watch(Job::new("check_membership", POLL_INTERVAL), move || {
-        let (name, address) = (&core.name, &core.advertised);
+        let name = &core.name;
+        let address = &core.advertised;
         let members = core.consensus.membership();
         let known = members.address(core.node);
         let fault = core.consensus.status().data_fault;

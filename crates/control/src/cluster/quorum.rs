@@ -49,7 +49,8 @@ impl Core {
     pub(crate) fn state_within_lease(&self) -> Result<State, PublicError> {
         let state = self.consensus.local_state();
         let lease = state.settings().map_err(corrupt)?.map_or(Duration::ZERO, |settings| Duration::from_millis(settings.lease_ms));
-        let (wall, tick) = (self.clock.wall(), state.last_time());
+        let wall = self.clock.wall();
+        let tick = state.last_time();
         let age = wall.since(tick).max(self.time_without_leader());
         if age <= lease && tick <= wall.plus(SKEW) {
             return Ok(state);

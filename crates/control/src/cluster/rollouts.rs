@@ -39,7 +39,8 @@ async fn take_due_steps(core: &Arc<Core>, have_failed: bool) -> Result<Outcome, 
     if state.list_running_rollouts().is_empty() {
         return Ok(Outcome::Done);
     }
-    let (began, now) = (core.clock.monotonic(), keys::now(core, &state));
+    let began = core.clock.monotonic();
+    let now = keys::now(core, &state);
     let judging = core.clone();
     let steps = keys::run_blocking(move || list_due_steps(&judging, &state, have_failed, now)).await?.map_err(corrupt)?;
     let mut result = Ok(Outcome::RunAgainIn(INTERVAL.max(core.clock.monotonic().saturating_sub(began) * REST_FACTOR)));

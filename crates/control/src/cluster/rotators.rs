@@ -35,7 +35,9 @@ impl<'a> Rotation<'a> {
     }
 
     pub(crate) fn describe(&self) -> Result<v1::Rotator, RecordError> {
-        let (record, first, generation) = (&self.record, &self.secrets[0], self.state.generation());
+        let record = &self.record;
+        let first = &self.secrets[0];
+        let generation = self.state.generation();
         let RotatorSchedule { every_ms, overlap_ms, deadline_ms } = record.schedule;
         let unmanaged = record.unmanaged.iter().map(|name| {
             Ok(v1::RotatedUser {
@@ -67,8 +69,10 @@ impl<'a> Rotation<'a> {
     }
 
     fn find_problem(&self) -> Option<String> {
-        let (record, first) = (&self.record, &self.secrets[0]);
-        let (late, is_idle) = (self.now.since(record.compute_due_time(first)), first.candidate.is_none() || record.is_urgent());
+        let record = &self.record;
+        let first = &self.secrets[0];
+        let late = self.now.since(record.compute_due_time(first));
+        let is_idle = first.candidate.is_none() || record.is_urgent();
         let problems = [
             (!record.attempt_error.is_empty(), record.attempt_error.clone()),
             (!record.check_error.is_empty(), record.check_error.clone()),
@@ -105,7 +109,8 @@ impl<'a> Rotation<'a> {
     }
 
     pub(crate) fn list_waits(&self, user: &RotatedUser) -> Result<Vec<String>, RecordError> {
-        let (schedule, age) = (self.record.schedule, user.old_since.map(|since| self.now.since(since)));
+        let schedule = self.record.schedule;
+        let age = user.old_since.map(|since| self.now.since(since));
         let deadline = schedule.deadline_ms.map(Duration::from_millis);
         let passed_deadline = deadline.filter(|deadline| age >= Some(*deadline));
         let newly_silent = user
@@ -114,7 +119,8 @@ impl<'a> Rotation<'a> {
             .map(|(since, deadline)| list_newly_silent(self.core, self.state, since, deadline))
             .transpose()?;
         let is_awaited = |node: &String| newly_silent.as_ref().is_none_or(|nodes| nodes.contains(node));
-        let (mut certain, mut uncertain) = (BTreeSet::new(), BTreeSet::new());
+        let mut certain = BTreeSet::new();
+        let mut uncertain = BTreeSet::new();
         for (secret, version) in self.record.secrets.iter().copied().zip(&self.secrets).zip(&user.versions) {
             // Every version from before the rotation may name the original user.
             let request =
@@ -158,8 +164,8 @@ pub(crate) fn list_findings(core: &Core, state: &State) -> Result<Vec<(FindingKi
     let mut cases = Vec::new();
     for group in state.list_rotators() {
         let Some(rotation) = Rotation::find(core, state, group)? else { continue };
-        let (rotator, account) =
-            (rotation.describe()?, state.account(rotation.secrets[0].account)?.map(|account| account.name.to_string()));
+        let rotator = rotation.describe()?;
+        let account = state.account(rotation.secrets[0].account)?.map(|account| account.name.to_string());
         let name = format!("{}/{} in account {}", rotator.store_name, rotator.secrets[0], account.unwrap_or_default());
         cases.extend((!rotator.problem.is_empty()).then(|| (FindingKind::RotatorFailed, format!("{name}: {}", rotator.problem))));
         for user in rotation.record.users.iter().filter(|user| user.is_missing && user.is_served(&rotation.secrets[0])) {

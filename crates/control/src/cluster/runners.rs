@@ -51,7 +51,8 @@ pub(crate) struct AccountRunners(Vec<Arc<Report>>);
 impl Runners {
     fn insert(&self, user: u32, report: Report) {
         let mut all = self.0.lock();
-        let (key, of_edge) = ((report.edge, user), (report.edge, 0)..=(report.edge, u32::MAX));
+        let key = (report.edge, user);
+        let of_edge = (report.edge, 0)..=(report.edge, u32::MAX);
         if all.contains_key(&key) || all.range(of_edge).count() < RUNNERS_PER_EDGE_MAX {
             all.insert(key, Arc::new(report));
         }
@@ -140,7 +141,8 @@ pub(crate) fn keep_report(core: &Core, report: &RunnerReport) -> Result<RunnerRe
 /// Forgets silent runners, and retires replaced versions while this node leads.
 pub(crate) fn start_jobs(core: &Arc<Core>) {
     // A node that has just started has not heard all runners yet.
-    let (core, job) = (core.clone(), Job { delay: FORGOTTEN_AFTER, ..Job::new("retire_worker_versions", RETIRE_INTERVAL) });
+    let core = core.clone();
+    let job = Job { delay: FORGOTTEN_AFTER, ..Job::new("retire_worker_versions", RETIRE_INTERVAL) };
     core.leader_jobs().start(job, core.clone(), |core| step(retire_versions(core)));
     core.jobs.clone().watch(Job::new("forget_runners", RETIRE_INTERVAL), move || {
         core.runners.0.lock().retain(|_, report| core.clock.monotonic() < report.received + FORGOTTEN_AFTER);
@@ -155,7 +157,8 @@ async fn retire_versions(core: &Core) -> Result<(), PublicError> {
 }
 
 fn plan_retirements(core: &Core) -> Result<Vec<CommandBody>, state::RecordError> {
-    let (state, mut commands) = (core.consensus.local_state(), Vec::new());
+    let state = core.consensus.local_state();
+    let mut commands = Vec::new();
     if state.feature_level()? < CommandKind::RetireWorkerVersions.level() {
         return Ok(commands);
     }
@@ -178,7 +181,9 @@ fn plan_retirement(
     now: UnixMillis,
 ) -> Option<CommandBody> {
     let successor_starts = reports.iter().any(|report| record.deployed().all(|version| report.runs(version)));
-    let (mut retired, mut standing_in, mut has_news) = (Vec::new(), Vec::new(), false);
+    let mut retired = Vec::new();
+    let mut standing_in = Vec::new();
+    let mut has_news = false;
     for (place, old) in replaced.iter().enumerate() {
         // After every deploy, the old version answers for a moment. That is not worth a command.
         let is_late = old.since.plus(WORKER_DRAIN / 2) <= now;
@@ -208,8 +213,10 @@ mod tests {
 
     /// Version 4 has replaced 3, 2 and 1 at time 0. Each runner runs one version. Returns the retired versions and those that stand in.
     fn plan(runners: &[u8], seconds: u64) -> Option<(Vec<u8>, Vec<u8>)> {
-        let (since, shares) = (UnixMillis::new(0), vec![VersionShare { version: version(4), basis_points: 10_000 }]);
-        let (id, author) = (DeploymentId::from_bytes([0; 16]), "ci".parse().unwrap());
+        let since = UnixMillis::new(0);
+        let shares = vec![VersionShare { version: version(4), basis_points: 10_000 }];
+        let id = DeploymentId::from_bytes([0; 16]);
+        let author = "ci".parse().unwrap();
         let deployments = vec![Deployment { id, created: since, author, message: String::new(), shares }];
         let record = WorkerRecord { created: since, newest: 4, tags: Vec::new(), routes: Vec::new(), deployments };
         let replaced = [3, 2, 1].map(|number| ReplacedVersion { version: version(number), since, stands_in: false });
@@ -217,8 +224,8 @@ mod tests {
             let versions = [(version(*number), (WorkerRunState::Running, String::new()))].into();
             Arc::new(Report { edge: NodeId::new(1), received: Duration::ZERO, accounts: Vec::new(), versions })
         };
-        let (worker, runners) =
-            ((AccountId::from_bytes([0; 16]), "shop".parse().unwrap()), AccountRunners(runners.iter().map(report).collect()));
+        let worker = (AccountId::from_bytes([0; 16]), "shop".parse().unwrap());
+        let runners = AccountRunners(runners.iter().map(report).collect());
         let numbers = |versions: Vec<WorkerVersionId>| versions.iter().map(|version| version.as_bytes()[0]).collect();
         match plan_retirement(worker, &record, &replaced, &runners, UnixMillis::new(seconds * 1000))? {
             CommandBody::RetireWorkerVersions { retired, standing_in, .. } => Some((numbers(retired), numbers(standing_in))),

@@ -144,7 +144,8 @@ impl Core {
                 tracing::warn!(%hash, reason = error.message, "a Worker's script is missing");
             }
         }
-        let (now, mut outdated) = (self.clock.monotonic(), Vec::new());
+        let now = self.clock.monotonic();
+        let mut outdated = Vec::new();
         {
             let mut unused = self.scripts.unused.lock();
             unused.retain(|hash, _| held.contains(hash) && !named.contains(hash));

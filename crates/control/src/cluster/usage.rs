@@ -29,7 +29,8 @@ pub(crate) fn judge_rollout(
     record: &RolloutRecord,
     now: UnixMillis,
 ) -> Result<Option<Judgement>, RecordError> {
-    let (reports, uptime) = (core.usage.evidence.list(), core.clock.monotonic());
+    let reports = core.usage.evidence.list();
+    let uptime = core.clock.monotonic();
     let current = reports.iter().filter(|(_, report)| uptime < report.expires);
     let edges: BTreeMap<_, _> = current.filter_map(|(node, report)| Some((*node, report.content.get(&id)?))).collect();
     // After a restart or an outage, the first edge that reports must not decide for all.
@@ -51,7 +52,8 @@ pub(crate) async fn publish(core: &Core, node: NodeId, report: UsageReport) -> R
 }
 
 pub(crate) fn keep(core: &Core, mut report: UsageReport) -> Result<(), PublicError> {
-    let (usage, now) = (&core.usage, core.clock.monotonic());
+    let usage = &core.usage;
+    let now = core.clock.monotonic();
     if let Some(evidence) = report.evidence.take() {
         usage.evidence.insert(&report, parse_evidence(evidence)?, now);
         let mut heard = usage.heard.lock();

@@ -33,7 +33,8 @@ pub(crate) struct Received<T> {
 impl<T> Reports<T> {
     pub(super) fn insert(&self, report: &UsageReport, content: T, at: Duration) {
         let UsageReport { node, started_ms, uptime_ms, interval_ms, .. } = *report;
-        let (mut all, node) = (self.0.lock(), NodeId::new(node));
+        let mut all = self.0.lock();
+        let node = NodeId::new(node);
         if all.get(&node).is_none_or(|known| known.started_ms != started_ms || known.uptime_ms <= uptime_ms) {
             let expires = at + Duration::from_millis(interval_ms) * 2 + EXPIRY_MARGIN;
             all.insert(node, Arc::new(Received { content, at, expires, started_ms, uptime_ms }));

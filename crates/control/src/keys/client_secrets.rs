@@ -20,7 +20,8 @@ fn locate(name: &SecretName) -> (StoreId, SecretId, &SecretName) {
 }
 
 pub(crate) fn encrypt(core: &Core, state: &State, issuer: &IssuerName, secret: &[u8]) -> Result<ClientSecret, PublicError> {
-    let (domain, name) = (KeyDomain::global(), parse::name("name", issuer.to_string())?);
+    let domain = KeyDomain::global();
+    let name = parse::name("name", issuer.to_string())?;
     let key = SealingKey::mint(core, AccountId::from_bytes(NO_ID), (&domain, active_epoch(core, state, &domain)?), None)?;
     let sealed = key.seal(core, locate(&name), ValueId::from_bytes(NO_ID), secret)?.sealed;
     Ok(ClientSecret { dek: key.id, wrap: WrappedDek { domain, epoch: key.epoch, bytes: key.wrapped }, sealed })
@@ -41,7 +42,8 @@ pub(super) fn plan_reseal(core: &Core, state: &State, epoch: &KekEpochRecord) ->
     for (issuer, _) in state.issuers().map_err(corrupt)? {
         let secret = state.issuer_options(&issuer).map_err(corrupt)?.client_secret;
         if let Some(old) = secret.filter(|old| old.wrap.domain == epoch.domain && old.wrap.epoch == epoch.n) {
-            let (replaces, plaintext) = (old.dek, decrypt(core, &issuer, old)?);
+            let replaces = old.dek;
+            let plaintext = decrypt(core, &issuer, old)?;
             let secret = Box::new(encrypt(core, state, &issuer, plaintext.expose())?);
             return Ok(Some(CommandBody::ResealClientSecret { issuer, replaces, secret }));
         }

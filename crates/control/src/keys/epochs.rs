@@ -61,7 +61,8 @@ impl Inventory {
 pub(crate) fn start_jobs(core: &Arc<Core>, unlocked: Check) {
     let job = Job::new("distribute_keks", INTERVAL);
     core.jobs.start(job, (core.clone(), None, 0), |(core, complete, rounds)| step(distribute_if_due(core, complete, rounds)));
-    let (core, mut was_unlocked) = (core.clone(), None);
+    let core = core.clone();
+    let mut was_unlocked = None;
     // These were found in the last round. Log each problem only once.
     let mut problems: Vec<String> = Vec::new();
     core.jobs.clone().watch(Job::new("unlock_keks", INTERVAL), move || {
@@ -82,7 +83,8 @@ pub(crate) fn start_jobs(core: &Arc<Core>, unlocked: Check) {
 /// `complete` is the inventory at which nobody lacked an envelope, and `rounds` counts the runs since the last look at all nodes.
 async fn distribute_if_due(core: &Core, complete: &mut Option<Inventory>, rounds: &mut u32) -> Result<(), PublicError> {
     *rounds = rounds.saturating_add(1);
-    let (leads, inventory) = (core.is_leader(), Inventory::read(&core.consensus.local_state()));
+    let leads = core.is_leader();
+    let inventory = Inventory::read(&core.consensus.local_state());
     let due = inventory != *complete && (leads || *rounds >= ROUNDS_IF_NOT_LEADING) || *rounds >= ROUNDS_AT_MOST;
     if !due {
         return Ok(());
@@ -142,7 +144,9 @@ async fn seal_envelopes(
     epoch: KekEpoch,
     recipients: Vec<(seal::Recipient, NodePublicKey)>,
 ) -> Result<Vec<(EnvelopeHolder, EnvelopeRecord)>, PublicError> {
-    let (ring, entropy, domain) = (core.ring.clone(), core.entropy.clone(), domain.clone());
+    let ring = core.ring.clone();
+    let entropy = core.entropy.clone();
+    let domain = domain.clone();
     let work = keys::run_blocking(move || {
         let one = |(recipient, key): (seal::Recipient, NodePublicKey)| {
             let bytes = ring.seal_envelope(&*entropy, &domain, epoch, recipient, &key)?;

@@ -26,7 +26,8 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(60 * 60);
 const BACKOFF: Backoff = Backoff::new(INTERVAL, Duration::from_secs(60));
 
 pub(crate) fn start(core: &Arc<Core>) {
-    let (jobs, work) = (core.leader_jobs(), Arc::new(KeyWork { core: core.clone(), turn: Mutex::new(()) }));
+    let jobs = core.leader_jobs();
+    let work = Arc::new(KeyWork { core: core.clone(), turn: Mutex::new(()) });
     let job = |name, interval| Job { delay: INTERVAL, backoff: BACKOFF, ..Job::new(name, interval) };
     jobs.start(job("rotate_kek", INTERVAL), work.clone(), |work| step(work.take_step(rotate::propose_next_step(&work.core))));
     jobs.start(job("retire_kek", INTERVAL), work.clone(), |work| step(work.take_step(retire::propose_next_step(&work.core))));

@@ -31,7 +31,9 @@ pub(crate) fn start_upkeep(core: &Arc<Core>, readiness: Readiness, root_key: Pat
     if core.node_keys.report().opened_by_recovery_key {
         audit::note_start_by_recovery_key(core);
     }
-    let (reading, standings, node) = (core.clone(), core.standings.clone(), core.node);
+    let reading = core.clone();
+    let standings = core.standings.clone();
+    let node = core.node;
     let upkeep = KeyUpkeep::new(UpkeepParts {
         keys: core.node_keys.clone(),
         name: core.name.clone(),
@@ -60,7 +62,8 @@ fn describe_nodes(
     records: impl Iterator<Item = Result<(NodeId, NodeRecord), RecordError>>,
 ) -> Result<Vec<v1::NodeKeepers>, PublicError> {
     let rotation = state.root_rotation().map_err(corrupt)?.map_or(0, |rotation| rotation.began.get());
-    let (acks, mut nodes) = (core.publisher.acks(), Vec::new());
+    let acks = core.publisher.acks();
+    let mut nodes = Vec::new();
     let is_connected = |node| acks.row(node).is_some_and(|AckRow { connected, .. }| connected);
     for node in records {
         let (node, record) = node.map_err(corrupt)?;
@@ -111,7 +114,8 @@ pub(crate) fn is_clear(node: &v1::NodeKeepers) -> bool {
 
 /// Makes the overview on a thread that may block, because it looks at every node.
 pub(crate) async fn take_overview(core: &Arc<Core>, state: &State, all: bool) -> Result<v1::KeeperOverview, PublicError> {
-    let (core, state) = (core.clone(), state.clone());
+    let core = core.clone();
+    let state = state.clone();
     run_blocking(move || list_nodes(&core, &state).map(|nodes| summarize(nodes, all))).await?
 }
 

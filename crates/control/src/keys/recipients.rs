@@ -35,7 +35,8 @@ pub(super) async fn list_lacking(
     after: Option<NodeId>,
     most: usize,
 ) -> Result<Vec<Addressee>, PublicError> {
-    let (state, domain) = (state.clone(), domain.clone());
+    let state = state.clone();
+    let domain = domain.clone();
     let list = move || -> Result<Vec<Addressee>, RecordError> {
         let mut lacking = Vec::new();
         for node in state.list_node_ids(after) {

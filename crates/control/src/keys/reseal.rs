@@ -30,7 +30,8 @@ pub(super) async fn propose_next_step(core: &Arc<Core>) -> Result<bool, PublicEr
     let state = core.consensus.local_state();
     // The job of a store goes first, because edges of its new domain wait for it.
     let Some((within, job)) = state.reseals().map_err(corrupt)?.into_iter().rfind(|(_, job)| job.ended.is_none()) else { return Ok(false) };
-    let (values, unreadable) = (job.values_resealed, job.values_unreadable);
+    let values = job.values_resealed;
+    let unreadable = job.values_unreadable;
     let planner = core.clone();
     let body = keys::run_blocking(move || plan_step(&planner, &state, within, &job)).await??;
     if let ReplyBody::UnusedDeksDeleted { count: deleted_keys } = core.propose_own(body).await?.body {
@@ -42,7 +43,8 @@ pub(super) async fn propose_next_step(core: &Arc<Core>) -> Result<bool, PublicEr
 fn plan_step(core: &Core, state: &State, within: Option<StoreId>, job: &ResealRecord) -> Result<CommandBody, PublicError> {
     let from = ResealCursor { job: within, id: job.id, cursor: job.cursor };
     let Some(mut secret) = state.next_kept_secret(within, job.cursor).map_err(corrupt)? else { return Ok(CommandBody::FinishReseal(from)) };
-    let (account, store) = (secret.record.account, secret.record.store);
+    let account = secret.record.account;
+    let store = secret.record.store;
     let domain = state.domain_of_store(store).map_err(corrupt)?;
     let key = SealingKey::choose(core, state, account, &domain, VALUES_AT_A_TIME)?;
     let step =
@@ -97,7 +99,8 @@ impl Plan<'_> {
             Ok(plaintext) => plaintext,
             Err(error) if error.kind == ErrorKind::Locked => return Err(error),
             Err(error) => {
-                let (store, secret) = (secret.record.store, secret.id);
+                let store = secret.record.store;
+                let secret = secret.id;
                 tracing::error!(%store, %secret, reason = error.message, "skipped re-encrypting a value: its ciphertext cannot be opened");
                 return Ok(None);
             }

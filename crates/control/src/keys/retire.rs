@@ -66,7 +66,8 @@ pub(super) async fn propose_next_step(core: &Core) -> Result<bool, PublicError> 
     };
     drop(state);
     core.propose_own(body).await?;
-    let (domain, epoch) = (&over.domain, over.n);
+    let domain = &over.domain;
+    let epoch = over.n;
     if keys.is_empty() {
         tracing::info!(%domain, %epoch, "destroyed an old key epoch");
     } else {

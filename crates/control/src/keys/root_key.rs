@@ -32,7 +32,8 @@ pub(crate) fn count_epochs(state: &State) -> Result<usize, PublicError> {
 /// Lists the reasons why the root key cannot be retired yet.
 pub(crate) fn list_blockers(core: &Core, state: &State) -> Result<Vec<String>, PublicError> {
     let mut blockers: Vec<_> = keepers::list_control_nodes(core, state)?.iter().filter_map(describe_blocker).collect();
-    let (level, needed) = (state.feature_level().map_err(corrupt)?, CommandKind::RetireRootKey.level());
+    let level = state.feature_level().map_err(corrupt)?;
+    let needed = CommandKind::RetireRootKey.level();
     if level < needed {
         blockers.push(format!("the feature level is {level}, not {needed}"));
     } else if blockers.is_empty() {

@@ -98,7 +98,8 @@ pub(crate) async fn bring_up(core: &Arc<Core>, parts: Startup) -> Result<(), Con
                 feature_level: core.level_max,
                 ..SettingsRecord::defaults(core.cluster)
             };
-            let (root, data) = (root.as_ref().map(|root| root as &dyn RootProvider), &config.node.data_dir);
+            let root = root.as_ref().map(|root| root as &dyn RootProvider);
+            let data = &config.node.data_dir;
             bootstrap::bootstrap_cluster(core, BootstrapOptions { signing_key, settings, root, nodes: &register, data }).await?;
         }
     }

@@ -33,7 +33,8 @@ pub(crate) fn restore(publisher: &Publisher, file: &PathBuf) {
 pub(crate) fn start_job(core: &Arc<Core>, file: PathBuf) {
     let job = Job { delay: INTERVAL, writes_files: true, ..Job::new("save_chain_points", INTERVAL) };
     core.jobs.start(job, (core.publisher.clone(), None), move |(publisher, written)| {
-        let (chain_points, file) = (publisher.chain_points(), file.clone());
+        let chain_points = publisher.chain_points();
+        let file = file.clone();
         Box::pin(async move {
             let newest = chain_points.last().copied();
             if newest != *written {

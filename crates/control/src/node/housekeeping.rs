@@ -53,7 +53,9 @@ fn count_overdue(core: &Core) {
 /// reports nothing.
 pub(crate) async fn report_address_and_level(core: &Core) -> Result<(), PublicError> {
     let Some(record) = core.consensus.local_state().node(core.node).ok().flatten() else { return Ok(()) };
-    let (node, address, feature_level) = (core.node, Some(core.advertised.clone()), core.level_max);
+    let node = core.node;
+    let address = Some(core.advertised.clone());
+    let feature_level = core.level_max;
     if record.revoked.is_some() || record.address == address && record.feature_level == feature_level {
         return Ok(());
     }

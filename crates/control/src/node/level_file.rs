@@ -26,7 +26,8 @@ pub(super) fn require_supported(data: &Path) -> Result<(), ControlError> {
 }
 
 pub(super) fn start_job(core: &Arc<Core>, data: &Path) {
-    let (job, file) = (Job { delay: POLL_INTERVAL, writes_files: true, ..Job::new("save_level", POLL_INTERVAL) }, data.join(FILE));
+    let job = Job { delay: POLL_INTERVAL, writes_files: true, ..Job::new("save_level", POLL_INTERVAL) };
+    let file = data.join(FILE);
     core.jobs.start(job, (core.clone(), read_level(data)), move |(core, saved)| step(save_level(core, file.clone(), saved)));
 }
 

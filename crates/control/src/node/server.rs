@@ -250,7 +250,8 @@ impl Control {
         let exchange = Exchange::new(&core, tls.clone());
         let listening = watermarks::listen(exchange.clone(), core.clone(), core.entropy.clone(), core.tasks.token().clone());
         core.spawn("listen to control nodes", listening);
-        let (remembering, recalling) = (core.clone(), watermarks::recall(exchange.clone(), core.clone()));
+        let remembering = core.clone();
+        let recalling = watermarks::recall(exchange.clone(), core.clone());
         core.spawn("ask when edges were seen", async move {
             let stop = remembering.tasks.token().clone();
             // The node does not know its edges before that.

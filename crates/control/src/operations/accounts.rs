@@ -28,8 +28,10 @@ fn show_account(state: &State, id: AccountId) -> Result<v1::Account, PublicError
 
 /// Returns the quota of an account, and how much of it is used.
 pub(crate) fn quota(state: &State, id: AccountId) -> Result<v1::Quota, PublicError> {
-    let (quota, usage) = (state.quota(id).map_err(corrupt)?, state.usage(id).map_err(corrupt)?);
-    let (limits, held) = (state.limits(id).map_err(corrupt)?, state.holdings(id).map_err(corrupt)?);
+    let quota = state.quota(id).map_err(corrupt)?;
+    let usage = state.usage(id).map_err(corrupt)?;
+    let limits = state.limits(id).map_err(corrupt)?;
+    let held = state.holdings(id).map_err(corrupt)?;
     Ok(v1::Quota {
         stores_max: quota.stores.into(),
         secrets_max: quota.secrets.into(),

@@ -52,13 +52,15 @@ fn plan_steps(
     name: &StoreName,
 ) -> Result<(v1::CreateAppReply, Vec<CommandBody>), PublicError> {
     let consumer = resolve::consumer(state, caller, target)?;
-    let (account, scope) = (consumer.account, Scope::of_kind(consumer.kind));
+    let account = consumer.account;
+    let scope = Scope::of_kind(consumer.kind);
     caller.require(GrantScope::Account(account))?;
     let existing = state.store_by_name(account, name).map_err(corrupt)?.map(|(id, _)| id);
     let store = existing.unwrap_or_else(|| StoreId::from_bytes(core.entropy.id()));
     let mut steps = Vec::from_iter(existing.is_none().then(|| CommandBody::CreateStore { account, store, name: name.clone() }));
 
-    let (scopes, has_secrets) = (state.store_scopes(store).map_err(corrupt)?.unwrap_or(ScopeSet::WORKERS), state.has_secrets(store));
+    let scopes = state.store_scopes(store).map_err(corrupt)?.unwrap_or(ScopeSet::WORKERS);
+    let has_secrets = state.has_secrets(store);
     if !scopes.contains(scope) && has_secrets {
         let message = format!("the store {name} exists without the scope {scope}: choose another name, or edit the store's scopes");
         return Err(PublicError::new(ErrorKind::AlreadyExists, message));

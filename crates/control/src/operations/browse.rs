@@ -91,7 +91,8 @@ async fn browse(core: Arc<Core>, call: Call, mut message: v1::BrowseSecretsReque
         return search_account(core, &call, AccountTarget::parse_optional("store.account", whole.account)?, message).await;
     }
     let target: StoreTarget = parse_required("store", message.store.take())?;
-    let (window, deleted) = (parse_window(message.skip, message.take)?, message.deleted);
+    let window = parse_window(message.skip, message.take)?;
+    let deleted = message.deleted;
     let (state, store) = core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
     let conditions = Conditions::parse(&core, &state, message)?;
     core.refresh_receipts(state.position()).await;
@@ -114,8 +115,10 @@ async fn search_account(
     account: Option<AccountTarget>,
     message: v1::BrowseSecretsRequest,
 ) -> Result<v1::BrowseSecretsReply, PublicError> {
-    let (window, (caller, state)) = (parse_window(message.skip, message.take)?, core.identify_on_newest(call).await?);
-    let (account, conditions) = (resolve::account(&state, &caller, account.as_ref())?, Conditions::parse(&core, &state, message)?);
+    let window = parse_window(message.skip, message.take)?;
+    let (caller, state) = core.identify_on_newest(call).await?;
+    let account = resolve::account(&state, &caller, account.as_ref())?;
+    let conditions = Conditions::parse(&core, &state, message)?;
     core.refresh_receipts(state.position()).await;
     lists::run_aside(move || {
         let mut reply = v1::BrowseSecretsReply {
@@ -170,7 +173,8 @@ async fn compare(core: Arc<Core>, call: Call, message: v1::CompareStoresRequest)
     let right: StoreTarget = parse_required("right", message.right)?;
     let window = parse_window(message.skip, message.take)?;
     let (caller, state) = core.identify_on_newest(&call).await?;
-    let (left, right) = (resolve::store(&state, &caller, &left)?.id, resolve::store(&state, &caller, &right)?.id);
+    let left = resolve::store(&state, &caller, &left)?.id;
+    let right = resolve::store(&state, &caller, &right)?.id;
     lists::run_aside(move || {
         let mut reply = v1::CompareStoresReply::default();
         let count = |pair: &v1::ComparedName, reply: &mut v1::CompareStoresReply| match (pair.left_version, pair.right_version) {
@@ -201,7 +205,8 @@ async fn compare_many(
     if !(1..=8).contains(&message.stores.len()) {
         return Err(FieldError::new("stores", "must have one to eight entries").into());
     }
-    let (account, window) = (AccountTarget::parse_optional("account", message.account)?, parse_window(message.skip, message.take)?);
+    let account = AccountTarget::parse_optional("account", message.account)?;
+    let window = parse_window(message.skip, message.take)?;
     let (caller, state) = core.identify_on_newest(&call).await?;
     let find = |store| {
         Ok(resolve::store(&state, &caller, &StoreTarget { account: account.clone(), store: IdOrName::parse("stores", store)? })?.id)

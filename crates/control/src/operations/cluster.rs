@@ -70,7 +70,8 @@ fn show_member(state: &State, members: &Membership, leader: Option<NodeId>, node
 
 /// Shows a member after a change, as this node knows it now.
 fn show_changed_member(core: &Core, node: NodeId) -> v1::ClusterChangeReply {
-    let (state, members) = (core.consensus.local_state(), core.consensus.membership());
+    let state = core.consensus.local_state();
+    let members = core.consensus.membership();
     let mut member = show_member(&state, &members, core.consensus.status().leader, node);
     if !members.is_member(node) {
         member.role = v1::MemberRole::Unspecified.into();
@@ -124,7 +125,8 @@ async fn members(core: Arc<Core>, call: Call, _: v1::ClusterMembersRequest) -> R
     // Use this node's own view: the command is needed most when there is no quorum.
     let (caller, state) = core.identify_here(&call).await?;
     caller.require(GrantScope::Cluster)?;
-    let (members, leader) = (core.consensus.membership(), core.leader().await);
+    let members = core.consensus.membership();
+    let leader = core.leader().await;
     let rows = member_ids(&members).map(|node| show_member(&state, &members, leader, node)).collect();
     Ok(v1::ClusterMembersReply { members: rows, joint: members.joint })
 }
@@ -136,7 +138,9 @@ async fn status(core: Arc<Core>, call: Call, _: v1::ClusterStatusRequest) -> Res
     let (caller, state) = core.identify_here(&call).await?;
     caller.require(GrantScope::Cluster)?;
     let overview = fetch_overview(&core).await?;
-    let (members, here, clocks) = (core.consensus.membership(), core.consensus.status(), core.consensus.clocks());
+    let members = core.consensus.membership();
+    let here = core.consensus.status();
+    let clocks = core.consensus.clocks();
     let (leader, term, last_log, progress) = match overview {
         Some(overview) => (Some(overview.leader), overview.term, overview.last_log, overview.progress),
         // Without a leader, answer with what this node itself knows.
@@ -179,8 +183,10 @@ async fn add(core: Arc<Core>, call: Call, message: v1::ClusterAddRequest) -> Res
         told.ok_or_else(|| PublicError::new(ErrorKind::InvalidArgument, "the node's address is unknown: specify it as HOST:PORT"))?;
     let address: runtime::config::HostPort =
         address.parse().map_err(|error: runtime::config::UnitError| PublicError::new(ErrorKind::InvalidArgument, error.to_string()))?;
-    let (change, to) = (MemberChange::Add { address: address.to_string() }, address.to_string());
-    let (adding, asked) = (core.clone(), call.clone());
+    let change = MemberChange::Add { address: address.to_string() };
+    let to = address.to_string();
+    let adding = core.clone();
+    let asked = call.clone();
     let work = async move {
         adding.consensus.add_learner(node, to).await.map_err(not_changed)?;
         signers::restore_signer(&adding, &asked, node).await
@@ -205,7 +211,8 @@ async fn promote(core: Arc<Core>, call: Call, message: v1::ClusterPromoteRequest
 }
 
 pub(crate) async fn add_on_own_request(core: &Arc<Core>, call: &Call, node: NodeId, address: String) -> Result<(), PublicError> {
-    let (consensus, change) = (core.consensus.clone(), MemberChange::Add { address: address.clone() });
+    let consensus = core.consensus.clone();
+    let change = MemberChange::Add { address: address.clone() };
     notes::note_own_change(core, call, node, change, async move { consensus.add_learner(node, address).await.map_err(not_changed) }).await
 }
 
@@ -232,11 +239,13 @@ pub(crate) static REMOVE: Operation<v1::ClusterRemoveRequest, v1::ClusterChangeR
 
 async fn remove(core: Arc<Core>, call: Call, message: v1::ClusterRemoveRequest) -> Result<v1::ClusterChangeReply, PublicError> {
     let (_, state) = core.require_everywhere(&call).await?;
-    let (node, force) = (find_node(&state, &message.node)?, message.force);
+    let node = find_node(&state, &message.node)?;
+    let force = message.force;
     if node == core.node && member_ids(&core.consensus.membership()).any(|other| other != node) {
         return hand_over::remove_this_node(&core, &call, REMOVE.name(), force).await;
     }
-    let (removing, asked) = (core.clone(), call.clone());
+    let removing = core.clone();
+    let asked = call.clone();
     let work = async move { remove_member(&removing, &asked, node, force).await };
     note_change(&core, &call, (Some(node), MemberChange::Remove { force }), work).await?;
     tracing::info!(%node, force, request = call.origin.request, "an operator removed a member");

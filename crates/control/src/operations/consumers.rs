@@ -87,7 +87,8 @@ pub(crate) static CREATE_TOKEN: Operation<v1::CreateConsumerTokenRequest, v1::Co
 async fn create_token(core: Arc<Core>, call: Call, message: v1::CreateConsumerTokenRequest) -> Result<v1::ConsumerTokenReply, PublicError> {
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let token = ConsumerToken::generate(&*core.entropy);
-    let (id, hash) = (TokenId::from_bytes(core.entropy.id()), token.hash());
+    let id = TokenId::from_bytes(core.entropy.id());
+    let hash = token.hash();
     let plan = |state: &State, caller: &Caller| {
         let consumer = find_managed(state, caller, &target)?;
         let expires = compute_end("lifetime_ms", keys::now(&core, state), message.lifetime_ms)?;
@@ -104,11 +105,13 @@ async fn roll_token(core: Arc<Core>, call: Call, message: v1::RollConsumerTokenR
     let target: ConsumerTarget = parse_required("consumer", message.consumer)?;
     let replaces: TokenId = parse::id("token_id", &message.token_id)?;
     let token = ConsumerToken::generate(&*core.entropy);
-    let (id, hash) = (TokenId::from_bytes(core.entropy.id()), token.hash());
+    let id = TokenId::from_bytes(core.entropy.id());
+    let hash = token.hash();
     let plan = |state: &State, caller: &Caller| {
         let consumer = find_managed(state, caller, &target)?;
         let now = keys::now(&core, state);
-        let (expires, old_until) = (compute_end("lifetime_ms", now, message.lifetime_ms)?, compute_end("grace_ms", now, message.grace_ms)?);
+        let expires = compute_end("lifetime_ms", now, message.lifetime_ms)?;
+        let old_until = compute_end("grace_ms", now, message.grace_ms)?;
         Ok(CommandBody::RollConsumerToken { consumer, replaces, token: id, hash, expires, old_until })
     };
     let (body, reply) = write::commit_command(&core, &call, plan).await?;

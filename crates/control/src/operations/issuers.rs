@@ -75,7 +75,9 @@ fn read_settings(message: &v1::CreateIssuerRequest) -> Result<IssuerSettings, Fi
     let preset = read_preset(message)?;
     let url = given(&message.url).or_else(|| preset.public_url().map(str::to_owned)).ok_or_else(|| FieldError::missing("url"))?;
     oidc::check_url("it", &url).map_err(|error| FieldError::malformed("url", error))?;
-    let (fetches_keys, client_id, ca_pem) = (message.keys_json.is_empty(), given(&message.client_id), given(&message.ca_pem));
+    let fetches_keys = message.keys_json.is_empty();
+    let client_id = given(&message.client_id);
+    let ca_pem = given(&message.ca_pem);
     if !client_id.as_ref().is_none_or(is_word) {
         return Err(FieldError::new("client_id", format_args!("must have at most {WORD_BYTES_MAX} characters, and no spaces")));
     }

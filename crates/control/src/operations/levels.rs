@@ -81,7 +81,8 @@ pub(crate) static SHOW: Operation<v1::ShowLevelRequest, v1::ShowLevelReply> =
 
 async fn show(core: Arc<Core>, call: Call, _: v1::ShowLevelRequest) -> Result<v1::ShowLevelReply, PublicError> {
     let (_, state) = &core.require_everywhere(&call).await?;
-    let (in_force, nodes) = (state.feature_level().map_err(corrupt)?, list_node_levels(&core, state)?);
+    let in_force = state.feature_level().map_err(corrupt)?;
+    let nodes = list_node_levels(&core, state)?;
     let blockers = list_blockers(&core, &nodes, next_level(in_force));
     Ok(v1::ShowLevelReply { in_force: in_force.get(), nodes, blockers })
 }

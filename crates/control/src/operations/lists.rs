@@ -263,7 +263,8 @@ fn select_bindings(state: &State, caller: &Caller, owner: &BindingOwner, window:
 
 pub(super) fn select_by_name(core: &Core, state: &State, store: StoreId, window: &Window) -> Result<CountedPage<v1::Secret>, PublicError> {
     let total = state.count_secrets(store).map_err(corrupt)?;
-    let (skip, take) = (to_usize(window.skip).min(total), to_usize(window.take));
+    let skip = to_usize(window.skip).min(total);
+    let take = to_usize(window.take);
     let (skip, take) = match window.descending {
         false => (skip, take),
         true => ((total - skip).saturating_sub(take), take.min(total - skip)),

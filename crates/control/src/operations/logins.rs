@@ -66,7 +66,8 @@ async fn create(core: Arc<Core>, call: Call, message: v1::LoginRequest) -> Resul
         PublicError::new(ErrorKind::Unauthenticated, format!("the token does not match this rule; it matches only {}", names.join(", ")))
     })?;
     let (rule, RuleResult::Login(terms)) = (&chosen.0, &chosen.1.result) else { return Err(unexpected()) };
-    let (id, token) = (TokenId::from_bytes(core.entropy.id()), OperatorToken::generate(&*core.entropy));
+    let id = TokenId::from_bytes(core.entropy.id());
+    let token = OperatorToken::generate(&*core.entropy);
     let all_rules = wanted.is_none() && core.consensus.local_state().issuer_options(&rule.issuer).map_err(corrupt)?.all_rules;
     let is_elsewhere = |result: &RuleResult| matches!(result, RuleResult::Login(other) if other.member.account != terms.member.account);
     let spans_accounts = all_rules && terms.member.account.is_some() && identified.rules.iter().any(|(_, rule)| is_elsewhere(&rule.result));
@@ -147,7 +148,8 @@ fn complete_claims<'a>(token: &mut ValidToken, redeemed: &'a provider::Redeemed)
 
 /// A login above the limits of its rule is rejected here already, so that it adds nothing to the log.
 async fn propose_login(core: &Core, call: &Call, login: NewLogin) -> Result<ReplyBody, PublicError> {
-    let (principal, body) = (Principal::Node { node: core.node }, CommandBody::LogIn(Box::new(login)));
+    let principal = Principal::Node { node: core.node };
+    let body = CommandBody::LogIn(Box::new(login));
     let _place = acquire_permit(&core.changes, "this node is busy with too many concurrent changes: try again", Duration::from_millis(50))?;
     let state = core.consensus.local_state();
     write::convert_judgement(state.rehearse_modified(principal, &body, &call.modifiers, keys::now(core, &state)))?;

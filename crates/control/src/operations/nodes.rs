@@ -174,7 +174,8 @@ async fn create_join_token(core: Arc<Core>, call: Call, message: v1::CreateJoinT
     let uses = if message.uses == 0 { 1 } else { message.uses };
     let lifetime = if message.expires_in_ms == 0 { USUAL_LIFETIME_MS } else { message.expires_in_ms };
     core.require_everywhere(&call).await?;
-    let (id, state) = (TokenId::from_bytes(core.entropy.id()), wait_for_current_certificate(&core).await?);
+    let id = TokenId::from_bytes(core.entropy.id());
+    let state = wait_for_current_certificate(&core).await?;
     let (authority, signers) = read_pins(&core, &state)?;
     let token = JoinToken::generate(&*core.entropy, core.cluster, authority, signers);
     let hints = crate::cluster::enrol::describe::format_hints(&core, &state, role)?;

@@ -253,7 +253,9 @@ pub(crate) fn missing_scope(state: &State, secret: &ResolvedSecret, kind: Consum
     if state.scopes_of(&secret.record).map_err(corrupt)?.admits(kind) {
         return Ok(None);
     }
-    let (scope, store, secret) = (Scope::of_kind(kind), &secret.store.record.name, &secret.record.name);
+    let scope = Scope::of_kind(kind);
+    let store = &secret.store.record.name;
+    let secret = &secret.record.name;
     let message = format!("{scope} may not read {store}/{secret} yet: the secret lacks that scope");
     let error = PublicError::new(ErrorKind::ScopeNotAllowed, message).with_reason(reason::SCOPE_NEEDED);
     Ok(Some(error.with_argument("store", store).with_argument("secret", secret).with_argument("scope", scope)))
@@ -281,8 +283,10 @@ mod tests {
 
     #[test]
     fn call_without_a_declared_right_is_rejected_whoever_calls() {
-        let (fixture, mut call) = (Fixture::new(1), Call::for_test(Credential::Token(TOKEN_HASH)));
-        let (declared, known) = (Some(Need::Everywhere(Right::ReadCluster)), Some(Need::Known));
+        let fixture = Fixture::new(1);
+        let mut call = Call::for_test(Credential::Token(TOKEN_HASH));
+        let declared = Some(Need::Everywhere(Right::ReadCluster));
+        let known = Some(Need::Known);
         for (need, expected) in [(declared, Ok(())), (None, Err(ErrorKind::Internal)), (known, Err(ErrorKind::Internal))] {
             call.need = need;
             let caller = Caller::identify(&fixture.state, &call, UnixMillis::new(0)).unwrap();
@@ -298,7 +302,8 @@ mod tests {
         fixture.apply(operator, CommandBody::CreateAccount { account: OTHERS, name: "others".parse().unwrap() });
         fixture.apply(operator, CommandBody::CreateStore { account: OTHERS, store: STORE_OF_OTHERS, name: "theirs".parse().unwrap() });
         let grants = vec![Grant { role: Role::Admin, scope: GrantScope::Account(MINE) }];
-        let (hash, token) = ([0x55; 32], TokenId::from_bytes([0x56; 16]));
+        let hash = [0x55; 32];
+        let token = TokenId::from_bytes([0x56; 16]);
         fixture.apply(operator, CommandBody::CreateOperatorToken { token, hash, name: "mine".parse().unwrap(), grants, expires: None });
         let state = &fixture.state;
         let call = Call::for_test(Credential::Token(hash));
@@ -325,7 +330,8 @@ mod tests {
             let (found, reads) = trace_reads(|| secret(state, &caller, &target).map(drop));
             (found.unwrap_err().to_string().replace(secret_name, "SECRET").replace(name, "STORE").replace(account, "ACCOUNT"), kinds(reads))
         };
-        let (me, them) = (text(MINE), text(OTHERS));
+        let me = text(MINE);
+        let them = text(OTHERS);
         let pairs = [
             ("account", ask_store(&them, &text(STORE_OF_OTHERS)), ask_store(&unknown, &text(STORE_OF_OTHERS))),
             ("account by name", ask_store("others", &mine), ask_store("nobody", &mine)),
@@ -345,7 +351,8 @@ mod tests {
         let mut fixture = Fixture::new(1);
         let operator = Principal::Operator { token: TOKEN_HASH };
         let grants = vec![Grant { role: Role::Admin, scope: GrantScope::Account(MINE) }];
-        let (hash, token) = ([0x55; 32], TokenId::from_bytes([0x56; 16]));
+        let hash = [0x55; 32];
+        let token = TokenId::from_bytes([0x56; 16]);
         fixture.apply(operator, CommandBody::CreateOperatorToken { token, hash, name: "mine".parse().unwrap(), grants, expires: None });
         let own = fixture.state.account(MINE).unwrap().unwrap().name.to_string();
         let asked = |state: &State, name: &str| {

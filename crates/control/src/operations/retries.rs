@@ -111,7 +111,9 @@ async fn find_request_id(core: Arc<Core>, call: Call, counted: CountedRequest) -
     let (caller, state) = &core.identify_on_newest(&call).await?;
     // If the target does not exist, the operation itself rejects the request.
     let Ok(evidence) = counted.effect.read_evidence(state, caller) else { return Ok(None) };
-    let (mut free, mut done, mut overtaken) = (None, None, false);
+    let mut free = None;
+    let mut done = None;
+    let mut overtaken = false;
     for (number, id) in counted.ids() {
         match state.request(caller.owner(), id).map_err(corrupt)? {
             None => free = free.or(Some(id)),

@@ -42,7 +42,8 @@ pub(crate) static LIST: Operation<v1::ListRolloutsRequest, v1::ListRolloutsReply
     Operation::read("rollouts.list", Need::Of(Right::ReadMetadata), &list);
 
 async fn list(core: Arc<Core>, call: Call, message: v1::ListRolloutsRequest) -> Result<v1::ListRolloutsReply, PublicError> {
-    let (target, only_running) = (AccountTarget::parse_optional("account", message.account)?, message.only_running);
+    let target = AccountTarget::parse_optional("account", message.account)?;
+    let only_running = message.only_running;
     let (caller, state) = core.identify_on_newest(&call).await?;
     let account = resolve::account(&state, &caller, target.as_ref())?;
     let now = keys::now(&core, &state);
@@ -77,7 +78,8 @@ async fn show(core: Arc<Core>, call: Call, message: v1::ShowRolloutRequest) -> R
         None => find_newest(&state, &resolve::secret(&state, &caller, &target)?)?,
     };
     let missing = || PublicError::new(ErrorKind::NotFound, format!("there is no rollout of {}", target.secret)).with_subject("rollout");
-    let ((id, record), now) = (found.ok_or_else(missing)?, keys::now(&core, &state));
+    let (id, record) = found.ok_or_else(missing)?;
+    let now = keys::now(&core, &state);
     keys::run_blocking(move || show_rollout(&core, &state, id, &record, now)).await?
 }
 
@@ -113,7 +115,8 @@ async fn steer(core: Arc<Core>, call: Call, message: v1::SteerRolloutRequest) ->
             return Err(FieldError::new("action", "must be pause, resume, promote or abort").into());
         }
     };
-    let (note, expected) = (message.reason, message.id.map(Position::from));
+    let note = message.reason;
+    let expected = message.id.map(Position::from);
     if note.len() > ROLLOUT_TEXT_BYTES_MAX {
         return Err(FieldError::too_large("reason", format_args!("has more than {ROLLOUT_TEXT_BYTES_MAX} bytes")).into());
     }
@@ -151,7 +154,8 @@ async fn steer(core: Arc<Core>, call: Call, message: v1::SteerRolloutRequest) ->
 
 async fn show_after_change(core: &Arc<Core>, account: AccountId, id: Position) -> Result<Option<v1::Rollout>, PublicError> {
     let state = core.consensus.local_state();
-    let (record, now) = (state.rollout(account, id).map_err(corrupt)?, keys::now(core, &state));
+    let record = state.rollout(account, id).map_err(corrupt)?;
+    let now = keys::now(core, &state);
     let core = core.clone();
     keys::run_blocking(move || record.map(|record| show_rollout(&core, &state, id, &record, now)).transpose()).await?
 }
@@ -161,7 +165,8 @@ pub(crate) static RETRY: Operation<v1::RetryRolloutRequest, v1::RetryRolloutRepl
 
 async fn retry(core: Arc<Core>, call: Call, message: v1::RetryRolloutRequest) -> Result<v1::RetryRolloutReply, PublicError> {
     let target: SecretTarget = parse_required("secret", message.secret)?;
-    let (version, plan) = ((message.version > 0).then(|| Version::new(message.version)), message.plan.map(plans::parse_plan).transpose()?);
+    let version = (message.version > 0).then(|| Version::new(message.version));
+    let plan = message.plan.map(plans::parse_plan).transpose()?;
     let make_command = |state: &State, caller: &Caller| {
         let ResolvedSecret { store, id: secret, .. } = resolve::secret(state, caller, &target)?;
         require_level(state, "retrying a rollout")?;
@@ -242,7 +247,8 @@ pub(crate) fn show_rollout(
                 (untried.is_some(), untried.into_iter().flatten().take(CONSUMERS_LISTED).cloned().collect());
         }
         let (reason, warning) = wording::describe_judgement(&judgement, &shown.secrets, record, now);
-        let (gathering, stages) = (judgement.next == Err(Obstacle::Gathering), judgement.stages.iter().map(show_stage).collect());
+        let gathering = judgement.next == Err(Obstacle::Gathering);
+        let stages = judgement.stages.iter().map(show_stage).collect();
         return Ok(v1::Rollout { reason, warning, gathering, stages, edges: judgement.edges, ..shown });
     }
     let step = state.find_rollout_step(id, record, now).map_err(corrupt)?;

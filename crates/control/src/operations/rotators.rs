@@ -67,7 +67,8 @@ pub(crate) static CHANGE: Operation<v1::ChangeRotatorRequest, v1::RotatorReply> 
     Operation::change("rotators.change", Need::Of(CommandKind::ChangeRotator.right()), &change);
 
 async fn change(core: Arc<Core>, call: Call, message: v1::ChangeRotatorRequest) -> Result<v1::RotatorReply, PublicError> {
-    let (target, change): (SecretTarget, _) = (parse_required("secret", message.secret)?, parse::required("change", message.change)?);
+    let target: SecretTarget = parse_required("secret", message.secret)?;
+    let change = parse::required("change", message.change)?;
     let plan = |state: &State, caller: &Caller| {
         let secret = changeable_secret(state, caller, &target)?;
         let change = match &change {
@@ -107,7 +108,8 @@ pub(crate) static STEP: Operation<v1::StepRotatorRequest, v1::RotatorReply> =
         .with_keys(|message| if matches!(message.step, Some(Step::Publish(_))) { KeyUse::SEALS_VALUE } else { KeyUse::default() });
 
 async fn step(core: Arc<Core>, call: Call, message: v1::StepRotatorRequest) -> Result<v1::RotatorReply, PublicError> {
-    let (target, step): (SecretTarget, _) = (parse_required("secret", message.secret)?, parse::required("step", message.step)?);
+    let target: SecretTarget = parse_required("secret", message.secret)?;
+    let step = parse::required("step", message.step)?;
     let find = |state: &State, caller: &Caller| changeable_secret(state, caller, &target);
     let plan = |state: &State, _: Principal, secret: &ResolvedSecret| {
         let shorten = |error: &str| escape_invisible(error).chars().take(ERROR_CHARACTERS_MAX).collect();
@@ -135,7 +137,8 @@ async fn step(core: Arc<Core>, call: Call, message: v1::StepRotatorRequest) -> R
 
 fn plan_publish(core: &Core, state: &State, secret: &ResolvedSecret, publish: &v1::PublishUser) -> Result<RotatorStep, PublicError> {
     check_group_size(publish.values.len())?;
-    let (store, mut values) = (&secret.store, Vec::new());
+    let store = &secret.store;
+    let mut values = Vec::new();
     let key = SealingKey::for_store(core, state, store.account, store.id, publish.values.len())?;
     for new in &publish.values {
         parse::value("value", &new.value)?;

@@ -165,7 +165,9 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateSecretsRequest) 
     let plan = |state: &State, writer: Principal, store: &ResolvedStore| {
         let key = SealingKey::for_store(&core, state, store.account, store.id, items.len())?;
         let items = items.iter().map(|item| item.seal(&core, state, &key, store.id, writer)).collect::<Result<Vec<_>, _>>()?;
-        let (account, store, new_dek) = (store.account, store.id, key.new_dek);
+        let account = store.account;
+        let store = store.id;
+        let new_dek = key.new_dek;
         Ok(if reminder == Reminder::default() {
             CommandBody::CreateSecrets { account, store, items, new_dek }
         } else {
@@ -229,7 +231,10 @@ async fn set_value(core: Arc<Core>, call: Call, message: v1::SetValueRequest) ->
         if *same_as == Some(found.record.current) && state.staged(found.id).map_err(corrupt)?.is_none() && !stores_outcomes {
             return edits::make_command(state, found, &other_edits);
         }
-        let (account, store, secret, comment) = (found.store.account, found.store.id, found.id, comment.clone());
+        let account = found.store.account;
+        let store = found.store.id;
+        let secret = found.id;
+        let comment = comment.clone();
         let scopes = scopes.map(|scopes| scopes_for_level(state, scopes)).transpose()?;
         let key = SealingKey::for_store(&core, state, account, store, 1)?;
         let value = key.seal(&core, (store, secret, &found.record.name), value_ids::generate(&core, state, secret, writer), &value)?;
@@ -303,7 +308,8 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListSecretsRequest) -> R
     let (after, size) = parse_page(message.page)?;
     let v1::SecretFilter { search, unused_for_ms } = message.filter.clone().unwrap_or_default();
     let (state, store) = core.read(&call, |state, caller| Ok((state.clone(), resolve::store(state, caller, &target)?.id))).await?;
-    let (search, unused) = (Search::new(&search), unused_for_ms.map(|ms| UnusedSince::new(&state, core.now(), ms)).transpose()?);
+    let search = Search::new(&search);
+    let unused = unused_for_ms.map(|ms| UnusedSince::new(&state, core.now(), ms)).transpose()?;
     core.refresh_receipts(state.position()).await;
     let reads_one_page = search.matches_all() && unused.is_none();
     let list = move || {
@@ -405,7 +411,8 @@ async fn move_pointer(core: Arc<Core>, call: Call, message: v1::MovePointerReque
     };
     let find = |state: &State, caller: &Caller| changeable_secret(state, caller, &target);
     let plan = |_: &State, _: Principal, secret: &ResolvedSecret| {
-        let (account, store) = (secret.store.account, secret.store.id);
+        let account = secret.store.account;
+        let store = secret.store.id;
         Ok(CommandBody::MovePointer { account, store, secret: secret.id, to, expect: None })
     };
     let (secret, reply) = commit(&core, &call, find, plan).await?;

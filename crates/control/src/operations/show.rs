@@ -306,7 +306,8 @@ mod tests {
 
     #[test]
     fn secret_that_is_not_applied_yet_is_shown_as_it_was_requested() {
-        let (name, comment) = ("DB".parse().unwrap(), Comment::new("of the shop").unwrap());
+        let name = "DB".parse().unwrap();
+        let comment = Comment::new("of the shop").unwrap();
         let new = |scopes| RequestedSecret { id: SecretId::from_bytes([1; 16]), name: &name, scopes, comment: &comment };
         let store = StoreId::from_bytes([2; 16]);
         let shown = new(SecretScopes::OfStore).requested(store, ScopeSet::WORKERS, UnixMillis::new(7));

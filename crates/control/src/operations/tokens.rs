@@ -85,7 +85,8 @@ impl GrantTarget {
 
     /// Finds what the grant names, as far as the caller sees it.
     pub(super) fn resolve(&self, state: &State, caller: &Caller, home: GrantScope) -> Result<Grant, PublicError> {
-        let (needed, level) = (self.role.level(), state.feature_level().map_err(corrupt)?);
+        let needed = self.role.level();
+        let level = state.feature_level().map_err(corrupt)?;
         if level < needed {
             let reason = state::Reason::CommandNeedsLevel { command: "rotator grant", needed, level };
             return Err(crate::error::from_rejection(reason.into()));
@@ -197,7 +198,8 @@ async fn create(core: Arc<Core>, call: Call, message: v1::CreateTokenRequest) ->
     let reach = message.reach.into_iter().enumerate();
     let reach = reach.map(|(place, reach)| ReachTarget::read(&format!("reach.{place}"), reach.account, reach.store, member.is_some()));
     let reach = reach.collect::<Result<Vec<_>, _>>()?;
-    let (id, token) = (TokenId::from_bytes(core.entropy.id()), OperatorToken::generate(&*core.entropy));
+    let id = TokenId::from_bytes(core.entropy.id());
+    let token = OperatorToken::generate(&*core.entropy);
     let hash = token.hash();
     let expires = compute_end("expires_in_ms", keys::now(&core, &core.consensus.local_state()), message.expires_in_ms)?;
     let plan = |state: &State, caller: &Caller| {
@@ -286,10 +288,12 @@ pub(crate) static ROLL: Operation<v1::RollTokenRequest, v1::TokenReply> =
 async fn roll(core: Arc<Core>, call: Call, message: v1::RollTokenRequest) -> Result<v1::TokenReply, PublicError> {
     let meant = find_token(&core, &call, message.token_id).await?;
     let token = OperatorToken::generate(&*core.entropy);
-    let (fresh, hash) = (TokenId::from_bytes(core.entropy.id()), token.hash());
+    let fresh = TokenId::from_bytes(core.entropy.id());
+    let hash = token.hash();
     let id = if message.keep_id { meant.unwrap_or(fresh) } else { fresh };
     let now = keys::now(&core, &core.consensus.local_state());
-    let (expires, old_until) = (compute_end("expires_in_ms", now, message.expires_in_ms)?, compute_end("grace_ms", now, message.grace_ms)?);
+    let expires = compute_end("expires_in_ms", now, message.expires_in_ms)?;
+    let old_until = compute_end("grace_ms", now, message.grace_ms)?;
     // Only a repeated request has no token here. It gets its first answer, so this id is not used.
     let replaces = meant.unwrap_or(fresh);
     let plan = |state: &State, _: &Caller| {

@@ -192,7 +192,8 @@ pub(super) fn find_dependents(
     secrets: impl Iterator<Item = FoundSecret>,
     with_store: bool,
 ) -> Result<v1::Dependents, PublicError> {
-    let (mut consumers, mut removed) = (BTreeSet::new(), Vec::new());
+    let mut consumers = BTreeSet::new();
+    let mut removed = Vec::new();
     for secret in secrets {
         let (id, record) = secret?;
         consumers.extend(each_bound(state, BoundTo::Secret(id)).map(|bound| bound.consumer));

@@ -59,8 +59,10 @@ mod tests {
 
     #[test]
     fn value_is_known_again_by_its_writer_alone_and_in_its_secret_alone() {
-        let (secret, other) = (SecretId::from_bytes([1; 16]), SecretId::from_bytes([2; 16]));
-        let (writer, stranger) = (Principal::Operator { token: [3; 32] }, Principal::Operator { token: [4; 32] });
+        let secret = SecretId::from_bytes([1; 16]);
+        let other = SecretId::from_bytes([2; 16]);
+        let writer = Principal::Operator { token: [3; 32] };
+        let stranger = Principal::Operator { token: [4; 32] };
         let mut id = [9; 16];
         let own = compute_mark(id, secret, writer).unwrap();
         id[8..].copy_from_slice(&own);

@@ -142,7 +142,9 @@ pub(crate) static EDIT: Operation<v1::EditWorkerRequest, v1::EditWorkerReply> =
 async fn edit(core: Arc<Core>, call: Call, message: v1::EditWorkerRequest) -> Result<v1::EditWorkerReply, PublicError> {
     let target = parse_worker(message.worker)?;
     let labels = |list: Option<v1::WorkerLabels>| list.map(|list| list.labels);
-    let (routes, path_routes, domains) = (labels(message.routes), labels(message.path_routes), labels(message.domains));
+    let routes = labels(message.routes);
+    let path_routes = labels(message.path_routes);
+    let domains = labels(message.domains);
     check_routes("routes", routes.as_ref(), None)?;
     check_routes("path_routes", path_routes.as_ref(), Some(false))?;
     check_routes("domains", domains.as_ref(), Some(true))?;
@@ -152,7 +154,8 @@ async fn edit(core: Arc<Core>, call: Call, message: v1::EditWorkerRequest) -> Re
         return Err(FieldError::new("routes", "cannot be combined with path_routes, domains or private").into());
     }
     let plan = |state: &State, caller: &Caller| {
-        let ((account, record), worker) = (find_worker(state, caller, &target)?, target.name.clone());
+        let (account, record) = find_worker(state, caller, &target)?;
+        let worker = target.name.clone();
         if is_partial && has_level_8(state)? {
             return Ok(CommandBody::ConfigureWorker { account, worker, edit: edit.clone() });
         }
@@ -260,7 +263,8 @@ async fn list(core: Arc<Core>, call: Call, message: v1::ListWorkersRequest) -> R
     let (caller, state) = &core.identify_on_newest(&call).await?;
     let account = resolve::account(state, caller, account.as_ref())?;
     caller.require(GrantScope::Account(account))?;
-    let (workers, runners) = (state.workers(account).map_err(corrupt)?, core.runners.of_account(account));
+    let workers = state.workers(account).map_err(corrupt)?;
+    let runners = core.runners.of_account(account);
     let workers = workers.iter().map(|(name, record)| show_worker(state, &runners, (account, name), record)).collect::<Result<_, _>>()?;
     Ok(v1::ListWorkersReply { workers, limits: Some(show_limits(state, account)?) })
 }

@@ -164,7 +164,8 @@ impl Core {
     /// Rejects a command above the cluster's feature level. `apply` would reject it too, but a node with an older program cannot read it,
     /// and would stop.
     async fn state_at_level_for(&self, body: &CommandBody, modifiers: &[Modifier]) -> Result<State, PublicError> {
-        let (command, needed) = (body.kind().name(), body.kind().level());
+        let command = body.kind().name();
+        let needed = body.kind().level();
         let needed = if modifiers.iter().all(Modifier::is_precondition) { needed } else { needed.max(Modifier::LEVEL) };
         let mut state = self.consensus.local_state();
         if state.feature_level().map_err(error::corrupt)? < needed {

@@ -25,9 +25,11 @@ async fn write_at_the_leader_allocates_little() {
 
     // Background work only adds to a write, so the cheapest of many shows the write alone. The first hundred writes also fill
     // the table of changed records, and a long history costs more, so there are several secrets.
-    let (mut allocations, mut bytes) = (usize::MAX, usize::MAX);
+    let mut allocations = usize::MAX;
+    let mut bytes = usize::MAX;
     for number in 0..160 {
-        let (request, region) = (set(names[usize::from(number) / 20], vec![number; 100]), Region::new(ALLOCATOR));
+        let request = set(names[usize::from(number) / 20], vec![number; 100]);
+        let region = Region::new(ALLOCATOR);
         client.set_value(request).await.unwrap();
         let made = region.change();
         allocations = allocations.min(made.allocations + made.reallocations);

@@ -83,7 +83,8 @@ async fn audit_log_is_listed_by_filters_in_pages_both_ways_and_never_holds_a_val
 
     // Read page by page, in both directions.
     let page = |cursor: &str, oldest_first| v1::ListAuditRequest { cursor: cursor.into(), oldest_first, limit: 2, ..Default::default() };
-    let (mut found, mut cursor) = (Vec::new(), String::new());
+    let mut found = Vec::new();
+    let mut cursor = String::new();
     loop {
         let reply = operator.list_audit(page(&cursor, false)).await.unwrap();
         assert!(reply.entries.len() <= 2);
@@ -418,7 +419,8 @@ async fn audit_log_over_rest_has_the_shapes_of_both_forms() {
     assert_eq!(copied["action"]["type"], "create");
 
     // Read page by page, with either form of the cursor.
-    let (mut paged, mut cursor) = (Vec::new(), String::new());
+    let mut paged = Vec::new();
+    let mut cursor = String::new();
     loop {
         let page = rest.get(&format!("{v2}&limit=2&cursor={cursor}")).await;
         paged.extend(page.result().as_array().unwrap().clone());
@@ -487,7 +489,8 @@ async fn heavy_events_far_apart_are_all_found_by_who_stops_at_an_empty_page() {
     // Each rejected deletion names a thousand secrets in its entry. Together they exceed the 4 MiB that one search reads. They go directly
     // into the log, not through the API.
     let log = fixture.log().await;
-    let (account, store) = (store.account_id.parse().unwrap(), store.id.parse().unwrap());
+    let account = store.account_id.parse().unwrap();
+    let store = store.id.parse().unwrap();
     let secrets: Vec<types::SecretId> = made.iter().map(|secret| secret.id.parse().unwrap()).collect();
     let deletion = CommandBody::DeleteSecrets { account, store, secrets, force: false };
     for _ in 0..(4 << 20) / (SECRETS * 16) + 1 {
@@ -506,7 +509,8 @@ async fn heavy_events_far_apart_are_all_found_by_who_stops_at_an_empty_page() {
     let created = "action_type=create&resource_type=store&limit=1";
     for direction in ["desc", "asc"] {
         // Page through the events as Cloudflare's libraries do.
-        let (mut found, mut cursor) = (Vec::new(), String::new());
+        let mut found = Vec::new();
+        let mut cursor = String::new();
         loop {
             let query = format!("since=2020-01-01&before=2100-01-01&direction={direction}&{created}&cursor={cursor}");
             let page = rest.get(&format!("{account}/logs/audit?{query}")).await;

@@ -20,7 +20,8 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 /// Registers the edges 2 to `last`. They share an envelope key, and never connect.
 async fn register_edges(cluster: &Cluster, last: u64) {
-    let (log, envelope_key) = (cluster.fixture(1).log().await, NodeKeyPair::generate(&OsEntropy).unwrap().public().encode());
+    let log = cluster.fixture(1).log().await;
+    let envelope_key = NodeKeyPair::generate(&OsEntropy).unwrap().public().encode();
     let register = |number: u64| {
         let node = NewNode {
             id: NodeId::new(number),
@@ -93,9 +94,11 @@ async fn share_one_epoch(last: u64) {
 
     let node = cluster.start(1).await;
     node.ready().await;
-    let (client, clock) = (cluster.client(&[1]), RealClock::new());
+    let client = cluster.client(&[1]);
+    let clock = RealClock::new();
     let_pass(&cluster, MINUTE * 51, Duration::ZERO);
-    let (mut slowest_write, mut writes) = (Duration::ZERO, 0_u32);
+    let mut slowest_write = Duration::ZERO;
+    let mut writes = 0_u32;
     while find_active_epoch(&client).await.epoch == 1 {
         let began = clock.monotonic();
         assert!(began < MINUTE * 9, "the epoch is overdue");
@@ -117,7 +120,8 @@ async fn share_one_epoch(last: u64) {
     assert_eq!(list_exposed(&client, "edge-2").await, ["BEFORE", "MEANWHILE"]);
     node.stop().await;
 
-    let (state, domain) = (cluster.state().await, KeyDomain::global());
+    let state = cluster.state().await;
+    let domain = KeyDomain::global();
     let has_envelope = |node| state.envelope(&domain, KekEpoch::new(2), EnvelopeHolder::Node(NodeId::new(node))).unwrap().is_some();
     assert_eq!(state.active_kek_epoch(&domain).unwrap().unwrap().n, KekEpoch::new(2));
     assert_eq!((1..=last).filter(|node| !has_envelope(*node)).collect::<Vec<_>>(), [2, 3]);
@@ -130,7 +134,8 @@ async fn epoch_of_a_departure_does_not_put_off_the_scheduled_reseal() {
     let node = cluster.start(1).await;
     node.ready().await;
     let client = node.operator();
-    let (kek_every_ms, reseal_after_rotation) = (Some(24 * 60 * 60_000), Some(true));
+    let kek_every_ms = Some(24 * 60 * 60_000);
+    let reseal_after_rotation = Some(true);
     client.change_key_settings(v1::ChangeKeySettingsRequest { kek_every_ms, reseal_after_rotation, ..Default::default() }).await.unwrap();
     let read_rotation = async || client.key_status(v1::KeyStatusRequest::default()).await.unwrap().rotation.unwrap();
     until("edge-2 has its envelope", async || (find_active_epoch(&client).await.nodes == 3).then_some(())).await;

@@ -41,7 +41,8 @@ async fn tokens_near_expiry_are_findings_and_the_last_administrator_is_a_fault()
     assert_eq!(list_cases(&first, FindingKind::TokenExpires).await, [""; 0]);
     node.stop().await;
 
-    let (node, left) = (fixture.start().await, Arc::new(AtomicU64::new(0)));
+    let node = fixture.start().await;
+    let left = Arc::new(AtomicU64::new(0));
     let ana = Client::new(reaching(&fixture.pki, [node.control.address().to_string()], &token).expiry_seen(left.clone())).unwrap();
     let cases = list_cases(&ana, FindingKind::TokenExpires).await;
     assert!(
@@ -59,7 +60,9 @@ async fn tokens_near_expiry_are_findings_and_the_last_administrator_is_a_fault()
 async fn files_that_defeat_a_keeper_are_findings_and_retiring_the_root_key_replaces_the_kek() {
     let fixture = Fixture::new();
     let mut config = fixture.config();
-    let (key, join, operator) = (fixture.at("keeper.key"), fixture.at("join.token"), fixture.data().join("operator.token"));
+    let key = fixture.at("keeper.key");
+    let join = fixture.at("join.token");
+    let operator = fixture.data().join("operator.token");
     for file in [&key, &join, &operator] {
         runtime::write_secret_file(file, &[7; 32]).unwrap();
     }

@@ -104,7 +104,8 @@ impl Operator<'_> {
     }
 
     async fn exposure(&self, node: &str) -> Vec<v1::ExposedSecret> {
-        let (mut all, mut token) = (Vec::new(), String::new());
+        let mut all = Vec::new();
+        let mut token = String::new();
         loop {
             // Read one entry a page.
             let page = Some(v1::Page { size: 1, token });
@@ -351,7 +352,8 @@ async fn revoked_node_does_not_come_back_by_the_token_that_it_had_come_by() {
 async fn node_is_revoked_where_as_many_key_epochs_are_open_as_can_be() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
-    let (operator, client) = (Operator(&node), node.operator());
+    let operator = Operator(&node);
+    let client = node.operator();
     with_store(&client).await;
     client.create_secrets(create(vec![item("OLD", "v1")])).await.unwrap();
     for name in ["edge-1", "edge-2"] {
@@ -360,7 +362,8 @@ async fn node_is_revoked_where_as_many_key_epochs_are_open_as_can_be() {
     operator.revoke("edge-1").await.unwrap();
     node.stop().await;
 
-    let (log, domain) = (fixture.log().await, KeyDomain::global());
+    let log = fixture.log().await;
+    let domain = KeyDomain::global();
     for number in 3..=state::limits::OPEN_EPOCHS_MAX as u32 {
         let announced = KekStep::Announce { commitment: [1; 32], envelopes: Vec::new() };
         for step in [announced, KekStep::Retire] {
@@ -394,7 +397,8 @@ async fn holder_of_the_recovery_key_gets_in_when_no_token_does_and_nobody_else()
     let fixture = Fixture::new();
     let recovery = fixture.write_bootstrap([7; 32]);
     let node = fixture.start().await;
-    let (entropy, now) = (runtime::OsEntropy, runtime::RealClock::new().wall());
+    let entropy = runtime::OsEntropy;
+    let now = runtime::RealClock::new().wall();
     let token = seal::OperatorToken::generate(&entropy);
     let statement = state::AccessStatement {
         token: types::TokenId::from_bytes(entropy.id()),
@@ -437,7 +441,8 @@ async fn new_edge_takes_the_name_of_a_silent_one_only_if_it_asks_and_is_alike() 
     cluster.register_edges(&[2]).await;
     let node = cluster.start(1).await;
     node.ready().await;
-    let (operator, newcomer) = (Operator(&node), Newcomer::new());
+    let operator = Operator(&node);
+    let newcomer = Newcomer::new();
     let labels = [("zone".to_owned(), "other".to_owned())].into();
     let (_, unlike) = operator.token(v1::CreateJoinTokenRequest { role: v1::NodeRole::Edge.into(), labels, ..Default::default() }).await;
     let token = operator.edge_token().await;
@@ -464,8 +469,12 @@ async fn pod_takes_the_name_of_a_silent_edge_that_was_labelled() {
     cluster.register_edges(&[2]).await;
     let node = cluster.start(1).await;
     node.ready().await;
-    let (client, signer) = (node.operator(), LocalIssuer::es256("one").unwrap());
-    let (name, url, preset, keys_json) = ("pods".into(), URL.into(), "kubernetes".into(), signer.keys_json());
+    let client = node.operator();
+    let signer = LocalIssuer::es256("one").unwrap();
+    let name = "pods".into();
+    let url = URL.into();
+    let preset = "kubernetes".into();
+    let keys_json = signer.keys_json();
     client.create_issuer(v1::CreateIssuerRequest { name, url, preset, keys_json, ..Default::default() }).await.unwrap();
     let claims = vec![v1::Claim { name: "sub".into(), value: "edge".into() }];
     let gives = Some(v1::rule::Gives::Admission(v1::AdmissionRule::default()));
@@ -480,7 +489,8 @@ async fn pod_takes_the_name_of_a_silent_edge_that_was_labelled() {
         "kubernetes.io": {"node": {"name": "edge.2", "uid": "new"}},
     });
     let unused = Operator(&node).edge_token().await;
-    let (pod_token, role) = (signer.sign(&claims).unwrap(), EnrolledRole::Edge.into());
+    let pod_token = signer.sign(&claims).unwrap();
+    let role = EnrolledRole::Edge.into();
     let request = internal::JoinRequest { token: Vec::new(), pod_token, role, ..Newcomer::new().request(&unused, "any") };
     assert_eq!(join(&node, request.clone()).await.map(drop).map_err(|error| error.kind), Err(ErrorKind::Busy));
     cluster.set_clock(1, LATER.as_millis() as i64);

@@ -59,9 +59,12 @@ impl Provider {
     }
 
     async fn start_behind_tls(files: &TlsFiles) -> Arc<Self> {
-        let (front, back) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
-        let (url, plain) = (format!("https://{}", front.local_addr().unwrap()), back.local_addr().unwrap());
-        let (chain, key) = (vec![CertificateDer::from_pem_file(&files.cert).unwrap()], PrivateKeyDer::from_pem_file(&files.key).unwrap());
+        let front = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let back = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("https://{}", front.local_addr().unwrap());
+        let plain = back.local_addr().unwrap();
+        let chain = vec![CertificateDer::from_pem_file(&files.cert).unwrap()];
+        let key = PrivateKeyDer::from_pem_file(&files.key).unwrap();
         let config = ServerConfig::builder_with_provider(runtime::tls::provider()).with_safe_default_protocol_versions().unwrap();
         let acceptor = TlsAcceptor::from(Arc::new(config.with_no_client_auth().with_single_cert(chain, key).unwrap()));
         tokio::spawn(async move {
@@ -78,7 +81,8 @@ impl Provider {
         let at = |path: &str| format!("{url}/{path}");
         let discovery = json!({"issuer": url, "jwks_uri": at("keys"), "authorization_endpoint": at("ask"), "token_endpoint": at("token")});
         let provider = Arc::new(Self { url, ..Self::default() });
-        let (for_keys, for_codes) = (provider.clone(), provider.clone());
+        let for_keys = provider.clone();
+        let for_codes = provider.clone();
         let routes = Router::new()
             .route("/.well-known/openid-configuration", get(move || async move { discovery.to_string() }))
             .route("/keys", get(move |headers| for_keys.answer_keys(headers)))
@@ -154,9 +158,12 @@ async fn log_in(client: &Client, token: String) -> Result<v1::LoginReply, Client
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pipeline_logs_in_is_audited_and_follows_a_new_key_at_once() {
-    let (fixture, provider) = (Fixture::new(), Provider::start().await);
-    let (node, old) = (fixture.start().await, provider.change_key("old"));
-    let (operator, stranger) = (node.operator(), node.client("nobody"));
+    let fixture = Fixture::new();
+    let provider = Provider::start().await;
+    let node = fixture.start().await;
+    let old = provider.change_key("old");
+    let operator = node.operator();
+    let stranger = node.client("nobody");
     provider.register(&operator, like_github(), "repository_id").await;
 
     let login = log_in(&stranger, provider.sign_job(&old, "42")).await.unwrap();
@@ -181,9 +188,12 @@ async fn pipeline_logs_in_is_audited_and_follows_a_new_key_at_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn next_run_of_a_job_recognises_its_value_and_cannot_guess_that_of_another_writer() {
-    let (fixture, provider) = (Fixture::new(), Provider::start().await);
-    let (node, signer) = (fixture.start().await, provider.change_key("only"));
-    let (operator, stranger) = (node.operator(), node.client("nobody"));
+    let fixture = Fixture::new();
+    let provider = Provider::start().await;
+    let node = fixture.start().await;
+    let signer = provider.change_key("only");
+    let operator = node.operator();
+    let stranger = node.client("nobody");
     provider.register(&operator, like_github(), "repository_id").await;
     operator.create_secrets(create(vec![item("A", "same")])).await.unwrap();
     for _ in 0..2 {
@@ -195,9 +205,12 @@ async fn next_run_of_a_job_recognises_its_value_and_cannot_guess_that_of_another
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn provider_that_is_down_or_slow_leaves_its_last_keys_in_force() {
-    let (fixture, provider) = (Fixture::new(), Provider::start().await);
-    let (node, known) = (fixture.start().await, provider.change_key("known"));
-    let (operator, stranger) = (node.operator(), node.client("nobody"));
+    let fixture = Fixture::new();
+    let provider = Provider::start().await;
+    let node = fixture.start().await;
+    let known = provider.change_key("known");
+    let operator = node.operator();
+    let stranger = node.client("nobody");
     provider.register(&operator, like_github(), "repository_id").await;
 
     *provider.keys.lock() = Keys::Failing;
@@ -219,7 +232,8 @@ async fn provider_that_is_down_or_slow_leaves_its_last_keys_in_force() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_follows_the_keys_without_being_asked_and_the_doctor_shows_a_failure() {
-    let (cluster, provider) = (Cluster::new(1).await, Provider::start().await);
+    let cluster = Cluster::new(1).await;
+    let provider = Provider::start().await;
     let node = cluster.start(1).await;
     node.ready().await;
     let operator = node.operator();
@@ -247,8 +261,10 @@ async fn node_follows_the_keys_without_being_asked_and_the_doctor_shows_a_failur
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn sign_in_ends_only_for_whoever_began_it() {
-    let (fixture, provider) = (Fixture::new(), Provider::start().await);
-    let (node, signer) = (fixture.start().await, provider.change_key("one"));
+    let fixture = Fixture::new();
+    let provider = Provider::start().await;
+    let node = fixture.start().await;
+    let signer = provider.change_key("one");
     let stranger = node.client("nobody");
     provider.register(&node.operator(), v1::CreateIssuerRequest { client_id: "app".into(), ..Default::default() }, "groups").await;
     let id_token = provider.sign(&signer, json!({"sub": "ana", "aud": "app", "groups": ["7", "42"], "nonce": "mine"}));
@@ -271,8 +287,10 @@ async fn sign_in_ends_only_for_whoever_began_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn provider_behind_tls_is_believed_only_with_its_authority() {
     let fixture = Fixture::new();
-    let (node, provider) = (fixture.start().await, Provider::start_behind_tls(&fixture.pki.node(EDGE).unwrap()).await);
-    let (operator, signer) = (node.operator(), provider.change_key("one"));
+    let node = fixture.start().await;
+    let provider = Provider::start_behind_tls(&fixture.pki.node(EDGE).unwrap()).await;
+    let operator = node.operator();
+    let signer = provider.change_key("one");
     let without_authority = v1::CreateIssuerRequest { name: "idp".into(), url: provider.url.clone(), ..like_github() };
     rejected(operator.create_issuer(without_authority).await, ErrorKind::Precondition);
     assert_eq!(provider.count_fetches(), 0);
@@ -284,10 +302,12 @@ async fn provider_behind_tls_is_believed_only_with_its_authority() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn withdrawn_key_is_revoked_although_no_usable_one_follows() {
-    let (cluster, provider) = (Cluster::new(1).await, Provider::start().await);
+    let cluster = Cluster::new(1).await;
+    let provider = Provider::start().await;
     let node = cluster.start(1).await;
     node.ready().await;
-    let (operator, old) = (node.operator(), provider.change_key("old"));
+    let operator = node.operator();
+    let old = provider.change_key("old");
     provider.register(&operator, like_github(), "repository_id").await;
     *provider.keys.lock() = Keys::Served(json!({"keys": [{"kty": "EC", "crv": "P-384", "kid": "new"}]}).to_string());
     cluster.let_pass(1, Duration::from_secs(60));

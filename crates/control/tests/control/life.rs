@@ -27,7 +27,8 @@ async fn restarted_node_is_the_same_cluster_with_the_same_data() {
     let client = node.operator();
     with_store(&client).await;
     let before = client.create_secrets(create(vec![item("A", "one")])).await.unwrap().secrets.remove(0);
-    let (token, was) = (fixture.first_token(), status(&client).await);
+    let token = fixture.first_token();
+    let was = status(&client).await;
     node.stop().await;
 
     let node = fixture.start().await;
@@ -175,7 +176,8 @@ async fn data_key_is_replaced_when_its_uses_are_spent() {
     node.stop().await;
 
     let log = fixture.log().await;
-    let (state, id) = (log.state(), store.id.parse().unwrap());
+    let state = log.state();
+    let id = store.id.parse().unwrap();
     assert_eq!(log.value(&fixture, id, "B", 1), b"b1");
     assert_eq!(log.value(&fixture, id, "D", 1), b"d1");
     for version in 1..=8 {
@@ -330,7 +332,8 @@ async fn values_and_tokens_are_in_no_error_and_no_file() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_of_a_higher_feature_level_is_rejected_as_too_new() {
     let fixture = Fixture::new();
-    let (node, file) = (fixture.start().await, fixture.data().join("level"));
+    let node = fixture.start().await;
+    let file = fixture.data().join("level");
     let expected = format!("{}\n", state::FEATURE_LEVEL_MAX).into_bytes();
     until("the level to be recorded", async || runtime::read_checked_file(&file).ok().filter(|level| *level == expected)).await;
     node.stop().await;

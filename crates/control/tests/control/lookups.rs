@@ -59,7 +59,8 @@ impl Clock for Shared {
     }
 
     fn sleep(&self, duration: Duration) -> BoxFuture<'static, ()> {
-        let (warped, slept) = (self.0.clone(), self.0.real.sleep(duration));
+        let warped = self.0.clone();
+        let slept = self.0.real.sleep(duration);
         Box::pin(async move {
             slept.await;
             while duration == Duration::from_secs(1) && warped.frozen.load(Ordering::SeqCst) {

@@ -75,7 +75,8 @@ async fn address_that_shows_unknown_tokens_is_told_to_wait_and_a_good_token_from
     let operator = node.operator();
     let before = operator.status(v1::ShowStatusRequest {}).await.unwrap().position;
 
-    let (good, bad) = (node.operator(), node.client(&unknown()));
+    let good = node.operator();
+    let bad = node.client(&unknown());
     let mut waits = Vec::new();
     for round in 0..10 * LOGINS {
         // Some tokens are unknown, and some do not even look like tokens.

@@ -254,7 +254,8 @@ async fn value_is_set_only_over_the_version_that_is_expected() {
         let body = json!({"value": value, "expect_version": expect, "comment": value}).to_string();
         rest.send(Method::PATCH, &one, headers, &body).await
     };
-    let (first, again) = (&[("x-stainless-retry-count", "0")], &[("x-stainless-retry-count", "1")]);
+    let first = &[("x-stainless-retry-count", "0")];
+    let again = &[("x-stainless-retry-count", "1")];
     assert_eq!(set("two", 1, first).await.result()["version"], 2);
     assert_eq!(set("two", 1, again).await.result()["version"], 2, "a repetition is told what was done");
     let late = set("three", 1, first).await;
@@ -558,7 +559,8 @@ async fn request_that_comes_again_gets_its_first_answer_and_an_equal_one_is_anot
     let rest = Rest::operator(&fixture, &node);
     let body = json!([new("A")]).to_string();
     let send = |headers: &'static [(&'static str, &'static str)]| rest.send(Method::POST, &secrets, headers, &body);
-    let (first, again) = (&[("x-stainless-retry-count", "0")], &[("x-stainless-retry-count", "1")]);
+    let first = &[("x-stainless-retry-count", "0")];
+    let again = &[("x-stainless-retry-count", "1")];
     let made = send(first).await;
     let id = made.result()[0]["id"].clone();
     assert_eq!(send(again).await.result()[0]["id"], id, "the first answer");
@@ -583,7 +585,8 @@ async fn request_that_comes_again_gets_its_first_answer_and_an_equal_one_is_anot
     let other = rest.send(Method::POST, &secrets, keyed, &json!([new("D")]).to_string()).await;
     assert_eq!(other.error().0, 409, "the key was used for something else");
 
-    let (secret, value) = (format!("{secrets}/C"), |value: &str| json!({ "value": value }).to_string());
+    let secret = format!("{secrets}/C");
+    let value = |value: &str| json!({ "value": value }).to_string();
     let keyed: &[(&str, &str)] = &[("idempotency-key", "order 18")];
     let set = rest.send(Method::PATCH, &secret, keyed, &value("two")).await;
     rest.send(Method::PATCH, &secret, &[], &value("three")).await.result();

@@ -193,9 +193,11 @@ async fn register_edge(cluster: &Cluster, id: u64, name: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retry_of_every_change_matches_the_first_response_after_writes_deletion_and_recreation() {
-    let (cluster, sent) = (Cluster::new(1).await, &mut Vec::new());
+    let cluster = Cluster::new(1).await;
+    let sent = &mut Vec::new();
     cluster.register_edges(&[8, 9]).await;
-    let (node, client) = (cluster.start(1).await, &cluster.client(&[1]));
+    let node = cluster.start(1).await;
+    let client = &cluster.client(&[1]);
     send!(client, sent, create_account, CreateAccountRequest { name: ACCOUNT });
     // The second round uses the names of the first for new objects.
     for backup in ["first", "second"] {
@@ -222,7 +224,8 @@ async fn retry_of_every_change_matches_the_first_response_after_writes_deletion_
 #[tokio::test(flavor = "multi_thread")]
 async fn retry_at_level_8_names_no_later_version_and_no_later_secret() {
     let cluster = Cluster::at_level(1, FeatureLevel::new(8)).await;
-    let (_node, client) = (cluster.start(1).await, cluster.client(&[1]));
+    let _node = cluster.start(1).await;
+    let client = cluster.client(&[1]);
     with_store(&client).await;
     let first = v1::CreateSecretsRequest { request_id: "1".repeat(32), ..create(vec![item("A", "mine")]) };
     let same = v1::SetValueRequest { request_id: "2".repeat(32), ..set("A", "mine") };
@@ -242,7 +245,8 @@ async fn retry_at_level_8_names_no_later_version_and_no_later_secret() {
 async fn retry_over_rest_matches_the_first_response() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
-    let (client, rest) = (node.operator(), Rest::operator(&fixture, &node));
+    let client = node.operator();
+    let rest = Rest::operator(&fixture, &node);
     let secrets = format!("/accounts/{}/secrets_store/stores/default/secrets", with_store(&client).await.account_id);
     let changes = [
         (Method::POST, "", json!({"name": "A", "value": "1"})),

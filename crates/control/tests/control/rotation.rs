@@ -72,7 +72,8 @@ async fn reseal_counts_a_corrupt_value_and_keeps_it_with_its_data_key() {
     // The seal binds a value to its id, so this one does not open.
     let sealed = SealedValue::from_bytes(good.sealed.as_bytes().to_vec()).unwrap();
     let value = SealedInput { value_id: ValueId::from_bytes([9; 16]), dek: good.dek, domain: KeyDomain::global(), sealed };
-    let (account, stage) = (record.account, Stage::Candidate);
+    let account = record.account;
+    let stage = Stage::Candidate;
     let body = CommandBody::SetValue { account, store, secret: id, value, expect: None, stage, scopes: None, comment: None, new_dek: None };
     log.propose(fixture.first_operator(), body).await;
     log.close().await;

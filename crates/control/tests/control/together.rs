@@ -55,7 +55,8 @@ async fn writer_who_may_not_read_cannot_guess_values_by_setting_several() {
     fixture.start().await.stop().await;
     let [token] = fixture.operators([vec![state::Grant { role: state::Role::Admin, scope: state::GrantScope::Cluster }]]).await;
     let node = fixture.start().await;
-    let (reader, writer) = (node.operator(), node.client(&token));
+    let reader = node.operator();
+    let writer = node.client(&token);
     with_store(&reader).await;
     reader.create_secrets(create(vec![item("CERT", "c1"), item("KEY", "k1")])).await.unwrap();
 

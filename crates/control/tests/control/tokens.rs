@@ -20,7 +20,8 @@ async fn token_is_revoked_by_name_where_only_one_has_it() {
     let node = fixture.start().await;
     let operator = node.operator();
     with_store(&operator).await;
-    let (first, second) = (make(&operator, "ci", "reporter", ACCOUNT).await, make(&operator, "ci", "reporter", ACCOUNT).await);
+    let first = make(&operator, "ci", "reporter", ACCOUNT).await;
+    let second = make(&operator, "ci", "reporter", ACCOUNT).await;
     let ambiguous = rejected(operator.revoke_token(revoke("ci")).await, ErrorKind::Precondition);
     assert!(ambiguous.contains(&first.token_id) && ambiguous.contains(&second.token_id), "{ambiguous}");
     operator.revoke_token(revoke(&first.token_id)).await.unwrap();

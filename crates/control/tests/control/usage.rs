@@ -39,7 +39,8 @@ async fn usage_and_previews_follow_bindings_and_scopes_for_those_who_see_the_sto
     let client = node.operator();
     bind_consumers(&client).await;
 
-    let (mut uses, mut token) = (Vec::new(), String::new());
+    let mut uses = Vec::new();
+    let mut token = String::new();
     for is_last in [false, false, true] {
         let reply = client.list_usage(v1::ListUsageRequest { secret: secret("OWN"), page: page(1, token) }).await.unwrap();
         uses.extend(reply.uses.iter().map(|used| format!("{} {} {} {}", used.consumer_name, used.via_store, used.scope, used.allowed)));

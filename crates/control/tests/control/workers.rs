@@ -116,7 +116,8 @@ async fn rejections_have_the_codes_that_wrangler_knows_and_write_nothing() {
     let fixture = Fixture::new();
     let node = fixture.start().await;
     let account = format!("/accounts/{}", with_store(&node.operator()).await.account_id);
-    let (rest, worker) = (Rest::operator(&fixture, &node), format!("{account}/workers/scripts/web"));
+    let rest = Rest::operator(&fixture, &node);
+    let worker = format!("{account}/workers/scripts/web");
     let text = json!({"name": "MODE", "type": "plain_text", "text": "on"});
     upload(&rest, &worker, json!({"bindings": [text]}), "first").await.result();
     let first = rest.get(&format!("{worker}/versions")).await.result()["items"][0]["id"].clone();
@@ -144,7 +145,8 @@ async fn rejections_have_the_codes_that_wrangler_knows_and_write_nothing() {
     assert_eq!(std::fs::read_dir(fixture.data().join("scripts")).unwrap().count(), 1);
     assert_eq!(rest.get(&format!("{account}/secrets_store/stores/worker-secrets/secrets")).await.result().as_array().unwrap().len(), 1);
 
-    let (deployments, back) = (format!("{worker}/deployments"), json!({"versions": [{"version_id": first, "percentage": 100}]}));
+    let deployments = format!("{worker}/deployments");
+    let back = json!({"versions": [{"version_id": first, "percentage": 100}]});
     let changed = rest.post(&deployments, &back).await;
     assert!(changed.error().1 == 10220 && changed.error().2.ends_with("The following secrets have changed: KEY"), "{changed:?}");
     rest.post(&format!("{deployments}?force=true"), &back).await.result();
@@ -179,7 +181,8 @@ async fn worker_of_level_7_keeps_its_secrets_before_and_after_the_level_rises() 
     let node = fixture.node(Control::start(held).await.unwrap());
     node.ready().await;
     let account = format!("/accounts/{}", with_store(&node.operator()).await.account_id);
-    let (rest, worker) = (Rest::operator(&fixture, &node), format!("{account}/workers/scripts/web"));
+    let rest = Rest::operator(&fixture, &node);
+    let worker = format!("{account}/workers/scripts/web");
     let count_secrets = async |rest: &Rest| rest.get(&format!("{account}/secrets_store/quota")).await.result()["secrets"]["usage"].clone();
     for script in ["one", "two", "one"] {
         upload(&rest, &worker, json!({}), script).await.result();
@@ -187,7 +190,8 @@ async fn worker_of_level_7_keeps_its_secrets_before_and_after_the_level_rises() 
     put_secret(&rest, &worker, "$KEY", "v").await.result();
     upload(&rest, &worker, json!({}), "three").await.result();
     assert_eq!((list_secrets(&rest, &worker).await, count_secrets(&rest).await), (vec!["$KEY".to_owned()], 1.into()));
-    let (subdomain, off) = (format!("{worker}/subdomain"), json!({"enabled": false}));
+    let subdomain = format!("{worker}/subdomain");
+    let off = json!({"enabled": false});
     assert_eq!(rest.post(&subdomain, &off).await.result()["enabled"], true, "the answer tells the truth");
     node.stop().await;
 
@@ -208,13 +212,15 @@ async fn write_to_the_store_that_would_not_reach_the_worker_is_rejected() {
     for level in [FeatureLevel::new(8), state::FEATURE_LEVEL_MAX] {
         let cluster = Cluster::at_level(1, level).await;
         let node = cluster.start(1).await;
-        let (client, rest) = (node.operator(), Rest::operator(cluster.fixture(1), &node));
+        let client = node.operator();
+        let rest = Rest::operator(cluster.fixture(1), &node);
         let worker = format!("/accounts/{}/workers/scripts/web", with_store(&client).await.account_id);
         upload(&rest, &worker, json!({}), "code").await.result();
         put_secret(&rest, &worker, "KEY", "first").await.result();
         put_secret(&rest, &worker, "KEY", "second").await.result();
 
-        let (own, store) = ("web--KEY", || store("worker-secrets"));
+        let own = "web--KEY";
+        let store = || store("worker-secrets");
         let secret = |name: &str| Some(v1::SecretRef { account: ACCOUNT.into(), store: "worker-secrets".into(), secret: name.into() });
         let set = |name| v1::SetValueRequest { secret: secret(name), value: b"new".into(), ..Default::default() };
         let create = |name| v1::CreateSecretsRequest { store: store(), secrets: vec![item(name, "v")], ..Default::default() };
@@ -253,7 +259,8 @@ async fn stolen_own_secret_counts_as_exposed_until_no_version_runs_with_it() {
     let cluster = Cluster::new(1).await;
     cluster.register_edges(&[8, 9]).await;
     let node = cluster.start(1).await;
-    let (client, rest) = (node.operator(), Rest::operator(cluster.fixture(1), &node));
+    let client = node.operator();
+    let rest = Rest::operator(cluster.fixture(1), &node);
     let account = with_store(&client).await.account_id;
     let worker = format!("/accounts/{account}/workers/scripts/web");
     let deploy = async |code| upload(&rest, &worker, json!({}), code).await.result()["etag"].as_str().unwrap().to_owned();

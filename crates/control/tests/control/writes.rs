@@ -115,7 +115,9 @@ async fn value_that_is_set_again_makes_no_version_unless_that_would_tell_a_guess
     let writes = state::Grant { role: state::Role::Admin, scope: state::GrantScope::Cluster };
     let [one, other] = fixture.operators([vec![writes], vec![writes]]).await;
     let node = fixture.start().await;
-    let (reader, one, other) = (node.operator(), node.client(&one), node.client(&other));
+    let reader = node.operator();
+    let one = node.client(&one);
+    let other = node.client(&other);
     with_store(&reader).await;
     reader.create_secrets(create(vec![item("A", "one")])).await.unwrap();
     let version = async |client: &client::Client, request| client.set_value(request).await.unwrap().version;
@@ -186,7 +188,8 @@ async fn duplicate_holds_the_value_under_its_own_name_and_seal() {
     node.stop().await;
 
     let log = fixture.log().await;
-    let (id, state) = (default.id.parse().unwrap(), log.state());
+    let id = default.id.parse().unwrap();
+    let state = log.state();
     assert_eq!(log.value(&fixture, id, "B", 1), b"two");
     let sealed = |name: &str, at: usize| {
         let (secret, record) = state.secret_by_name(id, &name.parse().unwrap()).unwrap().unwrap();

@@ -33,9 +33,13 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
 
 pub(crate) async fn send(request: &PageRequest) -> PageResult {
     require("secrets.set_values", request.may_within("secrets.set_values"))?;
-    let (form, entries) = (&request.form, import::parse(request)?);
-    let (kind, name, dry_run) = (form.text("kind"), form.text("name"), !form.has("confirm"));
-    let (consumer, store) = (Some(refer_to_consumer(request, &kind, name.clone())?), request.store_named(&name));
+    let form = &request.form;
+    let entries = import::parse(request)?;
+    let kind = form.text("kind");
+    let name = form.text("name");
+    let dry_run = !form.has("confirm");
+    let consumer = Some(refer_to_consumer(request, &kind, name.clone())?);
+    let store = request.store_named(&name);
     let app = request.call(v1::CreateAppRequest { consumer, dry_run, reuse: form.has("reuse") }).await?;
     if dry_run {
         let ending = html! {

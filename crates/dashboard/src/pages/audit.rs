@@ -79,7 +79,8 @@ async fn fetch_page(request: &PageRequest) -> Result<v1::ListAuditReply, Problem
     let filter = Some(read_filter(request)?);
     let mut page = v1::ListAuditReply { next_cursor: request.query.text("after"), ..Default::default() };
     for _ in 0..CALLS_MAX {
-        let (cursor, limit) = (std::mem::take(&mut page.next_cursor), ROWS - page.entries.len() as u32);
+        let cursor = std::mem::take(&mut page.next_cursor);
+        let limit = ROWS - page.entries.len() as u32;
         let reply = request.call(v1::ListAuditRequest { filter: filter.clone(), oldest_first: false, cursor, limit }).await?;
         // Nodes note each read, also those of these pages. Such notes would bury the changes.
         let is_news = |entry: &v1::AuditEntry| entry.calls.is_empty() || entry.calls.iter().any(|call| !call.refusal.is_empty());

@@ -125,7 +125,8 @@ async fn render_choices(request: &PageRequest, store: &str, search: &str, scope:
 
 pub(crate) async fn add(request: &PageRequest) -> PageResult {
     let form = &request.form;
-    let (store, creates) = (form.text("store"), form.text("target") == "new");
+    let store = form.text("store");
+    let creates = form.text("target") == "new";
     let secret = form.text(if creates { "name" } else { "secret" });
     // Creating and binding are two changes. If only the first one succeeds, the form remembers that, and its next attempt only binds.
     let path = format!("{store}/{secret}");
@@ -175,7 +176,8 @@ async fn check_binding(request: &PageRequest) -> Result<String, Problem> {
 async fn bind(request: &PageRequest, name: String, secret: v1::SecretRef) -> PageResult {
     let request_id = request.form.second_request_id();
     if is_worker(request) && !request.form.has("replace") {
-        let (worker, deploy) = (workers::refer(request), !request.form.has("save_version"));
+        let worker = workers::refer(request);
+        let deploy = !request.form.has("save_version");
         return workers::finish_upload(
             request,
             request.api.call(v1::AddWorkerBindingRequest { worker, name, secret: Some(secret), deploy, request_id }).await,
@@ -190,6 +192,8 @@ async fn bind(request: &PageRequest, name: String, secret: v1::SecretRef) -> Pag
     } else {
         bind_request::Target::Secret(secret)
     };
-    let (consumer, target, replace) = (consumers::refer(request)?, Some(target), request.form.has("replace"));
+    let consumer = consumers::refer(request)?;
+    let target = Some(target);
+    let replace = request.form.has("replace");
     finish(&make_url(request, ""), "bound", request.call(v1::BindRequest { consumer, name, target, request_id, replace }).await?.receipt)
 }

@@ -23,7 +23,8 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
     if all.len() < 2 {
         return page.show(html! { div.card { (ui::empty("Nothing to compare", "Create a second store first.", html! {})) } });
     }
-    let (mut chosen, only_missing) = (["left", "right", "stores"].map(|name| request.query.all(name)).concat(), request.query.has("missing"));
+    let mut chosen = ["left", "right", "stores"].map(|name| request.query.all(name)).concat();
+    let only_missing = request.query.has("missing");
     if chosen.is_empty() {
         chosen.extend(all.iter().take(SHOWN_AT_FIRST).cloned());
     }
@@ -45,7 +46,8 @@ pub(crate) async fn show(request: &PageRequest) -> PageResult {
 }
 
 async fn render_names(request: &PageRequest, stores: &[String], only_missing: bool) -> Result<Markup, Problem> {
-    let (account, skip) = (request.account_id(), request.count_skipped());
+    let account = request.account_id();
+    let skip = request.count_skipped();
     let reply = request.call(v1::CompareManyStoresRequest { account, stores: stores.to_vec(), only_missing, skip, take: ROWS }).await?;
     if reply.total == 0 {
         return Ok(ui::empty("Nothing is missing", "These stores have the same names.", html! {}));

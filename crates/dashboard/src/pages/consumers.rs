@@ -25,7 +25,8 @@ pub(crate) fn name(request: &PageRequest) -> String {
 }
 
 pub(crate) async fn show(request: &PageRequest) -> PageResult {
-    let (consumer, name) = (refer(request)?, name(request));
+    let consumer = refer(request)?;
+    let name = name(request);
     let bindings =
         request.call(v1::ListBindingsRequest { account: request.account_id(), consumer: consumer.clone(), page: request.select_page() }).await?;
     // A role for one store lets its holder see bindings, but not tokens.
@@ -125,13 +126,15 @@ pub(crate) async fn unbind(request: &PageRequest) -> PageResult {
 }
 
 pub(crate) async fn create_token(request: &PageRequest) -> PageResult {
-    let (lifetime_ms, request_id) = (request.form.duration("lifetime")?, request.form.request_id());
+    let lifetime_ms = request.form.duration("lifetime")?;
+    let request_id = request.form.request_id();
     let reply = request.call(v1::CreateConsumerTokenRequest { consumer: refer(request)?, lifetime_ms, request_id }).await?;
     show_outcome(request, "New token", show_token(&reply.token))
 }
 
 pub(crate) async fn revoke_token(request: &PageRequest) -> PageResult {
-    let (token_id, request_id) = (request.form.text("token"), request.form.request_id());
+    let token_id = request.form.text("token");
+    let request_id = request.form.request_id();
     let reply = request.call(v1::RevokeConsumerTokenRequest { consumer: refer(request)?, token_id, request_id }).await?;
     finish(&make_url(request, ""), "revoked", reply.receipt)
 }

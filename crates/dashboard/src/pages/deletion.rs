@@ -49,7 +49,8 @@ pub(super) fn describe_retention(preview: &v1::PreviewDeleteReply) -> Markup {
 }
 
 pub(crate) async fn delete(request: &PageRequest) -> PageResult {
-    let (form, name) = (&request.form, request.secret().secret);
+    let form = &request.form;
+    let name = request.secret().secret;
     if form.text("name") != name {
         return Err(Problem::invalid("name", "That is not the name of this secret. Nothing was deleted."));
     }
@@ -59,7 +60,8 @@ pub(crate) async fn delete(request: &PageRequest) -> PageResult {
 }
 
 pub(super) async fn delete_as_previewed(request: &PageRequest, secrets: Vec<String>) -> Result<v1::DeleteSecretsReply, Problem> {
-    let (tag, request_id) = (request.form.number("seen")?.unwrap_or(0), request.form.request_id());
+    let tag = request.form.number("seen")?.unwrap_or(0);
+    let request_id = request.form.request_id();
     let deleted = request.api.call(v1::DeleteAsPreviewedRequest { store: Some(request.store()), secrets, tag, request_id }).await;
     deleted.map_err(|error| match error.reason.as_str() {
         "lost_access_not_expected" => {
@@ -76,7 +78,9 @@ pub(crate) async fn undelete(request: &PageRequest) -> PageResult {
 
 pub(crate) async fn destroy(request: &PageRequest) -> PageResult {
     let form = &request.form;
-    let (version, force, request_id) = (form.number("version")?.unwrap_or(0), form.has("force"), form.request_id());
+    let version = form.number("version")?.unwrap_or(0);
+    let force = form.has("force");
+    let request_id = form.request_id();
     let destroyed = request.api.call(v1::DestroySecretRequest { secret: request.secret_in_form(), version, request_id, force }).await;
     let reply = destroyed.map_err(|error| match error.reason.as_str() {
         "secret_in_use" => Problem::from(error).with_offer(checkbox("Destroy it anyway", "force", "yes", false)),

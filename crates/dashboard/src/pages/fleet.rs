@@ -43,7 +43,9 @@ fn frame(request: &PageRequest, is_keys: bool) -> (Page<'_>, Markup) {
 }
 
 async fn fetch_nodes(request: &PageRequest) -> Result<(Vec<v1::FleetNode>, Option<v1::Position>), Problem> {
-    let (mut nodes, mut newest, mut page) = (Vec::new(), None, super::whole_page());
+    let mut nodes = Vec::new();
+    let mut newest = None;
+    let mut page = super::whole_page();
     while let Some(v1::Page { size, .. }) = page {
         let reply = request.call(v1::ListFleetRequest { page }).await?;
         nodes.extend(reply.nodes);
@@ -156,7 +158,8 @@ fn render_wall(nodes: &[v1::FleetNode], newest: Option<v1::Position>) -> Markup 
             ui::with_code("Services read secrets from edges. To add one, create a join token with `cinnabar node token create edge`.");
         return html! { div.card { (ui::empty("No edges yet", advice, html! {})) } };
     }
-    let (live, all) = (edges.iter().filter(|edge| judge(edge).0 == Tone::Good).count() as u64, edges.len() as u64);
+    let live = edges.iter().filter(|edge| judge(edge).0 == Tone::Good).count() as u64;
+    let all = edges.len() as u64;
     let relays: Vec<_> = nodes.iter().filter(|node| node.role() == NodeRole::Relay).collect();
     let live_relays = relays.iter().filter(|relay| judge(relay).0 == Tone::Good).count() as u64;
     let silent = edges.iter().filter(|edge| judge(edge).0 == Tone::Bad).count() as u64;
@@ -238,8 +241,9 @@ fn render_findings(diagnosis: &v1::DiagnoseReply) -> Markup {
 
 pub(crate) async fn show_keys(request: &PageRequest) -> PageResult {
     let status = request.call(v1::KeyStatusRequest::default()).await?;
-    let (rotation, root, keepers) =
-        (status.rotation.unwrap_or_default(), status.root.unwrap_or_default(), status.keepers.unwrap_or_default());
+    let rotation = status.rotation.unwrap_or_default();
+    let root = status.root.unwrap_or_default();
+    let keepers = status.keepers.unwrap_or_default();
     let epochs = html! {
         @for domain in &status.domains {
             @for epoch in &domain.epochs {

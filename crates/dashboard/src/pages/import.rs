@@ -49,7 +49,8 @@ pub(super) fn render_fields(offers_update: bool) -> Markup {
 }
 
 pub(crate) async fn show(request: &PageRequest) -> PageResult {
-    let (store, fields) = (request.call(v1::ShowStoreRequest { store: Some(request.store()) }).await?, render_fields(true));
+    let store = request.call(v1::ShowStoreRequest { store: Some(request.store()) }).await?;
+    let fields = render_fields(true);
     let form = Form::in_account(request, request.store_url("/import"), &format!("secret import {} {{file}}{OPTIONS}", store.name));
     let lead = html! { "You can preview the names first. The import is atomic." };
     Page::in_store(request, "Import").lead(lead).show(form.card(fields, html! { button { "Preview" } }, &request.store_url("")))
@@ -73,7 +74,8 @@ pub(super) fn render_confirm(label: &str) -> Markup {
 }
 
 pub(super) fn parse(request: &PageRequest) -> Result<Vec<Entry>, Problem> {
-    let (text, format) = (read_text_or_file(&request.form)?, request.form.text("format"));
+    let text = read_text_or_file(&request.form)?;
+    let format = request.form.text("format");
     let form = FORMATS.iter().find(|(key, ..)| *key == format).and_then(|(.., form)| *form);
     let entries = import_file::parse(&text, ReadOptions { form, skip_empty: request.form.has("skip_empty") }).map_err(|faults| {
         let message = locked::explain_locked_file(&text).unwrap_or_else(|| "The input is invalid. Nothing was imported.".to_owned());
@@ -106,7 +108,8 @@ pub(super) async fn preview(request: &PageRequest, store: Option<v1::StoreRef>, 
     let updates = request.form.has("update");
     let written = entries.len() - if updates { 0 } else { existing.len() };
     let longest = entries.iter().filter(|entry| updates || !existing.contains_key(&entry.name)).map(|entry| entry.value.len()).max();
-    let (excess, plain) = (find_excess(request, entries.len() - existing.len(), longest.unwrap_or(0)).await?, request.form.all("plain"));
+    let excess = find_excess(request, entries.len() - existing.len(), longest.unwrap_or(0)).await?;
+    let plain = request.form.all("plain");
     let mut lost = BTreeMap::new();
     for entry in entries.iter().filter(|entry| updates && existing.contains_key(&entry.name)) {
         lost.insert(&entry.name, count_lost_bindings(request, entry).await?);
@@ -188,7 +191,8 @@ pub(super) async fn write(request: &PageRequest, store: v1::StoreRef, entries: V
         let scopes = scopes.map(|scopes| if scopes.is_empty() { vec![wire::parse::SCOPES_NONE.to_owned()] } else { scopes });
         match seen.get(name.as_str()) {
             None => {
-                let (scopes, comment) = (scopes.unwrap_or_default(), comment.unwrap_or_default());
+                let scopes = scopes.unwrap_or_default();
+                let comment = comment.unwrap_or_default();
                 message.create.push(v1::NewSecret { name, value: value.to_vec(), scopes, comment });
             }
             Some(&(id, version)) if request.form.has("update") => {

@@ -122,7 +122,8 @@ fn render_client_fields(redirect_uri: &str) -> Markup {
 }
 
 fn render_edit(request: &PageRequest, issuer: &v1::Issuer) -> Markup {
-    let (matching, userinfo) = (if issuer.all_rules { "all" } else { "first" }, if issuer.userinfo { "on" } else { "off" });
+    let matching = if issuer.all_rules { "all" } else { "first" };
+    let userinfo = if issuer.userinfo { "on" } else { "off" };
     let fields = html! {
         (render_client_fields(&issuer.redirect_uri))
         div.pair {
@@ -218,7 +219,8 @@ pub(crate) async fn delete(request: &PageRequest) -> PageResult {
 }
 
 pub(crate) async fn create_rule(request: &PageRequest) -> PageResult {
-    let (form, lines) = (&request.form, request.form.text("claims"));
+    let form = &request.form;
+    let lines = request.form.text("claims");
     let claims: Result<Vec<_>, _> = lines.lines().map(str::trim).filter(|line| !line.is_empty()).map(read_claim).collect();
     let claims = claims.map_err(|advice| Problem::invalid("claims", format!("{}.", ui::capitalise(advice))))?;
     let gives = Some(read_result(form)?);

@@ -144,7 +144,8 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
 /// Finds the member among those of the role's account, and then among those of the cluster. A new member's home is the cluster, or the
 /// role's account if the visitor administers only accounts.
 pub(crate) async fn grant(request: &PageRequest) -> PageResult {
-    let (form, role) = (&request.form, read_role(&request.form));
+    let form = &request.form;
+    let role = read_role(&request.form);
     let at = |home: &str| Some(v1::MemberRef { account: home.to_owned(), name: form.text("member") });
     let usual_home = if request.who.all_accounts { "" } else { &role.account };
     for member in [at(&role.account), at(usual_home)] {

@@ -103,7 +103,9 @@ pub(crate) async fn render_card(request: &PageRequest, secret_id: &str) -> Resul
 pub(crate) async fn steer(request: &PageRequest) -> PageResult {
     let form = &request.form;
     let action = ACTIONS.iter().find(|(_, word, _)| *word == form.text("step")).map_or(RolloutAction::Unspecified, |(action, ..)| *action);
-    let (secret, reason, request_id) = (request.secret_in_form(), form.text("reason"), form.request_id());
+    let secret = request.secret_in_form();
+    let reason = form.text("reason");
+    let request_id = form.request_id();
     // The visitor has judged the rollout on the page, and must not promote a value that was written since.
     let id = form.text("rollout").parse::<types::Position>().ok().map(v1::Position::from);
     let reply = request.call(v1::SteerRolloutRequest { secret, action: action.into(), reason, request_id, id }).await?;

@@ -10,7 +10,8 @@ use crate::{
 };
 
 pub(crate) async fn show(request: &PageRequest) -> PageResult {
-    let (search, store) = (request.query.text("search"), Some(request.store_named("")));
+    let search = request.query.text("search");
+    let store = Some(request.store_named(""));
     let filter = Some(v1::SecretFilter { search: search.clone(), unused_for_ms: None });
     let found =
         request.call(v1::BrowseSecretsRequest { store, skip: request.count_skipped(), take: ROWS, filter, ..Default::default() }).await?;

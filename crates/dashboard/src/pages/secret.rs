@@ -188,13 +188,17 @@ pub(crate) fn render_usage(request: &PageRequest, usage: &v1::ListUsageReply, re
 
 pub(crate) async fn duplicate(request: &PageRequest) -> PageResult {
     let form = &request.form;
-    let (name, scopes, comment, request_id) = (form.text("name"), read_scopes(form), form.text("comment"), form.request_id());
+    let name = form.text("name");
+    let scopes = read_scopes(form);
+    let comment = form.text("comment");
+    let request_id = form.request_id();
     let reply = request.call(v1::DuplicateSecretRequest { source: request.secret_in_form(), name, scopes, comment, request_id }).await?;
     finish(&request.url_of_secret(&request.store().store, &reply.secret.unwrap_or_default().name), "duplicated", None)
 }
 
 pub(crate) async fn roll_back(request: &PageRequest) -> PageResult {
-    let (version, request_id) = (request.form.required_number("version")?, request.form.request_id());
+    let version = request.form.required_number("version")?;
+    let request_id = request.form.request_id();
     request
         .call(v1::MovePointerRequest { secret: request.secret_in_form(), r#move: v1::PointerMove::Rollback.into(), version, request_id })
         .await?;

@@ -44,7 +44,9 @@ pub(crate) async fn show_create(request: &PageRequest) -> PageResult {
 pub(crate) async fn create_in(request: &PageRequest, store: v1::StoreRef, scopes: Vec<String>) -> Result<Option<v1::Receipt>, Problem> {
     let form = &request.form;
     let secret = v1::NewSecret { name: form.text("name"), value: read_value(form)?, scopes, comment: form.text("comment") };
-    let (store, names, request_id) = (Some(store), vec![secret.name.clone()], form.request_id());
+    let store = Some(store);
+    let names = vec![secret.name.clone()];
+    let request_id = form.request_id();
     let created = if form.has("plain") {
         request
             .call(v1::SetValuesRequest { store, create: vec![secret], request_id, ..Default::default() }.with_plain(names))
@@ -105,8 +107,11 @@ pub(crate) async fn show_value(request: &PageRequest) -> PageResult {
 }
 
 pub(crate) async fn set_value(request: &PageRequest) -> PageResult {
-    let (secret, form) = (request.secret_in_form(), &request.form);
-    let (value, expect_version, request_id) = (read_value(form)?, form.number("expect_version")?, form.request_id());
+    let secret = request.secret_in_form();
+    let form = &request.form;
+    let value = read_value(form)?;
+    let expect_version = form.number("expect_version")?;
+    let request_id = form.request_id();
     let (plan, stage) = read_plan(form)?;
     let message =
         v1::SetValueRequest { secret: secret.clone(), value, expect_version, request_id, plan, stage: stage.into(), ..Default::default() };
@@ -182,7 +187,8 @@ pub(crate) async fn edit(request: &PageRequest) -> PageResult {
     if edits.is_empty() {
         return finish(&request.secret_url(""), "", None);
     }
-    let (tag, request_id) = (request.form.number("cut_off")?.unwrap_or(0), request.form.request_id());
+    let tag = request.form.number("cut_off")?.unwrap_or(0);
+    let request_id = request.form.request_id();
     match request.api.call(v1::ChangeAsPreviewedRequest { secret: secret.clone(), edits: edits.clone(), tag, request_id }).await {
         Err(error) if error.reason == "lost_access_not_expected" => {
             let lost = request.call(v1::PreviewSecretChangeRequest { secret, edits }).await?;
@@ -220,7 +226,8 @@ fn list_edits(form: &Fields) -> Result<Vec<Edit>, Problem> {
 
 fn list_scope_edits(form: &Fields) -> Vec<Edit> {
     let old: Vec<_> = form.text("old_scopes").split_terminator(',').map(str::to_owned).collect();
-    let (followed, follows) = (old == [SCOPES_OF_STORE], form.text("scoping") != "own");
+    let followed = old == [SCOPES_OF_STORE];
+    let follows = form.text("scoping") != "own";
     if followed || follows {
         return (followed != follows).then(|| Edit::Scopes(v1::ScopeList { scopes: read_scopes(form) })).into_iter().collect();
     }

@@ -52,7 +52,8 @@ impl View {
 }
 
 pub(crate) async fn list(request: &PageRequest) -> PageResult {
-    let (view, search) = (View::from_query(request)?, request.query.text("search"));
+    let view = View::from_query(request)?;
+    let search = request.query.text("search");
     let unused_for_ms = if let View::Unused { days } = view { Some(days * DAY_MS) } else { None };
     let message = v1::BrowseSecretsRequest {
         store: Some(request.store()),

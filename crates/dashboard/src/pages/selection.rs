@@ -67,7 +67,8 @@ fn show_form(request: &PageRequest, verb: &str, form: Form, (ids, names): (Vec<S
 
 pub(crate) async fn show_copy(request: &PageRequest) -> PageResult {
     require("secrets.copy_across", may_copy(request))?;
-    let (source, stores) = (request.store().store, stores::fetch_all(request).await?);
+    let source = request.store().store;
+    let stores = stores::fetch_all(request).await?;
     let fields = html! {
         (select("To", "target", stores.iter().filter(|store| store.name != source).map(|store| (&store.name, &store.name)), ""))
         p.hint { "Services that are bound to that store can then read the values. Names that it already has are skipped." }
@@ -77,13 +78,16 @@ pub(crate) async fn show_copy(request: &PageRequest) -> PageResult {
 }
 
 pub(crate) async fn copy(request: &PageRequest) -> PageResult {
-    let (form, target) = (&request.form, request.form.text("target"));
+    let form = &request.form;
+    let target = request.form.text("target");
     let next = if form.has("back") {
         request.other_url_with(&request.account_url("/compare"), &[])
     } else {
         request.account_url(&format!("/stores/{}", encode(&target)))
     };
-    let (source, secrets, request_id) = (Some(request.store_named(&form.text("source"))), form.all("secrets"), form.request_id());
+    let source = Some(request.store_named(&form.text("source")));
+    let secrets = form.all("secrets");
+    let request_id = form.request_id();
     let reply =
         request.call(v1::CopySecretsRequest { source, target, secrets, only_missing: true, request_id, ..Default::default() }).await?;
     finish(&next, if reply.secrets.len() < form.all("secrets").len() { "copied-some" } else { "copied" }, reply.receipt)

@@ -94,7 +94,8 @@ async fn list_bound(request: &PageRequest) -> PageResult {
 }
 
 pub(crate) async fn create(request: &PageRequest) -> PageResult {
-    let (kind, name) = (request.form.text("kind"), request.form.text("name"));
+    let kind = request.form.text("kind");
+    let name = request.form.text("name");
     let consumer = Some(refer_to_consumer(request, &kind, name.clone())?);
     request.call(v1::CreateConsumerRequest { consumer, request_id: request.form.request_id() }).await?;
     finish(&request.account_url(&format!("/consumers/{}/{}", encode(&kind), encode(&name))), "service-created", None)

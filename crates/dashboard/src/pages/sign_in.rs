@@ -112,7 +112,8 @@ async fn complete_attempt(site: &Site, head: &Parts) -> PageResult {
     let reject = |error: SignInError| Problem::new(ErrorKind::Unauthenticated, format!("{}.", ui::capitalise(&error.to_string())));
     let mut kept = site.read_cookie(&head.headers, &name_cookie(&read_query(head).text("state"))).unwrap_or_default().splitn(4, '.');
     let attempt = kept.next().and_then(SignIn::resume).ok_or_else(|| reject(SignInError::NotOurs))?;
-    let (issuer, rule) = (kept.next().unwrap_or_default(), kept.next().unwrap_or_default().to_owned());
+    let issuer = kept.next().unwrap_or_default();
+    let rule = kept.next().unwrap_or_default().to_owned();
     let api = site.open_api(&head.extensions);
     let provider = find_provider(&api, issuer).await?;
     let message = attempt.read_response(&provider, &make_redirect_uri(site), head.uri.query().unwrap_or_default()).map_err(reject)?;
@@ -162,7 +163,8 @@ async fn redeem_code(site: &Site, api: &Api, code: String, next: &str, notice: O
         }),
         _ => error.into(),
     })?;
-    let (base, seconds) = (site.choose_base(), started.expires_ms.saturating_sub(RealClock::wall_millis()) / 1000);
+    let base = site.choose_base();
+    let seconds = started.expires_ms.saturating_sub(RealClock::wall_millis()) / 1000;
     let first_page = format!("{base}{}", check_next(next));
     let mut response = match notice {
         None => Redirect::to(&first_page).into_response(),

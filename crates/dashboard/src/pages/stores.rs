@@ -19,7 +19,8 @@ use crate::{
 
 /// Returns the stores that the visitor may see, by name.
 pub(crate) async fn fetch_all(request: &PageRequest) -> Result<Vec<v1::Store>, Problem> {
-    let (mut stores, mut page) = (Vec::new(), super::whole_page());
+    let mut stores = Vec::new();
+    let mut page = super::whole_page();
     while let Some(v1::Page { size, .. }) = page {
         let reply = request.call(v1::ListStoresRequest { account: request.account_id(), page }).await?;
         stores.extend(reply.stores);
@@ -80,7 +81,9 @@ pub(crate) async fn list(request: &PageRequest) -> PageResult {
 }
 
 pub(crate) async fn create(request: &PageRequest) -> PageResult {
-    let (account, name, request_id) = (request.account_id(), request.form.text("name"), request.form.request_id());
+    let account = request.account_id();
+    let name = request.form.text("name");
+    let request_id = request.form.request_id();
     let store = request.call(v1::CreateStoreRequest { account, name, request_id, ..Default::default() }).await?.store.unwrap_or_default();
     finish(&request.account_url(&format!("/stores/{}", store.name)), "store-created", None)
 }
@@ -92,7 +95,8 @@ pub(crate) async fn delete(request: &PageRequest) -> PageResult {
 }
 
 pub(crate) async fn show_scopes(request: &PageRequest) -> PageResult {
-    let (store, mut boxes) = (request.call(v1::ShowStoreRequest { store: Some(request.store()) }).await?, Vec::new());
+    let store = request.call(v1::ShowStoreRequest { store: Some(request.store()) }).await?;
+    let mut boxes = Vec::new();
     for scope in Scope::all() {
         let scopes: Vec<_> = store.scopes.iter().filter(|other| *other != scope.name()).cloned().collect();
         let is_set = scopes.len() < store.scopes.len();

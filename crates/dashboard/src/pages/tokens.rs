@@ -63,7 +63,8 @@ fn is_expired(token: &v1::OperatorToken) -> bool {
 }
 
 fn render_buttons(request: &PageRequest, token: &v1::OperatorToken) -> Markup {
-    let (id, name) = (&token.token_id, types::escape_invisible(&token.name));
+    let id = &token.token_id;
+    let name = types::escape_invisible(&token.name);
     let form = |verb| {
         Form::from_template(request.url(&format!("/tokens/{verb}")), format!("cinnabar token {verb} {id}[ --grace {{grace}}]"))
             .with("token", id)
@@ -123,7 +124,9 @@ pub(crate) async fn create(request: &PageRequest) -> PageResult {
 }
 
 pub(crate) async fn roll(request: &PageRequest) -> PageResult {
-    let (token_id, grace_ms, request_id) = (request.form.text("token"), request.form.duration("grace")?, request.form.request_id());
+    let token_id = request.form.text("token");
+    let grace_ms = request.form.duration("grace")?;
+    let request_id = request.form.request_id();
     let reply = request.call(v1::RollTokenRequest { token_id, grace_ms, request_id, ..Default::default() }).await?;
     show_outcome(request, "New token", show_token(&reply.token))
 }

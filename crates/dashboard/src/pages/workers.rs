@@ -157,7 +157,9 @@ pub(crate) async fn deploy(request: &PageRequest) -> PageResult {
     let share = (percent.ok_or_else(|| Problem::invalid("share", "Enter a share from 0 to 100."))? * 100.0).round() as u32;
     let shares = [(form.text("version"), share), (form.text("rest"), ALL_REQUESTS - share)].into_iter().filter(|(_, share)| *share > 0);
     let shares = shares.map(|(version_id, basis_points)| v1::WorkerShare { version_id, basis_points }).collect();
-    let (message, request_id, force) = (form.text("message"), form.request_id(), form.has("force"));
+    let message = form.text("message");
+    let request_id = form.request_id();
+    let force = form.has("force");
     match request.api.call(v1::DeployWorkerRequest { worker: refer(request), shares, message, request_id, force }).await {
         Err(error) if error.reason == "secrets_changed" => {
             Err(Problem::from(error).with_offer(checkbox("Also roll back these secrets to their old values", "force", "yes", false)))
@@ -168,9 +170,11 @@ pub(crate) async fn deploy(request: &PageRequest) -> PageResult {
 
 pub(crate) async fn show_settings(request: &PageRequest) -> PageResult {
     let (worker, versions) = fetch(request).await?;
-    let (stores, bindings) = (super::stores::fetch_all(request).await?, list_newest_bindings(&versions));
+    let stores = super::stores::fetch_all(request).await?;
+    let bindings = list_newest_bindings(&versions);
     let (page, tabs) = frame(request, &worker, true);
-    let (mut rows, mut lines) = (Vec::new(), Vec::new());
+    let mut rows = Vec::new();
+    let mut lines = Vec::new();
     for v1::WorkerBinding { name, target } in bindings {
         let (kind, shown) = match target {
             Some(Target::Secret(bound)) => {
@@ -261,7 +265,8 @@ pub(crate) async fn unbind(request: &PageRequest) -> PageResult {
 
 /// Sends only the difference. The cluster applies it to the version that is the newest then, so two people at once lose nothing.
 pub(crate) async fn patch(request: &PageRequest, bindings: Vec<v1::WorkerBinding>, removed_bindings: Vec<String>, request_id: String) -> PageResult {
-    let (script, deploy) = (Some(v1::WorkerScript { bindings, ..Default::default() }), !request.form.has("save_version"));
+    let script = Some(v1::WorkerScript { bindings, ..Default::default() });
+    let deploy = !request.form.has("save_version");
     let message =
         v1::UploadWorkerRequest { worker: refer(request), script, request_id, patch: true, removed_bindings, deploy, ..Default::default() };
     finish_upload(request, request.api.call(message).await)

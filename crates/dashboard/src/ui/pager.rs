@@ -7,8 +7,10 @@ use crate::request::{ROWS, PageRequest};
 
 /// Links to the pages before and after this one, in a list with `total` rows.
 pub(crate) fn by_number(request: &PageRequest, total: u64) -> Markup {
-    let (skipped, rows) = (request.count_skipped(), u64::from(ROWS));
-    let (page, last) = (skipped / rows + 1, total.div_ceil(rows).max(1));
+    let skipped = request.count_skipped();
+    let rows = u64::from(ROWS);
+    let page = skipped / rows + 1;
+    let last = total.div_ceil(rows).max(1);
     let link = |label, page: u64| html! { a.button.small href=(request.url_with(&[("page", &page.to_string())])) { (label) } };
     html! {
         @if last > 1 || page > 1 {

@@ -39,7 +39,8 @@ impl Node {
     /// Makes a new epoch: its envelope, and its record in the chain.
     fn epoch(&self, n: u32, state: KekState) -> (proto::Envelope, KekEpochRecord) {
         let kek = Kek::generate(&self.entropy);
-        let (domain, n) = (domain(), KekEpoch::new(n));
+        let domain = domain();
+        let n = KekEpoch::new(n);
         let name = KekName { cluster: CLUSTER, domain: &domain, epoch: n };
         let announced = *commitment(&name, &kek).unwrap().as_bytes();
         let envelope = seal_envelope(&self.entropy, &name, NODE, self.pair().public(), &kek).unwrap();

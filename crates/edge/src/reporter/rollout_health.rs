@@ -53,7 +53,8 @@ pub(crate) fn start(jobs: &Jobs, reporter: Reporter, serving: Arc<Serving>, entr
 
 impl HealthJob {
     async fn send_if_due(&mut self) -> JobResult {
-        let (serving, clock) = (self.serving.clone(), &self.reporter.clock);
+        let serving = self.serving.clone();
+        let clock = &self.reporter.clock;
         let due = tokio::task::spawn_blocking(move || serving.judge_rollouts()).await??;
         let is_empty = due == RolloutReports::default();
         let success = if self.serving.has_rollouts() { Outcome::RunAgainIn(POLL_INTERVAL) } else { Outcome::Done };
@@ -87,7 +88,9 @@ impl HealthJob {
             return Ok(());
         }
         let evidence = Some(internal::EvidenceReport { rollouts: due.evidence.iter().map(encode_evidence).collect() });
-        let (started_ms, uptime_ms, interval_ms) = (self.started.get(), to_millis(self.reporter.clock.monotonic()), to_millis(interval));
+        let started_ms = self.started.get();
+        let uptime_ms = to_millis(self.reporter.clock.monotonic());
+        let interval_ms = to_millis(interval);
         self.reporter.send_usage(internal::UsageReport { started_ms, uptime_ms, interval_ms, evidence, ..Default::default() }).await
     }
 }

@@ -28,14 +28,16 @@ impl RunnerReports {
     }
 
     pub(crate) fn start(jobs: &Jobs, reporter: Reporter) -> Arc<Self> {
-        let (reports, job) = (Arc::<Self>::default(), Job::new("report_workers", Duration::ZERO));
+        let reports = Arc::<Self>::default();
+        let job = Job::new("report_workers", Duration::ZERO);
         jobs.start(job, (reports.clone(), reporter, None), |(reports, reporter, connection)| step(reports.send_all(reporter, connection)));
         reports
     }
 
     async fn send_all(&self, reporter: &Reporter, connection: &mut Connection) -> JobResult {
         timeout(&*reporter.clock, IDLE_AFTER, self.added.notified()).await;
-        let (waiting, mut result) = (std::mem::take(&mut *self.waiting.lock()), Ok(Outcome::Done));
+        let waiting = std::mem::take(&mut *self.waiting.lock());
+        let mut result = Ok(Outcome::Done);
         for report in waiting.into_values() {
             let sent =
                 reporter.send(connection, report, |channel, report| async { RunnersClient::new(channel).report(report).await }).await;

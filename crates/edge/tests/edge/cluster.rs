@@ -173,7 +173,8 @@ impl TestCluster {
         plane.commit(CommandBody::CreateAccount { account: ACCOUNT, name: "Acme".parse().unwrap() });
         plane.commit(CommandBody::CreateStore { account: ACCOUNT, store: STORE, name: "default".parse().unwrap() });
         plane.commit(CommandBody::CreateConsumer { consumer: consumer() });
-        let (token, hash) = (TokenId::from_bytes([2; 16]), plane.token.hash());
+        let token = TokenId::from_bytes([2; 16]);
+        let hash = plane.token.hash();
         plane.commit(CommandBody::CreateConsumerToken { consumer: consumer(), token, hash, expires: None });
         plane.serve().await;
         plane
@@ -182,7 +183,8 @@ impl TestCluster {
     pub(crate) fn commit(&mut self, body: CommandBody) -> Position {
         let principal =
             if matches!(body, CommandBody::InitCluster(_)) { Principal::System } else { Principal::Operator { token: OPERATOR } };
-        let (level, stamp) = (FeatureLevel::new(1), self.clock.wall());
+        let level = FeatureLevel::new(1);
+        let stamp = self.clock.wall();
         let command = Command { level, principal, stamp, request: None, origin: Origin::default(), modifiers: Vec::new(), body };
         self.index += 1;
         let applied = self.state.apply(LogIndex::new(self.index), &command).unwrap();
@@ -249,7 +251,8 @@ impl TestCluster {
 
     fn seal(&self, secret: SecretId, name: &SecretName, value: &str) -> SealedInput {
         let dek = self.dek.as_ref().unwrap();
-        let (domain, value_id) = (domain(), ValueId::from_bytes(OsEntropy.id()));
+        let domain = domain();
+        let value_id = ValueId::from_bytes(OsEntropy.id());
         let context = ValueContext { account: ACCOUNT, store: STORE, secret, name, value_id, dek: dek.id, domain: &domain };
         let wrap = DekWrap { epoch: epoch(), bytes: dek.wrapped.as_bytes() };
         let sealed = self.ring.seal_value(&OsEntropy, &context, wrap, value.as_bytes()).unwrap();
@@ -399,7 +402,8 @@ impl Feed for FeedService {
         let node = request.extensions().get::<Peer>().and_then(Peer::identity).and_then(|identity| identity.node()).unwrap();
         let (sender, frames) = mpsc::channel(4);
         let link = Link { sender: Box::new(Down(sender)), receiver: Box::new(Up(request.into_inner())), peer: node.to_string() };
-        let (publisher, stop) = (self.0.clone(), self.1.clone());
+        let publisher = self.0.clone();
+        let stop = self.1.clone();
         tokio::spawn(async move { stop.run_until_cancelled(serve_subscriber(link, publisher, Session::new(node))).await });
         Ok(Response::new(Box::pin(ReceiverStream::new(frames))))
     }

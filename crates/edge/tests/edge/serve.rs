@@ -208,7 +208,8 @@ async fn edge_tells_a_client_of_http_1_which_answer_is_the_last() {
     let mut stream = tokio::net::UnixStream::connect(&edge.addresses().unix).await.unwrap();
     let request =
         format!("GET /v1/secrets/API_KEY HTTP/1.1\r\nhost: edge\r\nauthorization: Bearer {}\r\n\r\n", cluster.token.text().expose());
-    let (mut responses, mut received) = (0, Vec::new());
+    let mut responses = 0;
+    let mut received = Vec::new();
     loop {
         stream.write_all(request.as_bytes()).await.unwrap();
         responses += 1;

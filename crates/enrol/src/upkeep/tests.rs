@@ -31,7 +31,9 @@ fn write_key(dir: &TempDir, keeper: &str) {
 }
 
 fn configure(dir: &TempDir, keeper: &str) -> PathBuf {
-    let (file, data, key) = (dir.path().join("edge.toml"), dir.path().join("data"), dir.path().join(keeper));
+    let file = dir.path().join("edge.toml");
+    let data = dir.path().join("data");
+    let key = dir.path().join(keeper);
     let text = format!("[node]\nname = 'e'\ndata_dir = {data:?}\n[[keeper]]\nname = '{keeper}'\nkind = 'file'\npath = {key:?}\n");
     fs::write(&file, text).unwrap();
     file
@@ -47,8 +49,10 @@ impl Node {
         let new_keys = PrivateKeys::default().with(KeyName::Identity, b"one").with(KeyName::Envelope, b"two");
         let keys = KeyStore::edge(&config).with_config_file(&file).with_new_keys(new_keys).open().await.unwrap();
         let clock = Arc::new(ManualClock::at(UnixMillis::new(RealClock::wall_millis())));
-        let (rotation, reports) = (Arc::new(AtomicU64::new(0)), Arc::new(Mutex::new(Vec::new())));
-        let (began, published) = (rotation.clone(), reports.clone());
+        let rotation = Arc::new(AtomicU64::new(0));
+        let reports = Arc::new(Mutex::new(Vec::new()));
+        let began = rotation.clone();
+        let published = reports.clone();
         let upkeep = KeyUpkeep::new(UpkeepParts {
             keys,
             name: config.node.name,

@@ -81,7 +81,8 @@ impl Acks {
         }
         let asked = inner.rows.values().filter(|row| row.is_connected()).count();
         let pause = REFRESH_PAUSE_PER_NODE.saturating_mul(u32::try_from(asked).unwrap_or(u32::MAX)).max(REFRESH_PAUSE_MIN);
-        let (answers_until, next_from) = (now.saturating_add(to_moment(REFRESH_TIMEOUT)), now.saturating_add(to_moment(pause)));
+        let answers_until = now.saturating_add(to_moment(REFRESH_TIMEOUT));
+        let next_from = now.saturating_add(to_moment(pause));
         inner.demand.refresh = Some(Refresh { position, before, answers_until, next_from });
         drop(inner);
         self.want(position);

@@ -41,7 +41,8 @@ pub(super) struct RelayedStream {
 
 impl RelayedStream {
     fn new(carrier: Carrier, relayed: RelayedReport, now: Moment) -> Self {
-        let (report, after) = (relayed.report, to_moment(relayed.signed_after));
+        let report = relayed.report;
+        let after = to_moment(relayed.signed_after);
         let last = StreamReport {
             durable: relayed.durable,
             connected: true,
@@ -93,7 +94,8 @@ impl Acks {
         }
         let now = self.now();
         for relayed in reports {
-            let (node, held) = (NodeId::new(relayed.report.node), relayed.report.position.map(Position::from));
+            let node = NodeId::new(relayed.report.node);
+            let held = relayed.report.position.map(Position::from);
             let mut inner = self.lock();
             let row = inner.row(node, self.options.nodes_max);
             let was_open = row.is_relayed_here();
@@ -142,7 +144,8 @@ impl Acks {
         nodes: impl Iterator<Item = NodeId>,
         has_ended: impl Fn(NodeId, SignedAt) -> bool,
     ) -> BTreeSet<NodeId> {
-        let (now, mut ended) = (self.now(), BTreeSet::new());
+        let now = self.now();
+        let mut ended = BTreeSet::new();
         let mut inner = self.lock();
         for node in nodes {
             let stream = inner.rows.get_mut(&node).and_then(|row| row.relayed.as_mut());
@@ -172,7 +175,8 @@ impl NodeReports {
     /// that the node once acknowledged, if a new stream presents less.
     fn take_relayed(&mut self, mut new: RelayedStream, held: Option<Position>, now: Moment) -> (bool, Option<Position>) {
         let before = self.relayed.as_ref();
-        let (overlaps, mut went_back_from) = (before.is_some_and(|before| new.last.overlaps(&before.last)), None);
+        let overlaps = before.is_some_and(|before| new.last.overlaps(&before.last));
+        let mut went_back_from = None;
         if before.is_none_or(|before| new.follows(before)) {
             if let Some(before) = before.filter(|before| before.last.is_same_relayed_stream(&new.last)) {
                 new.last.durable = new.last.durable.max(before.last.durable);

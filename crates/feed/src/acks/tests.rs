@@ -310,8 +310,10 @@ fn acks_expected_nodes_count_as_those_who_were_there_remember_them() {
 #[test]
 fn report_about_keepers_is_cut_short_and_ends_with_a_stream_that_sends_none() {
     let clock = Arc::new(ManualClock::default());
-    let (here, there) = (Acks::new(AcksOptions::default(), clock.clone()), Acks::new(AcksOptions::default(), clock));
-    let (edge, reporter) = (NodeId::new(101), NodeId::new(1));
+    let here = Acks::new(AcksOptions::default(), clock.clone());
+    let there = Acks::new(AcksOptions::default(), clock);
+    let edge = NodeId::new(101);
+    let reporter = NodeId::new(1);
     let (stream, _) = here.claim(edge, LEVEL);
     stream.report_keepers(KeeperReport { keepers: vec!["k".repeat(999); 99], problem: "€".repeat(999), ..Default::default() });
     drop(stream);

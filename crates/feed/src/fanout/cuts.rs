@@ -26,7 +26,8 @@ impl Fanout {
         resume: Option<PartialSnapshot>,
         held: Option<ChainPoint>,
     ) -> Option<Result<Arc<Cut>, CannotServe>> {
-        let (fanout, turn) = (self.clone(), self.cuts.planning.clone().lock_owned().await);
+        let fanout = self.clone();
+        let turn = self.cuts.planning.clone().lock_owned().await;
         let work = move || {
             // The turn ends with the work, even if the stream is dropped before that.
             let _turn = turn;
@@ -52,7 +53,8 @@ impl Fanout {
         if let Some(cut) = kept.iter().find(|cut| fits(cut) && is_recent(cut)) {
             return Ok(cut.clone());
         }
-        let (state, seal) = (inner.state.clone(), inner.seal.clone());
+        let state = inner.state.clone();
+        let seal = inner.seal.clone();
         drop(inner);
         let seal = seal.unwrap_or_else(|| {
             let point = signing_point(&state, &Sealing::Own);

@@ -283,14 +283,16 @@ impl FollowerCore {
     /// Rejects a state whose feature level this node does not know, and one that needs too much memory. A state that is smaller than the
     /// one before passes in any case, so that a delete can free memory.
     pub(super) fn check_limits(&self, before: &Propagated, after: &Propagated) -> Result<(), Fault> {
-        let (level, known) = (level_in_force(after), self.options.level_max);
+        let level = level_in_force(after);
+        let known = self.options.level_max;
         if level > known {
             let detail = format!("it needs feature level {level}, but this node supports only up to {known}: upgrade this node");
             return Err(Fault::BadChangeSet { at: after.position(), detail });
         }
         // Without a table, large values stay in memory too.
         let large = if self.table.is_gone() { self.values.memory_bytes() } else { 0 };
-        let (got, max) = (after.bytes() + large, self.options.index_bytes_max);
+        let got = after.bytes() + large;
+        let max = self.options.index_bytes_max;
         self.meters.index_bytes.set(got as f64);
         if got <= max || after.bytes() < before.bytes() {
             return Ok(());
@@ -362,7 +364,8 @@ impl FollowerCore {
         if let Some(checkpoint) = checkpoint {
             self.proven_time = self.proven_time.max(checkpoint.statement.time);
             // The control plane has signed this time, so it has surely passed, even if the wall clock here shows less.
-            let (signed, now) = (subtract_skew(checkpoint.statement.time), self.parts.clock.monotonic());
+            let signed = subtract_skew(checkpoint.statement.time);
+            let now = self.parts.clock.monotonic();
             self.wall_floor = (self.parts.clock.wall().max(signed), now);
             self.passed_floor = (self.surely_passed_time().max(signed), now);
             self.checkpoint = Some(checkpoint);
@@ -403,7 +406,8 @@ impl FollowerCore {
         if mem::replace(&mut self.time_base, base) == base {
             return;
         }
-        let (zero, wall) = (UnixMillis::default(), self.parts.clock.wall());
+        let zero = UnixMillis::default();
+        let wall = self.parts.clock.wall();
         let floor = (zero, self.parts.clock.monotonic());
         (self.proven_time, self.checkpoint, self.wall_floor, self.passed_floor) = (zero, None, floor, floor);
         if self.mark.position < base {
@@ -439,7 +443,8 @@ impl FollowerCore {
             self.meters.revision.set(position.revision.get() as f64);
         }
         if checkpointed && let Some(checkpoint) = &self.checkpoint {
-            let (position, time) = (checkpoint.statement.position, checkpoint.statement.time);
+            let position = checkpoint.statement.position;
+            let time = checkpoint.statement.time;
             self.parts.publish.checkpoint(VerifiedCheckpoint { position, time, restored_wall: None, passed: time });
         }
         Ok(self.synced())
@@ -587,7 +592,8 @@ const fn may_divide_a_batch(message: &Message) -> bool {
 
 fn rejection_to_error(rejected: &proto::Refused, at: Position) -> FeedError {
     let kind = rejected.kind();
-    let (detail, retry_after_ms) = (rejected.message.chars().take(200).collect(), rejected.retry_after_ms);
+    let detail = rejected.message.chars().take(200).collect();
+    let retry_after_ms = rejected.retry_after_ms;
     match kind {
         RefusedKind::Fork => Fault::Fork { at, detail, retry_after_ms }.into(),
         RefusedKind::Generation => Fault::OtherGeneration { at, detail, retry_after_ms }.into(),

@@ -28,8 +28,10 @@ pub(super) fn stage_unverified(sets: Vec<Bytes>, signed: &Bytes, staged: &mut St
 pub(super) fn apply_half(held: &VerifiedState, sets: &[Arc<ChangeSet>]) -> Option<VerifiedState> {
     let (_, index) = held.signed.zip(sets.iter().position(|set| set.changes.len() > 1))?;
     let mut torn = held.clone();
-    let (before, whole) = (&sets[..index], &sets[index]);
-    let (header, changes) = (&whole.header, whole.changes[..whole.changes.len() / 2].to_vec());
+    let before = &sets[..index];
+    let whole = &sets[index];
+    let header = &whole.header;
+    let changes = whole.changes[..whole.changes.len() / 2].to_vec();
     let half = ChangeSet::new(header.chain, header.position, header.time, header.previous, changes);
     before.iter().map(|set| &**set).chain([&half]).all(|set| torn.state.accept(set).is_ok()).then_some(torn)
 }

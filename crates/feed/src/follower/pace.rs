@@ -233,7 +233,8 @@ mod tests {
     /// Calls `step` once a second on the stream of an edge that is an hour behind. Returns the second in which the doubt begins.
     fn doubted_after(step: impl Fn(&mut Pace, &mut Offset, Progress, u32)) -> Option<u32> {
         let held = Progress { signed: UnixMillis::new(WALL.get() - 3_600_000), position: Some(Position::default()), ..Progress::default() };
-        let (mut pace, mut offset) = (Pace::new(held, 3 * SECOND, 1, Duration::ZERO), Offset::new(Duration::ZERO, WALL));
+        let mut pace = Pace::new(held, 3 * SECOND, 1, Duration::ZERO);
+        let mut offset = Offset::new(Duration::ZERO, WALL);
         (1..600).find(|second| {
             let is_doubted = pace.doubt_at(&offset) <= SECOND * *second;
             step(&mut pace, &mut offset, held, *second);

@@ -23,7 +23,8 @@ pub(super) struct ProbeResponse {
 }
 
 pub(super) fn probe(parts: &FollowerParts, peer: usize, hello: proto::Hello, within: Duration) -> BoxFuture<'static, ProbeResponse> {
-    let (dial, clock) = (Arc::clone(&parts.dial), Arc::clone(&parts.clock));
+    let dial = Arc::clone(&parts.dial);
+    let clock = Arc::clone(&parts.clock);
     metrics::counter!("cinnabar_feed_probes_total").increment(1);
     Box::pin(async move {
         let mut response = ProbeResponse { peer, ..ProbeResponse::default() };

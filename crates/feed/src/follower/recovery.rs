@@ -182,7 +182,8 @@ impl FollowerCore {
     /// Applies the log's entries to the held state, batch by batch.
     fn replay_log(&mut self) -> Result<(), Fault> {
         let mut index = self.held.state.position().revision.get() + 1;
-        let (mut sets, mut replayed) = (Vec::new(), 0_u64);
+        let mut sets = Vec::new();
+        let mut replayed = 0_u64;
         while index < self.reader.next_index() {
             let entries = self.reader.read(index..self.reader.next_index(), REPLAY_BYTES);
             let entries = entries.map_err(|error| Fault::malformed("edge log", error))?;

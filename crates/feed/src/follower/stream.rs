@@ -53,7 +53,9 @@ impl Event {
 impl Follower {
     /// Follows the upstream with the number `peer` until its stream ends.
     pub(super) async fn follow_link(&mut self, mut link: UpstreamLink, peer: usize) -> (StreamEnd, StreamRecord) {
-        let (began, lenience, options) = (self.parts.clock.monotonic(), self.upstreams.lenience(), &self.options);
+        let began = self.parts.clock.monotonic();
+        let lenience = self.upstreams.lenience();
+        let options = &self.options;
         let patience =
             if self.upstreams.has_others() { (options.quiet_max * lenience).min(options.silence_max) } else { options.silence_max };
         let mut failover = Failover::new(peer, Pace::new(self.read_progress(), patience, lenience, began), patience);
@@ -76,7 +78,8 @@ impl Follower {
         self.hooks.iter_mut().for_each(|hook| hook.begin(&mut hello));
         self.send(link, Up::Hello(hello), failover.patience).await?;
         self.status.send_modify(|status| status.peer = Some(link.peer.clone()));
-        let (mut alarm, mut alarm_at) = (self.parts.clock.sleep(Duration::ZERO), Duration::MAX);
+        let mut alarm = self.parts.clock.sleep(Duration::ZERO);
+        let mut alarm_at = Duration::MAX;
         let mut counted_bytes = 0;
         loop {
             if self.upward.reporter.is_displaced() {
@@ -140,7 +143,8 @@ impl Follower {
         if messages.is_empty() {
             return ended;
         }
-        let (began, bytes) = (self.parts.clock.monotonic(), messages.iter().map(record_bytes).sum());
+        let began = self.parts.clock.monotonic();
+        let bytes = messages.iter().map(record_bytes).sum();
         let time_base = self.core.time_base;
         let handled = self.core.handle(messages).map_err(|error| name_peer(error, &link.peer, self.options.node))?;
         let now = self.parts.clock.monotonic();
@@ -171,7 +175,8 @@ impl Follower {
         first: Result<SubscribeDown, LinkClosed>,
         messages: &mut Vec<SubscribeDown>,
     ) -> Result<(), FeedError> {
-        let (mut next, mut bytes) = (Some(first), 0);
+        let mut next = Some(first);
+        let mut bytes = 0;
         while let Some(received) = next {
             let message = received.map_err(|closed| FeedError::Closed { peer: link.peer.clone(), reason: closed.reason })?;
             let observed = self.hooks.iter_mut().try_for_each(|hook| hook.observe(&message));

@@ -111,7 +111,8 @@ impl<'a> TableLoader<'a> {
             Some((&INLINE, bytes)) => self.loading.put_bytes(key, bytes),
             Some((&LARGE, rest)) => {
                 let (leaf, len) = rest.split_first_chunk::<32>().ok_or_else(unknown)?;
-                let (leaf, len) = (Hash::from_bytes(*leaf), u32::from_le_bytes(len.try_into().map_err(|_| unknown())?));
+                let leaf = Hash::from_bytes(*leaf);
+                let len = u32::from_le_bytes(len.try_into().map_err(|_| unknown())?);
                 self.named.insert(leaf, (key.clone(), len));
                 self.loading.put(Content::from_large(key, self.values.adopt(leaf, len)));
             }
@@ -296,7 +297,8 @@ impl TableBehind {
         if !self.put_values() {
             return false;
         }
-        let (old, new) = (before.bucket_hashes(), held.state.bucket_hashes());
+        let old = before.bucket_hashes();
+        let new = held.state.bucket_hashes();
         let may_differ = |content: &Content| old[usize::from(content.bucket())] != new[usize::from(content.bucket())];
         let gone = before.records().filter(|&(key, content)| may_differ(content) && held.state.get(key).is_none());
         let come = held.state.records().filter(|&(key, content)| may_differ(content) && before.get(key) != Some(content));
@@ -339,7 +341,8 @@ impl Writes {
 
 /// Returns the writes for the changed `keys`, and the room that they take in the queue.
 fn collect_writes(keys: BTreeSet<&Key>, before: &Propagated, after: &Propagated) -> (Writes, usize) {
-    let (mut writes, mut bytes) = (Writes::default(), 0);
+    let mut writes = Writes::default();
+    let mut bytes = 0;
     for key in keys {
         writes.add(key, after.get(key));
         bytes += WAITING_RECORD_BYTES + before.get(key).and_then(Content::inline).map_or(0, <[u8]>::len);
@@ -381,7 +384,8 @@ mod tests {
         let load = |records: [(&Key, usize); 2]| {
             Propagated::from_records(ChainHead::default(), records.map(|(key, len)| (key.clone(), vec![0; len].into())))
         };
-        let (before, after) = (load([(&replaced, 2000), (&deleted, 300)]), load([(&replaced, 10), (&added, 5000)]));
+        let before = load([(&replaced, 2000), (&deleted, 300)]);
+        let after = load([(&replaced, 10), (&added, 5000)]);
         let (writes, bytes) = collect_writes([&replaced, &deleted, &added].into(), &before, &after);
         assert_eq!((writes.len(), bytes), (3, 3 * WAITING_RECORD_BYTES + 2300));
     }

@@ -106,7 +106,8 @@ impl Values {
     /// Returns the next batch of new values for the table, or none. The batch will have this number.
     pub(super) fn take_fresh(&self, number: u64) -> Option<TableBatch> {
         let inner = &mut *self.lock();
-        let (mut batch, mut bytes) = (TableBatch::default(), 0);
+        let mut batch = TableBatch::default();
+        let mut bytes = 0;
         while bytes < BATCH_BYTES
             && let Some((_, leaf)) = inner.fresh.pop_first()
         {

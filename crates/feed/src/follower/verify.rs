@@ -109,7 +109,8 @@ pub(super) fn verify_checkpoint(held: &VerifiedState, last: UnixMillis, encoded:
     let VerifiedState { state, trust, .. } = held;
     let signed = Signed::<CheckpointStatement>::decode(encoded).map_err(|error| Fault::malformed("checkpoint", error))?;
     let batch = &signed.statement.batch();
-    let (at, have) = (batch.position, state.position());
+    let at = batch.position;
+    let have = state.position();
     check_cluster_and_chain(trust.cluster, batch)?;
     if at.generation != have.generation {
         return Err(Fault::WrongGeneration { got: at, have });
@@ -130,8 +131,10 @@ pub(super) fn verify_checkpoint(held: &VerifiedState, last: UnixMillis, encoded:
 /// Verifies a stored checkpoint whose signer has since lost the right to sign.
 /// Its key may have leaked, so it proves no time after the newest change.
 pub(super) fn verify_former_checkpoint(held: &VerifiedState, encoded: &Bytes) -> Option<Signed<CheckpointStatement>> {
-    let (state, signed) = (&held.state, Signed::<CheckpointStatement>::decode(encoded).ok()?);
-    let (statement, set) = (&signed.statement, state.signer_set_by_version(signed.signer_set).ok()??);
+    let state = &held.state;
+    let signed = Signed::<CheckpointStatement>::decode(encoded).ok()?;
+    let statement = &signed.statement;
+    let set = state.signer_set_by_version(signed.signer_set).ok()??;
     check_cluster_and_chain(held.trust.cluster, &statement.batch()).ok()?;
     let is_past = (state.time_base()..state.position()).contains(&statement.position) && statement.time <= state.head().time;
     (is_past && is_valid_signature(set.key_of(signed.signer)?, &statement.signing_bytes(), &signed.signature)).then_some(signed)

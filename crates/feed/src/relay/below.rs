@@ -143,7 +143,8 @@ impl Relay {
     }
 
     pub(crate) fn release_keys(&self, nodes: impl IntoIterator<Item = NodeId>) {
-        let (now, list) = (self.fanout.clock.monotonic(), &mut *self.below.list.lock());
+        let now = self.fanout.clock.monotonic();
+        let list = &mut *self.below.list.lock();
         for node in nodes {
             let is_full = list.nodes.len() > NODES_BELOW_MAX;
             let Some(listed) = list.nodes.get_mut(&node) else { continue };
@@ -171,7 +172,8 @@ impl Relay {
 
     /// Keeps the responses that this relay has asked for, and wakes the streams that wait for them.
     pub(super) fn keep_keys(&self, responses: &[proto::NodeKeys]) {
-        let (mut list, mut changed) = (self.below.list.lock(), Vec::new());
+        let mut list = self.below.list.lock();
+        let mut changed = Vec::new();
         for keys in responses.iter().filter(|keys| keys.encoded_len() <= NODE_BYTES_MAX) {
             let node = NodeId::new(keys.node);
             if let Some(listed) = list.nodes.get_mut(&node).filter(|listed| listed.keys.as_ref() != Some(keys)) {
@@ -188,7 +190,8 @@ impl Relay {
 
     /// Drops the nodes that have stayed away, and writes the file, when these are due.
     pub(super) fn tend_keys(self: &Arc<Self>) {
-        let (now, mut list) = (self.fanout.clock.monotonic(), self.below.list.lock());
+        let now = self.fanout.clock.monotonic();
+        let mut list = self.below.list.lock();
         if now >= list.next_sweep {
             list.next_sweep = now + SWEEP_INTERVAL;
             let is_gone = |listed: &Listed| listed.streams == 0 && now.saturating_sub(listed.idle_since) > IDLE_MAX;

@@ -74,11 +74,13 @@ impl Intake {
     }
 
     pub(super) fn take_question(&self, head: impl FnOnce() -> Position) -> Option<proto::AckWanted> {
-        let (due, now) = (self.find_due_time()?, self.acks.clock().monotonic());
+        let due = self.find_due_time()?;
+        let now = self.acks.clock().monotonic();
         if now < due {
             return None;
         }
-        let (head, wanted) = (head(), self.acks.wanted());
+        let head = head();
+        let wanted = self.acks.wanted();
         let mut inner = self.inner.lock();
         let roll_call = inner.next_roll_call.is_some_and(|next| next <= now);
         if roll_call {
@@ -123,7 +125,8 @@ impl Intake {
         while self.find_due_time().is_none() {
             self.began_relaying.notified().await;
         }
-        let (clock, mut demand) = (self.acks.clock(), self.acks.subscribe_demand());
+        let clock = self.acks.clock();
+        let mut demand = self.acks.subscribe_demand();
         while let Some(rest) = self.find_due_time().map(|due| due.saturating_sub(clock.monotonic())).filter(|rest| !rest.is_zero()) {
             tokio::select! {
                 biased;
@@ -157,7 +160,8 @@ impl Intake {
     /// Returns none for a report that is ignored. The cheap checks come first.
     fn check_report(&self, signed: &proto::SignedReport, known: &Known<'_>) -> Result<Option<RelayedReport>, BadReports> {
         let report = read_report(signed)?;
-        let (node, relay) = (NodeId::new(report.node), NodeId::new(report.upstream));
+        let node = NodeId::new(report.node);
+        let relay = NodeId::new(report.upstream);
         let admitted = self.find_challenge(&report.challenge).zip(self.count_report(node));
         let admitted = admitted.filter(|_| !self.acks.has_report(node, report.stream, report.sequence));
         let Some((signed_after, used)) = admitted else {
@@ -215,7 +219,8 @@ impl Drop for Intake {
 
 /// Returns the position of a report if it counts for receipts: readers see it, and it belongs to this node's history.
 fn find_counted_position(report: &proto::NodeReport, known: &Known<'_>) -> Option<Position> {
-    let (position, hash) = (Position::from(report.position?), hash_from_bytes(&report.chain_hash).ok()?);
+    let position = Position::from(report.position?);
+    let hash = hash_from_bytes(&report.chain_hash).ok()?;
     if (known.contradicts)(position, hash) {
         metrics::counter!("cinnabar_feed_forks_total").increment(1);
         tracing::error!(node = report.node, %position, "fork: an edge behind a relay has a different history than this control node. Check if one of them was restored from an old backup");

@@ -276,7 +276,8 @@ impl Reporter {
     }
 
     fn sign_report(&mut self, condition: Option<NodeCondition>) -> Option<proto::SignedReport> {
-        let ((upstream, _), (challenge, stream_age)) = (self.stream.upstream?, self.stream.challenge.clone()?);
+        let (upstream, _) = self.stream.upstream?;
+        let (challenge, stream_age) = self.stream.challenge.clone()?;
         let keepers = self.read_keepers();
         self.sequence = self.sequence.saturating_add(1).max(self.clock.wall().get());
         let stream = &mut self.stream;

@@ -134,7 +134,8 @@ fn held(control: &Acks) -> Option<Position> {
 fn edge_behind_a_relay_reports_nothing_until_a_receipt_is_wanted() {
     let fixture = Fixture::new();
     let control = fixture.make_control();
-    let ((inbox, roll_call), mut edge) = (fixture.connect_relay(&control), fixture.start(EDGE, 1));
+    let (inbox, roll_call) = fixture.connect_relay(&control);
+    let mut edge = fixture.start(EDGE, 1);
     fixture.deliver(&inbox, answer(&mut edge, &roll_call).unwrap()).unwrap();
     edge.show(at(2), Hash::ZERO);
     assert_eq!((edge.take_message(), ask(&inbox), held(&control)), (None, None, Some(at(1))));
@@ -181,7 +182,8 @@ fn edge_behind_a_relay_reports_trouble_at_once_and_free_space_at_the_roll_call()
     let fixture = Fixture::new();
     let control = fixture.make_control();
     let (inbox, roll_call) = fixture.connect_relay(&control);
-    let (keepers, condition) = (watch::Sender::new(KeeperReport::default()), watch::Sender::new(NodeCondition::default()));
+    let keepers = watch::Sender::new(KeeperReport::default());
+    let condition = watch::Sender::new(NodeCondition::default());
     let mut edge = fixture.start(EDGE, 1).reporting(keepers.subscribe(), condition.subscribe());
     fixture.deliver(&inbox, answer(&mut edge, &roll_call).unwrap()).unwrap();
     condition.send_modify(|condition| condition.disk_free_bytes = 5);
@@ -235,7 +237,8 @@ fn report_by_a_key_that_is_not_registered_yet_is_ignored() {
 /// Lets an edge lose its disk, and returns true if its report from before is ignored wherever and whenever it is repeated.
 fn are_repeated_reports_ignored() -> bool {
     let fixture = Fixture::new();
-    let (control, other) = (fixture.make_control(), fixture.make_control());
+    let control = fixture.make_control();
+    let other = fixture.make_control();
     let (inbox, roll_call) = fixture.connect_relay(&control);
     let old = answer(&mut fixture.start(EDGE, 8), &roll_call).unwrap();
     fixture.deliver(&inbox, old.clone()).unwrap();
@@ -260,7 +263,8 @@ fn repeated_or_late_report_is_ignored() {
 fn relay_cannot_make_a_control_node_take_more_reports_than_it_asks_for() {
     let fixture = Fixture::new();
     let control = fixture.make_control();
-    let ((inbox, roll_call), mut edge) = (fixture.connect_relay(&control), fixture.start(EDGE, 1));
+    let (inbox, roll_call) = fixture.connect_relay(&control);
+    let mut edge = fixture.start(EDGE, 1);
     let flood: Vec<_> = (0..100).map(|_| answer(&mut edge, &roll_call).unwrap()).collect();
     flood.iter().for_each(|reports| fixture.deliver(&inbox, reports.clone()).unwrap());
     assert_eq!(control.own_reports(0, usize::MAX).1, 8, "each report that is taken makes one version");
@@ -297,7 +301,8 @@ fn reports_pass_two_relays_and_end_with_the_stream_of_the_lower_one() {
         acks.pass_reports(is_signed_by_ed25519);
         (fixture.make_reporter(node).passing(&acks), acks)
     };
-    let ((mut upper, upper_acks), (mut lower, lower_acks)) = (make_relay(RELAY), make_relay(LOWER_RELAY));
+    let (mut upper, upper_acks) = make_relay(RELAY);
+    let (mut lower, lower_acks) = make_relay(LOWER_RELAY);
     let mut edge = fixture.make_reporter(EDGE);
     let at_control = Inbox::open(&control, RELAY, &follow(&mut upper, CONTROL, 1));
     let at_upper = Inbox::open(&upper_acks, LOWER_RELAY, &follow(&mut lower, RELAY, 1));
@@ -326,8 +331,10 @@ fn reports_pass_two_relays_and_end_with_the_stream_of_the_lower_one() {
 #[test]
 fn edge_or_relay_that_moves_raises_no_alarm_even_if_its_old_stream_stays_open() {
     let fixture = Fixture::new();
-    let (first, second) = (fixture.make_control(), fixture.make_control());
-    let ((at_first, roll_call), mut edge) = (fixture.connect_relay(&first), fixture.start(EDGE, 1));
+    let first = fixture.make_control();
+    let second = fixture.make_control();
+    let (at_first, roll_call) = fixture.connect_relay(&first);
+    let mut edge = fixture.start(EDGE, 1);
     fixture.deliver(&at_first, answer(&mut edge, &roll_call).unwrap()).unwrap();
     fixture.pass_seconds(30);
     fixture.deliver(&at_first, answer(&mut edge, &ask(&at_first).unwrap()).unwrap()).unwrap();
@@ -387,7 +394,8 @@ fn two_machines_with_one_identity_raise_the_alarm_at_the_next_roll_call() {
 fn page_waits_a_moment_for_fresh_positions_but_not_for_an_edge_that_is_stuck() {
     let fixture = Fixture::new();
     let control = fixture.make_control();
-    let ((inbox, roll_call), mut edge) = (fixture.connect_relay(&control), fixture.start(EDGE, 1));
+    let (inbox, roll_call) = fixture.connect_relay(&control);
+    let mut edge = fixture.start(EDGE, 1);
     fixture.deliver(&inbox, answer(&mut edge, &roll_call).unwrap()).unwrap();
     assert_eq!((control.refresh(at(1)).now_or_never(), ask(&inbox)), (Some(()), None));
 

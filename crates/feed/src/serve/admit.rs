@@ -109,7 +109,8 @@ pub(super) async fn receive_hello(
 
 /// Checks that this node can serve the subscriber, and that the subscriber may follow it.
 pub(super) async fn check_subscriber(sender: &mut Sender, source: &Source, session: &Session, greeting: &Greeting) -> Result<(), ServeEnd> {
-    let (fanout, node) = (source.fanout(), session.node);
+    let fanout = source.fanout();
+    let node = session.node;
     match source {
         Source::Control(publisher) => publisher.release_now(),
         Source::Relay(relay) => {
@@ -183,7 +184,8 @@ pub(super) fn reject_loop(node: NodeId) -> ServeEnd {
 /// a subscriber in a newer generation, because a recovery has then replaced this control plane. A node that has just started cannot tell
 /// that yet. The state on its disk may be older than the generation that its own cluster is in, and so may the state of a relay.
 fn check_history(source: &Source, greeting: &Greeting) -> Result<(), ServeEnd> {
-    let (fanout, head) = (source.fanout(), source.fanout().head());
+    let fanout = source.fanout();
+    let head = source.fanout().head();
     // The chain points count too, because an edge that has lost its state may still have them.
     let held = greeting.held.iter().chain(&greeting.chain_points).map(|(position, _)| *position).max();
     let newer = held.filter(|held| held.generation > head.generation);

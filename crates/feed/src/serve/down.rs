@@ -56,16 +56,19 @@ impl<'a> Downward<'a> {
         upward: &'a Upward,
         greeting: Greeting,
     ) -> Self {
-        let (keys, held) = (KeySender::new(source, node, wanted, &greeting), greeting.held);
+        let keys = KeySender::new(source, node, wanted, &greeting);
+        let held = greeting.held;
 
         Self { sender, source, node, wanted, upward, greeting, keys, held, last_checkpoint: 0, round: None, path: Vec::new() }
     }
 
     /// Sends what follows the subscriber's position until the stream ends.
     pub(super) async fn run(mut self) -> Result<Infallible, ServeEnd> {
-        let (source, wanted) = (self.source, self.wanted);
+        let source = self.source;
+        let wanted = self.wanted;
         let fanout = source.fanout();
-        let (mut wake, mut hold) = (fanout.wake.changes(), Some(fanout.hold_window()));
+        let mut wake = fanout.wake.changes();
+        let mut hold = Some(fanout.hold_window());
         self.send_welcome().await?;
         wanted.wait_for_keys(&self.greeting).await?;
         let mut presented = false;
@@ -172,7 +175,8 @@ impl<'a> Downward<'a> {
         let source = self.source;
         let fanout = source.fanout();
         let mut turn = self.wait_for_turn().await?;
-        let (resume, ends) = (self.greeting.resume.take(), fanout.clock.monotonic() + TURN_MAX);
+        let resume = self.greeting.resume.take();
+        let ends = fanout.clock.monotonic() + TURN_MAX;
         let cut = fanout.plan_snapshot(resume, self.held).await;
         let cut = cut.ok_or_else(|| reject(RefusedKind::Unavailable, "cannot prepare the snapshot"))??;
         if self.round.is_none_or(|round| round.keys != fanout.round().keys) {
@@ -217,7 +221,8 @@ impl<'a> Downward<'a> {
     /// Waits in the queue, and tells the subscriber its place. An older edge would take the wait for silence, so it need not wait.
     async fn wait_for_turn(&mut self) -> Result<Option<Ticket<'a>>, ServeEnd> {
         let source = self.source;
-        let (fanout, mut ticket) = (source.fanout(), None);
+        let fanout = source.fanout();
+        let mut ticket = None;
         while self.greeting.queues {
             let place = ticket.get_or_insert_with(|| fanout.queue.join()).place();
             if place == 0 {

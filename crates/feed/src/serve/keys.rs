@@ -69,9 +69,11 @@ impl<'a> Wanted<'a> {
 
     /// Takes the request of a relay. Nodes beyond the limits are left out.
     pub(super) fn update(&self, request: &proto::KeysWanted) {
-        let (state, below) = (self.source.fanout().state(), &mut *self.below.lock());
+        let state = self.source.fanout().state();
+        let below = &mut *self.below.lock();
         let strangers_max = if matches!(self.source, Source::Relay(_)) { STRANGERS_AT_RELAY_MAX } else { STRANGERS_MAX };
-        let (mut added, mut dropped) = (Vec::new(), Vec::new());
+        let mut added = Vec::new();
+        let mut dropped = Vec::new();
         for node in request.dropped.iter().copied().map(NodeId::new) {
             below.added.remove(&node);
             below.strangers.remove(&node);
@@ -104,7 +106,8 @@ impl<'a> Wanted<'a> {
         self.update(request);
         let clock = &self.source.fanout().clock;
         let nodes = u32::try_from(request.added.len() + request.dropped.len() + 1).unwrap_or(u32::MAX);
-        let (now, cost) = (clock.monotonic(), TIME_PER_NODE.saturating_mul(nodes));
+        let now = clock.monotonic();
+        let cost = TIME_PER_NODE.saturating_mul(nodes);
         let busy_until = self.below.lock().busy_until.max(now) + cost;
         self.below.lock().busy_until = busy_until;
         if let Some(wait) = busy_until.checked_sub(now + Duration::from_secs(1)) {
@@ -187,7 +190,8 @@ pub(super) struct KeySender<'a> {
 
 impl<'a> KeySender<'a> {
     pub(super) fn new(source: &'a Source, node: NodeId, wanted: &'a Wanted<'a>, greeting: &Greeting) -> Self {
-        let (is_relay, holds) = (greeting.is_relay, greeting.holds.clone());
+        let is_relay = greeting.is_relay;
+        let holds = greeting.holds.clone();
         Self { source, node, wanted, is_relay, envelopes: Vec::new(), holds, has_missed_epoch: false, lacking: BTreeSet::new() }
     }
 
@@ -228,7 +232,8 @@ impl<'a> KeySender<'a> {
     /// Returns the subscriber's envelopes if they are not those that were sent last.
     fn find_new_envelopes(&mut self) -> Result<Option<Vec<proto::Envelope>>, RecordError> {
         let state = self.source.fanout().state();
-        let (epochs, found) = (read_epochs(&state), self.source.find_envelopes(self.node)?);
+        let epochs = read_epochs(&state);
+        let found = self.source.find_envelopes(self.node)?;
         self.note_if_lacking(&state, &epochs, self.node, found.as_deref().unwrap_or_default())?;
         let new = found.filter(|found| *found != self.envelopes);
         if new.is_some() || self.is_relay {
@@ -250,7 +255,9 @@ impl<'a> KeySender<'a> {
 
     /// Takes nodes from `due` until their new keys fill one message.
     fn find_new_keys(&mut self, due: &mut BTreeSet<NodeId>) -> Result<Vec<proto::NodeKeys>, RecordError> {
-        let (fanout, mut nodes, mut bytes) = (self.source.fanout(), Vec::new(), 0);
+        let fanout = self.source.fanout();
+        let mut nodes = Vec::new();
+        let mut bytes = 0;
         let state = fanout.state();
         let epochs = read_epochs(&state);
         while bytes < fanout.options.batch_bytes_max

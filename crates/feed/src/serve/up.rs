@@ -117,7 +117,8 @@ impl Upward {
 
     async fn receive_reports(&self, reports: proto::Reports) -> Result<(), ServeEnd> {
         let fanout = self.source.fanout();
-        let (state, contradicts) = (fanout.state(), |position, hash| fanout.contradicts(position, hash));
+        let state = fanout.state();
+        let contradicts = |position, hash| fanout.contradicts(position, hash);
         let known = Known { cluster: fanout.options.cluster, state: &state, contradicts: &contradicts };
         self.inbox.receive(reports, &known).await.map_err(|bad| {
             metrics::counter!("cinnabar_feed_reports_refused_total").increment(1);

@@ -54,7 +54,8 @@ fn spawn_follower(
         keys: Arc::new(NoKeys),
     };
     let follower = complete(Follower::new(core, FollowerOptions::new(CLUSTER, node), parts));
-    let (status, stop) = (follower.status(), CancellationToken::new());
+    let status = follower.status();
+    let stop = CancellationToken::new();
     let task = tokio::spawn(follower.run(stop.clone()));
     Running { dialer, status, stop, task }
 }

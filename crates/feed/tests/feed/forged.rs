@@ -44,7 +44,8 @@ fn signed_again(signed: Signed<BatchStatement>, change: impl FnOnce(&mut BatchSt
 #[test]
 pub(crate) fn stream_that_is_wrong_is_rejected_by_name_never_shown_and_healed() {
     let (cluster, edge, mut core) = fixture();
-    let (four, five) = (&cluster.sets[3..4], &cluster.sets[4..5]);
+    let four = &cluster.sets[3..4];
+    let five = &cluster.sets[4..5];
     let both = &cluster.sets[3..5];
     let good = cluster.sign();
     let held = cluster.history[3].clone();
@@ -337,7 +338,8 @@ fn change_sets_of_no_bytes_count_against_the_bound() {
 #[test]
 fn checkpoint_from_before_a_time_reset_is_void_also_after_a_restart() {
     let (mut cluster, edge, mut core) = fixture();
-    let (from, to) = (UnixMillis::new(START_MS + 86_400_000), UnixMillis::new(START_MS));
+    let from = UnixMillis::new(START_MS + 86_400_000);
+    let to = UnixMillis::new(START_MS);
     take(&mut core, batch(&cluster.sets[3..], Some(&cluster.sign())));
     take(&mut core, checkpoint(&cluster.checkpoint(from.get())));
     let withheld = cluster.checkpoint(from.get() + 1000);

@@ -154,7 +154,8 @@ fn power_lost_at_any_step_of_a_new_generation_leaves_one_or_the_other_and_never_
     let mut cluster = TestCluster::new();
     cluster.name_recovery_key(&recovery_key());
     cluster.write(20);
-    let (before, known) = (cluster.sign(), cluster.sets.clone());
+    let before = cluster.sign();
+    let known = cluster.sets.clone();
     let signed = cluster.recover(12, 60, NodeId::new(2), &recovery_key());
     let new = Position::new(Generation::new(2), Revision::new(62));
     let begun = down(Message::Generation(GenerationBegun { signed_encoded: signed.encode() }));

@@ -108,12 +108,14 @@ impl Tree {
         if upstream.is_dead {
             return false;
         }
-        let (mut messages, mut is_probe) = (Vec::new(), false);
+        let mut messages = Vec::new();
+        let mut is_probe = false;
         while let Ok(up) = connection.line.receiver.try_recv() {
             let Some(Up::Hello(hello)) = up.message else { continue };
             is_probe = hello.probe;
             *(if is_probe { &mut upstream.probes } else { &mut upstream.streams }) += 1;
-            let (cluster, head) = (CLUSTER.as_bytes().to_vec().into(), Some(self.cluster.position().into()));
+            let cluster = CLUSTER.as_bytes().to_vec().into();
+            let head = Some(self.cluster.position().into());
             messages.push(down(Message::Welcome(Welcome { cluster, head, ..Welcome::default() })));
             if !is_probe && hello.position.is_none() {
                 messages.push(batch(&self.cluster.sets, Some(&self.cluster.sign())));

@@ -57,7 +57,8 @@ fn restart_alone_serves_at_once_with_the_age_of_the_last_checkpoint() {
 #[test]
 fn restart_after_days_alone_and_a_loss_of_power_is_not_fooled_by_a_clock_that_begins_too_early() {
     let (cluster, edge) = fixture();
-    let (mut core, wall) = (edge.open(), cluster.clock.wall());
+    let mut core = edge.open();
+    let wall = cluster.clock.wall();
     assert!(!core.mark_due());
     cluster.clock.advance(Duration::from_secs(6 * 86_400));
     assert!(core.mark_due());

@@ -167,7 +167,8 @@ async fn relay_that_restarts_alone_serves_a_snapshot_and_the_envelopes_that_it_k
 async fn relay_without_the_envelope_for_a_new_epoch_leaves_a_working_copy_alone() {
     let mut cluster = cluster_with_relays();
     let held = at_head(&cluster);
-    let (domain, epoch) = (KeyDomain::global(), KekEpoch::new(1));
+    let domain = KeyDomain::global();
+    let epoch = KekEpoch::new(1);
     let record =
         KekEpochRecord { domain: domain.clone(), n: epoch, commitment: [0; 32], state: KekState::Active, created: UnixMillis::new(1) };
     cluster.commit(vec![Change { key: TypedKey::KekEpoch { domain, epoch }.encode(), value: Some(record.encode()) }]);
@@ -193,7 +194,8 @@ async fn new_signers_and_a_new_generation_pass_through_a_relay() {
     edge.until("the new signers", |status| status.published == Some(cluster.position())).await;
 
     // The old control node loses its state and ends the stream, and the relay calls the restored one.
-    let (old, revision) = (cluster.publisher.clone(), cluster.position().revision.get());
+    let old = cluster.publisher.clone();
+    let revision = cluster.position().revision.get();
     cluster.recover(revision - 1, 1000, NodeId::new(3), &recovery_key());
     relay.running.dialer.add(served(&cluster.publisher, UPPER, 64).0);
     old.replaced(&State::empty());
@@ -228,7 +230,8 @@ async fn revoked_subscriber_gets_a_proof_and_no_change_also_when_it_comes_back_a
 async fn subscriber_that_is_newer_than_the_relays_copy_gets_in_when_its_record_comes() {
     let mut cluster = cluster_with_relays();
     let relay = Relaying::below(&cluster, UPPER, cluster.publisher.clone()).await;
-    let (newcomer, stranger) = (NodeId::new(30), NodeId::new(31));
+    let newcomer = NodeId::new(30);
+    let stranger = NodeId::new(31);
     let mut early = subscribe(&relay.relay, newcomer, 64, Hello::default()).await;
     let mut unknown = subscribe(&relay.relay, stranger, 64, Hello::default()).await;
     assert!(drain(&mut early).await.is_empty());
@@ -265,7 +268,8 @@ async fn relays_that_call_each_other_make_no_loop() {
 
 #[tokio::test]
 async fn ring_of_three_relays_carries_no_change_and_opens_with_the_next_message() {
-    let (mut cluster, third) = (cluster_with_relays(), NodeId::new(22));
+    let mut cluster = cluster_with_relays();
+    let third = NodeId::new(22);
     register(&mut cluster, third, NodeRole::Relay);
     let relays = [Relaying::alone(&cluster, UPPER).await, Relaying::alone(&cluster, LOWER).await, Relaying::alone(&cluster, third).await];
     let mut namespaces = Vec::new();
@@ -349,7 +353,8 @@ async fn large_state_without_streams_is_signed_for_the_first_subscriber_and_an_e
     let mut cluster = TestCluster::with(PublisherOptions::new(CLUSTER, CONTROL));
     let mut behind = Edge::new(&cluster.clock);
     behind.inline_bytes_max = 100;
-    let (mut core, held) = (behind.open(), at_head(&cluster));
+    let mut core = behind.open();
+    let held = at_head(&cluster);
     core.handle(vec![crate::harness::batch(&cluster.sets, Some(&cluster.sign()))]).unwrap();
     cluster.commit_run((1..=4).map(|part| (0..2_500).map(|number| put(part * 2_500 + number, "x")).collect()).collect());
     cluster.tick();

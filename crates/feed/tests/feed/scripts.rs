@@ -240,7 +240,8 @@ impl Stage {
                 self.cluster.commit(vec![Change { key: TypedKey::Generation { generation }.encode(), value: None }]);
             }
             _ => {
-                let (of, above) = (args.number()?, args.key("above")?.unwrap_or(self.cluster.position().revision.get()));
+                let of = args.number()?;
+                let above = args.key("above")?.unwrap_or(self.cluster.position().revision.get());
                 let node = NodeId::new(args.key("node")?.unwrap_or(2));
                 let key = if args.word("by-other-key")? { other_key() } else { recovery_key() };
                 let signed = self.cluster.recover(of, above, node, &key);

@@ -25,7 +25,8 @@ use crate::{
 async fn subscriber_that_does_not_read_slows_nobody_and_falls_to_a_snapshot() {
     let mut cluster = TestCluster::new();
     cluster.write(5);
-    let (quick_edge, slow_edge) = (Edge::new(&cluster.clock), Edge::new(&cluster.clock));
+    let quick_edge = Edge::new(&cluster.clock);
+    let slow_edge = Edge::new(&cluster.clock);
     let mut quick = start(&cluster, quick_edge.open(), NodeId::new(8));
     let (link, _quick) = served(&cluster.publisher, NodeId::new(8), 4);
     quick.dialer.add(link);

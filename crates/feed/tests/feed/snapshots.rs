@@ -77,7 +77,8 @@ pub(crate) fn snapshot_chunk_that_is_not_proven_is_rejected_by_name_and_healed()
     let moved = {
         // Two records have exchanged their contents.
         let mut records = records.clone();
-        let (one, other) = (records[0].1.clone(), records[1].1.clone());
+        let one = records[0].1.clone();
+        let other = records[1].1.clone();
         (records[0].1, records[1].1) = (other, one);
         encode(&records)
     };

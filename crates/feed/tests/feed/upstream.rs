@@ -77,7 +77,8 @@ fn start(cluster: &TestCluster, edge: &Edge, nodes: &Nodes) -> Running {
         keys: Arc::new(NoKeys),
     };
     let follower = Follower::new(edge.open(), FollowerOptions::new(CLUSTER, EDGE), parts);
-    let (status, stop) = (follower.status(), CancellationToken::new());
+    let status = follower.status();
+    let stop = CancellationToken::new();
     let task = tokio::spawn(follower.run(stop.clone()));
     Running { status, stop, task }
 }
@@ -117,7 +118,8 @@ fn tick(cluster: &mut TestCluster, publishers: &[&Arc<Publisher>]) {
 async fn upstream_that_is_behind_is_left_at_once_and_loses_and_repeats_nothing() {
     let mut plane = TestCluster::new();
     plane.write(9);
-    let (ahead, behind) = (plane.publisher.clone(), plane.lagging(4));
+    let ahead = plane.publisher.clone();
+    let behind = plane.lagging(4);
     let nodes = Nodes::of(&[("ahead", &ahead), ("behind", &behind), ("gone", &behind)]);
     nodes.down("gone");
     let edge = Edge::new(&plane.clock);
@@ -154,7 +156,8 @@ async fn upstreams_that_are_all_behind_are_waited_for() {
     running.until(&cluster, "the first", follows("ahead")).await;
     running.end().await;
 
-    let (one, other) = (cluster.lagging(4), cluster.lagging(6));
+    let one = cluster.lagging(4);
+    let other = cluster.lagging(6);
     let nodes = Nodes::of(&[("one", &one), ("other", &other)]);
     let mut running = start(&cluster, &edge, &nodes);
     for _ in 0..3000 {
@@ -176,7 +179,8 @@ async fn upstreams_that_are_all_behind_are_waited_for() {
 async fn upstream_that_is_cut_off_from_its_quorum_keeps_nobody_fresh_and_is_left_for_another() {
     let mut cluster = TestCluster::new();
     cluster.write(3);
-    let (quorum, alone) = (cluster.publisher.clone(), cluster.lagging(4));
+    let quorum = cluster.publisher.clone();
+    let alone = cluster.lagging(4);
     let edge = Edge::new(&cluster.clock);
     let nodes = Nodes::of(&[("alone", &alone), ("majority", &quorum)]);
     let mut running = start(&cluster, &edge, &nodes);

@@ -160,7 +160,8 @@ impl Session {
 
     fn deliver_replies(&mut self) -> Result<(), PublicError> {
         while let Some((frame, rest)) = frames::split(&self.received, frames::REPLY_BYTES_MAX).map_err(report_loss)? {
-            let (reply, used) = (frames::decode::<v1::StreamReply>(frame).map_err(report_loss)?, self.received.len() - rest.len());
+            let reply = frames::decode::<v1::StreamReply>(frame).map_err(report_loss)?;
+            let used = self.received.len() - rest.len();
             self.received[..used].zeroize();
             self.received.advance(used);
             if self.has_token

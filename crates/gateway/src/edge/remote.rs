@@ -40,8 +40,11 @@ impl RemoteLink {
         let _permit = tokio::time::timeout(RESPONSE_TIMEOUT, self.calls.acquire()).await.map_err(busy)?;
         let token =
             Token::for_edge(&read_token(&self.token_file)?).map_err(|message| PublicError::new(ErrorKind::Unauthenticated, message))?;
-        let (client, result, get) = (self.client.token(token), request.result(), request.get.unwrap_or_default());
-        let (mut reply, to_public) = (v1::StreamReply::default(), |failed: ClientError| failed.error);
+        let client = self.client.token(token);
+        let result = request.result();
+        let get = request.get.unwrap_or_default();
+        let mut reply = v1::StreamReply::default();
+        let to_public = |failed: ClientError| failed.error;
         match (request.identify, result, request.failure) {
             (Some(identify), ..) => reply.identity = Some(client.identify(identify).await.map_err(to_public)??),
             (None, v1::UseResult::Unspecified, None) => reply.outcome = Some(client.get(get).await.map_err(to_public).into()),

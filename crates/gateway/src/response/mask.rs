@@ -124,7 +124,8 @@ mod tests {
 
     /// Masks the whole text in the simplest way.
     fn mask_slowly(keys: &[String], text: &str) -> Vec<u8> {
-        let (lower, mut masked) = (text.to_lowercase(), text.as_bytes().to_vec());
+        let lower = text.to_lowercase();
+        let mut masked = text.as_bytes().to_vec();
         for key in keys.iter().map(|key| key.to_lowercase()) {
             for at in (0..text.len()).filter(|at| lower[*at..].starts_with(&key)) {
                 masked[at..at + key.len()].fill(b'*');

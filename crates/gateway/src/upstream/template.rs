@@ -33,7 +33,8 @@ enum Part {
 impl HeaderRule {
     /// `prefix` is `GATEWAY_UPSTREAM`.
     pub(super) fn new(headers: &BTreeMap<String, String>, prefix: &str, aliases: &[String]) -> Result<Self, Fault> {
-        let (mut templates, mut placeholders) = (Vec::new(), Vec::new());
+        let mut templates = Vec::new();
+        let mut placeholders = Vec::new();
         for (name, template) in headers {
             let header = name.parse().ok().filter(|header| !is_for_transport(header));
             let header = header.ok_or_else(|| ("upstream.headers", format!("{name:?} is not a header that a rule may set")))?;

@@ -41,7 +41,8 @@ impl Fixture {
     }
 
     pub(crate) async fn start_with(ca_file: Option<&Path>, more: &str) -> Self {
-        let (dir, upstream) = (TempDir::new().unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let dir = TempDir::new().unwrap();
+        let upstream = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let text = format!(
             "listen = '127.0.0.1:0'\nhealth = '127.0.0.1:0'\nedge = 'FOLDER/edge'\n\
              [[upstream]]\nname = 'openai'\nurl = 'http://127.0.0.1:PORT/v1'\ncallers = ['container/*']\naliases = ['team']\n{more}"

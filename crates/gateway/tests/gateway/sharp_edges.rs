@@ -6,7 +6,8 @@ use tokio::net::TcpListener;
 use crate::fixture::{CANDIDATE, CHAT, CHUNKED, KEY, OUTGOING, SHOP, Fixture, assert_rejection};
 
 fn has_piece_of_key(text: &str) -> bool {
-    let (text, key) = (text.to_lowercase(), KEY.to_lowercase());
+    let text = text.to_lowercase();
+    let key = KEY.to_lowercase();
     (0..=key.len() - 8).any(|at| text.contains(&key[at..at + 8]))
 }
 
@@ -82,8 +83,10 @@ async fn key_that_a_success_echoes_is_masked_across_chunks() {
 
 #[tokio::test]
 async fn no_part_of_a_request_chooses_the_host() {
-    let (fixture, other) = (Fixture::start("").await, TcpListener::bind("127.0.0.1:0").await.unwrap());
-    let (own, elsewhere) = (fixture.upstream.local_addr().unwrap(), other.local_addr().unwrap());
+    let fixture = Fixture::start("").await;
+    let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let own = fixture.upstream.local_addr().unwrap();
+    let elsewhere = other.local_addr().unwrap();
     for (line, path) in [
         (format!("GET http://{elsewhere}PREFIX/openai/models"), "/v1/models".to_owned()),
         (format!("GET /openai/models/@{elsewhere}"), format!("/v1/models/@{elsewhere}")),
@@ -100,7 +103,8 @@ async fn no_part_of_a_request_chooses_the_host() {
 
 #[tokio::test]
 async fn redirect_is_neither_followed_nor_passed_on() {
-    let (fixture, other) = (Fixture::start("").await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let fixture = Fixture::start("").await;
+    let other = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let location = format!("location: http://{}/?key={KEY}\r\n", other.local_addr().unwrap());
     let answer = fixture.relay("307 Temporary Redirect", &location, "").await;
     assert_rejection(&answer, 502, "redirected");

@@ -84,7 +84,8 @@ impl DiskFile for Dying<Box<dyn DiskFile>> {
 /// if `is_locked`. The next start has the keepers `old` and `new`, as an operator keeps them until a rotation is over.
 async fn kill_at_each_step(is_locked: bool, work: impl AsyncFn(&Fixture, KeyStore) -> Result<(), KeeperError>) -> i64 {
     let mut fixture = Fixture::new();
-    let (old, new) = (fixture.file_keeper("old"), fixture.file_keeper("new"));
+    let old = fixture.file_keeper("old");
+    let new = fixture.file_keeper("new");
     for steps in 0.. {
         let mut is_done = false;
         // With seed 0 only the process dies. The others choose what a power loss leaves.
@@ -140,7 +141,8 @@ async fn unlocking_killed_at_any_step_loses_no_key() {
 
 #[tokio::test]
 async fn adding_keys_killed_at_any_step_loses_no_key() {
-    let (mut fixture, names) = (Fixture::new(), [KeyName::Identity, KeyName::Envelope, KeyName::Signing]);
+    let mut fixture = Fixture::new();
+    let names = [KeyName::Identity, KeyName::Envelope, KeyName::Signing];
     let new = names.into_iter().fold(PrivateKeys::default(), |keys, name| keys.with(name, b"new "));
     for keeper in [fixture.file_keeper("old"), String::new()] {
         let mut is_done = false;

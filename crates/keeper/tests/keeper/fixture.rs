@@ -70,7 +70,8 @@ impl Fixture {
     /// Returns the section of a `command` keeper. The script runs in the test's directory, and each call adds a line to the file `calls`.
     pub(crate) fn script_keeper(&self, script: &str) -> String {
         fs::write(self.at("script"), format!("cd \"$FOLDER\"; echo \"$*\" >>calls\n{script}")).unwrap();
-        let (script, dir) = (self.at("script"), self.dir.path().display());
+        let script = self.at("script");
+        let dir = self.dir.path().display();
         format!(
             "[[keeper]]\nname = 'script'\nkind = 'command'\ncommand = ['sh', '{}']\nenv = {{ FOLDER = '{dir}' }}\n",
             script.display()

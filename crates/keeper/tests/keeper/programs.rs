@@ -51,7 +51,8 @@ async fn program_that_hangs_is_ended_with_its_children() {
     assert!(rejection.contains("timed out after 100ms"), "{rejection}");
 
     // A deadline drops the call, as this does. Here the child is sure to exist by then.
-    let (clock, store) = (runtime::RealClock::new(), fixture.store(&keeper));
+    let clock = runtime::RealClock::new();
+    let store = fixture.store(&keeper);
     let _ = fs::remove_file(fixture.at("child"));
     let started = async {
         while !fixture.at("child").exists() {
@@ -75,7 +76,8 @@ async fn rejected_credentials_are_never_tried_again_but_other_failures_are() {
     let running = fixture.store(&keeper).open().await.unwrap();
     for (code, attempts) in [("1", 3), ("77", 1)] {
         fs::write(fixture.at("code"), code).unwrap();
-        let (before, starting) = (fixture.calls().len(), fixture.store(&keeper));
+        let before = fixture.calls().len();
+        let starting = fixture.store(&keeper);
         for _ in 0..3 {
             assert!(starting.open().await.err().unwrap().is_worth_waiting());
         }

@@ -14,7 +14,8 @@ fn failing(keys: &NodeKeys) -> Vec<String> {
 #[tokio::test]
 async fn keys_are_locked_by_a_keeper_and_unlocked_for_a_downgrade() {
     let fixture = Fixture::new();
-    let (keeper, before) = (fixture.file_keeper("a"), fixture.clear_files());
+    let keeper = fixture.file_keeper("a");
+    let before = fixture.clear_files();
     assert_eq!(fixture.store("").open().await.unwrap().report().locked, None);
     assert!(fixture.store(&keeper).open().await.unwrap().report().locked.is_some());
     assert_eq!((fixture.disk.files(), fixture.clear_files().len()), (vec![LOCKED.into()], 0));
@@ -51,7 +52,8 @@ async fn missing_key_is_named_and_made_only_for_a_node_that_joins() {
 
 #[tokio::test]
 async fn clear_key_that_is_not_in_the_locked_file_is_neither_removed_nor_replaced() {
-    let (fixture, file) = (Fixture::new(), Path::new("/data/identity/node.key"));
+    let fixture = Fixture::new();
+    let file = Path::new("/data/identity/node.key");
     let keeper = fixture.file_keeper("a");
     fixture.store(&keeper).open().await.unwrap();
     fixture.disk.replace(file, b"another").unwrap();
@@ -63,7 +65,8 @@ async fn clear_key_that_is_not_in_the_locked_file_is_neither_removed_nor_replace
 #[tokio::test]
 async fn any_slot_opens_the_file_and_a_start_follows_the_configuration() {
     let fixture = Fixture::new();
-    let (a, b) = (fixture.file_keeper("a"), fixture.file_keeper("b"));
+    let a = fixture.file_keeper("a");
+    let b = fixture.file_keeper("b");
     fixture.store(&a).open().await.unwrap();
 
     // A new keeper that is dead is reported, and gets its slot at a later test.
@@ -85,7 +88,8 @@ async fn any_slot_opens_the_file_and_a_start_follows_the_configuration() {
 #[tokio::test]
 async fn running_node_moves_from_a_dead_keeper_to_a_new_one() {
     let fixture = Fixture::new();
-    let (old, new) = (fixture.file_keeper("old"), fixture.file_keeper("new"));
+    let old = fixture.file_keeper("old");
+    let new = fixture.file_keeper("new");
     let running = fixture.store(&old).with_recovery_slot(recovery_key(1).public().opening).open().await.unwrap();
     let before = fixture.locked();
     fs::remove_file(fixture.at("old")).unwrap();
@@ -128,10 +132,12 @@ async fn recovery_key_opens_the_file_and_gives_a_new_device_its_slot() {
 
 #[tokio::test]
 async fn corruption_never_opens_as_other_keys_and_a_running_node_mends_it() {
-    let (fixture, path) = (Fixture::new(), Path::new(LOCKED));
+    let fixture = Fixture::new();
+    let path = Path::new(LOCKED);
     let keeper = fixture.file_keeper("a");
     let running = fixture.store(&keeper).open().await.unwrap();
-    let (good, store) = (fixture.locked().unwrap(), fixture.store(&keeper));
+    let good = fixture.locked().unwrap();
+    let store = fixture.store(&keeper);
     for at in 0..good.len() {
         fixture.disk.corrupt(path, at as u64, 1).unwrap();
         // Only a changed name of the slot does no harm.

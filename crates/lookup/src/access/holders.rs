@@ -169,7 +169,8 @@ impl Holders {
     }
 
     pub(super) fn apply_read(&mut self, reader: &Reader, value: &ServedValue, sequence: u64, now: Moment) {
-        let (Origin { kind, instance, .. }, secret) = (&reader.origin, value.secret);
+        let Origin { kind, instance, .. } = &reader.origin;
+        let secret = value.secret;
         if *kind == ReaderKind::Inspection || value.which == VersionChoice::Previous || self.open(reader).has_reported {
             return;
         }
@@ -196,7 +197,8 @@ impl Holders {
     pub(super) fn apply_report(&mut self, reader: &Reader, report: UseReport, now: Moment) {
         let replaces_exited = reader.origin.pid.is_some() && reader.origin.instance.is_some() && !report.is_partial;
         let mut has_changed = replaces_exited && self.instances.remove(&make_exited_key(reader)).is_some();
-        let (holder, is_identified) = (self.open(reader), reader.origin.is_identified());
+        let holder = self.open(reader);
+        let is_identified = reader.origin.is_identified();
         has_changed |= holder.remove(|_, old| is_identified && !report.is_partial && !report.tags.contains_key(&old.tag));
         for (secret, new) in report.values {
             let old = holder.secrets.get(&secret).and_then(|held| held.iter().find(|old| old.tag == new.tag));

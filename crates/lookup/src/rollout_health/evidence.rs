@@ -70,7 +70,8 @@ impl Soak {
     }
 
     fn add_instance(&self, all: &mut Instances, key: &Reader, holder: &Holder, held: &[Holding]) {
-        let (now, is_running) = (self.now.monotonic, key.origin.pid.is_some());
+        let now = self.now.monotonic;
+        let is_running = key.origin.pid.is_some();
         let working_since = held.iter().find(|holding| Some(holding.tag) == self.tag).and_then(|holding| holding.working_since);
         if holder.is_following(now) {
             let state = working_since.map_or(ReaderState::Following, |since| self.judge(since, holder.reported_at));
@@ -80,7 +81,8 @@ impl Soak {
         for holding in held.iter().filter(|holding| !holding.is_pinned) {
             let is_exec = is_running && key.origin.kind == ReaderKind::Exec && holder.has_reported;
             // A process that is older than this node counts from the node's start.
-            let (survival, is_candidate) = (self.judge(holding.working_since.unwrap_or_default(), now), Some(holding.tag) == self.tag);
+            let survival = self.judge(holding.working_since.unwrap_or_default(), now);
+            let is_candidate = Some(holding.tag) == self.tag;
             all.has_service |= is_exec && !is_candidate && survival == ReaderState::Proven;
             all.rereads |= holding.reread_at.is_some_and(|at| now < at + self.length.max(RELOAD_TIMEOUT));
             let is_recent = key.origin.instance.is_some() || self.now.wall.since(holding.last_seen) < IDLE_MAX;
@@ -134,7 +136,8 @@ pub(super) fn gather(
         for (consumer, instances) in consumers {
             let trial = trials.get(&consumer).and_then(|trials| trials.get(secret)).copied().unwrap_or_default();
             let history = histories.entry((*secret, consumer.clone())).or_default();
-            let (before, found) = (*history, soak.judge_consumer(&instances, trial, history));
+            let before = *history;
+            let found = soak.judge_consumer(&instances, trial, history);
             holders.changes += u64::from(before != *history);
             if let Some(found) = found
                 && may_read(state, &consumer, *secret, &record)?

@@ -31,7 +31,8 @@ fn list_holders(fixture: &Fixture) -> Vec<String> {
 
 #[test]
 fn read_of_one_replica_clears_no_other_even_after_that_has_exited() {
-    let (mut fixture, [one, two]) = (Fixture::new(), [1, 2].map(|pid| process(pid, ReaderKind::Unmarked, None)));
+    let mut fixture = Fixture::new();
+    let [one, two] = [1, 2].map(|pid| process(pid, ReaderKind::Unmarked, None));
     for caller in [&one, &two, &process(3, ReaderKind::Inspection, None)] {
         read(&fixture, caller);
     }
@@ -49,7 +50,8 @@ fn read_of_one_replica_clears_no_other_even_after_that_has_exited() {
 
 #[test]
 fn rendered_files_hold_what_was_reported_until_the_same_instance_reports_again() {
-    let (mut fixture, [first, second]) = (Fixture::new(), [1, 2].map(|pid| process(pid, ReaderKind::Render, Some("files"))));
+    let mut fixture = Fixture::new();
+    let [first, second] = [1, 2].map(|pid| process(pid, ReaderKind::Render, Some("files")));
     report_use(&fixture, &first, read(&fixture, &first), true);
     rotate(&mut fixture);
     let fetched = read(&fixture, &first);

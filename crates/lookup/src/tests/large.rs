@@ -11,7 +11,8 @@ use crate::{LookupError, Query, fixture::*};
 async fn large_value_is_read_and_opened_off_the_async_threads_and_a_small_one_in_place() {
     let mut fixture = Fixture::new();
     let (disk, value) = on_disk(&mut fixture);
-    let (caller, here) = (certified("worker/web"), thread::current().id());
+    let caller = certified("worker/web");
+    let here = thread::current().id();
     let small = fixture.lookup.fetch(&caller, &wanted("API_KEY"), unbounded()).await;
     assert_eq!((opened(small), disk.readers()), (Ok(("first".to_owned(), 1)), vec![]));
     assert!(fixture.lookup.allow_at_once(&Query { caller: &caller, wanted: &wanted("LARGE"), freshness: unbounded() }).is_none());

@@ -68,7 +68,8 @@ pub(super) fn lookup_before_the_first_state_says_not_synced_and_never_absent() {
 #[test]
 fn lookup_rejections_are_distinct() {
     type Break = fn(&mut Fixture);
-    let (consumer, binding) = (consumer("worker/web"), binding("API_KEY"));
+    let consumer = consumer("worker/web");
+    let binding = binding("API_KEY");
     let deleted = LookupError::Deleted { consumer: consumer.clone(), binding: binding.clone() };
     let cases: [(&str, Break, LookupError, ErrorKind); 8] = [
         (
@@ -141,12 +142,14 @@ fn mark_store(fixture: &mut Fixture) {
 #[test]
 fn lookup_of_a_value_that_was_moved_or_lost_in_this_copy_is_corruption_not_absence() {
     let mut fixture = Fixture::new();
-    let (a, b) = (fixture.first(), fixture.secret("OTHER", "workers", "other"));
+    let a = fixture.first();
+    let b = fixture.secret("OTHER", "workers", "other");
     let value_of = |fixture: &Fixture, id| {
         let record = state::record::SecretRecord::decode(&fixture.records[&TypedKey::Secret { store: STORE, secret: id }.encode()]).unwrap();
         TypedKey::Value { secret: id, value: record.current_entry().unwrap().value_id }
     };
-    let (of_a, of_b) = (value_of(&fixture, a), value_of(&fixture, b));
+    let of_a = value_of(&fixture, a);
+    let of_b = value_of(&fixture, b);
     let moved = fixture.records[&of_b.encode()].clone();
     fixture.put(of_a.clone(), moved);
     fixture.publish();
@@ -171,7 +174,8 @@ fn lookup_through_a_store_finds_by_name_and_does_not_tell_what_it_may_not() {
         opened(fixture.lookup.get(&certified("worker/web"), &wanted, unbounded()))
     };
     assert_eq!(get(&fixture, "SECRET"), Ok(("first".to_owned(), 1)));
-    let (hidden, unknown) = (get(&fixture, "HIDDEN").unwrap_err(), get(&fixture, "UNKNOWN").unwrap_err());
+    let hidden = get(&fixture, "HIDDEN").unwrap_err();
+    let unknown = get(&fixture, "UNKNOWN").unwrap_err();
     assert_eq!(hidden.to_string().replace("HIDDEN", "UNKNOWN"), unknown.to_string(), "what may not be read is as if it did not exist");
     assert_eq!((hidden.kind(), unknown.kind()), (ErrorKind::Absent, ErrorKind::Absent));
     fixture.remove(TypedKey::Store { store: STORE });

@@ -41,7 +41,8 @@ impl Fixture {
     }
 
     fn give_to_web_pods(&mut self, rule: &str, given: &str) {
-        let (claims, result) = ([("/sub".to_owned(), "web".to_owned())].into(), RuleResult::Consumer(consumer(given)));
+        let claims = [("/sub".to_owned(), "web".to_owned())].into();
+        let result = RuleResult::Consumer(consumer(given));
         self.put(name_rule(rule), RuleRecord { claims, result, made: LogIndex::new(1), created: START }.encode());
     }
 
@@ -88,7 +89,8 @@ fn pod_gets_only_what_its_own_signed_claims_match() {
     fixture.give_to_web_pods("first", "worker/other");
     fixture.give_to_web_pods("second", "worker/web");
     let signer = fixture.trust_new_key(1);
-    let (web, shop) = (sign(&signer, "web", Purpose::Lookup), sign(&signer, "shop", Purpose::Lookup));
+    let web = sign(&signer, "web", Purpose::Lookup);
+    let shop = sign(&signer, "shop", Purpose::Lookup);
     assert_eq!(fixture.read_as_pod(&web, Some("worker/web")), Ok(()));
     assert_eq!(fixture.read_as_pod(&web, None), Err(ErrorKind::NotBound));
     assert_eq!(fixture.read_as_pod(&web, Some("worker/third")), Err(ErrorKind::Denied));

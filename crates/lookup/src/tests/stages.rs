@@ -31,7 +31,8 @@ pub(super) fn label_edge(fixture: &mut Fixture, canary: &str) {
 }
 
 pub(super) fn stage(fixture: &mut Fixture, stages: &[ReachedStage]) {
-    let (secret, version) = (fixture.first(), Version::new(2));
+    let secret = fixture.first();
+    let version = Version::new(2);
     let reach = Reach { domain: domain(), seed: secret, stages: stages.to_vec() };
     fixture.put(
         TypedKey::Staged { secret },
@@ -71,7 +72,9 @@ fn edge_that_gets_its_label_back_soaks_again_and_needs_a_new_reader() {
 #[test]
 fn kept_lookups_lists_and_watches_have_the_candidate_only_while_a_stage_has_their_edge() {
     let mut fixture = make_edge();
-    let (secret, candidate, caller) = (fixture.first(), Version::new(2), certified("worker/web"));
+    let secret = fixture.first();
+    let candidate = Version::new(2);
+    let caller = certified("worker/web");
     let mut watch = Watch::new(fixture.lookup.clone(), caller.clone(), wanted("API_KEY"), unbounded());
     let mut expect_change_to = |fixture: &mut Fixture, value: &str, version: u64| {
         fixture.publish();
@@ -125,7 +128,8 @@ fn unmarked_read_is_evidence_and_an_inspection_is_not() {
 
 #[test]
 fn process_is_evidence_only_while_it_runs() {
-    let (fixture, caller) = (make_canary(), process(1, ReaderKind::Supervisor, None));
+    let fixture = make_canary();
+    let caller = process(1, ReaderKind::Supervisor, None);
     for state in [ReaderState::Trying, ReaderState::Proven] {
         report_use(&fixture, &caller, read(&fixture, &caller), true);
         assert_eq!(soak(&fixture), Some(state));
@@ -142,7 +146,8 @@ fn exit_of_a_plain_exec_blocks_only_if_it_came_sooner_than_with_the_old_value() 
     for (was_running, survives, state) in
         [(true, false, ReaderState::Unconfirmed), (true, true, ReaderState::Idle), (false, false, ReaderState::Idle)]
     {
-        let (fixture, [old, new]) = (make_canary(), [1, 2].map(|pid| process(pid, ReaderKind::Exec, None)));
+        let fixture = make_canary();
+        let [old, new] = [1, 2].map(|pid| process(pid, ReaderKind::Exec, None));
         if was_running {
             let previous = fixture.lookup.get(&old, &LookupTarget { which: VersionChoice::Previous, ..wanted("API_KEY") }, unbounded());
             report_use(&fixture, &old, previous.unwrap().tag.0, false);
@@ -157,7 +162,8 @@ fn exit_of_a_plain_exec_blocks_only_if_it_came_sooner_than_with_the_old_value() 
 
 #[test]
 fn requests_need_a_success_and_only_a_series_of_errors_fails_them() {
-    let (fixture, caller) = (make_canary(), process(1, ReaderKind::Requests, None));
+    let fixture = make_canary();
+    let caller = process(1, ReaderKind::Requests, None);
     let report = |result| fixture.lookup.report_result(&caller, &wanted("API_KEY"), result);
     assert!(report(CandidateResult::Failure("never served")).is_err());
     read(&fixture, &caller);
@@ -176,7 +182,8 @@ fn requests_need_a_success_and_only_a_series_of_errors_fails_them() {
 
 #[test]
 fn suspicion_fails_only_a_rollout_of_feature_level_8() {
-    let (mut fixture, caller) = (make_canary(), certified("worker/web"));
+    let mut fixture = make_canary();
+    let caller = certified("worker/web");
     for failure in [None, Some(HealthOutcome::Failed { consumer: consumer("worker/web"), reason: r"no\nlogin".to_owned() })] {
         if failure.is_some() {
             fixture.remove(TypedKey::Selection { rollout: at(2) });

@@ -28,7 +28,8 @@ fn get_many_under_swaps_sees_one_state_and_positions_never_go_back() {
     thread::scope(|scope| {
         for _ in 0..3 {
             scope.spawn(|| {
-                let (caller, many) = (certified("worker/web"), [wanted("API_KEY"), wanted("TWO")]);
+                let caller = certified("worker/web");
+                let many = [wanted("API_KEY"), wanted("TWO")];
                 let mut last = at(0);
                 while !done.load(Ordering::Acquire) {
                     let found: Vec<_> = fixture

@@ -60,7 +60,8 @@ impl Sink {
         numbers.sort_unstable();
         self.number = self.number.max(numbers.last().copied().unwrap_or_default());
         if let Ok(file) = File::options().read(true).append(true).open(self.name_file(self.number)) {
-            let (length, mut last) = (file.metadata()?.len(), [b'\n']);
+            let length = file.metadata()?.len();
+            let mut last = [b'\n'];
             file.read_at(&mut last, length.saturating_sub(1))?;
             // A power loss can leave half a line.
             if length + needed <= self.file_bytes_max && last == [b'\n'] {
@@ -86,7 +87,8 @@ mod tests {
     #[test]
     fn files_stay_bounded_across_restarts_deletions_and_torn_lines() {
         let top = tempfile::tempdir().unwrap();
-        let (path, lines) = (top.path().join("log"), vec!["123456789\n".to_owned(); 5]);
+        let path = top.path().join("log");
+        let lines = vec!["123456789\n".to_owned(); 5];
         let restart = || Sink::new((path.clone(), 0o750), "edge", 16 * 30);
         let list = || fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().metadata().unwrap().len()).collect::<Vec<_>>();
         assert_eq!([restart().append(&lines[..1]).unwrap(), restart().append(&lines).unwrap()], [1, 2]);

@@ -33,11 +33,13 @@ pub(super) struct HolderFile {
 
 impl HolderFile {
     pub(super) fn restore(data: &Path, serving: &Serving, served_until: Option<UnixMillis>) -> Self {
-        let (running, stopped) = (data.join("holders"), data.join("holders.complete"));
+        let running = data.join("holders");
+        let stopped = data.join("holders.complete");
         let was_stopped = std::fs::rename(&stopped, &running).is_ok();
         let saved: Option<(u64, Progress, Holders)> =
             runtime::read_checked_file(&running).ok().and_then(|bytes| postcard::from_bytes(&bytes).ok());
-        let (is_complete, (boot, progress, mut holders)) = (was_stopped && saved.is_some(), saved.unwrap_or_default());
+        let is_complete = was_stopped && saved.is_some();
+        let (boot, progress, mut holders) = saved.unwrap_or_default();
         // If the replica has moved on since, an earlier release has run in between.
         if !is_complete || read_progress(serving) > progress {
             // A node that has lost its replica cannot tell which values it had.
@@ -102,7 +104,9 @@ impl HolderReports {
 
     /// One run of the job.
     pub async fn send_if_due<F: Future<Output = Result<(), String>>>(&mut self, send: impl FnOnce(UsageReport) -> F) -> JobResult {
-        let (serving, sent, now) = (self.serving.clone(), self.sent, self.serving.clock().monotonic());
+        let serving = self.serving.clone();
+        let sent = self.sent;
+        let now = self.serving.clock().monotonic();
         let build = move || {
             let basis = (serving.collect_accesses().holders.changes, serving.position());
             sent.is_none_or(|(known, due)| known != basis || now >= due).then(|| Some((basis, serving.report_holders()?)))?
@@ -113,7 +117,9 @@ impl HolderReports {
         let pause = pause.mul_f64((self.every.as_secs_f64() / 60.0).max(1.0)).min(self.every);
         // A control node that restarts knows nothing until the report is repeated.
         let repeat = self.every.min(pause * 3);
-        let (started_ms, uptime_ms, interval_ms) = (self.started.get(), to_millis(now), to_millis(repeat));
+        let started_ms = self.started.get();
+        let uptime_ms = to_millis(now);
+        let interval_ms = to_millis(repeat);
         send(UsageReport { started_ms, uptime_ms, interval_ms, holders: Some(holders), ..Default::default() }).await?;
         self.sent = Some((basis, now + repeat));
         Ok(Outcome::RunAgainIn(pause))

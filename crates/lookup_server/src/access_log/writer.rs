@@ -87,12 +87,14 @@ pub(super) struct Writer {
 
 impl Writer {
     pub(super) fn new(sink: Sink, config: &AccessLogConfig, node: &Node, losses: Arc<Losses>) -> Self {
-        let (run, denials_max) = (format!("{:016x}", OsEntropy.number()), (config.bytes_max.bytes() / (10 * 24 * 256)).max(250));
+        let run = format!("{:016x}", OsEntropy.number());
+        let denials_max = (config.bytes_max.bytes() / (10 * 24 * 256)).max(250);
         Self { sink, losses, node: node.name.to_string(), run, sequence: 0, every: config.every, denials_max, denials: (0, 0) }
     }
 
     pub(super) fn run(mut self, batches: &Receiver<Batch>) {
-        let (mut alive_at, mut losses_at) = (Duration::ZERO, Duration::ZERO);
+        let mut alive_at = Duration::ZERO;
+        let mut losses_at = Duration::ZERO;
         for Batch { mut events, last } in batches {
             let now = self.losses.clock.monotonic();
             if now >= alive_at && self.write_marker(if self.sequence == 0 { "start" } else { "alive" }) {
@@ -143,7 +145,8 @@ impl Writer {
             let present = head.into_iter().chain(fields).filter(|(_, value)| !value.is_null());
             format!("{{{}}}\n", present.map(|(name, value)| format!("\"{name}\":{value}")).collect::<Vec<_>>().join(","))
         };
-        let (lines, mut written): (Vec<String>, _) = (lines.zip(self.sequence + 1..).map(format_line).collect(), 0);
+        let lines: Vec<String> = lines.zip(self.sequence + 1..).map(format_line).collect();
+        let mut written = 0;
         while written < lines.len() {
             let result = self.sink.append(&lines[written..]);
             *self.losses.write_error.lock() =

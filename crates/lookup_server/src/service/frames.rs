@@ -94,7 +94,9 @@ impl Service {
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let clock = self.lookup.serving().clock().clone();
-        let (mut old, young, stop) = (clock.sleep(limits.age_max), clock.sleep(limits.age_min), self.stop.clone());
+        let mut old = clock.sleep(limits.age_max);
+        let young = clock.sleep(limits.age_min);
+        let stop = self.stop.clone();
         let mut stop = std::pin::pin!(stop.cancelled().then(|()| young));
         let mut received = BytesMut::new();
         let credential = tokio::select! {
@@ -107,7 +109,8 @@ impl Service {
         known();
         let mut lookups = StreamLookups::new(self.clone(), credential);
         let mut found = v1::Found { edge: self.node.to_string(), ..Default::default() };
-        let (mut ended, mut stopping) = (false, false);
+        let mut ended = false;
+        let mut stopping = false;
         loop {
             let answered = answer_frames(&mut lookups, &mut received, &mut found, out);
             self.flush(io, out, limits.write_timeout).await?;
@@ -157,7 +160,8 @@ impl Service {
 async fn read_hello<S: AsyncRead + Unpin>(io: &mut S, received: &mut BytesMut, connection: ProvenPeer) -> Result<Credential, End> {
     loop {
         if let Some((hello, rest)) = frames::split(received, frames::REQUEST_BYTES_MAX)? {
-            let (credential, used) = (Credential::in_frames(connection, hello), received.len() - rest.len());
+            let credential = Credential::in_frames(connection, hello);
+            let used = received.len() - rest.len();
             received[..used].zeroize();
             received.advance(used);
             return Ok(credential);

@@ -176,7 +176,8 @@ impl Service {
     /// Finds the caller, and waits for the position that `freshness` demands. If a user may act as several consumers and names none, the
     /// caller is the only one of them that has the binding, or any binding for a list. It must belong to the account in the path.
     async fn find_http_caller(&self, credential: &Credential, target: &UrlTarget) -> Result<Caller, HttpError> {
-        let (account, freshness) = (target.account.as_ref(), target.freshness);
+        let account = target.account.as_ref();
+        let freshness = target.freshness;
         let binding = target.wanted.as_ref().map(|wanted| &wanted.binding);
         let proven = match credential.verify_caller(&self.authenticator, target.consumer.clone()) {
             Err(LookupError::PeerAmbiguous { uid }) => Err(uid),
@@ -359,7 +360,8 @@ fn encode_json(wanted: &LookupTarget, found: &OpenedValue) -> Bytes {
         Err(_) => ("base64", zeroize::Zeroizing::new(format!("\"{}\"", base64::Engine::encode(&base64::prelude::BASE64_STANDARD, value)))),
     };
     let age = found.age.millis().map_or_else(|| "null".to_owned(), |age| age.to_string());
-    let (version, position) = (found.version, found.position);
+    let version = found.version;
+    let position = found.position;
     let json =
         format!("{{\"name\":\"{name}\",\"{field}\":{},\"version\":{version},\"position\":\"{position}\",\"age_ms\":{age}}}\n", *text);
     json.into()

@@ -39,8 +39,10 @@ impl Service {
         interval: Duration,
         condition: impl Fn() -> Result<bool, LookupError>,
     ) -> Result<(), LookupError> {
-        let (serving, clock) = (self.lookup.serving(), self.lookup.serving().clock());
-        let (mut positions, mut rules) = (serving.watch_position(), self.authenticator.watch_rules());
+        let serving = self.lookup.serving();
+        let clock = self.lookup.serving().clock();
+        let mut positions = serving.watch_position();
+        let mut rules = self.authenticator.watch_rules();
         let end = clock.monotonic().saturating_add(patience);
         loop {
             positions.borrow_and_update();

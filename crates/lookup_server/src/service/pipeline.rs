@@ -100,7 +100,8 @@ impl StreamLookups {
         if let Some(outcome) = lookup.allow_at_once(&Query { caller, wanted: &wanted, freshness }) {
             return Some((tag, outcome));
         }
-        let (service, caller) = (service.clone(), caller.clone());
+        let service = service.clone();
+        let caller = caller.clone();
         let wait = async move {
             service.wait_for_position(&caller, freshness, service.options.patience).await?;
             service.lookup.allow(&Query { caller: &caller, wanted: &wanted, freshness }).await
@@ -111,7 +112,8 @@ impl StreamLookups {
 
     /// Answers a request for an identity, or takes a report about a candidate.
     pub(super) fn answer_other(&mut self, request: v1::StreamRequest) -> v1::StreamReply {
-        let (result, v1::StreamRequest { tag, get, identify, failure, reader, .. }) = (request.result(), request);
+        let result = request.result();
+        let v1::StreamRequest { tag, get, identify, failure, reader, .. } = request;
         if !reader.is_empty() {
             (self.callers.credential.kind, self.callers.last) = (ReaderKind::from_name(reader.as_bytes()), None);
         }

@@ -57,8 +57,10 @@ impl Service {
         let clock = self.lookup.serving().clock();
         // The HTTP server tells the caller of an older connection that it ends.
         let young_until = clock.monotonic() + limits.age_max / 2;
-        let (mut old, mut stop) = (clock.sleep(limits.age_max), std::pin::pin!(self.stop.cancelled()));
-        let (mut received, mut out) = (BytesMut::from(first), Vec::new());
+        let mut old = clock.sleep(limits.age_max);
+        let mut stop = std::pin::pin!(self.stop.cancelled());
+        let mut received = BytesMut::from(first);
+        let mut out = Vec::new();
         loop {
             received.reserve(READ_BYTES);
             tokio::select! {
@@ -87,7 +89,8 @@ impl Service {
         let mut credential = Credential::in_frames(connection.clone(), request.authorization.unwrap_or_default());
         credential.kind = request.kind.map(ReaderKind::from_name).unwrap_or_default();
         credential.instance = request.instance.and_then(Origin::parse_instance);
-        let (caller, wanted) = (credential.verify_caller(&self.authenticator, consumer).ok()?, wanted?);
+        let caller = credential.verify_caller(&self.authenticator, consumer).ok()?;
+        let wanted = wanted?;
         self.lookup.allow_again(&caller, (&wanted).into()).or_else(|| {
             let query = Query { caller: &caller, wanted: &wanted, freshness };
             self.lookup.peek(&query).ok()?;
@@ -99,7 +102,10 @@ impl Service {
         let allowed = self.allow_plain_get(request, connection)?;
         let mut found = v1::Found::default();
         allowed.describe(&mut found);
-        let (tag, version, position, length) = (found.tag, found.version, found.position?, allowed.value_bytes());
+        let tag = found.tag;
+        let version = found.version;
+        let position = found.position?;
+        let length = allowed.value_bytes();
         let date = HttpDate::from(UNIX_EPOCH + Duration::from_millis(self.lookup.serving().clock().wall().get()));
         write!(out, "HTTP/1.1 200 OK\r\netag: \"{tag:016x}\"\r\ncinnabar-version: {version}\r\n").ok()?;
         write!(out, "cinnabar-position: {}\r\n", types::Position::from(position)).ok()?;

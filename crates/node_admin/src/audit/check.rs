@@ -292,8 +292,8 @@ impl Checker {
                 false => format!("entries {from} to {to} are missing: they were removed"),
             });
         }
-        let (mut checked, mut not_checked) =
-            (vec!["each entry against its stored bytes".to_owned(), "the hash chain".to_owned()], Vec::new());
+        let mut checked = vec!["each entry against its stored bytes".to_owned(), "the hash chain".to_owned()];
+        let mut not_checked = Vec::new();
         if !self.reworded.shown.is_empty() {
             let more = if self.reworded.more > 0 { format!(" and {} more", self.reworded.more) } else { String::new() };
             not_checked.push(format!(

@@ -17,7 +17,8 @@ use crate::stopped::StoppedNode;
 const STEP_BYTES: usize = 1 << 20;
 
 pub(super) fn export(global: &Global, dir: &Path, arguments: &AuditExport) -> Result<(), Failure> {
-    let (out, times) = (Output::new(global), arguments.filters.read_times()?);
+    let out = Output::new(global);
+    let times = arguments.filters.read_times()?;
     let destination = Destination::choose(arguments.file.as_deref().unwrap_or(Path::new("-")), Some(arguments.force))?;
     let stopped = StoppedNode::read(global, dir, &arguments.data)?;
     let log = stopped.open_audit_log()?;
@@ -35,7 +36,8 @@ pub(super) fn export(global: &Global, dir: &Path, arguments: &AuditExport) -> Re
         cut: log.cut().map(|cut| show_cut(&stopped, cut)),
         signers: stopped.signers.keys.iter().map(|member| AuditSignerLine { node: member.node.get(), key: to_hex(&member.key) }).collect(),
     }))?;
-    let (mut first, mut last) = (None, (0, Hash::ZERO));
+    let mut first = None;
+    let mut last = (0, Hash::ZERO);
     visit_entries(&stopped, &log, run.clone(), |entry, stored| {
         first.get_or_insert((entry.sequence, entry.previous));
         last = (entry.sequence, AuditEntry::hash_of(stored));
@@ -43,7 +45,8 @@ pub(super) fn export(global: &Global, dir: &Path, arguments: &AuditExport) -> Re
     })?;
     let signature =
         stopped.key.sign_bytes(&audit_head_signing_bytes(stopped.cluster, stopped.node, first.unwrap_or((0, Hash::ZERO)), last));
-    let ((sequence, hash), entries) = (last, run.end - run.start);
+    let (sequence, hash) = last;
+    let entries = run.end - run.start;
     write(AuditLine::End(AuditEnd { sequence, hash: hash.to_string(), signature: to_hex(&signature), entries }))?;
     file.finish()?;
 
@@ -56,7 +59,8 @@ pub(super) fn export(global: &Global, dir: &Path, arguments: &AuditExport) -> Re
 /// Returns the numbers of the newest entries within `times` that have no gap. A node that once caught up by a snapshot lacks entries, and
 /// a file across that gap would look as if somebody had removed them.
 fn find_last_run(out: Output, stopped: &StoppedNode, log: &AuditLog, times: &Range<u64>) -> Result<Range<u64>, Failure> {
-    let (mut run, mut held) = (0..0, 0..0);
+    let mut run = 0..0;
+    let mut held = 0..0;
     visit_entries(stopped, log, 1..u64::MAX, |entry, _| {
         // After a reset of cluster time, the run also includes the entries of other times that lie within it.
         held = if entry.sequence == held.end { held.start } else { entry.sequence }..entry.sequence + 1;
@@ -65,7 +69,9 @@ fn find_last_run(out: Output, stopped: &StoppedNode, log: &AuditLog, times: &Ran
         }
         if run.is_empty() || held.start > run.end {
             if !run.is_empty() {
-                let (from, to, time) = (run.end, entry.sequence - 1, runtime::date_in_millis(entry.time.get()));
+                let from = run.end;
+                let to = entry.sequence - 1;
+                let time = runtime::date_in_millis(entry.time.get());
                 out.warn(&format!(
                     "this node never received entries {from} to {to}. Export the earlier entries to another file with --before {time}"
                 ));

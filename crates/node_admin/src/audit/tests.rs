@@ -89,7 +89,8 @@ impl Export {
 
     /// Signs the end of the log, as the node would.
     fn sign(&mut self) {
-        let (first, last) = (&self.entries[0], &self.entries[self.entries.len() - 1]);
+        let first = &self.entries[0];
+        let last = &self.entries[self.entries.len() - 1];
         let bytes = audit_head_signing_bytes(
             CLUSTER,
             NODE,

@@ -13,13 +13,15 @@ use crate::stopped::StoppedNode;
 pub(super) fn save(global: &Global, dir: &Path, arguments: &SnapshotSave) -> Result<(), Failure> {
     let destination = choose_backup_destination(&arguments.file, arguments.force)?;
     let stopped = StoppedNode::read(global, dir, &arguments.data)?;
-    let (state, node) = (&stopped.salvaged.state, stopped.node);
+    let state = &stopped.salvaged.state;
+    let node = stopped.node;
     let first_signers = state.first_signer_set().map_err(failed)?.ok_or(BackupError::Empty).map_err(failed)?;
     let sign = |statement| Some(stopped.key.sign(statement, node, stopped.signers.version));
     let draft = Draft::prepare(state.clone(), Identity { node, now: RealClock::new().wall() }, &OsEntropy, &sign).map_err(failed)?;
     let records = draft.header().records;
 
-    let (mut file, mut unwritten) = (destination.open()?, None);
+    let mut file = destination.open()?;
+    let mut unwritten = None;
     let written = draft.write(&mut |bytes| {
         unwritten = file.write(&bytes).err();
         if unwritten.is_some() { Err(BackupError::io("write")(io::ErrorKind::Other.into())) } else { Ok(()) }

@@ -33,14 +33,17 @@ pub(super) fn read_exports(state: &State, cluster: ClusterId, arguments: &Snapsh
     for signer in &arguments.audit_signer {
         trusted.push(parse_signer("--audit-signer", signer)?);
     }
-    let (mut later, mut covered, mut hashes) = (Later::default(), Vec::new(), BTreeMap::new());
+    let mut later = Later::default();
+    let mut covered = Vec::new();
+    let mut hashes = BTreeMap::new();
     for path in &arguments.audit {
         let mut is_forked = false;
         let checked = check_file(path, Checker::new(None, trusted.clone()), |entry| {
             is_forked |= contradicts(&head, &entry);
             if entry.sequence > head.sequence {
                 later.until = later.until.max(Some(entry.time));
-                let (sequence, hash) = (entry.sequence, AuditEntry::hash_of(&entry.encode()));
+                let sequence = entry.sequence;
+                let hash = AuditEntry::hash_of(&entry.encode());
                 if *hashes.entry(sequence).or_insert(hash) != hash {
                     later.fork = Some(later.fork.map_or(sequence, |fork| fork.min(sequence)));
                 }
@@ -74,7 +77,8 @@ fn require_sound(
     trusted: &[(NodeId, [u8; 32])],
     is_forked: bool,
 ) -> Result<(), Failure> {
-    let (shown, begin) = (path.display(), &checked.begin);
+    let shown = path.display();
+    let begin = &checked.begin;
     let claimed = begin.signers.iter().find(|signer| signer.node == begin.node);
     let has_other_key = claimed.is_some_and(|signer| trusted.iter().all(|(_, key)| to_hex(key) != signer.key));
     let problem = if begin.cluster != cluster.to_string() {

@@ -106,7 +106,8 @@ pub(super) fn run(global: &Global, arguments: &SnapshotRestore) -> Result<(), Fa
     let opened = backup::open(open_backup(&arguments.file)?, recovery.opening(), origin)
         .map_err(|error| explain_rejection(&arguments.file, &error))?;
     check_recovery_key(&opened.state, &recovery).map_err(failed)?;
-    let (cluster, now) = (opened.checked.header.cluster, RealClock::new().wall());
+    let cluster = opened.checked.header.cluster;
+    let now = RealClock::new().wall();
     let superseded = arguments.supersede.as_deref().map(|file| open_superseded(file, arguments, &recovery, &opened)).transpose()?;
     let followed = superseded.as_ref().unwrap_or(&opened.state);
     let plan = Plan {
@@ -232,7 +233,8 @@ fn describe_newer_backup(config: &ControlConfig, opened: &OpenedBackup) -> Optio
 
 /// Collects what must stay withdrawn. Also returns the time up to which the backup and the exports know the cluster's history.
 fn gather_withdrawals(opened: &OpenedBackup, arguments: &SnapshotRestore) -> Result<(Withdrawals, UnixMillis), Failure> {
-    let (state, mut withdrawals) = (&opened.state, Withdrawals::default());
+    let state = &opened.state;
+    let mut withdrawals = Withdrawals::default();
     let later = read_exports(state, opened.checked.header.cluster, arguments)?;
     withdrawals.add_history(state, &later).map_err(failed)?;
     withdrawals.add_nodes(state, &arguments.revoke).map_err(misused)?;
@@ -534,7 +536,8 @@ fn seal_epochs(plan: &Plan<'_>, (node, to): (NodeId, &NodePublicKey), root: Opti
     let mut writes = Vec::new();
     for Epoch { record, kek } in epochs {
         let Some(kek) = kek else { continue };
-        let (domain, number) = (&record.domain, record.n);
+        let domain = &record.domain;
+        let number = record.n;
         let name = KekName { cluster: plan.cluster, domain, epoch: number };
         let for_node = seal::seal_envelope(&OsEntropy, &name, node, to, kek)?;
         let mut envelopes = vec![(EnvelopeHolder::Node(node), for_node)];

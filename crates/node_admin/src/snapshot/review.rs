@@ -41,7 +41,8 @@ pub(super) struct Review {
 impl Review {
     pub(super) fn new(saved: &State, restored: &State, to_check: Vec<String>, now: UnixMillis) -> Result<Self> {
         let identify = |access: &Access| (access.kind, access.id.clone(), access.id.is_none().then(|| access.clone()));
-        let (before, mut trusted) = (list_access(saved, now)?, list_access(restored, now)?);
+        let before = list_access(saved, now)?;
+        let mut trusted = list_access(restored, now)?;
         let [had, has] = [&before, &trusted].map(|all| all.iter().map(identify).collect::<BTreeSet<_>>());
         // This leaves out the token that the restore itself has made.
         trusted.retain(|access| had.contains(&identify(access)));
@@ -85,7 +86,8 @@ fn count_kinds(all: &[Access]) -> String {
 
 fn list_access(state: &State, now: UnixMillis) -> Result<Vec<Access>> {
     let [edge, operator_token, role, consumer_token, binding, issuer_rule] = KINDS;
-    let (names, mut all) = (Names(state), Vec::new());
+    let names = Names(state);
+    let mut all = Vec::new();
     let is_valid = |expires: Option<UnixMillis>| expires.is_none_or(|expires| now < expires);
     let of_token = |kind, name, id: TokenId, reach| Access { kind, name, id: Some(id.to_string()), reach };
     for node in state.each_node() {

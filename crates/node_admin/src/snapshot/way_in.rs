@@ -23,7 +23,9 @@ impl WayIn {
     /// Makes the token, and the records that the restored state needs to accept it.
     pub(super) fn make(entropy: &dyn Entropy, now: UnixMillis, state: &State) -> Result<Self> {
         let token = OperatorToken::generate(entropy);
-        let (id, hash, ends) = (TokenId::from_bytes(entropy.id()), token.hash(), now.plus(LIFETIME));
+        let id = TokenId::from_bytes(entropy.id());
+        let hash = token.hash();
+        let ends = now.plus(LIFETIME);
         let record = OperatorTokenRecord {
             token_id: id,
             name: "recovery".parse()?,

@@ -96,9 +96,11 @@ impl Withdrawals {
         if names.is_empty() {
             return Ok(());
         }
-        let (operators, consumers) = (review::list_operators(state)?, review::list_consumer_tokens(state)?);
+        let operators = review::list_operators(state)?;
+        let consumers = review::list_consumer_tokens(state)?;
         for (place, name) in names.iter().enumerate() {
-            let (id, before) = (name.parse::<TokenId>().ok(), self.commands.len());
+            let id = name.parse::<TokenId>().ok();
+            let before = self.commands.len();
             for operator in operators.iter().filter(|operator| Some(operator.token.token_id) == id || operator.token.name.as_str() == name)
             {
                 self.commands.push(CommandBody::RevokeOperatorToken { token: operator.token.token_id });
@@ -135,8 +137,10 @@ impl Withdrawals {
     }
 
     fn add_withdrawal(&mut self, state: &State, entry: &AuditEntry) -> Result<()> {
-        let (target, detail) = (&entry.target, entry.detail.clone().unwrap_or_default());
-        let (consumer, role) = (target.consumer.clone(), detail.member.clone().zip(detail.grant));
+        let target = &entry.target;
+        let detail = entry.detail.clone().unwrap_or_default();
+        let consumer = target.consumer.clone();
+        let role = detail.member.clone().zip(detail.grant);
         let body = match entry.action {
             CommandKind::RevokeNode => return target.node.map_or(Ok(()), |node| self.add_revoked_node(state, node)),
             CommandKind::RemoveNode | CommandKind::LeaveCluster => {
@@ -253,7 +257,8 @@ impl Withdrawals {
 
     /// Lists a change that may have withdrawn access, but cannot be repeated from its entry.
     fn note_for_operator(&mut self, state: &State, entry: &AuditEntry) -> Result<()> {
-        let (target, names) = (&entry.target, Names(state));
+        let target = &entry.target;
+        let names = Names(state);
         let change = match entry.action {
             CommandKind::EditSecret | CommandKind::EditWithReminder | CommandKind::ChangeSecret | CommandKind::EditStore => {
                 "was edited: check its scopes"

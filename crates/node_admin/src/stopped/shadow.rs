@@ -105,7 +105,8 @@ impl DiskFile for ShadowFile {
         content.real.iter().try_for_each(|real| real.read_exact_at(of_real, offset))?;
         beyond.fill(0);
         for (at, bytes) in &content.writes {
-            let (from, to) = (offset.max(*at), end.min(at + bytes.len() as u64));
+            let from = offset.max(*at);
+            let to = end.min(at + bytes.len() as u64);
             if from < to {
                 buffer[(from - offset) as usize..(to - offset) as usize].copy_from_slice(&bytes[(from - at) as usize..(to - at) as usize]);
             }
@@ -141,7 +142,8 @@ mod tests {
     #[test]
     fn changes_are_read_back_and_never_reach_the_directory() {
         let dir = tempfile::tempdir().unwrap();
-        let (disk, path) = (ShadowDisk::default(), |name: &str| dir.path().join(name));
+        let disk = ShadowDisk::default();
+        let path = |name: &str| dir.path().join(name);
         fs::write(path("log"), "0123456789").unwrap();
         fs::write(path("old"), "left over").unwrap();
         let log = disk.open(&path("log"), OpenMode::Write).unwrap();
@@ -152,7 +154,8 @@ mod tests {
         disk.remove_file(&path("old")).unwrap();
         disk.replace(&path("new"), b"made").unwrap();
 
-        let (moved, mut read) = (disk.open(&path("moved"), OpenMode::Read).unwrap(), [1; 7]);
+        let moved = disk.open(&path("moved"), OpenMode::Read).unwrap();
+        let mut read = [1; 7];
         moved.read_exact_at(&mut read, 2).unwrap();
         assert_eq!(&read, b"23ab\0\0z");
         assert_eq!(moved.read_exact_at(&mut read, 3).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);

@@ -314,12 +314,14 @@ impl ControlConfig {
     /// Returns the settings that a new control node inherits, as TOML. Defaults are left out.
     pub fn render_shared_settings(&self) -> String {
         let flatten = |config: &Self| toml::Table::try_from(config).unwrap_or_default();
-        let (mut own, host) = (self.clone(), self.advertise().host().to_owned());
+        let mut own = self.clone();
+        let host = self.advertise().host().to_owned();
         // A URL with this node's host does not lead to the others.
         let is_own =
             |url: &mut String| url.split(['/', '[', ']']).chain(url.split(['/', ':'])).any(|part| part.eq_ignore_ascii_case(&host));
         own.dashboard.iter_mut().for_each(|dashboard| drop(dashboard.url.take_if(is_own)));
-        let (mut shared, defaults) = (flatten(&own), flatten(&Self::default()));
+        let mut shared = flatten(&own);
+        let defaults = flatten(&Self::default());
         shared.retain(|section, keys| {
             let Some(keys) = keys.as_table_mut().filter(|_| Self::SHARED_SECTIONS.contains(&section)) else { return false };
             let defaults = defaults.get(section);

@@ -366,7 +366,8 @@ impl EdgeConfig {
 
     fn check_limits(&self) -> Result<(), Fault> {
         let limits = &self.limits;
-        let (mib, most) = (ByteSize::from_mib(1), ByteSize::from_bytes(1 << 40));
+        let mib = ByteSize::from_mib(1);
+        let most = ByteSize::from_bytes(1 << 40);
         check_range("limits.index_bytes_max", limits.index_bytes_max, mib, most)?;
         check_range("limits.received_bytes_max", limits.received_bytes_max, ByteSize::from_bytes(2 * CHANGE_SET_BYTES_MAX), most)?;
         check_range("limits.log_segment_bytes", limits.log_segment_bytes, mib, LOG_SEGMENT_BYTES_MAX)?;

@@ -13,7 +13,9 @@ fn parsed<C: Checks>(text: &str) -> Result<C, String> {
 /// The sample with its optional keys turned on. These are the lines that begin with `#` and no space. Its `[[keeper]]` shows the keys of
 /// all kinds, so those of other kinds than its own go into keepers of their own.
 fn uncommented(sample: &str) -> String {
-    let (mut text, mut keepers, mut section) = (String::new(), String::new(), "");
+    let mut text = String::new();
+    let mut keepers = String::new();
+    let mut section = "";
     for line in sample.lines() {
         let line = line.strip_prefix('#').filter(|key| !key.is_empty() && !key.starts_with(' ')).unwrap_or(line);
         if line.starts_with('[') {

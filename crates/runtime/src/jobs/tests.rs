@@ -18,8 +18,8 @@ struct Node {
 
 impl Node {
     fn new() -> Self {
-        let (clock, tasks) =
-            (Arc::new(ManualClock::default()), TokioSpawn::new(tokio::runtime::Handle::current(), CancellationToken::new()));
+        let clock = Arc::new(ManualClock::default());
+        let tasks = TokioSpawn::new(tokio::runtime::Handle::current(), CancellationToken::new());
         let jobs = Jobs::new("n1".to_owned(), tasks, clock.clone(), Arc::new(SimEntropy::new(1)));
         Self { jobs, clock, fails: Arc::default(), runs: Arc::default() }
     }
@@ -51,7 +51,8 @@ async fn job_keeps_its_schedule_beside_one_that_hangs() {
 
 #[tokio::test]
 async fn failing_job_backs_off_and_is_reported_until_it_recovers() {
-    let (metrics, node) = (crate::telemetry::init_metrics().unwrap(), Node::new());
+    let metrics = crate::telemetry::init_metrics().unwrap();
+    let node = Node::new();
     let read = |name: &str| -> f64 {
         let prefix = format!("cinnabar_job_{name}{{node=\"n1\",name=\"backups\"}} ");
         metrics.render().lines().find_map(|line| line.strip_prefix(&prefix)?.parse().ok()).unwrap()
@@ -78,7 +79,8 @@ async fn failing_job_backs_off_and_is_reported_until_it_recovers() {
 
 #[tokio::test]
 async fn leader_job_runs_soon_after_an_election_and_a_follower_does_not_report_it() {
-    let (node, leads) = (Node::new(), Arc::new(AtomicBool::new(false)));
+    let node = Node::new();
+    let leads = Arc::new(AtomicBool::new(false));
     let reader = leads.clone();
     node.start(&node.jobs.only_while(move || reader.load(Relaxed)), Job::new("sweep", SECOND * 3600));
     assert!(node.pass(5).await.is_empty());
@@ -104,7 +106,8 @@ async fn shutdown_waits_only_for_a_run_that_writes_files() {
 
 #[tokio::test]
 async fn changed_error_is_logged_at_most_once_a_minute() {
-    let (node, mut streak) = (Node::new(), None);
+    let node = Node::new();
+    let mut streak = None;
     for (error, logged_at) in [("disk full", 0), ("read-only", 0), ("read-only", 80), ("read-only", 80), ("read-only", 80)] {
         node.jobs.record_failure(&Job::new("backup", SECOND), &mut streak, error.to_owned());
         assert_eq!(streak.as_ref().unwrap().logged.as_ref().unwrap().0, SECOND * logged_at);

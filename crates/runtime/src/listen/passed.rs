@@ -31,7 +31,8 @@ pub struct PassedSockets {
 impl PassedSockets {
     /// Takes over the sockets of this process. Call it before the first thread starts, because it removes variables from the environment.
     pub fn from_environment() -> io::Result<Self> {
-        let (mut passed, mut sockets) = (ListenFd::from_env(), Self::default());
+        let mut passed = ListenFd::from_env();
+        let mut sockets = Self::default();
         for index in 0..passed.len() {
             // Each of these calls also marks the socket to be closed when another program starts.
             if let Ok(Some(listener)) = passed.take_unix_listener(index) {

@@ -143,7 +143,8 @@ impl RelayPort {
 
     /// Returns a connection to the first upstream that answers the ClientHello.
     async fn find_upstream(&self, hello: Vec<u8>) -> Option<TcpStream> {
-        let (upstreams, mut attempts) = ((self.tunnels.list_upstreams)(), Vec::new());
+        let upstreams = (self.tunnels.list_upstreams)();
+        let mut attempts = Vec::new();
         for (number, to) in upstreams.iter().enumerate() {
             let within = if number + 1 == upstreams.len() { LAST_RESPONSE_TIMEOUT } else { RESPONSE_TIMEOUT };
             match timeout(within, send_hello(to, &hello)).await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
@@ -175,7 +176,8 @@ fn count_tunnel(outcome: &'static str) {
 
 /// Reads a ClientHello. Returns it as the TLS library understands it, and as it came.
 async fn read_hello(stream: &mut TcpStream) -> io::Result<(Accepted, Vec<u8>)> {
-    let (mut acceptor, mut hello) = (Acceptor::default(), Vec::with_capacity(2048));
+    let mut acceptor = Acceptor::default();
+    let mut hello = Vec::with_capacity(2048);
     while hello.len() < HELLO_BYTES_MAX {
         let known = hello.len();
         if stream.read_buf(&mut hello).await? == 0 {
@@ -214,7 +216,8 @@ async fn pass_server_hello(upstream: &mut (impl AsyncRead + Unpin), client: &mut
 
 /// Copies until both sides have closed, one has failed, or the tunnel is idle.
 async fn pass_both_ways(client: &mut TcpStream, upstream: &mut TcpStream) -> io::Result<()> {
-    let ((from_client, to_client), (from_upstream, to_upstream)) = (client.split(), upstream.split());
+    let (from_client, to_client) = client.split();
+    let (from_upstream, to_upstream) = upstream.split();
     let has_moved = AtomicBool::new(true);
     let passing = futures::future::try_join(pass_on(from_client, to_upstream, &has_moved), pass_on(from_upstream, to_client, &has_moved));
     let mut passing = std::pin::pin!(passing);

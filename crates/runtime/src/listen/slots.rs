@@ -234,7 +234,9 @@ impl Slots {
             }
         }
         table.next += 1;
-        let (number, since, cut) = (table.next, Instant::now(), CancellationToken::new());
+        let number = table.next;
+        let since = Instant::now();
+        let cut = CancellationToken::new();
         table.rows.insert(number, Occupant { since, cut: cut.clone(), from, caller: None });
         table.strangers.insert(number);
         Ok(Some(Slot(Arc::new(SlotState { shared: self.0.clone(), number, since, cut, kept: AtomicBool::new(false) }))))
@@ -449,7 +451,8 @@ mod tests {
     #[tokio::test]
     async fn slot_of_the_oldest_stranger_is_given_to_the_next_after_its_grace() {
         let slots = slots(2, 2);
-        let (first, second) = (admit(&slots).await.unwrap(), admit(&slots).await.unwrap());
+        let first = admit(&slots).await.unwrap();
+        let second = admit(&slots).await.unwrap();
         first.finish_handshake();
         let began = Instant::now();
         let third = admit(&slots).await.unwrap();
@@ -531,7 +534,8 @@ mod tests {
     #[tokio::test]
     async fn handshake_that_goes_on_loses_its_slot_to_the_next_but_who_is_silent_or_has_ended_it_does_not() {
         let slots = slots(100, 1);
-        let (greeted, silent) = (admit(&slots).await.unwrap(), admit(&slots).await.unwrap());
+        let greeted = admit(&slots).await.unwrap();
+        let silent = admit(&slots).await.unwrap();
         greeted.begin_handshake().await;
         greeted.finish_handshake();
         let slow = admit(&slots).await.unwrap();
@@ -547,7 +551,8 @@ mod tests {
     #[tokio::test]
     async fn stranger_gives_its_descriptor_at_once_when_the_process_has_none() {
         let slots = slots(100, 100);
-        let (kept, stranger) = (admit(&slots).await.unwrap(), admit(&slots).await.unwrap());
+        let kept = admit(&slots).await.unwrap();
+        let stranger = admit(&slots).await.unwrap();
         kept.handle().keep_slot(|| None);
         slots.make_room();
         assert!(stranger.cut().is_cancelled() && !kept.cut().is_cancelled());
@@ -557,7 +562,8 @@ mod tests {
 
     #[test]
     fn callers_turned_away_without_a_pause_are_mentioned_once_a_minute() {
-        let (mut crowded, began) = (Crowded::default(), Instant::now());
+        let mut crowded = Crowded::default();
+        let began = Instant::now();
         let logged = (0..180).filter(|second| crowded.record(began + Duration::from_secs(*second)));
         assert_eq!(logged.collect::<Vec<_>>(), [0, 60, 120]);
     }

@@ -32,7 +32,8 @@ fn unix_listen(dir: &tempfile::TempDir) -> UnixListen {
 #[tokio::test]
 async fn unix_connection_knows_the_uid_and_the_socket_has_its_mode() {
     let temporary = tempfile::tempdir().unwrap();
-    let (listen, tasks) = (unix_listen(&temporary), tasks());
+    let listen = unix_listen(&temporary);
+    let tasks = tasks();
     let mut stream = accept_unix(bind_unix(&listen).unwrap(), &limits(8), &tasks);
     assert_eq!(fs::metadata(&listen.path).unwrap().permissions().mode() & 0o777, 0o660);
     let mut client = UnixStream::connect(&listen.path).await.unwrap();
@@ -52,7 +53,8 @@ async fn unix_connection_knows_the_uid_and_the_socket_has_its_mode() {
 #[tokio::test]
 async fn unix_connection_over_the_limit_is_closed_and_a_freed_slot_is_used() {
     let temporary = tempfile::tempdir().unwrap();
-    let (listen, tasks) = (unix_listen(&temporary), tasks());
+    let listen = unix_listen(&temporary);
+    let tasks = tasks();
     let mut stream = accept_unix(bind_unix(&listen).unwrap(), &limits(1), &tasks);
     let _first = UnixStream::connect(&listen.path).await.unwrap();
     let held = stream.next().await.unwrap().unwrap();
@@ -67,7 +69,9 @@ async fn unix_connection_over_the_limit_is_closed_and_a_freed_slot_is_used() {
 #[tokio::test]
 async fn cut_fails_a_blocked_write_and_every_later_read() {
     let temporary = tempfile::tempdir().unwrap();
-    let (listen, tasks, cut) = (unix_listen(&temporary), tasks(), tokio_util::sync::CancellationToken::new());
+    let listen = unix_listen(&temporary);
+    let tasks = tasks();
+    let cut = tokio_util::sync::CancellationToken::new();
     let mut stream = accept_unix(bind_unix(&listen).unwrap(), &limits(1), &tasks);
     let mut client = UnixStream::connect(&listen.path).await.unwrap();
     client.write_all(b"request").await.unwrap();
@@ -88,7 +92,8 @@ async fn unix_connection_is_handed_out_or_reset_when_the_server_stops() {
     // With one slot, the second connection waits for a slot. With many, the last ones wait for room in the stream.
     for (slots, handed_out) in [(1, 1), (2 * READY_MAX, READY_MAX)] {
         let temporary = tempfile::tempdir().unwrap();
-        let (listen, tasks) = (unix_listen(&temporary), tasks());
+        let listen = unix_listen(&temporary);
+        let tasks = tasks();
         let mut stream = accept_unix(bind_unix(&listen).unwrap(), &limits(slots), &tasks);
         let clients: Vec<_> = (0..handed_out + 2).map(|_| std::os::unix::net::UnixStream::connect(&listen.path).unwrap()).collect();
         while stream.as_ref().len() < handed_out {
@@ -134,7 +139,9 @@ async fn unix_socket_of_a_server_that_accepts_nobody_is_left_alone_without_waiti
 #[tokio::test]
 async fn unix_socket_whose_file_was_removed_is_made_anew() {
     let temporary = tempfile::tempdir().unwrap();
-    let (listen, tasks, limits) = (unix_listen(&temporary), tasks(), limits(8));
+    let listen = unix_listen(&temporary);
+    let tasks = tasks();
+    let limits = limits(8);
     let mut stream = accept_unix(bind_unix(&listen).unwrap(), &limits, &tasks);
     fs::remove_file(&listen.path).unwrap();
     let entrance = limits.entrance.clone();

@@ -136,7 +136,8 @@ pub fn bind_unix_for_group(listen: &UnixListen, group: Option<u32>) -> io::Resul
 /// # Errors
 /// Those of [`bind_unix`].
 pub fn adopt_unix(listener: std::os::unix::net::UnixListener, listen: &UnixListen) -> io::Result<UnixSocket> {
-    let (path, mode) = (&listen.path, listen.mode);
+    let path = &listen.path;
+    let mode = listen.mode;
     if !is_bound(path)? {
         tracing::warn!(path = %path.display(), "the systemd socket file is missing, so lookups will fail during restarts: restart the socket unit");
         return bind_unix(listen);
@@ -185,7 +186,8 @@ fn reject_other_files(path: &Path) -> io::Result<()> {
 /// systemd holds the socket.
 pub fn accept_unix(socket: UnixSocket, limits: &AcceptLimits, tasks: &TokioSpawn) -> ReceiverStream<io::Result<UnixConnection>> {
     let (ready, taken) = mpsc::channel(READY_MAX);
-    let (slots, entrance) = (Slots::new(limits), limits.entrance.clone());
+    let slots = Slots::new(limits);
+    let entrance = limits.entrance.clone();
     let cancel = tasks.token().child_token();
     let accepting = async move {
         // Move the whole socket into the task, not only its listener. So its file is removed when the loop ends.

@@ -138,7 +138,8 @@ mod tests {
     #[tokio::test]
     async fn browser_gets_the_chain_and_a_renewed_one_once_its_key_is_there() {
         let dir = tempfile::tempdir().unwrap();
-        let (cert, key) = (dir.path().join("a.pem"), dir.path().join("a.key"));
+        let cert = dir.path().join("a.pem");
+        let key = dir.path().join("a.key");
         let write = |path: &Path, text: &str| write_secret_file(path, text.as_bytes()).unwrap();
         let (old_root, chain, private) = issue(&rcgen::PKCS_RSA_SHA256);
         let tls = BrowserTls::new(&cert, &key).unwrap();

@@ -211,7 +211,8 @@ impl ClientTls {
         let tls = self.clone();
         let to_server = to.clone();
         let connector = tower::service_fn(move |_: Uri| {
-            let (tls, to) = (tls.clone(), to_server.clone());
+            let tls = tls.clone();
+            let to = to_server.clone();
             async move { tls.connect(&to).await.map(TokioIo::new) }
         });
         endpoint(&to.to_string()).connect_with_connector_lazy(connector)

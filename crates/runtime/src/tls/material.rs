@@ -71,7 +71,8 @@ impl TlsIdentity {
 
     /// Returns at least one key.
     pub(super) fn load_keys(&self) -> Result<Vec<Arc<dyn SigningKey>>, TlsError> {
-        let (pem, path) = (self.expose_key()?, &self.files.key);
+        let pem = self.expose_key()?;
+        let path = &self.files.key;
         let load = |key| super::provider().key_provider.load_private_key(key).map_err(TlsError::unusable(path));
         match PrivateKeyDer::pem_slice_iter(&pem).collect::<Result<Vec<_>, _>>() {
             Ok(keys) if !keys.is_empty() => keys.into_iter().map(load).collect(),
@@ -146,7 +147,8 @@ pub(super) fn load_own_with_authority(identity: &TlsIdentity) -> Result<OwnCerti
 /// True if a certificate names the authority as its issuer. This does not check the signature, because the other side verifies the chain
 /// itself.
 fn signed_by(certificate: &CertificateDer<'_>, authority: &CertificateDer<'_>) -> bool {
-    let (certificate, authority) = (X509Certificate::from_der(certificate), X509Certificate::from_der(authority));
+    let certificate = X509Certificate::from_der(certificate);
+    let authority = X509Certificate::from_der(authority);
     matches!((certificate, authority), (Ok((_, one)), Ok((_, other))) if one.issuer() == other.subject() && one.subject() != one.issuer())
 }
 

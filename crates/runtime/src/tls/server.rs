@@ -170,7 +170,8 @@ struct Authority {
 
 impl Material {
     fn load(identity: &TlsIdentity, before: &[Authority]) -> Result<Self, TlsError> {
-        let (own, files) = (material::load_own_with_authority(identity)?, &identity.files);
+        let own = material::load_own_with_authority(identity)?;
+        let files = &identity.files;
         let verifier =
             |roots| WebPkiClientVerifier::builder_with_provider(roots, provider()).build().map_err(TlsError::unusable(&files.ca));
         let mut authorities: Vec<Authority> = Vec::new();

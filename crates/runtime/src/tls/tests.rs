@@ -145,7 +145,8 @@ async fn tls_client_rejects_another_node_of_the_same_ca() {
 async fn tls_both_sides_reject_another_ca_and_another_cluster() {
     let (_keep, ours) = pki(CLUSTER);
     let (_keep_too, theirs) = pki(ClusterId::from_bytes([2; 16]));
-    let (our_files, their_files) = (ours.node(node(1)).unwrap(), theirs.node(node(1)).unwrap());
+    let our_files = ours.node(node(1)).unwrap();
+    let their_files = theirs.node(node(1)).unwrap();
     let required = ClientCertificates::Required;
 
     let client = ClientTls::load(&our_files, expect_nodes(&[1])).unwrap();
@@ -280,7 +281,8 @@ async fn tls_joining_believes_the_authority_of_its_fingerprint_alone() {
 #[test]
 fn tls_files_that_do_not_fit_are_rejected_by_name() {
     let (_keep, pki) = pki(CLUSTER);
-    let (one, two) = (pki.node(node(1)).unwrap(), pki.node(node(2)).unwrap());
+    let one = pki.node(node(1)).unwrap();
+    let two = pki.node(node(2)).unwrap();
     let cases = [
         (TlsFiles { key: two.key.clone(), ..one.clone() }, "node-2.key is not usable"),
         (TlsFiles { cert: one.key.clone(), ..one.clone() }, "node-1.key contains no certificate in PEM format"),

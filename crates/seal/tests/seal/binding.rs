@@ -14,7 +14,8 @@ fn ring(cluster: ClusterId) -> KeyRing {
     let ring = KeyRing::new(cluster);
     for domain in ["global", "zone"] {
         for epoch in [1, 2] {
-            let (domain, epoch) = (KeyDomain::new(domain).unwrap(), KekEpoch::new(epoch));
+            let domain = KeyDomain::new(domain).unwrap();
+            let epoch = KekEpoch::new(epoch);
             let announced = commitment(&KekName { cluster, domain: &domain, epoch }, &kek()).unwrap();
             ring.install_kek(&domain, epoch, &announced, kek()).unwrap();
         }

@@ -64,7 +64,8 @@ fn fixture(name: &str, bytes: &[u8]) -> Vec<u8> {
 
 #[test]
 fn root_file_of_format_1_is_written_and_read() {
-    let (disk, path) = (SimDisk::new(), Path::new("keys/root"));
+    let disk = SimDisk::new();
+    let path = Path::new("keys/root");
     let made = FileRoot::create(&disk, &entropy(1), path).unwrap();
     let stored = fixture("root_file_1", &disk.read(path).unwrap());
 
@@ -107,7 +108,8 @@ fn commitment_and_fingerprint_are_as_they_were() {
 
 #[test]
 fn dek_and_value_of_format_1_are_written_and_read() {
-    let (domain, name) = (KeyDomain::global(), SecretName::new("API_KEY").unwrap());
+    let domain = KeyDomain::global();
+    let name = SecretName::new("API_KEY").unwrap();
     let minted = ring(&domain).mint_dek(&entropy(5), &domain, EPOCH, ACCOUNT).unwrap();
     let id = fixture("dek_id", minted.id.as_bytes());
     let wrapped = fixture("wrapped_dek_1", minted.wrapped.as_bytes());
@@ -134,7 +136,8 @@ fn tokens_are_written_and_read_as_they_were() {
     fixture("consumer_token_hash_1", &consumer.hash());
     assert_eq!(ConsumerToken::parse(str::from_utf8(&stored).unwrap()).unwrap().hash(), consumer.hash());
 
-    let (ca, signers) = (Hash::from_bytes([0xca; 32]), Hash::from_bytes([0x51; 32]));
+    let ca = Hash::from_bytes([0xca; 32]);
+    let signers = Hash::from_bytes([0x51; 32]);
     let join = JoinToken::generate(&entropy(7), CLUSTER, ca, signers);
     let stored = fixture("join_token_1", join.text().expose().as_bytes());
     fixture("join_token_hash_1", &join.hash());
@@ -155,7 +158,8 @@ fn recovery_key_is_written_and_derived_as_it_was() {
 
 #[test]
 fn authority_key_opens_for_its_recipient_alone_and_never_as_an_epoch() {
-    let (pair, key) = (NodeKeyPair::generate(&entropy(3)).unwrap(), [0x5a; 138]);
+    let pair = NodeKeyPair::generate(&entropy(3)).unwrap();
+    let key = [0x5a; 138];
     let sealed = fixture("authority_key_1", &seal_authority(&entropy(4), CLUSTER, NodeId::new(3), pair.public(), &key).unwrap());
     assert!(open_authority(CLUSTER, NodeId::new(3), &pair, &sealed).unwrap().expose() == key);
     let mut changed = sealed.clone();
@@ -189,7 +193,8 @@ fn newer_formats_are_rejected_by_their_number() {
     let domain = KeyDomain::global();
     let name = KekName { cluster: CLUSTER, domain: &domain, epoch: EPOCH };
     let pair = NodeKeyPair::generate(&entropy(3)).unwrap();
-    let (disk, path) = (SimDisk::new(), Path::new("root"));
+    let disk = SimDisk::new();
+    let path = Path::new("root");
     let root = FileRoot::create(&disk, &entropy(1), path).unwrap();
     let newer = |bytes: &[u8], at: usize| {
         let mut bytes = bytes.to_vec();
@@ -245,7 +250,8 @@ fn other_algorithms_are_rejected_by_their_number() {
 
 #[test]
 fn dek_held_by_the_caller_seals_as_the_ring_does() {
-    let (domain, name) = (KeyDomain::global(), SecretName::new("API_KEY").unwrap());
+    let domain = KeyDomain::global();
+    let name = SecretName::new("API_KEY").unwrap();
     let dek = seal::Dek::take(&mut [9; 32]);
     let context = context(&domain, &name, DekId::from_bytes([8; 16]));
     let sealed = seal_value(&entropy(6), &dek, &context, b"text").unwrap();

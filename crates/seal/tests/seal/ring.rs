@@ -71,7 +71,9 @@ fn wrap(minted: &MintedDek) -> DekWrap<'_> {
 
 #[test]
 fn ring_without_the_epoch_names_what_is_missing() {
-    let (fixture, unlocked, locked) = (Fixture::new(), KeyRing::new(CLUSTER), KeyRing::new(CLUSTER));
+    let fixture = Fixture::new();
+    let unlocked = KeyRing::new(CLUSTER);
+    let locked = KeyRing::new(CLUSTER);
     fixture.install(&unlocked, 3);
     let minted = fixture.mint(&unlocked, 3);
     let sealed = fixture.seal(&unlocked, &minted, b"text");
@@ -87,7 +89,8 @@ fn ring_without_the_epoch_names_what_is_missing() {
 
 #[test]
 fn kek_that_is_not_the_announced_one_is_rejected() {
-    let (fixture, ring) = (Fixture::new(), KeyRing::new(CLUSTER));
+    let fixture = Fixture::new();
+    let ring = KeyRing::new(CLUSTER);
     let epoch = KekEpoch::new(1);
     let zone = KeyDomain::new("zone").unwrap();
     let wrong = [
@@ -107,11 +110,14 @@ fn kek_that_is_not_the_announced_one_is_rejected() {
 
 #[test]
 fn kek_removed_closes_its_values_though_the_dek_was_cached() {
-    let (fixture, ring) = (Fixture::new(), KeyRing::new(CLUSTER));
+    let fixture = Fixture::new();
+    let ring = KeyRing::new(CLUSTER);
     fixture.install(&ring, 1);
     fixture.install(&ring, 2);
-    let (old, new) = (fixture.mint(&ring, 1), fixture.mint(&ring, 2));
-    let (under_old, under_new) = (fixture.seal(&ring, &old, b"old"), fixture.seal(&ring, &new, b"new"));
+    let old = fixture.mint(&ring, 1);
+    let new = fixture.mint(&ring, 2);
+    let under_old = fixture.seal(&ring, &old, b"old");
+    let under_new = fixture.seal(&ring, &new, b"new");
     assert!(ring.remove_kek(&fixture.domain, KekEpoch::new(1)));
     assert!(!ring.remove_kek(&fixture.domain, KekEpoch::new(1)));
     assert!(matches!(fixture.open(&ring, &old, &under_old), Err(SealError::KeyUnavailable { .. })));
@@ -122,7 +128,8 @@ fn kek_removed_closes_its_values_though_the_dek_was_cached() {
 
 #[test]
 fn ring_locked_holds_nothing() {
-    let (fixture, ring) = (Fixture::new(), KeyRing::new(CLUSTER));
+    let fixture = Fixture::new();
+    let ring = KeyRing::new(CLUSTER);
     assert!(ring.is_locked());
     fixture.install(&ring, 1);
     let minted = fixture.mint(&ring, 1);
@@ -135,7 +142,8 @@ fn ring_locked_holds_nothing() {
 
 #[test]
 fn ring_full_rejects_another_epoch() {
-    let (fixture, ring) = (Fixture::new(), KeyRing::new(CLUSTER));
+    let fixture = Fixture::new();
+    let ring = KeyRing::new(CLUSTER);
     for epoch in 1..=64 {
         fixture.install(&ring, epoch);
     }
@@ -148,7 +156,8 @@ fn ring_full_rejects_another_epoch() {
 
 #[test]
 fn dek_rewrapped_opens_the_same_values_in_another_epoch_and_domain() {
-    let (fixture, ring) = (Fixture::new(), KeyRing::new(CLUSTER));
+    let fixture = Fixture::new();
+    let ring = KeyRing::new(CLUSTER);
     let zone = KeyDomain::new("zone").unwrap();
     fixture.install(&ring, 1);
     fixture.install(&ring, 2);
@@ -176,7 +185,8 @@ fn dek_rewrapped_opens_the_same_values_in_another_epoch_and_domain() {
 
 #[test]
 fn forged_wrap_is_rejected_though_the_dek_is_cached() {
-    let (fixture, ring) = (Fixture::new(), KeyRing::new(CLUSTER));
+    let fixture = Fixture::new();
+    let ring = KeyRing::new(CLUSTER);
     fixture.install(&ring, 1);
     let minted = fixture.mint(&ring, 1);
     let sealed = fixture.seal(&ring, &minted, b"text");
@@ -190,7 +200,8 @@ fn forged_wrap_is_rejected_though_the_dek_is_cached() {
 
 #[test]
 fn value_bounds_are_checked_when_it_is_sealed() {
-    let (fixture, ring) = (Fixture::new(), KeyRing::new(CLUSTER));
+    let fixture = Fixture::new();
+    let ring = KeyRing::new(CLUSTER);
     fixture.install(&ring, 1);
     let minted = fixture.mint(&ring, 1);
     for len in [0, 1, 15, 16, 17, VALUE_BYTES_MAX] {
@@ -203,17 +214,20 @@ fn value_bounds_are_checked_when_it_is_sealed() {
 
 #[test]
 fn value_sealed_twice_has_two_nonces() {
-    let (fixture, ring) = (Fixture::new(), KeyRing::new(CLUSTER));
+    let fixture = Fixture::new();
+    let ring = KeyRing::new(CLUSTER);
     fixture.install(&ring, 1);
     let minted = fixture.mint(&ring, 1);
-    let (one, two) = (fixture.seal(&ring, &minted, b"text"), fixture.seal(&ring, &minted, b"text"));
+    let one = fixture.seal(&ring, &minted, b"text");
+    let two = fixture.seal(&ring, &minted, b"text");
     assert_ne!(one.nonce(), two.nonce());
     assert_ne!(one.ciphertext_and_tag(), two.ciphertext_and_tag());
 }
 
 #[test]
 fn fingerprint_tells_content_apart_and_names_its_epoch() {
-    let (fixture, ring) = (Fixture::new(), KeyRing::new(CLUSTER));
+    let fixture = Fixture::new();
+    let ring = KeyRing::new(CLUSTER);
     fixture.install(&ring, 1);
     fixture.install(&ring, 258);
     let of = |epoch: u32, content: &[&[u8]]| ring.fingerprint(&fixture.domain, KekEpoch::new(epoch), content).unwrap();
@@ -226,7 +240,9 @@ fn fingerprint_tells_content_apart_and_names_its_epoch() {
 
 #[test]
 fn kek_leaves_the_ring_only_wrapped_and_comes_back_the_same() {
-    let (fixture, control, edge) = (Fixture::new(), KeyRing::new(CLUSTER), KeyRing::new(CLUSTER));
+    let fixture = Fixture::new();
+    let control = KeyRing::new(CLUSTER);
+    let edge = KeyRing::new(CLUSTER);
     fixture.install(&control, 1);
     let minted = fixture.mint(&control, 1);
     let sealed = fixture.seal(&control, &minted, b"text");
@@ -252,7 +268,8 @@ fn kek_leaves_the_ring_only_wrapped_and_comes_back_the_same() {
 
 #[test]
 fn ring_shared_by_threads_opens_right_or_says_unavailable() {
-    let (fixture, ring) = (Fixture::new(), KeyRing::with_cache(CLUSTER, 2));
+    let fixture = Fixture::new();
+    let ring = KeyRing::with_cache(CLUSTER, 2);
     fixture.install(&ring, 1);
     fixture.install(&ring, 2);
     let values: Vec<_> = (0..6u8)

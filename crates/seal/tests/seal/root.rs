@@ -22,7 +22,8 @@ fn write(bytes: &[u8]) -> SimDisk {
 #[test]
 fn root_file_survives_a_crash_right_after_it_was_created() {
     for seed in 0..20 {
-        let (disk, entropy) = (SimDisk::new(), SimEntropy::new(seed));
+        let disk = SimDisk::new();
+        let entropy = SimEntropy::new(seed);
         let root = FileRoot::create(&disk, &entropy, path()).unwrap();
         disk.crash(&entropy);
         assert_eq!(FileRoot::open(&disk, path()).unwrap().root_key_id(), root.root_key_id());
@@ -31,7 +32,8 @@ fn root_file_survives_a_crash_right_after_it_was_created() {
 
 #[test]
 fn root_file_is_never_written_over() {
-    let (disk, entropy) = (SimDisk::new(), SimEntropy::new(1));
+    let disk = SimDisk::new();
+    let entropy = SimEntropy::new(1);
     FileRoot::create(&disk, &entropy, path()).unwrap();
     let before = disk.read(path());
     let error = FileRoot::create(&disk, &entropy, path()).err().unwrap();
@@ -134,7 +136,9 @@ fn root_file_that_others_can_read_is_rejected() {
 
 #[test]
 fn root_of_another_file_is_named_in_the_rejection() {
-    let (disk, entropy, domain) = (SimDisk::new(), SimEntropy::new(1), KeyDomain::global());
+    let disk = SimDisk::new();
+    let entropy = SimEntropy::new(1);
+    let domain = KeyDomain::global();
     let one = FileRoot::create(&disk, &entropy, path()).unwrap();
     let two: Box<dyn RootProvider> = Box::new(FileRoot::create(&disk, &entropy, Path::new("keys/other")).unwrap());
     let name = KekName { cluster: ClusterId::from_bytes([1; 16]), domain: &domain, epoch: KekEpoch::new(1) };

@@ -50,7 +50,8 @@ fn token_hash_tells_kinds_and_tokens_apart() {
 
 #[test]
 fn token_shape_is_what_scanners_look_for() {
-    let (operator, consumer) = (operator(1).text(), ConsumerToken::generate(&SimEntropy::new(1)).text());
+    let operator = operator(1).text();
+    let consumer = ConsumerToken::generate(&SimEntropy::new(1)).text();
     let join = JoinToken::generate(&SimEntropy::new(1), CLUSTER, Hash::ZERO, Hash::ZERO).text();
     let recovery = RecoveryKey::generate(&SimEntropy::new(1)).unwrap().text();
     for (text, prefix, len) in [(operator, "cbo_", 60), (consumer, "cbc_", 60), (join, "cbj_", 188), (recovery, "cbr_", 60)] {

@@ -111,7 +111,8 @@ struct Sum {
 
 fn many(arguments: &Arguments, plan: Plan, mutation: Option<Mutation>) -> bool {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    let (next, end) = (AtomicU64::new(arguments.from), arguments.from + arguments.seeds);
+    let next = AtomicU64::new(arguments.from);
+    let end = arguments.from + arguments.seeds;
     let sum = Mutex::new(Sum::default());
     let work = || {
         loop {

@@ -22,14 +22,16 @@ impl Lane<'_> {
         let relays: Vec<_> = sim.relays().map(|relay| relay.node).collect();
         while !relays.is_empty() && !self.over() {
             self.pause(2_000).await;
-            let (node, fault) = (self.of(&RELAYS), DEATHS[self.draw(DEATHS.len() as u64) as usize]);
+            let node = self.of(&RELAYS);
+            let fault = DEATHS[self.draw(DEATHS.len() as u64) as usize];
             let Some(relay) = sim.relays().find(|relay| relay.node == node).cloned() else { return };
             sim.history.event(format_args!("fault: {fault:?} of relay {node}"));
             sim.history.count("faults of relays");
             self.strike_edge(fault, &relay, &mut None).await;
 
             self.pause(1_500).await;
-            let (node, lie) = (self.of(&relays), Lie::ALL[self.draw(Lie::ALL.len() as u64) as usize]);
+            let node = self.of(&relays);
+            let lie = Lie::ALL[self.draw(Lie::ALL.len() as u64) as usize];
             if !sim.network.is_lying(node) {
                 sim.history.event(format_args!("fault: relay {node} {lie:?}"));
                 sim.history.count("times of a relay that lies");

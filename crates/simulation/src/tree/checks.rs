@@ -47,7 +47,8 @@ impl Simulation {
 
     /// Checks that each edge gets its keys and its receipt, or the proof of its revocation, wherever it is in the tree.
     pub(crate) async fn lacks_nothing(&self, newest: &State) {
-        let (at, epoch) = (newest.position(), newest.active_kek_epoch(&domain()).ok().flatten().map(|epoch| epoch.n.get()));
+        let at = newest.position();
+        let epoch = newest.active_kek_epoch(&domain()).ok().flatten().map(|epoch| epoch.n.get());
         self.want_receipts(at);
         for edge in self.edges.iter().filter(|edge| edge.place.role == NodeRole::Edge) {
             if self.history.violation().is_some() {

@@ -13,7 +13,8 @@ use crate::{
 
 /// Does what [`enrolment::enrol`] does for a join token. `enrol.token` is the hash of the `jti` of the pod's token.
 pub(super) fn admit(view: &mut View<'_>, admission: &Admission, enrol: &EnrolNode) -> Verdict<ReplyBody> {
-    let (node, machine) = (enrol.node.id, admission.machine);
+    let node = enrol.node.id;
+    let machine = admission.machine;
     let (RuleResult::Edge(domains), NodeRole::Edge) = (logins::find_result(view, &admission.matched)?, enrol.node.role) else {
         return reject(Reason::NoRule { rule: admission.matched.rule.clone() });
     };
@@ -45,7 +46,9 @@ fn check_admissible(view: &View<'_>, admission: &Admission, token: [u8; 32]) -> 
 
 /// Forgets some tokens that have expired.
 pub(super) fn sweep(view: &mut View<'_>) {
-    let (all, state, now) = (Prefix::keyspace(Keyspace::SpentToken), view.state, view.time);
+    let all = Prefix::keyspace(Keyspace::SpentToken);
+    let state = view.state;
+    let now = view.time;
     state.keys_of::<key::SpentToken>(&all).take(LOGINS_SWEPT_MAX).take_while(|key| key.until <= now).for_each(|key| view.delete(key));
 }
 

@@ -37,8 +37,8 @@ pub(super) fn rotate(view: &mut View<'_>, identity: &Identity, new: &RotateAutho
         return reject(Reason::AuthorityNotCrossSigned);
     }
     check_recipients(view, &before, &new.authority)?;
-    let (keep_until, drop_by) =
-        (view.time.plus(Duration::from_millis(new.keep_ms)), new.drop_after_ms.map(|after| view.time.plus(Duration::from_millis(after))));
+    let keep_until = view.time.plus(Duration::from_millis(new.keep_ms));
+    let drop_by = new.drop_after_ms.map(|after| view.time.plus(Duration::from_millis(after)));
     trust.former.push(FormerAuthority {
         number: trust.issuing,
         certificate: std::mem::take(&mut trust.certificate),
@@ -114,7 +114,8 @@ pub(super) fn finish(view: &mut View<'_>, identity: &Identity, number: u32, forc
         }
         Identity::Operator(_) | Identity::System => trust.former.clear(),
         Identity::Node(_) => {
-            let (time, before) = (view.time, trust.former.len());
+            let time = view.time;
+            let before = trust.former.len();
             trust.former.retain(|former| !former.is_over(time, behind.is_empty()));
             if trust.former.len() == before {
                 return reject(Reason::FormerAuthorityNotDue);

@@ -87,7 +87,9 @@ struct Users {
 /// Finds what is bound to `target`. A replaced version of a worker counts only while it may answer requests.
 fn find_users(view: &View<'_>, target: BoundTo) -> Result<Option<Users>, Halt> {
     const NAMED_MAX: usize = 3;
-    let (mut bound, mut draining, mut standing_in) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+    let mut bound = Vec::new();
+    let mut draining = BTreeSet::new();
+    let mut standing_in = BTreeSet::new();
     for (consumer, name) in view.state.bound_by(target) {
         match view.state.replaced_version(&consumer)? {
             Some(replaced) if replaced.is_drained(view.time) => continue,
@@ -197,7 +199,8 @@ fn remove_secret(view: &mut View<'_>, store: StoreId, secret: SecretId, trash: O
 /// Frees the name of a secret and its place in the quota, ends its rollout, and removes its reminder and its readers.
 /// `trash` keeps a copy.
 fn release_secret(view: &mut View<'_>, at: SecretRef, record: &SecretRecord, trash: Option<&mut Trash>) -> Result<(), Halt> {
-    let (owner, usage) = (key::SecretOwner { secret: at.secret }, key::Usage { account: record.account });
+    let owner = key::SecretOwner { secret: at.secret };
+    let usage = key::Usage { account: record.account };
     // An own secret of a worker has no place in the quota.
     if view.has(owner.clone()) {
         view.delete(owner);

@@ -66,7 +66,8 @@ impl Trash {
             view.copy_record(key::Value { secret, value: entry.value_id }, key::DeletedValue { secret, value: entry.value_id });
         }
         let until = view.time.plus(std::time::Duration::from_millis(limits.undelete_window_ms));
-        let (deleted, index) = (view.time, view.index);
+        let deleted = view.time;
+        let index = view.index;
         let record = DeletedRecord { secret: copy, reminder, deleted, until, index, bytes };
         view.put(key::Deleted { store, secret }, &record);
         view.put(key::DeletedUntil { until, store, secret }, &());
@@ -211,7 +212,8 @@ fn find_deleted(view: &View<'_>, SecretRef { account, store, secret }: SecretRef
 pub(super) fn undelete(view: &mut View<'_>, at: SecretRef) -> Verdict<ReplyBody> {
     let record = find_deleted(view, at)?;
     let SecretRef { account, store, secret } = at;
-    let (key, name) = (key::Secret { store, secret }, record.secret.name.clone());
+    let key = key::Secret { store, secret };
+    let name = record.secret.name.clone();
     if view.has(key.clone()) {
         return reject(Reason::SecretBeingCleared { secret: name.clone() });
     }

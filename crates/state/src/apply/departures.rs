@@ -93,7 +93,8 @@ pub(super) fn revoke(view: &mut View<'_>, node: NodeId, mut former: FormerNodeRe
 /// Lets the count of exposed secrets find this revoked node without a scan of the former ones.
 fn note_revoked(view: &mut View<'_>, node: NodeId) -> Result<(), Halt> {
     for (domain, until) in view.state.domains_held_until(node)? {
-        let (key, revoked) = (key::LastRevoked { domain }, LastRevokedRecord { until: until.unwrap_or(view.time), node });
+        let key = key::LastRevoked { domain };
+        let revoked = LastRevokedRecord { until: until.unwrap_or(view.time), node };
         if view.read(key.clone())?.is_none_or(|last| last < revoked) {
             view.put(key, &revoked);
         }

@@ -23,7 +23,8 @@ const PURGED_PER_COMMAND_MAX: usize = 300;
 
 /// Marks a candidate as dropped. Returns false if it is not retained, so that the caller must destroy it.
 pub(super) fn retain(view: &mut View<'_>, at: SecretRef, version: Version) -> Result<bool, Halt> {
-    let (state, window) = (view.state, Duration::from_millis(view.state.limits(at.account)?.undelete_window_ms));
+    let state = view.state;
+    let window = Duration::from_millis(view.state.limits(at.account)?.undelete_window_ms);
     // Edges forget the uncertain holders of a destroyed version, so only retirement may destroy a rotated one.
     let window = if view.has(key::Rotated { secret: at.secret }) { Duration::from_millis(ROTATE_INTERVAL_MAX_MS) } else { window };
     if view.level()? < rollouts::EVIDENCE_LEVEL || window.is_zero() {

@@ -19,7 +19,8 @@ pub(super) fn create_token(view: &mut View<'_>, identity: &Identity, new: &NewJo
     if kept >= JOIN_TOKENS_MAX {
         return reject(Reason::TooManyJoinTokens { max: JOIN_TOKENS_MAX });
     }
-    let (key, by_id) = (key::JoinToken { hash }, key::JoinTokenId { token: new.id });
+    let key = key::JoinToken { hash };
+    let by_id = key::JoinTokenId { token: new.id };
     if view.has(key.clone()) || view.has(by_id.clone()) {
         return reject(Reason::JoinTokenExists { token: new.id });
     }
@@ -131,7 +132,8 @@ fn check_node_matches_token(token: &JoinTokenRecord, node: &NewNode) -> Verdict<
 
 /// Gives a node the keys that its role needs.
 pub(super) fn hand_over_keys(view: &mut View<'_>, enrol: &EnrolNode) -> Verdict<()> {
-    let (node, role) = (enrol.node.id, enrol.node.role);
+    let node = enrol.node.id;
+    let role = enrol.node.role;
     if role == NodeRole::Relay && !enrol.envelopes.is_empty() {
         return reject(Reason::RelayWithEnvelope);
     }

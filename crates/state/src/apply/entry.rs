@@ -45,7 +45,8 @@ pub(super) fn append_audit_entry(
         return Ok(None);
     }
     let head: AuditHeadRecord = view.read(key::AuditHead)?.unwrap_or_default();
-    let (mut target, mut detail) = (describe_target(&command.body), describe_detail(&command.body));
+    let mut target = describe_target(&command.body);
+    let mut detail = describe_detail(&command.body);
     if view.level()? >= RIGHTS_LEVEL
         && let Some(about) = find_affected_rights(view, &command.body)?
     {
@@ -230,7 +231,8 @@ impl AffectedRights {
         permission: Permission,
         reach: &[GrantScope],
     ) -> Self {
-        let (grants_kept, reach) = (copy_at_most(grants, GRANTS_MAX), copy_at_most(reach, REACH_MAX));
+        let grants_kept = copy_at_most(grants, GRANTS_MAX);
+        let reach = copy_at_most(reach, REACH_MAX);
         let rights = AuditRights { name: Some(name.clone()), grants: grants_kept, permission: Some(permission), reach };
         Self { account: own_account(grants, member), member: member.cloned(), rights }
     }

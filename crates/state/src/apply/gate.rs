@@ -30,7 +30,8 @@ impl Identity {
 
 /// Identifies the caller, and checks that the command's feature level is in force.
 pub(super) fn identify_caller(view: &View<'_>, command: &Command) -> Verdict<Identity> {
-    let (needed, level) = (command.level.max(command.body.kind().level()), view.state.feature_level()?);
+    let needed = command.level.max(command.body.kind().level());
+    let level = view.state.feature_level()?;
     let needed = if command.modifiers.is_empty() { needed } else { needed.max(Modifier::LEVEL) };
     if needed > level {
         return reject(Reason::CommandNeedsLevel { command: command.body.kind().name(), needed, level });
@@ -66,7 +67,8 @@ pub(super) fn permit(identity: &Identity, right: Right, target: GrantScope) -> V
         Identity::Node(_) if right.open_to_nodes() => Ok(()),
         Identity::Node(node) => reject(Reason::NotOpenToNodes { node: *node, operation: right.name() }),
         Identity::Operator(operator) => {
-            let (rights, name) = (&operator.rights, &operator.token.name);
+            let rights = &operator.rights;
+            let name = &operator.token.name;
             if rights.allows(right, target) {
                 return Ok(());
             }

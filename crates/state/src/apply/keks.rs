@@ -46,7 +46,8 @@ pub(super) fn step_epoch(view: &mut View<'_>, domain: &KeyDomain, epoch: KekEpoc
 
 /// Creates the next epoch of a domain.
 pub(super) fn announce(view: &mut View<'_>, new: &NewEpoch, state: KekState) -> Verdict<()> {
-    let (mut newest, mut pending) = (None, None);
+    let mut newest = None;
+    let mut pending = None;
     for key in view.state.keys_of::<key::KekEpoch>(&Prefix::kek_epochs(&new.domain)) {
         if let Some(record) = view.read(key)? {
             newest = Some(record.n);

@@ -20,7 +20,9 @@ use crate::{
 const MINUTE: Duration = Duration::from_secs(60);
 
 pub(super) fn create(view: &mut View<'_>, login: &NewLogin) -> Verdict<ReplyBody> {
-    let (rule, token, hash) = (&login.matched.rule, login.token, login.hash);
+    let rule = &login.matched.rule;
+    let token = login.token;
+    let hash = login.hash;
     let terms = match find_result(view, &login.matched)? {
         RuleResult::Login(terms) if terms.member == login.member => terms,
         _ => return reject(Reason::NoRule { rule: rule.clone() }),
@@ -29,7 +31,8 @@ pub(super) fn create(view: &mut View<'_>, login: &NewLogin) -> Verdict<ReplyBody
         return reject(Reason::TokenExists { token });
     }
     count_login(view, rule, &terms)?;
-    let (mut joined, mut lifetime_ms) = (JoinedRules::default(), terms.lifetime_ms);
+    let mut joined = JoinedRules::default();
+    let mut lifetime_ms = terms.lifetime_ms;
     if let [Modifier::JoinRules(others)] = view.modifiers
         && view.state.issuer_options(&rule.issuer)?.all_rules
     {
@@ -101,7 +104,9 @@ pub(super) fn remove(view: &mut View<'_>, token: TokenId) -> Result<bool, Halt> 
 
 /// Removes some logins that have expired. Their sessions have expired with them, and have a sweep of their own.
 pub(super) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
-    let (all, state, now) = (Prefix::keyspace(Keyspace::LoginUntil), view.state, view.time);
+    let all = Prefix::keyspace(Keyspace::LoginUntil);
+    let state = view.state;
+    let now = view.time;
     let mut expired = state.keys_of::<key::LoginUntil>(&all).take(LOGINS_SWEPT_MAX).take_while(|key| key.until <= now);
     expired.try_for_each(|key| remove(view, key.token).map(drop))
 }
@@ -130,7 +135,8 @@ pub(super) fn check_new_token(view: &View<'_>, caller: TokenId, body: &CommandBo
     };
     match view.read(key::Login { token: caller })? {
         Some(login) if expires.is_none_or(|expires| expires > login.expires) => {
-            let (seconds, is_grant) = (login.expires.since(view.time).as_secs(), matches!(body, CommandBody::CreateReadGrant { .. }));
+            let seconds = login.expires.since(view.time).as_secs();
+            let is_grant = matches!(body, CommandBody::CreateReadGrant { .. });
             reject(if is_grant { Reason::GrantOutlivesLogin { seconds } } else { Reason::TokenOutlivesLogin { seconds } })
         }
         _ => Ok(()),

@@ -16,7 +16,8 @@ pub(super) fn revoke_own(view: &mut View<'_>, identity: &Identity) -> Verdict<Re
 
 /// Goes by issuer and subject, so it also finds logins from before a change of name.
 pub(super) fn revoke_person(view: &mut View<'_>, user: &PrincipalName) -> Verdict<ReplyBody> {
-    let (mut logins, mut meant) = (Vec::new(), BTreeSet::new());
+    let mut logins = Vec::new();
+    let mut meant = BTreeSet::new();
     for key::Login { token } in view.state.keys_of(&Prefix::keyspace(Keyspace::Login)) {
         let Some((login, record)) = view.read(key::Login { token })?.zip(view.state.operator_by_id(token)?) else { continue };
         let Some(member) = view.state.token_terms(token)?.and_then(|terms| terms.member) else { continue };

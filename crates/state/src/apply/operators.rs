@@ -107,7 +107,8 @@ pub(super) fn check_scope_exists(view: &View<'_>, scope: GrantScope) -> Verdict<
 /// Stores a token under its hash and its id.
 pub(super) fn insert(view: &mut View<'_>, hash: [u8; 32], record: &OperatorTokenRecord, terms: Option<&TokenTermsRecord>) -> Verdict<()> {
     let token = record.token_id;
-    let (key, by_id) = (key::OperatorToken { hash }, key::OperatorTokenId { token });
+    let key = key::OperatorToken { hash };
+    let by_id = key::OperatorTokenId { token };
     if view.has(key.clone()) || view.has(by_id.clone()) {
         return reject(Reason::TokenExists { token });
     }

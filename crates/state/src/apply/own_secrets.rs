@@ -39,7 +39,8 @@ pub(super) fn store_values(view: &mut View<'_>, at: WorkerRef<'_>, upload: &Work
     deks::install_if_new(view, at.account, upload.new_dek.as_ref())?;
     for new in &upload.bindings {
         let BindingSource::Value { store, secret, name, value } = &new.source else { continue };
-        let (store, secret) = (*store, *secret);
+        let store = *store;
+        let secret = *secret;
         prepare_store(view, at, store)?;
         let version = match view.read(key::SecretName { store, name: name.clone() })? {
             Some(known) if known == secret => {
@@ -102,7 +103,8 @@ fn list_named_values(versions: &[(WorkerVersionId, WorkerVersionRecord)]) -> Nam
 /// Rejects a version that takes a worker over its limits. It is the last one in `kept`. A worker that was over them before may stay so.
 pub(super) fn check_counts(kept: &Versions) -> Verdict<()> {
     let Some(((_, new), older)) = kept.split_last() else { return Ok(()) };
-    let (count, before) = (new.content.own_values().count(), older.last().map_or(0, |(_, last)| last.content.own_values().count()));
+    let count = new.content.own_values().count();
+    let before = older.last().map_or(0, |(_, last)| last.content.own_values().count());
     if count > OWN_SECRETS_MAX.max(before) {
         return reject(Reason::TooManyOwnSecrets { count, max: OWN_SECRETS_MAX });
     }
@@ -114,7 +116,9 @@ pub(super) fn check_counts(kept: &Versions) -> Verdict<()> {
 
 /// Removes the own secrets that only `dropped` versions name, and old values that no `kept` version names.
 pub(super) fn remove_unused(view: &mut View<'_>, at: WorkerRef<'_>, kept: &Versions, dropped: &Versions) -> Result<(), Halt> {
-    let (named, mut unused, mut values_left) = (list_named_values(kept), Vec::new(), OWN_VALUES_DROPPED_MAX);
+    let named = list_named_values(kept);
+    let mut unused = Vec::new();
+    let mut values_left = OWN_VALUES_DROPPED_MAX;
     for (store, secret) in list_named_values(dropped).into_keys() {
         let is_owned = read_owner(view, secret)?.as_ref() == Some(at.worker);
         let Some(record) = view.live_secret(store, secret)?.filter(|_| is_owned) else { continue };

@@ -67,7 +67,9 @@ pub(super) fn create_token(view: &mut View<'_>, caller: &Identity, consumer: &Co
     let Some((member, grant)) = granted.next().transpose()? else {
         return reject(Reason::ReadNotGranted { consumer: consumer.to_string(), member: member.name.clone() });
     };
-    let (mut tokens, mut kept, mut kept_of_login) = (list_tokens(view)?, 1, 1);
+    let mut tokens = list_tokens(view)?;
+    let mut kept = 1;
+    let mut kept_of_login = 1;
     tokens.sort_by_key(|(_, record)| std::cmp::Reverse(record.token.created));
     for (key, ReadTokenRecord { token, .. }) in tokens {
         let is_of_login = token.token_id == token_id;

@@ -23,7 +23,8 @@ pub(super) fn note_reads(view: &mut View<'_>, reads: &[ReportedRead]) -> Verdict
         return reject(Reason::TooManyReads { count: reads.len(), max: READS_NOTED_MAX });
     }
     for read in reads {
-        let (store, secret) = (read.store, read.secret);
+        let store = read.store;
+        let secret = read.secret;
         // The secret may have been deleted since it was read.
         let record = view.read(key::Secret { store, secret })?;
         if record.is_none_or(|record| record.deleting) {

@@ -70,7 +70,8 @@ pub(super) fn complete_indexes(view: &mut View<'_>) -> Result<RegistryRecord, Ha
     if let Some(registry) = view.read(key::Registry)? {
         return Ok(registry);
     }
-    let (state, mut registry) = (view.state, RegistryRecord::default());
+    let state = view.state;
+    let mut registry = RegistryRecord::default();
     for node in state.each_node() {
         let (node, record) = node?;
         add_to_indexes(view, &mut registry, node, &record);

@@ -73,7 +73,9 @@ pub(super) fn step(view: &mut View<'_>, step: &ResealStep) -> Verdict<ReplyBody>
 
 /// Replaces a sealed value wherever it is kept. Returns false if the value is gone, or was replaced by somebody else.
 fn replace_value(view: &mut View<'_>, step: &ResealStep, resealed: &ResealedValue) -> Verdict<bool> {
-    let (secret, new, value) = (resealed.secret, &resealed.value, resealed.value.value_id);
+    let secret = resealed.secret;
+    let new = &resealed.value;
+    let value = resealed.value.value_id;
     let is_old = |record: &ValueRecord| record.dek == resealed.replaces;
     let live = view.read(key::Value { secret, value })?.filter(is_old);
     let deleted = view.read(key::DeletedValue { secret, value })?.filter(is_old);

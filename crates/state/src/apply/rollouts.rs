@@ -123,7 +123,8 @@ pub(super) fn start(
     }
     let seed = secrets.iter().map(|(secret, _)| *secret).min().ok_or(Halt::Broken { what: "a rollout has no secrets" })?;
     let reach = Reach { domain: view.state.domain_of_store(store)?, seed, stages: Vec::new() };
-    let (rollout, began) = (view.next_position()?, view.time);
+    let rollout = view.next_position()?;
+    let began = view.time;
     let record = RolloutRecord { store, secrets, plan, reach, began, stage_began: began, is_paused: false, failures: None, end: None };
     if view.level()? >= EVIDENCE_LEVEL {
         view.put(key::Selection { rollout }, &SelectionRecord::default());
@@ -134,7 +135,8 @@ pub(super) fn start(
 
 /// Lists the rollouts of a store that were running before this command, and still are.
 fn list_running(view: &View<'_>, account: AccountId, store: StoreId) -> Result<Vec<(key::Rollout, RolloutRecord)>, Halt> {
-    let (all, mut running) = (Prefix::rollouts(account), Vec::new());
+    let all = Prefix::rollouts(account);
+    let mut running = Vec::new();
     for at in view.state.keys_of::<key::Rollout>(&all) {
         running.extend(view.read(at.clone())?.filter(|record| record.store == store).map(|record| (at, record)));
     }
@@ -155,7 +157,9 @@ fn move_on(view: &mut View<'_>, at: key::Rollout, mut record: RolloutRecord) -> 
     record.stage_began = view.time;
     let key::Rollout { account, rollout } = at.clone();
     for &(secret, version) in &record.secrets {
-        let (store, soak_ms, reach) = (record.store, record.plan.soak_ms, record.reach.clone());
+        let store = record.store;
+        let soak_ms = record.plan.soak_ms;
+        let reach = record.reach.clone();
         view.put(key::Staged { secret }, &StagedRecord { account, store, rollout, version, soak_ms, reach });
     }
     view.put(at, &record);
@@ -179,7 +183,9 @@ fn find_last_place(view: &View<'_>, reach: &Reach, percent: u8) -> Result<u64, H
 
 /// Promotes or drops the candidates. It leaves the pointers of `spared` to the caller, who is about to write that secret.
 fn end(view: &mut View<'_>, at: key::Rollout, record: RolloutRecord, why: RolloutEnd, spared: Option<SecretId>) -> Result<(), Halt> {
-    let (key::Rollout { account, rollout }, store, state) = (at.clone(), record.store, view.state);
+    let key::Rollout { account, rollout } = at.clone();
+    let store = record.store;
+    let state = view.state;
     for &(secret, _) in &record.secrets {
         let Some(live) = view.live_secret(store, secret)? else { continue };
         view.delete(key::Staged { secret });
@@ -205,7 +211,8 @@ fn end(view: &mut View<'_>, at: key::Rollout, record: RolloutRecord, why: Rollou
 
 /// Makes room for one more ended rollout. This goes by their ends, because somebody may be waiting for the result of one that began long ago.
 fn forget_oldest_ends(view: &mut View<'_>, account: AccountId) -> Result<(), Halt> {
-    let (all, mut ended) = (Prefix::ended_rollouts(account), Vec::new());
+    let all = Prefix::ended_rollouts(account);
+    let mut ended = Vec::new();
     for at in view.state.keys_of::<key::EndedRollout>(&all) {
         ended.extend(view.read(at.clone())?.and_then(|record| record.end).map(|(time, _)| (time, at.rollout)));
     }
@@ -232,7 +239,8 @@ pub(super) fn overtake_all(view: &mut View<'_>, account: AccountId, store: Store
 }
 
 pub(super) fn steer(view: &mut View<'_>, at: key::Rollout, store: StoreId, action: RolloutAction, note: &str) -> Verdict<ReplyBody> {
-    let (rollout, note) = (at.rollout, shorten(note));
+    let rollout = at.rollout;
+    let note = shorten(note);
     // The caller's rights were checked for this store.
     let Some(record) = view.read(at.clone())?.filter(|record| record.store == store) else {
         return reject(Reason::RolloutNotRunning { rollout });

@@ -38,7 +38,8 @@ fn check_other_envelopes(view: &View<'_>) -> Verdict<()> {
     let controls: Vec<_> = view.state.control_nodes()?.into_iter().map(|(node, _)| node).collect();
     for key in view.state.keys_of::<key::KekEpoch>(&Prefix::keyspace(Keyspace::KekEpoch)) {
         let Some(record) = view.read(key)?.filter(|record| record.state != KekState::Destroyed) else { continue };
-        let (domain, epoch) = (record.domain, record.n);
+        let domain = record.domain;
+        let epoch = record.n;
         let lacks = |recipient| !view.has(key::Envelope { domain: domain.clone(), epoch, recipient });
         if lacks(EnvelopeHolder::Recovery) {
             return reject(Reason::EpochNotSealedForRecovery { epoch, domain });

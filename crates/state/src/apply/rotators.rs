@@ -116,7 +116,8 @@ fn enable(view: &mut View<'_>, at: SecretRef, others: &[SecretId], schedule: Rot
     let mut secrets = [others, &[at.secret]].concat();
     secrets.sort();
     secrets.dedup();
-    let (first, mut versions) = (SecretRef { secret: secrets[0], ..at }, Vec::new());
+    let first = SecretRef { secret: secrets[0], ..at };
+    let mut versions = Vec::new();
     if view.state.rotator(at.store, at.secret)?.is_some_and(|record| secrets.iter().all(|secret| record.secrets.contains(secret))) {
         let mut group = Group::load(view, at)?;
         group.record.schedule = schedule;
@@ -219,8 +220,10 @@ impl Group {
             return reject(Reason::RotationOvertaken);
         }
         let skips_plan = self.record.is_urgent() || self.record.secrets.iter().all(|secret| view.state.is_plan_exempt(*secret));
-        let (first, plan) = (self.first, rollouts::choose_plan(view, self.first.store, None)?.filter(|_| !skips_plan));
-        let (user, stage) = (self.find_user(name, UserState::Pending)?, if plan.is_some() { Stage::Candidate } else { Stage::Current });
+        let first = self.first;
+        let plan = rollouts::choose_plan(view, self.first.store, None)?.filter(|_| !skips_plan);
+        let user = self.find_user(name, UserState::Pending)?;
+        let stage = if plan.is_some() { Stage::Candidate } else { Stage::Current };
         user.state = UserState::Issued;
         for (secret, value) in values {
             user.versions.push(secrets::set_value(view, SecretRef { secret: *secret, ..first }, value, None, stage, &[])?);
@@ -292,7 +295,9 @@ impl Group {
     }
 
     fn note_survey(&mut self, view: &View<'_>, survey: &UserSurvey) -> Verdict<()> {
-        let (first, generation, mut needs_repair) = (self.read_first(view)?, view.state.generation(), false);
+        let first = self.read_first(view)?;
+        let generation = view.state.generation();
+        let mut needs_repair = false;
         for user in self.record.users.iter_mut().filter(|user| user.state == UserState::Issued) {
             // Nobody can check whether the original user has survived the history that a restore has lost.
             user.is_missing = if user.name == ORIGINAL_USER {

@@ -16,7 +16,8 @@ pub(super) fn check(view: &View<'_>, issuer: &IssuerName, settings: &IssuerSetti
     if claims.len() > CLAIMS_MAX || !claims.iter().all(is_valid) {
         return reject(Reason::ClaimsMalformed { max: CLAIMS_MAX, max_bytes: CLAIM_BYTES_MAX });
     }
-    let (mut needed, declared) = (settings.preset.identifying_claims().to_vec(), view.state.issuer_options(issuer)?.identifying_claims);
+    let mut needed = settings.preset.identifying_claims().to_vec();
+    let declared = view.state.issuer_options(issuer)?.identifying_claims;
     if settings.preset == Preset::Generic && !declared.is_empty() {
         needed = declared.iter().map(String::as_str).collect();
     } else if settings.preset == Preset::Generic {

@@ -73,7 +73,8 @@ impl State {
         edits: &[SecretEdit],
     ) -> Result<Result<SecretScopes, Rejection>, Halt> {
         let at = SecretRef { account: record.account, store: record.store, secret };
-        let (mut view, mut record) = (View::new(self, self.applied, self.time), record.clone());
+        let mut view = View::new(self, self.applied, self.time);
+        let mut record = record.clone();
         split_rejection(apply_edits(&mut view, at, &mut record, edits).map(|()| record.scopes))
     }
 }

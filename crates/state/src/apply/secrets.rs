@@ -76,7 +76,8 @@ fn insert_all(view: &mut View<'_>, account: AccountId, store: StoreId, items: &[
 
 /// Counts new secrets, if the account's quota has room for them.
 pub(super) fn reserve_quota(view: &mut View<'_>, account: AccountId, more: usize) -> Verdict<()> {
-    let (mut usage, quota) = (view.usage(account)?, view.state.quota(account)?);
+    let mut usage = view.usage(account)?;
+    let quota = view.state.quota(account)?;
     if usage.secrets as usize + more > quota.secrets as usize && !mutation::is_on(Mutation::QuotaIgnored) {
         return reject(Reason::SecretQuotaReached { count: usage.secrets, max: quota.secrets });
     }
@@ -185,14 +186,17 @@ pub(super) fn set_values(
 ) -> Verdict<ReplyBody> {
     view.store(account, store)?;
     check_count(values.len() + create.len())?;
-    let (has_own_plan, plan) = (plan.is_some(), rollouts::choose_plan(view, store, plan)?);
+    let has_own_plan = plan.is_some();
+    let plan = rollouts::choose_plan(view, store, plan)?;
     let repeated = rollouts::find_repeated(view, (account, store), values, plan.as_ref())?;
     // An account that is over its quota may still change the secrets that it has.
     if !create.is_empty() {
         reserve_quota(view, account, create.len())?;
     }
     deks::install_if_new(view, account, new_dek)?;
-    let (mut seen, mut versions, mut staged) = (BTreeSet::new(), Vec::with_capacity(values.len()), Vec::new());
+    let mut seen = BTreeSet::new();
+    let mut versions = Vec::with_capacity(values.len());
+    let mut staged = Vec::new();
     let mut modified = !create.is_empty();
     for new in values {
         let at = SecretRef { account, store, secret: new.secret };

@@ -47,7 +47,9 @@ pub(super) fn remove_all(view: &mut View<'_>, token: TokenId) -> Result<(), Halt
 
 /// Removes a few sessions and codes that have expired.
 pub(super) fn sweep(view: &mut View<'_>) -> Result<(), Halt> {
-    let (all, state, now) = (Prefix::keyspace(Keyspace::SessionUntil), view.state, view.time);
+    let all = Prefix::keyspace(Keyspace::SessionUntil);
+    let state = view.state;
+    let now = view.time;
     let mut expired = state.keys_of::<key::SessionUntil>(&all).take(SESSIONS_SWEPT_MAX).take_while(|key| key.until <= now);
     expired.try_for_each(|key| remove(view, key.hash))
 }

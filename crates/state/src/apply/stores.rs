@@ -63,7 +63,8 @@ pub(super) fn edit(view: &mut View<'_>, account: AccountId, store: StoreId, scop
 /// Stores a store under its id and its name, if the quota has room for it.
 pub(super) fn insert(view: &mut View<'_>, store: StoreId, record: &StoreRecord) -> Verdict<()> {
     let account = record.account;
-    let (mut usage, quota) = (view.usage(account)?, view.state.quota(account)?);
+    let mut usage = view.usage(account)?;
+    let quota = view.state.quota(account)?;
     if usage.stores >= quota.stores {
         return reject(Reason::StoreQuotaReached { count: usage.stores, max: quota.stores });
     }

@@ -48,7 +48,9 @@ impl Propagated {
 
 /// The view already has the corrected time.
 pub(super) fn reset(view: &mut View<'_>, caller: &Identity) -> Verdict<ReplyBody> {
-    let (state, to, last) = (view.state, view.time, view.read(key::TimeReset)?);
+    let state = view.state;
+    let to = view.time;
+    let last = view.read(key::TimeReset)?;
     let from = state.last_time().max(to);
     if let Identity::Operator(operator) = caller
         && view.has(key::TokenRolled { token: operator.token.token_id })

@@ -29,7 +29,8 @@ pub(super) fn deploy(view: &mut View<'_>, identity: &Identity, at: WorkerRef<'_>
         return restore_identities(view, identity, at, new);
     }
     check_shares(new)?;
-    let (served, answered) = (at.serving(view, &record)?, record.deployed().collect::<Vec<_>>());
+    let served = at.serving(view, &record)?;
+    let answered = record.deployed().collect::<Vec<_>>();
     let ran = record.running(&served);
     let deployment =
         Deployment { id: new.id, created: view.time, author: author(identity)?, message: new.message.clone(), shares: new.shares.clone() };
@@ -80,8 +81,8 @@ pub(super) fn deploy_keeping_secrets(
         for share in new.shares.iter().filter(|share| !answering.contains(&share.version)) {
             let wanted = find_version(view, at, share.version)?;
             if wanted.number < live.number {
-                let (before, after): (BTreeSet<_>, BTreeSet<_>) =
-                    (live.content.own_values().collect(), wanted.content.own_values().collect());
+                let before: BTreeSet<_> = live.content.own_values().collect();
+                let after: BTreeSet<_> = wanted.content.own_values().collect();
                 changed.extend(before.symmetric_difference(&after).map(|(name, _)| (*name).to_owned()));
             }
         }

@@ -176,7 +176,8 @@ fn drop_old_versions(view: &mut View<'_>, at: WorkerRef<'_>, record: &mut Worker
 
 /// Counts the bytes that the kept versions of a worker hold, if the account has room. A worker that does not grow always has room.
 fn reserve_bytes(view: &mut View<'_>, at: WorkerRef<'_>, kept: &Versions) -> Verdict<()> {
-    let (before, after) = (view.read(at.usage_key())?.unwrap_or_default(), measure_usage(view, kept)?);
+    let before = view.read(at.usage_key())?.unwrap_or_default();
+    let after = measure_usage(view, kept)?;
     let account = view.state.worker_usage(at.account)?;
     let exceeds = |all: u64, before, after, max| Some(all.saturating_sub(before) + after).filter(|total| after > before && *total > max);
     let max = view.state.script_quota(at.account)?;
@@ -203,7 +204,8 @@ fn measure_usage(view: &View<'_>, kept: &Versions) -> Result<WorkerUsageRecord, 
 pub(super) fn migrate_workers(view: &mut View<'_>) -> Result<(), Halt> {
     for key in view.state.keys(&Prefix::keyspace(Keyspace::Worker)) {
         let TypedKey::Worker { account, worker } = key else { continue };
-        let (at, kept) = (WorkerRef { account, worker: &worker }, view.state.worker_versions(account, &worker)?);
+        let at = WorkerRef { account, worker: &worker };
+        let kept = view.state.worker_versions(account, &worker)?;
         for (_, version) in &kept {
             own_secrets::adopt(view, at, &version.content)?;
         }

@@ -124,7 +124,9 @@ impl WorkerUpload {
 
     /// Returns the bindings that the upload names.
     fn resolve_bindings(&self, known: &[WorkerBinding]) -> Result<Vec<WorkerBinding>, Rejection> {
-        let (mut bindings, mut names, mut missing) = (Vec::new(), BTreeSet::new(), Vec::new());
+        let mut bindings = Vec::new();
+        let mut names = BTreeSet::new();
+        let mut missing = Vec::new();
         for NewBinding { name, source } in &self.bindings {
             if !names.insert(name) {
                 return Err(Reason::BindingNamedTwice { binding: name.escape_debug().to_string() }.into());
@@ -150,7 +152,8 @@ impl WorkerUpload {
         if let Some(name) = self.removed_secrets.iter().find(|name| !is_own_secret(name)) {
             return Err(Reason::NoOwnSecret { binding: name.escape_debug().to_string() }.into());
         }
-        let (mut kept, mut own_secrets) = (Vec::new(), Vec::new());
+        let mut kept = Vec::new();
+        let mut own_secrets = Vec::new();
         for binding in known.iter().filter(|binding| !self.removed.contains(&binding.name)) {
             let kind = binding.target.kind();
             // An upload cannot name a hidden secret, so leaving it out does not remove it.

@@ -82,7 +82,9 @@ impl Propagated {
 
     /// Checks that the set is the next one of this chain.
     fn check_follows(&self, set: &ChangeSet) -> Result<(), ChainError> {
-        let (header, have, got) = (&set.header, self.head.position, set.header.position);
+        let header = &set.header;
+        let have = self.head.position;
+        let got = set.header.position;
         if header.chain != self.head.chain {
             return Err(ChainError::Chain { got, chain: header.chain, own: self.head.chain });
         }

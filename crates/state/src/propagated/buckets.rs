@@ -169,7 +169,9 @@ mod tests {
 
     #[test]
     fn buckets_have_the_same_state_root_whenever_they_were_hashed() {
-        let (mut asked, mut late, mut before) = (Buckets::default(), Buckets::default(), Vec::new());
+        let mut asked = Buckets::default();
+        let mut late = Buckets::default();
+        let mut before = Vec::new();
         for round in 0..20 {
             for content in (round * 7..round * 11 + 3).map(|number| record(number, &[round as u8])) {
                 asked.bucket_mut(content.bucket()).insert(content.clone());

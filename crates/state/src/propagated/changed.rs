@@ -132,7 +132,8 @@ mod tests {
     #[test]
     fn result_of_another_state_or_of_a_list_is_never_kept() {
         let of = || Propagated::from_records(ChainHead::default(), [(key(1), Bytes::from_static(b"a"))]);
-        let (state, same) = (of(), of());
+        let state = of();
+        let same = of();
         let (_, basis) = state.with_basis(|| state.get(&key(1)).is_some());
         assert!(!same.is_unchanged_since(&basis.unwrap()));
         let (count, basis) = state.with_basis(|| state.scan(&Prefix::keyspace(crate::Keyspace::Node)).count());

@@ -24,7 +24,8 @@ impl Propagated {
     /// Builds the state at `head` from the records of a snapshot or a table, in any order. The caller must compare its
     /// [`Propagated::state_root`] with a verified signature. Only that shows that no record is missing or changed.
     pub fn from_records(head: ChainHead, records: impl IntoIterator<Item = (Key, Bytes)>) -> Self {
-        let (mut loading, records) = (Self::empty().load(), records.into_iter());
+        let mut loading = Self::empty().load();
+        let records = records.into_iter();
         loading.records.reserve_exact(records.size_hint().1.unwrap_or(0).min(RESERVED_MAX));
         records.for_each(|(key, bytes)| loading.put_bytes(key, &bytes));
         loading.finish(head)
@@ -69,7 +70,8 @@ mod tests {
     fn state_loaded_on_all_cores_equals_one_that_grew_record_by_record() {
         // Multiplying by an odd number mixes the order. The last thousand records replace the first.
         let key = |number: u32| Key::from_bytes([&[9][..], &(number % 17_000).wrapping_mul(2_654_435_761).to_be_bytes()].concat());
-        let (mut loading, mut grown) = (Propagated::empty().load(), Propagated::empty());
+        let mut loading = Propagated::empty().load();
+        let mut grown = Propagated::empty();
         for number in 0..18_000 {
             loading.put_bytes(key(number), &number.to_be_bytes());
             grown.change(&key(number), Some(Content::copied(key(number), &number.to_be_bytes())));

@@ -31,7 +31,9 @@ pub(super) fn parse(template: &str, text: &str) -> Option<Arguments> {
         return parse(&[before, optional, after].concat(), text).or_else(|| parse(&[before, after].concat(), text));
     }
     let (start, parts) = split(template);
-    let (mut rest, mut parts, mut arguments) = (text.strip_prefix(start)?, parts.peekable(), Arguments::new());
+    let mut rest = text.strip_prefix(start)?;
+    let mut parts = parts.peekable();
+    let mut arguments = Arguments::new();
     while let Some((name, follows)) = parts.next() {
         let (value, after) = if parts.peek().is_some() { rest.split_once(follows)? } else { (rest.strip_suffix(follows)?, "") };
         arguments.insert(name.to_owned(), value.to_owned());

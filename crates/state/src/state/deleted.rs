@@ -82,7 +82,8 @@ impl State {
 
     /// A deleted store, with the number of its secrets that can be undeleted. This has to read all of them.
     pub fn deleted_store(&self, store: StoreId) -> Result<Option<DeletedStore>, RecordError> {
-        let (mut secrets, mut last) = (0, None);
+        let mut secrets = 0;
+        let mut last = None;
         for (key, content) in self.scan_control(&Prefix::deleted(store)) {
             let DeletedRecord { until, secret, .. } = decode(key, content)?;
             if self.time < until {

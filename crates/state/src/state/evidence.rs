@@ -104,7 +104,9 @@ pub struct Judgement {
 
 impl Judgement {
     pub fn into_command(self, account: AccountId, rollout: Position, record: &RolloutRecord) -> Option<CommandBody> {
-        let (stage, stage_began, failures) = (record.reach.stage(), record.stage_began, record.count_failed_edges());
+        let stage = record.reach.stage();
+        let stage_began = record.stage_began;
+        let failures = record.count_failed_edges();
         Some(CommandBody::DecideRollout { account, rollout, stage, stage_began, failures, decision: self.next.ok()? })
     }
 }
@@ -203,7 +205,8 @@ impl Survey<'_> {
         if record.is_paused || self.is_gathering {
             return Err(if record.is_paused { Obstacle::Paused } else { Obstacle::Gathering });
         }
-        let (silence, selected) = (self.find_silence(), self.select_edges());
+        let silence = self.find_silence();
+        let selected = self.select_edges();
         if silence.is_none() && !selected.is_empty() {
             return Ok(RolloutDecision::Select(selected));
         }
@@ -249,7 +252,8 @@ impl Survey<'_> {
         let RolloutRecord { plan, reach, .. } = self.record;
         let Some(PlanStage::Share { percent }) = plan.stages.get(reach.stages.len() - 1) else { return Vec::new() };
         let mut included: BTreeSet<NodeId> = self.edges.iter().filter(|edge| edge.stage.is_some()).map(|edge| edge.id).collect();
-        let (room, mut selected) = (SELECTED_EDGES_MAX.saturating_sub(included.len()), Vec::new());
+        let room = SELECTED_EDGES_MAX.saturating_sub(included.len());
+        let mut selected = Vec::new();
         // With many consumers, one edge for each would make a small percentage meaningless. So that waits for the last one.
         let is_last = !plan.stages[reach.stages.len()..].iter().any(|later| matches!(later, PlanStage::Share { .. }));
         for secret in &self.secrets {
@@ -324,7 +328,8 @@ impl State {
         now: UnixMillis,
     ) -> Result<Option<Judgement>, RecordError> {
         let Some(selection) = self.selection(rollout)? else { return Ok(None) };
-        let (reach, mut edges) = (&record.reach, Vec::new());
+        let reach = &record.reach;
+        let mut edges = Vec::new();
         for found in self.each_edge_of(&reach.domain) {
             let (id, node) = found?;
             let stage = reach.match_stages(id, &node.labels, &selection).position(|has_edge| has_edge);
@@ -343,7 +348,9 @@ impl State {
         let is_gathering = edges.iter().any(|edge| edge.report.is_none() && (is_early || had_readers(edge.id)));
         let secrets = record.secrets.iter().map(|(secret, _)| self.survey_secret(*secret, record, &edges)).collect::<Result<_, _>>()?;
         let survey = Survey { record, edges: &edges, secrets, is_gathering };
-        let (next, warning, untried) = (survey.decide(now), survey.predict_obstacle(), survey.list_untried());
+        let next = survey.decide(now);
+        let warning = survey.predict_obstacle();
+        let untried = survey.list_untried();
         Ok(Some(Judgement { next, warning, untried, stages: survey.count_stages(), edges: edges.len() as u32 }))
     }
 
@@ -354,7 +361,9 @@ impl State {
         edges: &'a [SurveyedEdge<'a>],
     ) -> Result<SurveyedSecret<'a>, RecordError> {
         // The daily record of reads fills in for edges that have forgotten readers, and for control nodes that serve lookups.
-        let (recorded, mut readers, mut may_be_used) = (self.readers(record.store, id)?, Vec::new(), false);
+        let recorded = self.readers(record.store, id)?;
+        let mut readers = Vec::new();
+        let mut may_be_used = false;
         for (edge, report) in edges.iter().filter_map(|edge| Some((edge, edge.report?))) {
             let mut states = report.readers.get(&id).cloned().unwrap_or_default();
             for reader in recorded.iter().filter(|reader| report.is_partial && reader.nodes.contains(&edge.id)) {

@@ -34,7 +34,8 @@ pub(super) fn page<'a, T>(
     mut item: impl FnMut(&'a Key, &'a Content) -> Result<Option<T>, RecordError>,
 ) -> Result<Page<T>, RecordError> {
     let limit = limit.clamp(1, PAGE_MAX);
-    let (mut items, mut last) = (Vec::new(), None);
+    let mut items = Vec::new();
+    let mut last = None;
     for (key, content) in records {
         if let Some(item) = item(key, content)? {
             if items.len() == limit {
@@ -51,7 +52,9 @@ pub(super) fn page<'a, T>(
 pub fn read_all_pages<T>(
     mut page: impl FnMut(Option<&Key>) -> Result<Page<T>, RecordError>,
 ) -> impl Iterator<Item = Result<T, RecordError>> {
-    let (mut items, mut after, mut has_more) = (Vec::new().into_iter(), None, true);
+    let mut items = Vec::new().into_iter();
+    let mut after = None;
+    let mut has_more = true;
     std::iter::from_fn(move || {
         loop {
             if let Some(item) = items.next() {

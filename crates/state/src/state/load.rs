@@ -44,7 +44,9 @@ impl State {
 
     /// Builds a state from records in any order, and copies each as it comes. The propagated ones must have the state root that the head names.
     pub fn from_records(records: impl IntoIterator<Item = (Key, Bytes)>) -> Result<Self, LoadError> {
-        let (mut head, mut count, mut control) = (None, 0_usize, Vec::new());
+        let mut head = None;
+        let mut count = 0_usize;
+        let mut control = Vec::new();
         let mut unknown = None;
         let propagated = records.into_iter().filter_map(|(key, value)| {
             count += 1;

@@ -162,7 +162,8 @@ impl State {
     /// The limits of an account beside its quota. Each one is the account's own, or else the cluster's default, or else the built-in one.
     pub fn limits(&self, account: AccountId) -> Result<Limits, RecordError> {
         let own: LimitsRecord = self.limits_set(Some(account))?;
-        let (all, built_in) = (self.limits_set(None)?, Limits::default());
+        let all = self.limits_set(None)?;
+        let built_in = Limits::default();
         Ok(Limits {
             tokens: own.tokens.or(all.tokens).unwrap_or(built_in.tokens),
             undelete_window_ms: own.undelete_window_ms.or(all.undelete_window_ms).unwrap_or(built_in.undelete_window_ms),

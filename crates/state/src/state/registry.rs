@@ -52,7 +52,8 @@ impl State {
     /// revoked node here. Nodes that have left are not added, because an autoscaler makes millions of them.
     pub fn nodes_with_all_revoked(&self, after: Option<&Key>, limit: usize) -> Result<Page<(NodeId, NodeRecord)>, RecordError> {
         let Page { mut items, mut next } = self.nodes(after, limit)?;
-        let (last, limit) = (next.as_ref().and(items.last()).map(|(node, _)| *node), limit.clamp(1, PAGE_MAX));
+        let last = next.as_ref().and(items.last()).map(|(node, _)| *node);
+        let limit = limit.clamp(1, PAGE_MAX);
         let after = match after.map(Key::decode) {
             Some(Ok(TypedKey::Node { node })) => Some(TypedKey::FormerNode { node }.encode()),
             _ => None,
@@ -76,7 +77,8 @@ impl State {
 
     /// The ids in the registry, in rising order.
     pub fn list_node_ids(&self, after: Option<NodeId>) -> Vec<NodeId> {
-        let (all, after) = (Prefix::keyspace(Keyspace::Node), after.map(key_of_node));
+        let all = Prefix::keyspace(Keyspace::Node);
+        let after = after.map(key_of_node);
         let ids = self.scan_after(&all, after.as_ref()).filter_map(|(key, _)| match key.decode() {
             Ok(TypedKey::Node { node }) => Some(node),
             _ => None,

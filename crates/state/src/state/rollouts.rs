@@ -65,7 +65,8 @@ pub struct StageCount {
 impl Propagated {
     /// Lists the candidates of all running rollouts.
     pub fn all_staged(&self) -> Result<Vec<(SecretId, StagedRecord)>, RecordError> {
-        let (all, mut staged) = (Prefix::keyspace(Keyspace::Staged), Vec::new());
+        let all = Prefix::keyspace(Keyspace::Staged);
+        let mut staged = Vec::new();
         for (key, content) in self.scan(&all) {
             if let Ok(TypedKey::Staged { secret }) = key.decode() {
                 staged.push((secret, decode_content(key, content)?));
@@ -105,7 +106,8 @@ impl State {
 
     /// Lists the dropped candidates of all accounts. Some of their versions may have been destroyed.
     pub fn list_dropped(&self) -> Result<Vec<(SecretId, Version, DroppedRecord)>, RecordError> {
-        let (all, mut dropped) = (Prefix::keyspace(Keyspace::Dropped), Vec::new());
+        let all = Prefix::keyspace(Keyspace::Dropped);
+        let mut dropped = Vec::new();
         for key::Dropped { secret, version } in self.keys_of(&all) {
             dropped.extend(self.dropped(secret, version)?.map(|record| (secret, version, record)));
         }
@@ -134,7 +136,8 @@ impl State {
 
     /// The ids of an account's rollouts, the newest first.
     pub fn list_rollouts(&self, account: AccountId) -> Vec<Position> {
-        let (running, ended) = (Prefix::rollouts(account), Prefix::ended_rollouts(account));
+        let running = Prefix::rollouts(account);
+        let ended = Prefix::ended_rollouts(account);
         let ids = self.keys(&running).chain(self.keys(&ended)).filter_map(|key| match key {
             TypedKey::Rollout { rollout, .. } | TypedKey::EndedRollout { rollout, .. } => Some(rollout),
             _ => None,
@@ -193,7 +196,8 @@ impl State {
 
     /// Counts the edges of a running rollout. This reads the whole registry.
     pub fn survey_rollout(&self, rollout: Position, record: &RolloutRecord) -> Result<RolloutSurvey, RecordError> {
-        let (reach, selection) = (&record.reach, self.selection(rollout)?.unwrap_or_default());
+        let reach = &record.reach;
+        let selection = self.selection(rollout)?.unwrap_or_default();
         let mut survey = RolloutSurvey { stages: vec![StageCount::default(); reach.stages.len()], ..RolloutSurvey::default() };
         for found in self.each_edge_of(&reach.domain) {
             let (node, edge) = found?;

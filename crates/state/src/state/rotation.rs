@@ -109,7 +109,8 @@ impl State {
                 retired.insert(dek.id, dek);
             }
         }
-        let (live, deleted) = (Prefix::keyspace(Keyspace::Value), Prefix::keyspace(Keyspace::DeletedValue));
+        let live = Prefix::keyspace(Keyspace::Value);
+        let deleted = Prefix::keyspace(Keyspace::DeletedValue);
         for (key, content) in self.scan(&live).chain(self.scan_control(&deleted)) {
             if retired.is_empty() {
                 break;

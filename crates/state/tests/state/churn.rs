@@ -23,7 +23,8 @@ struct Cluster {
 
 impl Cluster {
     fn found() -> Self {
-        let (mut cluster, mut init) = (Self { state: State::empty(), now: UnixMillis::new(1000) }, init());
+        let mut cluster = Self { state: State::empty(), now: UnixMillis::new(1000) };
+        let mut init = init();
         init.settings.feature_level = FEATURE_LEVEL_MAX;
         cluster.apply(Principal::System, CommandBody::InitCluster(Box::new(init))).unwrap();
         cluster
@@ -73,7 +74,8 @@ fn join_and_leave(a_day: u32) {
     const DAYS: u32 = 14;
 
     let mut cluster = Cluster::found();
-    let (labels, expires) = (new_edge(3, "any").labels, cluster.now.plus(Duration::from_secs(29 * 86_400)));
+    let labels = new_edge(3, "any").labels;
+    let expires = cluster.now.plus(Duration::from_secs(29 * 86_400));
     let fleet = NewJoinToken { id: token("fleet"), role: NodeRole::Edge, name: None, labels, uses: 100_000, expires };
     cluster.apply(operator("root"), CommandBody::CreateJoinToken { token: fleet, hash: hash("fleet") }).unwrap();
     let mut numbers = 3..;
@@ -92,7 +94,8 @@ fn join_and_leave(a_day: u32) {
     assert_eq!(cluster.state.totals().unwrap().nodes, 2 + DAYS * a_day);
     assert_eq!(cluster.state.count_members().unwrap(), 2);
 
-    let (first, fleet) = (new_edge(3, "scaled"), cluster.state.join_token(hash("fleet")).unwrap().unwrap());
+    let first = new_edge(3, "scaled");
+    let fleet = cluster.state.join_token(hash("fleet")).unwrap().unwrap();
     assert_eq!(fleet.enrolled.len(), JOIN_TOKEN_NODES_LISTED as usize);
     assert!(cluster.state.has_joined_with(first.id, &first.public_key, &fleet).unwrap(), "its revocation would end the token");
     assert_eq!(cluster.state.domains_held_until(first.id).unwrap()[&KeyDomain::global()], Some(UnixMillis::new(1000)));
@@ -123,7 +126,8 @@ fn list_of_nodes_keeps_the_revoked_ones_that_the_registry_has_dropped() {
 
 #[test]
 fn envelopes_of_a_large_fleet_are_destroyed_in_steps() {
-    let (mut cluster, domain) = (Cluster::found(), KeyDomain::global());
+    let mut cluster = Cluster::found();
+    let domain = KeyDomain::global();
     let numbers = 3..3 + ENVELOPES_MAX as u64;
     for number in numbers.clone() {
         cluster.apply(LEADER, CommandBody::RegisterNode { node: new_edge(number, &format!("edge-{number}")) }).unwrap();

@@ -20,7 +20,8 @@ fn create(fixture: &mut Fixture, member: &MemberRef, number: usize) -> Result<()
 
 /// Gives a member as many tokens as it may have, and one more after they have expired.
 fn one_more(level: u32) -> Result<(), RejectionKind> {
-    let (mut fixture, mut init) = (Fixture::empty(), init());
+    let mut fixture = Fixture::empty();
+    let mut init = init();
     init.settings.feature_level = FeatureLevel::new(level);
     fixture.apply(state::Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
     let member = MemberRef { account: None, name: "ci".parse().unwrap() };

@@ -146,7 +146,8 @@ impl Fixture {
     }
 
     pub(crate) fn bootstrapped_at(level: u32) -> Self {
-        let (mut fixture, mut init) = (Self::empty(), init());
+        let mut fixture = Self::empty();
+        let mut init = init();
         init.settings.feature_level = FeatureLevel::new(level);
         fixture.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
         fixture

@@ -41,7 +41,8 @@ fn decode(mut bytes: &[u8]) -> Vec<Command> {
 
 /// Every answer that the log gives, and the hashes at the end.
 fn outcome(log: &[Command]) -> String {
-    let (mut state, mut text) = (State::empty(), String::new());
+    let mut state = State::empty();
+    let mut text = String::new();
     for (command, index) in log.iter().zip(1..) {
         let applied = state.apply(LogIndex::new(index), command).unwrap();
         let result = match &applied.result {

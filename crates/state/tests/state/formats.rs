@@ -301,7 +301,8 @@ fn change_set_bytes_round_trip_and_share_their_memory() {
     let set = &fixture.sets[0];
     let read = ChangeSet::decode(set.encoded().clone()).unwrap();
     assert_eq!(&read, set.as_ref());
-    let (start, end) = (set.encoded().as_ptr() as usize, set.encoded().as_ptr() as usize + set.encoded().len());
+    let start = set.encoded().as_ptr() as usize;
+    let end = set.encoded().as_ptr() as usize + set.encoded().len();
     for value in read.changes.iter().filter_map(|change| change.value.as_ref()) {
         assert!((start..end).contains(&(value.as_ptr() as usize)));
     }

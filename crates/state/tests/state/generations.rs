@@ -44,11 +44,13 @@ fn generation_begins_above_what_edges_hold_and_keeps_its_statement() {
     let fixture = fixture();
     let begun = begin_generation(&fixture.state, &beginning(), signature).unwrap();
     // The beginning is audited like any other change. Its entry follows the restored head, and becomes the new head.
-    let (before, after) = (fixture.state.audit_head().unwrap(), begun.state.audit_head().unwrap());
+    let before = fixture.state.audit_head().unwrap();
+    let after = begun.state.audit_head().unwrap();
     assert_eq!((begun.audit.sequence, begun.audit.previous), (before.sequence + 1, before.hash));
     assert_eq!((after.sequence, after.hash), (begun.audit.sequence, AuditEntry::hash_of(&begun.audit.encode())));
     assert_eq!((&begun.audit.principal, begun.audit.action), (&AuditPrincipal::RecoveryKey, CommandKind::BeginGeneration));
-    let (state, statement) = (&begun.state, begun.signed.statement);
+    let state = &begun.state;
+    let statement = begun.signed.statement;
     assert_eq!((statement.begins, statement.restored), (at(2, 71), fixture.state.position()));
     assert_eq!((statement.restored_hash, statement.cluster), (fixture.state.chain_hash(), begun.state.settings().unwrap().unwrap().cluster));
     assert_eq!(begun.signed.signature, signature(&statement.signing_bytes()));
@@ -151,7 +153,8 @@ fn statement_of_a_generation_round_trips_and_no_byte_of_it_can_be_changed_unseen
 
 #[test]
 fn generation_has_no_sessions_and_no_codes() {
-    let (mut fixture, mut init) = (Fixture::empty(), crate::fixture::init());
+    let mut fixture = Fixture::empty();
+    let mut init = crate::fixture::init();
     init.settings.feature_level = state::FEATURE_LEVEL_MAX;
     fixture.apply(state::Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
     for code in ["spent", "open"] {

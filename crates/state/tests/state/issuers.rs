@@ -48,7 +48,8 @@ fn make_login(state: &State, name: &str) -> CommandBody {
 impl Fixture {
     /// Has an issuer of each preset, a consumer, and a member who may do everything.
     fn with_issuers() -> Self {
-        let (mut fixture, mut init) = (Self::empty(), init());
+        let mut fixture = Self::empty();
+        let mut init = init();
         init.settings.feature_level = FEATURE_LEVEL_MAX;
         fixture.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
         fixture.root(CommandBody::CreateAccount { account: account("acme"), name: "acme".parse().unwrap() }).result.unwrap();
@@ -110,7 +111,8 @@ fn rule_on_names_or_addresses_alone_is_rejected() {
 fn replaced_issuer_keeps_its_use_and_takes_no_keys_of_another_with_its_url() {
     let mut fixture = Fixture::with_issuers();
     let mut put = |issuer: &str, key: &str, client_id: Option<&str>| {
-        let (url, client_id) = ("https://kubernetes.default".to_owned(), client_id.map(str::to_owned));
+        let url = "https://kubernetes.default".to_owned();
+        let client_id = client_id.map(str::to_owned);
         let settings =
             Box::new(IssuerSettings { url, preset: Preset::Generic, fetches_keys: false, ca_pem: None, client_id, scopes: vec![] });
         let keys = vec![IssuerKey { id: key.into(), public: PublicKey::Es256 { x: key.into(), y: key.into() } }];
@@ -153,7 +155,8 @@ fn login_makes_no_token_that_outlives_it_and_replaces_no_administrator() {
     fixture.add_rule(Preset::Github, "/repository_id", give_logins(1, 1));
     fixture.log_in("job");
     let end = UnixMillis::new(fixture.clock + LIFETIME_MS);
-    let (token_id, hash) = (token("new"), hash("new"));
+    let token_id = token("new");
+    let hash = hash("new");
     let for_shop = |expires| CommandBody::CreateConsumerToken { consumer: shop(), token: token_id, hash, expires };
     let holder = TokenHolder::Member(member());
     let roll = |name| CommandBody::RollOperatorToken { replaces: token(name), token: token_id, hash, expires: None, old_until: None };
@@ -161,7 +164,8 @@ fn login_makes_no_token_that_outlives_it_and_replaces_no_administrator() {
         hash,
         token: NewJoinToken { id: token_id, role, name: None, labels: Default::default(), uses: 1, expires: end },
     };
-    let (rule, claims) = (name_rule(Preset::Generic), [("/sub".to_owned(), "me".to_owned())].into());
+    let rule = name_rule(Preset::Generic);
+    let claims = [("/sub".to_owned(), "me".to_owned())].into();
     let IssuerRecord { settings, published, .. } = fixture.state.issuer(&rule.issuer).unwrap().unwrap();
     let replace_keys = CommandBody::PutIssuer { issuer: rule.issuer.clone(), settings: Box::new(settings), published, replace: true };
     for (body, outcome) in [
@@ -218,9 +222,11 @@ fn expire_logins(logins: usize) {
     let list_records = |state: &State| -> Vec<_> {
         state.records().filter(|(key, _)| !matches!(key.keyspace(), Some(Keyspace::Head | Keyspace::AuditHead))).collect()
     };
-    let (mut state, tick) = (fixture.state.clone(), fixture.command(LEADER, None, CommandBody::Tick));
+    let mut state = fixture.state.clone();
+    let tick = fixture.command(LEADER, None, CommandBody::Tick);
     let apply = |state: &mut State, ms: u64, body| {
-        let (index, stamp) = (LogIndex::new(state.applied_index().get() + 1), UnixMillis::new(fixture.clock + ms));
+        let index = LogIndex::new(state.applied_index().get() + 1);
+        let stamp = UnixMillis::new(fixture.clock + ms);
         state.apply(index, &Command { stamp, body, ..tick.clone() }).unwrap().result.unwrap();
     };
     for number in 0..logins {
@@ -238,7 +244,8 @@ fn expire_logins(logins: usize) {
 fn pod_token_admits_one_edge_and_a_revoked_machine_none() {
     let mut fixture = Fixture::with_issuers();
     fixture.add_rule(Preset::Kubernetes, "/sub", RuleResult::Edge([KeyDomain::global()].into()));
-    let (matched, expires) = (match_rule(&fixture.state, Preset::Kubernetes), UnixMillis::new(fixture.clock + 600_000));
+    let matched = match_rule(&fixture.state, Preset::Kubernetes);
+    let expires = UnixMillis::new(fixture.clock + 600_000);
     let admit = |fixture: &mut Fixture, node: u64, machine: &str, jti: &str| {
         let node = new_node(node, "worker-1", NodeRole::Edge);
         let enrol = Box::new(EnrolNode { token: hash(jti), node, envelopes: Vec::new(), authority: None, signer_set: None });

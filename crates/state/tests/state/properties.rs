@@ -36,7 +36,8 @@ fn body(fixture: &mut Fixture, step: Step) -> CommandBody {
     let owner = account(["acme", "rival"][usize::from(a % 8 == 0)]);
     let shelf = store(["main", "side", "other"][usize::from(b % 3)]);
     let names = ["A", "B", "C", "D", "E"];
-    let (one, two) = (names[usize::from(c % 5)], names[usize::from(a % 5)]);
+    let one = names[usize::from(c % 5)];
+    let two = names[usize::from(a % 5)];
     let consumer = ConsumerRef::parse(owner, ["worker/web", "access/site", "container/job"][usize::from(b % 3)]).unwrap();
     let key = fixture.current_dek(owner).unwrap_or(dek("first"));
     let key = if c % 16 == 0 { dek(&format!("k{}", a % 4)) } else { key };
@@ -189,7 +190,8 @@ fn run(steps: &[Step]) -> Fixture {
     }
     // Half of the logs rise to the newest level first.
     for level in (2..=FEATURE_LEVEL_MAX.get()).map(FeatureLevel::new).filter(|_| steps.len().is_multiple_of(2)) {
-        let (node, feature_level) = (NodeId::new(1), level);
+        let node = NodeId::new(1);
+        let feature_level = level;
         fixture.apply(Principal::Node { node }, None, CommandBody::UpdateNode { node, address: None, feature_level });
         fixture.root(CommandBody::RaiseFeatureLevel { to: level }).result.unwrap();
     }
@@ -223,10 +225,16 @@ fn same(one: &State, other: &State) {
 
 /// Checks that the parts of a state agree: pointers, names, counts and reverse indexes.
 fn is_sound(state: &State) {
-    let (mut secrets, mut bindings, mut bound_by, mut stores) = (BTreeMap::new(), 0, 0, BTreeMap::new());
+    let mut secrets = BTreeMap::new();
+    let mut bindings = 0;
+    let mut bound_by = 0;
+    let mut stores = BTreeMap::new();
     let mut uses: BTreeMap<(KeyDomain, KekEpoch), u64> = BTreeMap::new();
     let mut values = 0;
-    let (mut deleted, mut copies, mut indexed, mut reminders) = (BTreeMap::<_, (u32, u64)>::new(), 0, 0, 0);
+    let mut deleted = BTreeMap::<_, (u32, u64)>::new();
+    let mut copies = 0;
+    let mut indexed = 0;
+    let mut reminders = 0;
     for (key, bytes) in state.records() {
         match key.decode().unwrap() {
             TypedKey::Secret { store, secret } => {
@@ -321,7 +329,8 @@ fn is_sound(state: &State) {
     for owner in ["acme", "rival"].map(account) {
         let usage = state.usage(owner).unwrap();
         assert_eq!(usage.secrets, secrets.get(&owner).copied().unwrap_or(0));
-        let (held, own) = (state.holdings(owner).unwrap(), deleted.get(&owner).copied().unwrap_or_default());
+        let held = state.holdings(owner).unwrap();
+        let own = deleted.get(&owner).copied().unwrap_or_default();
         assert_eq!((held.deleted_secrets, held.deleted_bytes), own);
         assert_eq!(usage.stores, stores.get(&owner).copied().unwrap_or(0));
     }

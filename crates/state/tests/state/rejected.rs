@@ -143,7 +143,8 @@ fn apply_of_a_newer_level_halts_and_changes_nothing() {
     let before: Vec<_> = fixture.state.records().collect();
     let index = LogIndex::new(2);
     let mut newer = fixture.command(operator("root"), None, CommandBody::Tick);
-    let (level, known) = (FEATURE_LEVEL_MAX.next().unwrap(), FEATURE_LEVEL_MAX);
+    let level = FEATURE_LEVEL_MAX.next().unwrap();
+    let known = FEATURE_LEVEL_MAX;
     newer.level = level;
     assert_eq!(fixture.state.apply(index, &newer).unwrap_err(), Halt::Level { index, level, known });
     // A level that is not the next one is rejected. That takes no knowledge of the level.
@@ -191,7 +192,8 @@ fn apply_of_more_than_a_change_set_holds_is_rejected_whole() {
     fixture.root(CommandBody::MintDek { account: account("acme"), dek: new_dek(dek("k"), KekEpoch::new(1), None), grace: true });
     let quota = state::limits::Quota { secrets: 10_000, ..Default::default() };
     fixture.root(CommandBody::SetQuota { account: account("acme"), quota: Some(quota) });
-    let (before, root) = (fixture.state.position(), fixture.state.state_root());
+    let before = fixture.state.position();
+    let root = fixture.state.state_root();
     // The log would not accept a command of this size, but `apply` does not rely on that.
     let items: Vec<_> = (0..130).map(|n| new_secret(&format!("S{n}"), "workers", sealed(fixture.value_id(), dek("k"), 65_536))).collect();
     let create = CommandBody::CreateSecrets { account: account("acme"), store: store("main"), items, new_dek: None };
@@ -268,7 +270,8 @@ fn value_beyond_the_use_limit_of_its_data_key_is_to_be_resealed() {
     let mut init = super::fixture::init();
     init.settings.dek_uses_max = 2;
     fixture.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
-    let (acme, main) = (account("acme"), store("main"));
+    let acme = account("acme");
+    let main = store("main");
     fixture.root(CommandBody::CreateAccount { account: acme, name: "x".parse().unwrap() });
     fixture.root(CommandBody::CreateStore { account: acme, store: main, name: "main".parse().unwrap() });
     fixture.root(CommandBody::MintDek { account: acme, dek: new_dek(dek("k"), KekEpoch::new(1), None), grace: true });
@@ -288,7 +291,8 @@ fn value_beyond_the_use_limit_of_its_data_key_is_to_be_resealed() {
 #[test]
 fn consumer_with_all_it_may_have_is_deleted_in_one_change_set() {
     let mut fixture = chain().0;
-    let (acme, main) = (account("acme"), store("main"));
+    let acme = account("acme");
+    let main = store("main");
     let web = ConsumerRef::parse(acme, "worker/web").unwrap();
     fixture.root(CommandBody::CreateConsumer { consumer: web.clone() });
     let mut index = 100;
@@ -335,7 +339,9 @@ fn epoch_more_than_a_node_can_hold_is_rejected_before_any_node_meets_it() {
 
 #[test]
 fn reseal_ends_only_when_all_the_keys_that_it_has_freed_are_gone() {
-    let (mut fixture, mut bootstrap, acme) = (Fixture::empty(), super::fixture::init(), account("acme"));
+    let mut fixture = Fixture::empty();
+    let mut bootstrap = super::fixture::init();
+    let acme = account("acme");
     bootstrap.settings.feature_level = FEATURE_LEVEL_MAX;
     fixture.apply(Principal::System, None, CommandBody::InitCluster(Box::new(bootstrap))).result.unwrap();
     fixture.root(CommandBody::CreateAccount { account: acme, name: "acme".parse().unwrap() }).result.unwrap();

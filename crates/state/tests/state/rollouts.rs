@@ -27,13 +27,16 @@ fn found() -> Fixture {
 }
 
 fn found_at(level: types::FeatureLevel) -> Fixture {
-    let (mut fixture, mut init) = (Fixture::empty(), init());
+    let mut fixture = Fixture::empty();
+    let mut init = init();
     init.settings.feature_level = level;
     fixture.apply(Principal::System, None, CommandBody::InitCluster(Box::new(init))).result.unwrap();
     for edge in 3..=11 {
         fixture.root(CommandBody::RegisterNode { node: new_node(edge, &format!("edge-{edge}"), NodeRole::Edge) }).result.unwrap();
     }
-    let (account, store, set) = (account("acme"), store("main"), [("canary".to_owned(), "true".to_owned())].into());
+    let account = account("acme");
+    let store = store("main");
+    let set = [("canary".to_owned(), "true".to_owned())].into();
     fixture.root(CommandBody::LabelNode { node: NodeId::new(2), set, remove: Vec::new() }).result.unwrap();
     fixture.root(CommandBody::CreateAccount { account, name: "acme".parse().unwrap() }).result.unwrap();
     fixture.root(CommandBody::CreateStore { account, store, name: "main".parse().unwrap() }).result.unwrap();
@@ -179,7 +182,8 @@ fn share_has_exactly_its_edges_which_stay_and_differ_between_secrets() {
         start(&mut fixture, &[name], plan(&[share(percent)]));
         list_reached(&fixture, name).into_iter().collect()
     };
-    let (few, half) = (choose("CERT", 1), choose("CERT", 50));
+    let few = choose("CERT", 1);
+    let half = choose("CERT", 50);
     assert_eq!((few.len(), half.len(), few.is_subset(&half)), (1, 5, true));
     assert_eq!(choose("CERT", 50), half);
     assert_ne!(choose("KEY", 50), half);
@@ -204,7 +208,9 @@ fn share_whose_edges_have_left_takes_others_and_a_plan_may_allow_silence() {
 
 #[test]
 fn change_of_one_secret_overtakes_the_whole_rollout() {
-    let (account, store, secret) = (account("acme"), store("main"), secret("CERT"));
+    let account = account("acme");
+    let store = store("main");
+    let secret = secret("CERT");
     let pointer = |to| CommandBody::MovePointer { account, store, secret, to, expect: None };
     let note = String::new;
     let overtake = |make_body: &dyn Fn(&mut Fixture) -> CommandBody| {
@@ -215,7 +221,8 @@ fn change_of_one_secret_overtakes_the_whole_rollout() {
         fixture.root(body).result.unwrap();
         (read_end(&fixture, id), fixture.follower.secret(store, crate::fixture::secret("KEY")).unwrap().map(|_| read_versions(&fixture, "KEY")))
     };
-    let (dropped, promoted) = (Some((1, 1)), Some((2, 2)));
+    let dropped = Some((1, 1));
+    let promoted = Some((2, 2));
     assert_eq!(overtake(&|fixture| make_write(fixture, &["CERT"], RolloutPlan::default())), (RolloutEnd::Replaced, dropped));
     assert_eq!(overtake(&|_| pointer(PointerMove::Rollback { to: Version::new(1) })), (RolloutEnd::RolledBack, dropped));
     assert_eq!(overtake(&|_| pointer(PointerMove::Revert)), (RolloutEnd::RolledBack, dropped), "there is no previous version");
@@ -244,14 +251,17 @@ fn change_of_one_secret_overtakes_the_whole_rollout() {
 fn conditional_write_replaces_a_rollout_only_if_it_expects_its_version() {
     let mut fixture = found();
     let mut write = |same_as: Option<u64>, expect: u64, plan: RolloutPlan| {
-        let (same_as, expect) = (same_as.map(Version::new), Some(Version::new(expect)));
+        let same_as = same_as.map(Version::new);
+        let expect = Some(Version::new(expect));
         let values = vec![NewValue { secret: secret("CERT"), value: seal(&mut fixture), same_as, expect, scopes: None, comment: None }];
-        let (account, store) = (account("acme"), store("main"));
+        let account = account("acme");
+        let store = store("main");
         let applied = fixture.root(CommandBody::SetValuesByPlan { account, store, values, create: Vec::new(), new_dek: None, plan });
         let staged = fixture.follower.staged(secret("CERT")).unwrap().map(|staged| staged.version.get());
         (applied.result.err().map(|rejection| rejection.reason().unwrap().0), staged)
     };
-    let (in_stages, at_once) = (|| plan(&[canary()]), RolloutPlan::default);
+    let in_stages = || plan(&[canary()]);
+    let at_once = RolloutPlan::default;
     let rejected = (Some("staged_version_not_expected".to_owned()), Some(2));
     assert_eq!(write(None, 1, in_stages()), (None, Some(2)));
     assert_eq!(write(None, 1, in_stages()), rejected);
@@ -267,7 +277,9 @@ fn conditional_write_replaces_a_rollout_only_if_it_expects_its_version() {
 
 #[test]
 fn largest_deletion_has_room_to_end_all_rollouts_of_a_store() {
-    let (mut fixture, account, store) = (found_at(FEATURE_LEVEL_MAX), account("acme"), store("main"));
+    let mut fixture = found_at(FEATURE_LEVEL_MAX);
+    let account = account("acme");
+    let store = store("main");
     fixture.root(CommandBody::EditQuota { account, stores: None, secrets: Some(2000), value_bytes: None }).result.unwrap();
     let names: Vec<String> = (1..ITEMS_MAX + STAGED_PER_STORE_MAX).map(|number| format!("S{number}")).collect();
     let names: Vec<&str> = names.iter().map(String::as_str).collect();
@@ -286,7 +298,9 @@ fn largest_deletion_has_room_to_end_all_rollouts_of_a_store() {
 #[test]
 fn default_plan_stages_plain_writes_but_neither_urgent_ones_nor_bare_candidates() {
     let mut fixture = found();
-    let (account, store, secret) = (account("acme"), store("main"), secret("CERT"));
+    let account = account("acme");
+    let store = store("main");
+    let secret = secret("CERT");
     fixture.root(CommandBody::SetDefaultPlan { account, store, plan: plan(&[canary()]) }).result.unwrap();
     let set = |fixture: &mut Fixture, stage| {
         let value = seal(fixture);
@@ -331,7 +345,9 @@ fn account_forgets_the_rollouts_that_have_ended_first() {
 fn deleted_secret_is_kept_without_the_candidate_of_its_rollout() {
     let mut fixture = found();
     start(&mut fixture, &PAIR, plan(&[canary()]));
-    let (account, store, secrets) = (account("acme"), store("main"), vec![secret("CERT")]);
+    let account = account("acme");
+    let store = store("main");
+    let secrets = vec![secret("CERT")];
     fixture.root(CommandBody::DeleteSecrets { account, store, secrets, force: true }).result.unwrap();
     let kept = fixture.state.deleted_secret(store, secret("CERT")).unwrap().unwrap().secret;
     assert_eq!((kept.candidate, kept.versions.len()), (None, 1));

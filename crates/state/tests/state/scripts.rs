@@ -114,7 +114,8 @@ impl Script {
                 CommandBody::CreateAccount { account: account(&name), name: name.parse()? }
             }
             "create-store" => {
-                let (account, name) = (args.account()?, args.next()?);
+                let account = args.account()?;
+                let name = args.next()?;
                 let store = store(&args.key("id").unwrap_or_else(|| name.clone()));
                 CommandBody::CreateStore { account, store, name: name.parse()? }
             }
@@ -127,7 +128,8 @@ impl Script {
                 CommandBody::UndeleteStore { account, store, name: args.key("name").map(|name| name.parse()).transpose()? }
             }
             "set-quota" => {
-                let (account, secrets) = (args.account()?, args.number("secrets")?);
+                let account = args.account()?;
+                let secrets = args.number("secrets")?;
                 let quota = match (secrets, args.number("stores")?, args.number("bytes")?) {
                     (None, None, None) => None,
                     (secrets, stores, bytes) => {
@@ -144,7 +146,9 @@ impl Script {
             "edit-quota" => {
                 let account = args.account()?;
                 let mut number = |name: &str| args.number(name).map(|number| number.map(|n| n as u32));
-                let (stores, secrets, value_bytes) = (number("stores")?, number("secrets")?, number("bytes")?);
+                let stores = number("stores")?;
+                let secrets = number("secrets")?;
+                let value_bytes = number("bytes")?;
                 CommandBody::EditQuota { account, stores, secrets, value_bytes }
             }
             "create-secrets" => self.create_secrets(args)?,
@@ -152,32 +156,38 @@ impl Script {
             "set-value" => self.set_value(args)?,
             "set-values" => self.set_values(args)?,
             "edit-secret" => {
-                let ((account, store), secret) = (args.at()?, secret(&args.next()?));
+                let (account, store) = args.at()?;
+                let secret = secret(&args.next()?);
                 let scopes = args.key("scopes").map(|names| scopes(&names));
                 let comment = args.key("comment").map(Comment::new).transpose()?;
                 CommandBody::EditSecret { account, store, secret, scopes, comment }
             }
             "change-secret" => {
-                let ((account, store), secret) = (args.at()?, secret(&args.next()?));
+                let (account, store) = args.at()?;
+                let secret = secret(&args.next()?);
                 let edits = args.rest().iter().map(|text| arguments::secret_edit(text)).collect::<Result<_, _>>()?;
                 CommandBody::ChangeSecret { account, store, secret, edits }
             }
             "delete-secrets" => {
-                let ((account, store), force) = (args.at()?, args.flag("force"));
+                let (account, store) = args.at()?;
+                let force = args.flag("force");
                 let many = args.number("filled")?.unwrap_or(0);
                 let mut secrets: Vec<_> = args.rest().iter().map(|name| secret(name)).collect();
                 secrets.extend((0..many).map(|number| secret(&format!("S{number}"))));
                 CommandBody::DeleteSecrets { account, store, secrets, force }
             }
             "duplicate-secret" => {
-                let ((account, store), source) = (args.at()?, secret(&args.next()?));
+                let (account, store) = args.at()?;
+                let source = secret(&args.next()?);
                 let source_version = args.version("version")?.unwrap_or(Version::new(1));
                 let value = self.value(account, args)?;
                 let item = new_secret(&args.next()?, &args.key("scopes").unwrap_or("workers".into()), value);
                 CommandBody::DuplicateSecret { account, store, source, source_version, item, new_dek: None }
             }
             "move-pointer" => {
-                let ((account, store), secret, verb) = (args.at()?, secret(&args.next()?), args.next()?);
+                let (account, store) = args.at()?;
+                let secret = secret(&args.next()?);
+                let verb = args.next()?;
                 let to = match verb.as_str() {
                     "rollback" => PointerMove::Rollback { to: args.version("to")?.ok_or("rollback needs to=")? },
                     "promote" => PointerMove::Promote,
@@ -188,7 +198,8 @@ impl Script {
                 CommandBody::MovePointer { account, store, secret, to, expect: args.version("expect")? }
             }
             "reseal" => {
-                let ((account, store), secret) = (args.at()?, secret(&args.next()?));
+                let (account, store) = args.at()?;
+                let secret = secret(&args.next()?);
                 let version = args.version("version")?.unwrap_or(Version::new(1));
                 let record = self.fixture.state.secret_even_deleting(store, secret)?.ok_or("no such secret")?;
                 let own = record.version(version).map(|entry| entry.value_id);
@@ -202,7 +213,8 @@ impl Script {
             "create-consumer" => CommandBody::CreateConsumer { consumer: args.consumer()? },
             "delete-consumer" => CommandBody::DeleteConsumer { consumer: args.consumer()? },
             "create-consumer-token" => {
-                let (consumer, name) = (args.consumer()?, args.next()?);
+                let consumer = args.consumer()?;
+                let name = args.next()?;
                 CommandBody::CreateConsumerToken {
                     consumer,
                     token: token(&name),
@@ -211,7 +223,9 @@ impl Script {
                 }
             }
             "roll-consumer-token" => {
-                let (consumer, replaces, name) = (args.consumer()?, token(&args.next()?), args.next()?);
+                let consumer = args.consumer()?;
+                let replaces = token(&args.next()?);
+                let name = args.next()?;
                 CommandBody::RollConsumerToken {
                     consumer,
                     replaces,
@@ -223,7 +237,9 @@ impl Script {
             }
             "revoke-consumer-token" => CommandBody::RevokeConsumerToken { consumer: args.consumer()?, token: token(&args.next()?) },
             "bind" => {
-                let (consumer, name, store) = (args.consumer()?, args.parse()?, store(&args.next()?));
+                let consumer = args.consumer()?;
+                let name = args.parse()?;
+                let store = store(&args.next()?);
                 let target = match args.0.next_pos() {
                     Some(name) => BoundTo::Secret(secret(&name.value)),
                     None => BoundTo::Store(store),
@@ -232,7 +248,8 @@ impl Script {
             }
             "unbind" => CommandBody::Unbind { consumer: args.consumer()?, name: args.parse()? },
             "mint-dek" => {
-                let (account, name) = (args.account()?, args.next()?);
+                let account = args.account()?;
+                let name = args.next()?;
                 let replaces = match args.key("replaces") {
                     Some(name) => Some(dek(&name)),
                     None => self.fixture.current_dek(account),
@@ -242,7 +259,8 @@ impl Script {
                 CommandBody::MintDek { account, dek: new_dek(dek(&name), epoch, replaces), grace }
             }
             "rewrap-deks" => {
-                let (account, from) = (args.account()?, args.number("from")?.ok_or("from= is missing")?);
+                let account = args.account()?;
+                let from = args.number("from")?.ok_or("from= is missing")?;
                 let to = args.number("to")?.ok_or("to= is missing")?;
                 let item = |name: &String| Rewrap {
                     account,
@@ -253,7 +271,8 @@ impl Script {
                 CommandBody::RewrapDeks { items: args.rest().iter().map(item).collect() }
             }
             "kek" => {
-                let (verb, number) = (args.next()?, args.parse::<u32>()?);
+                let verb = args.next()?;
+                let number = args.parse::<u32>()?;
                 let envelopes = args.rest().iter().map(|name| Ok((holder(name)?, envelope(1).1))).collect::<Result<_, Failure>>()?;
                 let step = match verb.as_str() {
                     "announce" => KekStep::Announce { commitment: [number as u8; 32], envelopes },
@@ -266,7 +285,8 @@ impl Script {
                 CommandBody::KekEpoch { domain: KeyDomain::global(), epoch: KekEpoch::new(number), step }
             }
             "register-node" => {
-                let (number, name) = (args.parse()?, args.next()?);
+                let number = args.parse()?;
+                let name = args.next()?;
                 let role = role(&args.next()?);
                 let mut node = new_node(number, &name, role);
                 if let Some(key) = args.number("key")? {
@@ -295,7 +315,8 @@ impl Script {
                 CommandBody::UnlistNodes { nodes: args.rest().iter().map(|node| node.parse().map(NodeId::new)).collect::<Result<_, _>>()? }
             }
             "set-signers" => {
-                let (version, threshold) = (args.parse()?, args.number("threshold")?.unwrap_or(1) as u32);
+                let version = args.parse()?;
+                let threshold = args.number("threshold")?.unwrap_or(1) as u32;
                 let by = args.key("by").unwrap_or("1".into());
                 let signature = |node: &str| Ok(SetSignature { signer: NodeId::new(node.parse::<u64>()?), signature: vec![1; 64] });
                 let signatures = by.split(',').filter(|by| !by.is_empty()).map(signature).collect::<Result<_, Failure>>()?;
@@ -307,7 +328,9 @@ impl Script {
                 CommandBody::SetSignerSet { set: NewSignerSet { version, threshold, keys, signatures } }
             }
             "create-join-token" => {
-                let (name, role, uses) = (args.next()?, role(&args.next()?), args.number("uses")?.unwrap_or(1) as u32);
+                let name = args.next()?;
+                let role = role(&args.next()?);
+                let uses = args.number("uses")?.unwrap_or(1) as u32;
                 let expires = args.time("expires", now)?.unwrap_or(UnixMillis::new(now + 3_600_000));
                 let node = args.key("name").map(|name| name.parse()).transpose()?;
                 let labels = args.key("zone").map(|zone| ("zone".to_owned(), zone)).into_iter().collect();
@@ -353,7 +376,8 @@ impl Script {
             }
             "note-certificate" => CommandBody::NoteCertificate { node: NodeId::new(args.parse()?), authority: args.parse()? },
             "update-node" => {
-                let (node, address) = (NodeId::new(args.parse()?), args.key("address"));
+                let node = NodeId::new(args.parse()?);
+                let address = args.key("address");
                 CommandBody::UpdateNode {
                     node,
                     address,
@@ -361,13 +385,15 @@ impl Script {
                 }
             }
             "create-token" => {
-                let (name, expires) = (args.next()?, args.time("expires", now)?);
+                let name = args.next()?;
+                let expires = args.time("expires", now)?;
                 let grants = grants(&args.rest())?;
                 CommandBody::CreateOperatorToken { token: token(&name), hash: hash(&name), name: name.parse()?, grants, expires }
             }
             "create-token-with" => create_token_with(args, now)?,
             "roll-token" => {
-                let (replaces, name) = (token(&args.next()?), args.next()?);
+                let replaces = token(&args.next()?);
+                let name = args.next()?;
                 CommandBody::RollOperatorToken {
                     replaces,
                     token: args.key("keep").map_or(token(&name), |id| token(&id)),
@@ -398,11 +424,13 @@ impl Script {
                 CommandBody::EditLimits { account, edit }
             }
             "undelete" => {
-                let ((account, store), secret) = (args.at()?, secret(&args.next()?));
+                let (account, store) = args.at()?;
+                let secret = secret(&args.next()?);
                 CommandBody::Undelete { account, store, secret }
             }
             "destroy" => {
-                let ((account, store), secret) = (args.at()?, secret(&args.next()?));
+                let (account, store) = args.at()?;
+                let secret = secret(&args.next()?);
                 CommandBody::Destroy { account, store, secret, version: args.version("version")? }
             }
             "create-reminded" => {
@@ -417,7 +445,8 @@ impl Script {
                 }
             }
             "edit-reminded" => {
-                let ((account, store), secret) = (args.at()?, secret(&args.next()?));
+                let (account, store) = args.at()?;
+                let secret = secret(&args.next()?);
                 let never = |args: &mut Args<'_>, key: &str, now| -> Result<Option<Option<UnixMillis>>, Failure> {
                     match args.key(key).as_deref() {
                         None => Ok(None),
@@ -477,7 +506,8 @@ impl Script {
 
     /// Parses `fill ACCOUNT STORE COUNT`, which creates COUNT secrets with one command.
     fn fill(&mut self, args: &mut Args<'_>) -> Result<CommandBody, Failure> {
-        let ((account, store), count) = (args.at()?, args.parse::<usize>()?);
+        let (account, store) = args.at()?;
+        let count = args.parse::<usize>()?;
         let mut items = Vec::new();
         for number in 0..count {
             let value = sealed(self.fixture.value_id(), self.fixture.current_dek(account).ok_or("no data key")?, 8);
@@ -487,7 +517,8 @@ impl Script {
     }
 
     fn set_value(&mut self, args: &mut Args<'_>) -> Result<CommandBody, Failure> {
-        let ((account, store), secret) = (args.at()?, secret(&args.next()?));
+        let (account, store) = args.at()?;
+        let secret = secret(&args.next()?);
         let stage = if args.flag("candidate") { Stage::Candidate } else { Stage::Current };
         Ok(CommandBody::SetValue {
             account,

@@ -11,8 +11,8 @@ const WRONG: u64 = 400 * DAY;
 const RESET: CommandBody = CommandBody::ResetTime { to: NOW };
 
 fn create_token(fixture: &mut Fixture, name: &str, days: u64) {
-    let (grants, expires) =
-        (vec![Grant { role: Role::SuperAdministrator, scope: GrantScope::Cluster }], Some(UnixMillis::new(fixture.clock + days * DAY)));
+    let grants = vec![Grant { role: Role::SuperAdministrator, scope: GrantScope::Cluster }];
+    let expires = Some(UnixMillis::new(fixture.clock + days * DAY));
     fixture
         .root(CommandBody::CreateOperatorToken { token: token(name), hash: hash(name), name: name.parse().unwrap(), grants, expires })
         .result
@@ -20,7 +20,8 @@ fn create_token(fixture: &mut Fixture, name: &str, days: u64) {
 }
 
 fn roll(fixture: &mut Fixture, name: &str, grace_days: u64) {
-    let (new, old_until) = (format!("{name}-2"), Some(UnixMillis::new(fixture.clock + grace_days * DAY)));
+    let new = format!("{name}-2");
+    let old_until = Some(UnixMillis::new(fixture.clock + grace_days * DAY));
     fixture
         .root(CommandBody::RollOperatorToken { replaces: token(name), token: token(&new), hash: hash(&new), expires: None, old_until })
         .result
@@ -38,7 +39,8 @@ fn run_ahead() -> Fixture {
     roll(&mut fixture, "rolled-since", 2);
     create_token(&mut fixture, "made-since", 3);
     fixture.root(CommandBody::RevokeOperatorToken { token: token("revoked") }).result.unwrap();
-    let (account, store) = (account("shop"), store("web"));
+    let account = account("shop");
+    let store = store("web");
     fixture.root(CommandBody::CreateAccount { account, name: "shop".parse().unwrap() }).result.unwrap();
     fixture.root(CommandBody::CreateStore { account, store, name: "web".parse().unwrap() }).result.unwrap();
     let items = vec![new_secret("DB", "workers", sealed(fixture.value_id(), dek("one"), 8))];
@@ -67,7 +69,8 @@ fn reset_restores_only_tokens_that_the_wrong_time_expired() {
 
 #[test]
 fn stamp_from_before_a_reset_and_a_retried_reset_leave_time_alone() {
-    let (mut fixture, id) = (run_ahead(), Some(request("one", "reset")));
+    let mut fixture = run_ahead();
+    let id = Some(request("one", "reset"));
     let first = fixture.apply(operator("root"), id, RESET).result.unwrap();
     assert_eq!(fixture.own(CommandBody::Tick).result.unwrap().time, NOW);
     fixture.clock = State::make_stamp(1, NOW).get() + 5000;
@@ -78,7 +81,8 @@ fn stamp_from_before_a_reset_and_a_retried_reset_leave_time_alone() {
 #[test]
 fn more_future_records_than_fit_into_one_command_are_all_corrected() {
     let fixture = run_ahead();
-    let (mut state, mut index) = (fixture.state.clone(), fixture.log.len() as u64);
+    let mut state = fixture.state.clone();
+    let mut index = fixture.log.len() as u64;
     let mut apply = |principal, body| {
         index += 1;
         state.apply(types::LogIndex::new(index), &fixture.command(principal, None, body)).unwrap().result.unwrap();

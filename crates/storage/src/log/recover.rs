@@ -141,7 +141,8 @@ impl SegmentLog {
 /// unfinished files.
 fn list_files(disk: &dyn Disk, dir: &Path) -> Result<(Vec<u64>, bool), LogError> {
     disk.create_dir_all(dir).map_err(LogError::io("create", dir))?;
-    let (mut segments, mut has_marks) = (Vec::new(), false);
+    let mut segments = Vec::new();
+    let mut has_marks = false;
     for name in disk.list(dir).map_err(LogError::io("list", dir))? {
         let path = dir.join(&name);
         if name == "marks" {

@@ -131,7 +131,8 @@ impl View {
     /// one.
     pub(super) fn locations(&self, range: Range<u64>, bytes_max: usize) -> (u64, Vec<Location>) {
         let start = range.start.max(self.first);
-        let (mut locations, mut bytes) = (Vec::new(), 0usize);
+        let mut locations = Vec::new();
+        let mut bytes = 0usize;
         for index in start..range.end.min(self.next()) {
             let Some((location, len)) = self.location((index - self.first) as usize) else { break };
             bytes = bytes.saturating_add(len);

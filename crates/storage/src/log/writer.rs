@@ -167,7 +167,8 @@ impl Shared {
     }
 
     fn take_group(&self, queue: &mut VecDeque<Queued>) -> Vec<Queued> {
-        let (mut group, mut bytes) = (Vec::new(), 0usize);
+        let mut group = Vec::new();
+        let mut bytes = 0usize;
         while let Some(queued) = queue.pop_front_if(|next| group.is_empty() || bytes + next.weight <= self.options.group_bytes_max) {
             bytes += queued.weight;
             group.push(queued);

@@ -42,7 +42,8 @@ impl Header {
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut fields = bytes.get(..HEADER_BYTES)?.strip_prefix(MAGIC)?;
-        let (format, meta_len) = (fields.get_u32_le(), fields.get_u32_le() as usize);
+        let format = fields.get_u32_le();
+        let meta_len = fields.get_u32_le() as usize;
         (meta_len <= META_BYTES_MAX).then(|| Self { format, meta_len, order: fields.get_u128_le(), crc: fields.get_u32_le() })
     }
 
@@ -105,7 +106,8 @@ pub(super) struct ChunkHeader {
 impl ChunkHeader {
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut fields = bytes.get(..CHUNK_HEADER_BYTES)?.strip_prefix(CHUNK_MAGIC)?;
-        let (number, payload_len) = (fields.get_u32_le(), fields.get_u32_le() as usize);
+        let number = fields.get_u32_le();
+        let payload_len = fields.get_u32_le() as usize;
         (payload_len <= PAYLOAD_BYTES_MAX).then(|| Self { number, payload_len, records: fields.get_u32_le(), crc: fields.get_u32_le() })
     }
 
@@ -114,9 +116,11 @@ impl ChunkHeader {
         if crc32c::crc32c_append(crc32c::crc32c(bytes.get(..16)?), payload) != self.crc {
             return None;
         }
-        let (mut records, mut rest) = (Vec::with_capacity((self.records as usize).min(payload.len() / 8)), payload.clone());
+        let mut records = Vec::with_capacity((self.records as usize).min(payload.len() / 8));
+        let mut rest = payload.clone();
         while !rest.is_empty() {
-            let (key_len, value_len) = (rest.try_get_u32_le().ok()? as usize, rest.try_get_u32_le().ok()? as usize);
+            let key_len = rest.try_get_u32_le().ok()? as usize;
+            let value_len = rest.try_get_u32_le().ok()? as usize;
             if key_len.checked_add(value_len)? > rest.len() {
                 return None;
             }

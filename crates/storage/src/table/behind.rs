@@ -162,7 +162,8 @@ impl Shared {
 
     /// Takes the first batches from the queue, up to the merge limit.
     fn take_batches(&self, inner: &mut Inner) -> Vec<Queued> {
-        let (mut taken, mut bytes) = (Vec::new(), 0usize);
+        let mut taken = Vec::new();
+        let mut bytes = 0usize;
         while let Some(queued) = inner.queue.pop_front_if(|next| taken.is_empty() || bytes + next.weight <= self.options.merge_bytes_max) {
             bytes += queued.weight;
             taken.push(queued);
@@ -224,7 +225,9 @@ impl Shared {
 /// Writes the batches, none of them in part. Within a write, the last value of a key counts.
 fn write_and_flush(table: &mut dyn Table, taken: &mut [Queued]) -> Result<(), TableError> {
     metrics::counter!("cinnabar_table_merged_batches_total").increment(taken.len() as u64);
-    let (mut records, mut weight, mut has_written) = (BTreeMap::new(), 0, false);
+    let mut records = BTreeMap::new();
+    let mut weight = 0;
+    let mut has_written = false;
     let mut taken = taken.iter_mut().peekable();
     while let Some(queued) = taken.next() {
         let mut batch = mem::take(&mut queued.batch);
@@ -308,7 +311,8 @@ impl WriteBehind {
             if inner.closing {
                 return Err(WriteBehindError::Closed);
             }
-            let (first, enough) = (inner.queue.is_empty(), self.shared.options.enough_bytes());
+            let first = inner.queue.is_empty();
+            let enough = self.shared.options.enough_bytes();
             let before = inner.bytes;
             inner.bytes += weight;
             inner.queue.push_back(Queued { mark, batch, deferred, weight, _permit: permit });

@@ -232,7 +232,8 @@ impl SledTable {
     }
 
     fn begin_copy(&mut self) -> Result<(), TableError> {
-        let (before, fresh) = (self.disk_bytes(), sibling_path(&self.dir, "compact"));
+        let before = self.disk_bytes();
+        let fresh = sibling_path(&self.dir, "compact");
         let slice = self.options.copy_bytes.max(self.live_bytes.unwrap_or(0) / COPY_SLICES);
         let options = SledOptions { compact_bytes_min: u64::MAX, ..self.options.clone() };
         // The end of an earlier copy may have left these directories. The swap needs both names.

@@ -119,7 +119,8 @@ fn tables_fed_the_same_batches_hold_the_same_records() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("table");
     let random = SimEntropy::new(5);
-    let (mut one, mut other) = (sled(&path), MemTable::new());
+    let mut one = sled(&path);
+    let mut other = MemTable::new();
     for _ in 0..300 {
         let mut batch = TableBatch::default();
         for _ in 0..random.number() % 20 {
@@ -214,7 +215,8 @@ fn table_corrupt_anywhere_is_a_state_that_was_or_set_aside() {
     let files = std::fs::read_dir(&path).unwrap().map(Result::unwrap).filter(is_file);
     let good: Vec<_> = files.map(|entry| (entry.file_name(), std::fs::read(entry.path()).unwrap())).collect();
     let random = SimEntropy::new(3);
-    let (mut set_aside, mut older) = (0, 0);
+    let mut set_aside = 0;
+    let mut older = 0;
     for _ in 0..60 {
         std::fs::remove_dir_all(&path).unwrap();
         std::fs::create_dir(&path).unwrap();
@@ -337,9 +339,13 @@ fn copy_is_made_a_slice_a_flush_and_misses_nothing_that_is_written_meanwhile() {
     let entropy = SimEntropy::new(7);
     let options = SledOptions { compact_bytes_min: 1 << 20, copy_bytes: 48 << 10, ..options() };
     let opened = |options: &SledOptions| open_or_set_aside(&path, options.clone(), None, &mut |_, _| Ok(())).unwrap().table;
-    let (mut table, mut model) = (opened(&options), std::collections::BTreeMap::new());
+    let mut table = opened(&options);
+    let mut model = std::collections::BTreeMap::new();
     let copying = || dir.path().join("table.compact").exists();
-    let (mut begun, mut swapped, mut longest, mut flushes) = (0, 0, 0, 0);
+    let mut begun = 0;
+    let mut swapped = 0;
+    let mut longest = 0;
+    let mut flushes = 0;
     while swapped < 1 || !copying() {
         let before = copying();
         change(&mut table, &mut model, &entropy, 300);

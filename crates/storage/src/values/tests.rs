@@ -152,9 +152,11 @@ fn values_set_aside_go_with_their_table() {
 
 #[test]
 fn values_after_a_crash_are_whole_or_missing() {
-    let (mut whole, mut missing) = (0, 0);
+    let mut whole = 0;
+    let mut missing = 0;
     for seed in 0..50 {
-        let (disk, entropy) = (SimDisk::new(), SimEntropy::new(seed));
+        let disk = SimDisk::new();
+        let entropy = SimEntropy::new(seed);
         let records = MemTable::new();
         let mut table = SplitTable::new(Box::new(records.clone()), files(&disk));
         for number in 0..20 {

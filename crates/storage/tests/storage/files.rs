@@ -132,7 +132,9 @@ fn log_and_table_of_a_killed_process_keep_what_was_acknowledged() {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let (mut acknowledged, mut written, mut seen) = (0, 0, 0);
+        let mut acknowledged = 0;
+        let mut written = 0;
+        let mut seen = 0;
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
         for line in lines.by_ref().map_while(Result::ok) {
             let Some(numbers) = line.split_once("acknowledged ").and_then(|(_, numbers)| numbers.split_once(' ')) else { continue };

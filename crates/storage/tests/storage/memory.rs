@@ -39,7 +39,8 @@ fn heavy_table_written_in_large_batches_frees_what_it_replaced() {
 #[test]
 fn heavy_table_is_scanned_and_compacted_in_little_memory() {
     let dir = tempfile::tempdir().unwrap();
-    let (path, options) = (dir.path().join("table"), SledOptions { cache_bytes: 1 << 20, compact_bytes_min: 1, copy_bytes: u64::MAX });
+    let path = dir.path().join("table");
+    let options = SledOptions { cache_bytes: 1 << 20, compact_bytes_min: 1, copy_bytes: u64::MAX };
     let open = || open_or_set_aside(&path, options.clone(), None, &mut |_, _| Ok(())).unwrap().table;
     let mut table = open();
     for first in (0..120_000_u32).step_by(100) {
@@ -55,6 +56,7 @@ fn heavy_table_is_scanned_and_compacted_in_little_memory() {
     std::fs::File::create(&ballast).unwrap().set_len(1 << 30).unwrap();
     table.flush().unwrap();
     assert!(!ballast.exists(), "a copy has replaced the table");
-    let (scan, compaction) = (scanned - before, read_mebibytes("VmHWM") - scanned);
+    let scan = scanned - before;
+    let compaction = read_mebibytes("VmHWM") - scanned;
     assert!(scan < 16 && compaction < 35, "the scan took {scan} MiB, and the compaction {compaction} MiB more");
 }

@@ -41,7 +41,8 @@ fn describe(program: &Program) -> String {
 
 /// Starts programs until nothing changes, and returns them. A version whose id begins with `bad` fails, and so does `web.1` with `api.thin`.
 fn settle(account: &mut Account) -> Vec<String> {
-    let (mut tried, mut failed) = (Vec::new(), Vec::new());
+    let mut tried = Vec::new();
+    let mut failed = Vec::new();
     loop {
         let next = account.decide().into_values().find_map(|step| match step {
             Step::Start(program) if !failed.contains(&program) => Some(program),

@@ -42,7 +42,8 @@ impl Upload {
 impl Drop for Upload {
     fn drop(&mut self) {
         let Some(body) = self.body.take().filter(|body| !body.is_end_stream()) else { return };
-        let (mut rest, clock) = (Limited::new(body, REST_BYTES_MAX), self.clock.clone());
+        let mut rest = Limited::new(body, REST_BYTES_MAX);
+        let clock = self.clock.clone();
         // Outside of the runtime, the process is ending anyway.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn(async move { timeout(&*clock, REST_TIMEOUT, async { while let Some(Ok(_)) = rest.frame().await {} }).await });

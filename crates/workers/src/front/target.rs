@@ -56,7 +56,8 @@ struct Counts {
 impl Target {
     /// The process has its sockets in `dir`.
     pub(crate) fn connect(version: &str, dir: &Path) -> (Self, Traffic) {
-        let (socket, probes) = (dir.join(WORKER_SOCKET), socket_client(&dir.join(PROBE_SOCKET), None));
+        let socket = dir.join(WORKER_SOCKET);
+        let probes = socket_client(&dir.join(PROBE_SOCKET), None);
         let traffic = Traffic { users: TaskTracker::new(), counts: Arc::default(), probes };
         let clients = Clients {
             // An id is always a valid header value.

@@ -53,10 +53,12 @@ async fn heavy_browser_walks_the_guide_by_mouse_and_by_keyboard_and_the_edge_has
 
 #[tokio::test(flavor = "multi_thread")]
 async fn browser_sends_any_value_and_leaves_it_nowhere() {
-    let (fleet, marker) = (start(1, 1, None).await, letters(40));
+    let fleet = start(1, 1, None).await;
+    let marker = letters(40);
     let programs = prepare(&fleet).with(&[("MARKER", &marker)]);
     // A browser sends each line break of a text as two bytes, so this one is longer than any value when it arrives.
-    let (binary, longest) = (Vec::from_iter(0..=u8::MAX), "123456\u{df}\n".repeat(7281) + "1234567");
+    let binary = Vec::from_iter(0..=u8::MAX);
+    let longest = "123456\u{df}\n".repeat(7281) + "1234567";
     assert_eq!(longest.len(), 65_536);
     fs::write(programs.home().join("BINARY"), &binary).unwrap();
     fs::write(programs.home().join("LONGEST"), &longest).unwrap();
@@ -83,8 +85,12 @@ async fn heavy_browser_adds_an_issuer_and_signs_in_there() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn heavy_browser_behind_nginx_brings_35_variables_to_three_environments() {
-    let (home, mut ports, marker) = (tempfile::tempdir().unwrap(), Ports::default(), letters(40));
-    let ([cert, key], front, back) = (make_certificate(home.path()), ports.claim().unwrap(), ports.claim().unwrap());
+    let home = tempfile::tempdir().unwrap();
+    let mut ports = Ports::default();
+    let marker = letters(40);
+    let [cert, key] = make_certificate(home.path());
+    let front = ports.claim().unwrap();
+    let back = ports.claim().unwrap();
     let control = format!("\n[dashboard]\nlisten = '{back}'\nurl = 'https://localhost:{}'\ncert = '{cert}'\nkey = '{key}'\n", front.port());
     let fleet = Fleet::start_with(1, 1, Extra { control, direct: true, ..Default::default() }).await;
     fleet.cli.ok(&["quota", "set", "--secrets", "110"]).await;
@@ -106,7 +112,8 @@ async fn heavy_browser_behind_nginx_brings_35_variables_to_three_environments() 
     walk(&fleet, &prepare(&fleet).with(&[("MARKER", &marker), ("PICTURES", pictures)]), "environments").await;
     for app in ["shop-dev", "shop-staging", "shop-prod"] {
         let token = fleet.cli.ok(&["--format", "json", "consumer", "token", "create", app, "--wait"]).await.json();
-        let (file, socket) = (home.path().join("token"), fleet.socket("edge-1"));
+        let file = home.path().join("token");
+        let socket = fleet.socket("edge-1");
         fs::write(&file, token["token"].as_str().unwrap()).unwrap();
         let seen = fleet
             .cli

@@ -98,7 +98,8 @@ fn is_rejection(response: &RestResponse) -> bool {
 
 /// Lists the addresses in a page that follow `before`, without the session's base.
 fn list_addresses(pages: &Pages, response: &RestResponse, before: &str) -> Vec<String> {
-    let (text, start) = (response.text(), format!("{before}=\"{}", pages.base));
+    let text = response.text();
+    let start = format!("{before}=\"{}", pages.base);
     text.split(&start).skip(1).map(|rest| rest.split('"').next().unwrap().replace("&amp;", "&")).collect()
 }
 
@@ -121,7 +122,8 @@ fn list_false_offers(visitor: Visitor, pages: &Pages, response: &RestResponse) -
 }
 
 async fn try_every_route(fleet: &Fleet, visitor: Visitor) -> Vec<String> {
-    let (pages, mut wrong) = (visitor.sign_in(fleet).await, Vec::new());
+    let pages = visitor.sign_in(fleet).await;
+    let mut wrong = Vec::new();
     for route in routes().iter().filter(|route| route.path != "/sign-out") {
         let response = ask(&pages, route, Fleet::ACCOUNT).await;
         assert!(!response.text().contains(MARKER), "{visitor:?} sees a value at {}", route.path);
@@ -164,7 +166,9 @@ async fn try_every_route(fleet: &Fleet, visitor: Visitor) -> Vec<String> {
 /// A role in one store sees a part of many pages. Each link that it is offered must work, and no page may name another store.
 async fn follow_every_link(fleet: &Fleet, visitor: Visitor) -> Vec<String> {
     let pages = visitor.sign_in(fleet).await;
-    let (mut waiting, mut seen, mut wrong) = (vec!["/".to_owned()], BTreeSet::new(), Vec::new());
+    let mut waiting = vec!["/".to_owned()];
+    let mut seen = BTreeSet::new();
+    let mut wrong = Vec::new();
     while let Some(address) = waiting.pop() {
         if !seen.insert(find_route("GET", &address).path) {
             continue;

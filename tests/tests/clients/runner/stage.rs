@@ -99,7 +99,8 @@ impl Stage {
 
 impl Edge {
     async fn answer(self: Arc<Self>, request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
-        let (response, path) = (Response::builder(), request.uri().path().to_owned());
+        let response = Response::builder();
+        let path = request.uri().path().to_owned();
         let (response, body) = match path.rsplit_once('/').unwrap() {
             ("/v1", "workers") => {
                 let known = request.headers().get("if-none-match").map(|tag| tag.to_str().unwrap().parse::<u32>().unwrap());

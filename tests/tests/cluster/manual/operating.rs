@@ -73,7 +73,8 @@ async fn restart_nodes(site: &mut Site) {
 }
 
 async fn back_up(site: &mut Site) {
-    let (backup, recovery) = (text(&site.fleet.dir().join("monday.cbsnap")), text(&site.fleet.recovery_key()));
+    let backup = text(&site.fleet.dir().join("monday.cbsnap"));
+    let recovery = text(&site.fleet.recovery_key());
     site.fleet.cli.ok(&["snapshot", "save", &backup]).await;
     let verified = json(&site.fleet, &["snapshot", "verify", &backup, "--recovery-key-file", &recovery]).await;
     assert_eq!(verified["origin"], "proven by the recovery key");

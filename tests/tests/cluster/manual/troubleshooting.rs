@@ -49,7 +49,8 @@ async fn heavy_fixing_keepers_and_addresses() {
     let keeper = format!("\n[[keeper]]\nname = \"file\"\nkind = \"file\"\npath = \"{}/{{node}}\"\n", roots.path().display());
     let mut site = Site::start(2, Extra { control: keeper.clone(), edge: keeper, direct: true, ..with_held_sockets() }).await;
     let mend_keeper = async |site: &mut Site| {
-        let (root, away) = (roots.path().join("control-2"), roots.path().join("away"));
+        let root = roots.path().join("control-2");
+        let away = roots.path().join("away");
         fs::rename(&root, &away).unwrap();
         // A rotation makes the node ask its keeper now, and not only at the hourly test.
         site.fleet.cli.ok(&["key", "rotate", "root", "--no-wait"]).await;
@@ -78,7 +79,8 @@ async fn heavy_recovery_from_quorum_loss() {
         fleet.lose_disk(&leader);
         until_diagnosed(fleet, &[("no_majority", &survivor), ("control_silent", &follower), ("control_silent", &leader)]).await;
         fleet.stop(&survivor).await;
-        let (data, config) = (text(&fleet.data(&survivor)), text(&fleet.config(&survivor)));
+        let data = text(&fleet.data(&survivor));
+        let config = text(&fleet.config(&survivor));
         save_backup_and_log(fleet, &["--from-data", &data, "--config", &config]).await;
         restore(fleet, &survivor).await;
     };
@@ -111,7 +113,8 @@ async fn save_backup_and_log(fleet: &Fleet, options: &[&str]) {
 async fn restore(fleet: &mut Fleet, node: &str) {
     fs::rename(fleet.data(node), fleet.dir().join("old")).unwrap();
     let [backup, export] = ["last.cbsnap", "audit.jsonl"].map(|name| text(&fleet.dir().join(name)));
-    let (config, recovery) = (text(&fleet.config(node)), text(&fleet.recovery_key()));
+    let config = text(&fleet.config(node));
+    let recovery = text(&fleet.recovery_key());
     let restore = ["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &recovery, "--audit", &export];
     fleet.cli.ok(&[&restore[..], &["--dry-run"]].concat()).await;
     fleet.cli.ok(&restore).await;

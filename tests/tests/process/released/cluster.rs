@@ -60,7 +60,9 @@ impl Cluster {
     /// Writes the configuration files, and points the operator's context to the new addresses.
     fn configure(&self) {
         let Addresses { control, control_health, edge, edge_health, .. } = &self.addresses;
-        let (control_data, edge_data, socket) = (self.path("control"), self.path("edge"), self.socket());
+        let control_data = self.path("control");
+        let edge_data = self.path("edge");
+        let socket = self.socket();
         let account = fs::read_to_string(self.path("account")).unwrap().trim().to_owned();
         let uid = rustix::process::getuid().as_raw();
         let control_config = format!(
@@ -118,7 +120,8 @@ impl Cluster {
     }
 
     async fn start(&self, role: &str, options: &[&str], health: SocketAddr) -> Server {
-        let (config, log) = (self.text(&format!("{role}.toml")), self.path(&format!("{role}.log")));
+        let config = self.text(&format!("{role}.toml"));
+        let log = self.path(&format!("{role}.log"));
         let arguments = [&[role, "--config", &config], options].concat();
         let mut server = Server::start(role, &arguments, &borrow(&self.clock.environment()), &log, Some(health));
         until(&format!("the {role} node to be ready with the old data"), async || match (server.health("/readyz"), server.exited()) {
@@ -152,7 +155,9 @@ impl Cluster {
     /// Replaces the control node's data with the content of a backup. The node must be down.
     pub(super) async fn restore_backup(&self, name: &str) {
         fs::remove_dir_all(self.path("control")).unwrap();
-        let (backup, config, key) = (self.text(name), self.text("control.toml"), self.text("recovery.key"));
+        let backup = self.text(name);
+        let config = self.text("control.toml");
+        let key = self.text("recovery.key");
         self.cli.ok(&["snapshot", "restore", &backup, "--config", &config, "--recovery-key-file", &key]).await;
     }
 

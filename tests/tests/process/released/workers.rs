@@ -62,7 +62,8 @@ fn elements(list: &Value) -> impl Iterator<Item = &Value> {
 /// Returns the body of the edge's answer, which must be a success.
 pub(crate) fn fetch(socket: &Path, path: &str) -> Result<String, String> {
     let exchange = || -> io::Result<String> {
-        let (mut stream, mut response) = (UnixStream::connect(socket)?, String::new());
+        let mut stream = UnixStream::connect(socket)?;
+        let mut response = String::new();
         stream.set_read_timeout(Some(TIMEOUT))?;
         stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: edge\r\nconnection: close\r\n\r\n").as_bytes())?;
         stream.read_to_string(&mut response)?;

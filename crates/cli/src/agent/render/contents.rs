@@ -70,7 +70,8 @@ pub(super) async fn make_all(
     listed: v1::ListBoundReply,
     suspects: &Suspects,
 ) -> Result<(Vec<Content>, Basis), Failure> {
-    let (mut wanted, mut values) = (BTreeSet::<TemplateSecret>::new(), Arc::new(Values::new()));
+    let mut wanted = BTreeSet::<TemplateSecret>::new();
+    let mut values = Arc::new(Values::new());
     let mut basis = Basis { listed, follows_position: false, files: Vec::new() };
     let mut versions = BTreeMap::<TemplateSecret, (u64, Option<Candidate>)>::new();
     loop {

@@ -117,7 +117,8 @@ pub(super) fn put_in_place(files: Vec<Prepared<'_>>) -> Result<Vec<Replaced<'_>>
 impl Replaced<'_> {
     /// Says how the owners or the mode have changed, if they have.
     pub(super) fn describe_new_access(&self) -> Option<String> {
-        let (old, new) = (self.old.as_ref()?.access, Access::read(&self.target.path)?);
+        let old = self.old.as_ref()?.access;
+        let new = Access::read(&self.target.path)?;
         (old != new).then(|| format!("changed {} from {} to {}", self.target.path.display(), old.describe(), new.describe()))
     }
 
@@ -284,7 +285,8 @@ mod tests {
     fn new_value_changes_only_the_content_unless_all_users_could_read_it() {
         let dir = tempfile::tempdir().unwrap();
         let (dir, target) = (dir.path(), make_target(dir.path(), "tls/shop/key", ""));
-        let (path, access) = (&target.path, || Access::read(&target.path).unwrap());
+        let path = &target.path;
+        let access = || Access::read(&target.path).unwrap();
         assert_eq!(write(&target, "one", dir).unwrap(), None);
         assert_eq!((access().mode, Access::read(&dir.join("tls")).unwrap().mode), (0o400, 0o755));
 
@@ -326,7 +328,8 @@ mod tests {
     fn new_value_keeps_the_access_list_and_never_opens_the_file_further() {
         let dir = tempfile::tempdir().unwrap();
         let (dir, target) = (dir.path(), make_target(dir.path(), "key", "mode = '0640'"));
-        let (path, beside) = (&target.path, dir.join("beside"));
+        let path = &target.path;
+        let beside = dir.join("beside");
         write(&target, "one", dir).unwrap();
         lsetxattr(dir, "system.posix_acl_default", &make_access_list(0), XattrFlags::empty()).unwrap();
         write(&target, "two", dir).unwrap();
@@ -343,7 +346,8 @@ mod tests {
     #[test]
     fn strangers_file_passes_nothing_on_if_the_plan_names_another_owner_or_the_directory_is_sticky() {
         let dir = tempfile::tempdir().unwrap();
-        let (path, stranger) = (dir.path().join("key"), rustix::process::geteuid().as_raw() + 1);
+        let path = dir.path().join("key");
+        let stranger = rustix::process::geteuid().as_raw() + 1;
         let is_planted = |owner, named| may_be_planted(&path, Access { owner, group: 34, mode: 0o640 }, named);
         assert!(is_planted(stranger, Some(0)));
         assert!(!is_planted(stranger, None) && !is_planted(stranger, Some(stranger)) && !is_planted(0, Some(stranger)));

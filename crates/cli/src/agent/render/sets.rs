@@ -116,7 +116,8 @@ impl<'a> Sets<'a> {
                 }
             }
         }
-        let (running, reports) = (FuturesUnordered::new(), FuturesUnordered::new());
+        let running = FuturesUnordered::new();
+        let reports = FuturesUnordered::new();
         Self { plan, edge, suspects, in_use, sets, reloads, running, reports, deferred: None, passes: 0, out, is_watching }
     }
 
@@ -176,7 +177,8 @@ impl<'a> Sets<'a> {
 
     /// If a report is lost, the next failure repeats it.
     fn report_failure(&self, candidates: Vec<Candidate>, reason: String) {
-        let (edge, out) = (self.edge, self.out);
+        let edge = self.edge;
+        let out = self.out;
         self.reports.push(Box::pin(async move {
             for candidate in candidates {
                 if let Err(failure) = candidate.report_failure(edge, &reason).await {
@@ -229,7 +231,8 @@ impl<'a> Sets<'a> {
 
     /// Does `work`. Meanwhile it runs the due commands, repeats those that fail, and says each new problem once.
     pub(super) async fn run_commands_during<T>(&mut self, work: impl Future<Output = T>) -> T {
-        let (mut work, out) = (pin!(work), self.out);
+        let mut work = pin!(work);
+        let out = self.out;
         loop {
             self.problems().for_each(|problem| problem.tell(out));
             self.in_use.set(self.describe_use());
@@ -301,7 +304,8 @@ impl<'a> Sets<'a> {
             let must_wait =
                 self.reloads.iter().any(|other| other.is_running && (other.set == reload.set || other.due_since == reload.due_since));
             if is_due && !must_wait && self.sets[reload.set].problem.failure.is_none() {
-                let (words, limit) = (reload.words, Target::choose_time_limit(&reload.files));
+                let words = reload.words;
+                let limit = Target::choose_time_limit(&reload.files);
                 let keeps_terminal = !self.is_watching && io::stdin().is_terminal();
                 let locks: Vec<_> = reload.files.iter().filter_map(|target| files::lock_marker(target)).collect();
                 self.running.push(Box::pin(async move {
@@ -322,7 +326,8 @@ impl<'a> Sets<'a> {
         set.left = set.read_access();
         let names = name_files(reload.files.iter().copied());
         if self.is_watching {
-            let (suspects, edge) = (self.suspects, self.edge);
+            let suspects = self.suspects;
+            let edge = self.edge;
             suspects.note_result(number, &set.written.candidates, &ended);
             // The next look repeats the report, and shows an error.
             self.reports.push(Box::pin(async move { drop(suspects.report(edge).await) }));

@@ -54,7 +54,8 @@ pub(super) fn fill(
     environment.set_keep_trailing_newline(true);
     filters::add_all(&mut environment);
     for (function, previous) in [("secret", false), ("previous", true)] {
-        let (values, asked) = (Arc::clone(values), Arc::clone(&asked));
+        let values = Arc::clone(values);
+        let asked = Arc::clone(&asked);
         environment.add_function(function, move |name: String| {
             let secret = TemplateSecret { name, previous };
             let text = look_up(&values, &secret);
@@ -86,7 +87,8 @@ fn look_up(values: &Values, secret: &TemplateSecret) -> Result<String, minijinja
 
 fn explain_error(path: &Path, error: &minijinja::Error) -> Unfilled {
     let explain = |reason: String| Failure::usage(format!("{}:{}: {reason}", path.display(), error.line().unwrap_or(0)));
-    let (kind, detail) = (error.kind(), error.detail().unwrap_or_default());
+    let kind = error.kind();
+    let detail = error.detail().unwrap_or_default();
     match kind {
         // The details of these errors come from the template's own text. Other details may hold a value.
         ErrorKind::SyntaxError

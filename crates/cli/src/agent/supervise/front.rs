@@ -14,10 +14,12 @@ use crate::Output;
 
 /// Starts the supervisor, and relays all signals to it. Returns how it ended.
 pub(super) async fn run(out: Output) -> io::Result<WaitStatus> {
-    let (mut tree, inbox) = (ProcessTree::new(out)?, SignalInbox::new()?);
+    let mut tree = ProcessTree::new(out)?;
+    let inbox = SignalInbox::new()?;
     let arguments: Vec<_> = std::env::args_os().collect();
     let arguments: Vec<&OsStr> = arguments.iter().map(AsRef::as_ref).collect();
-    let (inherited, proxy) = (list_children(), NotifyProxy::bind()?);
+    let inherited = list_children();
+    let proxy = NotifyProxy::bind()?;
     let (supervisor, mut relay) = handover::start(Role::Supervisor, &[&arguments], proxy.iter().map(NotifyProxy::variable).collect())?;
     tree.watch_child(supervisor);
     loop {

@@ -119,7 +119,8 @@ impl Handover {
         // If both processes above are killed at once, nobody is left to end the command.
         rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
         let mut pipe = self.into_relay()?;
-        let (command, mut environment) = (read_list(&mut pipe)?, read_list(&mut pipe)?);
+        let command = read_list(&mut pipe)?;
+        let mut environment = read_list(&mut pipe)?;
         environment.extend(systemd::claim_pid_variables().into_iter().flat_map(|(name, pid)| [name.into(), pid]));
         signals::unblock_all()?;
         Ok(launch::become_command(&command, environment.as_chunks().0.iter().map(|[name, value]| (name.as_os_str(), value.as_os_str()))))

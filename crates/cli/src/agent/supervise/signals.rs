@@ -112,7 +112,8 @@ pub(super) struct SignalSorter {
 
 impl SignalSorter {
     pub(super) fn new(relay: File) -> io::Result<Self> {
-        let (own, relay) = (SignalInbox::new()?, Some(pipe::Receiver::from_file(relay)?));
+        let own = SignalInbox::new()?;
+        let relay = Some(pipe::Receiver::from_file(relay)?);
         Ok(Self { own, relay, unpaired: Unpaired::default(), ignored: tree::read_ignored_signals()? })
     }
 

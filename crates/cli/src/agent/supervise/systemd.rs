@@ -78,10 +78,12 @@ impl NotifyProxy {
 
     /// Returns none for a message from outside the unit.
     fn receive(&self) -> io::Result<Option<(Vec<u8>, Vec<OwnedFd>)>> {
-        let (mut text, mut space) = ([0; MESSAGE_BYTES_MAX], [MaybeUninit::uninit(); ANCILLARY_BYTES]);
+        let mut text = [0; MESSAGE_BYTES_MAX];
+        let mut space = [MaybeUninit::uninit(); ANCILLARY_BYTES];
         let mut ancillary = RecvAncillaryBuffer::new(&mut space);
         let length = net::recvmsg(&self.inbox, &mut [IoSliceMut::new(&mut text)], &mut ancillary, RecvFlags::CMSG_CLOEXEC)?.bytes;
-        let (mut files, mut is_trusted) = (Vec::new(), false);
+        let mut files = Vec::new();
+        let mut is_trusted = false;
         for message in ancillary.drain() {
             match message {
                 RecvAncillaryMessage::ScmRights(passed) => files.extend(passed),
@@ -96,7 +98,8 @@ impl NotifyProxy {
     }
 
     fn send(&self, text: &[u8], files: &[OwnedFd]) -> io::Result<()> {
-        let (files, mut space) = (files.iter().map(AsFd::as_fd).collect::<Vec<_>>(), [MaybeUninit::uninit(); ANCILLARY_BYTES]);
+        let files = files.iter().map(AsFd::as_fd).collect::<Vec<_>>();
+        let mut space = [MaybeUninit::uninit(); ANCILLARY_BYTES];
         let mut ancillary = SendAncillaryBuffer::new(&mut space);
         ancillary.push(SendAncillaryMessage::ScmRights(&files));
         // This socket blocks, so a busy systemd loses no message.

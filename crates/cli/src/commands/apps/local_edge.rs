@@ -45,7 +45,8 @@ impl<'a> LocalEdge<'a> {
             let unknown = || Failure::usage(format!("this machine has no user {name:?}: create it with `useradd --system NAME`"));
             User::from_name(name).map_err(failed)?.ok_or_else(unknown)
         };
-        let (users, consumer) = (access.user.iter().map(find_user).collect::<Result<_, _>>()?, access.app.parse().map_err(misused)?);
+        let users = access.user.iter().map(find_user).collect::<Result<_, _>>()?;
+        let consumer = access.app.parse().map_err(misused)?;
         // `init --dir` records its edge in the context.
         let from_context = || Some(session.context().ok()?.edges.first()?.socket.with_file_name("edge.toml")).filter(|file| file.exists());
         let packaged = Path::new(CONFIG_DIRECTORY).join("edge.toml");
@@ -61,7 +62,8 @@ impl<'a> LocalEdge<'a> {
     }
 
     pub(super) async fn find_account_of_app(&self) -> Result<AccountId, Failure> {
-        let (app, wanted) = (&self.consumer, self.session.global.account.as_ref());
+        let app = &self.consumer;
+        let wanted = self.session.global.account.as_ref();
         let select = |view: &LocalView| -> Vec<AccountId> {
             let accounts =
                 view.accounts.iter().filter(|(id, name)| wanted.is_none_or(|wanted| wanted == name || *wanted == id.to_string()));
@@ -86,10 +88,12 @@ impl<'a> LocalEdge<'a> {
 
     /// Returns once the edge applies the rules, and has reached `position`.
     pub(super) async fn allow(&self, account: AccountId, position: Position) -> Result<(), Failure> {
-        let (out, file) = (self.session.out, self.file.display());
+        let out = self.session.out;
+        let file = self.file.display();
         let lock = fs::File::open(self.file.with_file_name("")).map_err(failed)?;
         lock.lock().map_err(failed)?;
-        let (changed, readers) = (self.add_rules(account)?, [&self.access.user[..], &self.access.unit].concat().join(", "));
+        let changed = self.add_rules(account)?;
+        let readers = [&self.access.user[..], &self.access.unit].concat().join(", ");
         if self.access.dry_run {
             out.say(&format!("would allow {readers} in {file}, and reload the edge"));
             return Ok(());
@@ -101,8 +105,8 @@ impl<'a> LocalEdge<'a> {
         }
         self.grant_socket_access()?;
         self.reload().await?;
-        let (app, view) =
-            (&self.access.app, self.poll(&self.consumer, self.session.global.timeout, |view| view.position >= position).await?);
+        let app = &self.access.app;
+        let view = self.poll(&self.consumer, self.session.global.timeout, |view| view.position >= position).await?;
         match view.obstacles.iter().find(|(id, _)| *id == account) {
             Some((_, why)) => return Err(Failure::failed(format!("{file} has the rules, but this edge cannot serve {app}: {why}"))),
             None if view.position < position => {
@@ -117,7 +121,8 @@ impl<'a> LocalEdge<'a> {
     fn add_rules(&self, account: AccountId) -> Result<Option<String>, Failure> {
         let text = types::decode_text(&fs::read(&self.file).map_err(failed)?).map_err(misused)?.to_string();
         let mut known = config::parse::<EdgeConfig>(&self.file, &text).map_err(misused)?;
-        let (consumer, mut rules) = (&self.consumer, Vec::new());
+        let consumer = &self.consumer;
+        let mut rules = Vec::new();
         known.peer.retain(|rule| rule.account == account && rule.consumers.contains(consumer));
         for user in self.users.iter().filter(|user| !known.peer.iter().any(|rule| rule.find_uid() == Some(user.uid.as_raw()))) {
             rules.push(("peer", [("user", value(&user.name)), ("consumers", value(Array::from_iter([consumer.to_string()])))]));
@@ -173,8 +178,11 @@ impl<'a> LocalEdge<'a> {
         within: Duration,
         is_wanted: impl Fn(&LocalView) -> bool,
     ) -> Result<LocalView, Failure> {
-        let (start, url, socket) = (Instant::now(), format!("http://edge{}?{consumer}", LocalView::PATH), self.socket.display());
-        let (timeout, mut has_said) = (self.session.global.timeout, false);
+        let start = Instant::now();
+        let url = format!("http://edge{}?{consumer}", LocalView::PATH);
+        let socket = self.socket.display();
+        let timeout = self.session.global.timeout;
+        let mut has_said = false;
         loop {
             let response = timeout_at(Instant::now() + timeout, query_node(runtime::http::socket_client(&self.socket, None), &url)).await;
             let problem = match response.map_err(failed).flatten() {

@@ -77,7 +77,8 @@ impl Drawing<'_> {
 
     /// Puts the nodes that feed others first, and then the edges, those with trouble before the rest.
     fn group(&self, followers: Vec<usize>) -> Vec<Item> {
-        let (mut items, mut edges) = (Vec::new(), BTreeMap::<Pace, Vec<usize>>::new());
+        let mut items = Vec::new();
+        let mut edges = BTreeMap::<Pace, Vec<usize>>::new();
         for index in followers {
             if self.tree[index].feeds() {
                 items.push(Item::One(index));

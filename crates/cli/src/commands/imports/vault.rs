@@ -40,7 +40,8 @@ pub(super) async fn import_mount(session: &Session, client: &Client, arguments: 
     if !vault_path::is_valid(directory) {
         return Err(Failure::usage("--from-vault takes a mount or a directory, such as secret or secret/shop"));
     }
-    let (vault, account) = (Vault::from_environment(session.global.timeout)?, session.account()?);
+    let vault = Vault::from_environment(session.global.timeout)?;
+    let account = session.account()?;
     let account = client.show_account(v1::ShowAccountRequest { account }).await?.id;
     let allowed = client.list_allowed(v1::ListAllowedRequest { account: account.clone(), ..Default::default() }).await?.operations;
     if !["stores.create", "secrets.set_values"].iter().all(|needed| allowed.iter().any(|operation| operation == needed)) {
@@ -110,7 +111,8 @@ fn divide_into_stores(
     depth: u8,
     secrets: Vec<VaultSecret>,
 ) -> Result<BTreeMap<String, StorePlan>, Failure> {
-    let (mut plans, mut problems) = (BTreeMap::<_, StorePlan>::new(), Vec::new());
+    let mut plans = BTreeMap::<_, StorePlan>::new();
+    let mut problems = Vec::new();
     for VaultSecret { path, value, version } in secrets {
         let Some(value) = value else {
             session.out.warn(&format!("skipped {path:?}: its current version is deleted"));
@@ -153,7 +155,8 @@ async fn compare_with_cluster(
         }
         let secrets = fetch::secrets(client, &v1::StoreRef { account: account.to_owned(), store: store.id.clone() }).await?;
         for v1::Secret { name, plain, .. } in &secrets {
-            let (path, store) = (join(&store.name, name), &store.name);
+            let path = join(&store.name, name);
+            let store = &store.name;
             match planned.get(&path) {
                 Some(other) if other != store => {
                     problems.extend([format!("the store {store} has some of these paths: use the same --depth as before, or delete it")])

@@ -17,7 +17,9 @@ const CALL_BYTES_MAX: usize = 4 << 20;
 /// Divides secrets among as few calls as their order allows. The new secrets come first.
 pub(super) fn split_into_calls(store: &v1::StoreRef, fresh: Vec<v1::NewSecret>, values: Vec<v1::NewValue>) -> Vec<v1::SetValuesRequest> {
     let empty = || v1::SetValuesRequest { store: Some(store.clone()), ..Default::default() };
-    let (mut calls, mut call, mut bytes) = (Vec::new(), empty(), 0);
+    let mut calls = Vec::new();
+    let mut call = empty();
+    let mut bytes = 0;
     let mut make_room = |call: &mut v1::SetValuesRequest, value: &[u8]| {
         if count_secrets(call) == CALL_SECRETS_MAX || bytes + value.len() > CALL_BYTES_MAX {
             calls.push(std::mem::replace(call, empty()));
@@ -185,7 +187,8 @@ impl Writer<'_> {
         let v1::StoreRef { account, store } = store.unwrap_or_default();
         for v1::NewValue { secret, value, expect_version, comment, scopes } in values {
             let secret = Some(v1::SecretRef { account: account.clone(), store: store.clone(), secret });
-            let (stage, plan) = (rollouts::choose_stage(plan.as_ref()), plan.clone());
+            let stage = rollouts::choose_stage(plan.as_ref());
+            let plan = plan.clone();
             let request = v1::SetValueRequest { secret, value, expect_version, comment, scopes, stage, plan, ..Default::default() };
             let reply = self.client.set_value(request).await?;
             self.started.extend(reply.rollout.zip(reply.secret.clone()));

@@ -14,7 +14,9 @@ use crate::{
 };
 
 pub(super) async fn rotate(session: &Session, nodes: Vec<String>, no_wait: bool) -> Result<(), Failure> {
-    let (out, client, mut ids) = (session.out, session.control()?, BTreeSet::new());
+    let out = session.out;
+    let client = session.control()?;
+    let mut ids = BTreeSet::new();
     for node in nodes {
         ids.insert(client.rotate_node_keys(v1::RotateNodeKeysRequest { node: node.clone(), ..Default::default() }).await?.node_id);
         out.say(&format!("requested new keys for {node}"));

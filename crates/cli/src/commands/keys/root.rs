@@ -64,7 +64,8 @@ struct RotationReport {
 }
 
 pub(super) async fn rotate(session: &Session, arguments: RotateRoot) -> Result<(), Failure> {
-    let (out, client) = (session.out, session.control()?);
+    let out = session.out;
+    let client = session.control()?;
     let began_ms = if arguments.resume {
         client.key_status(v1::KeyStatusRequest::default()).await?.root.unwrap_or_default().rotation_ms
     } else {

@@ -54,7 +54,8 @@ impl DomainRow {
 }
 
 pub(super) async fn run(session: &Session, all_nodes: bool) -> Result<(), Failure> {
-    let (out, reply) = (session.out, session.control()?.key_status(v1::KeyStatusRequest { all_nodes, newest: false }).await?);
+    let out = session.out;
+    let reply = session.control()?.key_status(v1::KeyStatusRequest { all_nodes, newest: false }).await?;
     let report = KeyReport {
         domains: reply.domains.into_iter().map(|domain| DomainRow::new(domain, reply.now_ms)).collect(),
         rotation: reply.rotation.unwrap_or_default().into(),

@@ -47,7 +47,8 @@ pub(super) async fn sign_in(out: Output, providers: &[v1::LoginProvider], argume
         Ok(listener) => Some(listener),
     };
     let port = listener.iter().flat_map(TcpListener::local_addr).next().map_or(port, |bound| bound.port());
-    let (attempt, redirect_uri) = (SignIn::begin(), format!("http://{host}:{port}{path}"));
+    let attempt = SignIn::begin();
+    let redirect_uri = format!("http://{host}:{port}{path}");
     open_page(out, &attempt.make_url(provider, &redirect_uri), arguments.no_browser)?;
     let read_response = |query: &str| attempt.read_response(provider, &redirect_uri, query);
     // A script's stdin is not meant for this command, and reading the terminal would stop a background job.

@@ -37,7 +37,9 @@ struct UnreportedRow {
 
 /// With `is_appendix`, the table follows that of the bindings, which an older control node can still show.
 pub(super) async fn print(session: &Session, client: &Client, arguments: &UsageArgs, is_appendix: bool) -> Result<(), Failure> {
-    let (secret, version, denied) = (Some(session.secret(&arguments.secret)?), arguments.exact.unwrap_or(0), arguments.denied);
+    let secret = Some(session.secret(&arguments.secret)?);
+    let version = arguments.exact.unwrap_or(0);
+    let denied = arguments.denied;
     let reply = match client.list_holders(v1::ListHoldersRequest { secret, version, denied }).await {
         Err(error) if is_appendix && error.kind() == ErrorKind::Unsupported => {
             session.out.warn("the control node is too old to report who holds the secret");
@@ -45,7 +47,8 @@ pub(super) async fn print(session: &Session, client: &Client, arguments: &UsageA
         }
         reply => reply.map_err(|error| fetch::explain_old_node(error, "report who holds a secret"))?,
     };
-    let (gaps, current_version) = (display::holders::describe_missing_holders(&reply), reply.current_version);
+    let gaps = display::holders::describe_missing_holders(&reply);
+    let current_version = reply.current_version;
     let unreported = reply.unreported.into_iter().map(|v1::UnreportedNode { node, reason }| UnreportedRow { node, reason }).collect();
     let list =
         HolderList { current_version, holders: reply.holders.into_iter().map(make_row).collect(), unreported, complete: gaps.is_empty() };

@@ -47,7 +47,8 @@ impl Recorder {
             for (status, body) in responses {
                 let (stream, _) = listener.accept().await.unwrap();
                 let Ok(mut stream) = acceptor.accept(stream).await else { continue };
-                let (mut request, mut buffer) = (Vec::new(), [0; 1024]);
+                let mut request = Vec::new();
+                let mut buffer = [0; 1024];
                 while !request.ends_with(b"\r\n\r\n") {
                     match stream.read(&mut buffer).await {
                         Ok(count) if count > 0 => request.extend_from_slice(&buffer[..count]),
@@ -88,7 +89,8 @@ async fn pages_are_asked_for_until_one_is_empty() {
     let found = server.secrets().await.unwrap();
     let names: Vec<_> =
         found.iter().map(|found| (found.name.as_str(), found.scopes.as_ref().unwrap().join(","), found.comment.as_deref())).collect();
-    let (scopes, comment) = ("workers".to_owned(), Some("c"));
+    let scopes = "workers".to_owned();
+    let comment = Some("c");
     assert_eq!(names, [("A", scopes.clone(), comment), ("B", scopes.clone(), comment), ("C", scopes, comment)]);
     let asked = server.asked.lock().unwrap().clone();
     for (number, request) in asked.iter().enumerate() {
@@ -108,7 +110,8 @@ async fn texts_of_the_server_cannot_control_the_terminal() {
         ("200 OK", serde_json::json!({"success": true, "result": result}).to_string())
     };
     let found = Recorder::start(vec![secret("A"), ("200 OK", page(&[]))]).await.secrets().await.unwrap();
-    let (scopes, comment) = (Some(vec!["workers[2J".to_owned()]), Some("for]0;x\nthe web".to_owned()));
+    let scopes = Some(vec!["workers[2J".to_owned()]);
+    let comment = Some("for]0;x\nthe web".to_owned());
     assert_eq!(found, [RemoteSecret { name: "A".to_owned(), scopes, comment }]);
     let rejected = Recorder::start(vec![secret("A\u{1b}[2J")]).await.secrets().await.unwrap_err().to_string();
     assert!(rejected.contains("cannot be used here") && !rejected.contains('\u{1b}'), "{rejected}");

@@ -123,7 +123,9 @@ async fn search_events(core: Arc<Core>, call: Call, wanted: EventQuery) -> Resul
     drop(state);
     let EventQuery { mut span, form, mut filters, history_of, .. } = wanted;
     if let Some((sequence, id)) = history_of {
-        let (about, sight, filter) = (about.clone(), sight.clone(), filter.clone());
+        let about = about.clone();
+        let sight = sight.clone();
+        let filter = filter.clone();
         let one = Span { cursor: Some(sequence.saturating_add(1)), newest_first: true, limit: 1, since: None, before: None };
         let Page { items, .. } = audit::read_log(&core, move |log| {
             audit::scan(log, &one, |entry, _| {
@@ -461,7 +463,8 @@ pub(super) async fn list(request: RestRequest) -> Result<Response, Failure> {
     let need = |key: &str| -> Result<UnixMillis, FieldError> {
         instant_in_query(key, request.query.get(key).ok_or_else(|| FieldError::missing(key))?)
     };
-    let (since, before) = (need("since")?, need("before")?);
+    let since = need("since")?;
+    let before = need("before")?;
     let span = Span {
         since: Some(since),
         before: Some(before),
@@ -546,7 +549,8 @@ pub(super) async fn product_categories(request: RestRequest) -> Result<RestRespo
     responses((status = 200, body = Log<LogPage>)),
 )]
 pub(super) async fn list_v1(request: RestRequest) -> Result<Response, Failure> {
-    let (page, per_page) = (request.query.page, request.query.per_page);
+    let page = request.query.page;
+    let per_page = request.query.per_page;
     let reach = page.saturating_mul(per_page);
     let bound = |key: &str| request.query.get(key).map(|text| instant_in_query(key, text)).transpose();
     let mut filters = FieldFilter::from_query(&request, &FIELDS_V1);

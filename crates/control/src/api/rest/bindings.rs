@@ -144,7 +144,9 @@ pub(super) fn read_binding(account: String, body: &[u8]) -> Result<v1::BindReque
     responses((status = 200, body = Envelope<Nothing>)),
 )]
 pub(super) async fn delete(mut request: RestRequest) -> Result<RestResponse<Nothing>, Failure> {
-    let (account, kind, name) = (request.param("account_id"), request.param("kind"), request.param("name"));
+    let account = request.param("account_id");
+    let kind = request.param("kind");
+    let name = request.param("name");
     let consumer = Consumer { kind, name: request.param("consumer") };
     let said = [consumer.kind.clone(), consumer.name.clone(), name.clone()];
     let consumer = consumer.parse(account.clone()).map_err(|error| Failure::for_operation(operations::bindings::UNBIND.name(), error))?;

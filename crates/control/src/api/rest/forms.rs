@@ -89,7 +89,8 @@ fn json_scopes(scopes: SecretScopes) -> Value {
 
 fn new_secrets(bytes: &[u8]) -> Result<Read, PublicError> {
     let (_, wanted) = secrets::read_new_secrets(bytes)?;
-    let (mut all, mut again) = (String::new(), Vec::new());
+    let mut all = String::new();
+    let mut again = Vec::new();
     for message in secrets::new_secrets(wanted)? {
         let (new, value) = parse::new_secret(message)?;
         drop(Zeroizing::new(value));
@@ -165,7 +166,8 @@ fn rollback(bytes: &[u8]) -> Result<Read, PublicError> {
 /// Reads everything that any route asks of a query.
 fn query(bytes: &[u8]) -> Result<Read, PublicError> {
     let query = Query::from_text(&String::from_utf8_lossy(bytes))?;
-    let (falls, force) = (query.is_descending()?, query.flag("force")?);
+    let falls = query.is_descending()?;
+    let force = query.flag("force")?;
     let numbers = [query.number("limit")?, query.number("wait_seconds")?];
     let instants = [query.get("since"), query.get("before")].map(|text| text.map(|text| instant_in_query("since", text)).transpose());
     let [since, before] = instants;
@@ -173,12 +175,16 @@ fn query(bytes: &[u8]) -> Result<Read, PublicError> {
     let consumer = query.get("consumer").map(|text| bindings::parse_consumer(text, String::new())).transpose()?;
     let consumer = consumer.map(|named| parse_required::<ConsumerTarget, _>("consumer", Some(named))).transpose()?;
     let consumer = consumer.map(|named| format!("{}/{}", named.kind, named.name));
-    let (order, search, scopes) = (query.get("order"), query.get("search"), query.all("scopes"));
-    let (page, per_page) = (query.page, query.per_page);
+    let order = query.get("order");
+    let search = query.get("search");
+    let scopes = query.all("scopes");
+    let page = query.page;
+    let per_page = query.per_page;
     let said = format!("{page} {per_page} {falls} {force} {numbers:?} {times:?} {consumer:?} {order:?} {search:?} {scopes:?}");
     let mut again = form_urlencoded::Serializer::new(String::new());
     again.append_pair("direction", if falls { "desc" } else { "asc" }).append_pair("force", if force { "true" } else { "false" });
-    let ([limit, wait], [since, before]) = (numbers.map(|number| number.map(|number| number.to_string())), times);
+    let [limit, wait] = numbers.map(|number| number.map(|number| number.to_string()));
+    let [since, before] = times;
     let numbers = [("page", Some(page.to_string())), ("per_page", Some(per_page.to_string())), ("limit", limit), ("wait_seconds", wait)];
     let texts = [("since", since), ("before", before), ("consumer", consumer)];
     let others = [("order", order.map(str::to_owned)), ("search", search.map(str::to_owned))];

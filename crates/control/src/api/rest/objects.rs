@@ -25,7 +25,8 @@ pub(super) struct Store {
 
 impl From<v1::Store> for Store {
     fn from(store: v1::Store) -> Self {
-        let (created, modified) = (time(store.created_ms), time(store.modified_ms));
+        let created = time(store.created_ms);
+        let modified = time(store.modified_ms);
         Self { id: store.id, name: store.name, account_id: store.account_id, created, modified }
     }
 }

@@ -154,7 +154,8 @@ pub(super) async fn list(request: RestRequest) -> Result<RestResponse<Vec<Secret
 pub(super) async fn create(mut request: RestRequest) -> Result<RestResponse<InKind<Secret>>, Failure> {
     let (many, wanted) = read_new_secrets(&request.body)?;
     let names: Vec<String> = wanted.iter().map(|secret| secret.name.clone()).collect();
-    let (account, store) = (request.param("account_id"), request.param("store_id"));
+    let account = request.param("account_id");
+    let store = request.param("store_id");
     request.recognise_retry(operations::secrets::CREATE.name(), &[&account, &store], &names, Effect::Created(Some(request.store()))).await?;
     let message = v1::CreateSecretsRequest { store: Some(request.store()), secrets: new_secrets(wanted)?, ..Default::default() };
     let reply = request.run(&operations::secrets::CREATE, message).await?;
@@ -175,7 +176,8 @@ pub(super) fn read_new_secrets(body: &[u8]) -> Result<(bool, Vec<NewSecret>), Pu
 pub(super) fn new_secrets(wanted: Vec<NewSecret>) -> Result<Vec<v1::NewSecret>, FieldError> {
     let one = |(place, secret): (usize, NewSecret)| -> Result<v1::NewSecret, FieldError> {
         let value = secret.value.ok_or_else(|| FieldError::missing(format!("secrets[{place}].value")))?;
-        let (name, scopes) = (secret.name, scope_names(secret.scopes));
+        let name = secret.name;
+        let scopes = scope_names(secret.scopes);
         Ok(v1::NewSecret { name, value: value.into_bytes(), scopes, comment: secret.comment.unwrap_or_default() })
     };
     wanted.into_iter().enumerate().map(one).collect()
@@ -196,7 +198,8 @@ pub(super) async fn delete_many(mut request: RestRequest) -> Result<RestResponse
 
 /// Deletes secrets, and returns the receipt.
 async fn delete_secrets(request: &mut RestRequest, secrets: Vec<String>) -> Result<Option<v1::Receipt>, Failure> {
-    let (store, force) = (request.store(), request.query.flag("force")?);
+    let store = request.store();
+    let force = request.query.flag("force")?;
     request.recognise_retry(
         operations::secrets::DELETE.name(),
         &[&store.account, &store.store, &force.to_string()],
@@ -228,7 +231,8 @@ pub(super) async fn edit(mut request: RestRequest) -> Result<RestResponse<Secret
     let Edits { value, expect_version, now, expires, rotate_every_ms, scopes, comment, name, store_id } = body::json(&request.body)?;
     reject_moves(&request, name, store_id).await?;
     let expires_ms = expires.as_deref().map(parse_expiry).transpose()?;
-    let (secret, scopes) = (Some(request.secret()), scopes.map(|scopes| v1::ScopeList { scopes }));
+    let secret = Some(request.secret());
+    let scopes = scopes.map(|scopes| v1::ScopeList { scopes });
     let (changed, receipt) = match value {
         // This would take two commands, and one of them could fail alone.
         Some(_) if expires_ms.is_some() || rotate_every_ms.is_some() => {
@@ -300,7 +304,8 @@ pub(super) async fn delete(mut request: RestRequest) -> Result<RestResponse<Noth
 )]
 pub(super) async fn duplicate(mut request: RestRequest) -> Result<RestResponse<Secret>, Failure> {
     let DuplicateBody { name, scopes, comment } = body::json(&request.body)?;
-    let (scopes, comment) = (scope_names(scopes), comment.unwrap_or_default());
+    let scopes = scope_names(scopes);
+    let comment = comment.unwrap_or_default();
     let effect = Effect::Created(Some(request.store()));
     request.recognise_secret_retry(operations::secrets::DUPLICATE.name(), std::slice::from_ref(&name), effect).await?;
     let message = v1::DuplicateSecretRequest { source: Some(request.secret()), name, scopes, comment, ..Default::default() };

@@ -92,7 +92,8 @@ pub(super) async fn show(request: RestRequest) -> Result<RestResponse<Store>, Fa
     responses((status = 200, body = Envelope<Nothing>)),
 )]
 pub(super) async fn delete(mut request: RestRequest) -> Result<RestResponse<Nothing>, Failure> {
-    let (store, force) = (request.store(), request.query.flag("force")?);
+    let store = request.store();
+    let force = request.query.flag("force")?;
     request.recognise_retry(
         operations::stores::DELETE.name(),
         &[&store.account, &store.store, &force.to_string()],

@@ -85,7 +85,8 @@ fn body_that_is_wrong_is_rejected_with_the_name_of_its_field_and_nothing_of_its_
 async fn failure_says_in_its_header_whether_to_send_it_again() {
     let kinds = wire::ErrorKind::all().map(|kind| (kind, Failure::from(wire::PublicError::new(kind, "text")).into_response()));
     for (kind, response) in kinds {
-        let (status, headers) = (response.status().as_u16(), response.headers());
+        let status = response.status().as_u16();
+        let headers = response.headers();
         assert!((400..600).contains(&status), "{kind:?}");
         assert_eq!(headers.get("x-should-retry").is_none(), kind.retryable(), "{kind:?}");
         assert_eq!(headers.contains_key("retry-after"), matches!(status, 429 | 503), "{kind:?}");

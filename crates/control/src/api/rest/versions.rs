@@ -110,6 +110,7 @@ pub(super) async fn receipt(request: RestRequest) -> Result<RestResponse<Arrival
     let store = request.query.get("store_id").map(|store| v1::StoreRef { account, store: store.to_owned() });
     let wanted = v1::WaitLiveRequest { position: Some(position.into()), deadline_ms, store };
     let reply = request.run(&operations::receipts::WAIT_LIVE, wanted).await?;
-    let (live, v1::WaitLiveReply { edges_live, edges_known, .. }) = (reply.is_everywhere(), reply);
+    let live = reply.is_everywhere();
+    let v1::WaitLiveReply { edges_live, edges_known, .. } = reply;
     Ok(RestResponse::new(Arrival { position: position.to_string(), live, edges_live, edges_known }))
 }

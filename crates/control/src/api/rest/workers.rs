@@ -166,7 +166,8 @@ async fn delete_by_name(request: RestRequest) -> Result<RestResponse<Nothing>, F
     responses((status = 200, body = Envelope<Free>)),
 )]
 async fn settings(request: RestRequest) -> JsonResult {
-    let (worker, script) = (read_worker(&request).await?, read_newest_script(&request).await?);
+    let worker = read_worker(&request).await?;
+    let script = read_newest_script(&request).await?;
     Ok(answer(json!({
         "bindings": render_bindings(&script),
         "compatibility_date": script.compatibility_date,
@@ -320,7 +321,8 @@ async fn deploy(request: RestRequest) -> JsonResult {
     };
     let shares = versions.into_iter().map(share).collect::<Result<Vec<_>, FieldError>>()?;
     let message = annotations.get("workers/message").cloned().flatten().unwrap_or_default();
-    let (worker, force) = (Some(worker_in_path(&request)), request.query.flag("force")?);
+    let worker = Some(worker_in_path(&request));
+    let force = request.query.flag("force")?;
     let message = v1::DeployWorkerRequest { worker, shares, message, force, ..Default::default() };
     let deployed = request.run(&workers::DEPLOY, message).await?;
     Ok(answer(render_deployment(&deployed.deployment.unwrap_or_default())).with_receipt(deployed.receipt))

@@ -39,7 +39,8 @@ async fn join(core: Arc<Core>, call: Call, mut message: JoinRequest) -> Result<J
         text => Some(Proof::from_pod_token(&core, &call, text).await?),
     };
     message.token.zeroize();
-    let (visitors, now) = (&core.enrolment.visitors, core.clock.monotonic());
+    let visitors = &core.enrolment.visitors;
+    let now = core.clock.monotonic();
     let _permit = match proof.as_ref().filter(|proof| proof.is_of_pod() || is_usable(&core, proof.hash)) {
         Some(proof) => visitors.enter_with_token(proof.hash, now)?,
         None => visitors.enter(call.address, now)?,
@@ -56,7 +57,9 @@ fn is_usable(core: &Core, token: [u8; 32]) -> bool {
 static DESCRIBE: Operation<DescribeJoinRequest, DescribeJoinReply> = Operation::read("enrol.describe", Need::OwnProof, &describe);
 
 async fn describe(core: Arc<Core>, call: Call, message: DescribeJoinRequest) -> Result<DescribeJoinReply, PublicError> {
-    let (token, visitors, now) = (JoinToken::hash_of_secret(&message.token), &core.enrolment.visitors, core.clock.monotonic());
+    let token = JoinToken::hash_of_secret(&message.token);
+    let visitors = &core.enrolment.visitors;
+    let now = core.clock.monotonic();
     let _permit = match token.filter(|token| is_usable(&core, *token)) {
         Some(token) => visitors.enter_with_token(token, now)?,
         None => visitors.enter(call.address, now)?,

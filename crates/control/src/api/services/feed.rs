@@ -33,7 +33,8 @@ const MESSAGES_MAX: usize = 4;
 
 /// Serves a connection whose handshake has chosen frames, in a task of its own.
 pub(crate) fn serve_in_frames(core: &Arc<Core>, connection: TlsConnection) {
-    let (stop, serving) = (core.tasks.token().child_token(), serve_connection(core.clone(), connection));
+    let stop = core.tasks.token().child_token();
+    let serving = serve_connection(core.clone(), connection);
     core.spawn("feed subscriber", async move { stop.run_until_cancelled(serving).await.unwrap_or_default() });
 }
 

@@ -10,7 +10,8 @@ use crate::{api::admission::CallingNode, cluster::runners};
 #[async_trait]
 impl Runners for Services {
     async fn report(&self, request: Request<RunnerReport>) -> Result<Response<RunnerReported>, Status> {
-        let (sender, report) = (CallingNode::from_request(&request)?, request.into_inner());
+        let sender = CallingNode::from_request(&request)?;
+        let report = request.into_inner();
         // Only a control node may speak for an edge, and what it passes on goes no further.
         Ok(Response::new(match sender.role {
             NodeRole::Control => runners::keep_report(&self.0, &report)?,

@@ -13,7 +13,8 @@ use crate::{
 #[async_trait]
 impl Usage for Services {
     async fn report(&self, request: Request<UsageReport>) -> Result<Response<UsageReported>, Status> {
-        let (sender, report) = (CallingNode::from_request(&request)?, request.into_inner());
+        let sender = CallingNode::from_request(&request)?;
+        let report = request.into_inner();
         // Only a control node may speak for an edge, and what it passes on goes no further.
         match sender.role {
             NodeRole::Control => usage::keep(&self.0, report)?,

@@ -27,7 +27,8 @@ fn check_expiry(created: UnixMillis, expires: UnixMillis, now: UnixMillis) -> Op
 }
 
 pub(super) fn find_expiring_tokens(state: &State, now: UnixMillis) -> Result<ExpiringTokens, RecordError> {
-    let (mut due, mut administrators) = (Vec::new(), Vec::new());
+    let mut due = Vec::new();
+    let mut administrators = Vec::new();
     for operator in read_all_pages(|after| state.operators(after, PAGE_MAX, |_| true)) {
         let state::Operator { token, rights, .. } = operator?;
         if state.is_login(token.token_id)? {

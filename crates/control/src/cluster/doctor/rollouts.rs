@@ -10,13 +10,17 @@ use types::roughly;
 use wire::v1::FindingKind;
 
 pub(super) fn list_unfinished(state: &State) -> Result<Vec<(FindingKind, String)>, RecordError> {
-    let (now, mut cases, mut named) = (state.last_time(), Vec::new(), BTreeSet::new());
+    let now = state.last_time();
+    let mut cases = Vec::new();
+    let mut named = BTreeSet::new();
     for (account, id) in state.list_running_rollouts() {
         if let Some(rollout) = state.rollout(account, id)?.filter(|rollout| rollout.is_stuck(now))
             && let Some((first, _)) = rollout.secrets.first()
             && let Some(secret) = state.secret(rollout.store, *first)?
         {
-            let (name, stage, time) = (name_secret(state, &secret)?, rollout.reach.stage(), roughly(now.since(rollout.stage_began)));
+            let name = name_secret(state, &secret)?;
+            let stage = rollout.reach.stage();
+            let time = roughly(now.since(rollout.stage_began));
             cases.push((FindingKind::RolloutStuck, format!("the rollout of {name} has been at stage {stage} for {time}")));
         }
     }

@@ -77,7 +77,8 @@ pub(super) fn judge(survey: &Survey) -> Vec<v1::Finding> {
 }
 
 pub(super) fn summarize(survey: &Survey) -> v1::ClusterSummary {
-    let ((voters, voters_up_to_date), (edges, edges_up_to_date)) = (count_nodes(survey, Place::Voter), count_nodes(survey, Place::Edge));
+    let (voters, voters_up_to_date) = count_nodes(survey, Place::Voter);
+    let (edges, edges_up_to_date) = count_nodes(survey, Place::Edge);
     let heard = || survey.nodes.iter().filter(|node| node.contact == Contact::Heard);
     let mut versions = BTreeMap::<String, u32>::new();
     for node in heard().filter(|node| !node.machine.version.is_empty()) {
@@ -189,7 +190,8 @@ fn judge_data(survey: &Survey, node: &Node, cases: &mut Cases) -> bool {
 
 /// `affected` is the number of nodes behind this one that share its trouble.
 fn judge_contact(survey: &Survey, node: &Node, affected: usize, cases: &mut Cases) {
-    let (name, is_edge) = (&node.name, node.place == Place::Edge);
+    let name = &node.name;
+    let is_edge = node.place == Place::Edge;
     let add_affected = |seen: String| match affected {
         0 => seen,
         1 => format!("{seen}, along with 1 downstream node"),
@@ -247,7 +249,8 @@ fn judge_machine(survey: &Survey, node: &Node, cases: &mut Cases) {
     if node.place == Place::Outside {
         return;
     }
-    let (name, machine) = (&node.name, &node.machine);
+    let name = &node.name;
+    let machine = &node.machine;
     let room = || format!("{} of {} MiB free", machine.disk_free_bytes >> 20, machine.disk_bytes >> 20);
     if machine.cannot_store || machine.disk_bytes > 0 && machine.disk_free_bytes < DISK_FULL_BYTES {
         let when = if matches!(node.contact, Contact::Silent(_)) { "last reported that it " } else { "" };
@@ -265,7 +268,8 @@ fn judge_machine(survey: &Survey, node: &Node, cases: &mut Cases) {
     }
     let error_ms_max = if node.place == Place::Edge { EDGE_CLOCK_ERROR_MS_MAX } else { CONTROL_CLOCK_ERROR_MS_MAX };
     if let Some(ahead_ms) = node.clock_ahead_ms.filter(|ahead_ms| ahead_ms.unsigned_abs() > error_ms_max) {
-        let (error, way) = (roughly(Duration::from_millis(ahead_ms.unsigned_abs())), if ahead_ms < 0 { "behind" } else { "ahead" });
+        let error = roughly(Duration::from_millis(ahead_ms.unsigned_abs()));
+        let way = if ahead_ms < 0 { "behind" } else { "ahead" };
         cases.add(FindingKind::ClockWrong, name, format!("has a clock that is {error} {way}"));
     }
     if !node.certificate_begins_in.is_zero() {
@@ -540,7 +544,8 @@ mod tests {
     fn many_silent_edges_make_one_finding_that_counts_them_all() {
         let mut survey = make_survey(1500);
         survey.nodes[3..].iter_mut().for_each(|node| node.contact = Contact::Silent(None));
-        let (findings, summary) = (judge(&survey), summarize(&survey));
+        let findings = judge(&survey);
+        let summary = summarize(&survey);
         assert_eq!(findings.iter().map(|finding| (finding.count, finding.cases.len())).collect::<Vec<_>>(), [(1500, CASES_MAX)]);
         assert_eq!((summary.edges, summary.edges_up_to_date, summary.voters_to_spare), (1500, 0, 1));
     }

@@ -28,7 +28,8 @@ pub(super) fn watch(core: &Arc<Core>, config: Arc<ControlConfig>) {
 
 fn check_setup(core: &Core, config: &ControlConfig) -> SetupReport {
     let mut report = SetupReport { has_backup_schedule: core.backups.every.is_some(), ..SetupReport::default() };
-    let (directory, now) = (&config.snapshots.folder, core.now());
+    let directory = &config.snapshots.folder;
+    let now = core.now();
     let create = || if directory.is_dir() { Ok(()) } else { RealDisk.create_dir_all(directory) };
     if report.has_backup_schedule
         && let Err(error) = create().and_then(|()| runtime::check_writable(directory))
@@ -42,7 +43,8 @@ fn check_setup(core: &Core, config: &ControlConfig) -> SetupReport {
         match BrowserTls::check_files(cert, key, now) {
             Ok(validity) => {
                 // ACME clients usually renew when a third of the lifetime is left.
-                let (left, notice) = (validity.not_after.since(now), NOTICE_MAX.min(validity.not_after.since(validity.not_before) / 4));
+                let left = validity.not_after.since(now);
+                let notice = NOTICE_MAX.min(validity.not_after.since(validity.not_before) / 4);
                 report.dashboard_expires_in_ms = (left < notice).then(|| to_millis(left));
             }
             Err(error) => report.dashboard_problem = format!("cannot use its dashboard certificate: {}", with_causes(&error)),

@@ -149,8 +149,10 @@ pub(super) fn take(core: &Core, state: &State, leader: Option<NodeId>) -> Result
         node.old_key_seen_ago = state.replaced_keys(id).map_err(corrupt)?.and_then(|keys| Some(surveyor.now.since(keys.old_key_seen?)));
         nodes.push(node);
     }
-    let (stock, name) = (core.doctor.stock(), |node: NodeId| core.name_nodes([node]).concat());
-    let (level, backup) = (state.feature_level().map_err(corrupt)?, snapshots::describe(core, state)?);
+    let stock = core.doctor.stock();
+    let name = |node: NodeId| core.name_nodes([node]).concat();
+    let level = state.feature_level().map_err(corrupt)?;
+    let backup = snapshots::describe(core, state)?;
     // At lower levels each node knows only the backups that it has saved itself, and the schedule runs at the leader.
     let knows_backups = level >= CommandKind::NoteBackup.level() || leader == Some(core.node);
     let mut failing_issuers = Vec::new();
@@ -202,8 +204,10 @@ struct Surveyor<'a> {
 
 impl Surveyor<'_> {
     fn describe_control(&self, id: NodeId, node: &mut Node) {
-        let (core, standings) = (self.core, &self.core.standings);
-        let (report, condition) = (standings.last_report(id), standings.condition(id));
+        let core = self.core;
+        let standings = &self.core.standings;
+        let report = standings.last_report(id);
+        let condition = standings.condition(id);
         node.place = match (self.members.votes(id), self.members.is_member(id)) {
             (true, _) => Place::Voter,
             (false, true) => Place::Learner,

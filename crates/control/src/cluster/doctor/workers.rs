@@ -8,7 +8,8 @@ use crate::cluster::runners::Runners;
 pub(super) fn list_outdated(state: &State, runners: &Runners) -> Result<Vec<(FindingKind, String)>, RecordError> {
     let mut cases = Vec::new();
     for account in state.accounts_with_workers() {
-        let (runners, owner) = (runners.of_account(account), state.account(account)?.map(|record| record.name.to_string()));
+        let runners = runners.of_account(account);
+        let owner = state.account(account)?.map(|record| record.name.to_string());
         for (worker, record) in state.workers(account)? {
             let name = format!("Worker {worker} in account {}", owner.as_deref().unwrap_or_default());
             if let Some(edge) = runners.find_stand_in(state, account, &worker)? {

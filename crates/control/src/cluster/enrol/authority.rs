@@ -62,7 +62,8 @@ pub(super) fn make_successor(core: &Core, state: &State, terms: Terms) -> Result
     let number = issuing_number(state)?.checked_add(1).ok_or_else(unexpected)?;
     let validity = Validity::lease(core.now(), AUTHORITY_LIFETIME);
     let made = Issuer::create(&format!("cinnabar CA {} {number}", core.cluster), validity).map_err(not_issued)?;
-    let (next, pkcs8) = (made.0, Plaintext::from_vec(made.1));
+    let next = made.0;
+    let pkcs8 = Plaintext::from_vec(made.1);
     let crossed = before.cross_sign(&next, validity).map_err(not_issued)?;
     let mut envelopes = Vec::new();
     for (recipient, key) in keys::recipients::list_first(state, &types::KeyDomain::global(), 0).map_err(corrupt)? {

@@ -59,7 +59,8 @@ pub(crate) async fn join(core: &Core, call: &Call, proof: &Proof, message: JoinR
         };
         check_role(&terms, &visitor)?;
         let enrol = plan_enrolment(core, &state, (proof.hash, &terms), &visitor)?;
-        let (node, role) = (enrol.node.id, enrol.node.role);
+        let node = enrol.node.id;
+        let role = enrol.node.role;
         let name = enrol.node.name.clone();
         if visitor.replace || proof.is_of_pod() {
             leave::remove_predecessor(core, call, &state, (proof, &terms), &name).await?;

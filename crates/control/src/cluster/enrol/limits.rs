@@ -181,7 +181,8 @@ mod tests {
     #[test]
     fn node_that_renews_too_often_waits_and_holds_up_nobody_else() {
         let renewals = Renewals::default();
-        let (node, now) = (NodeId::new(1), Duration::from_secs(5));
+        let node = NodeId::new(1);
+        let now = Duration::from_secs(5);
         (0..RENEWALS_MAX).for_each(|_| renewals.enter(Some(node), now).unwrap());
         let rejected = renewals.enter(Some(node), now + Duration::from_secs(20)).unwrap_err();
         assert_eq!((rejected.kind, rejected.retry_after), (ErrorKind::Busy, Some(Duration::from_secs(40))));

@@ -38,7 +38,8 @@ pub(crate) async fn register(core: &Arc<Core>, call: &Call, peer: Option<&Peer>,
 
 /// Registers this control node's new keys. Its previous signing key signs the signer set that lists the new one.
 pub(super) async fn register_own(core: &Core, certificate: PeerCertificate, envelope_key: Vec<u8>) -> Result<(), PublicError> {
-    let (state, node) = (core.newest_state().await?, core.node);
+    let state = core.newest_state().await?;
+    let node = core.node;
     let replaces = state.node(node).map_err(corrupt)?.ok_or_else(unexpected)?.public_key;
     if replaces == certificate.public_key || !certificate.continues(&replaces) {
         return Ok(());
@@ -63,7 +64,8 @@ pub(crate) fn report_old_key(core: &Arc<Core>, certificate: &PeerCertificate, pe
     }
     let Ok(turn) = core.enrolment.noting_old_key.clone().try_lock_owned() else { return };
     tracing::error!(%node, name = %record.name, peer, "rejected a replaced key of this node: a copy of its old disk is in use");
-    let (noting, mut call) = (core.clone(), own_call(core));
+    let noting = core.clone();
+    let mut call = own_call(core);
     peer.clone_into(&mut call.origin.peer);
     core.spawn("note an old key", async move {
         if let Err(error) = noting.propose(&call, Principal::Node { node: noting.node }, CommandBody::NoteOldNodeKey { node }).await {

@@ -154,7 +154,8 @@ impl Raft for RaftService {
         let certificate = self.admit(&request, Some(PeerRpc::Append))?;
         // The stream ends at the first message that must not be accepted: the caller was revoked meanwhile, or the message is for another
         // node.
-        let (service, guard) = (self.clone(), NotifyOnDrop(self.stream_closed.clone()));
+        let service = self.clone();
+        let guard = NotifyOnDrop(self.stream_closed.clone());
         let accept = move |request: Result<RaftRequest, Status>| {
             let _held = &guard;
             let request = request.ok()?;

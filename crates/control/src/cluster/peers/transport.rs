@@ -236,7 +236,9 @@ impl PeerTransport for Transport {
         if rpc == PeerRpc::Propose {
             *self.0.forwarded_at.lock() = Some(self.0.clock.monotonic());
         }
-        let (client, request, clock) = (self.client(to, address, rpc), self.request(to, rpc, request), self.0.clock.clone());
+        let client = self.client(to, address, rpc);
+        let request = self.request(to, rpc, request);
+        let clock = self.0.clock.clone();
         Box::pin(async move {
             let mut client = client?;
             let late = || PeerError::Failed { to, reason: format!("no response within {deadline:?}") };

@@ -20,7 +20,8 @@ use crate::{
 
 impl PeerCalls for Core {
     fn other_members(&self) -> Vec<NodeId> {
-        let (membership, state) = (self.consensus.membership(), self.consensus.local_state());
+        let membership = self.consensus.membership();
+        let state = self.consensus.local_state();
         let members = membership.voters.iter().chain(&membership.learners).map(|(node, _)| *node);
         let revoked = |node: NodeId| state.node(node).ok().flatten().is_some_and(|record| record.revoked.is_some());
         members.filter(|node| *node != self.node && !revoked(*node)).collect()
@@ -46,7 +47,8 @@ impl PeerCalls for Core {
 
     fn ask_last_seen(&self, node: NodeId, edges: Vec<NodeId>) -> BoxFuture<'_, Result<Vec<LastSeen>, DialError>> {
         Box::pin(async move {
-            let (cluster, asked) = (self.cluster.as_bytes().to_vec().into(), edges.len());
+            let cluster = self.cluster.as_bytes().to_vec().into();
+            let asked = edges.len();
             let nodes = edges.into_iter().map(NodeId::get).collect();
             let request = SeenRequest { cluster, from: self.node.get(), to: node.get(), nodes };
             let reply = self.peers_client(node)?.seen(request).await.map_err(|status| failed(node, status.message()))?;

@@ -60,7 +60,8 @@ impl Reporter {
 
     /// Waits until the next message may follow the one that was sent at `last`. A demand for receipts cuts the pause short.
     async fn pause_after(&self, last: Duration) {
-        let (acks, clock) = (&self.exchange.acks, &self.exchange.clock);
+        let acks = &self.exchange.acks;
+        let clock = &self.exchange.clock;
         let mut demand = acks.subscribe_demand();
         loop {
             let pause = if acks.is_in_demand() { INTERVAL_IN_DEMAND } else { INTERVAL };

@@ -50,7 +50,8 @@ impl PeerCalls for Calls {
     fn watermarks(&self, node: NodeId) -> BoxFuture<'_, Result<Box<dyn RecvHalf<internal::WatermarksReply>>, DialError>> {
         let cluster = self.cluster.get().unwrap().clone();
         *cluster.opened.lock().unwrap() += 1;
-        let (reporter, listener) = (Reporter::new(cluster.exchanges[&node].clone()), self.own);
+        let reporter = Reporter::new(cluster.exchanges[&node].clone());
+        let listener = self.own;
         Box::pin(async move { Ok(Box::new(Stream { cluster, node, listener, reporter }) as Box<dyn RecvHalf<_>>) })
     }
 
@@ -98,7 +99,8 @@ impl TestCluster {
         let exchanges = [A, B, C].map(|node| (node, begun(node, &clock))).into();
         let (silent, gone, cut, opened, streams) = Default::default();
         let cluster = Arc::new(Self { clock, exchanges, silent, gone, cut, opened, streams });
-        let (stop, known) = (CancellationToken::new(), Arc::new(OnceLock::new()));
+        let stop = CancellationToken::new();
+        let known = Arc::new(OnceLock::new());
         known.get_or_init(|| cluster.clone());
         for (node, exchange) in &cluster.exchanges {
             let calls = Arc::new(Calls { own: *node, cluster: known.clone() });

@@ -44,7 +44,8 @@ pub(crate) fn open(
         let _ = lookups.address.set(address);
     }
     // A node that has just joined has no state, so it cannot have served anything.
-    let (serving, served_until) = (lookups.serving(), (core.consensus.local_state().applied_index().get() > 0).then(|| core.clock.wall()));
+    let serving = lookups.serving();
+    let served_until = (core.consensus.local_state().applied_index().get() > 0).then(|| core.clock.wall());
     let log = AccessLog::start(&config.access_log, (&config.node, "control"), serving.clone(), served_until, &core.jobs);
     let _ = lookups.access_log.set(log);
     let lookup = Arc::new(Lookup::new(serving.clone(), &core.name));
@@ -53,7 +54,8 @@ pub(crate) fn open(
         pipelined_max: config.lookups.pipelined_max,
         request_timeout: config.connections.request_timeout,
     };
-    let (authenticator, stop) = (listeners.rules().authenticator(), core.tasks.token().child_token());
+    let authenticator = listeners.rules().authenticator();
+    let stop = core.tasks.token().child_token();
     if let Some(every) = config.lookups.reads_every.duration() {
         let state = (core.clone(), lookup.clone(), Vec::new());
         core.jobs.start(Job::new("report_reads", every), state, |(core, lookup, waiting)| step(report_reads(core, lookup, waiting)));
@@ -109,7 +111,9 @@ async fn watch(core: Arc<Core>, lookups: Arc<Lookups>, entrance: Entrance, ready
     let mut positions = serving.watch_position();
     loop {
         crate::cluster::issuers::request_keys(&core, serving.take_outdated_issuers());
-        let (synced, fresh, revoked) = (serving.position().is_some(), serving.fresh_enough(), serving.is_revoked());
+        let synced = serving.position().is_some();
+        let fresh = serving.fresh_enough();
+        let revoked = serving.is_revoked();
         match (synced, fresh, revoked) {
             (_, _, true) => ready.not_ready("this node is revoked"),
             (false, ..) => ready.not_ready("waiting for a quorum of control nodes to confirm this node's log"),

@@ -84,7 +84,9 @@ pub(crate) fn start_jobs(core: &Arc<Core>, config: SnapshotsConfig) {
         covered = older.map_or(covered, |change| change.index);
         core.backups.remember(LastBackupRecord { index: covered, saved: found.saved });
     }
-    let (core, newest, retry) = (core.clone(), Arc::<Mutex<_>>::default(), AGAIN_AFTER.min(every));
+    let core = core.clone();
+    let newest = Arc::<Mutex<_>>::default();
+    let retry = AGAIN_AFTER.min(every);
     let job = Job {
         delay: POLL_INTERVAL,
         backoff: Backoff::new(retry / 8, retry),
@@ -117,9 +119,11 @@ struct Schedule {
 impl Schedule {
     async fn save_if_due(&mut self) -> JobResult {
         let core = &self.core;
-        let (now, began) = (core.clock.wall(), core.clock.monotonic());
+        let now = core.clock.wall();
+        let began = core.clock.monotonic();
         // A network mount can block for any length of time.
-        let (dir, mut warned) = (self.config.folder.clone(), self.warned.clone());
+        let dir = self.config.folder.clone();
+        let mut warned = self.warned.clone();
         let (files, warned) = run_blocking(move || (list_past_backups(&dir, now, &mut warned), warned)).await?;
         self.warned = warned;
         if let Some(file) = files.last() {
@@ -128,7 +132,9 @@ impl Schedule {
         let is_due = files.iter().rfind(|file| !file.is_extra).is_none_or(|file| now.since(file.saved) >= self.every);
         if is_due || began >= self.rest_until && find_outdating(core).is_some_and(|change| change.index > self.covered) {
             // The node leads, so apart from changes in progress its own state is the newest.
-            let (saving, config, state) = (core.clone(), self.config.clone(), core.consensus.local_state());
+            let saving = core.clone();
+            let config = self.config.clone();
+            let state = core.consensus.local_state();
             let index = state.applied_index();
             let saved = run_blocking(move || save_file(&saving, &config, state, !is_due)).await?;
             metrics::counter!("cinnabar_control_snapshots_saved_total", "outcome" => if saved.is_ok() { "ok" } else { "failed" })
@@ -273,7 +279,8 @@ mod tests {
 
     #[test]
     fn name_says_when_and_what_and_reads_back() {
-        let (saved, position) = (UnixMillis::new(1_763_826_300_999), Position::new(Generation::new(2), Revision::new(42)));
+        let saved = UnixMillis::new(1_763_826_300_999);
+        let position = Position::new(Generation::new(2), Revision::new(42));
         let text = file_name(BackupFile { saved, position, is_extra: false });
         assert_eq!(text, "cinnabar-20251122T154500Z-2.42.cbsnap");
         assert_eq!(parse(&text), Some(BackupFile { saved: UnixMillis::new(1_763_826_300_000), position, is_extra: false }));

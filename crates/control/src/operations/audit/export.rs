@@ -116,7 +116,8 @@ fn send_all(
 ) -> Result<(), ExportError> {
     use v1::export_audit_reply::Part;
     let AuditQuery { sight, filter, state } = asked;
-    let (audit, log) = (&core.audit, prepare_log(core));
+    let audit = &core.audit;
+    let log = prepare_log(core);
     log.store_waiting().map_err(|error| {
         tracing::error!(%error, "cannot write this node's audit log");
         PublicError::new(ErrorKind::Unavailable, "this node can no longer write its audit log: use another control node")
@@ -148,7 +149,9 @@ fn send_all(
         signers: signers.iter().map(|key| v1::AuditSigner { node_id: key.node.get(), public_key: to_hex(&key.key) }).collect(),
     }))?;
     let mut has_fetched = false;
-    let (mut first, mut last, mut sent): (_, Option<(u64, Bytes)>, u64) = (None, None, 0);
+    let mut first = None;
+    let mut last: Option<(u64, Bytes)> = None;
+    let mut sent: u64 = 0;
     'all: while at < end {
         let mut entries = log.read(at..end, STEP_BYTES).map_err(unread)?;
         if log.cut().map(|cut| cut.sequence) > cut_at_first.map(|cut| cut.sequence) && log.bounds().0 > at {

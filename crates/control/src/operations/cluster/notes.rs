@@ -33,7 +33,8 @@ pub(super) async fn note_change<T: Send + 'static>(
     work: impl Future<Output = Result<T, PublicError>> + Send + 'static,
 ) -> Result<T, PublicError> {
     let note = MemberNote { node, change, phase: ChangePhase::Asked };
-    let (running, call) = (core.clone(), call.clone());
+    let running = core.clone();
+    let call = call.clone();
     run_detached(core, "change of the membership", Box::pin(async move { run_between_notes(&running, &call, None, note, work).await }))
         .await
 }
@@ -47,7 +48,8 @@ pub(super) async fn note_own_change(
     work: impl Future<Output = Result<(), PublicError>> + Send + 'static,
 ) -> Result<(), PublicError> {
     let note = MemberNote { node: Some(node), change, phase: ChangePhase::Asked };
-    let (running, call) = (core.clone(), call.clone());
+    let running = core.clone();
+    let call = call.clone();
     run_detached(
         core,
         "change of the membership",

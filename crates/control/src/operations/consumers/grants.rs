@@ -35,7 +35,8 @@ pub(crate) static CREATE_GRANT: Operation<v1::CreateReadGrantRequest, v1::ReadGr
     Operation::change("consumers.create_grant", Need::Of(CommandKind::CreateReadGrant.right()), &create_grant);
 
 async fn create_grant(core: Arc<Core>, call: Call, message: v1::CreateReadGrantRequest) -> Result<v1::ReadGrantReply, PublicError> {
-    let (target, name) = (parse_required("consumer", message.consumer)?, parse::name("member", message.member)?);
+    let target = parse_required("consumer", message.consumer)?;
+    let name = parse::name("member", message.member)?;
     let plan = |state: &State, caller: &Caller| {
         let consumer = find_managed(state, caller, &target)?;
         let expires = compute_end("lifetime_ms", keys::now(&core, state), message.lifetime_ms)?;
@@ -48,7 +49,8 @@ pub(crate) static REVOKE_GRANT: Operation<v1::RevokeReadGrantRequest, v1::ReadGr
     Operation::change("consumers.revoke_grant", Need::Of(CommandKind::RevokeReadGrant.right()), &revoke_grant);
 
 async fn revoke_grant(core: Arc<Core>, call: Call, message: v1::RevokeReadGrantRequest) -> Result<v1::ReadGrantReply, PublicError> {
-    let (target, name) = (parse_required("consumer", message.consumer)?, parse::name("member", message.member)?);
+    let target = parse_required("consumer", message.consumer)?;
+    let name = parse::name("member", message.member)?;
     let plan = |state: &State, caller: &Caller| {
         let consumer = find_managed(state, caller, &target)?;
         Ok(CommandBody::RevokeReadGrant { member: choose_member(state, &consumer, &name)?, consumer })
@@ -71,7 +73,8 @@ async fn list_grants(core: Arc<Core>, call: Call, message: v1::ListReadGrantsReq
     state.consumer(&consumer).map_err(corrupt)?.ok_or_else(|| from_rejection(Reason::NoConsumer { consumer: consumer.clone() }.into()))?;
     let show = |(consumer, member)| {
         let grant = state.read_grant(&consumer, &member).map_err(corrupt)?.ok_or_else(unexpected)?;
-        let (created_ms, expires_ms) = (grant.created.get(), grant.expires.map_or(0, UnixMillis::get));
+        let created_ms = grant.created.get();
+        let expires_ms = grant.expires.map_or(0, UnixMillis::get);
         Ok(v1::ReadGrant { member: Some(show_named_ref(state, &member)?), created_ms, expires_ms })
     };
     Ok(v1::ListReadGrantsReply {
@@ -83,7 +86,8 @@ pub(crate) static CREATE_READ_TOKEN: Operation<v1::CreateReadTokenRequest, v1::R
     Operation::repeatable_change("consumers.create_read_token", Need::Known, &create_read_token);
 
 async fn create_read_token(core: Arc<Core>, call: Call, message: v1::CreateReadTokenRequest) -> Result<v1::ReadTokenReply, PublicError> {
-    let (target, token) = (parse_required("consumer", message.consumer)?, ConsumerToken::generate(&*core.entropy));
+    let target = parse_required("consumer", message.consumer)?;
+    let token = ConsumerToken::generate(&*core.entropy);
     let plan = |state: &State, caller: &Caller| {
         let body = CommandBody::CreateReadToken { consumer: find_granted(state, caller, &target)?, hash: token.hash() };
         write::convert_judgement(state.rehearse_body(caller.principal(), &body, keys::now(&core, state)))?;

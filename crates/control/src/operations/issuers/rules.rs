@@ -114,7 +114,8 @@ pub(crate) static CREATE_RULE: Operation<v1::CreateRuleRequest, v1::RuleReply> =
 
 async fn create_rule(core: Arc<Core>, call: Call, message: v1::CreateRuleRequest) -> Result<v1::RuleReply, PublicError> {
     let wanted = parse::required("rule", message.rule.clone())?;
-    let (rule, claims) = (read_ref(wanted.issuer, wanted.name)?, read_claims(wanted.claims)?);
+    let rule = read_ref(wanted.issuer, wanted.name)?;
+    let claims = read_claims(wanted.claims)?;
     let gives = wanted.gives.ok_or_else(|| FieldError::new("rule", "must specify a login, a consumer or an admission"))?;
     let plan = |state: &State, caller: &Caller| {
         caller.require(GrantScope::Cluster)?;

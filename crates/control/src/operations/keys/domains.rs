@@ -42,7 +42,8 @@ async fn list(core: Arc<Core>, call: Call, _: v1::ListDomainsRequest) -> Result<
 }
 
 fn show_domains(state: &State) -> Result<Vec<v1::Domain>, RecordError> {
-    let (stores, mut edges) = (state.count_stores_by_domain()?, Vec::new());
+    let stores = state.count_stores_by_domain()?;
+    let mut edges = Vec::new();
     for node in state.each_node() {
         let (node, record) = node?;
         if record.role == NodeRole::Edge && record.revoked.is_none() {

@@ -27,7 +27,8 @@ use crate::{
 };
 
 pub(super) fn show_status(state: &State) -> Result<v1::RotationStatus, PublicError> {
-    let (settings, epochs) = (state.key_settings().map_err(corrupt)?, keys::all_epochs(state).map_err(corrupt)?);
+    let settings = state.key_settings().map_err(corrupt)?;
+    let epochs = keys::all_epochs(state).map_err(corrupt)?;
     let is_available = state.feature_level().map_err(corrupt)? >= CommandKind::RotateKek.level();
     let next = rotate::list_due_times(state, &epochs)?.into_iter().map(|(_, at)| at).min().filter(|_| is_available);
     let reseals = state.reseals().map_err(corrupt)?.into_iter().map(|(store, job)| show_reseal(state, store, &job));

@@ -25,7 +25,8 @@ pub(crate) static LABEL: Operation<v1::LabelNodeRequest, v1::LabelNodeReply> =
 
 async fn label(core: Arc<Core>, call: Call, message: v1::LabelNodeRequest) -> Result<v1::LabelNodeReply, PublicError> {
     let target = IdOrName::parse("node", message.node)?;
-    let (set, remove): (BTreeMap<String, String>, _) = (message.set.into_iter().collect(), message.remove);
+    let set: BTreeMap<String, String> = message.set.into_iter().collect();
+    let remove = message.remove;
     if set.is_empty() && remove.is_empty() {
         return Err(FieldError::new("set", "is empty: specify a label to set or remove").into());
     }

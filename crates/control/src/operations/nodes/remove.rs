@@ -93,7 +93,9 @@ async fn remove_unseen(
 }
 
 fn list_unseen(core: &Core, state: &State, at_least: Duration) -> Result<Vec<NodeId>, PublicError> {
-    let (mut unseen, now, running_for) = (Vec::new(), core.now(), core.clock.monotonic());
+    let mut unseen = Vec::new();
+    let now = core.now();
+    let running_for = core.clock.monotonic();
     for node in state.each_node() {
         let (node, record) = node.map_err(corrupt)?;
         let row = core.publisher.acks().row(node);

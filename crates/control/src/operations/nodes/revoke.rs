@@ -170,7 +170,8 @@ async fn make_epochs(core: &Core, state: &State, node: NodeId) -> Result<(Vec<Ne
         let message = "too many key epochs are in use, and the leader is removing old ones: try again";
         return Err(PublicError::new(ErrorKind::Busy, message).with_retry_after(std::time::Duration::from_secs(5)));
     }
-    let (mut made, mut fresh) = (Vec::new(), Vec::new());
+    let mut made = Vec::new();
+    let mut fresh = Vec::new();
     for domain in &domains {
         let mut recipients = keys::recipients::list_first(state, domain, EDGES_AT_ONCE / domains.len()).map_err(corrupt)?;
         recipients.retain(|(recipient, _)| *recipient != seal::Recipient::Node(node));

@@ -45,7 +45,8 @@ pub(crate) fn describe_judgement(
         Obstacle::Soaking => describe_soak(record, now),
         Obstacle::Silent(edges) => format!("waiting for a report from {}", name_edges(edges)),
         Obstacle::Reader(secret, consumer, edge, state) => {
-            let (reader, secret) = (format!("{consumer} on {edge}"), name(secret));
+            let reader = format!("{consumer} on {edge}");
+            let secret = name(secret);
             match state {
                 ReaderState::Idle => {
                     format!("{reader} has read {secret}, but is idle, stopped, or a job that exits too soon to give evidence")

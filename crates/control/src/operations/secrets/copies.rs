@@ -39,7 +39,8 @@ fn seal_copy(
     (source, record): (SecretId, &SecretRecord),
     name: &SecretName,
 ) -> Result<CopiedSecret, PublicError> {
-    let (current, id) = (record.current_entry().ok_or_else(unexpected)?, SecretId::from_bytes(core.entropy.id()));
+    let current = record.current_entry().ok_or_else(unexpected)?;
+    let id = SecretId::from_bytes(core.entropy.id());
     let plaintext = keys::open_value(core, state, source, record, current.value_id)?;
     // This id does not mark the value as the caller's own, because the caller may not know it.
     let value = key.seal(core, (store, id, name), ValueId::from_bytes(core.entropy.id()), plaintext.expose())?;
@@ -59,7 +60,8 @@ async fn duplicate(core: Arc<Core>, call: Call, message: v1::DuplicateSecretRequ
     let store = source.store.clone().map(|store| StoreTarget { account: source.account.clone(), store });
     let find = |state: &State, caller: &Caller| changeable_secret(state, caller, &source);
     let plan = |state: &State, _: Principal, secret: &ResolvedSecret| {
-        let (account, store) = (secret.store.account, secret.store.id);
+        let account = secret.store.account;
+        let store = secret.store.id;
         let key = SealingKey::for_store(&core, state, account, store, 1)?;
         let CopiedSecret { source, version: source_version, copy } =
             seal_copy(&core, state, (&key, store), (secret.id, &secret.record), &name)?;
@@ -91,7 +93,8 @@ async fn copy_across(core: Arc<Core>, call: Call, message: v1::CopySecretsReques
     let name: Option<SecretName> = (!message.name.is_empty()).then(|| parse::name("name", message.name)).transpose()?;
     let scopes = message.scopes.map(|list| parse::scopes("scopes", &list.scopes)).transpose()?;
     let find = |state: &State, caller: &Caller| {
-        let (to, from) = (changeable_store(state, caller, &target)?, resolve::store(state, caller, &source)?);
+        let to = changeable_store(state, caller, &target)?;
+        let from = resolve::store(state, caller, &source)?;
         caller
             .require_right(Right::Bind, from.reach())
             .map_err(|error| PublicError::new(error.kind, format!("cannot copy from {}: {}", from.record.name, error.message)))?;
@@ -109,7 +112,9 @@ async fn copy_across(core: Arc<Core>, call: Call, message: v1::CopySecretsReques
         if found.is_empty() { Err(PublicError::new(ErrorKind::Precondition, none)) } else { Ok((from.id, to, found)) }
     };
     let plan = |state: &State, _: Principal, (from, to, found): &(StoreId, ResolvedStore, Vec<(SecretId, SecretRecord)>)| {
-        let (key, mut items, mut bytes) = (SealingKey::for_store(&core, state, to.account, to.id, found.len())?, Vec::new(), 0);
+        let key = SealingKey::for_store(&core, state, to.account, to.id, found.len())?;
+        let mut items = Vec::new();
+        let mut bytes = 0;
         let read_scopes = |store| state.store_scopes(store).map(|scopes| scopes.unwrap_or(ScopeSet::WORKERS)).map_err(corrupt);
         for (id, record) in found {
             let mut item = seal_copy(&core, state, (&key, to.id), (*id, record), name.as_ref().unwrap_or(&record.name))?;

@@ -45,7 +45,8 @@ pub(crate) static CHANGE: Operation<v1::ChangeSecretRequest, v1::EditSecretReply
     Operation::change("secrets.change", Need::Of(CommandKind::ChangeSecret.right()), &change).open_to_hand_over();
 
 async fn change(core: Arc<Core>, call: Call, message: v1::ChangeSecretRequest) -> Result<v1::EditSecretReply, PublicError> {
-    let (target, edits) = (parse_required("secret", message.secret.clone())?, parse_edits(message.edits.clone())?);
+    let target = parse_required("secret", message.secret.clone())?;
+    let edits = parse_edits(message.edits.clone())?;
     if edits.iter().any(depends_on_scopes)
         && !call.handed_over
         && !has_edit_lists(&core.consensus.local_state())?
@@ -66,7 +67,8 @@ async fn change_as_previewed(
     call: Call,
     message: v1::ChangeAsPreviewedRequest,
 ) -> Result<v1::EditSecretReply, PublicError> {
-    let (target, edits) = (parse_required("secret", message.secret)?, parse_edits(message.edits)?);
+    let target = parse_required("secret", message.secret)?;
+    let edits = parse_edits(message.edits)?;
     if !core.read(&call, |state, _| has_edit_lists(state)).await? {
         return Err(crate::error::level_needed(ErrorKind::Level, "a previewed change", CommandKind::ChangeSecret.level()));
     }
@@ -125,14 +127,18 @@ fn has_edit_lists(state: &State) -> Result<bool, PublicError> {
 
 /// Makes the command for the cluster's feature level.
 pub(super) fn make_command(state: &State, found: &ResolvedSecret, edits: &[SecretEdit]) -> Result<CommandBody, PublicError> {
-    let (account, store, secret) = (found.store.account, found.store.id, found.id);
+    let account = found.store.account;
+    let store = found.store.id;
+    let secret = found.id;
     if edits.iter().any(|edit| matches!(edit, SecretEdit::SetPlanExempt(_))) {
         crate::operations::rollouts::require_level(state, "exempting a secret from the default plan")?;
     }
     if has_edit_lists(state)? {
         return Ok(CommandBody::ChangeSecret { account, store, secret, edits: edits.to_vec() });
     }
-    let (mut scopes, mut comment, mut reminder) = (None, None, ReminderEdit::default());
+    let mut scopes = None;
+    let mut comment = None;
+    let mut reminder = ReminderEdit::default();
     for edit in edits {
         match edit {
             SecretEdit::SetScopes(new) => scopes = Some(*new),

@@ -119,7 +119,8 @@ pub(super) fn make_command(
     new_dek: Option<NewDek>,
     plan: Option<&RolloutPlan>,
 ) -> CommandBody {
-    let (account, store) = (store.account, store.id);
+    let account = store.account;
+    let store = store.id;
     match plan {
         None => CommandBody::SetValues { account, store, values, create, new_dek },
         Some(plan) => CommandBody::SetValuesByPlan { account, store, values, create, new_dek, plan: plan.clone() },
@@ -140,7 +141,8 @@ fn parse_value(message: v1::NewValue) -> Result<WantedValue, FieldError> {
 
 /// Keeps the command out of the log while older nodes may be running. They would stop at a command that they do not know.
 fn check_level(state: &State) -> Result<(), PublicError> {
-    let (needed, level) = (CommandKind::SetValues.level(), state.feature_level().map_err(corrupt)?);
+    let needed = CommandKind::SetValues.level();
+    let level = state.feature_level().map_err(corrupt)?;
     if level < needed {
         let message = format!("changing secrets together needs feature level {needed}, but the cluster is at level {level}");
         return Err(PublicError::new(ErrorKind::Level, message));

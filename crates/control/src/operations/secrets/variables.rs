@@ -41,9 +41,11 @@ async fn read_variables(core: Arc<Core>, call: Call, message: v1::ReadVariablesR
     if !call.handed_over && keys::lacks_active_epoch(&core) {
         return hand_over(core, call, READ_VARIABLES.name(), message).await;
     }
-    let (target, wanted) = (parse_required("store", message.store)?, parse_each(message.variables)?);
+    let target = parse_required("store", message.store)?;
+    let wanted = parse_each(message.variables)?;
     let (caller, state) = &core.identify_on_newest(&call).await?;
-    let (store, mut variables) = (resolve::store(state, caller, &target)?, Vec::new());
+    let store = resolve::store(state, caller, &target)?;
+    let mut variables = Vec::new();
     for wanted in &wanted {
         if let Some((id, record)) = resolve::find_in_store(state, store.id, wanted)?.filter(|(id, _)| state.is_plain(*id)) {
             let current = record.current_entry().ok_or_else(unexpected)?;

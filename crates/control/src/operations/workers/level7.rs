@@ -45,7 +45,8 @@ pub(super) async fn upload(
     }
     let (_, reply) = write::commit_command(core, call, |state, caller| plan_version(core, state, caller, &upload)).await?;
     let ReplyBody::WorkerUploaded { number } = reply.body else { return Err(unexpected()) };
-    let (version, mut receipt) = (show_uploaded(core, call, &upload.target, number).await?, Some(reply.position.into()));
+    let version = show_uploaded(core, call, &upload.target, number).await?;
+    let mut receipt = Some(reply.position.into());
     if let Some(version) = version.as_ref().filter(|_| upload.deploys()) {
         // A request id stands for one command, so the second command gets one that follows from it.
         let request_id = call.sent.as_ref().map(|sent| RequestId::from_bytes(sent.id.as_bytes().map(|byte| !byte)).to_string());
@@ -59,7 +60,8 @@ pub(super) async fn upload(
 
 /// Builds the version on the newest one of this state. It lacks the own secrets whose values are not stored yet.
 fn plan_version(core: &Core, state: &State, caller: &Caller, upload: &Upload) -> Result<CommandBody, PublicError> {
-    let ((account, planned), worker) = (upload.plan(core, state, caller)?, upload.target.name.clone());
+    let (account, planned) = upload.plan(core, state, caller)?;
+    let worker = upload.target.name.clone();
     let newest = state.newest_worker_version(account, &worker).map_err(corrupt)?;
     let mut content = planned.build_on(newest.as_ref().map(|(_, newest)| &newest.content)).map_err(from_rejection)?;
     if let (Some((newest, _)), Some(record)) = (&newest, state.worker(account, &worker).map_err(corrupt)?)
@@ -86,7 +88,8 @@ async fn store_value(
     (binding, name): (&str, String),
     value: &[u8],
 ) -> Result<u64, PublicError> {
-    let (account, store) = (worker.account.clone(), OWN_SECRETS_STORE.to_owned());
+    let account = worker.account.clone();
+    let store = OWN_SECRETS_STORE.to_owned();
     let secret = v1::SecretRef { account: account.clone(), store: store.clone(), secret: name.clone() };
     let message = v1::SetValueRequest { secret: Some(secret), value: value.to_vec(), ..Default::default() };
     let missing = match secrets::SET_VALUE.run(core, call.clone(), message).await {

@@ -15,7 +15,8 @@ use crate::{cluster::runners::AccountRunners, error::corrupt};
 
 pub(super) fn show_limits(state: &State, account: AccountId) -> Result<v1::WorkerLimits, PublicError> {
     let WorkerLimitsRecord { version_bytes, versions } = state.worker_limits(account).map_err(corrupt)?;
-    let (account_bytes, usage) = (state.script_quota(account).map_err(corrupt)?, state.worker_usage(account).map_err(corrupt)?);
+    let account_bytes = state.script_quota(account).map_err(corrupt)?;
+    let usage = state.worker_usage(account).map_err(corrupt)?;
     Ok(v1::WorkerLimits { version_bytes, versions, account_bytes, used_bytes: usage.script_bytes })
 }
 

@@ -100,7 +100,8 @@ pub(super) async fn show_uploaded(
 }
 
 fn parse_upload(core: &Core, message: v1::UploadWorkerRequest) -> Result<(Upload, Vec<Bytes>), PublicError> {
-    let (target, script) = (parse_worker(message.worker)?, required("script", message.script)?);
+    let target = parse_worker(message.worker)?;
+    let script = required("script", message.script)?;
     if script.bindings.len().max(message.removed_bindings.len()).max(message.removed_own_secrets.len()) > WORKER_BINDINGS_MAX {
         return Err(FieldError::too_large("script.bindings", format_args!("has more than {WORKER_BINDINGS_MAX} entries")).into());
     }
@@ -168,7 +169,8 @@ impl Upload {
 
     /// Looks up the names in this state, and seals the values.
     pub(super) fn plan(&self, core: &Core, state: &State, caller: &Caller) -> Result<(AccountId, WorkerUpload), PublicError> {
-        let (account, worker) = (resolve::account(state, caller, self.target.account.as_ref())?, &self.target.name);
+        let account = resolve::account(state, caller, self.target.account.as_ref())?;
+        let worker = &self.target.name;
         caller.require(GrantScope::Account(account))?;
         let newest = state.newest_worker_version(account, worker).map_err(corrupt)?.map(|(_, newest)| newest.content);
         if newest.is_none() && self.outline.code.is_none() {
@@ -277,7 +279,8 @@ impl Planner<'_> {
             Some(Target::Text(text)) => WorkerTarget::Text(text),
             Some(Target::Json(json)) => WorkerTarget::Json(json),
             Some(Target::Worker(v1::WorkerTarget { name, entrypoint, props })) => {
-                let (name, entrypoint) = (WorkerName::new(name).map_err(invalid)?, Some(entrypoint).filter(|class| !class.is_empty()));
+                let name = WorkerName::new(name).map_err(invalid)?;
+                let entrypoint = Some(entrypoint).filter(|class| !class.is_empty());
                 match serde_json::from_str::<serde::de::IgnoredAny>(&props) {
                     _ if props.is_empty() => WorkerTarget::Worker { name, entrypoint },
                     Ok(_) => WorkerTarget::WorkerWithProps { name, entrypoint, props },
@@ -330,7 +333,8 @@ mod tests {
 
     #[test]
     fn different_pairs_of_worker_and_binding_have_different_secrets() {
-        let (long_one, long_two) = ("L".repeat(254) + "1", "L".repeat(254) + "2");
+        let long_one = "L".repeat(254) + "1";
+        let long_two = "L".repeat(254) + "2";
         let pairs = [("a", "$X"), ("a-", "X"), ("a", "_X"), ("a", "b$$C"), ("a--b", "C"), ("a", &long_one), ("a", &long_two)];
         let names = pairs.map(|(worker, binding)| name_own_secret(&worker.parse().unwrap(), binding).unwrap().to_string());
         assert_eq!(std::collections::BTreeSet::from_iter(&names).len(), pairs.len(), "{names:?}");

@@ -9,7 +9,8 @@ use crate::harness::{Cluster, until, with_store};
 
 async fn export(client: &Client, since_ms: u64) -> Vec<v1::AuditEntry> {
     let filter = Some(v1::AuditFilter { since_ms, ..Default::default() });
-    let (mut parts, mut entries) = (client.export_audit(v1::ExportAuditRequest { filter }).await.unwrap(), Vec::new());
+    let mut parts = client.export_audit(v1::ExportAuditRequest { filter }).await.unwrap();
+    let mut entries = Vec::new();
     while let Some(part) = parts.next().await.unwrap() {
         if let Part::Entry(entry) = part {
             entries.push(entry);
@@ -22,7 +23,8 @@ async fn export(client: &Client, since_ms: u64) -> Vec<v1::AuditEntry> {
 async fn export_is_complete_at_a_voter_that_was_away_and_at_one_that_joined_later() {
     let cluster = Cluster::new(4).await;
     cluster.snapshots_every(30);
-    let (mut nodes, others) = (cluster.three().await, cluster.client(&[1, 2]));
+    let mut nodes = cluster.three().await;
+    let others = cluster.client(&[1, 2]);
     with_store(&others).await;
     create_secret(&cluster.client(&[3]), "A").await;
     let gap = until("node 3 catches up from a snapshot", async || {

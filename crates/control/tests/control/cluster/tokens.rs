@@ -58,7 +58,8 @@ async fn token_is_good_everywhere_once_made_and_nowhere_once_revoked_also_where_
 
     // This node hears its leader but lags far behind, so it does not know the new token. It must get the newest state before it rejects.
     let leads = leader(&operator).await;
-    let (operator, lagging) = (cluster.client(&[leads]), leads % 3 + 1);
+    let operator = cluster.client(&[leads]);
+    let lagging = leads % 3 + 1;
     cluster.hold_back(lagging, true);
     create_secret(&operator, "B").await;
     let made = operator.create_token(new_token()).await.unwrap();

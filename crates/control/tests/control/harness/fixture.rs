@@ -200,7 +200,8 @@ impl Fixture {
     /// Bootstraps the cluster as a node does, but with other settings, because the configuration cannot change them.
     pub(crate) async fn found_with(&self, settings: SettingsRecord) {
         let root = FileRoot::open(&RealDisk, &self.at("root.key")).unwrap();
-        let (domain, epoch) = (KeyDomain::global(), KekEpoch::new(1));
+        let domain = KeyDomain::global();
+        let epoch = KekEpoch::new(1);
         let name = KekName { cluster: CLUSTER, domain: &domain, epoch };
         let kek = Kek::generate(&OsEntropy);
         let wrapped = root.wrap_kek(&OsEntropy, &name, &kek).unwrap().as_bytes().to_vec();
@@ -240,7 +241,8 @@ impl Fixture {
         let log = self.log().await;
         let tokens = grants.each_ref().map(|_| OperatorToken::generate(&OsEntropy));
         for (token, grants) in tokens.iter().zip(grants) {
-            let (id, hash) = (TokenId::from_bytes(OsEntropy.id()), token.hash());
+            let id = TokenId::from_bytes(OsEntropy.id());
+            let hash = token.hash();
             let name = "tester".parse().unwrap();
             log.propose(self.first_operator(), CommandBody::CreateOperatorToken { token: id, hash, name, grants, expires: None }).await;
         }

@@ -22,7 +22,8 @@ impl Log {
     }
 
     pub(crate) async fn try_propose(&self, principal: Principal, body: CommandBody) -> Result<Reply, ProposeError> {
-        let (level, stamp) = (FeatureLevel::new(1), self.clock.wall());
+        let level = FeatureLevel::new(1);
+        let stamp = self.clock.wall();
         self.consensus
             .propose(Command { level, principal, stamp, request: None, origin: Origin::default(), modifiers: Vec::new(), body })
             .await
@@ -40,7 +41,8 @@ impl Log {
     pub(crate) fn value(&self, fixture: &Fixture, store: StoreId, secret: &str, version: u64) -> Vec<u8> {
         let state = self.state();
         let root = FileRoot::open(&RealDisk, &fixture.at("root.key")).unwrap();
-        let (ring, domain) = (KeyRing::new(CLUSTER), KeyDomain::global());
+        let ring = KeyRing::new(CLUSTER);
+        let domain = KeyDomain::global();
         let epoch = state.active_kek_epoch(&domain).unwrap().unwrap();
         let envelope = state.envelope(&domain, epoch.n, EnvelopeHolder::Root(root.root_key_id())).unwrap().unwrap();
         ring.unlock_kek(&root, &domain, epoch.n, &Hash::from_bytes(epoch.commitment), &envelope.bytes).unwrap();

@@ -20,7 +20,8 @@ impl Vendor {
     /// Both vendors demand a secret despite PKCE, and have no scope `groups`. Each stand-in takes the secret in only one of the listed ways.
     async fn register(operator: Client, takes_basic: bool) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let (url, signer) = (format!("http://{}", listener.local_addr().unwrap()), LocalIssuer::rs256("key").unwrap());
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let signer = LocalIssuer::rs256("key").unwrap();
         let at = |path: &str| format!("{url}/{path}");
         let discovery = json!({
             "issuer": url, "jwks_uri": at("keys"), "authorization_endpoint": at("ask"), "token_endpoint": at("token"),
@@ -29,7 +30,8 @@ impl Vendor {
         });
         let vendor =
             Self { operator, provider: Arc::new(Provider { url: url.clone(), ..Default::default() }), signer, userinfo: Arc::default() };
-        let (provider, userinfo) = (vendor.provider.clone(), vendor.userinfo.clone());
+        let provider = vendor.provider.clone();
+        let userinfo = vendor.userinfo.clone();
         let redeem = async move |headers: HeaderMap, form: String| {
             let basic = format!("Basic {}", BASE64_STANDARD.encode(format!("app:{ENCODED}")));
             if headers
@@ -73,10 +75,8 @@ impl Vendor {
     }
 
     async fn add_rule_in(&self, account: &str, role: &str, claims: &[(&str, &str)]) {
-        let (member, roles) = (
-            Some(v1::MemberRef { account: account.into(), name: role.into() }),
-            vec![v1::TokenGrant { role: role.into(), account: account.into(), ..Default::default() }],
-        );
+        let member = Some(v1::MemberRef { account: account.into(), name: role.into() });
+        let roles = vec![v1::TokenGrant { role: role.into(), account: account.into(), ..Default::default() }];
         self.operator.create_member(v1::CreateMemberRequest { member: member.clone(), roles, ..Default::default() }).await.unwrap();
         let claims = claims.iter().map(|&(name, value)| v1::Claim { name: name.into(), value: value.into() }).collect();
         let gives = Some(v1::rule::Gives::Login(v1::LoginRule { member, ..Default::default() }));
@@ -111,8 +111,9 @@ async fn google_admits_by_domain_and_verified_address_and_one_call_revokes_a_per
     let sign_in = async |sub: &str, email: &str| {
         google.sign_in(json!({"sub": sub, "email": email, "email_verified": true, "hd": "acme.example"})).await.unwrap()
     };
-    let (ana, renamed, bob) =
-        (sign_in("1", "ana@acme.example").await, sign_in("1", "a@acme.example").await, sign_in("2", "bob@acme.example").await);
+    let ana = sign_in("1", "ana@acme.example").await;
+    let renamed = sign_in("1", "a@acme.example").await;
+    let bob = sign_in("2", "bob@acme.example").await;
     assert_eq!([&ana.name, &google.list_roles(&ana).await], ["ana@acme.example(admin/1)", "admin reporter"]);
     let revoked = google.operator.revoke_logins(v1::RevokeLoginsRequest { user: "Ana@acme.example".into(), ..Default::default() }).await;
     assert_eq!(revoked.unwrap().count, 2);

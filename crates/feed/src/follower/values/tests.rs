@@ -21,7 +21,8 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        let (values, table) = (Values::new(10), MemTable::new());
+        let values = Values::new(10);
+        let table = MemTable::new();
         values.attach(Some(table.reader()));
         Self { values, table, number: 0 }
     }
@@ -84,7 +85,8 @@ fn value_of_the_bound_stays_in_memory_and_so_does_what_is_no_value() {
 #[test]
 fn value_is_removed_when_the_last_that_names_it_is_dropped_and_not_before() {
     let mut fixture = Fixture::new();
-    let (one, other) = (fixture.hold(1, LONG), fixture.hold(1, LONG));
+    let one = fixture.hold(1, LONG);
+    let other = fixture.hold(1, LONG);
     fixture.write();
     drop(one);
     fixture.write();

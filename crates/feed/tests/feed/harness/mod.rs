@@ -223,7 +223,8 @@ impl TestCluster {
         self.state = begun.state;
         // No history has these revisions, and no test asks for them.
         let last = self.propagated().position().revision.get() as usize;
-        let (padding, set) = (self.history[revision as usize].clone(), self.sets[0].clone());
+        let padding = self.history[revision as usize].clone();
+        let set = self.sets[0].clone();
         self.history.resize(last, padding);
         self.history.push(self.propagated().clone());
         self.sets.resize(last - 2, set);

@@ -48,7 +48,8 @@ impl Counters {
     /// The signatures and snapshots that were made since the last call.
     pub(super) fn signed(&self) -> String {
         let by = |name| self.moved(name).iter().map(|(_, by)| by).sum::<u64>();
-        let (statements, checkpoints) = (by("seals_signed_total"), by("checkpoints_signed_total"));
+        let statements = by("seals_signed_total");
+        let checkpoints = by("checkpoints_signed_total");
         format!("signed since: batches {statements}, checkpoints {checkpoints}; snapshots cut {}", by("snapshots_cut_total"))
     }
 

@@ -131,7 +131,8 @@ fn checkpoint_of(cluster: &TestCluster, held: u64, args: &mut Args<'_>) -> Resul
 /// Parses `snapshot [of=REVISION] [WRONG]`.
 fn snapshot_of(cluster: &TestCluster, held: u64, args: &mut Args<'_>) -> Result<Vec<SubscribeDown>, Failure> {
     let of = args.key("of")?.unwrap_or(cluster.position().revision.get());
-    let (before, state) = (&cluster.history[held as usize], &cluster.history[of as usize]);
+    let before = &cluster.history[held as usize];
+    let state = &cluster.history[of as usize];
     let mut signed = cluster.sign_at(of);
     let wrong = args.0.next_pos().map(|argument| argument.value.as_str());
     if wrong == Some("by-other-key") {
@@ -177,7 +178,8 @@ fn buckets(chunk: &SnapshotChunk) -> Vec<u16> {
 
 /// Removes a bucket's records and its listing. The rest of the chunk is valid for the buckets that it still lists.
 fn without_bucket(chunk: &SnapshotChunk, gone: u16) -> SnapshotChunk {
-    let (mut rest, mut records) = (chunk.records.clone(), Vec::new());
+    let mut rest = chunk.records.clone();
+    let mut records = Vec::new();
     while !rest.is_empty() {
         let record = rest.split_to(record_len(&rest));
         let key = usize::from(u16::from_le_bytes([record[0], record[1]]));

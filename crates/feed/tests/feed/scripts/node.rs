@@ -116,7 +116,8 @@ impl Node {
         // Dial again at once, because the script decides when there is a link.
         (options.backoff_min, options.backoff_max) = (Duration::ZERO, Duration::ZERO);
         let follower = Follower::new(core, options, parts);
-        let (status, stop) = (follower.status(), CancellationToken::new());
+        let status = follower.status();
+        let stop = CancellationToken::new();
         let task = tokio::spawn(follower.run(stop.clone()));
         self.running = Some(Running { links, status, stop, task });
         Ok(())

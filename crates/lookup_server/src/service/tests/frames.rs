@@ -48,14 +48,16 @@ impl Framed {
         let mut fixture = Fixture::new();
         let token = fixture.token("worker/web", None).text().expose().to_owned();
         fixture.publish();
-        let (stop, node) = (CancellationToken::new(), "edge-1".parse().unwrap());
+        let stop = CancellationToken::new();
+        let node = "edge-1".parse().unwrap();
         let service = Service::new(fixture.lookup.clone(), Authenticator::default(), node, options, stop.clone());
         Self { fixture, token, stop, service, connection: ProvenPeer::default(), pipe_bytes: 1 << 20 }
     }
 
     /// Opens a connection after its preface.
     fn connect(&self) -> Caller {
-        let (service, connection) = (self.service.clone(), self.connection.clone());
+        let service = self.service.clone();
+        let connection = self.connection.clone();
         let (stream, server) = tokio::io::duplex(self.pipe_bytes);
         let knows = CancellationToken::new();
         let known = knows.clone();
@@ -112,13 +114,15 @@ async fn frames_of_a_user_with_several_consumers_are_answered_for_the_one_that_e
     framed.fixture.bind("worker/other", "API_KEY", framed.fixture.to_secret(secret));
     framed.fixture.publish();
     let peers = vec![LocalUserRule { uid: 7, account: ACCOUNT, pattern: PeerPattern::Any }];
-    let (node, options) = ("edge-1".parse().unwrap(), ServiceOptions::default());
+    let node = "edge-1".parse().unwrap();
+    let options = ServiceOptions::default();
     framed.service = Service::new(framed.fixture.lookup.clone(), Authenticator::new(peers), node, options, framed.stop.clone());
     framed.connection.uid = Some(7);
     let mut caller = framed.connect();
     caller.send(&[0; 4]).await;
     let of = |name: &str, binding: &str| v1::GetRequest { consumer: Some(consumer(name).into()), ..get(binding) };
-    let (first, other) = (Ok(b"first".to_vec()), Ok(b"of the other".to_vec()));
+    let first = Ok(b"first".to_vec());
+    let other = Ok(b"of the other".to_vec());
     let asked = [
         (of("worker/web", "API_KEY"), first.clone()),
         (of("worker/web", "API_KEY"), first.clone()),

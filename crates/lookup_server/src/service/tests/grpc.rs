@@ -146,7 +146,8 @@ async fn grpc_get_waits_for_its_position() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     let freshness = v1::Freshness { min_position: Some(at(3).into()), max_age_ms: None };
     let request = grpc.with_token(v1::GetRequest { freshness: Some(freshness), ..get("API_KEY") });
-    let (mut client, fixture) = (grpc.client.clone(), &mut grpc.fixture);
+    let mut client = grpc.client.clone();
+    let fixture = &mut grpc.fixture;
     let waiting = tokio::spawn(async move { client.get(request).await });
     fixture.set(fixture.first(), "second");
     fixture.publish();
@@ -191,7 +192,8 @@ async fn grpc_watch_with_a_token_that_is_newer_than_the_copy_waits_for_it() {
     grpc.token = grpc.fixture.token("worker/web", None).text().expose().to_owned();
     let freshness = v1::Freshness { min_position: Some(at(3).into()), max_age_ms: None };
     let request = |grpc: &Grpc| grpc.with_token(v1::GetRequest { freshness: Some(freshness), ..get("API_KEY") });
-    let (mut client, early) = (grpc.client.clone(), request(&grpc));
+    let mut client = grpc.client.clone();
+    let early = request(&grpc);
     let waiting = tokio::spawn(async move { client.watch(early).await.map(drop) });
     while !waiting.is_finished() {
         grpc.fixture.advance(Duration::from_secs(1));
@@ -283,7 +285,8 @@ async fn grpc_replies_that_nobody_reads_are_bounded_and_their_bytes_come_back() 
 async fn large_request_has_room_only_where_its_sender_is_known() {
     use tonic::codegen::{Service as _, http};
     let grpc = grpc(vec![], ServiceOptions::default()).await;
-    let (node, options) = ("edge-1".parse().unwrap(), ServiceOptions::default());
+    let node = "edge-1".parse().unwrap();
+    let options = ServiceOptions::default();
     let service = Service::new(grpc.fixture.lookup.clone(), Authenticator::default(), node, options, grpc.stop.clone());
     let unknown = seal::ConsumerToken::generate(&seams::sim::SimEntropy::new(1)).text().expose().to_owned();
     let no_room = tonic::Code::OutOfRange;

@@ -21,7 +21,8 @@ struct Http {
 impl Http {
     async fn new(peers: Vec<LocalUserRule>) -> Self {
         let grpc = grpc(vec![], ServiceOptions::default()).await;
-        let (node, stop) = ("edge-1".parse().unwrap(), tokio_util::sync::CancellationToken::new());
+        let node = "edge-1".parse().unwrap();
+        let stop = tokio_util::sync::CancellationToken::new();
         let authenticator = Authenticator::new(peers);
         let service = Service::new(grpc.fixture.lookup.clone(), authenticator, node, ServiceOptions::default(), stop);
         Self { grpc, service }

@@ -14,7 +14,8 @@ use crate::service::{Service, ServiceOptions};
 async fn large_value_on_a_stalled_disk_is_no_empty_secret_over_http() {
     let mut grpc = grpc(vec![], ServiceOptions::default()).await;
     let (disk, _) = on_disk(&mut grpc.fixture);
-    let (node, stop) = ("edge-1".parse().unwrap(), CancellationToken::new());
+    let node = "edge-1".parse().unwrap();
+    let stop = CancellationToken::new();
     let service = Service::new(grpc.fixture.lookup.clone(), Authenticator::default(), node, ServiceOptions::default(), stop);
     let token = grpc.with_token(()).metadata().get("authorization").unwrap().to_str().unwrap().to_owned();
     let request = http::Request::get("http://edge/v1/secrets/LARGE").header("authorization", token).body(()).unwrap();

@@ -43,7 +43,8 @@ impl Rejection {
 
 impl From<LookupError> for Rejection {
     fn from(error: LookupError) -> Self {
-        let (message, denied) = (error.to_string(), "permission denied".to_owned());
+        let message = error.to_string();
+        let denied = "permission denied".to_owned();
         let (status, errors) = match error.kind() {
             // Vault's Go client reports a missing secret only if there is no message.
             ErrorKind::Absent => (StatusCode::NOT_FOUND, Vec::new()),
@@ -132,7 +133,8 @@ impl Lease {
     }
 
     pub(super) fn encode_lookup(&self) -> String {
-        let (ttl, name) = (self.count_seconds(), self.consumer.to_string());
+        let ttl = self.count_seconds();
+        let name = self.consumer.to_string();
         wrap_data(json!({
             "id": self.token, "accessor": "", "policies": ["default"], "display_name": name, "meta": { "consumer": name }, "entity_id": "",
             "type": "batch", "renewable": true, "orphan": true, "num_uses": 0, "ttl": ttl, "creation_ttl": ttl, "explicit_max_ttl": 0,

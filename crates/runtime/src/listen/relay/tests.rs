@@ -21,12 +21,15 @@ async fn relays_that_name_each_other_pass_a_call_on_once_and_end_tls_only_for_th
     let pki = TestPki::ensure(dir.path(), ClusterId::from_bytes([1; 16]), seams::Clock::wall(&RealClock::new())).unwrap();
     let files = |node| pki.node(NodeId::new(node)).unwrap();
     let tls = |node| ServerTls::load(&files(node), ClientCertificates::Required).unwrap().with_feed();
-    let (tasks, limits) = (TokioSpawn::new(Handle::current(), CancellationToken::new()), AcceptLimits::from(&ConnectionLimits::default()));
+    let tasks = TokioSpawn::new(Handle::current(), CancellationToken::new());
+    let limits = AcceptLimits::from(&ConnectionLimits::default());
     let bind = async || {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         (HostPort::from(listener.local_addr().unwrap()), listener)
     };
-    let ((control, at_control), (first, at_first), (second, at_second)) = (bind().await, bind().await, bind().await);
+    let (control, at_control) = bind().await;
+    let (first, at_first) = bind().await;
+    let (second, at_second) = bind().await;
     let mut calls = accept_tls(at_control, tls(1), limits.clone(), &tasks);
     let tunnels = |upstreams: Vec<HostPort>| Tunnels { max: 1, nodes_only: false, list_upstreams: Box::new(move || upstreams.clone()) };
     let mut subscribers = accept_at_relay(at_first, tls(2), limits.clone(), tunnels(vec![second.clone(), control]), &tasks);
@@ -51,10 +54,12 @@ async fn nodes_only_tunnel_opens_only_if_the_server_enforces_the_restriction() {
     let dir = tempfile::tempdir().unwrap();
     let pki = TestPki::ensure(dir.path(), ClusterId::from_bytes([1; 16]), seams::Clock::wall(&RealClock::new())).unwrap();
     let files = pki.node(NodeId::new(1)).unwrap();
-    let (tasks, limits) = (TokioSpawn::new(Handle::current(), CancellationToken::new()), AcceptLimits::from(&ConnectionLimits::default()));
+    let tasks = TokioSpawn::new(Handle::current(), CancellationToken::new());
+    let limits = AcceptLimits::from(&ConnectionLimits::default());
     let older = ServerTls::load(&files, ClientCertificates::Optional).unwrap();
     for (server, is_enforced) in [(older.clone().with_node_calls(), true), (older, false)] {
-        let (at_control, at_relay) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap());
+        let at_control = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let at_relay = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let [control, relay] = [&at_control, &at_relay].map(|listener| HostPort::from(listener.local_addr().unwrap()));
         let mut calls = accept_tls(at_control, server.clone(), limits.clone(), &tasks);
         let tunnels = Tunnels { max: 8, nodes_only: true, list_upstreams: Box::new(move || vec![control.clone()]) };

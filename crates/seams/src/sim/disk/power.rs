@@ -85,7 +85,8 @@ impl Inner {
     /// Makes some of the unsynced changes of names durable, and returns their number.
     fn keep_names(&mut self, own: &SimEntropy) -> u64 {
         let renamed = std::mem::take(&mut self.renamed);
-        let (manner, first) = (own.number() % 3, own.number() as usize % (renamed.len() + 1));
+        let manner = own.number() % 3;
+        let first = own.number() as usize % (renamed.len() + 1);
         let mut lost: Vec<PathBuf> = Vec::new();
         let mut kept = 0;
         for (at, change) in renamed.into_iter().enumerate() {
@@ -149,7 +150,8 @@ impl File {
 fn scatter(content: &mut Vec<u8>, changes: impl IntoIterator<Item = Unsynced>, own: &SimEntropy) -> bool {
     let kept_of_8 = [1, 4, 7][own.number() as usize % 3];
     let zeros = own.number().is_multiple_of(4);
-    let (mut lost, mut hole) = (false, false);
+    let mut lost = false;
+    let mut hole = false;
     for change in changes {
         if own.number() % 8 < kept_of_8 {
             File::apply(content, &change);
@@ -172,7 +174,9 @@ fn scatter(content: &mut Vec<u8>, changes: impl IntoIterator<Item = Unsynced>, o
 /// Splits a write into one for each page that it touches.
 fn pages(change: Unsynced, page: usize) -> Vec<Unsynced> {
     let Unsynced::Write(offset, bytes) = change else { return vec![change] };
-    let (mut pieces, mut rest, mut at) = (Vec::new(), &bytes[..], offset);
+    let mut pieces = Vec::new();
+    let mut rest = &bytes[..];
+    let mut at = offset;
     while !rest.is_empty() {
         let (piece, behind) = rest.split_at(rest.len().min(page - at as usize % page));
         pieces.push(Unsynced::Write(at, piece.to_vec()));

@@ -3,7 +3,8 @@ use crate::{Entropy, sim::SimEntropy};
 
 #[test]
 fn disk_crash_keeps_what_was_synced_and_only_that_for_certain() {
-    let (mut kept, mut lost) = (false, false);
+    let mut kept = false;
+    let mut lost = false;
     for seed in 0..50 {
         let disk = SimDisk::new();
         let path = Path::new("a/file");
@@ -45,7 +46,8 @@ const PAGE: usize = 512;
 /// The content after a power loss, one byte for each page. The file had four durable pages of ones. Then unsynced pages were written: twos
 /// at 1 and 2, threes at 2 and 3, and fours at 5.
 fn pages_after(loss: Loss, seed: u64) -> (Vec<u8>, Survived) {
-    let (disk, path) = (SimDisk::new(), Path::new("a/file"));
+    let disk = SimDisk::new();
+    let path = Path::new("a/file");
     let file = disk.open(path, OpenMode::CreateNew).unwrap();
     file.write_all_at(&[1; 4 * PAGE], 0).unwrap();
     file.sync_data().unwrap();
@@ -85,7 +87,8 @@ fn disk_that_loses_writes_or_pages_keeps_later_ones_and_never_touches_what_was_s
 #[test]
 fn disk_keeps_synced_bytes_that_are_only_written_again() {
     for seed in 0..100 {
-        let (disk, path) = (SimDisk::new(), Path::new("a/file"));
+        let disk = SimDisk::new();
+        let path = Path::new("a/file");
         let file = disk.open(path, OpenMode::CreateNew).unwrap();
         file.write_all_at(&[1; PAGE], 0).and_then(|()| file.sync_data()).unwrap();
         disk.sync_dir(Path::new("a")).unwrap();
@@ -97,11 +100,14 @@ fn disk_keeps_synced_bytes_that_are_only_written_again() {
 
 #[test]
 fn disk_crash_loses_in_order_by_some_seeds_and_with_holes_by_others_and_draws_no_more_for_it() {
-    let (mut orderly, mut holes) = (0, 0);
+    let mut orderly = 0;
+    let mut holes = 0;
     for seed in 0..60 {
-        let (one, other) = (SimEntropy::new(seed), SimEntropy::new(seed));
+        let one = SimEntropy::new(seed);
+        let other = SimEntropy::new(seed);
         let after = |losing: Option<Loss>, entropy: &SimEntropy| {
-            let (disk, path) = (SimDisk::new(), Path::new("a/file"));
+            let disk = SimDisk::new();
+            let path = Path::new("a/file");
             let file = disk.open(path, OpenMode::CreateNew).unwrap();
             disk.sync_dir(Path::new("a")).unwrap();
             for byte in 1..9 {
@@ -152,7 +158,8 @@ fn disk_crash_keeps_or_loses_changes_of_names_and_what_depends_on_a_lost_one_is_
 
 #[test]
 fn disk_crash_loses_what_was_written_to_a_file_whose_name_came_through_alone() {
-    let (mut empty, mut there) = (false, false);
+    let mut empty = false;
+    let mut there = false;
     for seed in 0..100 {
         let disk = SimDisk::new();
         disk.open(Path::new("d/other"), OpenMode::CreateNew).unwrap();

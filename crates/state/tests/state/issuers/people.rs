@@ -6,7 +6,8 @@ use super::*;
 
 impl Fixture {
     fn put_issuer(&mut self, name: &str, preset: Preset, client_id: Option<&str>) -> String {
-        let (url, client_id) = (format!("https://{name}.example"), client_id.map(str::to_owned));
+        let url = format!("https://{name}.example");
+        let client_id = client_id.map(str::to_owned);
         let settings = Box::new(IssuerSettings { url, preset, fetches_keys: false, ca_pem: None, client_id, scopes: Vec::new() });
         let published = IssuerKeys { keys: Vec::new(), endpoints: None };
         self.attempt(operator("root"), CommandBody::PutIssuer { issuer: name.parse().unwrap(), settings, published, replace: true })
@@ -70,8 +71,8 @@ fn rule_needs_an_exact_claim_that_callers_cannot_choose() {
     }
     let replaced = ["generic", "buildkite", "github"].map(|name| fixture.put_issuer(name, Preset::Gitlab, None));
     assert_eq!(replaced, ["done", "rule_lacks_preset_claim", "issuer_differs"]);
-    let (rule, claims) =
-        (RuleRef { issuer: "people".parse().unwrap(), ..name_rule(Preset::Generic) }, [("/sub".to_owned(), "1".to_owned())].into());
+    let rule = RuleRef { issuer: "people".parse().unwrap(), ..name_rule(Preset::Generic) };
+    let claims = [("/sub".to_owned(), "1".to_owned())].into();
     assert_eq!(
         fixture.attempt(operator("root"), CommandBody::CreateRule { rule, claims, result: RuleResult::Consumer(shop()) }),
         "rule_needs_member"

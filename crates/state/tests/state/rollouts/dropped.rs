@@ -11,7 +11,9 @@ fn retry(fixture: &mut Fixture, name: &str) -> Option<Position> {
 }
 
 fn delete_and_undelete(fixture: &mut Fixture, name: &str) {
-    let (account, store, secret) = (account("acme"), store("main"), secret(name));
+    let account = account("acme");
+    let store = store("main");
+    let secret = secret(name);
     fixture.root(CommandBody::DeleteSecrets { account, store, secrets: vec![secret], force: false }).result.unwrap();
     fixture.apply(LEADER, None, CommandBody::PurgeCandidates).result.unwrap();
     fixture.root(CommandBody::Undelete { account, store, secret }).result.unwrap();
@@ -37,7 +39,9 @@ fn purge_destroys_expired_candidates_but_not_one_that_became_current() {
     let mut fixture = found_at(FEATURE_LEVEL_MAX);
     let id = start(&mut fixture, &PAIR, plan(&[canary()]));
     fixture.root(steer(id, RolloutAction::Abort)).result.unwrap();
-    let (account, store, to) = (account("acme"), store("main"), PointerMove::Rollback { to: Version::new(2) });
+    let account = account("acme");
+    let store = store("main");
+    let to = PointerMove::Rollback { to: Version::new(2) };
     fixture.root(CommandBody::MovePointer { account, store, secret: secret("KEY"), to, expect: None }).result.unwrap();
     for versions in [2, 1] {
         fixture.clock += fixture.state.limits(account).unwrap().undelete_window_ms * 2 / 3;
@@ -57,7 +61,9 @@ fn dropped_candidates_push_out_only_each_other() {
 
 #[test]
 fn exempt_secret_skips_the_default_plan_but_follows_an_explicit_one() {
-    let (mut fixture, account, store) = (found_at(FEATURE_LEVEL_MAX), account("acme"), store("main"));
+    let mut fixture = found_at(FEATURE_LEVEL_MAX);
+    let account = account("acme");
+    let store = store("main");
     fixture.root(CommandBody::SetDefaultPlan { account, store, plan: plan(&[canary()]) }).result.unwrap();
     fixture
         .root(CommandBody::ChangeSecret { account, store, secret: secret("KEY"), edits: vec![SecretEdit::SetPlanExempt(true)] })

@@ -20,9 +20,11 @@ struct RolloutFixture {
 
 impl RolloutFixture {
     fn start(names: &[&str], plan: RolloutPlan) -> Self {
-        let (mut fixture, consumer) = (found_at(FEATURE_LEVEL_MAX), ConsumerRef::parse(account("acme"), "worker/web").unwrap());
+        let mut fixture = found_at(FEATURE_LEVEL_MAX);
+        let consumer = ConsumerRef::parse(account("acme"), "worker/web").unwrap();
         fixture.root(CommandBody::CreateConsumer { consumer: consumer.clone() }).result.unwrap();
-        let (name, target) = ("main".parse().unwrap(), state::record::BoundTo::Store(store("main")));
+        let name = "main".parse().unwrap();
+        let target = state::record::BoundTo::Store(store("main"));
         fixture.root(CommandBody::Bind { consumer, name, store: store("main"), target, replace: false }).result.unwrap();
         Self { id: start(&mut fixture, names, plan), fixture, readers: BTreeMap::new(), dead: Vec::new() }
     }
@@ -40,12 +42,14 @@ impl RolloutFixture {
             reports[*edge as usize].readers.entry(secret(name)).or_default().insert((*consumer).to_owned(), *state);
         }
         let edges = (0..).zip(&reports).filter(|(edge, _)| !self.dead.contains(edge)).map(|(edge, it)| (NodeId::new(edge), it)).collect();
-        let (evidence, now) = (Evidence { edges, is_recovering: false }, UnixMillis::new(self.fixture.clock));
+        let evidence = Evidence { edges, is_recovering: false };
+        let now = UnixMillis::new(self.fixture.clock);
         self.fixture.state.judge_rollout(self.id, &record, &evidence, now).unwrap().unwrap()
     }
 
     fn decide(&mut self) -> Result<CommandBody, Obstacle> {
-        let (judgement, record) = (self.judge(), self.fixture.state.rollout(account("acme"), self.id).unwrap().unwrap());
+        let judgement = self.judge();
+        let record = self.fixture.state.rollout(account("acme"), self.id).unwrap().unwrap();
         judgement.next.clone().map(|_| judgement.into_command(account("acme"), self.id, &record).unwrap())
     }
 

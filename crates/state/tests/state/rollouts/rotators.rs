@@ -92,7 +92,9 @@ impl Model {
     }
 
     fn operate(&mut self) {
-        let (account, store, secret) = (account("acme"), store("main"), secret(PAIR[self.pick(2)]));
+        let account = account("acme");
+        let store = store("main");
+        let secret = secret(PAIR[self.pick(2)]);
         let version =
             Version::new(self.fixture.state.secret(store, secret).unwrap().unwrap().newest.get().saturating_sub(self.pick(4) as u64));
         let point = |to| CommandBody::MovePointer { account, store, secret, to, expect: None };
@@ -133,7 +135,8 @@ fn change(change: RotatorChange) -> CommandBody {
 fn no_current_or_candidate_value_ever_names_a_revoked_user() {
     let mut succeeded = BTreeSet::new();
     for seed in 0..30 {
-        let (mut model, mut rotators) = (Model::new(seed), [Vec::new(), Vec::new()]);
+        let mut model = Model::new(seed);
+        let mut rotators = [Vec::new(), Vec::new()];
         for step in 0..600 {
             // The second rotator is slow, so its view is often stale.
             let planned = &mut rotators[usize::from(model.pick(5) == 0)];
@@ -202,7 +205,9 @@ fn departure_marks_the_users_that_the_node_may_have_served() {
 
 #[test]
 fn user_of_another_group_cannot_be_retired_as_unmanaged() {
-    let (mut model, account, store) = (Model::new(0), account("acme"), store("main"));
+    let mut model = Model::new(0);
+    let account = account("acme");
+    let store = store("main");
     model.fixture.root(change(RotatorChange::Disable)).result.unwrap();
     for secret in PAIR.map(secret) {
         let enable = RotatorChange::Enable { others: Vec::new(), schedule: RotatorSchedule { every_ms: 60_000, ..Default::default() } };

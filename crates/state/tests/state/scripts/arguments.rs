@@ -109,7 +109,8 @@ pub(super) fn member(text: &str) -> Result<MemberRef, Failure> {
 
 /// Parses `create-token-with NAME PERMISSION [member=[ACCOUNT/]NAME] [reach=ACCOUNT/STORE,...] [expires=] [GRANT...]`.
 pub(super) fn create_token_with(args: &mut Args<'_>, now: u64) -> Result<CommandBody, Failure> {
-    let (name, permission) = (args.next()?, Permission::from_name(&args.next()?).ok_or("unknown permission")?);
+    let name = args.next()?;
+    let permission = Permission::from_name(&args.next()?).ok_or("unknown permission")?;
     let reach = args.key("reach").unwrap_or_default();
     let expires = args.time("expires", now)?;
     let holder = match args.key("member") {
@@ -167,7 +168,10 @@ pub(super) fn rotate_authority(args: &mut Args<'_>) -> Result<CommandBody, Failu
 
 /// Parses `enrol TOKEN ID NAME ROLE [key=] [zone=] [epochs=1,2] [authority=yes] [ca=1] [signers=2/1/1,3]`.
 pub(super) fn enrol(args: &mut Args<'_>) -> Result<CommandBody, Failure> {
-    let (token, number, name, role) = (hash(&args.next()?), args.parse::<u64>()?, args.next()?, role(&args.next()?));
+    let token = hash(&args.next()?);
+    let number = args.parse::<u64>()?;
+    let name = args.next()?;
+    let role = role(&args.next()?);
     let mut node = new_node(number, &name, role);
     node.labels = args.key("zone").map(|zone| ("zone".to_owned(), zone)).into_iter().collect();
     if let Some(key) = args.number("key")? {
@@ -199,7 +203,9 @@ pub(super) fn worker_version(name: &str) -> WorkerVersionId {
 
 /// Parses `upload-worker ACCOUNT WORKER VERSION [bytes=] [own=STORE/SECRET] [NAME:STORE/SECRET...]`.
 pub(super) fn upload_worker(args: &mut Args<'_>) -> Result<CommandBody, Failure> {
-    let (account, worker, version) = (args.account()?, args.parse()?, args.next()?);
+    let account = args.account()?;
+    let worker = args.parse()?;
+    let version = args.next()?;
     let bytes = args.number("bytes")?.unwrap_or(100);
     let place = |text: &str| -> Result<(StoreId, SecretId, SecretName), Failure> {
         let (in_store, name) = text.split_once('/').ok_or("a secret is STORE/SECRET")?;

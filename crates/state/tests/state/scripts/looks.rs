@@ -53,7 +53,8 @@ impl Script {
             }
             "secrets" => {
                 let store = store(&args.next()?);
-                let (mut names, mut after) = (Vec::new(), None);
+                let mut names = Vec::new();
+                let mut after = None;
                 loop {
                     let page = state.secrets(store, after.as_ref(), args.number("page")?.unwrap_or(100) as usize)?;
                     names.push(page.items.iter().map(|(_, record)| record.name.as_str()).collect::<Vec<_>>().join(" "));
@@ -65,7 +66,8 @@ impl Script {
             }
             "serving" => self.show_serving(args)?,
             "worker" => {
-                let (account, worker) = (args.account()?, args.parse()?);
+                let account = args.account()?;
+                let worker = args.parse()?;
                 let Some(record) = state.worker(account, &worker)? else { return Ok(Some("none".into())) };
                 let mut text = format!("newest={} tags={:?} routes={:?}", record.newest, record.tags, record.routes);
                 for deployment in &record.deployments {
@@ -85,8 +87,10 @@ impl Script {
                 format!("current={} previous={}", current.unwrap_or("-".into()), previous.unwrap_or("-".into()))
             }
             "usage" => {
-                let (account, mut text) = (args.account()?, String::new());
-                let (usage, quota) = (state.usage(account)?, state.quota(account)?);
+                let account = args.account()?;
+                let mut text = String::new();
+                let usage = state.usage(account)?;
+                let quota = state.quota(account)?;
                 write!(text, "stores={}/{} secrets={}/{}", usage.stores, quota.stores, usage.secrets, quota.secrets)?;
                 write!(text, " consumers={}", usage.consumers)?;
                 text
@@ -95,7 +99,8 @@ impl Script {
                 let page = state.deleted_secrets(store(&args.next()?), None, 100, |_| true)?;
                 let line = |(id, record): &(types::SecretId, state::record::DeletedRecord)| {
                     let versions: Vec<_> = record.secret.versions.iter().map(|entry| entry.version.get()).collect();
-                    let (name, until) = (&record.secret.name, record.until.get());
+                    let name = &record.secret.name;
+                    let until = record.until.get();
                     format!("{name} {id} deleted={} until={until} versions={versions:?} bytes={}\n", record.deleted.get(), record.bytes)
                 };
                 page.items.iter().map(line).collect()
@@ -103,7 +108,9 @@ impl Script {
             "deleted-stores" => {
                 let page = state.deleted_stores(args.account()?, None, 100, |_| true)?;
                 let line = |(id, found): &(types::StoreId, state::DeletedStore)| {
-                    let (name, deleted, until) = (&found.record.store.name, found.record.deleted.get(), found.until.get());
+                    let name = &found.record.store.name;
+                    let deleted = found.record.deleted.get();
+                    let until = found.until.get();
                     format!("{name} {id} deleted={deleted} secrets={} until={until}\n", found.secrets)
                 };
                 page.items.iter().map(line).collect()
@@ -140,7 +147,8 @@ impl Script {
                 let line = |operator: &state::Operator| {
                     let permission = operator.rights.permission().name();
                     let expires = operator.token.expires.map_or("never".into(), |expires| expires.get().to_string());
-                    let (id, holder) = (operator.token.token_id, operator.member().map_or("itself".into(), ToString::to_string));
+                    let id = operator.token.token_id;
+                    let holder = operator.member().map_or("itself".into(), ToString::to_string);
                     let rights: Vec<_> = operator.rights.grants().iter().map(|g| format!("{}/{:?}", g.role.name(), g.scope)).collect();
                     format!("{id} of {holder}, {permission}, expires {expires}: {}\n", rights.join(" "))
                 };
@@ -149,7 +157,8 @@ impl Script {
             "rotation" => self.show_rotation(args)?,
             "totals" => format!("{:?}", state.totals()?),
             "dek" => {
-                let (account, dek) = (args.account()?, dek(&args.next()?));
+                let account = args.account()?;
+                let dek = dek(&args.next()?);
                 let record = state.dek(account, dek)?.ok_or("no such data key")?;
                 let epochs: Vec<_> = record.wraps.iter().map(|wrap| wrap.epoch.get()).collect();
                 format!("{:?} era={} epochs={epochs:?} uses={}", record.state, record.era, state.dek_uses(account, dek)?)
@@ -196,10 +205,13 @@ impl Script {
                 None => "none".to_owned(),
                 Some(trust) => {
                     let former = trust.former.iter().map(|one| {
-                        let (keep, by) = (one.keep_until.get(), one.drop_by.map(UnixMillis::get));
+                        let keep = one.keep_until.get();
+                        let by = one.drop_by.map(UnixMillis::get);
                         format!(" former={} keep={keep} by={by:?}", one.number)
                     });
-                    let (version, issuing, since) = (trust.version, trust.issuing, trust.since.get());
+                    let version = trust.version;
+                    let issuing = trust.issuing;
+                    let since = trust.since.get();
                     let exposed = trust.exposed.map(UnixMillis::get);
                     format!("version={version} issuing={issuing} since={since} exposed={exposed:?}{}", former.collect::<String>())
                 }
@@ -209,7 +221,8 @@ impl Script {
                 format!("{:?}", authority.envelopes.iter().map(|(recipient, _)| recipient).collect::<Vec<_>>())
             }
             "envelopes" => {
-                let (node, mut held) = (holder(&args.next()?)?, Vec::new());
+                let node = holder(&args.next()?)?;
+                let mut held = Vec::new();
                 for epoch in state.all_kek_epochs(None, 100)?.items {
                     if state.envelope(&epoch.domain, epoch.n, node)?.is_some() {
                         held.push(epoch.n.get());

@@ -36,12 +36,14 @@ impl Script {
 
     /// Parses `keys step ACCOUNT STORE SECRET from=DEK to=DEK [bytes=] [id=]`, which seals all values of one secret again.
     fn reseal_step(&self, args: &mut Args<'_>) -> Result<CommandBody, Failure> {
-        let ((account, store), id) = (args.at()?, secret(&args.next()?));
+        let (account, store) = args.at()?;
+        let id = secret(&args.next()?);
         let [replaces, to] = ["from", "to"].map(|key| dek(&args.key(key).unwrap_or_default()));
         let bytes = args.number("bytes")?.unwrap_or(8) as usize;
         let kept = self.list_kept(store)?.into_iter().find(|kept| kept.id == id).ok_or("no such secret")?;
         let values = kept.values.keys().map(|value| ResealedValue { secret: id, replaces, value: sealed(*value, to, bytes) }).collect();
-        let (from, last_done) = (self.reseal_cursor(args)?, Some(id));
+        let from = self.reseal_cursor(args)?;
+        let last_done = Some(id);
         let step = ResealStep { from, account, store, new_dek: None, values, last_done, secrets_done: 1, values_unreadable: 0 };
         Ok(CommandBody::ResealValues(Box::new(step)))
     }
@@ -56,7 +58,8 @@ impl Script {
 
     /// Shows the data keys of a store's values, all data keys, and the jobs.
     pub(super) fn show_rotation(&self, args: &mut Args<'_>) -> Result<String, Failure> {
-        let (state, mut lines) = (&self.fixture.state, Vec::new());
+        let state = &self.fixture.state;
+        let mut lines = Vec::new();
         for kept in self.list_kept(store(&args.next()?))? {
             let deks: Vec<_> = kept.values.values().map(|value| value.dek.to_string()).collect();
             lines.push(format!("{} under {}\n", kept.record.name, deks.join(" ")));
@@ -69,7 +72,10 @@ impl Script {
         lines.push(format!("{deks} data keys\n"));
         lines.extend(state.kek_rotation()?.map(|rotation| format!("rotation of {:?}, reseal={}\n", rotation.replaces, rotation.reseal)));
         for (_, job) in state.reseals()? {
-            let (done, all, values, ended) = (job.secrets_done, job.secrets, job.values_resealed, job.ended.is_some());
+            let done = job.secrets_done;
+            let all = job.secrets;
+            let values = job.values_resealed;
+            let ended = job.ended.is_some();
             lines.push(format!("reseal era={} secrets={done}/{all} values={values} ended={ended}\n", job.era));
         }
         Ok(lines.concat())

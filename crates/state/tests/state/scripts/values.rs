@@ -17,12 +17,14 @@ impl Script {
         let bytes = args.number("bytes")?.unwrap_or(8) as usize;
         let mut seal = || sealed(self.fixture.value_id(), key, bytes);
 
-        let (scopes, comment) = (args.key("scopes").map(|names| scopes(&names)), args.key("comment").map(Comment::new).transpose()?);
+        let scopes = args.key("scopes").map(|names| scopes(&names));
+        let comment = args.key("comment").map(Comment::new).transpose()?;
         let filled = (0..args.number("filled")?.unwrap_or(0)).map(|number| format!("S{number}"));
         let mut values = Vec::new();
         for name in args.rest().into_iter().chain(filled) {
             let mut version = |key: &str| args.number(&format!("{key}-{name}")).map(|number| number.map(Version::new));
-            let (same_as, expect) = (version("same")?, version("expect")?);
+            let same_as = version("same")?;
+            let expect = version("expect")?;
             values.push(NewValue { secret: secret(&name), value: seal(), same_as, expect, scopes, comment: comment.clone() });
         }
         let names = args.key("create");

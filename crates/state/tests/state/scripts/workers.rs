@@ -43,7 +43,8 @@ impl Script {
                 CommandBody::EditWorker { account, worker, tags: split_list(args, "tags"), routes: split_list(args, "routes") }
             }
             "configure-worker" => {
-                let (path_routes, domains) = (split_list(args, "paths"), split_list(args, "domains"));
+                let path_routes = split_list(args, "paths");
+                let domains = split_list(args, "domains");
                 let edit = WorkerEdit { tags: None, path_routes, domains, private: args.key("private").map(|word| word == "yes") };
                 CommandBody::ConfigureWorker { account, worker, edit }
             }
@@ -75,14 +76,16 @@ impl Script {
             |kind: &BindingKind| code.is_none() || *kind == BindingKind::OwnSecret || types.iter().any(|name| name == kind.name());
         let keep = BindingKind::ALL.into_iter().filter(is_kept).collect();
         let deploy = args.key("deploy").is_none().then(|| DeploymentId::from_bytes(id(&version)));
-        let (removed_secrets, mut bindings) = (split_list(args, "remove").unwrap_or_default(), Vec::new());
+        let removed_secrets = split_list(args, "remove").unwrap_or_default();
+        let mut bindings = Vec::new();
         for text in args.rest() {
             let (name, target) = text.split_once(':').ok_or("a binding is NAME:TARGET")?;
             let source = match (target, target.split_once('/')) {
                 ("inherit", _) => BindingSource::Inherited,
                 ("text", _) => BindingSource::Target(WorkerTarget::Text("text".into())),
                 ("own", _) => {
-                    let (own, key) = (format!("{worker}--{name}"), self.fixture.current_dek(account).ok_or("no data key")?);
+                    let own = format!("{worker}--{name}");
+                    let key = self.fixture.current_dek(account).ok_or("no data key")?;
                     let value = sealed(self.fixture.value_id(), key, 8);
                     BindingSource::Value { store: store(OWN_SECRETS_STORE), secret: secret(&own), name: own.parse()?, value }
                 }
@@ -93,13 +96,16 @@ impl Script {
             };
             bindings.push(NewBinding { name: name.into(), source });
         }
-        let (version, annotations) = (worker_version(&version), BTreeMap::new());
+        let version = worker_version(&version);
+        let annotations = BTreeMap::new();
         Ok(WorkerUpload { version, code, annotations, bindings, keep, removed: Vec::new(), removed_secrets, deploy, new_dek: None })
     }
 
     /// Shows the bindings of the newest version, and the versions that can read secrets.
     pub(super) fn show_serving(&self, args: &mut Args<'_>) -> Result<String, Failure> {
-        let (state, account, worker) = (&self.fixture.state, args.account()?, args.parse()?);
+        let state = &self.fixture.state;
+        let account = args.account()?;
+        let worker = args.parse()?;
         let record = state.worker(account, &worker)?.ok_or("no such worker")?;
         let (newest, version) = state.newest_worker_version(account, &worker)?.ok_or("no version")?;
         let bindings = version.content.bindings.iter().map(|binding| match binding.target.own_value() {

@@ -233,7 +233,8 @@ fn log_appends_here_and_by_the_thread_go_on_beside_each_other() {
     let next = std::sync::Mutex::new(0_u64);
     std::thread::scope(|scope| {
         for here in [true, true, false, false] {
-            let (log, next) = (log.clone(), &next);
+            let log = log.clone();
+            let next = &next;
             scope.spawn(move || {
                 for _ in 0..200 {
                     let (done, durable) = completion();

@@ -210,7 +210,8 @@ fn log_block_of_the_same_length_over_a_torn_one_revives_nothing_of_it() {
     let disk = SimDisk::new();
     let (log, _) = open(&disk, Drive::Inline).unwrap();
     append(&log, 0, entries(0, 1, 100)).unwrap();
-    let (old, new) = (entry(5, 1800), entry(9, 1800));
+    let old = entry(5, 1800);
+    let new = entry(9, 1800);
     let block = block_of(&disk, &old);
     let all_pages = (1 << block.len().div_ceil(512)) - 1;
     assert_eq!(all_pages, 0b1111);
@@ -240,7 +241,8 @@ fn log_goes_on_in_a_segment_only_when_its_name_is_durable() {
     drop(log);
     let names = segments(&disk);
     let [_, second] = &names[..] else { panic!("two segments: {names:?}") };
-    let (path, aside) = (Path::new(DIR).join(second), Path::new(DIR).join("aside"));
+    let path = Path::new(DIR).join(second);
+    let aside = Path::new(DIR).join("aside");
     disk.rename(&path, &aside).unwrap();
     disk.sync_dir(Path::new(DIR)).unwrap();
     disk.rename(&aside, &path).unwrap();
@@ -269,7 +271,8 @@ fn segment_without_a_block_keeps_what_came_before_it_when_that_was_purged() {
     append(&log, 0, vec![entry(0, 3000)]).unwrap();
     purge(&log, 1, b"note").unwrap();
     let marks = disk.read(&Path::new(DIR).join("marks")).unwrap();
-    let (first, path) = (segments(&disk).remove(0), Path::new(DIR).join("first"));
+    let first = segments(&disk).remove(0);
+    let path = Path::new(DIR).join("first");
     let kept = disk.read(&Path::new(DIR).join(&first)).unwrap();
     append(&log, 1, vec![entry(1, 3000)]).unwrap();
     drop(log);

@@ -122,7 +122,8 @@ fn log_spare_that_does_not_fit_is_no_failure_yet() {
 
 #[test]
 fn mark_whose_sync_failed_is_made_durable_by_the_next_start() {
-    let (disk, dir) = (SimDisk::new(), Path::new(DIR));
+    let disk = SimDisk::new();
+    let dir = Path::new(DIR);
     let (mut marks, _) = MarkFile::open(&disk, dir, false).unwrap();
     let newest = HighWaterMark { segment: 1, offset: 512, ..HighWaterMark::default() };
     marks.write(&newest).unwrap();

@@ -41,7 +41,8 @@ impl Binding {
             "plain_text" => Target::Text(self.take_text("text")?.unwrap_or_default()),
             "json" => Target::Json(self.fields.remove("json").unwrap_or_default().to_string()),
             "secrets_store_secret" => {
-                let (store, secret) = (self.take_text("store_id")?.unwrap_or_default(), self.take_text("secret_name")?.unwrap_or_default());
+                let store = self.take_text("store_id")?.unwrap_or_default();
+                let secret = self.take_text("secret_name")?.unwrap_or_default();
                 Target::Secret(v1::SecretRef { account: account.to_owned(), store, secret })
             }
             // The API shows a secret without its value. A client that sends this back means the secret as it is, and not an empty one.
@@ -52,8 +53,8 @@ impl Binding {
             "service" => {
                 self.skip_if("environment", "production");
                 let props = self.fields.remove("props").filter(is_requested).map(|props| props.to_string()).unwrap_or_default();
-                let (name, entrypoint) =
-                    (self.take_text("service")?.unwrap_or_default(), self.take_text("entrypoint")?.unwrap_or_default());
+                let name = self.take_text("service")?.unwrap_or_default();
+                let entrypoint = self.take_text("entrypoint")?.unwrap_or_default();
                 Target::Worker(v1::WorkerTarget { name, entrypoint, props })
             }
             "version_metadata" => Target::VersionMetadata(true),

@@ -36,7 +36,8 @@ pub(super) async fn read<T: DeserializeOwned>(request: &mut RestRequest, head: &
     let boundary = multer::parse_boundary(&request.content_type).map_err(broken)?;
     let content = Bytes::from_owner(std::mem::take(&mut request.body));
     let mut fields = Multipart::new(stream::once(std::future::ready(Ok::<_, std::convert::Infallible>(content))), boundary);
-    let (mut parsed, mut parts) = (None, Vec::new());
+    let mut parsed = None;
+    let mut parts = Vec::new();
     while let Some(field) = fields.next_field().await.map_err(broken)? {
         if field.index() > PARTS_MAX {
             return Err(too_large(format!("the script has too many modules; at most {WORKER_MODULES_MAX} are allowed")));

@@ -158,7 +158,8 @@ async fn apply_changes(
     Changes { secrets, annotations }: Changes,
     deploy: bool,
 ) -> Result<(v1::WorkerVersion, Option<v1::Receipt>), Failure> {
-    let (mut bindings, mut removed_own_secrets) = (Vec::new(), Vec::new());
+    let mut bindings = Vec::new();
+    let mut removed_own_secrets = Vec::new();
     for (name, secret) in secrets {
         match secret {
             Some(OwnSecret { text, .. }) => {

@@ -198,7 +198,8 @@ async fn edit_worker(request: &RestRequest, message: v1::EditWorkerRequest) -> R
     responses((status = 200, body = Envelope<super::Free>)),
 )]
 pub(super) async fn zones(request: RestRequest) -> JsonResult {
-    let (name, account) = (request.query.get("name").unwrap_or_default(), request.query.get("account.id").unwrap_or_default());
+    let name = request.query.get("name").unwrap_or_default();
+    let account = request.query.get("account.id").unwrap_or_default();
     Ok(answer_list(&request, [json!({ "id": account, "name": name, "status": "active", "account": { "id": account } })], Value::from))
 }
 

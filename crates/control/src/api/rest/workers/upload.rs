@@ -95,7 +95,8 @@ async fn add_version(request: &mut RestRequest, deploy: bool) -> Result<(v1::Wor
         let message = "this script uses the old syntax with `addEventListener`: export a default object with `fetch` instead";
         return Err(unsupported(message.to_owned()));
     };
-    let (account, keep_bindings) = (request.param("account_id"), metadata.keep_bindings.unwrap_or_default());
+    let account = request.param("account_id");
+    let keep_bindings = metadata.keep_bindings.unwrap_or_default();
     let script = v1::WorkerScript {
         annotations: metadata.annotations.into_iter().flatten().filter_map(|(name, note)| Some((name, note?))).collect(),
         modules: read_modules(parts, &main_module)?,
